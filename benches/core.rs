@@ -21,7 +21,7 @@ use raft_test_cluster::driver_setup;
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-const NODES: u16 = 3;
+const NODE_COUNT: u16 = 3;
 
 /// The simulated time per round, so that heartbeats are sent occasionally.
 const ROUND_DURATION: Duration = Duration::from_micros(100);
@@ -39,7 +39,7 @@ struct Cluster {
     now: Time,
     nodes: Vec<Node>,
     messages: VecDeque<Message>,
-    applied: Index,
+    leader_applied: Index,
 }
 
 fn config(id: u16) -> Config {
@@ -54,7 +54,7 @@ fn config(id: u16) -> Config {
 
 /// Returns the initial state of a node whose log contains only the bootstrap entry.
 fn bootstrapped_state() -> InitialState {
-    let configuration = Configuration::new((1..=NODES).map(voter).collect());
+    let configuration = Configuration::new((1..=NODE_COUNT).map(voter).collect());
     InitialState {
         hard_state: HardState::default(),
         base: LogId::ORIGIN,
@@ -88,9 +88,9 @@ impl Node {
 impl Cluster {
     /// Returns a cluster in which node 1 is the leader.
     fn with_leader() -> Cluster {
-        let nodes = (1..=NODES).map(Node::new).collect();
-        let (messages, applied) = (VecDeque::new(), Index::ZERO);
-        let mut cluster = Cluster { now: Time::ZERO, nodes, messages, applied };
+        let nodes = (1..=NODE_COUNT).map(Node::new).collect();
+        let (messages, leader_applied) = (VecDeque::new(), Index::ZERO);
+        let mut cluster = Cluster { now: Time::ZERO, nodes, messages, leader_applied };
         cluster.nodes[0].raft.handle(Time::ZERO, Input::Campaign);
         cluster.run_until_idle();
         assert!(cluster.nodes[0].raft.leadership_term().is_some(), "node 1 wasn't elected");
@@ -103,7 +103,7 @@ impl Cluster {
         for node in &mut self.nodes {
             node.raft.handle(self.now, Input::Tick);
         }
-        let last = self.applied + entry_count;
+        let last_index = self.leader_applied + entry_count;
         let bytes = ENTRY_HEADER_BYTES as u64;
         for token in 0..entry_count {
             let input =
@@ -111,7 +111,7 @@ impl Cluster {
             self.nodes[0].raft.handle(self.now, input);
         }
         self.run_until_idle();
-        assert_eq!(self.applied, last, "not all entries were applied");
+        assert_eq!(self.leader_applied, last_index, "not all entries were applied");
     }
 
     /// Processes outputs and delivers messages until none remain.
@@ -164,7 +164,7 @@ impl Cluster {
                     Output::Apply(range) => {
                         node.pending_inputs.push(Input::Applied(range.last));
                         if node_index == 0 {
-                            self.applied = range.last;
+                            self.leader_applied = range.last;
                         }
                     }
                     Output::ReleaseEntries(index) => {
@@ -193,11 +193,11 @@ impl Cluster {
 
 fn core(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("core");
-    for clients in [1, 64, 4096] {
-        group.throughput(Throughput::Elements(clients));
-        group.bench_function(format!("{clients}_clients"), |bencher| {
+    for client_count in [1, 64, 4096] {
+        group.throughput(Throughput::Elements(client_count));
+        group.bench_function(format!("{client_count}_clients"), |bencher| {
             let mut cluster = Cluster::with_leader();
-            bencher.iter(|| cluster.run_round(clients));
+            bencher.iter(|| cluster.run_round(client_count));
         });
     }
     group.finish();

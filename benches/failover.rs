@@ -15,13 +15,13 @@ use std::env;
 use std::time::{Duration, Instant};
 
 use clients::{
-    CounterWorkload, NODES, assert_exactly_once, measure_stalls, print_header, print_percentiles,
-    verdict,
+    CounterWorkload, NODE_COUNT, assert_exactly_once, measure_stalls, print_header,
+    print_percentiles, verdict,
 };
 use processes::harness::wait_until;
 
 /// Election timeouts are random, from 150 ms to twice that.
-const TIMINGS: &str = "ElectionTimeout = 150ms\nHeartbeatInterval = 15ms";
+const TIMING_SETTINGS: &str = "ElectionTimeout = 150ms\nHeartbeatInterval = 15ms";
 
 /// The targets for the time during which no client gets a response.
 const MEDIAN_TARGET: Duration = Duration::from_millis(450);
@@ -31,7 +31,7 @@ fn main() {
     let args: Vec<usize> = env::args().skip(1).filter_map(|arg| arg.parse().ok()).collect();
     let arg_or = |index: usize, default| args.get(index).copied().unwrap_or(default);
     let (client_count, kill_count) = (arg_or(0, 16), arg_or(1, 100));
-    let mut cluster = processes::cluster(NODES, TIMINGS);
+    let mut cluster = processes::new_cluster(NODE_COUNT, TIMING_SETTINGS);
     cluster.start_all();
     let mut operator = cluster.retrying_client();
     operator.open_session(b"operator").expect("the cluster failed to bootstrap");
@@ -56,9 +56,9 @@ fn main() {
     kill_times.push(Instant::now());
     let client_stats = workload.stop();
 
-    let completed: usize = client_stats.iter().map(|stats| stats.requests.len()).sum();
+    let increment_count: usize = client_stats.iter().map(|stats| stats.requests.len()).sum();
     println!(
-        "{client_count} clients, {completed} increments, {kill_count} leaders killed; in \
+        "{client_count} clients, {increment_count} increments, {kill_count} leaders killed; in \
          milliseconds:"
     );
     print_header();

@@ -72,8 +72,8 @@ impl Fixture {
             let key = choose_key(self.next_random());
             let value = [index.0 as u8; VALUE_BYTES];
             let session = session.map(|id| {
-                let lowest = index.0.saturating_sub(64).max(1);
-                SessionHeader { id, number: index.0, lowest }
+                let lowest_seq = index.0.saturating_sub(64).max(1);
+                SessionHeader { id, number: index.0, lowest: lowest_seq }
             });
             let operation = Operation::Put { key: &key, value: &value };
             command.clear();
@@ -100,13 +100,13 @@ fn key(number: u64) -> [u8; 16] {
     *text.as_bytes().first_chunk().expect("the key has 16 bytes")
 }
 
-/// Returns the time taken to apply `entries` entries. `make_batch` runs outside the measured time.
+/// Returns the time taken to apply `entry_count` entries. `make_batch` runs outside the measured time.
 fn time_apply(
     fixture: &mut Fixture,
-    entries: u64,
+    entry_count: u64,
     mut make_batch: impl FnMut(&mut Fixture) -> Batch,
 ) -> Duration {
-    let mut remaining = entries;
+    let mut remaining = entry_count;
     let mut elapsed = Duration::ZERO;
     while remaining > 0 {
         let batch = make_batch(fixture);
@@ -127,14 +127,14 @@ fn apply(criterion: &mut Criterion) {
     let existing_key = |random: u64| key(random % KEY_COUNT);
     group.bench_function("put_existing", |bencher| {
         let mut fixture = Fixture::prefilled();
-        bencher.iter_custom(|entries| {
-            time_apply(&mut fixture, entries, |fixture| fixture.next_batch(existing_key, None))
+        bencher.iter_custom(|entry_count| {
+            time_apply(&mut fixture, entry_count, |fixture| fixture.next_batch(existing_key, None))
         });
     });
     group.bench_function("put_new", |bencher| {
         let mut fixture = Fixture::prefilled();
-        bencher.iter_custom(|entries| {
-            time_apply(&mut fixture, entries, |fixture| {
+        bencher.iter_custom(|entry_count| {
+            time_apply(&mut fixture, entry_count, |fixture| {
                 fixture.next_batch(|random| key(random % 10_000_000_000), None)
             })
         });
@@ -143,15 +143,17 @@ fn apply(criterion: &mut Criterion) {
         let id = SessionId { name: b"bench", opened_at: LogTime(1) };
         let mut fixture = Fixture::prefilled();
         open_session(&mut fixture, id);
-        bencher.iter_custom(|entries| {
-            time_apply(&mut fixture, entries, |fixture| fixture.next_batch(existing_key, Some(id)))
+        bencher.iter_custom(|entry_count| {
+            time_apply(&mut fixture, entry_count, |fixture| {
+                fixture.next_batch(existing_key, Some(id))
+            })
         });
     });
     group.bench_function("put_existing_beside_views", |bencher| {
         let mut fixture = Fixture::prefilled();
         let mut view: Option<State> = None;
-        bencher.iter_custom(|entries| {
-            time_apply(&mut fixture, entries, |fixture| {
+        bencher.iter_custom(|entry_count| {
+            time_apply(&mut fixture, entry_count, |fixture| {
                 view = Some(fixture.machine.view());
                 fixture.next_batch(existing_key, None)
             })
@@ -218,21 +220,21 @@ fn read(criterion: &mut Criterion) {
 }
 
 /// The number of snapshot bytes that the file thread requests in one step.
-const SLICE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 fn snapshot(criterion: &mut Criterion) {
     let fixture = Fixture::prefilled();
     let mut group = criterion.benchmark_group("snapshot");
-    group.throughput(Throughput::Bytes(SLICE_BYTES as u64));
+    group.throughput(Throughput::Bytes(CHUNK_BYTES as u64));
     group.bench_function("slice_1_mib", |bencher| {
         let mut image = fixture.machine.image();
-        let mut slice = BytesMut::with_capacity(SLICE_BYTES);
+        let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
         bencher.iter(|| {
-            slice.clear();
-            if !image.next_chunk(&mut slice, SLICE_BYTES) {
+            chunk.clear();
+            if !image.next_chunk(&mut chunk, CHUNK_BYTES) {
                 image = fixture.machine.image();
             }
-            black_box(slice.len())
+            black_box(chunk.len())
         });
     });
     group.finish();

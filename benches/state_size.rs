@@ -72,9 +72,9 @@ impl Fixture {
         let mut elapsed = Duration::ZERO;
         let mut position = 0;
         while position < count {
-            let next = count.min(position + BATCH_ENTRIES);
-            let batch = self.encode_batch((position..next).map(&mut key_at));
-            position = next;
+            let batch_end = count.min(position + BATCH_ENTRIES);
+            let batch = self.encode_batch((position..batch_end).map(&mut key_at));
+            position = batch_end;
             let start = thread_cpu_time();
             for entry in batch.iter() {
                 self.response.clear();
@@ -113,20 +113,20 @@ fn nanos_per_op(elapsed: Duration, count: u64) -> f64 {
     elapsed.as_nanos() as f64 / count as f64
 }
 
-fn measure(name: &str, order: KeyOrder, key_count: u64) {
-    let per_key = |bytes: f64| bytes / key_count as f64;
-    let start = resident_bytes();
+fn measure_key_order(name: &str, order: KeyOrder, key_count: u64) {
+    let per_key = |snapshot_bytes: f64| snapshot_bytes / key_count as f64;
+    let rss_before_fill = resident_bytes();
     let mut fixture = Fixture::default();
     let elapsed = fixture.put_keys(key_count, |position| order.key(position));
     let rss_after_fill = resident_bytes();
     println!(
         "{name}: {:.0} ns per put, {:.1} resident bytes per key",
         nanos_per_op(elapsed, key_count),
-        per_key(rss_after_fill - start)
+        per_key(rss_after_fill - rss_before_fill)
     );
 
     let (mut image, mut loader) = (fixture.machine.image(), Loader::new());
-    let (mut write_time, mut load_time, mut bytes) = (Duration::ZERO, Duration::ZERO, 0);
+    let (mut write_time, mut load_time, mut snapshot_bytes) = (Duration::ZERO, Duration::ZERO, 0);
     let mut chunk = BytesMut::new();
     let mut has_more = true;
     while has_more {
@@ -134,16 +134,16 @@ fn measure(name: &str, order: KeyOrder, key_count: u64) {
         let start = thread_cpu_time();
         has_more = image.next_chunk(&mut chunk, MAX_CHUNK_BYTES);
         write_time += thread_cpu_time() - start;
-        bytes += chunk.len();
+        snapshot_bytes += chunk.len();
         let start = thread_cpu_time();
         loader.feed(&chunk).expect("the snapshot is valid");
         load_time += thread_cpu_time() - start;
     }
-    let copy = loader.finish().expect("the snapshot is complete");
+    let loaded_state = loader.finish().expect("the snapshot is complete");
     println!(
         "  snapshot, per key: {:.1} bytes; {:.0} ns to write, {:.0} ns to load; {:.1} resident \
          bytes after loading",
-        per_key(bytes as f64),
+        per_key(snapshot_bytes as f64),
         nanos_per_op(write_time, key_count),
         nanos_per_op(load_time, key_count),
         per_key(resident_bytes() - rss_after_fill)
@@ -151,29 +151,29 @@ fn measure(name: &str, order: KeyOrder, key_count: u64) {
 
     // Drop the image, so that the baseline puts don't pay for copy-on-write.
     drop(image);
-    let puts = key_count / 10;
+    let put_count = key_count / 10;
     let random_key = |position: u64| order.key(mix64(position + 1) % key_count);
-    let time_without_view = fixture.put_keys(puts, random_key);
+    let time_without_view = fixture.put_keys(put_count, random_key);
     let rss_before_view = resident_bytes();
     let view = fixture.machine.view();
-    let time_with_view = fixture.put_keys(puts, random_key);
+    let time_with_view = fixture.put_keys(put_count, random_key);
     println!(
         "  puts of a tenth of the keys: {:.0} ns each; with a live image {:.0} ns and {:.0} \
          extra resident bytes each",
-        nanos_per_op(time_without_view, puts),
-        nanos_per_op(time_with_view, puts),
-        (resident_bytes() - rss_before_view) / puts as f64
+        nanos_per_op(time_without_view, put_count),
+        nanos_per_op(time_with_view, put_count),
+        (resident_bytes() - rss_before_view) / put_count as f64
     );
-    drop((view, copy));
+    drop((view, loaded_state));
 }
 
 /// The number of iterations measured after an image is taken, and the number of entries that the
 /// event loop applies in one iteration.
-const ITERATIONS: u64 = 200;
+const ITERATION_COUNT: u64 = 200;
 const ENTRIES_PER_ITERATION: u64 = 512;
 
 /// How often the same iterations are measured.
-const REPETITIONS: usize = 15;
+const REPETITION_COUNT: usize = 15;
 
 /// Repeatedly measures the same iterations, both without an image and with one taken in the first
 /// iteration. The host's jitter hits different iterations each time, so an iteration's minimum time
@@ -181,27 +181,30 @@ const REPETITIONS: usize = 15;
 fn measure_iterations(key_count: u64) {
     let mut fixture = Fixture::default();
     fixture.put_keys(key_count, |position| KeyOrder::Random.key(position));
-    let mut shortest =
-        [vec![Duration::MAX; ITERATIONS as usize], vec![Duration::MAX; ITERATIONS as usize]];
-    for _ in 0..REPETITIONS {
-        for (has_image, shortest) in shortest.iter_mut().enumerate() {
+    let mut min_times_by_mode = [
+        vec![Duration::MAX; ITERATION_COUNT as usize],
+        vec![Duration::MAX; ITERATION_COUNT as usize],
+    ];
+    for _ in 0..REPETITION_COUNT {
+        for (has_image, min_times) in min_times_by_mode.iter_mut().enumerate() {
             let mut image = None;
-            for (iteration, shortest) in (0..).zip(shortest.iter_mut()) {
+            for (iteration, min_time) in (0..).zip(min_times.iter_mut()) {
                 let start = thread_cpu_time();
                 if has_image == 1 && iteration == 0 {
                     image = Some(fixture.machine.image());
                 }
                 let elapsed = thread_cpu_time() - start;
-                let first = iteration * ENTRIES_PER_ITERATION;
-                let random_key =
-                    |position| KeyOrder::Random.key(mix64(first + position + 1) % key_count);
-                *shortest =
-                    (*shortest).min(elapsed + fixture.put_keys(ENTRIES_PER_ITERATION, random_key));
+                let first_position = iteration * ENTRIES_PER_ITERATION;
+                let random_key = |position| {
+                    KeyOrder::Random.key(mix64(first_position + position + 1) % key_count)
+                };
+                *min_time =
+                    (*min_time).min(elapsed + fixture.put_keys(ENTRIES_PER_ITERATION, random_key));
             }
             drop(image);
         }
     }
-    let [without_image, with_image] = shortest;
+    let [without_image, with_image] = min_times_by_mode;
     let longest = |times: &[Duration]| times.iter().max().copied().unwrap_or_default();
     let overhead: Vec<Duration> = with_image
         .iter()
@@ -225,7 +228,7 @@ fn main() {
     }
     let selected_order = KeyOrder::ALL.iter().find(|(name, _)| args.iter().any(|arg| arg == name));
     if let Some((name, order)) = selected_order {
-        return measure(name, *order, key_count);
+        return measure_key_order(name, *order, key_count);
     }
     println!("{key_count} keys of 16 bytes with values of {VALUE_BYTES} bytes");
     for (name, _) in KeyOrder::ALL {

@@ -41,12 +41,12 @@ fn open_log<D: Disk>(disk: D, path: &Path) -> RecoveredStorage<D> {
 /// The batches that fill a segment after the bootstrap entry.
 fn segment_blocks() -> Vec<Batch> {
     let mut builder = BatchBuilder::default();
-    let mut last = BootstrapEntry::ID.index;
+    let mut last_index = BootstrapEntry::ID.index;
     let mut next_block = || {
         while builder.bytes_len() < BLOCK_BYTES {
-            last = last.next();
-            let id = LogId::new(HARD_STATE.term, last);
-            let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(last.0) };
+            last_index = last_index.next();
+            let id = LogId::new(HARD_STATE.term, last_index);
+            let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(last_index.0) };
             builder.push(header, &[7; COMMAND_BYTES]);
         }
         builder.take().expect("the batch is not empty")
@@ -96,8 +96,10 @@ fn storage(criterion: &mut Criterion) {
     group.throughput(Throughput::Bytes(block_bytes * BLOCKS_PER_SEGMENT as u64));
     group.sample_size(10);
     group.bench_function("recover_64_mib", |bencher| {
-        let last = blocks[BLOCKS_PER_SEGMENT - 1].last().index;
-        bencher.iter(|| assert_eq!(open_log(RealDisk, directory.path()).initial_state.last, last));
+        let last_index = blocks[BLOCKS_PER_SEGMENT - 1].last().index;
+        bencher.iter(|| {
+            assert_eq!(open_log(RealDisk, directory.path()).initial_state.last, last_index)
+        });
     });
     group.finish();
 }

@@ -19,8 +19,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clients::{
-    CounterWorkload, NODES, assert_exactly_once, measure_stalls, print_header, print_percentiles,
-    verdict,
+    CounterWorkload, NODE_COUNT, assert_exactly_once, measure_stalls, print_header,
+    print_percentiles, verdict,
 };
 use processes::harness::Cluster;
 use raft_client::Client;
@@ -34,7 +34,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 const TRANSFER_PERIOD: Duration = Duration::from_millis(300);
 const FAILED_TRANSFER_PERIOD: Duration = Duration::from_millis(1500);
 
-const FAILED_TRANSFERS: usize = 10;
+const FAILED_TRANSFER_COUNT: usize = 10;
 
 /// The targets for the median and the maximum of a client's longest stall.
 const MEDIAN_TARGET: Duration = Duration::from_millis(50);
@@ -45,7 +45,7 @@ fn run_transfers(client: &mut Client, count: usize) -> Vec<(Instant, Duration)> 
     let mut timings = Vec::with_capacity(count);
     for _ in 0..count {
         let leader = client.status().ok().and_then(|status| status.leader);
-        let target = leader.and_then(|leader| NodeId::new(leader.number() % NODES + 1));
+        let target = leader.and_then(|leader| NodeId::new(leader.number() % NODE_COUNT + 1));
         let start = Instant::now();
         if let Err(error) = client.transfer_leadership(target) {
             println!("  a transfer has failed: {error}");
@@ -59,13 +59,13 @@ fn run_transfers(client: &mut Client, count: usize) -> Vec<(Instant, Duration)> 
 /// Tries to transfer leadership to a paused node. Returns the start time and duration of each
 /// attempt.
 fn run_failing_transfers(client: &mut Client, cluster: &mut Cluster) -> Vec<(Instant, Duration)> {
-    let mut timings = Vec::with_capacity(FAILED_TRANSFERS);
-    while timings.len() < FAILED_TRANSFERS {
+    let mut timings = Vec::with_capacity(FAILED_TRANSFER_COUNT);
+    while timings.len() < FAILED_TRANSFER_COUNT {
         // A write connects the client to the leader, so the following requests also go to the
         // leader.
         client.increment(b"before a failure", 1).expect("the write failed");
         let leader = client.status().ok().and_then(|status| status.leader);
-        let Some(target) = leader.and_then(|leader| NodeId::new(leader.number() % NODES + 1))
+        let Some(target) = leader.and_then(|leader| NodeId::new(leader.number() % NODE_COUNT + 1))
         else {
             continue;
         };
@@ -85,7 +85,7 @@ fn main() {
     let args: Vec<usize> = env::args().skip(1).filter_map(|arg| arg.parse().ok()).collect();
     let arg_or = |index: usize, default| args.get(index).copied().unwrap_or(default);
     let (client_count, transfer_count) = (arg_or(0, 16), arg_or(1, 50));
-    let mut cluster = processes::cluster(NODES, "");
+    let mut cluster = processes::new_cluster(NODE_COUNT, "");
     cluster.start_all();
     let mut operator = cluster.retrying_client();
     operator.increment(b"operator", 0).expect("the cluster failed to bootstrap");
@@ -99,14 +99,14 @@ fn main() {
             start
         })
         .collect();
-    let successful = run_transfers(&mut operator, transfer_count);
-    let failed = run_failing_transfers(&mut operator, &mut cluster);
+    let successful_transfers = run_transfers(&mut operator, transfer_count);
+    let failed_transfers = run_failing_transfers(&mut operator, &mut cluster);
     let end = Instant::now();
     let client_stats = workload.stop();
 
-    let completed: usize = client_stats.iter().map(|stats| stats.requests.len()).sum();
+    let increment_count: usize = client_stats.iter().map(|stats| stats.requests.len()).sum();
     println!(
-        "{client_count} clients, {completed} increments, {transfer_count} transfers; in \
+        "{client_count} clients, {increment_count} increments, {transfer_count} transfers; in \
          milliseconds:"
     );
     print_header();
@@ -117,20 +117,21 @@ fn main() {
         timings.iter().map(|(start, _)| *start).chain([end]).collect::<Vec<Instant>>()
     };
     let (gaps, max_latencies) =
-        measure_stalls(&client_stats, &period_bounds(&successful, failed[0].0));
+        measure_stalls(&client_stats, &period_bounds(&successful_transfers, failed_transfers[0].0));
     print_percentiles("transfer: longest gap between responses", gaps);
     let transfer_latency = print_percentiles("transfer: max latency per client", max_latencies);
     print_percentiles(
         "transfer: duration of the request",
-        successful.into_iter().map(|(_, duration)| duration).collect(),
+        successful_transfers.into_iter().map(|(_, duration)| duration).collect(),
     );
-    let (gaps, max_latencies) = measure_stalls(&client_stats, &period_bounds(&failed, end));
+    let (gaps, max_latencies) =
+        measure_stalls(&client_stats, &period_bounds(&failed_transfers, end));
     print_percentiles("failed: longest gap between responses", gaps);
     let failure_latency = print_percentiles("failed: max latency per client", max_latencies);
     let max_latency = failure_latency.max.max(transfer_latency.max);
     print_percentiles(
         "failed: duration of the request",
-        failed.into_iter().map(|(_, duration)| duration).collect(),
+        failed_transfers.into_iter().map(|(_, duration)| duration).collect(),
     );
     println!(
         "targets for the max latency per client: median {} ms {}, max 2 election timeouts ({} \

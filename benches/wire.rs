@@ -26,7 +26,7 @@ const COMMAND_BYTES: usize = 2 + 4 + 16 + 4 + 256;
 const FRAMES_PER_ITERATION: u64 = 64;
 
 /// Returns a message with as many entries as fit into one frame.
-fn full_frame() -> AppendEntries {
+fn frame_sized_append() -> AppendEntries {
     let mut builder = BatchBuilder::default();
     let mut index = Index(0);
     while builder.bytes_len() < 2 * MAX_BULK_FRAME_BYTES {
@@ -39,7 +39,7 @@ fn full_frame() -> AppendEntries {
     split_append(LogId::ORIGIN, Index(0), batch).next().expect("there is a first frame")
 }
 
-fn entries(append: &AppendEntries) -> Batch {
+fn clone_batch(append: &AppendEntries) -> Batch {
     append.batch.clone().expect("the message has entries")
 }
 
@@ -53,8 +53,8 @@ fn decode_all(reader: &mut FrameReader, mut stream: &[u8]) {
 }
 
 fn append(criterion: &mut Criterion) {
-    let append = full_frame();
-    let bytes = entries(&append).bytes();
+    let append = frame_sized_append();
+    let bytes = clone_batch(&append).bytes();
     let mut stream = BytesMut::new();
     encode_append_header(TERM, &append, &mut stream);
     stream.extend_from_slice(&bytes);
@@ -65,7 +65,7 @@ fn append(criterion: &mut Criterion) {
     group.bench_function("encode", |bencher| {
         bencher.iter(|| {
             encode_append_header(TERM, &append, &mut headers);
-            let queued: (Bytes, Bytes) = (headers.split().freeze(), entries(&append).bytes());
+            let queued: (Bytes, Bytes) = (headers.split().freeze(), clone_batch(&append).bytes());
             black_box(queued)
         });
     });

@@ -13,7 +13,7 @@ use std::thread;
 
 use raft_node::client::{Client, Endpoint, Options};
 
-const CLIENTS: i64 = 4;
+const CLIENT_COUNT: i64 = 4;
 const INCREMENTS_PER_CLIENT: i64 = 100;
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -24,19 +24,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut client = Client::new(options.clone());
     let before = client.increment(b"visits", 0)?.answer.value;
 
-    let threads: Vec<_> = (0..CLIENTS)
+    let threads: Vec<_> = (0..CLIENT_COUNT)
         .map(|client_id| {
             let options = options.clone();
             thread::spawn(move || run_client(options, client_id).map_err(|error| error.to_string()))
         })
         .collect();
-    for client in threads {
-        client.join().map_err(|_| "a client has panicked")??;
+    for handle in threads {
+        handle.join().map_err(|_| "a client has panicked")??;
     }
 
     let after = client.increment(b"visits", 0)?.answer.value;
     println!("{} new visits, {after} in total", after - before);
-    assert_eq!(after - before, CLIENTS * INCREMENTS_PER_CLIENT);
+    assert_eq!(after - before, CLIENT_COUNT * INCREMENTS_PER_CLIENT);
     Ok(())
 }
 

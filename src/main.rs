@@ -15,8 +15,8 @@ raft_ops::limit_huge_pages_at_start!();
 fn main() -> ExitCode {
     raft_ops::allocator::limit_arena_block_size(&ALLOCATOR);
     #[cfg(feature = "lua")]
-    if let Some(code) = raft_commands::lua::serve_if_child() {
-        return code;
+    if let Some(exit_code) = raft_commands::lua::serve_if_child() {
+        return exit_code;
     }
     raft_node::cli::run_as(raft_kv_server::KV_STORE, std::env::args_os())
 }

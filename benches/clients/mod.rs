@@ -10,34 +10,35 @@ use raft_client::{Client, ClientError};
 
 use crate::processes::harness::Cluster;
 
-pub(crate) const NODES: u16 = 3;
+pub(crate) const NODE_COUNT: u16 = 3;
 
 /// The measurements of a client.
 #[derive(Default)]
 pub(crate) struct ClientStats {
     /// The start and end time of each successful request.
     pub(crate) requests: Vec<(Instant, Instant)>,
-    rejected: u64,
-    unknown: u64,
+    rejected_count: u64,
+    unknown_outcome_count: u64,
 }
 
 /// Client threads that each increment their own counter until they are stopped.
 pub(crate) struct CounterWorkload {
-    stop: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<ClientStats>>,
 }
 
 impl CounterWorkload {
-    pub(crate) fn start(cluster: &Cluster, count: usize) -> CounterWorkload {
-        let stop = Arc::new(AtomicBool::default());
-        let spawn =
-            |client_id| spawn_client(cluster.retrying_client(), client_id, Arc::clone(&stop));
-        let threads = (0..count).map(spawn).collect();
-        CounterWorkload { stop, threads }
+    pub(crate) fn start(cluster: &Cluster, client_count: usize) -> CounterWorkload {
+        let should_stop = Arc::new(AtomicBool::default());
+        let spawn = |client_id| {
+            spawn_client(cluster.retrying_client(), client_id, Arc::clone(&should_stop))
+        };
+        let threads = (0..client_count).map(spawn).collect();
+        CounterWorkload { should_stop, threads }
     }
 
     pub(crate) fn stop(self) -> Vec<ClientStats> {
-        self.stop.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         let join =
             |thread: JoinHandle<ClientStats>| thread.join().expect("a client thread panicked");
         self.threads.into_iter().map(join).collect()
@@ -51,19 +52,19 @@ fn counter_key(client_id: usize) -> Vec<u8> {
 fn spawn_client(
     mut client: Client,
     client_id: usize,
-    stop: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
 ) -> JoinHandle<ClientStats> {
     thread::spawn(move || {
         client
             .open_session(format!("client {client_id}").as_bytes())
             .expect("failed to open a session");
         let (key, mut stats) = (counter_key(client_id), ClientStats::default());
-        while !stop.load(Ordering::Relaxed) {
+        while !should_stop.load(Ordering::Relaxed) {
             let sent_at = Instant::now();
             match client.increment(&key, 1) {
                 Ok(_) => stats.requests.push((sent_at, Instant::now())),
-                Err(ClientError::Refused(_)) => stats.rejected += 1,
-                Err(ClientError::Unknown(_)) => stats.unknown += 1,
+                Err(ClientError::Refused(_)) => stats.rejected_count += 1,
+                Err(ClientError::Unknown(_)) => stats.unknown_outcome_count += 1,
             }
         }
         stats
@@ -136,18 +137,21 @@ pub(crate) fn verdict(is_met: bool) -> &'static str {
 
 /// Asserts that every acknowledged increment took effect exactly once, and no rejected one did.
 pub(crate) fn assert_exactly_once(client: &mut Client, client_stats: &[ClientStats]) {
-    let (mut lost, mut duplicated, mut failed) = (0, 0, 0);
+    let (mut lost_count, mut duplicate_count, mut failed_count) = (0, 0, 0);
     for (client_id, stats) in client_stats.iter().enumerate() {
         let values = client.get(&[&counter_key(client_id)]).expect("the read failed").answer;
         let value = values.into_iter().next().flatten().map(|value| value.value);
         let text =
             String::from_utf8(value.unwrap_or_default()).expect("a counter is stored as text");
         let counter: u64 = text.parse().unwrap_or(0);
-        let acknowledged = stats.requests.len() as u64;
-        lost += acknowledged.saturating_sub(counter);
-        duplicated += counter.saturating_sub(acknowledged + stats.unknown);
-        failed += stats.unknown + stats.rejected;
+        let acked_count = stats.requests.len() as u64;
+        lost_count += acked_count.saturating_sub(counter);
+        duplicate_count += counter.saturating_sub(acked_count + stats.unknown_outcome_count);
+        failed_count += stats.unknown_outcome_count + stats.rejected_count;
     }
-    println!("lost {lost}, duplicated {duplicated}, rejected or with unknown outcome {failed}");
-    assert!(lost == 0 && duplicated == 0, "an increment wasn't applied exactly once");
+    println!(
+        "lost {lost_count}, duplicated {duplicate_count}, rejected or with unknown outcome \
+         {failed_count}"
+    );
+    assert!(lost_count == 0 && duplicate_count == 0, "an increment wasn't applied exactly once");
 }

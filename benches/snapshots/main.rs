@@ -50,7 +50,7 @@ fn print_report(name: &str, stats: &RunStats, time_per_entry: Duration) -> f64 {
          snapshots in {:.1} s",
         stats.writes_per_second(),
         stats.cpu_nanos_per_write(),
-        stats.snapshots,
+        stats.snapshot_count,
         stats.elapsed.as_secs_f64()
     );
     print_percentiles("iteration", &timing::cpu_time_percentiles(&stats.iterations));
@@ -64,22 +64,24 @@ fn print_report(name: &str, stats: &RunStats, time_per_entry: Duration) -> f64 {
 
 fn prefilled_node(data_dir: &Path, key_count: u64) -> BenchNode {
     let mut node = BenchNode::start_as_leader(&data_dir.join("1"));
-    let stats =
-        node.write_until(|index| index, |progress| progress.writes + WRITES_IN_FLIGHT >= key_count);
+    let stats = node.write_until(
+        |index| index,
+        |progress| progress.write_count + WRITES_IN_FLIGHT >= key_count,
+    );
     println!("{key_count} keys of 16 bytes with values of {VALUE_BYTES} bytes");
     println!("  filled at {:.0} writes/s", stats.writes_per_second());
     print_percentiles("iteration", &timing::cpu_time_percentiles(&stats.iterations));
     node
 }
 
-fn run_rounds(data_dir: &Path, key_count: u64, duration: Duration, rounds: u64) {
+fn run_rounds(data_dir: &Path, key_count: u64, duration: Duration, round_count: u64) {
     let mut node = prefilled_node(data_dir, key_count);
     let (mut max_overheads, mut throughput_percents) = (Vec::new(), Vec::new());
-    for _ in 0..rounds {
-        let baseline = node.overwrite(key_count, duration, false);
+    for _ in 0..round_count {
+        let baseline = node.overwrite_random_keys(key_count, duration, false);
         let time_per_entry = timing::time_per_entry(&baseline.iterations);
         let baseline_overhead = print_report("without", &baseline, time_per_entry);
-        let with_snapshots = node.overwrite(key_count, duration, true);
+        let with_snapshots = node.overwrite_random_keys(key_count, duration, true);
         max_overheads
             .push((print_report("with", &with_snapshots, time_per_entry), baseline_overhead));
         throughput_percents
@@ -90,13 +92,14 @@ fn run_rounds(data_dir: &Path, key_count: u64, duration: Duration, rounds: u64) 
             &timing::measure_host_jitter(median_iteration, duration),
         );
     }
-    let (with_snapshots, baseline): (Vec<f64>, Vec<f64>) = max_overheads.into_iter().unzip();
+    let (snapshot_overheads, baseline_overheads): (Vec<f64>, Vec<f64>) =
+        max_overheads.into_iter().unzip();
     println!(
         "median: {:.0} % of the throughput without snapshots; max overhead per iteration {:.2} \
          ms with snapshots, {:.2} ms without",
         median(throughput_percents),
-        median(with_snapshots),
-        median(baseline)
+        median(snapshot_overheads),
+        median(baseline_overheads)
     );
     node.stop();
 }

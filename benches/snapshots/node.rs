@@ -32,21 +32,21 @@ const MAX_WAIT: Duration = Duration::from_millis(500);
 /// The results of a measurement.
 #[derive(Default)]
 pub(crate) struct RunStats {
-    pub(crate) writes: u64,
+    pub(crate) write_count: u64,
     pub(crate) elapsed: Duration,
     pub(crate) iterations: Vec<Iteration>,
-    pub(crate) snapshots: u64,
+    pub(crate) snapshot_count: u64,
 }
 
 impl RunStats {
     pub(crate) fn writes_per_second(&self) -> f64 {
-        self.writes as f64 / self.elapsed.as_secs_f64()
+        self.write_count as f64 / self.elapsed.as_secs_f64()
     }
 
     /// Returns the event loop thread's CPU time per write, in nanoseconds.
     pub(crate) fn cpu_nanos_per_write(&self) -> f64 {
         let cpu_time: Duration = self.iterations.iter().map(|iteration| iteration.cpu_time).sum();
-        cpu_time.as_nanos() as f64 / self.writes as f64
+        cpu_time.as_nanos() as f64 / self.write_count as f64
     }
 }
 
@@ -93,22 +93,22 @@ impl BenchNode {
         let mut setup = setup(&recovered, raft_config(1), Time::ZERO, 1);
         setup.limits.request_timeout = Duration::from_secs(3600);
         let driver = Driver::new(setup, Time::ZERO);
-        let RecoveredStorage { mut writer, file_worker: mut files, .. } = recovered;
+        let RecoveredStorage { mut writer, mut file_worker, .. } = recovered;
         let (report_tx, report_rx) = channel();
         let (log_tx, log_thread) = spawn_worker(&report_tx, move |job| {
             let start = Instant::now();
             let report = writer.perform(job).expect("log I/O failed");
             DriverInput::LogDone { report, elapsed: start.elapsed() }
         });
-        let (files, file_thread) = spawn_worker(&report_tx, move |job| {
-            DriverInput::FileDone(files.perform(job).expect("file I/O failed"))
+        let (file_tx, file_thread) = spawn_worker(&report_tx, move |job| {
+            DriverInput::FileDone(file_worker.perform(job).expect("file I/O failed"))
         });
         let clients = [WRITE_CLIENT, SNAPSHOT_CLIENT].map(DriverInput::ClientConnected);
         let mut node = BenchNode {
             started_at: Instant::now(),
             driver,
             log_tx,
-            file_tx: files,
+            file_tx,
             threads: [log_thread, file_thread],
             report_rx,
             inputs: VecDeque::from(clients),
@@ -148,7 +148,7 @@ impl BenchNode {
     fn run_iteration(&mut self) -> Iteration {
         let mut reports = Vec::new();
         if self.inputs.is_empty() {
-            let timeout = self.driver.deadline().map(|timeout| timeout.since(self.now()));
+            let timeout = self.driver.deadline().map(|deadline| deadline.since(self.now()));
             match self.report_rx.recv_timeout(timeout.unwrap_or(MAX_WAIT)) {
                 Ok(report) => reports.push(report),
                 Err(RecvTimeoutError::Timeout) => {}
@@ -183,7 +183,7 @@ impl BenchNode {
                 _ => {}
             }
         }
-        let elapsed = thread_cpu_time() - start;
+        let cpu_time = thread_cpu_time() - start;
         write_replies.iter().for_each(|replies| self.count_replies(replies));
         if snapshot_saved {
             self.snapshots_saved += 1;
@@ -192,7 +192,7 @@ impl BenchNode {
             }
         }
         Iteration {
-            cpu_time: elapsed,
+            cpu_time,
             applied_entries: self.driver.state().applied().index.0 - applied_before.0,
         }
     }
@@ -237,9 +237,9 @@ impl BenchNode {
             }
             let iteration = self.run_iteration();
             stats.iterations.push(iteration);
-            stats.writes = self.writes_completed - initial_writes;
+            stats.write_count = self.writes_completed - initial_writes;
             stats.elapsed = start.elapsed();
-            stats.snapshots = self.snapshots_saved - initial_snapshots;
+            stats.snapshot_count = self.snapshots_saved - initial_snapshots;
             is_draining = is_draining || should_stop(&stats);
         }
         stats
@@ -247,7 +247,7 @@ impl BenchNode {
 
     /// Overwrites random keys for `duration`. With snapshots, continues until at least one has
     /// finished.
-    pub(crate) fn overwrite(
+    pub(crate) fn overwrite_random_keys(
         &mut self,
         key_count: u64,
         duration: Duration,
@@ -260,7 +260,7 @@ impl BenchNode {
         let min_snapshots = u64::from(with_snapshots);
         let random_key = |index: u64| mix64(index + 1) % key_count;
         let stats = self.write_until(random_key, |progress| {
-            progress.elapsed >= duration && progress.snapshots >= min_snapshots
+            progress.elapsed >= duration && progress.snapshot_count >= min_snapshots
         });
         if with_snapshots {
             self.repeat_snapshots = false;

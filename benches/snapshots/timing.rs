@@ -70,18 +70,18 @@ pub(crate) fn thread_cpu_time() -> Duration {
 /// Repeats a fixed computation that takes about `sample_time`, for a total of `duration`. Any
 /// variation between the samples is caused by the host.
 pub(crate) fn measure_host_jitter(sample_time: Duration, duration: Duration) -> Percentiles {
-    let compute = |steps: u64| {
+    let time_steps = |step_count: u64| {
         let start = thread_cpu_time();
-        black_box((0..steps).fold(1, |value: u64, step| mix64(value ^ step)));
+        black_box((0..step_count).fold(1, |value: u64, step| mix64(value ^ step)));
         thread_cpu_time() - start
     };
-    let trials = (0..9).map(|_| compute(100_000)).collect();
-    let step = Percentiles::from_samples(trials).median.as_secs_f64() / 1e5;
-    let steps = (sample_time.as_secs_f64() / step) as u64;
+    let trials = (0..9).map(|_| time_steps(100_000)).collect();
+    let secs_per_step = Percentiles::from_samples(trials).median.as_secs_f64() / 1e5;
+    let step_count = (sample_time.as_secs_f64() / secs_per_step) as u64;
     let start = Instant::now();
     let mut samples = Vec::new();
     while start.elapsed() < duration {
-        samples.push(compute(steps));
+        samples.push(time_steps(step_count));
     }
     Percentiles::from_samples(samples)
 }

@@ -13,9 +13,9 @@ use rusqlite::{Connection, ErrorCode, MAIN_DB};
 
 use super::{checksum, sql};
 
-const DATABASE: &str = "db.sqlite";
-const INCOMING: &str = "incoming.sqlite";
-const OUTGOING: &str = "outgoing.sqlite";
+const DB_FILE: &str = "db.sqlite";
+const INCOMING_FILE: &str = "incoming.sqlite";
+const OUTGOING_FILE: &str = "outgoing.sqlite";
 const CHUNK_BYTES: u64 = 1 << 20;
 const MAX_QUERY_TIME: Duration = Duration::from_secs(3);
 const STEPS_PER_CHECK: i32 = 1000;
@@ -32,7 +32,7 @@ pub(crate) struct Sqlite {
 impl Sqlite {
     pub(crate) fn open(directory: &Path) -> Result<Sqlite, Error> {
         fs::create_dir_all(directory)?;
-        let db = sql::connect(&directory.join(DATABASE)).map_err(mark_corruption)?;
+        let db = sql::connect(&directory.join(DB_FILE)).map_err(mark_corruption)?;
         checksum::install(&db).map_err(mark_corruption)?;
         Ok(Sqlite { directory: directory.to_owned(), db })
     }
@@ -112,8 +112,8 @@ impl Machine for Sqlite {
     }
 
     fn disk_bytes(&mut self) -> Result<u64, Error> {
-        let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
-        let bytes: i64 = self.db.query_row(size, [], |row| row.get(0))?;
+        let size_sql = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+        let bytes: i64 = self.db.query_row(size_sql, [], |row| row.get(0))?;
         Ok(bytes.try_into()?)
     }
 
@@ -126,9 +126,9 @@ impl Machine for Sqlite {
         // A passive checkpoint syncs the commits without waiting for readers.
         self.db.execute_batch("PRAGMA wal_checkpoint(PASSIVE)")?;
         // This read transaction pins the current state while later commands are applied.
-        let reader = Connection::open(self.directory.join(DATABASE))?;
+        let reader = Connection::open(self.directory.join(DB_FILE))?;
         reader.execute_batch("BEGIN; SELECT count(*) FROM raft_checksum")?;
-        let path = self.directory.join(OUTGOING);
+        let path = self.directory.join(OUTGOING_FILE);
         // Copy lazily in the iterator, which doesn't block commands.
         let copy = LazyCell::new(move || verified_copy(&reader, &path));
         let next_chunk = move || {
@@ -144,20 +144,20 @@ impl Machine for Sqlite {
         // Closing the database discards its open batch.
         self.db = Connection::open_in_memory()?;
         // The database still opens after a crash here: SQLite ignores the WAL of a missing file.
-        fs::remove_file(self.directory.join(DATABASE))?;
+        fs::remove_file(self.directory.join(DB_FILE))?;
         fs::remove_dir_all(&self.directory)?;
         *self = Sqlite::open(&self.directory)?;
         Ok(())
     }
 
     fn restore(&mut self, _: &Context<'_>, chunk: &[u8]) -> Result<(), Error> {
-        let path = self.directory.join(INCOMING);
+        let path = self.directory.join(INCOMING_FILE);
         let mut file = File::options().create(true).append(true).open(path)?;
         Ok(file.write_all(chunk)?)
     }
 
     fn restored(&mut self) -> Result<(), Error> {
-        let incoming = self.directory.join(INCOMING);
+        let incoming = self.directory.join(INCOMING_FILE);
         // Discard the bookmark of the node that wrote the snapshot.
         Connection::open(&incoming)?.execute_batch("DELETE FROM raft_bookmark")?;
         self.db.restore(MAIN_DB, &incoming, NO_PROGRESS)?;

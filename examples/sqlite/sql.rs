@@ -64,9 +64,9 @@ fn authorize(context: AuthContext<'_>, is_command: bool) -> Authorization {
 
 fn query_rows(db: &Connection, sql: &str, parameters: &[String]) -> Result<Vec<Vec<Value>>> {
     let mut statement = db.prepare(sql)?;
-    let columns = statement.column_count();
+    let column_count = statement.column_count();
     let rows = statement.query_map(params_from_iter(parameters), |row| {
-        (0..columns).map(|column| row.get_ref(column).map(to_json)).collect()
+        (0..column_count).map(|column| row.get_ref(column).map(to_json)).collect()
     })?;
     rows.collect()
 }

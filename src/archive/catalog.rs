@@ -21,7 +21,7 @@ pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
 /// A listing isn't atomic, so it may miss both a merged file and its originals. A hole is only real
 /// if the next listing has it too.
-const MAX_LISTINGS: usize = 4;
+const MAX_LISTING_ATTEMPTS: usize = 4;
 
 /// The files of one timeline. Each list of names is sorted by log index.
 #[derive(Default, Debug)]
@@ -54,7 +54,7 @@ impl Catalog {
     pub fn read(target: &ArchiveTarget) -> Result<Catalog, ArchiveError> {
         let mut paths = BTreeSet::new();
         let mut catalog = Catalog::default();
-        for _ in 0..MAX_LISTINGS {
+        for _ in 0..MAX_LISTING_ATTEMPTS {
             let known_holes = catalog.holes();
             paths.extend(target.list_all_paths()?);
             catalog = Catalog::from_names(
@@ -72,8 +72,8 @@ impl Catalog {
 
     pub fn from_names(mut names: Vec<FileName>) -> Catalog {
         let cluster_hash = dominant_cluster(&names);
-        let foreign_paths = names.extract_if(.., |name| Some(name.cluster_hash) != cluster_hash);
-        let foreign_paths = foreign_paths.map(|name| name.path()).collect();
+        let foreign_names = names.extract_if(.., |name| Some(name.cluster_hash) != cluster_hash);
+        let foreign_paths = foreign_names.map(|name| name.path()).collect();
         let horizons = names.iter().filter(|name| name.kind == FileKind::Horizon);
         let horizon = horizons.map(|name| name.last.index).max().unwrap_or_default();
         names.sort_by_key(FileName::sort_key);
@@ -81,15 +81,16 @@ impl Catalog {
         let with_kind = |kind| names.iter().copied().filter(move |name| name.kind == kind);
         let full_backups: Vec<FileName> = with_kind(FileKind::FullBackup).collect();
         // A mirror may still have expired files.
-        let first = full_backups.first().map_or(horizon, |oldest| oldest.last.index.min(horizon));
-        let is_needed = |name: &FileName| name.last.index >= first;
-        let newest = full_backups.last().map(|backup| backup.last.index);
+        let first_needed_index =
+            full_backups.first().map_or(horizon, |oldest| oldest.last.index.min(horizon));
+        let is_needed = |name: &FileName| name.last.index >= first_needed_index;
+        let newest_backup_index = full_backups.last().map(|backup| backup.last.index);
         Catalog {
             horizon,
             logs: with_kind(FileKind::Log).filter(is_needed).collect(),
             gaps: with_kind(FileKind::Gap).filter(is_needed).collect(),
             overdue_marker: with_kind(FileKind::Overdue)
-                .find(|marker| Some(marker.last.index) >= newest),
+                .find(|marker| Some(marker.last.index) >= newest_backup_index),
             full_backups,
             foreign_paths,
             unknown_paths: Vec::new(),
@@ -102,15 +103,15 @@ impl Catalog {
         else {
             return;
         };
-        let first = backup.last.index;
-        self.horizon = self.horizon.max(first);
+        let first_needed_index = backup.last.index;
+        self.horizon = self.horizon.max(first_needed_index);
         for names in [&mut self.full_backups, &mut self.logs, &mut self.gaps] {
-            names.retain(|name| name.last.index >= first);
+            names.retain(|name| name.last.index >= first_needed_index);
         }
     }
 
     /// Returns the recovery windows, oldest first.
-    pub fn windows(&self) -> Vec<RecoveryWindow> {
+    pub fn recovery_windows(&self) -> Vec<RecoveryWindow> {
         let mut windows: Vec<RecoveryWindow> = Vec::new();
         for backup in &self.full_backups {
             if windows.last().is_none_or(|window| window.last_file.last.index < backup.last.index) {
@@ -150,12 +151,12 @@ impl Catalog {
 
     /// Detects whether the clock was set back across `time`. If so, returns the entry at which
     /// `time` was first reached, and a later entry whose timestamp is before `time`.
-    pub fn find_ambiguity(&self, time: WallTime) -> Option<(Index, Index)> {
+    pub fn find_time_ambiguity(&self, time: WallTime) -> Option<(Index, Index)> {
         let later_logs = self.logs.iter().filter(|log| log.timestamp.wall >= time);
-        let first = later_logs.map(|log| log.last.index).min()?;
+        let reached_index = later_logs.map(|log| log.last.index).min()?;
         let is_earlier = |log: &&FileName| time.since(log.timestamp.wall) > MAX_CLOCK_SKEW;
-        let second = self.logs.iter().rfind(is_earlier)?.last.index;
-        (second > first).then_some((first, second))
+        let repeated_index = self.logs.iter().rfind(is_earlier)?.last.index;
+        (repeated_index > reached_index).then_some((reached_index, repeated_index))
     }
 
     /// Returns the ranges of entries that were archived but are no longer in any file, each as its
@@ -164,18 +165,18 @@ impl Catalog {
         let mut files: Vec<&FileName> = self.logs.iter().chain(&self.gaps).collect();
         // A full backup is only stored after the entries up to it, so the newest one reveals a
         // missing log tail.
-        let last_logged = files.iter().map(|name| name.last.index).max();
+        let last_logged_index = files.iter().map(|name| name.last.index).max();
         files.extend(
-            self.full_backups.last().filter(|backup| Some(backup.last.index) > last_logged),
+            self.full_backups.last().filter(|backup| Some(backup.last.index) > last_logged_index),
         );
         files.sort_by_key(|name| name.after);
         let mut holes: Vec<(Index, FileName)> = Vec::new();
-        let mut covered = self.horizon;
+        let mut covered_index = self.horizon;
         for file in files {
-            if file.after > covered {
-                holes.push((covered.next(), *file));
+            if file.after > covered_index {
+                holes.push((covered_index.next(), *file));
             }
-            covered = covered.max(file.last.index);
+            covered_index = covered_index.max(file.last.index);
         }
         holes
     }
@@ -206,7 +207,7 @@ mod tests {
 
     fn window_ranges(catalog: &Catalog) -> Vec<(u64, u64)> {
         catalog
-            .windows()
+            .recovery_windows()
             .iter()
             .map(|window| (window.first_index.0, window.last_file.last.index.0))
             .collect()
@@ -268,10 +269,10 @@ mod tests {
         let log =
             |(after, second): (u64, u64)| FileName::example(Log, after, after + 1, second * 1000);
         let stepped = Catalog::from_names((0..).zip(seconds).map(log).collect());
-        assert_eq!(stepped.find_ambiguity(WallTime(20_000)), None);
-        assert_eq!(stepped.find_ambiguity(WallTime(60_000)), Some((Index(3), Index(5))));
+        assert_eq!(stepped.find_time_ambiguity(WallTime(20_000)), None);
+        assert_eq!(stepped.find_time_ambiguity(WallTime(60_000)), Some((Index(3), Index(5))));
         assert_eq!(
-            stepped.find_ambiguity(WallTime(100_000)),
+            stepped.find_time_ambiguity(WallTime(100_000)),
             None,
             "one second is within the allowed skew"
         );

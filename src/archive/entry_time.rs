@@ -16,7 +16,7 @@ use super::log_file::LogFile;
 use super::timestamp::{DualTimestamp, WallTime, log_time_ms};
 
 /// Slightly more than the precision of the wall-clock times in the log.
-const TOLERANCE: Duration = Duration::from_millis(300);
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(300);
 
 /// Resolves the wall-clock times of entries. Files must be processed in order, each between calls
 /// to [`EntryTimeResolver::start_file`] and [`EntryTimeResolver::finish_file`].
@@ -39,7 +39,7 @@ pub struct TimeBounds {
 
 impl EntryTimeResolver {
     pub fn start_file(&mut self, file: &LogFile) {
-        self.anchor = self.anchor.or(file.previous.map(|previous| previous.timestamp));
+        self.anchor = self.anchor.or(file.previous_file.map(|previous| previous.timestamp));
         // A clock offset appears in the log after the first entry that it applies to, so scan the
         // whole file first.
         file.iter().for_each(|entry| self.leader_clock.observe(&entry));
@@ -49,17 +49,17 @@ impl EntryTimeResolver {
         let latest = file.name.timestamp.at_log_time(entry.time()).wall;
         let earliest = self.anchor.map_or(latest, |anchor| anchor.at_log_time(entry.time()).wall);
         let exact = |time| TimeBounds { earliest: time, latest: time };
-        if latest.since(earliest) <= TOLERANCE {
+        if latest.since(earliest) <= CLOCK_TOLERANCE {
             return exact(latest);
         }
-        let recorded = self.leader_clock.unix_nanos(entry.header()).map(WallTime::from_nanos);
+        let leader_time = self.leader_clock.unix_nanos(entry.header()).map(WallTime::from_nanos);
         // A time outside the bounds means that the two clocks disagree.
         let is_plausible = |candidate: &WallTime| {
-            candidate.since(latest).max(earliest.since(*candidate)) <= TOLERANCE
+            candidate.since(latest).max(earliest.since(*candidate)) <= CLOCK_TOLERANCE
         };
-        match recorded.filter(is_plausible) {
-            Some(recorded) if latest.since(recorded) <= TOLERANCE => exact(latest),
-            Some(recorded) => exact(recorded),
+        match leader_time.filter(is_plausible) {
+            Some(leader_time) if latest.since(leader_time) <= CLOCK_TOLERANCE => exact(latest),
+            Some(leader_time) => exact(leader_time),
             None => TimeBounds { earliest, latest },
         }
     }
@@ -84,5 +84,5 @@ impl EntryTimeResolver {
 /// Whether log time stopped at some point between the timestamps of two files.
 pub fn crosses_outage(earlier: &FileName, later: &FileName) -> bool {
     let expected = earlier.timestamp.at_log_time(later.timestamp.log_time());
-    later.timestamp.wall.since(expected.wall) > TOLERANCE
+    later.timestamp.wall.since(expected.wall) > CLOCK_TOLERANCE
 }

@@ -12,7 +12,7 @@ use super::timestamp::{RestorePoint, WallTime};
 
 /// The result of reading one file. The outer error aborts the operation; the inner error only
 /// affects that file.
-pub type CheckedResult<T> = Result<Result<T, FileError>, ArchiveError>;
+pub type FileReadResult<T> = Result<Result<T, FileError>, ArchiveError>;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -51,7 +51,7 @@ pub enum ArchiveError {
     Unrestorable {
         point: RestorePoint,
         file_errors: Vec<FileError>,
-        reached: Option<(Index, WallTime)>,
+        last_restorable: Option<(Index, WallTime)>,
     },
 }
 
@@ -130,9 +130,10 @@ impl FileError {
     }
 
     /// Creates the error for one of the catalog's [holes](super::Catalog::holes).
-    pub fn hole(first: Index, next: &FileName) -> FileError {
-        let message = format!("entries {first} to {} are missing before it", next.after);
-        FileError::new(FileErrorKind::Missing, next, message)
+    pub fn hole(first_missing: Index, next_file: &FileName) -> FileError {
+        let message =
+            format!("entries {first_missing} to {} are missing before it", next_file.after);
+        FileError::new(FileErrorKind::Missing, next_file, message)
     }
 }
 

@@ -71,43 +71,46 @@ impl EntryFingerprint {
 
 impl FileTag {
     const VALUE_MASK: u32 = 0x000f_ffff;
-    const SMALL: u32 = 0xa210_0000;
-    const STANDALONE: u32 = 0xa220_0000;
-    const MERGED: u32 = 0xa230_0000;
+    const CLASS_SMALL: u32 = 0xa210_0000;
+    const CLASS_STANDALONE: u32 = 0xa220_0000;
+    const CLASS_MERGED: u32 = 0xa230_0000;
 
     pub(super) const NONE: FileTag = FileTag(0);
 
     /// The tag of a log file that is worth merging.
-    pub(super) fn small(last: Option<EntryFingerprint>) -> FileTag {
-        last.map_or(FileTag::NONE, |EntryFingerprint(value)| FileTag(FileTag::SMALL | value))
+    pub(super) fn small(fingerprint: Option<EntryFingerprint>) -> FileTag {
+        fingerprint
+            .map_or(FileTag::NONE, |EntryFingerprint(value)| FileTag(FileTag::CLASS_SMALL | value))
     }
 
     /// The tag of a file that is never merged.
-    pub(super) fn standalone(last: Option<EntryFingerprint>) -> FileTag {
-        last.map_or(FileTag::NONE, |EntryFingerprint(value)| FileTag(FileTag::STANDALONE | value))
+    pub(super) fn standalone(fingerprint: Option<EntryFingerprint>) -> FileTag {
+        fingerprint.map_or(FileTag::NONE, |EntryFingerprint(value)| {
+            FileTag(FileTag::CLASS_STANDALONE | value)
+        })
     }
 
     /// The tag of a merged file. It depends on the inputs, so two archivers only overwrite each
     /// other's file with identical content.
     pub(super) fn merged(paths: &[u8]) -> FileTag {
-        FileTag(FileTag::MERGED | crc32fast::hash(paths) & FileTag::VALUE_MASK)
+        FileTag(FileTag::CLASS_MERGED | crc32fast::hash(paths) & FileTag::VALUE_MASK)
     }
 
     /// Returns the fingerprint of the file's last entry, if the tag has one.
     pub(super) fn fingerprint(self) -> Option<EntryFingerprint> {
-        let has_fingerprint = self.is_small() || self.class() == FileTag::STANDALONE;
+        let has_fingerprint = self.is_small() || self.class() == FileTag::CLASS_STANDALONE;
         has_fingerprint.then_some(EntryFingerprint(self.0 & FileTag::VALUE_MASK))
     }
 
     pub(super) const fn is_small(self) -> bool {
-        self.class() == FileTag::SMALL
+        self.class() == FileTag::CLASS_SMALL
     }
 
     pub const fn is_merged(self) -> bool {
-        self.class() == FileTag::MERGED
+        self.class() == FileTag::CLASS_MERGED
     }
 
-    pub(super) fn is_random(self) -> bool {
+    pub(super) fn is_unclassified(self) -> bool {
         self.fingerprint().is_none() && !self.is_merged()
     }
 
@@ -190,12 +193,16 @@ impl FileName {
             None
         };
         let [after, index, term, wall, log_ms, cluster_hash, tag] = fields[..] else { return None };
-        let number = |text: &str| text.parse::<u64>().ok().filter(|number| *number <= MAX_COUNTER);
+        let parse_number =
+            |text: &str| text.parse::<u64>().ok().filter(|number| *number <= MAX_COUNTER);
         let name = FileName {
             kind: FileKind::ALL.into_iter().find(|kind| kind.extension() == extension)?,
-            after: Index(number(after)?),
-            last: LogId::new(Term(number(term)?), Index(number(index)?)),
-            timestamp: DualTimestamp { wall: WallTime(number(wall)?), log_ms: number(log_ms)? },
+            after: Index(parse_number(after)?),
+            last: LogId::new(Term(parse_number(term)?), Index(parse_number(index)?)),
+            timestamp: DualTimestamp {
+                wall: WallTime(parse_number(wall)?),
+                log_ms: parse_number(log_ms)?,
+            },
             cluster_hash: ClusterHash(u64::from_str_radix(cluster_hash, 16).ok()?),
             tag: FileTag(u32::from_str_radix(tag, 16).ok()?),
             key_set,
@@ -251,18 +258,26 @@ impl FileName {
 mod tests {
     use super::*;
 
-    const PATH: &str = "log/2026-12-27T00/0000000000000000040-52-2-1798329600000-1798329600000-\
+    const EXAMPLE_PATH: &str = "log/2026-12-27T00/0000000000000000040-52-2-1798329600000-1798329600000-\
                         0000000000000abc-00000007.log";
 
     #[test]
     fn name_has_exactly_one_valid_path() {
         let name = FileName::example(FileKind::Log, 40, 52, 1_798_329_600_000);
-        assert_eq!(name.path(), PATH);
-        assert_eq!(FileName::parse(PATH), Some(name));
-        for offset in 0..PATH.len() {
+        assert_eq!(name.path(), EXAMPLE_PATH);
+        assert_eq!(FileName::parse(EXAMPLE_PATH), Some(name));
+        for offset in 0..EXAMPLE_PATH.len() {
             for replacement in ["", "0", "-", "+", ".", "/", "\u{e9}", "99999", ".age.age"] {
-                let mutated = format!("{}{replacement}{}", &PATH[..offset], &PATH[offset + 1..]);
-                assert_eq!(FileName::parse(&mutated) == Some(name), mutated == PATH, "{mutated}");
+                let mutated = format!(
+                    "{}{replacement}{}",
+                    &EXAMPLE_PATH[..offset],
+                    &EXAMPLE_PATH[offset + 1..]
+                );
+                assert_eq!(
+                    FileName::parse(&mutated) == Some(name),
+                    mutated == EXAMPLE_PATH,
+                    "{mutated}"
+                );
             }
         }
     }

@@ -28,7 +28,7 @@ mod timestamp;
 
 pub use self::catalog::{Catalog, RecoveryWindow};
 pub use self::entry_time::{EntryTimeResolver, crosses_outage};
-pub use self::error::{ArchiveError, CheckedResult, FileError, FileErrorKind};
+pub use self::error::{ArchiveError, FileError, FileErrorKind, FileReadResult};
 pub use self::file_name::{ClusterHash, FULL_BACKUP_DIR, FileKind, FileName, KeySetId};
 pub use self::log_file::LogFile;
 pub use self::reader::{Decrypt, LogFileReader};

@@ -25,7 +25,7 @@ pub struct LogFile {
     pub name: FileName,
     /// The previous file and the newest full backup, as the writer knew them. They allow a missing
     /// file to be reported by name.
-    pub previous: Option<FileName>,
+    pub previous_file: Option<FileName>,
     pub full_backup: Option<FileName>,
     /// The state hash that the leader recorded at one of this file's entries.
     pub checkpoint: Option<CheckpointReport>,
@@ -56,7 +56,7 @@ pub(super) enum LogFileError {
 impl LogFile {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = encode_header(VERSION_ENTRIES);
-        for name in [Some(self.name), self.previous, self.full_backup] {
+        for name in [Some(self.name), self.previous_file, self.full_backup] {
             let path = name.as_ref().map(FileName::path).unwrap_or_default();
             out.put_short_bytes(path.as_bytes());
         }
@@ -71,13 +71,13 @@ impl LogFile {
     pub(super) fn decode(bytes: &Bytes) -> Result<LogFile, LogFileError> {
         let mut reader = open_body(bytes, VERSION_ENTRIES)?;
         let name = read_required_name(&mut reader)?;
-        let previous = read_name(&mut reader)?;
+        let previous_file = read_name(&mut reader)?;
         let full_backup = read_name(&mut reader)?;
         let index = Index(reader.u64("index of the checkpoint")?);
         let hash = reader.u128("state hash")?;
         let checkpoint = (index > Index::ZERO).then_some(CheckpointReport { index, hash });
         let entries = read_entries(&name, bytes.slice_ref(reader.rest()))?;
-        Ok(LogFile { name, previous, full_backup, checkpoint, entries })
+        Ok(LogFile { name, previous_file, full_backup, checkpoint, entries })
     }
 
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
@@ -90,7 +90,7 @@ impl LogFile {
         // doesn't match its last entry.
         let is_genuine =
             self.name.tag.fingerprint()? == self.fingerprint_at(self.name.last.index)?;
-        self.previous?.tag.fingerprint().filter(|_| is_genuine)
+        self.previous_file?.tag.fingerprint().filter(|_| is_genuine)
     }
 
     pub(super) fn fingerprint_at(&self, index: Index) -> Option<EntryFingerprint> {
@@ -188,7 +188,8 @@ mod tests {
             .push(EntryHeader { kind: EntryKind::COMMAND, id: name.last, time: LogTime(1) }, b"x");
         let full_backup = Some(FileName::example(FileKind::FullBackup, 3, 3, 900));
         let checkpoint = Some(CheckpointReport { index: Index(5), hash: 77 });
-        LogFile { name, previous: None, full_backup, checkpoint, entries: entries.take() }.encode()
+        LogFile { name, previous_file: None, full_backup, checkpoint, entries: entries.take() }
+            .encode()
     }
 
     fn with_new_checksum(mut bytes: Vec<u8>) -> Bytes {

@@ -6,7 +6,7 @@ use std::mem;
 use bytes::Bytes;
 use raft_model::Index;
 
-use super::error::{ArchiveError, CheckedResult, FileError, FileErrorKind};
+use super::error::{ArchiveError, FileError, FileErrorKind, FileReadResult};
 use super::file_name::{FileName, hour_directory};
 use super::log_file::{LogFile, LogFileError, MergedFile};
 use super::target::{ArchiveTarget, PARALLEL_REQUESTS};
@@ -17,7 +17,7 @@ const LARGE_FILE_WEIGHT: usize = 4;
 
 /// Decrypts archive files with the private keys.
 pub trait Decrypt: Sync {
-    fn decrypt(&self, name: &FileName, content: Bytes) -> CheckedResult<Bytes>;
+    fn decrypt(&self, name: &FileName, content: Bytes) -> FileReadResult<Bytes>;
 }
 
 type DecodedFile = (FileName, Result<LogFile, FileError>);
@@ -26,7 +26,7 @@ type DecodedFile = (FileName, Result<LogFile, FileError>);
 pub struct LogFileReader<'a> {
     target: &'a ArchiveTarget,
     decryptor: &'a dyn Decrypt,
-    unread: &'a [FileName],
+    unread_names: &'a [FileName],
     prefetched: VecDeque<DecodedFile>,
     /// Files that were merged after the listing, by path. Caches the contents of the last such
     /// merged file.
@@ -42,34 +42,36 @@ impl<'a> LogFileReader<'a> {
         LogFileReader {
             target,
             decryptor,
-            unread: names,
+            unread_names: names,
             prefetched: VecDeque::new(),
             merged_cache: BTreeMap::new(),
         }
     }
 
-    pub const fn unread_files(&self) -> usize {
-        self.unread.len()
+    pub const fn unread_file_count(&self) -> usize {
+        self.unread_names.len()
     }
 
-    /// Returns the next original file. May skip files that have no entry after `needed`.
+    /// Returns the next original file. May skip files that have no entry after `start_index`.
     pub fn next_from(
         &mut self,
-        needed: Index,
+        start_index: Index,
     ) -> Result<Option<Result<LogFile, FileError>>, ArchiveError> {
         loop {
-            let next_after = self.prefetched.front().map(|(name, _)| name.after);
+            let prefetched_after = self.prefetched.front().map(|(name, _)| name.after);
             let can_skip = |name: &&FileName| {
-                let is_consumed =
-                    next_after.is_some() && name.has_entries() && name.last.index == needed;
-                name.last.index < needed || is_consumed
+                let is_consumed = prefetched_after.is_some()
+                    && name.has_entries()
+                    && name.last.index == start_index;
+                name.last.index < start_index || is_consumed
             };
-            let skip_count = self.unread.iter().take_while(can_skip).count();
-            self.unread = &self.unread[skip_count..];
+            let skip_count = self.unread_names.iter().take_while(can_skip).count();
+            self.unread_names = &self.unread_names[skip_count..];
             // An unread file may belong between two originals of a merged one.
-            let comes_first =
-                |name: &FileName| next_after.is_none_or(|next_after| name.after < next_after);
-            if !self.unread.first().is_some_and(comes_first) {
+            let comes_first = |name: &FileName| {
+                prefetched_after.is_none_or(|prefetched_after| name.after < prefetched_after)
+            };
+            if !self.unread_names.first().is_some_and(comes_first) {
                 return Ok(self.prefetched.pop_front().map(|(_, original)| original));
             }
             self.read_ahead()?;
@@ -77,7 +79,7 @@ impl<'a> LogFileReader<'a> {
     }
 
     fn read_ahead(&mut self) -> Result<(), ArchiveError> {
-        let names = take_read_batch(&mut self.unread);
+        let names = take_read_batch(&mut self.unread_names);
         let read = |name: &FileName| {
             let content = self.target.read(name)?;
             content.map(|content| self.unpack(name, content)).transpose()
@@ -110,7 +112,7 @@ impl<'a> LogFileReader<'a> {
         merged.originals.into_iter().map(decode).collect()
     }
 
-    fn decode(&self, name: &FileName, content: Bytes) -> CheckedResult<LogFile> {
+    fn decode(&self, name: &FileName, content: Bytes) -> FileReadResult<LogFile> {
         let plaintext =
             if name.is_encrypted() { self.decryptor.decrypt(name, content)? } else { Ok(content) };
         match plaintext {
@@ -121,7 +123,7 @@ impl<'a> LogFileReader<'a> {
 
     /// Looks for a file that was listed but no longer exists. An archiver may have merged it in the
     /// meantime.
-    fn find_in_merged(&mut self, name: &FileName) -> CheckedResult<LogFile> {
+    fn find_in_merged(&mut self, name: &FileName) -> FileReadResult<LogFile> {
         let path = name.path();
         if !self.merged_cache.contains_key(&path) {
             let names = self.target.list_files(&hour_directory(name.timestamp.wall))?;
@@ -157,11 +159,11 @@ pub(super) fn take_read_batch<'a>(names: &mut &'a [FileName]) -> &'a [FileName] 
     batch
 }
 
-pub(super) fn decode_plaintext(name: &FileName, content: &Bytes) -> CheckedResult<LogFile> {
+pub(super) fn decode_plaintext(name: &FileName, content: &Bytes) -> FileReadResult<LogFile> {
     verify_decoded(name, LogFile::decode(content), |file| file.name)
 }
 
-fn decode_merged(name: &FileName, content: &Bytes) -> CheckedResult<MergedFile> {
+fn decode_merged(name: &FileName, content: &Bytes) -> FileReadResult<MergedFile> {
     verify_decoded(name, MergedFile::decode(content), |file| file.name)
 }
 
@@ -170,7 +172,7 @@ fn verify_decoded<T>(
     name: &FileName,
     decoded: Result<T, LogFileError>,
     stored_name: fn(&T) -> FileName,
-) -> CheckedResult<T> {
+) -> FileReadResult<T> {
     Ok(match decoded {
         Ok(file) if stored_name(&file) == *name => Ok(file),
         Ok(file) if stored_name(&file).cluster_hash != name.cluster_hash => {

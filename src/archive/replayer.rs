@@ -2,7 +2,7 @@
 
 use raft_model::{Batch, Index};
 
-use super::error::{ArchiveError, CheckedResult, FileError, FileErrorKind};
+use super::error::{ArchiveError, FileError, FileErrorKind, FileReadResult};
 use super::file_name::{EntryFingerprint, FileName};
 use super::log_file::LogFile;
 use super::target::ArchiveTarget;
@@ -10,7 +10,7 @@ use super::target::ArchiveTarget;
 /// A state machine into which an archive can be replayed.
 pub trait Replayable {
     /// Reads and verifies a full backup. The state is only replaced if the backup is valid.
-    fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> CheckedResult<()>;
+    fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> FileReadResult<()>;
 
     /// Applies `entries`, which come from `file`.
     fn apply(&mut self, entries: Batch, file: &FileName) -> Result<(), ArchiveError>;
@@ -23,11 +23,11 @@ pub struct Replayer<M> {
     /// The last applied entry. `None` if there is no trustworthy state.
     pub applied_index: Option<Index>,
     /// The fingerprint of the last applied entry. `None` right after loading a full backup.
-    fingerprint: Option<EntryFingerprint>,
+    applied_fingerprint: Option<EntryFingerprint>,
     /// The number of the cluster's state hashes that the replay has matched, and the index of the
     /// last match.
-    pub matched_hashes: u64,
-    pub last_matched: Index,
+    pub matched_hash_count: u64,
+    pub last_matched_index: Index,
 }
 
 impl<M: Replayable> Replayer<M> {
@@ -35,19 +35,19 @@ impl<M: Replayable> Replayer<M> {
         Replayer {
             machine,
             applied_index: None,
-            fingerprint: None,
-            matched_hashes: 0,
-            last_matched: Index::ZERO,
+            applied_fingerprint: None,
+            matched_hash_count: 0,
+            last_matched_index: Index::ZERO,
         }
     }
 
     /// Replaces the state with a full backup.
-    pub fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> CheckedResult<()> {
+    pub fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> FileReadResult<()> {
         let result = self.machine.load(target, backup)?;
         if result.is_ok() {
             self.applied_index = Some(backup.last.index);
-            self.fingerprint = None;
-            self.last_matched = backup.last.index;
+            self.applied_fingerprint = None;
+            self.last_matched_index = backup.last.index;
         }
         Ok(result)
     }
@@ -57,9 +57,9 @@ impl<M: Replayable> Replayer<M> {
         self.applied_index >= Some(file.after)
     }
 
-    /// Applies a file's entries up to `last`. Requires [`Replayer::can_apply`]. If the state then
+    /// Applies a file's entries up to `last_index`. Requires [`Replayer::can_apply`]. If the state then
     /// differs from the cluster's, it is invalidated.
-    pub fn advance(&mut self, file: &LogFile, last: Index) -> CheckedResult<()> {
+    pub fn advance(&mut self, file: &LogFile, last_index: Index) -> FileReadResult<()> {
         if self.conflicts_with(file) {
             self.applied_index = None;
             let message = "it doesn't continue the entries before it: the nodes were rolled back";
@@ -67,16 +67,16 @@ impl<M: Replayable> Replayer<M> {
         }
         if let Some(checkpoint) = file.checkpoint
             && self.applied_index < Some(checkpoint.index)
-            && checkpoint.index <= last
+            && checkpoint.index <= last_index
         {
             self.apply(file, checkpoint.index)?;
-            let replayed = self.machine.state_hash()?;
-            if let Err(error) = self.verify_hash(&file.name, replayed, checkpoint.hash) {
+            let replayed_hash = self.machine.state_hash()?;
+            if let Err(error) = self.verify_hash(&file.name, replayed_hash, checkpoint.hash) {
                 self.applied_index = None;
                 return Ok(Err(error));
             }
         }
-        self.apply(file, last).map(Ok)
+        self.apply(file, last_index).map(Ok)
     }
 
     /// Compares the replayed state hash at the current entry with the cluster's hash, as recorded
@@ -84,25 +84,27 @@ impl<M: Replayable> Replayer<M> {
     pub fn verify_hash(
         &mut self,
         file: &FileName,
-        replayed: u128,
-        recorded: u128,
+        replayed_hash: u128,
+        recorded_hash: u128,
     ) -> Result<(), FileError> {
         let index = self.applied_index.expect("a state is loaded");
-        if replayed != recorded {
+        if replayed_hash != recorded_hash {
             let message = format!(
-                "the replay has the state hash {replayed:032x} at entry {index}, and the cluster \
-                 had {recorded:032x}"
+                "the replay has the state hash {replayed_hash:032x} at entry {index}, and the cluster \
+                 had {recorded_hash:032x}"
             );
             return Err(FileError::new(FileErrorKind::StateMismatch, file, message));
         }
-        self.matched_hashes += 1;
-        self.last_matched = index;
+        self.matched_hash_count += 1;
+        self.last_matched_index = index;
         Ok(())
     }
 
     /// Whether the file records a different entry at the last applied index.
     fn conflicts_with(&self, file: &LogFile) -> bool {
-        let Some((index, applied)) = self.applied_index.zip(self.fingerprint) else { return false };
+        let Some((index, applied)) = self.applied_index.zip(self.applied_fingerprint) else {
+            return false;
+        };
         let recorded = if index == file.name.after {
             file.previous_fingerprint()
         } else {
@@ -111,13 +113,15 @@ impl<M: Replayable> Replayer<M> {
         recorded.is_some_and(|recorded| recorded != applied)
     }
 
-    fn apply(&mut self, file: &LogFile, last: Index) -> Result<(), ArchiveError> {
-        let first = self.applied_index.expect("the caller has checked `can_apply`").next();
-        let Some(entries) = file.entries.as_ref().and_then(|batch| batch.slice(first, last)) else {
+    fn apply(&mut self, file: &LogFile, last_index: Index) -> Result<(), ArchiveError> {
+        let first_index = self.applied_index.expect("the caller has checked `can_apply`").next();
+        let Some(entries) =
+            file.entries.as_ref().and_then(|batch| batch.slice(first_index, last_index))
+        else {
             return Ok(());
         };
         self.applied_index = Some(entries.last().index);
-        self.fingerprint = file.fingerprint_at(entries.last().index);
+        self.applied_fingerprint = file.fingerprint_at(entries.last().index);
         self.machine.apply(entries, &file.name)
     }
 }

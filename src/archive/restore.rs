@@ -86,22 +86,22 @@ pub fn restore<M: Replayable>(
 /// Returns the newest recovery window. Fails if a hole follows it, so that its end isn't mistaken
 /// for the newest archived state.
 fn newest_window(catalog: &Catalog) -> Result<RecoveryWindow, ArchiveError> {
-    let newest = catalog.windows().pop().expect("the timeline has a full backup");
-    let last = newest.last_file.last.index;
-    if let Some((first, next)) =
-        catalog.holes().into_iter().find(|(first, _)| *first == last.next())
+    let newest = catalog.recovery_windows().pop().expect("the timeline has a full backup");
+    let last_index = newest.last_file.last.index;
+    if let Some((first_missing, next_file)) =
+        catalog.holes().into_iter().find(|(first_missing, _)| *first_missing == last_index.next())
     {
-        let file_errors = vec![FileError::hole(first, &next)];
-        let reached = Some((last, newest.end_time));
+        let file_errors = vec![FileError::hole(first_missing, &next_file)];
+        let last_restorable = Some((last_index, newest.end_time));
         return Err(ArchiveError::Unrestorable {
-            point: RestorePoint::Entry(first),
+            point: RestorePoint::Entry(first_missing),
             file_errors,
-            reached,
+            last_restorable,
         });
     }
-    if catalog.gaps.iter().any(|gap| gap.last.index > last) {
+    if catalog.gaps.iter().any(|gap| gap.last.index > last_index) {
         log::warn!(target: log_target::ARCHIVE,
-            "a gap follows entry {last}, and the entries after it can't be restored without a \
+            "a gap follows entry {last_index}, and the entries after it can't be restored without a \
              full backup"
         );
     }
@@ -125,7 +125,7 @@ fn load_full_backup<M: Replayable>(
         log::warn!(target: log_target::ARCHIVE, "{error}");
         file_errors.push(error);
     }
-    Err(ArchiveError::Unrestorable { point, file_errors, reached: None })
+    Err(ArchiveError::Unrestorable { point, file_errors, last_restorable: None })
 }
 
 impl<M: Replayable> LogReplay<'_, M> {
@@ -145,10 +145,10 @@ impl<M: Replayable> LogReplay<'_, M> {
             later_logs.filter(|name| name.after <= window.last_file.last.index).collect();
         let reaches_point =
             |name: &FileName| point.cmp_entry(name.last.index, name.timestamp.wall).is_le();
-        let needed_files = names.iter().position(reaches_point).unwrap_or(names.len());
+        let needed_file_count = names.iter().position(reaches_point).unwrap_or(names.len());
         let mut reader = LogFileReader::new(&timeline.target, decryptor, &names);
         while let Some(result) = reader.next_from(self.outcome.index)? {
-            progress(names.len() - reader.unread_files(), needed_files);
+            progress(names.len() - reader.unread_file_count(), needed_file_count);
             match result {
                 // Another archiver's file may have the same entries.
                 Err(error) => self.file_errors.push(error),
@@ -188,19 +188,19 @@ impl<M: Replayable> LogReplay<'_, M> {
             return Err(self.unrestorable_error());
         }
         self.outcome = next_outcome;
-        let last = file.name.last.index;
+        let last_index = file.name.last.index;
         let complete_until = self.time_resolver.finish_file(file);
-        let is_done =
-            next_outcome.index < last || self.point.cmp_entry(last, complete_until).is_le();
-        Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        let has_reached_point = next_outcome.index < last_index
+            || self.point.cmp_entry(last_index, complete_until).is_le();
+        Ok(if has_reached_point { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
     fn unrestorable_error(&mut self) -> ArchiveError {
-        let reached = Some((self.outcome.index, self.outcome.timestamp.wall));
+        let last_restorable = Some((self.outcome.index, self.outcome.timestamp.wall));
         ArchiveError::Unrestorable {
             point: self.point,
             file_errors: std::mem::take(&mut self.file_errors),
-            reached,
+            last_restorable,
         }
     }
 }

@@ -61,11 +61,11 @@ pub struct ArchiveTarget {
 
 impl ArchiveTarget {
     pub fn new(
-        place: &str,
+        location: &str,
         storage: Arc<dyn ObjectStore>,
         parallel_for: ParallelFor,
     ) -> ArchiveTarget {
-        ArchiveTarget { location: place.into(), storage, parallel_for, timeline: FIRST_TIMELINE }
+        ArchiveTarget { location: location.into(), storage, parallel_for, timeline: FIRST_TIMELINE }
     }
 
     pub const fn timeline(&self) -> u32 {
@@ -104,8 +104,8 @@ impl ArchiveTarget {
         let full_paths =
             full_paths.map_err(|error| self.storage_error(directory, "listed", error))?;
         let prefix = self.full_path("");
-        let relative = full_paths.iter().filter_map(|path| path.strip_prefix(&prefix));
-        let mut paths: Vec<String> = relative.map(str::to_owned).collect();
+        let relative_paths = full_paths.iter().filter_map(|path| path.strip_prefix(&prefix));
+        let mut paths: Vec<String> = relative_paths.map(str::to_owned).collect();
         paths.sort_unstable();
         Ok(paths)
     }
@@ -120,7 +120,7 @@ impl ArchiveTarget {
     }
 
     /// Lists the hourly log directories, oldest first.
-    pub(super) fn list_hours(&self) -> Result<Vec<String>, ArchiveError> {
+    pub(super) fn list_hour_directories(&self) -> Result<Vec<String>, ArchiveError> {
         let mut paths = self.list(LOG_DIR)?;
         paths.retain(|path| path.ends_with('/'));
         Ok(paths)
@@ -130,7 +130,7 @@ impl ArchiveTarget {
         // A full backup is stored after the entries up to it, so listing the backups first misses
         // none of those entries.
         let mut paths = self.list(FULL_BACKUP_DIR)?;
-        for hours in self.list_hours()?.chunks(PARALLEL_REQUESTS) {
+        for hours in self.list_hour_directories()?.chunks(PARALLEL_REQUESTS) {
             paths.extend(self.parallel_map(hours, |hour| self.list(hour))?.concat());
         }
         Ok(paths)
@@ -194,8 +194,8 @@ impl ArchiveTarget {
     }
 
     fn storage_error(&self, path: &str, action: &'static str, source: io::Error) -> ArchiveError {
-        let place = self.location.trim_end_matches('/');
-        let path = format!("{place}/{}", self.full_path(path).escape_debug());
+        let location = self.location.trim_end_matches('/');
+        let path = format!("{location}/{}", self.full_path(path).escape_debug());
         ArchiveError::Storage { path, action, source }
     }
 }

@@ -48,7 +48,8 @@ impl Timeline {
                 timelines: [first.number(), second.number()],
             }),
             (None, _) => {
-                let windows = timelines.iter().flat_map(|timeline| timeline.catalog.windows());
+                let windows =
+                    timelines.iter().flat_map(|timeline| timeline.catalog.recovery_windows());
                 Err(ArchiveError::NotArchived { point, windows: windows.collect() })
             }
         }
@@ -59,7 +60,7 @@ impl Timeline {
     }
 
     pub(super) fn window_containing(&self, point: RestorePoint) -> Option<RecoveryWindow> {
-        self.catalog.windows().into_iter().find(|window| {
+        self.catalog.recovery_windows().into_iter().find(|window| {
             point.cmp_entry(window.first_index, window.start_time).is_ge()
                 && point.cmp_entry(window.last_file.last.index, window.end_time).is_le()
         })
@@ -69,7 +70,7 @@ impl Timeline {
     /// wrong state.
     pub fn check_unambiguous(&self, point: RestorePoint) -> Result<(), ArchiveError> {
         let RestorePoint::Time(time) = point else { return Ok(()) };
-        match self.catalog.find_ambiguity(time) {
+        match self.catalog.find_time_ambiguity(time) {
             Some((first, again)) => Err(ArchiveError::AmbiguousTime { time, first, again }),
             None => Ok(()),
         }

@@ -15,11 +15,11 @@ use raft_server::BootstrapMode;
 use super::exit;
 
 /// The `RAFT_NODES` value that `--single` uses.
-const SINGLE_NODE: &str = "A=127.0.0.1:3111";
+const SINGLE_NODE_LIST: &str = "A=127.0.0.1:3111";
 
 /// The data directory variable and its default for `--single`. The regular default directory may
 /// contain node 1 of a larger cluster.
-const SINGLE_DIRECTORY: (&str, &str) = ("RAFT_CLUSTER_DATADIRECTORY", "./datasets/single");
+const SINGLE_DATA_DIR_ENV: (&str, &str) = ("RAFT_CLUSTER_DATADIRECTORY", "./datasets/single");
 
 /// Run a node of a durable key-value store that is replicated with Raft
 #[derive(Parser, Clone, Debug)]
@@ -166,9 +166,12 @@ impl CliArgs {
         if !self.single {
             return Vec::new();
         }
-        let (directory_variable, default) = SINGLE_DIRECTORY;
+        let (directory_variable, default) = SINGLE_DATA_DIR_ENV;
         let directory = env::var_os(directory_variable).unwrap_or_else(|| default.into());
-        vec![(NODES_VARIABLE.into(), SINGLE_NODE.into()), (directory_variable.into(), directory)]
+        vec![
+            (NODES_VARIABLE.into(), SINGLE_NODE_LIST.into()),
+            (directory_variable.into(), directory),
+        ]
     }
 
     /// Whether this command runs a cluster (`--all` or `--single`), as opposed to one member.
@@ -204,7 +207,7 @@ impl CliArgs {
     }
 
     /// Returns the flag, if any, that `raft-ctl` needs to reach the same nodes.
-    pub(crate) fn config_flag(&self, config: &Config) -> String {
+    pub(crate) fn raft_ctl_flag(&self, config: &Config) -> String {
         if self.single {
             return format!(" -e {}", config.nodes[0].address());
         }

@@ -18,11 +18,11 @@ enum FileScope {
     SharedFiles,
 }
 
-/// Prints any problems with the TLS files of the `selected` node, or else of all nodes on this
+/// Prints any problems with the TLS files of the `selected_node` node, or else of all nodes on this
 /// host. Returns whether the nodes would start.
-pub(super) fn check(
+pub(super) fn check_tls_files(
     loaded: &LoadedConfig,
-    selected: Option<&NodeConfig>,
+    selected_node: Option<&NodeConfig>,
     output: &LineQueue,
 ) -> bool {
     if loaded.tls().mode == TlsMode::Off {
@@ -32,7 +32,7 @@ pub(super) fn check(
     disable_core_dumps();
     let all_nodes = &loaded.config.nodes;
     let is_on_this_host = |node: &&NodeConfig| is_local(node).unwrap_or(false);
-    let nodes: Vec<&NodeConfig> = match selected {
+    let nodes: Vec<&NodeConfig> = match selected_node {
         Some(node) => vec![node],
         None => all_nodes.iter().filter(is_on_this_host).collect(),
     };

@@ -102,7 +102,7 @@ fn replay_archive(open: OpenMachineFn<'_>) -> ExitCode {
     // Other users must not read the state. If this fails, a state machine that needs the directory
     // fails too.
     let _ = fs::DirBuilder::new().mode(0o700).create(&directory);
-    let open_result = open_machine(open, &directory).map_err(|exit| exit.to_string());
+    let open_result = open_machine(open, &directory).map_err(|reason| reason.to_string());
     let result = open_result.and_then(|machine| {
         let usage_error = |error| {
             format!("{} is only for `raft-ctl backup --program`: {error}", replay::REPLAY_FLAG)
@@ -197,7 +197,7 @@ fn check_config(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
     local_host::warn_if_unreachable(&args.config_path(), &loaded.config, nodes, output);
     // If the reader closes the pipe, it has read enough.
     let _ = stdout().write_all(loaded.effective().as_bytes());
-    if certificates::check(&loaded, node.as_ref(), output) {
+    if certificates::check_tls_files(&loaded, node.as_ref(), output) {
         Ok(exit::CLEAN)
     } else {
         Err(exit::CONFIGURATION)
@@ -244,19 +244,19 @@ fn find_gate_executable(args: &CliArgs, output: &LineQueue) -> Result<PathBuf, u
 }
 
 fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Result<u8, u8> {
-    let report = |exit: raft_server::ExitReason| {
-        output.print_with_level(Level::Error, &format!("error: {exit}\n"));
-        exit.code()
+    let report_error = |reason: raft_server::ExitReason| {
+        output.print_with_level(Level::Error, &format!("error: {reason}\n"));
+        reason.code()
     };
     // This comes first, since SIGHUP would terminate a process without a handler.
-    let signals = Signals::install().map_err(report)?;
+    let signals = Signals::install().map_err(report_error)?;
     let loaded = load_config(args, output)?;
     let Some(node) = selected_node(args, &loaded.config, output)? else {
         unreachable!("clap requires a node unless another mode is selected")
     };
     let config = &loaded.config;
     let directory = config.data_directory(&node).join(MACHINE_DIRECTORY);
-    let machine = open_machine(open, &directory).map_err(report)?;
+    let machine = open_machine(open, &directory).map_err(report_error)?;
     let source = EventSource::Node { id: node.id, label: node.label.clone() };
     let log = LogHandle::start(output, args.log_options(config, source));
     if !args.one_of_all {
@@ -274,7 +274,7 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
     let is_brief =
         daemon::is_supervised() && !log::log_enabled!(target: log_target::CLI, Level::Info);
     let banner_log = log.clone();
-    let start = StartOptions {
+    let start_options = StartOptions {
         nodes_on_host,
         bootstrap_mode: args.bootstrap_mode(),
         restore_path: args.restore.clone(),
@@ -287,20 +287,20 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
         }),
         ..StartOptions::new(machine, loaded, node.id, args.config_path(), args.overrides())
     };
-    let exit_reason = raft_server::run_with_signals(start, signals);
+    let exit_reason = raft_server::run_with_signals(start_options, signals);
     log.log_exit(exit_reason.code(), &exit_reason);
     // A program with a custom state machine may have had side effects before it got here, so it
     // isn't re-executed.
     if matches!(exit_reason, raft_server::ExitReason::Restart(_)) && args.machine_name.is_none() {
         output.finish();
-        restart();
+        reexec();
     }
     Ok(exit_reason.code())
 }
 
 /// Re-executes this program in the current process. If that fails, the exit code prompts the
 /// service manager to restart it.
-fn restart() {
+fn reexec() {
     if let Ok(program) = env::current_exe() {
         let _ = Command::new(program).args(env::args_os().skip(1)).exec();
     }

@@ -33,13 +33,13 @@ pub(crate) fn unreachable_warning(config: &Config, node: &NodeConfig) -> Option<
     // An explicit `ListenAddress` is assumed to be deliberate, for example behind a tunnel.
     let binds_host_name = node.listen.is_none() && node.host.parse::<IpAddr>().is_err();
     let local_ips = if binds_host_name { resolve_host(node) } else { Vec::new() };
-    let first = local_ips.first().filter(|_| local_ips.iter().all(IpAddr::is_loopback))?;
+    let loopback_ip = local_ips.first().filter(|_| local_ips.iter().all(IpAddr::is_loopback))?;
     let peers = config.nodes.iter().filter(|other| other.id != node.id);
     let all_peers_local = peers.flat_map(resolve_host).all(|other| other.is_loopback());
     let NodeConfig { id, label, host, .. } = node;
     (!all_peers_local).then(|| {
         format!(
-            "Host = {host} of node {id} resolves to {first} on this machine: started here, the \
+            "Host = {host} of node {id} resolves to {loopback_ip} on this machine: started here, the \
              node listens only there, and no other host can reach it. Give the name its real \
              address in /etc/hosts, or set Listen = 0.0.0.0 in [Node.{label}]"
         )
@@ -117,24 +117,24 @@ mod tests {
 
     #[test]
     fn loopback_host_name_warns_if_peers_are_remote() {
-        let config = |other: &str| {
+        let config_with_peer = |peer_host: &str| {
             let file = format!(
                 "[Nodes]\nNode1 = A\nNode2 = B\n[Node.A]\nHost = localhost\nPort = 3111\n\
-                 [Node.B]\nHost = {other}\nPort = 3112\n"
+                 [Node.B]\nHost = {peer_host}\nPort = 3112\n"
             );
             let environment: [(&str, &str); 0] = [];
             let overrides = Overrides::default();
             let loaded = config::parse("raft.ini", file.as_bytes(), &overrides, environment);
             loaded.expect("the configuration is valid").config
         };
-        let mut multi_host = config("192.0.2.1");
+        let mut multi_host = config_with_peer("192.0.2.1");
         let warning = unreachable_warning(&multi_host, &multi_host.nodes[0])
             .expect("the node is unreachable");
         assert!(warning.contains("Host = localhost of node 1 resolves to"), "{warning}");
         assert_eq!(unreachable_warning(&multi_host, &multi_host.nodes[1]), None);
         multi_host.nodes[0].listen = Some(ListenAddress { host: "0.0.0.0".to_owned(), port: None });
         assert_eq!(unreachable_warning(&multi_host, &multi_host.nodes[0]), None);
-        let single_host = config("127.0.0.1");
+        let single_host = config_with_peer("127.0.0.1");
         assert_eq!(unreachable_warning(&single_host, &single_host.nodes[0]), None);
     }
 }

@@ -47,7 +47,8 @@ pub(crate) fn run(plan: &LaunchPlan<'_>, log: &LogHandle, events: EventChannel) 
         }
     }
     let mut service_manager = ServiceManager::from_env();
-    let watchdog_timeout = if plan.node.is_some() { service_manager.take_watchdog() } else { None };
+    let watchdog_timeout =
+        if plan.node.is_some() { service_manager.take_watchdog_timeout() } else { None };
     let mut supervisor = Supervisor {
         plan,
         log,
@@ -62,10 +63,10 @@ pub(crate) fn run(plan: &LaunchPlan<'_>, log: &LogHandle, events: EventChannel) 
             .runs_cluster()
             .then(|| ReadinessProbe::new(plan.loaded, &log.queue())),
         pending_announcement: None,
-        last_exited: None,
+        last_exited_node: None,
         has_terminal: daemon::stderr_is_terminal(),
         signalled_at: None,
-        kill_at: None,
+        kill_deadline: None,
         exit_code: exit::CLEAN,
     };
     match &plan.node {
@@ -94,13 +95,13 @@ struct Supervisor<'a> {
     /// A probe result that is held back while the gate is starting.
     pending_announcement: Option<Readiness>,
     /// The last node that exited while others kept running.
-    last_exited: Option<NodeId>,
+    last_exited_node: Option<NodeId>,
     /// Whether standard error was a terminal at the start.
     has_terminal: bool,
     /// When the first shutdown signal arrived.
     signalled_at: Option<Instant>,
     /// During shutdown, the deadline after which the stopping children are killed.
-    kill_at: Option<Instant>,
+    kill_deadline: Option<Instant>,
     exit_code: u8,
 }
 
@@ -121,7 +122,7 @@ impl Supervisor<'_> {
             Ok(_) => self.is_resolving_nodes = true,
             Err(error) => {
                 error!(target: log_target::CLI, reason = "no thread can be started", error:%; "not_started");
-                self.set_exit_code(exit::UNAVAILABLE);
+                self.record_exit_code(exit::UNAVAILABLE);
             }
         }
     }
@@ -130,7 +131,7 @@ impl Supervisor<'_> {
         self.is_resolving_nodes = false;
         match local_nodes.check_can_start(&self.plan.loaded.config, &self.log.queue()) {
             Ok(()) => self.start_nodes(&local_nodes.nodes),
-            Err(code) => self.set_exit_code(code),
+            Err(code) => self.record_exit_code(code),
         }
     }
 
@@ -146,7 +147,7 @@ impl Supervisor<'_> {
                 }
                 Err(error) => {
                     error!(target: log_target::CLI, node:% = node.id, label = node.label, error:%; "not_started");
-                    self.set_exit_code(exit::UNAVAILABLE);
+                    self.record_exit_code(exit::UNAVAILABLE);
                     self.start_shutdown();
                     return;
                 }
@@ -163,43 +164,45 @@ impl Supervisor<'_> {
     fn run_event_loop(&mut self, events: &Receiver<SupervisorEvent>) {
         while self.is_resolving_nodes || self.children_mut().next().is_some() {
             match events.recv_timeout(self.max_wait()) {
-                Ok(SupervisorEvent::Signal(SIGCHLD)) => self.reap(),
+                Ok(SupervisorEvent::Signal(SIGCHLD)) => self.reap_children(),
                 Ok(SupervisorEvent::Signal(SIGUSR2)) => self.upgrade_gate(),
                 Ok(SupervisorEvent::Signal(signal)) => self.handle_signal(signal),
-                Ok(SupervisorEvent::NodesResolved(result)) => self.handle_local_nodes(&result),
+                Ok(SupervisorEvent::NodesResolved(local_nodes)) => {
+                    self.handle_local_nodes(&local_nodes)
+                }
                 Ok(SupervisorEvent::ClusterIdentified(cluster)) => self.spawn_gate(cluster),
                 Ok(SupervisorEvent::Notification(pid, notification)) => {
                     self.handle_notification(pid, &notification)
                 }
                 Ok(SupervisorEvent::OutputClosed(pid)) => {
                     if let Some(child) = self.child_mut(pid) {
-                        child.output_closed = true;
+                        child.is_output_closed = true;
                     }
                 }
-                Ok(SupervisorEvent::ProbeResult(generation, result)) => {
-                    self.handle_probe_result(generation, result)
+                Ok(SupervisorEvent::ProbeResult(generation, readiness)) => {
+                    self.handle_probe_result(generation, readiness)
                 }
                 // The channel can't be disconnected, since the supervisor holds a sender.
                 Err(_) => self.handle_timeout(),
             }
-            self.remove_exited();
+            self.remove_exited_children();
             self.service_manager.feed_watchdog();
         }
     }
 
     /// How long to wait for the next event.
     fn max_wait(&self) -> Duration {
-        let deadline = self.kill_at.or(self.gate.deadline);
+        let deadline = self.kill_deadline.or(self.gate.deadline);
         let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         remaining.into_iter().chain(self.service_manager.max_wait()).min().unwrap_or(Duration::MAX)
     }
 
     fn handle_timeout(&mut self) {
         let now = Instant::now();
-        match (self.kill_at, self.gate.deadline) {
-            (Some(kill_at), _) if kill_at <= now => {
+        match (self.kill_deadline, self.gate.deadline) {
+            (Some(kill_deadline), _) if kill_deadline <= now => {
                 // A process that survives this is waiting for a disk. It is killed again later.
-                self.kill_at = Some(now + STOP_GRACE_PERIOD);
+                self.kill_deadline = Some(now + STOP_GRACE_PERIOD);
                 match self.gate.child {
                     Some(_) => self.kill_gate("it didn't stop in time"),
                     None => self.kill_nodes("they didn't stop in time"),
@@ -220,7 +223,7 @@ impl Supervisor<'_> {
 
     /// Reaps all processes that have exited. As PID 1 in a container, the supervisor also inherits
     /// orphans, which would otherwise remain zombies.
-    fn reap(&mut self) {
+    fn reap_children(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             if let Some(child) = self.child_mut(pid) {
                 child.status.get_or_insert(ExitStatus::from_raw(status.as_raw()));
@@ -230,13 +233,13 @@ impl Supervisor<'_> {
 
     fn handle_notification(&mut self, pid: Pid, notification: &str) {
         let Some(child) = self.child_mut(pid) else { return };
-        let is_ready = child.handle_notification(notification);
+        let became_ready = child.handle_notification(notification);
         match &self.gate.child {
             Some(gate) if gate.pid == pid => self.handle_gate_notification(gate.phase),
             _ if self.plan.node.is_some() => self.service_manager.forward(notification),
             _ => {}
         }
-        if is_ready {
+        if became_ready {
             self.notify_if_ready();
             self.announce_readiness();
         }
@@ -253,9 +256,9 @@ impl Supervisor<'_> {
     fn handle_signal(&mut self, signal: i32) {
         // SIGHUP also arrives when the terminal is closed. Then it stops the children, because Ctrl-C
         // can't stop them any more.
-        let hung_up = self.has_terminal && !daemon::stderr_is_terminal();
+        let is_terminal_closed = self.has_terminal && !daemon::stderr_is_terminal();
         match self.signalled_at {
-            _ if signal == SIGHUP && !hung_up => {
+            _ if signal == SIGHUP && !is_terminal_closed => {
                 info!(target: log_target::CLI, "reload");
                 self.children_mut().for_each(ChildProcess::reload);
             }
@@ -276,7 +279,7 @@ impl Supervisor<'_> {
     }
 
     const fn is_stopping(&self) -> bool {
-        self.kill_at.is_some()
+        self.kill_deadline.is_some()
     }
 
     /// Starts the shutdown, unless it is already in progress.
@@ -284,13 +287,13 @@ impl Supervisor<'_> {
         if !self.is_stopping() {
             self.is_resolving_nodes = false;
             self.service_manager.notify_stopping();
-            self.stop_next();
+            self.stop_gate_or_nodes();
         }
     }
 
     /// Stops the gate or, once it has exited, the nodes. The gate needs the nodes for its last
     /// responses.
-    fn stop_next(&mut self) {
+    fn stop_gate_or_nodes(&mut self) {
         let loaded = self.plan.loaded;
         let timeout = if let Some(gate) = &self.gate.child {
             gate.stop();
@@ -300,16 +303,16 @@ impl Supervisor<'_> {
             self.nodes.iter().for_each(|(_, child)| child.stop());
             loaded.config.cluster.shutdown_timeout
         };
-        self.kill_at = Some(Instant::now() + timeout + STOP_GRACE_PERIOD);
+        self.kill_deadline = Some(Instant::now() + timeout + STOP_GRACE_PERIOD);
     }
 
     /// Sends SIGKILL to all nodes. Nodes with file storage lose no acknowledged writes.
     fn kill_nodes(&self, reason: &str) {
         warn!(target: log_target::CLI, nodes = self.nodes.len(), reason; "killed");
-        self.nodes.iter().for_each(|(_, child)| child.signal(Signal::KILL));
+        self.nodes.iter().for_each(|(_, child)| child.send_signal(Signal::KILL));
     }
 
-    fn remove_exited(&mut self) {
+    fn remove_exited_children(&mut self) {
         for index in (0..self.nodes.len()).rev() {
             let (_, child) = &self.nodes[index];
             if let Some(status) = child.exit_status() {
@@ -324,14 +327,14 @@ impl Supervisor<'_> {
 
     fn handle_node_exit(&mut self, node: &NodeConfig, status: ExitStatus) {
         let (code, description) = self.classify_exit(status);
-        let remaining = self.nodes.len();
-        log!(target: log_target::CLI, self.exit_log_level(code), node:% = node.id, label = node.label, how = description, left = remaining; "ended");
-        if self.is_stopping() || remaining == 0 {
-            self.set_exit_code(code);
+        let remaining_nodes = self.nodes.len();
+        log!(target: log_target::CLI, self.exit_log_level(code), node:% = node.id, label = node.label, how = description, left = remaining_nodes; "ended");
+        if self.is_stopping() || remaining_nodes == 0 {
+            self.record_exit_code(code);
             self.start_shutdown();
         } else {
             // The other nodes keep running, so this node doesn't affect the exit code.
-            self.last_exited = Some(node.id);
+            self.last_exited_node = Some(node.id);
             self.notify_if_ready();
             self.probe_readiness();
         }
@@ -352,7 +355,7 @@ impl Supervisor<'_> {
     }
 
     /// The first failure decides the exit code.
-    const fn set_exit_code(&mut self, code: u8) {
+    const fn record_exit_code(&mut self, code: u8) {
         if self.exit_code == exit::CLEAN {
             self.exit_code = code;
         }

@@ -97,12 +97,12 @@ impl ClientAuth {
     #[doc(hidden)]
     #[must_use]
     pub fn history(mut self, hash: Option<u128>) -> ClientAuth {
-        self.binding.get_or_insert_default().bind_history(hash);
+        self.binding.get_or_insert_default().bind_history_hash(hash);
         self
     }
 
-    pub(super) fn known_history(&self) -> Option<u128> {
-        self.binding.as_ref()?.history()
+    pub(super) fn known_history_hash(&self) -> Option<u128> {
+        self.binding.as_ref()?.history_hash()
     }
 
     /// Binds the clients to the same cluster as the clients of `other`.
@@ -231,9 +231,9 @@ impl ClientAuth {
     /// If a file can't be read or used. Its previous contents then stay in use.
     #[cfg(feature = "tls")]
     pub fn reload(&self) -> Result<(), ClientAuthError> {
-        let credentials = self.credentials.as_ref().map_or(Ok(()), Reloadable::reload);
-        let token = self.token_file().map_or(Ok(()), Reloadable::reload);
-        Ok(credentials.and(token)?)
+        let credentials_result = self.credentials.as_ref().map_or(Ok(()), Reloadable::reload);
+        let token_result = self.token_file().map_or(Ok(()), Reloadable::reload);
+        Ok(credentials_result.and(token_result)?)
     }
 
     #[cfg(feature = "tls")]
@@ -246,14 +246,14 @@ impl ClientAuth {
 
     /// Reloads any changed files immediately. [`ClientAuth::revision`] only checks them
     /// periodically.
-    pub(super) fn refresh(&self) {
+    pub(super) fn reload_if_changed(&self) {
         #[cfg(feature = "tls")]
         {
             if let Some(credentials) = &self.credentials {
-                credentials.refresh();
+                credentials.reload_if_changed();
             }
             if let Some(token) = self.token_file() {
-                token.refresh();
+                token.reload_if_changed();
             }
         }
     }
@@ -261,8 +261,8 @@ impl ClientAuth {
     /// A counter that increases whenever the credentials or the token are reloaded.
     #[cfg(feature = "tls")]
     pub(super) fn revision(&self) -> u64 {
-        let credentials = self.credentials.as_ref().map_or(0, Reloadable::revision);
-        credentials + self.token_file().map_or(0, Reloadable::revision)
+        let credentials_revision = self.credentials.as_ref().map_or(0, Reloadable::revision);
+        credentials_revision + self.token_file().map_or(0, Reloadable::revision)
     }
 
     #[cfg(not(feature = "tls"))]
@@ -285,7 +285,7 @@ impl ClientAuth {
 
     /// Builds the authentication data for the handshake. Fails if the token would be sent over an
     /// insecure connection.
-    pub(super) fn authentication(
+    pub(super) fn build_authentication(
         &self,
         is_secure: bool,
     ) -> Result<Authentication, ClientAuthError> {
@@ -308,8 +308,9 @@ impl ClientAuth {
     ) -> Result<Option<TlsSession>, ClientAuthError> {
         let Some(reloadable) = &self.credentials else { return Ok(None) };
         reloadable.with(|credentials| {
-            let identity = credentials.certificate().and_then(|identity| identity.names().first());
-            let cluster = cluster.or(identity.map(|name| name.cluster()));
+            let certificate_name =
+                credentials.certificate().and_then(|certificate| certificate.names().first());
+            let cluster = cluster.or(certificate_name.map(|name| name.cluster()));
             let expected = ExpectedPeer::new(cluster, node)
                 .map_err(|error| ClientAuthError::new(error.to_string()))?;
             Ok(Some(credentials.connect(&expected)))
@@ -401,8 +402,8 @@ impl Options {
 impl ClientSetup {
     /// Builds the handshake options for a new client.
     pub(super) fn handshake_options(&self) -> HandshakeOptions {
-        let start = StartNumber(rand::random());
-        HandshakeOptions::new(self.options.cluster.as_deref(), start).with_auth(&self.auth)
+        let start_number = StartNumber(rand::random());
+        HandshakeOptions::new(self.options.cluster.as_deref(), start_number).with_auth(&self.auth)
     }
 }
 

@@ -70,13 +70,13 @@ impl ClientAuthFiles {
         &self,
         settings: Option<&TlsConfig>,
     ) -> Result<Option<TlsFiles>, ClientAuthError> {
-        let is_tls_default = settings.is_some_and(|settings| match settings.mode {
+        let is_enabled_by_config = settings.is_some_and(|settings| match settings.mode {
             TlsMode::Off | TlsMode::Allow => false,
             // The nodes still accept clients without TLS, such as those without any files.
             TlsMode::Prefer => settings.ca_file().exists(),
             TlsMode::Require => true,
         });
-        if self.ca.is_none() && self.certificate.is_none() && !is_tls_default {
+        if self.ca.is_none() && self.certificate.is_none() && !is_enabled_by_config {
             return Ok(None);
         }
         let (ca, default_cert) = match (&self.ca, settings) {

@@ -370,17 +370,17 @@ impl Client {
     fn run_to_completion(&mut self, tracker: RequestTracker) -> Result<ReplyBody, ClientError> {
         // Don't log the delay if the caller does its own retries (`patient` is off), or for a
         // snapshot, which may be slow.
-        let should_log_delay = self.options().patient && !tracker.request.is_take_snapshot();
-        let mut log_delay_at = should_log_delay.then(|| self.clock.now() + SLOW_CALL_THRESHOLD);
+        let should_log_slow = self.options().patient && !tracker.request.is_take_snapshot();
+        let mut log_slow_at = should_log_slow.then(|| self.clock.now() + SLOW_CALL_THRESHOLD);
         let deadline = tracker.deadline;
         self.dispatcher.enqueue(tracker, 0);
         loop {
-            if log_delay_at.is_some_and(|log_at| self.clock.now() >= log_at) {
-                log_delay_at = None;
+            if log_slow_at.is_some_and(|log_at| self.clock.now() >= log_at) {
+                log_slow_at = None;
                 self.options().log_slow_call();
             }
             self.send(deadline);
-            self.wait(log_delay_at.unwrap_or(deadline));
+            self.wait(log_slow_at.unwrap_or(deadline));
             if let Some((_, result)) = self.dispatcher.take_completed() {
                 return result;
             }
@@ -390,7 +390,11 @@ impl Client {
     /// Connects if necessary and sends the queued requests. Returns by `deadline`.
     pub(super) fn send(&mut self, deadline: Time) {
         self.advance(deadline);
-        self.flush(self.dispatcher.next_deadline().map_or(deadline, |timer| timer.min(deadline)));
+        self.flush(
+            self.dispatcher
+                .next_deadline()
+                .map_or(deadline, |next_deadline| next_deadline.min(deadline)),
+        );
     }
 
     /// Like [`Client::send`], but leaves the requests in the connection's output buffer.
@@ -398,7 +402,7 @@ impl Client {
         let now = self.clock.now();
         // Detect a closed connection first. A request sent on it would needlessly have an unknown
         // outcome.
-        if self.dispatcher.in_flight == 0
+        if self.dispatcher.in_flight_count == 0
             && self
                 .last_success_at
                 .take()
@@ -420,9 +424,9 @@ impl Client {
             // Sending fails if the client has switched to another node in the meantime.
             let _ = sender.send(DeadlineSocket::dial(&thread_address, deadline));
         };
-        let is_on_thread = self.dispatcher.can_probe()
+        let has_spawned = self.dispatcher.can_probe()
             && thread::Builder::new().name("connect".to_owned()).spawn(dial).is_ok();
-        if !is_on_thread {
+        if !has_spawned {
             return self.dispatcher.on_dialed(DeadlineSocket::dial(&address, deadline));
         }
         while self.dispatcher.is_connecting() {
@@ -445,12 +449,13 @@ impl Client {
 
     /// Waits for a reply or the dispatcher's timer. Returns by `deadline`.
     pub(super) fn wait(&mut self, deadline: Time) {
-        let Some(timer) = self.dispatcher.next_deadline().filter(|_| self.dispatcher.is_waiting())
+        let Some(next_deadline) =
+            self.dispatcher.next_deadline().filter(|_| self.dispatcher.is_waiting())
         else {
             return;
         };
         let now = self.clock.now();
-        let remaining = timer.min(deadline).since(now);
+        let remaining = next_deadline.min(deadline).since(now);
         if self.dispatcher.connection.is_none() {
             thread::sleep(remaining);
         }
@@ -479,9 +484,9 @@ impl Client {
         let Some(connection) = &mut self.dispatcher.connection else {
             return Err(AttemptResult::Cut);
         };
-        let result = loop {
+        let failure = loop {
             match connection.receive(deadline, Connection::next_reply) {
-                Ok(Some(reply)) if reply.id == self.dispatcher.last_id => {
+                Ok(Some(reply)) if reply.id == self.dispatcher.last_request_id => {
                     self.last_success_at = None;
                     return Ok(reply.body);
                 }
@@ -496,7 +501,7 @@ impl Client {
             }
         };
         self.dispatcher.disconnect();
-        Err(result)
+        Err(failure)
     }
 
     /// Closes the connection if `result` shows that the response didn't match the request.

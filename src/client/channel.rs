@@ -188,8 +188,8 @@ impl Channel {
         let mut output = BytesMut::new();
         let mut tags = HelloTags::default();
         // Nodes compare only the hash.
-        let history = |hash| HistoryId { hash, created_at: LogTime(0), restored: None };
-        tags.identity.history = handshake.auth.known_history().map(history);
+        let to_history_id = |hash| HistoryId { hash, created_at: LogTime(0), restored: None };
+        tags.identity.history = handshake.auth.known_history_hash().map(to_history_id);
         handshake.build_hello(recipient, authentication).encode_with_tags(&tags, &mut output);
         let reader = FrameReader::outbound(ConnectionKind::Client);
         Channel { reader, is_handshake_done: false, output, scratch: Vec::new() }
@@ -265,7 +265,7 @@ impl Channel {
         while self.has_output() {
             match socket.write(&self.output) {
                 Ok(0) => return Err(io::Error::from(io::ErrorKind::WriteZero)),
-                Ok(count) => self.output.advance(count),
+                Ok(bytes_written) => self.output.advance(bytes_written),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),

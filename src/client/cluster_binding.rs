@@ -16,7 +16,7 @@ pub(super) struct ClusterBinding {
     id: Arc<OnceLock<ClusterId>>,
     /// The hash of the cluster's first log entry. It is needed because two clusters may have the
     /// same `ClusterId`.
-    history: Arc<OnceLock<u128>>,
+    history_hash: Arc<OnceLock<u128>>,
     /// The known routes to the cluster's nodes.
     pub(super) routes: RouteTable,
 }
@@ -30,14 +30,14 @@ impl ClusterBinding {
         self.id.get().copied()
     }
 
-    pub(super) fn history(&self) -> Option<u128> {
-        self.history.get().copied()
+    pub(super) fn history_hash(&self) -> Option<u128> {
+        self.history_hash.get().copied()
     }
 
     /// Sets the history hash, unless it is already set.
-    pub(super) fn bind_history(&self, history: Option<u128>) {
-        if let Some(history) = history {
-            self.history.get_or_init(|| history);
+    pub(super) fn bind_history_hash(&self, history_hash: Option<u128>) {
+        if let Some(history_hash) = history_hash {
+            self.history_hash.get_or_init(|| history_hash);
         }
     }
 
@@ -46,7 +46,7 @@ impl ClusterBinding {
     pub(super) fn bind_on_reply(
         &self,
         cluster: ClusterId,
-        history: Option<u128>,
+        history_hash: Option<u128>,
         reply: &ReplyBody,
     ) {
         // Until a cluster has committed an entry, its nodes may abandon it for a competing cluster.
@@ -57,7 +57,7 @@ impl ClusterBinding {
             _ => false,
         };
         if has_committed && *self.id.get_or_init(|| cluster) == cluster {
-            self.bind_history(history);
+            self.bind_history_hash(history_hash);
         }
     }
 }

@@ -82,11 +82,11 @@ impl<S: Read + Write> Connection<S> {
     ) -> Result<Connection<S>, ClientAuthError> {
         // Refresh first. Otherwise the handshake would load a changed file, and the connection
         // would be outdated immediately.
-        handshake.auth().refresh();
+        handshake.auth().reload_if_changed();
         let (auth, auth_revision) = (handshake.auth().clone(), handshake.auth().revision());
         let stream = MaybeTlsStream::new(handshake, recipient.id, socket)?;
         let is_secure = !stream.is_plain() || address.to_canonical().is_loopback();
-        let authentication = auth.authentication(is_secure)?;
+        let authentication = auth.build_authentication(is_secure)?;
         let channel = Channel::with_authentication(handshake, recipient, authentication);
         Ok(Connection { channel, stream, auth, auth_revision, node: None, has_replied: false })
     }
@@ -109,9 +109,9 @@ impl<S: Read + Write> Connection<S> {
         match self.node.as_ref().and_then(|node| node.cluster) {
             // Another connection may have bound the client to a cluster since this one was opened.
             Some(cluster) => {
-                let histories = self.auth.known_history().zip(self.history_hash());
+                let history_hashes = self.auth.known_history_hash().zip(self.history_hash());
                 self.auth.known_cluster().is_some_and(|expected| expected != cluster)
-                    || histories.is_some_and(|(expected, actual)| expected != actual)
+                    || history_hashes.is_some_and(|(expected, actual)| expected != actual)
             }
             // The node wasn't in a cluster yet, and only a new handshake reveals which one it has
             // joined since.
@@ -140,12 +140,12 @@ impl<S: Read + Write> Connection<S> {
     /// Any TLS or socket error other than `WouldBlock`.
     pub fn read(&mut self, budget: usize) -> io::Result<FillStopReason> {
         let was_handshaking = self.is_handshaking();
-        let fill_end = self.channel.read_from(&mut self.stream, budget)?;
+        let stop_reason = self.channel.read_from(&mut self.stream, budget)?;
         if was_handshaking {
             // Output is held back until the TLS handshake completes, which may just have happened.
             self.write()?;
         }
-        Ok(fill_end)
+        Ok(stop_reason)
     }
 
     /// Like [`Connection::read`], but skips the final read that would find no data. Use it with a

@@ -147,8 +147,8 @@ impl Client {
         decode: ResponseDecoder<T>,
     ) -> Result<ReadResponse<CachedResponse<T>>, ClientError> {
         // The closure returns `None` for a response that can't be decoded.
-        self.query_store(&Query::Outcome { name, number: seq }, |answer| {
-            let Response::Outcome(outcome) = *answer else { return None };
+        self.query_store(&Query::Outcome { name, number: seq }, |response| {
+            let Response::Outcome(outcome) = *response else { return None };
             if let kv::SequenceOutcome::Done { id, answer } = outcome
                 && custom::decode_reply(answer).is_some()
             {

@@ -17,8 +17,8 @@ pub fn dial(address: &Address, deadline: Instant) -> io::Result<TcpStream> {
 /// time, so an unresponsive one leaves time for the others.
 fn connect(addresses: &[SocketAddr], deadline: Instant) -> io::Result<TcpStream> {
     let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for (address, remaining_addrs) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
-        match TcpStream::connect_timeout(address, time_until(deadline)? / remaining_addrs) {
+    for (address, untried_count) in addresses.iter().zip((1..=addresses.len() as u32).rev()) {
+        match TcpStream::connect_timeout(address, time_until(deadline)? / untried_count) {
             Ok(stream) => {
                 stream.set_nodelay(true)?;
                 return Ok(stream);
@@ -66,10 +66,10 @@ mod tests {
     #[test]
     fn unresponsive_address_leaves_time_for_the_next() {
         // Once the accept backlog is full, the kernel ignores further connection attempts.
-        let unresponsive = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        unresponsive.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
-        unresponsive.listen(0).unwrap();
-        let unresponsive = unresponsive.local_addr().unwrap().as_socket().unwrap();
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
+        socket.listen(0).unwrap();
+        let unresponsive = socket.local_addr().unwrap().as_socket().unwrap();
         let timeout = Duration::from_millis(50);
         let mut backlog = Vec::new();
         while let Ok(stream) = TcpStream::connect_timeout(&unresponsive, timeout) {

@@ -84,11 +84,11 @@ pub struct Dispatcher<S, T> {
     requests: VecDeque<PendingRequest<T>>,
     /// The number of requests that await a reply. In the `Sending` state, they are a prefix of
     /// `requests`.
-    pub(super) in_flight: usize,
+    pub(super) in_flight_count: usize,
     /// The total length of the commands and queries in `requests`.
     pub(super) pending_bytes: usize,
     /// The id of the latest request. Ids start at 1.
-    pub(super) last_id: u64,
+    pub(super) last_request_id: u64,
     last_reply: LastReplyTime,
     /// A lower bound on the next request timeout. It may be too early, which saves a scan of the
     /// queue after each reply.
@@ -99,7 +99,7 @@ pub struct Dispatcher<S, T> {
     pub(super) completed: VecDeque<(T, Result<ReplyBody, ClientError>)>,
     /// A connection that was [handed over](detached) to a completed request. The event loop takes
     /// it with that outcome.
-    pub(super) detached: Option<Box<DetachedConnection<S>>>,
+    pub(super) detached_connection: Option<Box<DetachedConnection<S>>>,
     /// Writes that were rejected because their session ended, and that the pipeline may resend in a
     /// new session.
     pub(super) orphaned_writes: Vec<OrphanedWrite<T>>,
@@ -173,13 +173,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             state: DispatchState::Searching,
             retry_target: None,
             requests: VecDeque::new(),
-            in_flight: 0,
+            in_flight_count: 0,
             pending_bytes: 0,
-            last_id: 0,
+            last_request_id: 0,
             last_reply: LastReplyTime::At(Time::ZERO),
             next_timeout: None,
             completed: VecDeque::new(),
-            detached: None,
+            detached_connection: None,
             orphaned_writes: Vec::new(),
         }
     }
@@ -215,11 +215,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Queues a request. The next [`Dispatcher::send`] sends it.
     pub(super) fn enqueue(&mut self, tracker: RequestTracker, tag: T) {
-        self.last_id += 1;
+        self.last_request_id += 1;
         self.pending_bytes += tracker.request.payload_len();
         self.schedule_timeout(tracker.deadline);
         self.requests.push_back(PendingRequest {
-            id: self.last_id,
+            id: self.last_request_id,
             tracker,
             attempt: None,
             partial_response: Vec::new(),
@@ -241,7 +241,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             return;
         }
         // The loop runs backwards, because `give_up` removes the request from the queue.
-        for index in (self.in_flight..self.requests.len()).rev() {
+        for index in (self.in_flight_count..self.requests.len()).rev() {
             if !self.requests[index].is_in_flight() && is_cancelled(&self.requests[index].tag) {
                 self.give_up(index);
             }
@@ -285,7 +285,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Whether progress depends entirely on the socket or the timer.
     pub(super) fn is_waiting(&self) -> bool {
-        self.in_flight > 0
+        self.in_flight_count > 0
             || matches!(
                 self.state,
                 DispatchState::Backoff { .. } | DispatchState::Connecting { .. }
@@ -312,11 +312,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             self.stall_detector.start(now);
         }
         // Loop while there are unsent requests.
-        while self.in_flight < self.requests.len() {
+        while self.in_flight_count < self.requests.len() {
             match self.state {
                 DispatchState::Sending if self.is_connection_usable() => self.write_queued(now),
                 DispatchState::Sending => self.state = DispatchState::Searching,
-                DispatchState::Searching if self.in_flight == 0 => return self.select_node(now),
+                DispatchState::Searching if self.in_flight_count == 0 => {
+                    return self.select_node(now);
+                }
                 // The backoff, the handshake or the in-flight attempts must finish first.
                 _ => break,
             }
@@ -418,7 +420,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         let mut index = 0;
         // `index` doesn't advance after a finished attempt: the request has left the queue, or is
         // no longer in flight.
-        while self.in_flight > 0 {
+        while self.in_flight_count > 0 {
             if !self.requests[index].is_in_flight() {
                 index += 1;
                 continue;
@@ -452,14 +454,14 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.adopt_known_leader();
         // Use the request with the latest deadline. After a long outage the oldest request is
         // always about to time out, and would never leave enough time for a handshake.
-        let latest = self.requests.iter().max_by_key(|request| request.tracker.deadline)?;
-        match latest.tracker.next_action(self.retry_target.take(), &mut self.finder, now) {
+        let latest_request = self.requests.iter().max_by_key(|request| request.tracker.deadline)?;
+        match latest_request.tracker.next_action(self.retry_target.take(), &mut self.finder, now) {
             Some(CallAction::Connect { endpoint, until }) => {
                 let is_same_node = endpoint.address == self.endpoint.address;
-                let is_open = is_same_node && self.is_connection_usable();
+                let can_reuse_connection = is_same_node && self.is_connection_usable();
                 let fallback = self.fallback_route.take().filter(|_| is_same_node);
                 self.endpoint = endpoint;
-                if !is_open {
+                if !can_reuse_connection {
                     return Some(self.start_dial(fallback, until));
                 }
                 self.state = DispatchState::Sending;
@@ -479,10 +481,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Starts an attempt for each queued request, by appending it to the connection's output
     /// buffer.
     fn write_queued(&mut self, now: Time) {
-        while let Some(request) = self.requests.get_mut(self.in_flight) {
+        while let Some(request) = self.requests.get_mut(self.in_flight_count) {
             // `None` means that the request's deadline has passed.
             let Some(attempt_timeout) = request.tracker.on_connected(now) else {
-                self.give_up(self.in_flight);
+                self.give_up(self.in_flight_count);
                 continue;
             };
             let connection = self.connection.as_mut().expect("the Sending state has a connection");
@@ -495,7 +497,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             }
             request.tracker.write_request(&mut connection.channel, request.id, attempt_timeout);
             request.attempt = Some(InFlightAttempt { sent_at: now, attempt_timeout });
-            self.in_flight += 1;
+            self.in_flight_count += 1;
             self.schedule_timeout(now + attempt_timeout);
         }
     }
@@ -505,11 +507,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     fn finish_attempt(&mut self, index: usize, decision: AttemptDecision) {
         self.requests[index].attempt = None;
         self.requests[index].partial_response = Vec::new();
-        self.in_flight -= 1;
+        self.in_flight_count -= 1;
         if self.is_draining || matches!(decision, AttemptDecision::Retry(_)) {
             self.state = DispatchState::Searching;
         }
-        if self.in_flight == 0 && self.is_draining {
+        if self.in_flight_count == 0 && self.is_draining {
             self.is_draining = false;
             self.connection = None;
         }

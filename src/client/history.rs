@@ -164,7 +164,7 @@ struct PollPosition {
     /// The last entry that the poll has covered.
     through: u64,
     /// Changes whenever any user's permissions change.
-    permissions_version: u64,
+    permissions_index: u64,
 }
 
 impl<'a> HistoryCollector<'a> {
@@ -231,13 +231,13 @@ impl<'a> HistoryCollector<'a> {
     }
 
     /// Handles a poll response, which has the changes of the entries `from..=through`.
-    fn handle_poll(&mut self, changes: PollResponse) {
+    fn handle_poll(&mut self, response: PollResponse) {
         let PollResponse { events, from, through, compact_revision, permissions_index, .. } =
-            changes;
+            response;
         // The node no longer has the entry at which the poll should have started.
         let is_compacted = compact_revision != 0;
         let permissions_changed =
-            self.last_poll.is_some_and(|last| last.permissions_version != permissions_index);
+            self.last_poll.is_some_and(|last| last.permissions_index != permissions_index);
         if is_compacted || permissions_changed {
             // Changes may be missing between the two polls, so start over.
             *self = HistoryCollector::new(self.key, self.target_index);
@@ -246,7 +246,7 @@ impl<'a> HistoryCollector<'a> {
         if self.last_poll.is_none() {
             self.known_since = Index(from.saturating_sub(1));
         }
-        self.last_poll = Some(PollPosition { through, permissions_version: permissions_index });
+        self.last_poll = Some(PollPosition { through, permissions_index });
         for event in events {
             self.handle_event(event);
         }

@@ -59,13 +59,14 @@ impl LeaderFinder {
     #[must_use]
     pub fn new(endpoints: Vec<Endpoint>, fixed: bool, seed: u64) -> LeaderFinder {
         assert!(!endpoints.is_empty(), "a client needs an endpoint");
-        let count = endpoints.len();
-        let (cursor, is_backward) = (seed % count as u64, seed / count as u64 % 2 == 1);
+        let endpoint_count = endpoints.len();
+        let (cursor, is_backward) =
+            (seed % endpoint_count as u64, seed / endpoint_count as u64 % 2 == 1);
         LeaderFinder {
             endpoints,
             fixed,
             cursor: cursor as usize,
-            stride: if is_backward { count - 1 } else { 1 },
+            stride: if is_backward { endpoint_count - 1 } else { 1 },
             preferred: None,
             hint_term: None,
             attempts_in_round: 0,
@@ -176,14 +177,14 @@ mod tests {
     #[test]
     fn backoff_after_each_round_is_at_most_half_the_total_wait() {
         let mut finder = new_finder();
-        let (mut total, mut last_delay) = (Duration::ZERO, Duration::ZERO);
+        let (mut total_delay, mut last_delay) = (Duration::ZERO, Duration::ZERO);
         for _ in 0..30 {
             assert_eq!([1, 2, 3], [(); 3].map(|()| next_port(&mut finder)));
             let FinderStep::Backoff(delay) = finder.next_step() else {
                 panic!("expected a backoff")
             };
-            assert!(delay <= INITIAL_BACKOFF + total / 2, "{delay:?} after {total:?}");
-            (total, last_delay) = (total + delay, delay);
+            assert!(delay <= INITIAL_BACKOFF + total_delay / 2, "{delay:?} after {total_delay:?}");
+            (total_delay, last_delay) = (total_delay + delay, delay);
         }
         assert!((MAX_BACKOFF / 2..=MAX_BACKOFF).contains(&last_delay), "{last_delay:?}");
     }
@@ -224,22 +225,22 @@ mod tests {
 
     #[test]
     fn clients_of_failed_node_spread_over_other_nodes() {
-        for count in 1..=9_u16 {
-            let endpoints: Vec<Endpoint> = (1..=count).map(endpoint).collect();
-            let mut second_choices = vec![0; usize::from(count)];
+        for node_count in 1..=9_u16 {
+            let endpoints: Vec<Endpoint> = (1..=node_count).map(endpoint).collect();
+            let mut second_choices = vec![0; usize::from(node_count)];
             for seed in 0..1000 {
                 let mut finder =
-                    LeaderFinder::new(endpoints.clone(), false, seed * u64::from(count));
-                let mut ports: Vec<u16> = (0..count).map(|_| next_port(&mut finder)).collect();
+                    LeaderFinder::new(endpoints.clone(), false, seed * u64::from(node_count));
+                let mut ports: Vec<u16> = (0..node_count).map(|_| next_port(&mut finder)).collect();
                 assert_eq!(ports[0], 1);
                 second_choices[usize::from(ports[1 % ports.len()]) - 1] += 1;
                 ports.sort_unstable();
-                assert!(ports.into_iter().eq(1..=count), "each node must be tried once");
+                assert!(ports.into_iter().eq(1..=node_count), "each node must be tried once");
             }
             let max_clients = *second_choices.iter().max().unwrap();
             assert!(
-                count < 3 || max_clients <= 500,
-                "{max_clients} of 1000 go to one node of {count}"
+                node_count < 3 || max_clients <= 500,
+                "{max_clients} of 1000 go to one node of {node_count}"
             );
         }
     }

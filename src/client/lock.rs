@@ -111,17 +111,18 @@ impl Lock {
         let ClientSetup { options, auth } = setup;
         let ttl = ttl.min(Settings::default().session_timeout);
         // A call that takes longer than the session's TTL is useless.
-        let (total_timeout, timeout) = (options.timeout, options.timeout.min(ttl / 3));
+        let (total_timeout, request_timeout) = (options.timeout, options.timeout.min(ttl / 3));
         let consistency = Consistency::Linearizable;
-        let mut client =
-            Client::from_setup(Options { timeout, consistency, ..options }.with_auth(&auth));
+        let mut client = Client::from_setup(
+            Options { timeout: request_timeout, consistency, ..options }.with_auth(&auth),
+        );
         let waiter_id = format!("{:0WAITER_ID_DIGITS$x}", rand::random::<u64>());
-        let session = format!("lock-{waiter_id}");
+        let session_name = format!("lock-{waiter_id}");
         let queue_prefix = [name, WAITER_INFIX].concat();
         let key = [&queue_prefix[..], waiter_id.as_bytes()].concat();
         let mut sent_at = Instant::now();
         let put_result = client.with_time_limit(total_timeout / 4 * 3, |client| {
-            client.open_session_for(session.as_bytes(), Some(ttl))?;
+            client.open_session_for(session_name.as_bytes(), Some(ttl))?;
             sent_at = Instant::now();
             client.put_with_expiry(&key, value, ExpiryPolicy::Session)
         });
@@ -219,10 +220,10 @@ impl Lock {
         };
         // Any command in a session keeps it alive. This one also checks that the key wasn't
         // changed.
-        let mut check = TransactionBuilder::default();
+        let mut builder = TransactionBuilder::default();
         let operand = Comparand::ModIndex(self.token);
-        check.require(&Condition { key: &self.key, sign: CompareOp::Equal, operand });
-        let check = check.transaction().expect("the key was written, so it can be compared");
+        builder.require(&Condition { key: &self.key, sign: CompareOp::Equal, operand });
+        let check = builder.transaction().expect("the key was written, so it can be compared");
         if !self.client.with_time_limit(timeout, |client| client.transact(&check))?.answer.matched {
             return Err(lock_lost_error());
         }
@@ -414,8 +415,8 @@ fn find_nearest_waiter(
 /// `key` isn't a well-formed waiter key.
 fn waiter_session_name<'a>(queue_prefix: &[u8], key: &'a [u8]) -> Option<&'a [u8]> {
     let waiter_id = key.strip_prefix(queue_prefix)?;
-    let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    let is_well_formed = waiter_id.len() == WAITER_ID_DIGITS && waiter_id.iter().all(is_digit);
+    let is_hex_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    let is_well_formed = waiter_id.len() == WAITER_ID_DIGITS && waiter_id.iter().all(is_hex_digit);
     let slash_index = queue_prefix.len() - WAITER_INFIX.len();
     is_well_formed.then(|| &key[slash_index + 1..])
 }

@@ -24,15 +24,20 @@ impl Client {
     /// to undo it.
     pub fn add_member(&mut self, endpoint: &Endpoint) -> Result<(), ClientError> {
         self.with_shared_deadline(|client| {
-            let leader = client.leader_status()?;
+            let leader_status = client.leader_status()?;
             // A node that was already added may not know the client's token yet, so don't query it
             // again.
-            if is_joining_at(endpoint, &leader) {
-                return client
-                    .change_members_and_wait(&leader, leader.configuration.target_members());
+            if is_joining_at(endpoint, &leader_status) {
+                return client.change_members_and_wait(
+                    &leader_status,
+                    leader_status.configuration.target_members(),
+                );
             }
-            let new_node = client.fetch_new_node_status(endpoint, leader.feature_level)?;
-            client.change_members_and_wait(&leader, members_with_voter(&leader, &new_node)?)
+            let new_node = client.fetch_new_node_status(endpoint, leader_status.feature_level)?;
+            client.change_members_and_wait(
+                &leader_status,
+                members_with_voter(&leader_status, &new_node)?,
+            )
         })
     }
 
@@ -45,10 +50,10 @@ impl Client {
     /// [`ClientError::Unknown`], call this again.
     pub fn remove_member(&mut self, node: NodeId) -> Result<(), ClientError> {
         self.with_shared_deadline(|client| {
-            let leader = client.leader_status()?;
-            let mut target = leader.configuration.target_members();
+            let leader_status = client.leader_status()?;
+            let mut target = leader_status.configuration.target_members();
             target.retain(|member| member.id != node);
-            client.change_members_and_wait(&leader, target)
+            client.change_members_and_wait(&leader_status, target)
         })
     }
 
@@ -73,12 +78,12 @@ impl Client {
     /// complete.
     fn change_members_and_wait(
         &mut self,
-        leader: &StatusReply,
+        leader_status: &StatusReply,
         target: Vec<MemberInfo>,
     ) -> Result<(), ClientError> {
         let target = Configuration::new(target);
-        let mut start_index = leader.configuration_index;
-        if !is_same_membership(&leader.configuration.target_members(), target.members()) {
+        let mut start_index = leader_status.configuration_index;
+        if !is_same_membership(&leader_status.configuration.target_members(), target.members()) {
             start_index = self.change_members(start_index, target.clone())?;
         }
         self.wait_for_members(start_index, target.members())
@@ -90,13 +95,13 @@ impl Client {
         start_index: Index,
         target: &[MemberInfo],
     ) -> Result<(), UnknownOutcomeReason> {
-        while let Ok(leader) = self.leader_status() {
+        while let Ok(leader_status) = self.leader_status() {
             // A deposed leader may report an earlier configuration.
-            if (start_index..=leader.commit).contains(&leader.configuration_index) {
-                if is_same_membership(leader.configuration.members(), target) {
+            if (start_index..=leader_status.commit).contains(&leader_status.configuration_index) {
+                if is_same_membership(leader_status.configuration.members(), target) {
                     return Ok(());
                 }
-                if !is_same_membership(&leader.configuration.target_members(), target) {
+                if !is_same_membership(&leader_status.configuration.target_members(), target) {
                     return Err(UnknownOutcomeReason::Node(
                         "another membership change has superseded this one".to_owned(),
                     ));
@@ -124,12 +129,12 @@ impl Client {
     }
 
     fn leader_endpoint(&self, status: &StatusReply) -> Option<Endpoint> {
-        let id = status.leader?;
-        if let Some(endpoint) = self.options().find_endpoint(id) {
+        let leader_id = status.leader?;
+        if let Some(endpoint) = self.options().find_endpoint(leader_id) {
             return Some(endpoint.clone());
         }
-        let member = status.configuration.members().iter().find(|member| member.id == id)?;
-        Some(Endpoint { node: Some(id), ..Endpoint::parse(&member.address).ok()? })
+        let member = status.configuration.members().iter().find(|member| member.id == leader_id)?;
+        Some(Endpoint { node: Some(leader_id), ..Endpoint::parse(&member.address).ok()? })
     }
 
     fn time_remaining(&self) -> Duration {
@@ -137,23 +142,23 @@ impl Client {
     }
 }
 
-fn is_joining_at(endpoint: &Endpoint, leader: &StatusReply) -> bool {
+fn is_joining_at(endpoint: &Endpoint, leader_status: &StatusReply) -> bool {
     let address = endpoint.address.to_string();
-    let mut members = leader.configuration.members().iter();
+    let mut members = leader_status.configuration.members().iter();
     members.any(|member| member.standing == MemberRole::Joining && member.address == address)
 }
 
 /// Returns the cluster's target membership, with `new_node` added as a voter.
 fn members_with_voter(
-    leader: &StatusReply,
+    leader_status: &StatusReply,
     new_node: &StatusReply,
 ) -> Result<Vec<MemberInfo>, ClientError> {
     let id = new_node.node.id;
     let reject = |reason| Err(rejection(RejectionCode::BadMembers, &format!("node {id} {reason}")));
-    if new_node.cluster.is_some() && new_node.cluster != leader.cluster {
+    if new_node.cluster.is_some() && new_node.cluster != leader_status.cluster {
         return reject("is a member of another cluster");
     }
-    let mut target = leader.configuration.target_members();
+    let mut target = leader_status.configuration.target_members();
     target.retain(|member| member.identity() != Some(new_node.node));
     if target.iter().any(|member| member.id == id) {
         return reject(

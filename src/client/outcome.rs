@@ -54,12 +54,12 @@ impl<T> WriteResponse<T> {
         reply: ReplyBody,
         decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<WriteResponse<T>, ClientError> {
-        let ReplyBody::Done { at, answer } = reply else {
+        let ReplyBody::Done { at: id, answer } = reply else {
             unreachable!("reply kind was already checked, but got {reply:?}");
         };
         let to_client_error =
             |error| ClientError::unknown(UnknownOutcomeReason::Answer(error), Vec::new());
-        Ok(WriteResponse { id: at, answer: decode(&answer).map_err(to_client_error)? })
+        Ok(WriteResponse { id, answer: decode(&answer).map_err(to_client_error)? })
     }
 }
 

@@ -146,7 +146,7 @@ impl Pipeline {
         let lowest_seq = self.lowest_pending_seq();
         let seq = self.session.take_seq();
         let dispatcher = &mut self.client.dispatcher;
-        match make_request(Some(self.session.session_part(seq, lowest_seq))) {
+        match make_request(Some(self.session.header(seq, lowest_seq))) {
             Ok(request) => {
                 let mut tracker = RequestTracker::pipelined(request, &dispatcher.options);
                 tracker.session_dependency = Some(dependency);
@@ -209,9 +209,12 @@ impl Pipeline {
     /// responses.
     #[doc(hidden)]
     pub fn receive_encoded(&mut self) -> Result<Vec<PipelineResponse<Vec<u8>>>, ClientError> {
-        let copy: ResponseDecoder<Vec<u8>> = |response| Ok(response.to_vec());
-        let first = self.receive_with(copy)?;
-        Ok(first.into_iter().chain(std::iter::from_fn(|| self.try_receive_with(copy))).collect())
+        let copy_bytes: ResponseDecoder<Vec<u8>> = |response| Ok(response.to_vec());
+        let first = self.receive_with(copy_bytes)?;
+        Ok(first
+            .into_iter()
+            .chain(std::iter::from_fn(|| self.try_receive_with(copy_bytes)))
+            .collect())
     }
 
     fn receive_with<T>(
@@ -284,7 +287,7 @@ impl Pipeline {
         self.session = successor;
         let lowest_seq = writes[0].tag;
         for OrphanedWrite { tag: seq, request, dependency, .. } in writes {
-            let request = request.with_session(&self.session.session_part(seq, lowest_seq));
+            let request = request.with_session(&self.session.header(seq, lowest_seq));
             self.client.reopen_state.add_dependency(dependency);
             dispatcher.enqueue(RequestTracker::pipelined(request, &dispatcher.options), seq);
         }

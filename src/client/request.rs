@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_model::{Configuration, Index, NodeId, SnapshotId, Term};
 #[cfg(feature = "etcd")]
 use raft_state::etcd::{PollRequest, Request};
-use raft_state::kv::effect::{EXECUTE, EXECUTE_ETCD};
+use raft_state::kv::effect::{EXECUTE_ETCD_TAG, EXECUTE_REDIS_TAG};
 use raft_state::kv::{
     Command, Inspection, KeyRange, Lookup, MAX_COMMAND_BYTES, PermissionChange, Permissions, Query,
     Scan, SessionHeader, UserQuery, WatchQuery, is_valid_name,
@@ -41,7 +41,7 @@ impl ClientRequest {
     ///
     /// If the command exceeds the maximum request size.
     pub fn command(command: &Command<'_>) -> Result<ClientRequest, ClientError> {
-        let encoded = encode(|out| command.encode(out))?;
+        let encoded = encode_payload(|out| command.encode(out))?;
         let is_idempotent = !matches!(
             command,
             Command::Change { session: None, .. } | Command::Transact { session: None, .. }
@@ -59,7 +59,7 @@ impl ClientRequest {
         consistency: Consistency,
     ) -> Result<ClientRequest, ClientError> {
         Ok(ClientRequest(RequestKind::Read {
-            query: encode(|out| query.encode(out))?,
+            query: encode_payload(|out| query.encode(out))?,
             consistency,
         }))
     }
@@ -77,7 +77,7 @@ impl ClientRequest {
     ) -> Result<ClientRequest, ClientError> {
         validate_machine_name(machine)?;
         let command =
-            encode(|out| custom::encode_command(session.as_ref(), machine, command, out))?;
+            encode_payload(|out| custom::encode_command(session.as_ref(), machine, command, out))?;
         Ok(ClientRequest(RequestKind::Write { command, is_idempotent: session.is_some() }))
     }
 
@@ -89,7 +89,7 @@ impl ClientRequest {
         command: &[u8],
     ) -> Result<ClientRequest, ClientError> {
         validate_machine_name(machine)?;
-        let command = encode(|out| {
+        let command = encode_payload(|out| {
             custom::put_term_fence(term, out);
             custom::encode_command(session.as_ref(), machine, command, out);
         })?;
@@ -108,7 +108,7 @@ impl ClientRequest {
         consistency: Consistency,
     ) -> Result<ClientRequest, ClientError> {
         validate_machine_name(machine)?;
-        let query = encode(|out| custom::encode_query(machine, query, out))?;
+        let query = encode_payload(|out| custom::encode_query(machine, query, out))?;
         Ok(ClientRequest(RequestKind::Read { query, consistency }))
     }
 
@@ -119,7 +119,7 @@ impl ClientRequest {
         batch: &[u8],
     ) -> Result<ClientRequest, ClientError> {
         let command = encode_with_limit(MAX_REDIS_BATCH_BYTES, |out| {
-            out.push(EXECUTE);
+            out.push(EXECUTE_REDIS_TAG);
             SessionHeader::encode(session.as_ref(), out);
             out.extend_from_slice(batch);
         })?;
@@ -133,7 +133,7 @@ impl ClientRequest {
         consistency: Consistency,
     ) -> Result<ClientRequest, ClientError> {
         let query = encode_with_limit(MAX_REDIS_BATCH_BYTES, |out| {
-            out.push(EXECUTE);
+            out.push(EXECUTE_REDIS_TAG);
             out.extend_from_slice(batch);
         })?;
         Ok(ClientRequest(RequestKind::Read { query, consistency }))
@@ -146,8 +146,8 @@ impl ClientRequest {
         session: Option<SessionHeader<'_>>,
         request: &Request,
     ) -> Result<ClientRequest, ClientError> {
-        let command = encode(|out| {
-            out.push(EXECUTE_ETCD);
+        let command = encode_payload(|out| {
+            out.push(EXECUTE_ETCD_TAG);
             SessionHeader::encode(session.as_ref(), out);
             encode_protobuf(request, out);
         })?;
@@ -161,8 +161,8 @@ impl ClientRequest {
         request: &Request,
         consistency: Consistency,
     ) -> Result<ClientRequest, ClientError> {
-        let query = encode(|out| {
-            out.push(EXECUTE_ETCD);
+        let query = encode_payload(|out| {
+            out.push(EXECUTE_ETCD_TAG);
             encode_protobuf(request, out);
         })?;
         Ok(ClientRequest(RequestKind::Read { query, consistency }))
@@ -175,7 +175,7 @@ impl ClientRequest {
     #[doc(hidden)]
     #[must_use]
     pub fn poll(poll: &PollRequest) -> ClientRequest {
-        let mut query = vec![EXECUTE_ETCD];
+        let mut query = vec![EXECUTE_ETCD_TAG];
         encode_protobuf(poll, &mut query);
         ClientRequest::encoded_pages(query, Consistency::Lease)
     }
@@ -200,12 +200,12 @@ impl ClientRequest {
         // The session part follows the state machine name if there is one, and the command's tag
         // byte otherwise.
         let (_, after_term) = custom::split_term_fence(command);
-        let part_start = match custom::split_name(after_term).expect(ENCODED_LOCALLY) {
+        let header_start = match custom::split_machine_name(after_term).expect(ENCODED_LOCALLY) {
             (Some(_), after_name) => command.len() - after_name.len(),
             (None, _) => 1,
         };
-        let (_, rest) = custom::split_command(&command[part_start..]).expect(ENCODED_LOCALLY);
-        let mut rewritten = command[..part_start].to_vec();
+        let (_, rest) = custom::split_command(&command[header_start..]).expect(ENCODED_LOCALLY);
+        let mut rewritten = command[..header_start].to_vec();
         SessionHeader::encode(Some(session), &mut rewritten);
         rewritten.extend_from_slice(rest);
         ClientRequest(RequestKind::Write { command: rewritten, is_idempotent: true })
@@ -213,19 +213,19 @@ impl ClientRequest {
 
     /// Whether this is a Redis or etcd request for the node's executor. Large responses to these
     /// arrive in parts that must be joined.
-    pub(super) fn is_executed(&self) -> bool {
-        matches!(self.first_byte(), Some(&(EXECUTE | EXECUTE_ETCD)))
+    pub(super) fn is_redis_or_etcd(&self) -> bool {
+        matches!(self.payload_tag(), Some(&(EXECUTE_REDIS_TAG | EXECUTE_ETCD_TAG)))
     }
 
     /// Whether a healthy node may send nothing for a long time while it processes the request. That
     /// can happen if the request is large, runs a script, waits for changes, or targets a custom
     /// state machine.
     pub(super) fn may_run_long(&self) -> bool {
-        self.is_executed()
-            || matches!(self.first_byte(), Some(&(custom::CUSTOM_TAG | custom::TERM_FENCE_TAG)))
+        self.is_redis_or_etcd()
+            || matches!(self.payload_tag(), Some(&(custom::CUSTOM_TAG | custom::TERM_FENCE_TAG)))
     }
 
-    fn first_byte(&self) -> Option<&u8> {
+    fn payload_tag(&self) -> Option<&u8> {
         match (&self.0, self.body()) {
             (
                 RequestKind::Write { command: bytes, .. } | RequestKind::Read { query: bytes, .. },
@@ -247,7 +247,7 @@ impl ClientRequest {
         consistency: Consistency,
     ) -> Result<ClientRequest, ClientError> {
         Ok(ClientRequest(RequestKind::Read {
-            query: encode(|out| lookup.encode(out))?,
+            query: encode_payload(|out| lookup.encode(out))?,
             consistency,
         }))
     }
@@ -343,7 +343,7 @@ impl ClientRequest {
     ///
     /// If the scan exceeds the maximum request size.
     pub fn pages(scan: &Scan<'_>, consistency: Consistency) -> Result<ClientRequest, ClientError> {
-        let query = encode(|out| Query::Scan(*scan).encode(out))?.into();
+        let query = encode_payload(|out| Query::Scan(*scan).encode(out))?.into();
         Ok(ClientRequest::from_body(RequestBody::Scan { consistency, query }))
     }
 
@@ -358,7 +358,7 @@ impl ClientRequest {
         inspection: &Inspection<'_>,
         consistency: Consistency,
     ) -> Result<ClientRequest, ClientError> {
-        let query = encode(|out| inspection.encode(out))?.into();
+        let query = encode_payload(|out| inspection.encode(out))?.into();
         Ok(ClientRequest::from_body(RequestBody::Scan { consistency, query }))
     }
 
@@ -453,7 +453,7 @@ impl ClientRequest {
     /// as malformed must run an earlier version.
     pub(super) fn is_well_formed(&self) -> bool {
         match &self.0 {
-            _ if self.is_executed() => true,
+            _ if self.is_redis_or_etcd() => true,
             RequestKind::Write { command, .. } => {
                 Command::decode(command).is_ok() || PermissionChange::decode(command).is_ok()
             }
@@ -534,7 +534,7 @@ fn validate_machine_name(name: &str) -> Result<(), ClientError> {
 }
 
 /// Encodes a command or query. Fails if it exceeds the maximum request size.
-fn encode(encode: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<u8>, ClientError> {
+fn encode_payload(encode: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<u8>, ClientError> {
     encode_with_limit(MAX_COMMAND_BYTES, encode)
 }
 
@@ -545,9 +545,9 @@ fn encode_with_limit(
     // Most requests fit, and need only this one allocation.
     let mut encoded = Vec::with_capacity(256);
     encode(&mut encoded);
-    let bytes = encoded.len();
-    if bytes <= max_bytes {
+    let len = encoded.len();
+    if len <= max_bytes {
         return Ok(encoded);
     }
-    Err(ClientError::rejected(RejectionReason::TooLarge { bytes }, Vec::new()))
+    Err(ClientError::rejected(RejectionReason::TooLarge { bytes: len }, Vec::new()))
 }

@@ -37,8 +37,8 @@ pub(super) struct RequestTracker {
     pub(super) deadline: Time,
     /// The client's call timeout.
     timeout: Duration,
-    retry_until_deadline: bool,
-    fixed_endpoints: bool,
+    retries_until_deadline: bool,
+    has_fixed_endpoints: bool,
     /// Whether there is only one attempt at one node, which then gets the full timeout.
     is_single_attempt: bool,
     is_pipelined: bool,
@@ -101,8 +101,8 @@ impl RequestTracker {
             request,
             deadline,
             timeout,
-            retry_until_deadline: options.patient,
-            fixed_endpoints: options.fixed,
+            retries_until_deadline: options.patient,
+            has_fixed_endpoints: options.fixed,
             is_single_attempt: !options.patient && options.endpoints.len() == 1,
             is_pipelined: false,
             owns_seq: false,
@@ -125,8 +125,8 @@ impl RequestTracker {
         let tracker =
             RequestTracker::new(request, options, Time::from_nanos(u64::MAX), options.timeout);
         RequestTracker {
-            retry_until_deadline: true,
-            fixed_endpoints: false,
+            retries_until_deadline: true,
+            has_fixed_endpoints: false,
             is_single_attempt: false,
             is_pipelined: true,
             ..tracker
@@ -147,12 +147,12 @@ impl RequestTracker {
         now: Time,
     ) -> Option<CallAction> {
         let remaining = self.deadline.since(now);
-        let backoff = |backoff| {
-            (self.retry_until_deadline && backoff < remaining)
-                .then(|| CallAction::Pause { until: now + backoff })
+        let back_off = |pause| {
+            (self.retries_until_deadline && pause < remaining)
+                .then(|| CallAction::Pause { until: now + pause })
         };
         match retry {
-            Some(RetryTarget::SameNode(endpoint)) => return backoff(finder.on_busy(&endpoint)),
+            Some(RetryTarget::SameNode(endpoint)) => return back_off(finder.on_busy(&endpoint)),
             Some(RetryTarget::OtherNode(leader)) => {
                 // The node may have served a stale read in the meantime, which made it the first
                 // choice.
@@ -172,23 +172,23 @@ impl RequestTracker {
             }
             // All nodes were tried, and waiting won't bring back compacted changes.
             FinderStep::Backoff(_) if self.first_retained_index.is_some() => None,
-            FinderStep::Backoff(delay) => backoff(delay),
+            FinderStep::Backoff(delay) => back_off(delay),
         }
     }
 
-    /// Records that connecting failed, so nothing was sent. `until` was the deadline of the dial.
+    /// Records that connecting failed, so nothing was sent. `dial_deadline` was the deadline of the dial.
     pub(super) fn on_connect_failed(
         &mut self,
         endpoint: &Endpoint,
         connect_error: &ConnectError,
-        until: Time,
+        dial_deadline: Time,
     ) {
         let (code, text) = match connect_error {
             ConnectError::Unreachable(error) => {
                 let (kind, text) = (error.kind(), error.to_string());
                 // The last dial may have had almost no time, so the previous attempt is more
                 // informative.
-                let is_cut_short = kind == ErrorKind::TimedOut && until >= self.deadline;
+                let is_cut_short = kind == ErrorKind::TimedOut && dial_deadline >= self.deadline;
                 if is_cut_short && self.has_informative_result(endpoint) {
                     return;
                 }
@@ -236,7 +236,7 @@ impl RequestTracker {
     /// The time at which an attempt fails even if its node is responsive. A node rejects queued
     /// requests in time, so a request only overruns its deadline because of its size or its script.
     pub(super) fn hard_deadline(&self) -> Time {
-        if self.request.is_executed() {
+        if self.request.is_redis_or_etcd() {
             self.deadline + EXECUTION_GRACE_PERIOD
         } else {
             self.deadline
@@ -257,15 +257,15 @@ impl RequestTracker {
     pub(super) fn on_reply(
         &mut self,
         finder: &mut LeaderFinder,
-        from: &Endpoint,
+        endpoint: &Endpoint,
         body: ReplyBody,
     ) -> AttemptDecision {
         match body {
             ReplyBody::Refused { code, leader, text } => {
-                self.on_rejected(finder, from, code, leader.as_ref(), text)
+                self.on_rejected(finder, endpoint, code, leader.as_ref(), text)
             }
             ReplyBody::Unknown { text } => self.on_unknown_outcome(
-                from,
+                endpoint,
                 AttemptResult::Unknown(text.clone()),
                 UnknownOutcomeReason::Node(text),
             ),
@@ -276,7 +276,7 @@ impl RequestTracker {
                 AttemptDecision::Retry(RetryTarget::OtherNode(None))
             }
             reply if self.request.matches_reply(&reply) => {
-                self.prefer_node(finder, from);
+                self.prefer_node(finder, endpoint);
                 AttemptDecision::Complete(self.check_command_rejection(reply))
             }
             // The reply is of the wrong kind, so there is no way to know what the node did.
@@ -291,12 +291,12 @@ impl RequestTracker {
         }
     }
 
-    /// Sends the next request straight to `node`, which has decided this one.
-    fn prefer_node(&self, finder: &mut LeaderFinder, node: &Endpoint) {
+    /// Sends the next request straight to `endpoint`, which has decided this one.
+    fn prefer_node(&self, finder: &mut LeaderFinder, endpoint: &Endpoint) {
         if self.request.can_use_any_node() {
-            finder.on_any_node_success(node)
+            finder.on_any_node_success(endpoint)
         } else {
-            finder.on_success(node)
+            finder.on_success(endpoint)
         }
     }
 
@@ -389,7 +389,7 @@ impl RequestTracker {
         match self.last_result_at(&leader) {
             Some(AttemptResult::Silent) => RejectionReason::TimedOut(self.timeout),
             // The deadline passed before the leader could be tried.
-            None if !self.fixed_endpoints => RejectionReason::TimedOut(self.timeout),
+            None if !self.has_fixed_endpoints => RejectionReason::TimedOut(self.timeout),
             _ => RejectionReason::NoLeader,
         }
     }
@@ -422,7 +422,7 @@ impl RequestTracker {
         if let Some((_, leader)) = &leader {
             self.hinted_leader = Some(leader.clone());
         }
-        let cannot_redirect = self.fixed_endpoints
+        let cannot_redirect = self.has_fixed_endpoints
             && code == RejectionCode::NotLeader
             && !self.request.can_use_any_node();
         // Don't retry such a snapshot, because each attempt makes all nodes write their whole

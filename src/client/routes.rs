@@ -27,7 +27,7 @@ pub(super) struct RouteTable(Arc<Mutex<BTreeMap<Address, RouteEntry>>>);
 struct RouteEntry {
     observed: ObservedAddress,
     /// Whether the IP address is tried before the name.
-    prefer_ip: bool,
+    prefers_ip: bool,
 }
 
 /// One route to an endpoint.
@@ -41,14 +41,14 @@ pub(super) struct Route {
     /// The IP address that the socket connected to, once it is open.
     pub(super) peer_ip: Option<IpAddr>,
     /// Whether no fallback remains after this route.
-    is_last: bool,
+    is_fallback: bool,
 }
 
 impl Route {
     /// The route via the endpoint's configured address.
     pub(super) fn direct(endpoint: &Endpoint) -> Route {
         let recipient = Recipient { id: endpoint.node, incarnation: None };
-        Route { address: endpoint.address.clone(), recipient, peer_ip: None, is_last: false }
+        Route { address: endpoint.address.clone(), recipient, peer_ip: None, is_fallback: false }
     }
 
     fn via_observed_ip(
@@ -58,7 +58,7 @@ impl Route {
         let address = Address { host: ip.to_string(), port: endpoint.address.port };
         let id = endpoint.node.or(Some(member.id));
         let recipient = Recipient { id, incarnation: Some(member.incarnation) };
-        Route { address, recipient, peer_ip: None, is_last: false }
+        Route { address, recipient, peer_ip: None, is_fallback: false }
     }
 
     const fn is_direct(&self) -> bool {
@@ -75,19 +75,19 @@ impl RouteTable {
             if previous.as_ref().is_none_or(|entry| entry.observed.ip != observed.ip) {
                 log::debug!(target: log_target::CLIENT, "node {} is at {}", observed.member.id, observed.ip);
             }
-            let prefer_ip = previous
-                .is_some_and(|entry| entry.prefer_ip || has_moved(&entry.observed, observed));
+            let prefers_ip = previous
+                .is_some_and(|entry| entry.prefers_ip || has_moved(&entry.observed, observed));
             if entries.len() >= MAX_ENTRIES {
                 entries.clear();
             }
-            entries.insert(address, RouteEntry { observed: observed.clone(), prefer_ip });
+            entries.insert(address, RouteEntry { observed: observed.clone(), prefers_ip });
         }
     }
 
     /// The route to try first.
     pub(super) fn preferred_route(&self, endpoint: &Endpoint) -> Route {
         match self.lock().get(&endpoint.address) {
-            Some(entry) if entry.prefer_ip => Route::via_observed_ip(endpoint, &entry.observed),
+            Some(entry) if entry.prefers_ip => Route::via_observed_ip(endpoint, &entry.observed),
             _ => Route::direct(endpoint),
         }
     }
@@ -103,9 +103,9 @@ impl RouteTable {
         }
         let ip_route = Route::via_observed_ip(endpoint, &entry.observed);
         // An address that was reported in the meantime also counts as an untried route.
-        entry.prefer_ip = route.address != ip_route.address;
-        let fallback = if entry.prefer_ip { ip_route } else { Route::direct(endpoint) };
-        (!route.is_last).then_some(Route { is_last: true, ..fallback })
+        entry.prefers_ip = route.address != ip_route.address;
+        let fallback = if entry.prefers_ip { ip_route } else { Route::direct(endpoint) };
+        (!route.is_fallback).then_some(Route { is_fallback: true, ..fallback })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Address, RouteEntry>> {

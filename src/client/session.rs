@@ -125,7 +125,7 @@ impl Sequencer {
         make_request: impl FnOnce(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
     ) -> Result<ClientRequest, ClientError> {
         if let Some(SeqOverride { session, seq, lowest_seq }) = self.next_override.take() {
-            return make_request(Some(session.session_part(seq, lowest_seq)));
+            return make_request(Some(session.header(seq, lowest_seq)));
         }
         let Some(session) = &mut self.session else {
             return make_request(None);
@@ -133,7 +133,7 @@ impl Sequencer {
         // This is also the lowest pending sequence number: the client knows the outcomes of all
         // earlier writes, or has given up on them.
         let seq = session.take_seq();
-        make_request(Some(session.session_part(seq, seq)))
+        make_request(Some(session.header(seq, seq)))
     }
 
     /// Whether the next write gets its sequence number from the open session rather than from the
@@ -251,7 +251,7 @@ impl Session {
     }
 
     /// The session data to send with write `seq`, while `lowest_seq` is the oldest pending write.
-    pub(super) fn session_part(&self, seq: u64, lowest_seq: u64) -> SessionHeader<'_> {
+    pub(super) fn header(&self, seq: u64, lowest_seq: u64) -> SessionHeader<'_> {
         SessionHeader { id: self.id(), number: seq, lowest: lowest_seq.min(seq) }
     }
 }

@@ -57,7 +57,7 @@ impl Client {
         name: &[u8],
         seq: u64,
     ) -> Result<ReadResponse<Option<WriteResponse<Vec<u8>>>>, ClientError> {
-        self.query_store(&Query::Outcome { name, number: seq }, |answer| match *answer {
+        self.query_store(&Query::Outcome { name, number: seq }, |response| match *response {
             Response::Outcome(raft_state::kv::SequenceOutcome::Done { id, answer }) => {
                 Some(Some(WriteResponse { id, answer: answer.to_vec() }))
             }
@@ -214,8 +214,8 @@ impl Client {
     ) -> Result<WriteResponse<Duration>, ClientError> {
         // An empty inspection returns the cluster's timeout. Inspecting the session itself would
         // require permission to read its keys.
-        let settings = self.inspect_with(&Inspection::default(), Consistency::Linearizable)?;
-        let max_timeout = settings.answer.session_timeout;
+        let inspection = self.inspect_with(&Inspection::default(), Consistency::Linearizable)?;
+        let max_timeout = inspection.answer.session_timeout;
         let timeout = timeout.map_or(max_timeout, |requested| requested.min(max_timeout));
         let session = Session::new(name, opened_at).with_timeout(Some(timeout));
         let WriteResponse { id, .. } =
@@ -275,7 +275,7 @@ impl Client {
     /// Opens the successor of an ended session, if that is allowed. After a failure, the next write
     /// tries again.
     pub(super) fn reopen_session(&mut self, old_session: &Session) -> Option<Session> {
-        if !self.reopen_state.try_start() {
+        if !self.reopen_state.try_start_reopen() {
             return None;
         }
         let response = self

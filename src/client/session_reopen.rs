@@ -58,9 +58,9 @@ pub(super) struct ReopenState {
     /// client caused it.
     is_disabled: bool,
     /// The number of writes with [`SessionDependency::Key`] that may have taken effect.
-    key_dependencies: u64,
+    key_dependency_count: u64,
     /// The number of writes with [`SessionDependency::Opaque`] that may have taken effect.
-    opaque_dependencies: u64,
+    opaque_dependency_count: u64,
     /// Whether a call has already returned an error to notify the application that the opaque state
     /// is gone.
     is_end_reported: bool,
@@ -84,8 +84,8 @@ impl ReopenState {
     pub(super) const fn add_dependency(&mut self, dependency: SessionDependency) {
         match dependency {
             SessionDependency::None => {}
-            SessionDependency::Opaque => self.opaque_dependencies += 1,
-            SessionDependency::Key => self.key_dependencies += 1,
+            SessionDependency::Opaque => self.opaque_dependency_count += 1,
+            SessionDependency::Key => self.key_dependency_count += 1,
         }
     }
 
@@ -93,19 +93,19 @@ impl ReopenState {
     pub(super) const fn remove_dependency(&mut self, dependency: SessionDependency) {
         match dependency {
             SessionDependency::None => {}
-            SessionDependency::Opaque => self.opaque_dependencies -= 1,
-            SessionDependency::Key => self.key_dependencies -= 1,
+            SessionDependency::Opaque => self.opaque_dependency_count -= 1,
+            SessionDependency::Key => self.key_dependency_count -= 1,
         }
     }
 
     /// Returns whether the client may try to open a successor now. If not, the client must report
     /// the end of the session.
-    pub(super) const fn try_start(&mut self) -> bool {
-        if self.opaque_dependencies > 0 && !self.is_end_reported {
+    pub(super) const fn try_start_reopen(&mut self) -> bool {
+        if self.opaque_dependency_count > 0 && !self.is_end_reported {
             self.is_end_reported = true;
             return false;
         }
-        !self.is_disabled && self.key_dependencies == 0
+        !self.is_disabled && self.key_dependency_count == 0
     }
 
     /// Returns the opening time for the successor, given the cluster's current state for the

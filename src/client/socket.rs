@@ -49,13 +49,13 @@ impl Connection<DeadlineSocket> {
             }
             let timeout = deadline.saturating_duration_since(Instant::now());
             self.socket().allow_read(timeout)?;
-            let fill_end = self.read(READ_BUDGET_BYTES)?;
-            if fill_end == FillStopReason::Closed {
+            let stop_reason = self.read(READ_BUDGET_BYTES)?;
+            if stop_reason == FillStopReason::Closed {
                 return Err(ConnectionError::Lost(ConnectionLostError::Cut));
             }
             // Time out only once a read after the deadline has drained the socket. `poll` then runs
             // one last time on the received data.
-            has_timed_out = fill_end == FillStopReason::Blocked && timeout.is_zero();
+            has_timed_out = stop_reason == FillStopReason::Blocked && timeout.is_zero();
         }
     }
 }
@@ -89,29 +89,29 @@ impl DeadlineSocket {
         deadline: Instant,
     ) -> io::Result<(DeadlineSocket, IpAddr)> {
         let stream = dial(address, deadline)?;
-        let address = stream.peer_addr()?.ip();
+        let peer_ip = stream.peer_addr()?.ip();
         let socket = DeadlineSocket {
             stream,
             is_nonblocking: AtomicBool::new(false),
             allowed_reads: AtomicUsize::new(0),
             allowed_writes: AtomicUsize::new(0),
         };
-        Ok((socket, address))
+        Ok((socket, peer_ip))
     }
 
     /// Allows one write, which may block for `timeout`.
     fn allow_write(&self, timeout: Duration) -> io::Result<()> {
         self.stream.set_write_timeout(Some(timeout))?;
-        let reads = 0;
-        self.set_allowance(reads, BlockingMode::Blocking)
+        let allowed_reads = 0;
+        self.set_allowance(allowed_reads, BlockingMode::Blocking)
     }
 
     /// Allows one write and one read, each of which may block for `timeout`.
     fn allow_write_and_read(&self, timeout: Duration) -> io::Result<()> {
         self.stream.set_write_timeout(Some(timeout))?;
         self.stream.set_read_timeout(Some(timeout))?;
-        let reads = 1;
-        self.set_allowance(reads, BlockingMode::Blocking)
+        let allowed_reads = 1;
+        self.set_allowance(allowed_reads, BlockingMode::Blocking)
     }
 
     /// Allows one read, which may block for `timeout`. If `timeout` is zero, the socket becomes
@@ -121,14 +121,14 @@ impl DeadlineSocket {
             return self.set_allowance(usize::MAX, BlockingMode::Nonblocking);
         }
         self.stream.set_read_timeout(Some(timeout))?;
-        let reads = 1;
-        self.set_allowance(reads, BlockingMode::Blocking)
+        let allowed_reads = 1;
+        self.set_allowance(allowed_reads, BlockingMode::Blocking)
     }
 
-    /// Allows `reads` reads, and always one write, because even a read may have to continue the TLS
+    /// Allows `allowed_reads` reads, and always one write, because even a read may have to continue the TLS
     /// handshake.
-    fn set_allowance(&self, reads: usize, mode: BlockingMode) -> io::Result<()> {
-        self.allowed_reads.store(reads, Ordering::Relaxed);
+    fn set_allowance(&self, allowed_reads: usize, mode: BlockingMode) -> io::Result<()> {
+        self.allowed_reads.store(allowed_reads, Ordering::Relaxed);
         self.allowed_writes.store(1, Ordering::Relaxed);
         let is_nonblocking = mode == BlockingMode::Nonblocking;
         let was_nonblocking = self.is_nonblocking.swap(is_nonblocking, Ordering::Relaxed);
@@ -140,9 +140,9 @@ impl DeadlineSocket {
 }
 
 /// Uses up one allowed call, or fails with `WouldBlock` if none remains.
-fn consume_allowance(calls: &mut AtomicUsize) -> io::Result<()> {
-    let calls = calls.get_mut();
-    *calls = calls.checked_sub(1).ok_or(io::ErrorKind::WouldBlock)?;
+fn consume_allowance(allowed_calls: &mut AtomicUsize) -> io::Result<()> {
+    let allowed_calls = allowed_calls.get_mut();
+    *allowed_calls = allowed_calls.checked_sub(1).ok_or(io::ErrorKind::WouldBlock)?;
     Ok(())
 }
 

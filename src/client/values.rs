@@ -130,8 +130,8 @@ impl TransactionResult {
             matches!(response, Response::Transacted { .. } | Response::Refused(_))
         };
         let steps = answers.iter().filter(|response| !is_nested(response));
-        let answers = steps.map(WriteResult::from_response).collect::<Option<_>>()?;
-        Some(TransactionResult { matched: *matched, answers })
+        let results = steps.map(WriteResult::from_response).collect::<Option<_>>()?;
+        Some(TransactionResult { matched: *matched, answers: results })
     }
 }
 
@@ -168,18 +168,18 @@ impl SequenceOutcome {
                 _ => SequenceOutcome::NotDone,
             });
         };
-        let answer = match Response::decode(answer).ok()? {
+        let result = match Response::decode(answer).ok()? {
             // The command was applied, but its reply was too large to cache.
             Response::Refused(CommandRejection::NumberForgotten { .. }) => {
                 return Some(SequenceOutcome::Forgotten);
             }
             Response::Refused(rejection) => return Some(SequenceOutcome::Refused(rejection)),
-            answer @ Response::Transacted { .. } => {
-                CommandResult::Transacted(TransactionResult::from_response(&answer)?)
+            transaction @ Response::Transacted { .. } => {
+                CommandResult::Transacted(TransactionResult::from_response(&transaction)?)
             }
-            answer => CommandResult::Changed(WriteResult::from_response(&answer)?),
+            response => CommandResult::Changed(WriteResult::from_response(&response)?),
         };
-        Some(SequenceOutcome::Done(WriteResponse { id: *id, answer }))
+        Some(SequenceOutcome::Done(WriteResponse { id: *id, answer: result }))
     }
 }
 

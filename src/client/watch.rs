@@ -61,7 +61,7 @@ pub struct Watch {
     ahead_of: Option<Index>,
     /// The id of the latest watch request, as opposed to pings.
     watch_request_id: u64,
-    last_id: u64,
+    last_request_id: u64,
     clock: Clock,
 }
 
@@ -156,7 +156,7 @@ impl Watch {
             pending_batch: None,
             ahead_of: None,
             watch_request_id: 0,
-            last_id: 0,
+            last_request_id: 0,
             clock,
         };
         while !watch.call.is_listening() {
@@ -298,9 +298,9 @@ impl Watch {
         route: &Route,
         deadline: Instant,
     ) -> Result<Connection<DeadlineSocket>, ConnectError> {
-        let (socket, address) = DeadlineSocket::dial(&route.address, deadline)?;
+        let (socket, peer_ip) = DeadlineSocket::dial(&route.address, deadline)?;
         let mut connection =
-            Connection::with_recipient(&self.handshake, route.recipient, socket, address)?;
+            Connection::with_recipient(&self.handshake, route.recipient, socket, peer_ip)?;
         connection.flush(deadline).map_err(ConnectionError::from)?;
         let accepted = connection.receive(deadline, |connection| {
             connection.next_reply()?;
@@ -315,11 +315,11 @@ impl Watch {
     /// Sends the next request. If that fails, the next `receive` reports the connection as lost.
     fn send(&mut self, until: Time) {
         let Some(connection) = &mut self.connection else { return };
-        self.last_id += 1;
+        self.last_request_id += 1;
         if !self.call.is_listening() {
-            self.watch_request_id = self.last_id;
+            self.watch_request_id = self.last_request_id;
         }
-        self.call.write_request(&mut connection.channel, self.last_id);
+        self.call.write_request(&mut connection.channel, self.last_request_id);
         if connection.flush(self.clock.instant_at(until)).is_err() {
             self.connection = None;
         }
@@ -331,18 +331,19 @@ impl Watch {
             return Some(CallEvent::Lost(ConnectionLostError::Cut));
         };
         loop {
-            let cause = match connection
-                .receive(self.clock.instant_at(until), Connection::next_reply)
-            {
-                Ok(None) => return None,
-                // Reconnect, because the node would end the watch once the old token is removed.
-                Ok(Some(_)) if connection.is_outdated() => ConnectionLostError::Cut,
-                Ok(Some(reply)) if [self.watch_request_id, self.last_id].contains(&reply.id) => {
-                    return Some(CallEvent::Replied(reply.body));
-                }
-                Ok(Some(_)) => continue,
-                Err(error) => error.into(),
-            };
+            let cause =
+                match connection.receive(self.clock.instant_at(until), Connection::next_reply) {
+                    Ok(None) => return None,
+                    // Reconnect, because the node would end the watch once the old token is removed.
+                    Ok(Some(_)) if connection.is_outdated() => ConnectionLostError::Cut,
+                    Ok(Some(reply))
+                        if [self.watch_request_id, self.last_request_id].contains(&reply.id) =>
+                    {
+                        return Some(CallEvent::Replied(reply.body));
+                    }
+                    Ok(Some(_)) => continue,
+                    Err(error) => error.into(),
+                };
             self.connection = None;
             return Some(CallEvent::Lost(cause));
         }

@@ -298,13 +298,13 @@ impl WatchCall {
         let next_index = self.next_index.unwrap_or(through.next());
         let mut new_events = Vec::new();
         self.details.clear();
-        for DetailedEvent { event, written } in self.decode_events(events)? {
+        for DetailedEvent { event, written: details } in self.decode_events(events)? {
             let is_duplicate = event.index == next_index && self.duplicates_to_skip > 0;
             if is_duplicate {
                 self.duplicates_to_skip -= 1;
             } else if event.index >= next_index {
                 new_events.push(KeyEvent::from(event));
-                self.details.push(written.map(KeyDetails::from));
+                self.details.push(details.map(KeyDetails::from));
             }
         }
         if through >= next_index {

@@ -48,21 +48,21 @@ impl Raft {
         self.election_floor = floor;
         if self.is_abstaining() {
             // The node must not help a deposed leader either.
-            self.adopt_term(floor.term);
+            self.maybe_adopt_term(floor.term);
         }
     }
 
     /// Advances to `term`, unless the current term is later, and prevents any new vote for another
     /// node in that term.
     pub fn fence_term(&mut self, term: Term) {
-        self.adopt_term(term);
+        self.maybe_adopt_term(term);
         if self.durability.voted_for().is_none() {
             self.durability.vote_for(self.config.local_member);
             self.needs_flush = true;
         }
     }
 
-    fn adopt_term(&mut self, term: Term) {
+    fn maybe_adopt_term(&mut self, term: Term) {
         if (1..=MAX_TERM_JUMP).contains(&term.0.saturating_sub(self.durability.current_term().0)) {
             self.become_follower(term, None, "heard of a higher term");
             self.needs_flush = true;
@@ -77,9 +77,9 @@ impl Raft {
             |read| !matches!(read.origin, ReadOrigin::Follower(requester, _) if requester == peer),
         );
         let Some(progress) = leader_state.peer_mut(peer) else { return };
-        let last_counted = progress.last_voting_contact();
+        let last_voting_contact = progress.last_voting_contact();
         *progress = Progress::new(peer, self.log.last_index().next(), self.now);
-        progress.abstaining_since = Some(last_counted);
+        progress.abstaining_since = Some(last_voting_contact);
         leader_state.commit_at_reset = self.commit_index;
         self.needs_flush = true;
     }

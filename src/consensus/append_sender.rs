@@ -15,7 +15,7 @@ use super::progress::{Progress, ProgressState};
 use super::replication::LeaderState;
 
 /// Limits one disk read to this many messages' worth of entries.
-const MESSAGES_PER_READ: u64 = 16;
+const MAX_MESSAGES_PER_READ: u64 = 16;
 
 impl Raft {
     /// Sends each peer the entries that it is missing, up to its inflight limit.
@@ -86,7 +86,7 @@ impl Replicator<'_> {
             .waiting_since()
             .is_some_and(|since| self.now >= since + election_timeout)
         {
-            progress.reset(self.log.base().index, None);
+            progress.restart_probing(self.log.base().index, None);
         }
         if progress.outgoing_snapshot().is_none() && self.prev_log_id(progress).is_none() {
             self.start_snapshot_transfer(progress);
@@ -111,7 +111,7 @@ impl Replicator<'_> {
                     && self.maybe_send_append_entries(progress)
                 {}
             }
-            ProgressState::Snapshot(sending) => self.drive_snapshot_transfer(progress, sending),
+            ProgressState::Snapshot(transfer) => self.drive_snapshot_transfer(progress, transfer),
         }
     }
 
@@ -176,27 +176,27 @@ impl Replicator<'_> {
             ticket: *self.last_ticket,
             first: progress.next_index,
             last: self.log.first_in_memory().previous(),
-            max_bytes: available_bytes.min(self.config.max_batch_bytes * MESSAGES_PER_READ),
+            max_bytes: available_bytes.min(self.config.max_batch_bytes * MAX_MESSAGES_PER_READ),
         });
     }
 
     /// Sends entries that were read from disk, given the encoded size of each.
     fn send_loaded_entries(&mut self, progress: &mut Progress, entry_sizes: &[u32]) {
-        let mut remaining = entry_sizes;
+        let mut remaining_sizes = entry_sizes;
         let is_probing = matches!(progress.state, ProgressState::Probe { .. });
-        while !remaining.is_empty() && !is_probing && self.has_inflight_capacity(progress) {
+        while !remaining_sizes.is_empty() && !is_probing && self.has_inflight_capacity(progress) {
             let mut batch_bytes = 0;
-            let mut count = 0;
-            for size in remaining {
-                if count > 0 && batch_bytes + u64::from(*size) > self.config.max_batch_bytes {
+            let mut entry_count = 0;
+            for size in remaining_sizes {
+                if entry_count > 0 && batch_bytes + u64::from(*size) > self.config.max_batch_bytes {
                     break;
                 }
                 batch_bytes += u64::from(*size);
-                count += 1;
+                entry_count += 1;
             }
-            remaining = &remaining[count..];
+            remaining_sizes = &remaining_sizes[entry_count..];
             let first = progress.next_index;
-            let last = Index(first.0 + count as u64 - 1).min(self.log.last_index());
+            let last = Index(first.0 + entry_count as u64 - 1).min(self.log.last_index());
             let is_replicating = progress.state == ProgressState::Replicate;
             if first > last
                 || !self.send_append_entries(progress, IndexRange { first, last }, batch_bytes)

@@ -8,7 +8,7 @@ use super::progress::ProgressState;
 
 /// The number of snapshots retained in addition to any being sent: the newest, and a fallback in
 /// case the newest is corrupt.
-const RETAINED_SNAPSHOTS: usize = 2;
+const RETAINED_SNAPSHOT_COUNT: usize = 2;
 
 /// The intact snapshots on disk, and the last compaction request.
 #[derive(Clone, Debug)]
@@ -83,7 +83,7 @@ impl SnapshotRetention {
         let mut position = 0;
         self.retained.retain(|retained| {
             position += 1;
-            position <= RETAINED_SNAPSHOTS || in_transfer.contains(retained)
+            position <= RETAINED_SNAPSHOT_COUNT || in_transfer.contains(retained)
         });
         self.retained.len() < old_len || std::mem::take(&mut self.has_obsolete_files)
     }
@@ -92,9 +92,9 @@ impl SnapshotRetention {
     /// the newest snapshot turns out to be corrupt, the state can still be rebuilt from the older
     /// one and the entries after it. Nothing is compacted while there is only one snapshot, as is
     /// the case after installing one from the leader.
-    fn compactable_index(&self, durable: Index) -> Option<Index> {
+    fn compactable_index(&self, durable_index: Index) -> Option<Index> {
         match &self.retained[..] {
-            [newest, older, ..] if newest.last.index <= durable => Some(older.last.index),
+            [newest, older, ..] if newest.last.index <= durable_index => Some(older.last.index),
             _ => None,
         }
     }
@@ -153,12 +153,12 @@ impl Raft {
         }
         let preferred_index = self.min_peer_index().min(max_index);
         let election_timeout = self.config.election_timeout;
-        let is_due = self.snapshots.last_compaction.is_none_or(|previous| {
+        let should_compact = self.snapshots.last_compaction.is_none_or(|previous| {
             max_index > previous.max_index
                 || preferred_index > previous.preferred_index
                     && self.now >= previous.requested_at + election_timeout
         });
-        if is_due {
+        if should_compact {
             self.snapshots.last_compaction =
                 Some(CompactionRequest { max_index, preferred_index, requested_at: self.now });
             self.outputs.push_back(Output::Compact { max_index, preferred_index });

@@ -185,7 +185,7 @@ impl Raft {
 
     /// Processes one input. Call [`Raft::poll`] for its effects; several inputs may come first.
     pub fn handle(&mut self, now: Time, input: Input) {
-        let before = self.invariant_baseline();
+        let baseline = self.invariant_baseline();
         self.now = self.now.max(now);
         self.clock.advance_to(now);
         self.needs_flush = true;
@@ -196,10 +196,8 @@ impl Raft {
             Input::Connected { peer, boot } => self.on_connected(peer, boot),
             Input::Disconnected(peer) => self.on_disconnected(peer),
             Input::PortClosed(node) => self.on_port_closed(node),
-            Input::Propose { token, kind, bytes: entry_sizes } => {
-                self.propose(token, kind, entry_sizes)
-            }
-            Input::Read { token, allow_lease } => self.read(token, allow_lease),
+            Input::Propose { token, kind, bytes } => self.propose(token, kind, bytes),
+            Input::Read { token, allow_lease } => self.on_read(token, allow_lease),
             Input::TransferLeadership { token, to, reason } => {
                 self.transfer_leadership(token, to, reason)
             }
@@ -214,15 +212,13 @@ impl Raft {
             Input::Abstain(false) => self.stop_abstaining(),
             Input::Persisted(seq) => self.on_persisted(seq),
             Input::HardStatePersisted(seq) => self.on_hard_state_persisted(seq),
-            Input::DiskWaiting(age) => self.on_disk_waiting(age),
-            Input::Applied(index) => self.applied_to(index),
+            Input::DiskWaiting(wait_time) => self.on_disk_waiting(wait_time),
+            Input::Applied(index) => self.on_applied(index),
             Input::LogRead { peer, ticket, first, entry_sizes } => {
                 self.on_log_read(peer, ticket, first, &entry_sizes);
             }
             Input::SnapshotSaved(snapshot) => self.on_snapshot_saved(snapshot),
-            Input::ChunkRead { peer, ticket, bytes: entry_sizes } => {
-                self.on_chunk_read(peer, ticket, entry_sizes)
-            }
+            Input::ChunkRead { peer, ticket, bytes } => self.on_chunk_read(peer, ticket, bytes),
             Input::ChunkReadFailed { peer, ticket } => self.on_chunk_read_failed(peer, ticket),
             Input::ChunkStored { snapshot, stored_bytes } => {
                 self.on_chunk_stored(snapshot, stored_bytes)
@@ -235,7 +231,7 @@ impl Raft {
             }
             Input::Compacted { base } => self.on_compacted(base),
         }
-        self.check_after_step(&before);
+        self.check_after_step(&baseline);
     }
 
     /// Records that the following inputs may have been sent as late as `now`, although they carry
@@ -262,9 +258,9 @@ impl Raft {
     pub fn poll(&mut self) -> Option<Output> {
         if self.outputs.is_empty() && self.needs_flush {
             self.needs_flush = false;
-            let before = self.invariant_baseline();
+            let baseline = self.invariant_baseline();
             self.flush();
-            self.check_after_step(&before);
+            self.check_after_step(&baseline);
         }
         self.outputs.pop_front()
     }
@@ -294,7 +290,7 @@ impl Raft {
         self.maybe_request_read_index();
         self.issue_apply();
         self.complete_confirmed_reads();
-        self.release_memory();
+        self.evict_cached_entries();
         self.prune_snapshots_and_compact();
     }
 
@@ -379,7 +375,7 @@ impl Raft {
         }
     }
 
-    pub(super) fn applied_to(&mut self, index: Index) {
+    pub(super) fn on_applied(&mut self, index: Index) {
         assert!(
             index <= self.last_apply_issued,
             "entry {index} was applied before the core issued it"
@@ -396,7 +392,7 @@ impl Raft {
     /// Evicts entries from memory when they exceed the limit. It evicts down to 7/8 of the limit,
     /// so that eviction doesn't run for every entry. Unapplied entries may be evicted too: a state
     /// machine that is slow or is loading a snapshot reads them from disk later.
-    fn release_memory(&mut self) {
+    fn evict_cached_entries(&mut self) {
         let limit = self.config.max_cache_bytes;
         if self.log.estimated_cache_bytes() > limit {
             let durable_commit_index = self.commit_index.min(self.durability.durable_index());

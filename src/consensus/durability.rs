@@ -432,12 +432,12 @@ mod tests {
         assert_eq!((entries_write.last_kept, entries_write.reset), (base, None));
         assert_eq!(entries_write.range, Some(IndexRange { first: Index(4), last: Index(4) }));
         assert_eq!(tracker.next_write(&log), None);
-        for (seq, durable, last_on_disk) in
+        for (seq, durable_index, last_on_disk) in
             [(1, 1, old_end), (2, 1, old_end), (3, 3, base), (4, 4, LogId::new(Term(3), Index(4)))]
         {
             tracker.on_persisted(WriteSeq(seq));
             tracker.check_invariants(&log);
-            assert_eq!(tracker.durable_index(), Index(durable), "write {seq}");
+            assert_eq!(tracker.durable_index(), Index(durable_index), "write {seq}");
             assert_eq!(tracker.on_disk_position().1, last_on_disk, "write {seq}");
         }
     }

@@ -27,8 +27,8 @@ pub(super) struct CandidateState {
 }
 
 impl CandidateState {
-    pub(super) fn for_failover(succession: FailoverRound) -> CandidateState {
-        CandidateState { failover: Some(succession), ..CandidateState::default() }
+    pub(super) fn for_failover(failover: FailoverRound) -> CandidateState {
+        CandidateState { failover: Some(failover), ..CandidateState::default() }
     }
 
     /// Records a vote. A rejection never overwrites a granted vote: it may be the response to an

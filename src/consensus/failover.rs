@@ -95,7 +95,7 @@ impl Raft {
     }
 
     /// `Some` while this node is a pre-candidate in a failover round.
-    pub(super) fn failover(&self) -> Option<FailoverRound> {
+    pub(super) fn failover_round(&self) -> Option<FailoverRound> {
         let Role::PreCandidate(candidate_state) = &self.role else { return None };
         candidate_state.failover
     }
@@ -103,7 +103,7 @@ impl Raft {
     /// Whether this node is in a failover round and is better than `candidate`, whose log ends with
     /// `last_log_id`. If so, it rejects that candidate's PreVote.
     pub(super) fn outranks(&self, candidate: Member, last_log_id: LogId) -> bool {
-        self.failover().is_some()
+        self.failover_round().is_some()
             && (self.log.last_log_id(), Reverse(self.config.local_member))
                 > (last_log_id, Reverse(candidate))
     }
@@ -114,7 +114,7 @@ impl Raft {
     /// Otherwise the request shows that the competitor has only just detected the failure. It may
     /// have rejected this node earlier, so this node resends its requests.
     pub(super) fn on_competing_pre_vote(&mut self, vote_granted: bool) {
-        let Some(FailoverRound { lost_leader, .. }) = self.failover() else { return };
+        let Some(FailoverRound { lost_leader, .. }) = self.failover_round() else { return };
         if vote_granted {
             self.become_follower(
                 self.durability.current_term(),
@@ -145,7 +145,7 @@ impl Raft {
     }
 
     pub(super) fn grace_deadline(&self) -> Option<Time> {
-        self.failover()?.grace_until
+        self.failover_round()?.grace_until
     }
 
     /// Ends the grace period. From now on a majority is enough.
@@ -158,7 +158,7 @@ impl Raft {
         // With a majority, this node has just become a candidate. Otherwise it retries once, since
         // a voter that rejected it may have detected the failure by now. A voter that doesn't
         // campaign, or runs an earlier version, sends no request that would reveal this.
-        if self.failover().is_some() {
+        if self.failover_round().is_some() {
             self.broadcast_request_vote();
         }
     }

@@ -75,8 +75,8 @@ impl Raft {
             "the current configuration isn't in the log"
         );
         assert!(self.log.first_in_memory() <= last_index.next());
-        let mut runs = self.log.runs().iter().zip(self.log.runs().iter().skip(1));
-        assert!(runs.all(|(prev, next)| prev.term < next.term && prev.first < next.first));
+        let mut run_pairs = self.log.runs().iter().zip(self.log.runs().iter().skip(1));
+        assert!(run_pairs.all(|(prev, next)| prev.term < next.term && prev.first < next.first));
         self.durability.check_invariants(&self.log);
         self.check_snapshots();
         self.follower_reads.check_invariants();
@@ -178,9 +178,13 @@ impl Raft {
         if self.commit_index < leader_state.term_start_index {
             return;
         }
-        let pending = self.configurations.count_above(self.commit_index);
-        assert!(pending <= 1, "{pending} configurations above {}", self.commit_index);
-        if pending == 1 || self.commit_index == leader_state.commit_at_reset {
+        let uncommitted_count = self.configurations.count_above(self.commit_index);
+        assert!(
+            uncommitted_count <= 1,
+            "{uncommitted_count} configurations above {}",
+            self.commit_index
+        );
+        if uncommitted_count == 1 || self.commit_index == leader_state.commit_at_reset {
             return;
         }
         let match_index = |member| match leader_state.peer(member) {
@@ -193,10 +197,11 @@ impl Raft {
             let has_commit = |info: &&MemberInfo| {
                 info.identity().is_some_and(|voter| match_index(voter) >= self.commit_index)
             };
-            let (count, voters) = (voter_set().filter(has_commit).count(), voter_set().count());
+            let (durable_count, voter_count) =
+                (voter_set().filter(has_commit).count(), voter_set().count());
             assert!(
-                count * 2 > voters,
-                "committed entry {} is durable on only {count} of {voters} voters",
+                durable_count * 2 > voter_count,
+                "committed entry {} is durable on only {durable_count} of {voter_count} voters",
                 self.commit_index
             );
         }
@@ -211,9 +216,9 @@ impl Raft {
             follower_state.acked_index <= follower_state.match_index,
             "the acknowledged index exceeds the match index"
         );
-        let durable = self.durability.durable_index();
+        let durable_index = self.durability.durable_index();
         assert!(
-            follower_state.acked_index <= durable,
+            follower_state.acked_index <= durable_index,
             "the acknowledged index exceeds the durable index"
         );
         assert!(follower_state.leader != Some(self.config.local_member), "the node follows itself");

@@ -42,17 +42,17 @@ pub(super) struct LogClock {
 impl LogClock {
     /// Creates a clock that is paused at the log's last entry until there is an active leader.
     pub(super) const fn new(
-        last: LeaderTimestamp,
+        last_timestamp: LeaderTimestamp,
         now: Time,
         election_timeout: Duration,
     ) -> LogClock {
         LogClock {
-            anchor: last,
+            anchor: last_timestamp,
             anchored_at: now,
             runs_until: now,
             now,
             election_timeout,
-            announced: last,
+            announced: last_timestamp,
         }
     }
 

@@ -273,7 +273,7 @@ mod tests {
     /// The estimated memory use of a 10-byte entry.
     const BYTES_PER_ENTRY: u64 = 10 + ENTRY_OVERHEAD_BYTES;
 
-    fn id(term: u64, index: u64) -> LogId {
+    fn log_id(term: u64, index: u64) -> LogId {
         LogId::new(Term(term), Index(index))
     }
 
@@ -289,24 +289,24 @@ mod tests {
     #[test]
     fn every_index_has_the_term_it_was_pushed_with() {
         let terms = [1, 1, 3, 3, 3, 4, 7];
-        let log = build_log(id(1, 5), &terms);
+        let log = build_log(log_id(1, 5), &terms);
         assert_eq!(log.term(Index(4)), None);
         assert_eq!(log.term(Index(5)), Some(Term(1)));
         for (term, index) in terms.into_iter().zip(6..) {
             assert_eq!(log.term(Index(index)), Some(Term(term)), "{index}");
         }
         assert_eq!(log.term(Index(13)), None);
-        assert_eq!(log.last_log_id(), id(7, 12));
+        assert_eq!(log.last_log_id(), log_id(7, 12));
     }
 
     #[test]
     fn find_conflict_by_term_matches_linear_search() {
         let terms = [2, 2, 4, 4, 4, 6, 9];
-        let base = id(2, 3);
+        let base = log_id(2, 3);
         let log = build_log(base, &terms);
         for index in 0..14 {
             for term in 0..11 {
-                let bound = id(term, index);
+                let bound = log_id(term, index);
                 let expected = (base.index.0..=log.last_index().0)
                     .filter_map(|entry_index| log.log_id_at(Index(entry_index)))
                     .rfind(|entry| entry.index <= bound.index && entry.term <= bound.term);
@@ -319,9 +319,9 @@ mod tests {
     fn truncate_removes_terms_and_sizes() {
         let mut log = build_log(LogId::ORIGIN, &[1, 1, 2, 2]);
         log.truncate(Index(2));
-        assert_eq!((log.last_log_id(), log.bytes_above(Index(0))), (id(1, 2), 20));
+        assert_eq!((log.last_log_id(), log.bytes_above(Index(0))), (log_id(1, 2), 20));
         log.push(Term(5), 7);
-        assert_eq!((log.last_log_id(), log.bytes_above(Index(2))), (id(5, 3), 7));
+        assert_eq!((log.last_log_id(), log.bytes_above(Index(2))), (log_id(5, 3), 7));
         log.truncate(Index(0));
         assert_eq!(log.last_log_id(), LogId::ORIGIN);
     }
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn recovered_log_has_empty_cache_and_can_be_truncated() {
         let runs = vec![TermRun { term: Term(2), first: Index(8) }];
-        let mut log = LogView::new(id(2, 7), runs, Index(20));
+        let mut log = LogView::new(log_id(2, 7), runs, Index(20));
         assert_eq!(log.first_in_memory(), Index(21));
         assert_eq!(log.bytes_above(Index(7)), 0);
         log.truncate(Index(15));
@@ -340,9 +340,9 @@ mod tests {
     #[test]
     fn batch_range_respects_size_limit_but_has_at_least_one_entry() {
         let log = build_log(LogId::ORIGIN, &[1; 10]);
-        let batch_range = |first, bytes| {
-            let (range, length) = log.batch_range(Index(first), bytes);
-            (range.first.0, range.last.0, length)
+        let batch_range = |first, max_bytes| {
+            let (range, range_bytes) = log.batch_range(Index(first), max_bytes);
+            (range.first.0, range.last.0, range_bytes)
         };
         assert_eq!(batch_range(1, 1000), (1, 10, 100));
         assert_eq!(batch_range(3, 35), (3, 5, 30));
@@ -353,12 +353,12 @@ mod tests {
     #[test]
     fn a_compacted_log_equals_one_that_never_held_the_removed_entries() {
         let terms = [1, 1, 3, 3, 3, 4, 7];
-        for base in 0..=terms.len() as u64 {
+        for base_index in 0..=terms.len() as u64 {
             let mut compacted = build_log(LogId::ORIGIN, &terms);
-            let id = compacted.log_id_at(Index(base)).unwrap();
-            let released = compacted.compact(id);
-            assert_eq!(released, (base > 0).then_some(Index(base)));
-            let mut expected = build_log(id, &terms[base as usize..]);
+            let base = compacted.log_id_at(Index(base_index)).unwrap();
+            let released = compacted.compact(base);
+            assert_eq!(released, (base_index > 0).then_some(Index(base_index)));
+            let mut expected = build_log(base, &terms[base_index as usize..]);
             assert_eq!((compacted.base(), compacted.runs()), (expected.base(), expected.runs()));
             assert_eq!(compacted.bytes_in_memory(), expected.bytes_in_memory());
             assert_eq!(compacted.push(Term(7), 10), expected.push(Term(7), 10));
@@ -370,11 +370,11 @@ mod tests {
     fn compaction_does_not_release_entries_twice() {
         let mut log = build_log(LogId::ORIGIN, &[1; 10]);
         assert_eq!(log.release(5 * BYTES_PER_ENTRY + 5, Index(10)), Some(Index(5)));
-        assert_eq!(log.compact(id(1, 3)), None);
-        assert_eq!(log.compact(id(1, 7)), Some(Index(7)));
+        assert_eq!(log.compact(log_id(1, 3)), None);
+        assert_eq!(log.compact(log_id(1, 7)), Some(Index(7)));
         assert_eq!((log.first_in_memory(), log.bytes_in_memory()), (Index(8), 30));
-        log.reset(id(4, 90));
-        assert_eq!((log.last_log_id(), log.bytes_in_memory()), (id(4, 90), 0));
+        log.reset(log_id(4, 90));
+        assert_eq!((log.last_log_id(), log.bytes_in_memory()), (log_id(4, 90), 0));
         assert_eq!(log.push(Term(4), 10), Index(91));
     }
 

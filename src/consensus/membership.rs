@@ -104,15 +104,15 @@ impl ConfigurationStack {
     /// Removes the configurations after `last_kept`. Returns whether the current configuration
     /// changed.
     fn truncate(&mut self, last_kept: Index) -> bool {
-        let count = self.stack.len();
+        let old_len = self.stack.len();
         while self.stack.len() > 1 && self.current_index() > last_kept {
             self.stack.pop_back();
         }
-        let changed = self.stack.len() != count;
-        if changed {
+        let has_changed = self.stack.len() != old_len;
+        if has_changed {
             self.voters = VoterSets::new(self.current());
         }
-        changed
+        has_changed
     }
 
     /// Drops configurations that are superseded by an applied one, which can't be truncated.
@@ -192,9 +192,9 @@ impl Raft {
     /// truncated.
     pub(super) fn reset_configurations(&mut self, committed: (Index, Configuration)) {
         let current = (self.configurations.current_index(), self.configurations.current());
-        let is_same = current == (committed.0, &committed.1);
+        let is_unchanged = current == (committed.0, &committed.1);
         self.configurations = ConfigurationStack::new(vec![committed]);
-        if !is_same {
+        if !is_unchanged {
             self.on_configuration_changed();
         }
     }

@@ -99,14 +99,14 @@ pub enum MembershipChangeError {
 }
 
 impl Raft {
-    /// Changes the membership to `target`, if the current configuration has the index `expected`.
+    /// Changes the membership to `target`, if the current configuration has the index `expected_index`.
     pub(super) fn change_membership(
         &mut self,
         token: RequestToken,
-        expected: Index,
+        expected_index: Index,
         target: Vec<MemberInfo>,
     ) {
-        match self.plan_change(expected, target) {
+        match self.plan_change(expected_index, target) {
             Err(reason) => self.outputs.push_back(Output::Rejected { token, reason }),
             Ok(None) => {
                 let index = self.configurations.current_index();
@@ -286,8 +286,8 @@ fn validate_target(
         }
         for other in target.iter().filter(|other| !std::ptr::eq(*other, info)) {
             if other.id == info.id {
-                let is_same = other.incarnation == info.incarnation;
-                if is_same || other.standing == info.standing {
+                let is_same_incarnation = other.incarnation == info.incarnation;
+                if is_same_incarnation || other.standing == info.standing {
                     return Err(MembershipChangeError::DuplicateNodeId(info.id));
                 }
             } else if other.address == info.address {
@@ -307,8 +307,11 @@ fn validate_target(
 fn prepared_members(current: &Configuration, target: &[MemberInfo]) -> Vec<MemberInfo> {
     let mut members: Vec<MemberInfo> = Vec::with_capacity(target.len());
     for member in current.members() {
-        let target = find_member(target, member);
-        let role = match (member.standing.votes(), target.map(|target| target.standing)) {
+        let target_member = find_member(target, member);
+        let role = match (
+            member.standing.votes(),
+            target_member.map(|target_member| target_member.standing),
+        ) {
             (true, Some(MemberRole::Voter)) => MemberRole::Voter,
             (true, Some(_)) => MemberRole::Retiring,
             (true, None) => MemberRole::Leaving,
@@ -316,11 +319,13 @@ fn prepared_members(current: &Configuration, target: &[MemberInfo]) -> Vec<Membe
             (false, Some(_)) => MemberRole::Learner,
             (false, None) => continue,
         };
-        let address = target.map_or(&member.address, |target| &target.address).clone();
+        let address =
+            target_member.map_or(&member.address, |target_member| &target_member.address).clone();
         members.push(MemberInfo { standing: role, address, ..member.clone() });
     }
-    for new_member in
-        target.iter().filter(|target| find_member(current.members(), target).is_none())
+    for new_member in target
+        .iter()
+        .filter(|target_member| find_member(current.members(), target_member).is_none())
     {
         let role = match new_member.standing {
             MemberRole::Voter => MemberRole::Joining,
@@ -359,25 +364,25 @@ mod tests {
     /// Generates up to eight voters and learners, each with one of two incarnations. Usable as a
     /// target, or as a configuration with no change in progress.
     fn arb_members() -> impl Strategy<Value = Vec<MemberInfo>> {
-        let member = |id: u16| {
-            (0..4_u8, 0..2_u128).prop_map(move |(role, number)| {
+        let arb_member = |id: u16| {
+            (0..4_u8, 0..2_u128).prop_map(move |(role, raw_incarnation)| {
                 let role = match role {
                     0 | 1 => MemberRole::Voter,
                     2 => MemberRole::Learner,
                     _ => return None,
                 };
                 let id = NodeId::new(id).unwrap();
-                let incarnation = Some(Incarnation(number));
+                let incarnation = Some(Incarnation(raw_incarnation));
                 Some(MemberInfo {
                     id,
                     incarnation,
                     standing: role,
-                    address: format!("host{id}:{number}"),
+                    address: format!("host{id}:{raw_incarnation}"),
                 })
             })
         };
         (1..9_u16)
-            .map(member)
+            .map(arb_member)
             .collect::<Vec<_>>()
             .prop_map(|members| members.into_iter().flatten().collect())
     }
@@ -402,19 +407,19 @@ mod tests {
         ) {
             let set_predicates = [MemberRole::votes_in_outgoing, MemberRole::votes_in_incoming];
             let current = Configuration::new(initial);
-            let voters = voter_set(current.members(), MemberRole::votes);
+            let initial_voters = voter_set(current.members(), MemberRole::votes);
             let prepared = current.transition_to(prepared_members(&current, &target));
             prop_assert!(!prepared.is_joint());
             for is_in_set in set_predicates {
-                prop_assert_eq!(voter_set(prepared.members(), is_in_set), voters.clone());
+                prop_assert_eq!(voter_set(prepared.members(), is_in_set), initial_voters.clone());
             }
             prop_assert_eq!(prepared.target_members(), target.clone());
             let joint = prepared.transition_to(joint_members(prepared.members()));
             prop_assert!(!joint.is_prepared());
-            prop_assert_eq!(voter_set(joint.members(), MemberRole::votes_in_outgoing), voters.clone());
+            prop_assert_eq!(voter_set(joint.members(), MemberRole::votes_in_outgoing), initial_voters.clone());
             let target_voters = voter_set(&target, MemberRole::votes);
             prop_assert_eq!(voter_set(joint.members(), MemberRole::votes_in_incoming), target_voters.clone());
-            prop_assert_eq!(joint.is_joint(), voters != target_voters);
+            prop_assert_eq!(joint.is_joint(), initial_voters != target_voters);
             let final_config = joint.transition_to(joint.target_members());
             prop_assert_eq!(final_config.members(), target.as_slice());
             prop_assert!(!final_config.is_joint() && !final_config.is_prepared());

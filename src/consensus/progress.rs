@@ -219,7 +219,7 @@ impl Progress {
     /// Returns to probing because inflight messages may have been lost. If entries are missing, the
     /// response indicates where to resume. The next probe is timed from `last_sent_at`, or sent
     /// immediately for `None`. The leader never probes below `base`.
-    pub(super) fn reset(&mut self, base: Index, last_sent_at: Option<Time>) {
+    pub(super) fn restart_probing(&mut self, base: Index, last_sent_at: Option<Time>) {
         self.pending_read_ticket = None;
         if let ProgressState::Snapshot(transfer) = &mut self.state {
             return transfer.restart_probing(last_sent_at);
@@ -311,7 +311,7 @@ mod tests {
         progress.on_ack(Index(matched), Index(durable), NOW);
     }
 
-    fn send(progress: &mut Progress, last: u64) {
+    fn send_up_to(progress: &mut Progress, last: u64) {
         let range = IndexRange { first: progress.next_index, last: Index(last) };
         progress.inflights.push(range, 10, NOW);
         progress.next_index = Index(last + 1);
@@ -336,13 +336,13 @@ mod tests {
     #[test]
     fn peer_is_caught_up_when_rounds_are_shorter_than_the_timeout() {
         let timeout = Duration::from_millis(100);
-        let at = |millis| NOW + Duration::from_millis(millis);
+        let at = |now_ms| NOW + Duration::from_millis(now_ms);
         let mut progress = new_progress(9);
-        let mut is_caught_up_after_ack = |matched, last, millis| {
-            progress.record_contact(at(millis));
-            progress.on_ack(Index(matched), Index(matched), at(millis));
-            progress.update_catch_up_round(Index(last), at(millis));
-            progress.has_caught_up(at(millis), timeout)
+        let mut is_caught_up_after_ack = |matched, leader_last_index, now_ms| {
+            progress.record_contact(at(now_ms));
+            progress.on_ack(Index(matched), Index(matched), at(now_ms));
+            progress.update_catch_up_round(Index(leader_last_index), at(now_ms));
+            progress.has_caught_up(at(now_ms), timeout)
         };
         assert!(!is_caught_up_after_ack(7, 20, 50), "the first round isn't finished");
         assert!(!is_caught_up_after_ack(8, 30, 120), "the first round took too long");
@@ -359,8 +359,8 @@ mod tests {
     fn reordered_responses_never_decrease_match_index() {
         let mut progress = new_progress(1);
         acknowledge(&mut progress, 0, 0);
-        send(&mut progress, 5);
-        send(&mut progress, 9);
+        send_up_to(&mut progress, 5);
+        send_up_to(&mut progress, 9);
         acknowledge(&mut progress, 9, 9);
         acknowledge(&mut progress, 5, 5);
         progress.on_conflict(Index(4), Index(2));
@@ -372,7 +372,7 @@ mod tests {
     fn conflict_below_match_index_is_ignored() {
         let mut progress = new_progress(1);
         acknowledge(&mut progress, 0, 0);
-        send(&mut progress, 9);
+        send_up_to(&mut progress, 9);
         acknowledge(&mut progress, 5, 5);
         progress.on_conflict(Index(4), Index(2));
         assert_eq!((progress.next_index, progress.state), (Index(10), ProgressState::Replicate));
@@ -429,8 +429,8 @@ mod tests {
         let mut progress = new_progress(1);
         acknowledge(&mut progress, 0, 0);
         assert_eq!(progress.inflights.waiting_since(), None);
-        send(&mut progress, 4);
-        send(&mut progress, 8);
+        send_up_to(&mut progress, 4);
+        send_up_to(&mut progress, 8);
         assert_eq!(progress.inflights.waiting_since(), Some(NOW));
         progress.on_ack(Index(4), Index(0), later);
         assert_eq!(progress.inflights.waiting_since(), Some(later));
@@ -443,7 +443,7 @@ mod tests {
         let replicating = || {
             let mut progress = new_progress(1);
             acknowledge(&mut progress, 0, 0);
-            send(&mut progress, 8);
+            send_up_to(&mut progress, 8);
             progress
         };
         let mut unacked = replicating();
@@ -471,9 +471,9 @@ mod tests {
     fn replication_resumes_after_received_entries_on_reconnect() {
         let mut progress = new_progress(1);
         acknowledge(&mut progress, 0, 0);
-        send(&mut progress, 8);
+        send_up_to(&mut progress, 8);
         acknowledge(&mut progress, 8, 3);
-        progress.reset(Index(0), None);
+        progress.restart_probing(Index(0), None);
         assert_eq!((progress.next_index, progress.inflights.count()), (Index(9), 0));
         progress.on_conflict(Index(8), Index(6));
         assert_eq!(

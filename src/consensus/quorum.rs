@@ -203,10 +203,11 @@ mod tests {
             member_info(5, false, MemberRole::Incoming),
         ];
         let voters = VoterSets::new(&Configuration::new(members));
-        let ids = |ids: &'static [u16]| move |member: Member| ids.contains(&member.id.number());
-        assert!(!voters.has_quorum(ids(&[1, 2, 3])));
-        assert!(!voters.has_quorum(ids(&[1, 4, 5])));
-        assert!(voters.has_quorum(ids(&[1, 2, 4])));
-        assert!(voters.has_quorum(ids(&[2, 3, 4, 5])));
+        let is_one_of =
+            |ids: &'static [u16]| move |member: Member| ids.contains(&member.id.number());
+        assert!(!voters.has_quorum(is_one_of(&[1, 2, 3])));
+        assert!(!voters.has_quorum(is_one_of(&[1, 4, 5])));
+        assert!(voters.has_quorum(is_one_of(&[1, 2, 4])));
+        assert!(voters.has_quorum(is_one_of(&[2, 3, 4, 5])));
     }
 }

@@ -53,10 +53,10 @@ impl FollowerReads {
     /// arrived since the last one, or a retry after `timeout` without a response.
     fn poll_request(&mut self, now: Time, timeout: Duration) -> Option<u64> {
         let (_, newest_seq) = self.reads.back()?;
-        let is_new = *newest_seq > self.last_sent_seq
+        let can_send_new = *newest_seq > self.last_sent_seq
             && self.last_sent_seq - self.last_acked_seq < MAX_INFLIGHT_REQUESTS;
         let needs_retry = self.waiting_since.is_none_or(|since| now >= since + timeout);
-        if !is_new && !needs_retry {
+        if !can_send_new && !needs_retry {
             return None;
         }
         self.last_sent_seq = *newest_seq;
@@ -95,13 +95,13 @@ impl FollowerReads {
 }
 
 impl Raft {
-    pub(super) fn read(&mut self, token: RequestToken, allow_lease: bool) {
+    pub(super) fn on_read(&mut self, token: RequestToken, allow_lease: bool) {
         if self.needs_handoff() {
             return self
                 .complete_read(ReadOrigin::Local(token), Err(RaftError::TransferInProgress));
         }
         if allow_lease {
-            return self.lease_read(token);
+            return self.on_lease_read(token);
         }
         if !self.can_request_read_index() {
             self.queue_read(ReadOrigin::Local(token));
@@ -118,7 +118,7 @@ impl Raft {
     ///
     /// The lease isn't used if `lease_reads` is disabled locally, even if the peers enable it: this
     /// node then doesn't re-read the clock after handling the inputs of an event loop iteration.
-    fn lease_read(&mut self, token: RequestToken) {
+    fn on_lease_read(&mut self, token: RequestToken) {
         match &self.role {
             Role::Leader(leader_state)
                 if self.config.lease_reads
@@ -173,9 +173,9 @@ impl Raft {
         {
             return;
         }
-        let confirmed = self.confirmed_round(leader_state);
+        let confirmed_round = self.confirmed_round(leader_state);
         while let Role::Leader(leader_state) = &mut self.role
-            && leader_state.pending_reads.front().is_some_and(|read| read.round <= confirmed)
+            && leader_state.pending_reads.front().is_some_and(|read| read.round <= confirmed_round)
             && let Some(read) = leader_state.pending_reads.pop_front()
         {
             self.complete_read(read.origin, Ok(self.commit_index));

@@ -361,14 +361,13 @@ impl Raft {
     fn report_lost_quorum(&mut self, since_last_contact: Duration) {
         let Role::Leader(leader_state) = &self.role else { return };
         let (now, election_timeout) = (self.now, self.config.election_timeout);
-        let silent_voters =
+        let silent_peers =
             leader_state.peers.iter().filter(|progress| !progress.is_live(now, election_timeout));
         let configuration = self.configurations.current();
         let is_voter = |member: &Member| {
             configuration.member(*member).is_some_and(|info| info.standing.votes())
         };
-        let silent_voters =
-            silent_voters.map(|progress| progress.member).filter(is_voter).collect();
+        let silent_voters = silent_peers.map(|progress| progress.member).filter(is_voter).collect();
         self.emit_event(Event::QuorumLost { since_last_contact, silent_voters });
     }
 }

@@ -111,7 +111,7 @@ impl Raft {
             // resume that one instead.
             Some(incoming) if incoming.accepted_bytes > 0 && chunk.bytes.is_empty() => return,
             Some(_) | None if chunk.offset > 0 => return,
-            other => self.start_receiving(snapshot, other),
+            previous => self.start_receiving(snapshot, previous),
         }
         self.accept_chunk(chunk);
     }
@@ -136,12 +136,12 @@ impl Raft {
     fn record_snapshot_offer(&mut self, snapshot: SnapshotId, is_probe: bool) {
         let Role::Follower(follower_state) = &mut self.role else { return };
         let previous = follower_state.offered_snapshot.take();
-        let (last_reported, owed) =
+        let (last_reported, is_reply_pending) =
             previous.map_or((None, false), |offer| (offer.last_reported, offer.needs_reply));
         follower_state.offered_snapshot = Some(Box::new(OfferedSnapshot {
             snapshot,
             last_reported,
-            needs_reply: owed || is_probe,
+            needs_reply: is_reply_pending || is_probe,
         }));
     }
 
@@ -159,19 +159,19 @@ impl Raft {
         let (snapshot, stored_bytes) = incoming.progress();
         let is_resuming = !incoming.is_offered && stored_bytes > 0;
         incoming.is_offered = true;
-        let bytes = chunk.bytes.len() as u64;
+        let chunk_len = chunk.bytes.len() as u64;
         let pending_bytes = incoming.accepted_bytes - incoming.stored_bytes;
-        let has_capacity = pending_bytes + bytes <= MAX_WINDOW_BYTES;
-        if bytes > 0
+        let has_capacity = pending_bytes + chunk_len <= MAX_WINDOW_BYTES;
+        if chunk_len > 0
             && chunk.offset == incoming.accepted_bytes
             && has_capacity
             && !incoming.is_loading
         {
-            incoming.accepted_bytes += bytes;
+            incoming.accepted_bytes += chunk_len;
             incoming.pending_chunks += 1;
             let InstallSnapshot { snapshot, offset, bytes } = chunk;
             self.outputs.push_back(Output::StoreChunk { snapshot, offset, bytes });
-        } else if bytes > 0 {
+        } else if chunk_len > 0 {
             self.queue_snapshot_reply();
         }
         if is_resuming {
@@ -282,7 +282,7 @@ impl Raft {
         self.observe_log_time(last_included.term, log_time);
         self.commit_index = self.commit_index.max(last_included.index);
         self.last_apply_issued = last_included.index;
-        self.applied_to(last_included.index);
+        self.on_applied(last_included.index);
         self.emit_event(Event::SnapshotInstalled { snapshot, applied_before });
         if let Role::Follower(follower_state) = &self.role
             && follower_state

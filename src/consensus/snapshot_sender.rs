@@ -131,16 +131,16 @@ impl OutgoingSnapshot {
 
 impl Raft {
     pub(super) fn on_install_snapshot_reply(&mut self, from: Member, reply: InstallSnapshotReply) {
-        let (now, last) = (self.now, reply.snapshot.last);
-        let local_term = self.log.term(last.index);
-        let matches_log = local_term.is_none_or(|term| term == last.term);
+        let (now, last_included) = (self.now, reply.snapshot.last);
+        let local_term = self.log.term(last_included.index);
+        let matches_log = local_term.is_none_or(|term| term == last_included.term);
         let is_retained = self.snapshots.contains(&reply.snapshot);
         let Role::Leader(leader_state) = &mut self.role else { return };
         let Some(progress) = leader_state.peer_mut(from) else { return };
         progress.record_contact(now);
         let stored_bytes = match reply.receipt {
             SnapshotProgress::Done if matches_log => {
-                return self.on_ack(from, last.index, last.index);
+                return self.on_ack(from, last_included.index, last_included.index);
             }
             SnapshotProgress::Done => return,
             SnapshotProgress::Has(stored_bytes) => stored_bytes,

@@ -133,7 +133,7 @@ impl Raft {
         let base = self.log.base().index;
         if let Role::Leader(leader_state) = &mut self.role {
             if let Some(progress) = leader_state.peer_mut(peer) {
-                progress.reset(base, None);
+                progress.restart_probing(base, None);
             }
         } else if peer != self.config.local_member
             && self.configurations.current().member(peer).is_some()
@@ -158,7 +158,7 @@ impl Raft {
         if let Role::Leader(leader_state) = &mut self.role
             && let Some(progress) = leader_state.peer_mut(peer)
         {
-            progress.reset(base, Some(now));
+            progress.restart_probing(base, Some(now));
             progress.is_disconnected = true;
         }
         self.retarget_transfer_on_disconnect(peer);

@@ -45,9 +45,9 @@ pub(super) fn check_command(
 ) -> Result<(), AuthorizeError> {
     // The keys of a Redis or etcd request aren't known yet. The executor checks each key that it
     // accesses.
-    let plain_command =
+    let native_command =
         if executor::needs_execution(command) { None } else { Some(Command::decode(command)?) };
-    match &plain_command {
+    match &native_command {
         Some(Command::Change { operation, .. }) => check_operation(requester, operation)?,
         Some(Command::Transact { transaction, .. }) => {
             check_transaction(requester, transaction, state)?;
@@ -228,8 +228,8 @@ pub(super) fn reads_all_keys(query: &[u8]) -> bool {
 fn etcd_reads_all_keys(encoded: &[u8]) -> bool {
     /// A request for all keys is shorter than this. Longer requests are skipped, to avoid decoding
     /// them twice.
-    const MAX_REQUEST_BYTES: usize = 64;
-    if encoded.len() > MAX_REQUEST_BYTES {
+    const MAX_DECODED_BYTES: usize = 64;
+    if encoded.len() > MAX_DECODED_BYTES {
         return false;
     }
     let Some(request) = etcd::Request::parse(Bytes::copy_from_slice(encoded)) else { return false };

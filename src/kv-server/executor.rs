@@ -24,7 +24,7 @@ use raft_server::driver::{
     ExecutorWrites, Job, MemoryBudget, ReadOutput, ReadReply, RequestError, Requester,
     ResponseParts, StreamingResponse, TryReadError, executor_job,
 };
-use raft_state::kv::effect::{EXECUTE, EXECUTE_ETCD};
+use raft_state::kv::effect::{EXECUTE_ETCD_TAG, EXECUTE_REDIS_TAG};
 use raft_state::kv::{Machine, SessionHeader, State};
 use raft_state::machine::fields::reader_after_tag;
 use raft_wire::{encode_read_reply, start_read_part};
@@ -58,18 +58,18 @@ pub(super) fn new_script_engine() -> SharedScriptEngine {
 
 /// Whether an encoded command or query needs execution: it is a Redis batch or an etcd request.
 pub(super) fn needs_execution(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&EXECUTE) || is_etcd_request(bytes)
+    bytes.first() == Some(&EXECUTE_REDIS_TAG) || is_etcd_request(bytes)
 }
 
 pub(super) fn is_etcd_request(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&EXECUTE_ETCD)
+    bytes.first() == Some(&EXECUTE_ETCD_TAG)
 }
 
 /// Decodes the session header of a write. Also returns the offset at which the request body starts.
 pub(super) fn decode_session(
     command: &[u8],
 ) -> Result<(Option<SessionHeader<'_>>, usize), DecodeError> {
-    let tag = if is_etcd_request(command) { EXECUTE_ETCD } else { EXECUTE };
+    let tag = if is_etcd_request(command) { EXECUTE_ETCD_TAG } else { EXECUTE_REDIS_TAG };
     let mut reader = reader_after_tag(tag, "operation", command)?;
     Ok((SessionHeader::decode(&mut reader)?, reader.offset()))
 }
@@ -82,7 +82,7 @@ fn slowlog_clock() -> Duration {
 }
 
 impl StoreService {
-    fn environment(&self) -> ExecutionEnv {
+    fn execution_env(&self) -> ExecutionEnv {
         let (subscriptions, blocked_clients) = self.hub.client_counts();
         let cursors = self.scan_cursors.clone();
         ExecutionEnv {
@@ -113,7 +113,7 @@ impl Executor for StoreService {
         if read.request.bytes.len() > max_inline_bytes || !needs_execution(&read.request.bytes) {
             return Err(TryReadError::TooSlow);
         }
-        execute_read(&self.state_machine, read, self.environment(), None).map_err(|reason| {
+        execute_read(&self.state_machine, read, self.execution_env(), None).map_err(|reason| {
             match reason {
                 ReadDeferredError::PendingExpiry => TryReadError::ExpiredKey,
                 ReadDeferredError::NeedsExecutor => TryReadError::TooSlow,
@@ -122,25 +122,28 @@ impl Executor for StoreService {
     }
 
     fn take_slowest_script(&self) -> Option<(String, Duration)> {
-        self.scripts.try_lock().ok()?.take_slowest()
+        self.script_engine.try_lock().ok()?.take_slowest_script()
     }
 
     fn interpreter_bytes(&self) -> u64 {
-        self.scripts.try_lock().map_or(0, |scripts| scripts.retained_bytes() as u64)
+        self.script_engine
+            .try_lock()
+            .map_or(0, |script_engine| script_engine.retained_bytes() as u64)
     }
 
     fn read_job(&self, read: ExecutorRead) -> Job {
         let state = self.state_machine.view();
-        let environment = self.environment();
-        let scripts = Arc::clone(&self.scripts);
+        let env = self.execution_env();
+        let script_engine = Arc::clone(&self.script_engine);
         executor_job(move |_| {
-            let mut scripts =
-                scripts.lock().expect("the lock can't be poisoned: a panic exits the process");
-            let frames = execute_read(&state, &read, environment, Some(&mut *scripts));
-            scripts.finish_job();
-            scripts.stop_if_oversized();
+            let mut script_engine = script_engine
+                .lock()
+                .expect("the lock can't be poisoned: a panic exits the process");
+            let output = execute_read(&state, &read, env, Some(&mut *script_engine));
+            script_engine.finish_job();
+            script_engine.stop_if_oversized();
             vec![ExecutionResult::Read(
-                frames.expect("a read job sees no expired keys and is never deferred as slow"),
+                output.expect("a read job sees no expired keys and is never deferred as slow"),
             )]
         })
     }
@@ -152,42 +155,43 @@ impl Executor for StoreService {
             })
     }
 
-    fn heavy_entry_job(&self, entry: raft_model::Batch) -> Job {
+    fn heavy_entry_job(&self, batch: raft_model::Batch) -> Job {
         let mut state_machine = Machine::from_state(self.state_machine.view());
         executor_job(move |_| {
-            let entry = entry.iter().next().expect("batches are never empty");
+            let entry = batch.iter().next().expect("batches are never empty");
             let prepared = state_machine.apply_for_adoption(entry);
             Vec::from_iter(prepared.map(|prepared| ExecutionResult::Prepared(Box::new(prepared))))
         })
     }
 
     fn write_job(&self, writes: ExecutorWrites) -> Job {
-        let store_size = self.store().memory_usage();
+        let store_bytes = self.store().memory_usage();
         let size_limits = StoreSizeLimits {
-            max_bytes: store_size.saturating_add_signed(writes.headroom.for_all),
-            max_bytes_for_records: store_size.saturating_add_signed(writes.headroom.for_records),
-            max_bytes_for_locks: store_size.saturating_add_signed(writes.headroom.for_locks),
-            max_bytes_for_consumers: store_size
+            max_bytes: store_bytes.saturating_add_signed(writes.headroom.for_all),
+            max_bytes_for_records: store_bytes.saturating_add_signed(writes.headroom.for_records),
+            max_bytes_for_locks: store_bytes.saturating_add_signed(writes.headroom.for_locks),
+            max_bytes_for_consumers: store_bytes
                 .saturating_add_signed(writes.headroom.for_consumers),
             is_disk_bound: writes.headroom.is_volume_limited,
         };
-        let environment = ExecutionEnv {
+        let env = ExecutionEnv {
             size_limits,
             min_script_bytes: MIN_SCRIPT_MEMORY_BYTES,
             max_value_bytes: writes.max_value_bytes,
             max_script_time: writes.max_script_time,
-            ..self.environment()
+            ..self.execution_env()
         };
         let state_machine = Machine::from_state(self.state_machine.view());
-        let scripts = Arc::clone(&self.scripts);
-        let prepared = self.prepared_stores.clone();
+        let script_engine = Arc::clone(&self.script_engine);
+        let prepared_stores = self.prepared_stores.clone();
         executor_job(move |_| {
-            let mut scripts =
-                scripts.lock().expect("the lock can't be poisoned: a panic exits the process");
+            let mut script_engine = script_engine
+                .lock()
+                .expect("the lock can't be poisoned: a panic exits the process");
             let results =
-                execute_writes(state_machine, prepared, &writes, environment, &mut *scripts);
-            scripts.finish_job();
-            scripts.stop_if_oversized();
+                execute_writes(state_machine, prepared_stores, &writes, env, &mut *script_engine);
+            script_engine.finish_job();
+            script_engine.stop_if_oversized();
             results
         })
     }
@@ -269,12 +273,12 @@ impl ResponseParts for RedisResponseParts {
 }
 
 /// Executes a read: an etcd request, a Redis batch, or a scan that was too slow for the event loop.
-/// `scripts` is `None` on the event loop, where a read may only take about a millisecond.
+/// `script_engine` is `None` on the event loop, where a read may only take about a millisecond.
 fn execute_read(
     state: &State,
     read: &ExecutorRead,
-    mut environment: ExecutionEnv,
-    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+    mut env: ExecutionEnv,
+    script_engine: Option<&mut (dyn ScriptEngine + 'static)>,
 ) -> Result<ReadOutput, ReadDeferredError> {
     let &ExecutorRead { ref request, log_time, staleness, .. } = read;
     let requester = resolve_requester(request, state);
@@ -283,15 +287,15 @@ fn execute_read(
         state.query(&request.bytes, &mut page).expect("the query was already decoded as a scan");
         Ok(ReadPayload::Complete(page.into()))
     } else if is_etcd_request(&request.bytes) {
-        let is_on_event_loop = scripts.is_none();
+        let is_on_event_loop = script_engine.is_none();
         execute_etcd_read(state, read, requester.as_ref(), is_on_event_loop)
     } else {
-        environment.roles = requester.map(Requester::into_roles);
-        execute_redis_read(state, read, &mut environment, scripts)
+        env.roles = requester.map(Requester::into_roles);
+        execute_redis_read(state, read, &mut env, script_engine)
     };
 
     let read_index = state.applied().index;
-    let mut denial = take_denial(&environment);
+    let mut denial = take_denial(&env);
     let mut frames = BytesMut::new();
     match result {
         Ok(ReadPayload::Complete(response)) => {
@@ -323,27 +327,27 @@ fn query_body(read: &ExecutorRead) -> Bytes {
 fn execute_redis_read(
     state: &State,
     read: &ExecutorRead,
-    environment: &mut ExecutionEnv,
-    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+    env: &mut ExecutionEnv,
+    script_engine: Option<&mut (dyn ScriptEngine + 'static)>,
 ) -> Result<ReadPayload, ExecuteReadError> {
     let decoded = Batch::decode_with_limit(&query_body(read), read.memory_budget.bytes);
     let (batch, memory_bytes) = decoded.map_err(|reason| match reason {
         BatchDecodeError::Malformed(error) => {
             ExecuteReadError::Rejected(RequestError::Malformed { subject: "query", error })
         }
-        BatchDecodeError::OutOfMemory if scripts.is_none() => {
+        BatchDecodeError::OutOfMemory if script_engine.is_none() => {
             ExecuteReadError::Deferred(ReadDeferredError::NeedsExecutor)
         }
         BatchDecodeError::OutOfMemory => {
             ExecuteReadError::Rejected(out_of_memory_error(read.memory_budget))
         }
     })?;
-    environment.memory_bytes = memory_bytes;
-    environment.max_script_time = read.max_script_time;
-    (environment.used_memory, environment.max_memory) = read.memory_gauge;
-    let response = redis::read_chunked(state, read.log_time, &batch, environment, scripts);
+    env.memory_bytes = memory_bytes;
+    env.max_script_time = read.max_script_time;
+    (env.used_memory, env.max_memory) = read.memory_gauge;
+    let response = redis::read_chunked(state, read.log_time, &batch, env, script_engine);
     let response = response.map_err(ExecuteReadError::Deferred)?;
-    if environment.ran_out_of_memory.get() && read.memory_budget.can_grow {
+    if env.ran_out_of_memory.get() && read.memory_budget.can_grow {
         return Err(ExecuteReadError::Rejected(RequestError::ReplyMemoryExhausted));
     }
     let payload = match response {
@@ -404,8 +408,8 @@ const fn out_of_memory_error(budget: MemoryBudget) -> RequestError {
 }
 
 /// Returns a denial for the audit trail if a command of the last batch was denied, and resets that flag.
-fn take_denial(environment: &ExecutionEnv) -> Option<Denial> {
-    environment.permission_denied.take().then_some(Denial::Partial { reason: redis::DENIAL_REASON })
+fn take_denial(env: &ExecutionEnv) -> Option<Denial> {
+    env.permission_denied.take().then_some(Denial::Partial { reason: redis::DENIAL_REASON })
 }
 
 /// Decodes an etcd request, and checks the permissions for every operation that it may perform.
@@ -424,8 +428,8 @@ fn decode_and_authorize_etcd(
 
 /// Appends a frame for each part of `response` except the last, and returns the last part.
 pub(super) fn encode_leading_parts<'a>(
-    id: u64,
-    (index, time): (Index, LogTime),
+    request_id: u64,
+    (index, log_time): (Index, LogTime),
     mut response: &'a [u8],
     out: &mut BytesMut,
 ) -> &'a [u8] {
@@ -434,7 +438,7 @@ pub(super) fn encode_leading_parts<'a>(
     out.reserve(response.len() + framing_bytes);
     // The pattern requires a non-empty remainder, so the last part is left for the caller.
     while let Some((part, rest @ [_, ..])) = response.split_at_checked(RESPONSE_PART_BYTES) {
-        let frame = start_read_part(id, index, time, None, out);
+        let frame = start_read_part(request_id, index, log_time, None, out);
         out.extend_from_slice(part);
         let is_last = false;
         frame.finish(is_last, out);
@@ -447,17 +451,17 @@ pub(super) fn encode_leading_parts<'a>(
 /// job stops early after an expensive request.
 fn execute_writes(
     mut state_machine: Machine,
-    mut prepared: PreparedStores,
+    mut prepared_stores: PreparedStores,
     writes: &ExecutorWrites,
-    mut environment: ExecutionEnv,
-    scripts: &mut (dyn ScriptEngine + 'static),
+    mut env: ExecutionEnv,
+    script_engine: &mut (dyn ScriptEngine + 'static),
 ) -> Vec<ExecutionResult> {
-    let free_slots = prepared.remaining_capacity();
+    let free_slots = prepared_stores.remaining_capacity();
     // The new entries will follow the uncommitted entries, so apply those to the clone first.
     let mut response = BytesMut::new();
     for entry in writes.uncommitted.iter().flat_map(raft_model::Batch::iter) {
         response.clear();
-        prepared.stage_for_apply(entry.id(), &mut state_machine);
+        prepared_stores.stage_for_apply(entry.id(), &mut state_machine);
         state_machine
             .apply(entry, &mut response)
             .expect("an entry created by this leader is valid");
@@ -467,8 +471,8 @@ fn execute_writes(
     // The memory held by the results so far.
     let mut result_bytes = 0;
     for request in &writes.requests {
-        let id = LogId::new(writes.first_entry.term, state.applied().index.next());
-        let id_and_time = (id, writes.log_time);
+        let entry_id = LogId::new(writes.first_entry.term, state.applied().index.next());
+        let id_and_time = (entry_id, writes.log_time);
         let budget = writes.memory_budget.reduced_by(result_bytes);
         writes.position.store(results.len(), Ordering::Relaxed);
         let ExecutedWrite { mut result, ends_job } = match execute_write(
@@ -476,8 +480,8 @@ fn execute_writes(
             id_and_time,
             request,
             budget,
-            &mut environment,
-            scripts,
+            &mut env,
+            script_engine,
         ) {
             Ok(executed) => executed,
             Err(error) => {

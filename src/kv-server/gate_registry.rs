@@ -97,22 +97,24 @@ impl GateRegistry {
     /// Registers the announcing gate, and returns the roster of its group.
     pub(crate) fn handle_announcement(
         &mut self,
-        host: &mut StreamContext<'_>,
+        context: &mut StreamContext<'_>,
         permissions: &Permissions,
         client: ClientId,
         mut announcement: GateAnnouncement,
     ) -> GateRoster {
-        let Some(leader_address) = host.address_if_leader() else {
+        let Some(leader_address) = context.address_if_leader() else {
             return GateRoster { is_complete: false, gates: Vec::new() };
         };
-        if let Some(gate_host) = public_host(&host.clients.origin(client).address, leader_address) {
+        if let Some(gate_host) =
+            public_host(&context.clients.origin(client).address, leader_address)
+        {
             fill_in_hosts(&mut announcement.gate, &gate_host);
         }
-        let Some(owner) = gate_owner(host.clients, permissions, client) else {
+        let Some(owner) = gate_owner(context.clients, permissions, client) else {
             return GateRoster { is_complete: true, gates: Vec::new() };
         };
-        self.remove_stale(host.now, |client| host.clients.is_connected(client));
-        self.register(client, owner, announcement, host.now)
+        self.remove_stale(context.now, |client| context.clients.is_connected(client));
+        self.register(client, owner, announcement, context.now)
     }
 }
 
@@ -166,8 +168,8 @@ mod tests {
     #[test]
     fn new_leader_restores_order_and_returning_gate_comes_last() {
         let mut registry = GateRegistry::default();
-        let mut announce = |second, id, rank| {
-            let now = Time::ZERO + Duration::from_secs(second);
+        let mut announce = |now_secs, id, rank| {
+            let now = Time::ZERO + Duration::from_secs(now_secs);
             registry.remove_stale(now, |_| true);
             let roster =
                 registry.register(ClientId(id), String::new(), announcement(id, rank), now);
@@ -187,14 +189,14 @@ mod tests {
 
     #[test]
     fn loopback_gate_gets_the_leader_host() {
-        for (gate, leader, host) in [
+        for (gate_address, leader_address, expected_host) in [
             ("10.0.0.2:9", "a.example:1", Some("10.0.0.2")),
             ("127.0.0.1:9", "a.example:1", Some("a.example")),
             ("[::1]:9", "[fd00::1]:1", Some("fd00::1")),
             ("127.0.0.1:9", "127.0.0.1:1", None),
             ("127.0.0.1:9", "localhost:1", None),
         ] {
-            assert_eq!(public_host(gate, leader).as_deref(), host);
+            assert_eq!(public_host(gate_address, leader_address).as_deref(), expected_host);
         }
     }
 

@@ -36,7 +36,7 @@ pub(crate) struct ChangeHistory {
     last_response: BytesMut,
     /// The Redis keyspace notification setting before the batch that is being applied. `None`
     /// between batches.
-    notifications: Option<NotificationFlags>,
+    keyspace_flags: Option<NotificationFlags>,
 }
 
 /// Consecutive entries that were applied together.
@@ -45,7 +45,7 @@ pub(crate) struct AppliedBatch {
     entries: Batch,
     changes: BatchChanges,
     /// The Redis keyspace notification setting before the first entry of the batch.
-    pub(crate) notifications: NotificationFlags,
+    pub(crate) keyspace_flags: NotificationFlags,
 }
 
 impl ChangeHistory {
@@ -57,7 +57,7 @@ impl ChangeHistory {
             last_index,
             pending_changes: ChangeBuffer::default(),
             last_response: BytesMut::new(),
-            notifications: None,
+            keyspace_flags: None,
         }
     }
 
@@ -69,7 +69,7 @@ impl ChangeHistory {
         entry: EntryRef<'_>,
     ) -> Result<ApplyResult, ApplyError> {
         self.last_response.clear();
-        self.notifications
+        self.keyspace_flags
             .get_or_insert_with(|| NotificationFlags::from_store(state_machine.store_mut()));
         let result = state_machine.apply(entry, &mut self.last_response)?;
         self.pending_changes.append(&mut state_machine.store_mut().changes);
@@ -88,7 +88,7 @@ impl ChangeHistory {
         let batch = AppliedBatch {
             entries: entries.clone(),
             changes: self.pending_changes.take_batch(),
-            notifications: self.notifications.take().unwrap_or_default(),
+            keyspace_flags: self.keyspace_flags.take().unwrap_or_default(),
         };
         self.memory_bytes += batch.memory_bytes();
         self.batches.push_back(batch);

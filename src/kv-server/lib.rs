@@ -95,9 +95,9 @@ pub struct StoreService {
     /// The gates that are advertised to Redis Sentinel clients.
     gate_registry: GateRegistry,
     /// The work that streams may still do in this event loop iteration.
-    budget: StreamBudget,
+    stream_budget: StreamBudget,
     /// The Lua script engine.
-    scripts: executor::SharedScriptEngine,
+    script_engine: executor::SharedScriptEngine,
     /// Maps recent Redis `SCAN` cursors to keys.
     scan_cursors: CursorCache,
     /// Large maps that were removed by the entries applied in this iteration. Freeing them is slow,
@@ -135,8 +135,8 @@ impl StoreFactory for StoreService {
             watches: WatchRegistry::default(),
             hub: NotificationHub::default(),
             gate_registry: GateRegistry::default(),
-            budget: StreamBudget::default(),
-            scripts: executor::new_script_engine(),
+            stream_budget: StreamBudget::default(),
+            script_engine: executor::new_script_engine(),
             scan_cursors: CursorCache::default(),
             garbage: Vec::new(),
             prepared_stores: PreparedStores::default(),
@@ -171,26 +171,26 @@ impl MachineService for StoreService {
 
     fn usage(&self) -> StateUsage {
         StateUsage {
-            keys: self.state_machine.key_count(),
+            key_count: self.state_machine.key_count(),
             bytes: self.state_machine.bytes(),
             overhead_bytes: self.store().memory_usage() - self.state_machine.bytes(),
             history_bytes: (self.history.memory_bytes() + self.store().journal.memory_usage())
                 as u64,
             disk_bytes: 0,
-            has_views: self.scans.has_active(),
+            has_scan_views: self.scans.has_active(),
         }
     }
 
     fn validate_command(&self, command: &[u8], limits: &NodeLimits) -> Result<u32, RequestError> {
         if executor::needs_execution(command) {
-            let (level, max_bytes) = if executor::is_etcd_request(command) {
+            let (feature_level, max_bytes) = if executor::is_etcd_request(command) {
                 (etcd::MIN_FEATURE_LEVEL, MAX_COMMAND_BYTES)
             } else {
                 (MAPS_LEVEL, MAX_REDIS_BATCH_BYTES)
             };
             check_size("the command", command.len(), max_bytes as u64)?;
             executor::decode_session(command).map_err(InvalidCommandError::Malformed)?;
-            return Ok(level);
+            return Ok(feature_level);
         }
         required_feature_level(command, limits.max_value_bytes)
             .map_err(RequestError::InvalidCommand)

@@ -79,17 +79,17 @@ impl PollQueue {
         PollQueue { pending: VecDeque::new(), permissions_changed_at: applied_index }
     }
 
-    pub(super) fn enqueue(&mut self, host: &mut StreamContext<'_>, read: &ClientRead) {
+    pub(super) fn enqueue(&mut self, context: &mut StreamContext<'_>, read: &ClientRead) {
         let ClientRead { client, request_id, .. } = *read;
         let Some(PollRequest { from, spans, prev_kv, is_synced }) =
             PollRequest::parse(read.query.slice(1..))
         else {
-            return host.clients.reject(client, request_id, &RequestError::MalformedPoll);
+            return context.clients.reject(client, request_id, &RequestError::MalformedPoll);
         };
         let client_poll_count = self.pending.iter().filter(|poll| poll.client == client).count();
-        let exceeds_total = client_poll_count > 0 && self.pending.len() >= MAX_POLLS;
-        if exceeds_total || client_poll_count >= MAX_POLLS_PER_CLIENT {
-            return host.clients.reject(client, request_id, &RequestError::Busy);
+        let is_over_total_limit = client_poll_count > 0 && self.pending.len() >= MAX_POLLS;
+        if is_over_total_limit || client_poll_count >= MAX_POLLS_PER_CLIENT {
+            return context.clients.reject(client, request_id, &RequestError::Busy);
         }
         let ranges = merge_ranges(
             spans.iter().map(|span| to_key_range(&span.key, &span.range_end)).collect(),
@@ -97,7 +97,7 @@ impl PollQueue {
         self.pending.push_back(PendingPoll {
             client,
             request_id,
-            deadline: host.now + POLL_TIMEOUT,
+            deadline: context.now + POLL_TIMEOUT,
             from: Index(from),
             ranges,
             prev_kv,
@@ -119,21 +119,21 @@ impl PollQueue {
     /// poll is ready.
     pub(super) fn respond_to_next(
         &mut self,
-        host: &mut StreamContext<'_>,
+        context: &mut StreamContext<'_>,
         state: &State,
         history: &ChangeHistory,
     ) -> Option<usize> {
         let applied_id = state.applied();
         let is_ready = |poll: &PendingPoll| {
-            poll.ready_at(host.clients, applied_id.index, host.now)
-                .is_some_and(|ready_at| ready_at <= host.now)
+            poll.ready_at(context.clients, applied_id.index, context.now)
+                .is_some_and(|ready_at| ready_at <= context.now)
         };
         let position = self.pending.iter().position(is_ready)?;
         let poll = self.pending.remove(position)?;
         let permissions = state.permissions();
-        let checks_permissions = permissions.is_enabled() && !host.ignores_permissions;
+        let should_authorize = permissions.is_enabled() && !context.ignores_permissions;
         let requester =
-            checks_permissions.then(|| host.clients.requester(poll.client, permissions));
+            should_authorize.then(|| context.clients.requester(poll.client, permissions));
         let mut collector = EventCollector {
             poll: &poll,
             store: &state.machine,
@@ -165,7 +165,7 @@ impl PollQueue {
             last_part,
             &mut frames,
         );
-        host.clients.reply_with_frames(poll.client, frames);
+        context.clients.reply_with_frames(poll.client, frames);
         Some(collector.work_bytes + WORK_PER_CHANGE * (1 + poll.ranges.len()))
     }
 
@@ -193,7 +193,7 @@ impl PendingPoll {
 
 /// Sorts the ranges, drops the empty ones, and merges those that overlap.
 fn merge_ranges(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
-    ranges.retain(|range| range.end().is_none_or(|to| range.start() < to));
+    ranges.retain(|range| range.end().is_none_or(|end| range.start() < end));
     ranges.sort_unstable_by(|a, b| a.start().cmp(b.start()));
     let mut merged: Vec<KeyRange> = Vec::with_capacity(ranges.len());
     for range in ranges {
@@ -275,8 +275,9 @@ impl EventCollector<'_> {
             return journal.compact_revision;
         }
         // The history may reach further back than the journal, but has no previous values.
-        let retained = self.poll.ranges.iter().map(|range| journal.retained_from(range));
-        retained.fold(journal.compact_revision, Index::max)
+        let first_retained_indexes =
+            self.poll.ranges.iter().map(|range| journal.retained_from(range));
+        first_retained_indexes.fold(journal.compact_revision, Index::max)
     }
 
     /// Adds events from the journal. Returns the last entry whose changes were all added.
@@ -320,7 +321,10 @@ impl EventCollector<'_> {
         let candidates = &ranges[..ranges.partition_point(|range| range.start() <= key)];
         let is_polled = candidates.last().is_some_and(|range| range.contains(key));
         is_polled
-            && self.requester.as_ref().is_none_or(|user| user.permits_key(AccessRight::Read, key))
+            && self
+                .requester
+                .as_ref()
+                .is_none_or(|requester| requester.permits_key(AccessRight::Read, key))
     }
 
     fn add_change(&mut self, change: &Change<'_>) {
@@ -337,7 +341,7 @@ impl EventCollector<'_> {
     }
 
     fn build_event(&self, change: &Change<'_>) -> Option<Event> {
-        let previous = self.store.journal.get(change.id).and_then(|undo| undo.previous());
+        let previous = self.store.journal.get(change.id).and_then(|record| record.previous());
         let prev_kv = previous.filter(|_| self.poll.prev_kv).map(to_key_value);
         if change.kind.is_removal() {
             let key = Bytes::copy_from_slice(change.key);

@@ -3,7 +3,7 @@
 //!
 //! [`ScanQueue::start`] sends the first page. If there are more, the scan keeps a copy-on-write
 //! clone of the state, from which [`ScanQueue::send_next_page`] continues. While such a clone
-//! exists, writes must copy the data that they modify, so [`ScanQueue::expire`] aborts scans that
+//! exists, writes must copy the data that they modify, so [`ScanQueue::abort_expired`] aborts scans that
 //! take too long or retain too much memory.
 //!
 //! There are three kinds of scans: a [`Scan`] of keys and values, an [`Inspection`] of several
@@ -76,7 +76,7 @@ pub(super) enum ScanCursor {
         /// The cursor returned with the previous page.
         next_key: Vec<u8>,
         /// How many more keys the client wants.
-        remaining: u32,
+        remaining_keys: u32,
     },
     /// The position in an [`Inspection`].
     Inspection(InspectionPosition),
@@ -141,22 +141,22 @@ impl ActiveScan {
         );
         // The scan may skip hidden keys (expired, but not deleted yet), which is work that the
         // page's size doesn't reflect. Assume the worst case.
-        let hidden_keys =
+        let max_skipped_keys =
             if self.state.live_view().has_hidden_keys() { HIDDEN_SKIP_LIMIT } else { 0 };
-        let page = match &mut self.cursor {
-            ScanCursor::Keys { next_key, remaining } => {
+        let progress = match &mut self.cursor {
+            ScanCursor::Keys { next_key, remaining_keys } => {
                 let Ok(Query::Scan(query)) = Query::decode(&self.query) else {
                     unreachable!("{VALIDATED_ON_ARRIVAL}")
                 };
                 let max_bytes = query.max_bytes.min(MAX_PAGE_BYTES);
-                let scan = Scan { limit: *remaining, max_bytes, ..query.next_page(next_key) };
+                let scan = Scan { limit: *remaining_keys, max_bytes, ..query.next_page(next_key) };
                 // The client waits for further pages anyway, so an empty page is harmless.
                 let page_end = self.state.live_view().scan(&scan, EmptyPagePolicy::Allowed, out);
-                *remaining -= page_end.keys;
+                *remaining_keys -= page_end.keys;
                 *next_key = page_end.cursor.unwrap_or_default().to_vec();
                 InspectionProgress {
-                    is_last: page_end.cursor.is_none() || *remaining == 0,
-                    counted: hidden_keys,
+                    is_last: page_end.cursor.is_none() || *remaining_keys == 0,
+                    counted: max_skipped_keys,
                 }
             }
             ScanCursor::Inspection(position) => {
@@ -174,11 +174,11 @@ impl ActiveScan {
                 if let Some(next_query) = next_query {
                     self.query = next_query;
                 }
-                InspectionProgress { is_last, counted: hidden_keys }
+                InspectionProgress { is_last, counted: max_skipped_keys }
             }
         };
-        frame.finish(page.is_last, out);
-        page
+        frame.finish(progress.is_last, out);
+        progress
     }
 }
 
@@ -199,7 +199,7 @@ pub(super) fn initial_cursor(query: &[u8]) -> Result<ScanCursor, RequestError> {
     }
     match Query::decode(query) {
         Ok(Query::Scan(scan)) => {
-            Ok(ScanCursor::Keys { next_key: scan.cursor().to_vec(), remaining: scan.limit })
+            Ok(ScanCursor::Keys { next_key: scan.cursor().to_vec(), remaining_keys: scan.limit })
         }
         Ok(_) => Err(RequestError::NotAScan),
         Err(error) => Err(RequestError::Malformed { subject: "scan", error }),
@@ -211,7 +211,7 @@ impl ScanQueue {
     /// work done, in reply bytes.
     pub(super) fn start(
         &mut self,
-        host: &mut StreamContext<'_>,
+        context: &mut StreamContext<'_>,
         read: &ClientRead,
         since_leader_contact: Option<Duration>,
         state: State,
@@ -224,79 +224,79 @@ impl ScanQueue {
             state,
             log_time: read.log_time.expect("a read has a log time by the time it is served"),
             since_leader_contact,
-            started_at: host.now,
-            copied_bytes_at_start: host.copied_bytes,
+            started_at: context.now,
+            copied_bytes_at_start: context.copied_bytes,
         };
         let has_capacity = self.has_capacity(read.client);
         // If the client has disconnected, the closure below isn't called, and this initial value
         // ends the scan.
-        let mut page = InspectionProgress { is_last: true, counted: 0 };
-        let reply_bytes = host.clients.send_stream_reply(read.client, |out| {
+        let mut progress = InspectionProgress { is_last: true, counted: 0 };
+        let reply_bytes = context.clients.send_stream_reply(read.client, |out| {
             let start = out.len();
-            page = scan.encode_page(out);
+            progress = scan.encode_page(out);
             // A single-page scan retains no state, so the scan limits don't apply to it. For a
             // longer scan over the limit, replace the page with a rejection.
-            if !page.is_last && !has_capacity {
-                page.is_last = true;
+            if !progress.is_last && !has_capacity {
+                progress.is_last = true;
                 out.truncate(start);
                 RequestError::TooManyScans.encode(read.request_id, out);
             }
         });
-        if page.is_last {
-            host.clients.complete_request(read.client)
+        if progress.is_last {
+            context.clients.complete_request(read.client)
         } else {
             self.active.push_back(scan)
         }
-        reply_bytes + page.counted * WORK_PER_COUNTED_KEY
+        reply_bytes + progress.counted * WORK_PER_COUNTED_KEY
     }
 
     /// Sends one page of the next ready scan, and returns the work done, in reply bytes. Returns
     /// `None` if no client is ready for another page.
-    pub(super) fn send_next_page(&mut self, host: &mut StreamContext<'_>) -> Option<usize> {
-        let mut scan = self.pop_ready(host.clients)?;
-        let mut page = InspectionProgress { is_last: true, counted: 0 };
+    pub(super) fn send_next_page(&mut self, context: &mut StreamContext<'_>) -> Option<usize> {
+        let mut scan = self.pop_ready(context.clients)?;
+        let mut progress = InspectionProgress { is_last: true, counted: 0 };
         let reply_bytes =
-            host.clients.send_stream_reply(scan.client, |out| page = scan.encode_page(out));
-        if page.is_last {
-            host.clients.complete_request(scan.client);
-            host.defer_drop(scan.state);
+            context.clients.send_stream_reply(scan.client, |out| progress = scan.encode_page(out));
+        if progress.is_last {
+            context.clients.complete_request(scan.client);
+            context.defer_drop(scan.state);
         } else {
             self.active.push_back(scan);
         }
-        Some(reply_bytes + page.counted * WORK_PER_COUNTED_KEY)
+        Some(reply_bytes + progress.counted * WORK_PER_COUNTED_KEY)
     }
 
     /// Aborts the oldest scan for as long as it is too old, or the retained states use too much
     /// memory.
-    pub(super) fn expire(
+    pub(super) fn abort_expired(
         &mut self,
-        host: &mut StreamContext<'_>,
+        context: &mut StreamContext<'_>,
         current_state: &State,
-        spare_memory: u64,
+        spare_bytes: u64,
     ) {
         let state_bytes = current_state.bytes() + current_state.key_count() * KEY_OVERHEAD_BYTES;
-        let max_bytes = spare_memory.min(state_bytes + EXTRA_STATE_BYTES);
+        let max_bytes = spare_bytes.min(state_bytes + EXTRA_STATE_BYTES);
         while let Some((position, oldest)) =
             self.active.iter().enumerate().min_by_key(|(_, scan)| scan.started_at)
         {
-            let is_too_old = oldest.started_at + MAX_STATE_AGE <= host.now;
-            if !is_too_old && self.retained_bytes(host.copied_bytes, state_bytes) <= max_bytes {
+            let is_too_old = oldest.started_at + MAX_STATE_AGE <= context.now;
+            if !is_too_old && self.retained_bytes(context.copied_bytes, state_bytes) <= max_bytes {
                 return;
             }
             let scan =
                 self.active.remove(position).expect("the position was just found in the queue");
             let index = scan.state.applied().index;
             let error = match &scan.cursor {
-                ScanCursor::Keys { next_key: next, .. } => {
-                    let next_key = next.escape_ascii().to_string();
+                ScanCursor::Keys { next_key: key, .. } => {
+                    let next_key = key.escape_ascii().to_string();
                     RequestError::ScanExpiredAtKey { index, next_key }
                 }
                 ScanCursor::Inspection(_) | ScanCursor::Typed => {
                     RequestError::ScanExpired { index }
                 }
             };
-            host.clients.reject(scan.client, scan.request_id, &error);
-            host.defer_drop(scan.state);
+            context.clients.reject(scan.client, scan.request_id, &error);
+            context.defer_drop(scan.state);
         }
     }
 
@@ -304,14 +304,14 @@ impl ScanQueue {
     /// returns an error.
     pub(super) fn abort_matching(
         &mut self,
-        host: &mut StreamContext<'_>,
+        context: &mut StreamContext<'_>,
         abort_reason: impl Fn(&mut Clients, ClientId, &[u8]) -> Option<RequestError>,
     ) {
         for scan in std::mem::take(&mut self.active) {
-            match abort_reason(host.clients, scan.client, &scan.query) {
+            match abort_reason(context.clients, scan.client, &scan.query) {
                 Some(error) => {
-                    host.clients.reject(scan.client, scan.request_id, &error);
-                    host.defer_drop(scan.state);
+                    context.clients.reject(scan.client, scan.request_id, &error);
+                    context.defer_drop(scan.state);
                 }
                 None => self.active.push_back(scan),
             }

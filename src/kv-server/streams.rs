@@ -54,10 +54,15 @@ pub(super) struct StreamBudget {
 }
 
 impl StreamService for StoreService {
-    fn start_watch(&mut self, host: &mut StreamContext<'_>, watch: ClientWatch, is_isolated: bool) {
-        let ClientWatch { client, request_id, start_index: from, keys } = watch;
+    fn start_watch(
+        &mut self,
+        context: &mut StreamContext<'_>,
+        watch: ClientWatch,
+        is_isolated: bool,
+    ) {
+        let ClientWatch { client, request_id, start_index: requested_index, keys } = watch;
         let mut reject =
-            |rejection: RequestError| host.clients.reject(client, request_id, &rejection);
+            |rejection: RequestError| context.clients.reject(client, request_id, &rejection);
         let query = match WatchQuery::decode(&keys) {
             Err(error) => {
                 return reject(RequestError::Malformed { subject: "range of keys", error });
@@ -69,14 +74,14 @@ impl StreamService for StoreService {
         // A watch can only start at an entry that is still in the history.
         let first_index = self.history.first_index();
         let last_index = self.history.last_index();
-        let start_index = from.unwrap_or(last_index.next());
+        let start_index = requested_index.unwrap_or(last_index.next());
         let body = if start_index < first_index {
             ReplyBody::Gone { first: first_index }
         } else {
             self.watches.open((client, request_id), query, start_index, last_index);
             ReplyBody::Events { through: start_index.previous(), events: Bytes::new() }
         };
-        host.clients.reply(client, |out| Reply { id: request_id, body }.encode(out));
+        context.clients.reply(client, |out| Reply { id: request_id, body }.encode(out));
     }
 
     fn validate_scan(&self, query: &[u8]) -> Result<(), RequestError> {
@@ -89,19 +94,19 @@ impl StreamService for StoreService {
 
     fn start_scan(
         &mut self,
-        host: &mut StreamContext<'_>,
+        context: &mut StreamContext<'_>,
         read: &ClientRead,
         since_leader_contact: Option<Duration>,
     ) -> usize {
         if LinkUpdate::matches_tag(&read.query) {
-            self.handle_link_update(host, read);
+            self.handle_link_update(context, read);
             return read.query.len();
         }
         if is_etcd_request(&read.query) {
-            self.polls.enqueue(host, read);
+            self.polls.enqueue(context, read);
             return read.query.len();
         }
-        self.scans.start(host, read, since_leader_contact, self.state_machine.view())
+        self.scans.start(context, read, since_leader_contact, self.state_machine.view())
     }
 
     fn reads_all_keys(&self, query: &[u8]) -> bool {
@@ -112,37 +117,37 @@ impl StreamService for StoreService {
         WatchQuery::decode(keys).is_ok_and(|watch| authorize::covers_all_keys(&watch.keys))
     }
 
-    fn on_applied(&mut self, host: &mut StreamContext<'_>, entries: &Batch) {
+    fn on_applied(&mut self, context: &mut StreamContext<'_>, entries: &Batch) {
         if !self.garbage.is_empty() {
-            host.defer_drop(std::mem::take(&mut self.garbage));
+            context.defer_drop(std::mem::take(&mut self.garbage));
         }
-        self.history.append_and_evict(entries, host.history_bytes);
+        self.history.append_and_evict(entries, context.history_bytes);
         self.watches.send_latest_batch(
             &self.history,
-            host.clients,
-            &mut self.budget.live_event_bytes,
+            context.clients,
+            &mut self.stream_budget.live_event_bytes,
         );
-        self.with_hub(host, NotificationHub::on_applied);
+        self.with_hub(context, NotificationHub::on_applied);
     }
 
-    fn recheck_permissions(&mut self, host: &mut StreamContext<'_>) {
+    fn recheck_permissions(&mut self, context: &mut StreamContext<'_>) {
         // Users or roles have changed, so cancel every stream whose client has lost access to its
         // keys.
         self.polls.permissions_changed_at = self.state_machine.applied().index;
-        self.hub.reauthorize_links(host.clients, &self.state_machine);
+        self.hub.reauthorize_links(context.clients, &self.state_machine);
         let permissions = self.state_machine.permissions();
         let mut denied_watches = BTreeSet::new();
-        for (id @ (client, _), request, keys) in self.watches.list() {
-            let requester = host.clients.requester(client, permissions);
+        for (id @ (client, _), request_id, keys) in self.watches.list() {
+            let requester = context.clients.requester(client, permissions);
             if let Err(AuthorizeError::Denied(denial)) =
                 requester.check_range(AccessRight::Read, &keys)
             {
                 denied_watches.insert(id);
-                host.clients.close_stream(client, request, &RequestError::Denied(denial));
+                context.clients.close_stream(client, request_id, &RequestError::Denied(denial));
             }
         }
         self.watches.remove(&denied_watches);
-        self.scans.abort_matching(host, |clients, client, query| {
+        self.scans.abort_matching(context, |clients, client, query| {
             let requester = clients.requester(client, permissions);
             match authorize::check_query(&requester, query, &self.state_machine) {
                 Err(AuthorizeError::Denied(denial)) => Some(RequestError::Denied(denial)),
@@ -151,47 +156,47 @@ impl StreamService for StoreService {
         });
     }
 
-    fn tick(&mut self, host: &mut StreamContext<'_>, is_isolated: bool, spare_memory: u64) {
-        self.budget = StreamBudget {
+    fn tick(&mut self, context: &mut StreamContext<'_>, is_isolated: bool, spare_memory: u64) {
+        self.stream_budget = StreamBudget {
             scan_bytes: SCAN_BYTES_PER_ITERATION,
             catch_up_comparisons: CATCH_UP_COMPARISONS_PER_ITERATION,
             live_event_bytes: EVENT_BYTES_PER_ITERATION,
             catch_up_bytes: EVENT_BYTES_PER_ITERATION,
             poll_bytes: EVENT_BYTES_PER_ITERATION,
         };
-        self.with_hub(host, NotificationHub::tick);
-        self.trim_journal(host);
+        self.with_hub(context, NotificationHub::tick);
+        self.trim_journal(context);
         if self.scans.has_active() {
-            self.scans.expire(host, &self.state_machine, spare_memory);
+            self.scans.abort_expired(context, &self.state_machine, spare_memory);
         }
-        if !self.watches.is_progress_due(host.now, host.history_bytes) {
+        if !self.watches.is_progress_due(context.now, context.history_bytes) {
             return;
         }
         if is_isolated {
             // A client can't distinguish an isolated node from one on which nothing changes.
-            self.cancel_all_watches(host, &RequestError::Isolated)
+            self.cancel_all_watches(context, &RequestError::Isolated)
         } else {
-            self.watches.send_progress(host.now, self.history.last_index(), host.clients)
+            self.watches.send_progress(context.now, self.history.last_index(), context.clients)
         }
     }
 
-    fn produce_replies(&mut self, host: &mut StreamContext<'_>) -> bool {
-        if !host.is_active_leader && !self.hub.is_idle() {
-            let old_hub = self.hub.close_all_links(host.clients, &RequestError::LinkNeedsLeader);
-            host.defer_drop(old_hub);
+    fn produce_replies(&mut self, context: &mut StreamContext<'_>) -> bool {
+        if !context.is_active_leader && !self.hub.is_idle() {
+            let old_hub = self.hub.close_all_links(context.clients, &RequestError::LinkNeedsLeader);
+            context.defer_drop(old_hub);
             return true;
         }
-        let mut made_progress = self.with_hub(host, NotificationHub::process_pending);
-        let budget = &mut self.budget;
+        let mut made_progress = self.with_hub(context, NotificationHub::process_pending);
+        let budget = &mut self.stream_budget;
         while budget.scan_bytes > 0
-            && let Some(bytes) = self.scans.send_next_page(host)
+            && let Some(bytes) = self.scans.send_next_page(context)
         {
             budget.scan_bytes = budget.scan_bytes.saturating_sub(bytes);
             made_progress = true;
         }
         while budget.poll_bytes > 0
             && let Some(bytes) =
-                self.polls.respond_to_next(host, &self.state_machine, &self.history)
+                self.polls.respond_to_next(context, &self.state_machine, &self.history)
         {
             budget.poll_bytes = budget.poll_bytes.saturating_sub(bytes);
             made_progress = true;
@@ -200,7 +205,7 @@ impl StreamService for StoreService {
             && budget.catch_up_bytes > 0
             && let Some(comparisons) = self.watches.catch_up(
                 &self.history,
-                host.clients,
+                context.clients,
                 &mut budget.catch_up_bytes,
                 budget.catch_up_comparisons,
             )
@@ -223,18 +228,18 @@ impl StreamService for StoreService {
     }
 
     fn resume_client(&mut self, client: ClientId, clients: &Clients) {
-        self.watches.resume(client, clients);
-        self.hub.resume(client);
+        self.watches.resume_client(client, clients);
+        self.hub.resume_client(client);
     }
 
     fn handle_gate_announcement(
         &mut self,
-        host: &mut StreamContext<'_>,
+        context: &mut StreamContext<'_>,
         client: ClientId,
         announcement: GateAnnouncement,
     ) -> GateRoster {
         self.gate_registry.handle_announcement(
-            host,
+            context,
             self.state_machine.permissions(),
             client,
             announcement,
@@ -243,34 +248,34 @@ impl StreamService for StoreService {
 
     fn on_client_disconnected(
         &mut self,
-        host: &mut StreamContext<'_>,
+        context: &mut StreamContext<'_>,
         disconnected_client: ClientId,
     ) {
         // The client has disconnected, so it doesn't matter which error ends its streams.
-        self.scans.abort_matching(host, |_, client, _| {
+        self.scans.abort_matching(context, |_, client, _| {
             (client == disconnected_client).then_some(RequestError::Stopping)
         });
         self.watches.remove_client(disconnected_client);
         self.polls.remove_client(disconnected_client);
-        self.hub.close_link(disconnected_client, host.clients, &RequestError::Stopping);
+        self.hub.close_link(disconnected_client, context.clients, &RequestError::Stopping);
     }
 
-    fn close_all(&mut self, host: &mut StreamContext<'_>, rejection: &RequestError) {
-        self.scans.abort_matching(host, |_, _, _| Some(rejection.clone()));
-        self.cancel_all_watches(host, rejection);
-        self.polls.reject_all(host.clients, rejection);
+    fn close_all(&mut self, context: &mut StreamContext<'_>, rejection: &RequestError) {
+        self.scans.abort_matching(context, |_, _, _| Some(rejection.clone()));
+        self.cancel_all_watches(context, rejection);
+        self.polls.reject_all(context.clients, rejection);
     }
 }
 
 impl StoreService {
     /// Updates the journal's memory limit, and drops compacted changes once [`COMPACTION_DELAY`] has passed.
-    fn trim_journal(&mut self, host: &StreamContext<'_>) {
+    fn trim_journal(&mut self, context: &StreamContext<'_>) {
         let journal = &mut self.state_machine.store_mut().journal;
-        journal.max_bytes = host.history_bytes;
+        journal.max_bytes = context.history_bytes;
         if journal.compact_revision != self.last_compaction.revision {
             self.last_compaction =
-                ObservedCompaction { revision: journal.compact_revision, observed_at: host.now };
-        } else if host.now >= self.last_compaction.observed_at + COMPACTION_DELAY {
+                ObservedCompaction { revision: journal.compact_revision, observed_at: context.now };
+        } else if context.now >= self.last_compaction.observed_at + COMPACTION_DELAY {
             journal.trim(TRIMMED_CHANGES_PER_ITERATION);
         }
     }
@@ -278,38 +283,41 @@ impl StoreService {
     /// Calls `f` with the hub and the parts of the node that the hub uses.
     fn with_hub<T>(
         &mut self,
-        host: &mut StreamContext<'_>,
+        context: &mut StreamContext<'_>,
         f: impl FnOnce(&mut NotificationHub, &mut HubContext<'_>) -> T,
     ) -> T {
-        let mut context = HubContext {
-            now: host.now,
-            clients: &mut *host.clients,
+        let mut hub_context = HubContext {
+            now: context.now,
+            clients: &mut *context.clients,
             state: &self.state_machine.state,
             history: &self.history,
-            election_timeout: host.election_timeout,
+            election_timeout: context.election_timeout,
         };
-        f(&mut self.hub, &mut context)
+        f(&mut self.hub, &mut hub_context)
     }
 
-    fn handle_link_update(&mut self, host: &mut StreamContext<'_>, read: &ClientRead) {
-        let mut reject =
-            |rejection: RequestError| host.clients.reject(read.client, read.request_id, &rejection);
+    fn handle_link_update(&mut self, context: &mut StreamContext<'_>, read: &ClientRead) {
+        let mut reject = |rejection: RequestError| {
+            context.clients.reject(read.client, read.request_id, &rejection)
+        };
         let update = match LinkUpdate::decode(&read.query) {
-            Ok(_) if !host.is_active_leader => return reject(RequestError::LinkNeedsLeader),
+            Ok(_) if !context.is_active_leader => return reject(RequestError::LinkNeedsLeader),
             Ok(update) => update,
             Err(error) => return reject(RequestError::Malformed { subject: "update", error }),
         };
         let permissions = self.state_machine.permissions();
-        let checks_permissions = permissions.is_enabled() && !host.ignores_permissions;
+        let should_authorize = permissions.is_enabled() && !context.ignores_permissions;
         let requester =
-            checks_permissions.then(|| host.clients.requester(read.client, permissions));
+            should_authorize.then(|| context.clients.requester(read.client, permissions));
         let id = (read.client, read.request_id);
-        self.with_hub(host, |hub, context| hub.handle_update(context, id, update, requester));
+        self.with_hub(context, |hub, hub_context| {
+            hub.handle_update(hub_context, id, update, requester)
+        });
     }
 
-    fn cancel_all_watches(&mut self, host: &mut StreamContext<'_>, rejection: &RequestError) {
-        for (client, request) in self.watches.take_all() {
-            host.clients.close_stream(client, request, rejection);
+    fn cancel_all_watches(&mut self, context: &mut StreamContext<'_>, rejection: &RequestError) {
+        for (client, request_id) in self.watches.take_all() {
+            context.clients.close_stream(client, request_id, rejection);
         }
     }
 }

@@ -24,8 +24,8 @@ const MAX_BATCH_DECODE_BYTES: usize = 4 << 20;
 /// Adds the key-value fields to `summary`. Adds nothing if the payload is malformed or belongs to a
 /// different state machine.
 #[must_use]
-pub fn describe(summary: MessageSummary, message: &DecodedFrame) -> MessageSummary {
-    match message {
+pub fn describe(summary: MessageSummary, frame: &DecodedFrame) -> MessageSummary {
+    match frame {
         DecodedFrame::Request(request) => match &request.body {
             RequestBody::Write(command) => describe_command(summary, command),
             RequestBody::Scan { query, .. } if executor::is_etcd_request(query) => {
@@ -67,7 +67,7 @@ fn describe_command(summary: MessageSummary, bytes: &Bytes) -> MessageSummary {
         return with_command(summary, "permissions", None);
     }
     if let Ok((session, body_offset)) = executor::decode_session(bytes) {
-        return with_seq(describe_executed(summary, bytes, body_offset), session);
+        return with_seq(describe_redis_or_etcd(summary, bytes, body_offset), session);
     }
     let Ok(command) = Command::decode(bytes) else { return summary };
     let (session, key) = match command {
@@ -91,7 +91,7 @@ fn first_key(transaction: Transaction<'_>) -> Option<&[u8]> {
 
 fn describe_query(summary: MessageSummary, query: &Bytes) -> MessageSummary {
     if executor::needs_execution(query) {
-        return describe_executed(summary, query, 1);
+        return describe_redis_or_etcd(summary, query, 1);
     }
     if let Ok(lookup) = Lookup::decode(query) {
         return with_command(summary, "lookup", lookup.keys.first().copied());
@@ -121,7 +121,7 @@ fn describe_query(summary: MessageSummary, query: &Bytes) -> MessageSummary {
 }
 
 /// Describes the Redis batch or etcd request that starts at `body_offset` in `request`.
-fn describe_executed(
+fn describe_redis_or_etcd(
     summary: MessageSummary,
     request: &Bytes,
     body_offset: usize,

@@ -80,7 +80,7 @@ impl WatchIndex {
     }
 
     fn ends_after(&self, position: usize, key: &[u8]) -> bool {
-        self.ranges[position].keys.end().is_none_or(|to| key < to)
+        self.ranges[position].keys.end().is_none_or(|end| key < end)
     }
 
     /// Sets `max_end_pos` for every range in `subtree`, and returns the value for its root.

@@ -248,7 +248,7 @@ impl WatchRegistry {
     }
 
     /// Unblocks the watches of a client that has read some replies.
-    pub(crate) fn resume(&mut self, client: ClientId, clients: &Clients) {
+    pub(crate) fn resume_client(&mut self, client: ClientId, clients: &Clients) {
         if self.blocked.is_empty() || !clients.can_stream(client) {
             return;
         }

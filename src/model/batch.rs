@@ -141,13 +141,13 @@ impl Batch {
     #[must_use]
     pub fn slice(&self, first: Index, last: Index) -> Option<Batch> {
         let batch_first = self.first().index;
-        let from = first.0.max(batch_first.0);
-        let to = last.0.min(self.last().index.0);
-        if from > to {
+        let slice_first = first.0.max(batch_first.0);
+        let slice_last = last.0.min(self.last().index.0);
+        if slice_first > slice_last {
             return None;
         }
-        let start = self.range.start + (from - batch_first.0) as usize;
-        let range = start..start + (to - from + 1) as usize;
+        let start = self.range.start + (slice_first - batch_first.0) as usize;
+        let range = start..start + (slice_last - slice_first + 1) as usize;
         Some(Batch { buffer: self.buffer.clone(), metadata: self.metadata.clone(), range })
     }
 
@@ -259,23 +259,24 @@ impl BatchBuilder {
         if let Some(previous) = self.metadata.last() {
             assert!(is_consecutive(previous.id, header.id), "{} after {}", header.id, previous.id);
         }
-        let needed = BatchBuilder::entry_bytes(payload);
-        if self.buffer.is_empty() && self.buffer.capacity() < needed {
-            self.switch_buffer(needed);
+        let needed_bytes = BatchBuilder::entry_bytes(payload);
+        if self.buffer.is_empty() && self.buffer.capacity() < needed_bytes {
+            self.switch_buffer(needed_bytes);
         }
         header.encode_without_checksum(payload, &mut self.buffer);
         let end_offset = u32::try_from(self.buffer.len()).expect("batches are cut far below 4 GiB");
         self.metadata.push(EntryMeta { id: header.id, kind: header.kind, end_offset });
     }
 
-    /// Replaces the empty buffer with one that has a capacity of at least `needed` bytes.
-    fn switch_buffer(&mut self, needed: usize) {
-        if needed > LARGE_ENTRY_BYTES {
-            let old_buffer = std::mem::replace(&mut self.buffer, BytesMut::with_capacity(needed));
+    /// Replaces the empty buffer with one that has a capacity of at least `needed_bytes` bytes.
+    fn switch_buffer(&mut self, needed_bytes: usize) {
+        if needed_bytes > LARGE_ENTRY_BYTES {
+            let old_buffer =
+                std::mem::replace(&mut self.buffer, BytesMut::with_capacity(needed_bytes));
             if old_buffer.capacity() > self.spare_buffer.capacity() {
                 self.spare_buffer = old_buffer;
             }
-        } else if needed <= self.spare_buffer.capacity() {
+        } else if needed_bytes <= self.spare_buffer.capacity() {
             self.buffer = std::mem::take(&mut self.spare_buffer);
         } else {
             self.buffer = BytesMut::with_capacity(SHARED_BUFFER_BYTES);
@@ -355,8 +356,8 @@ mod tests {
             (builder.take().unwrap().bytes(), builder.buffer.capacity())
         };
         let (first, _) = push(1, b"short");
-        let (_, unused) = push(2, &[0; SHARED_BUFFER_BYTES]);
-        assert_eq!(unused, 0);
+        let (_, spare_capacity) = push(2, &[0; SHARED_BUFFER_BYTES]);
+        assert_eq!(spare_capacity, 0);
         let (second, _) = push(3, b"short");
         assert_eq!(second.as_ptr(), first.as_ptr_range().end);
         push(4, &[0; 150 << 10]);
@@ -365,7 +366,8 @@ mod tests {
 
     #[test]
     fn deep_copy_of_slice_contains_only_sliced_entries() {
-        let middle = batch(&[(1, 5), (1, 6), (3, 7), (3, 8)]).slice(Index(6), Index(7)).unwrap();
+        let middle =
+            build_batch(&[(1, 5), (1, 6), (3, 7), (3, 8)]).slice(Index(6), Index(7)).unwrap();
         let copy = middle.deep_copy();
         assert_eq!(copy.buffer, middle.bytes());
         assert_eq!(copy.entry(Index(7)).unwrap().payload(), b"entry 7");
@@ -376,7 +378,7 @@ mod tests {
         EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(index) }
     }
 
-    fn batch(ids: &[(u64, u64)]) -> Batch {
+    fn build_batch(ids: &[(u64, u64)]) -> Batch {
         let mut builder = BatchBuilder::default();
         for &(term, index) in ids {
             builder.push(header(term, index), format!("entry {index}").as_bytes());
@@ -386,7 +388,7 @@ mod tests {
 
     #[test]
     fn batch_round_trips() {
-        let original = batch(&[(1, 5), (1, 6), (3, 7)]);
+        let original = build_batch(&[(1, 5), (1, 6), (3, 7)]);
         let parsed = Batch::parse(original.bytes()).unwrap();
         assert_eq!(parsed, original);
         let payloads: Vec<_> = parsed.iter().map(|entry| entry.payload().to_vec()).collect();
@@ -395,7 +397,7 @@ mod tests {
 
     #[test]
     fn slice_contains_only_the_requested_entries() {
-        let full_batch = batch(&[(1, 5), (1, 6), (3, 7), (3, 8)]);
+        let full_batch = build_batch(&[(1, 5), (1, 6), (3, 7), (3, 8)]);
         let middle = full_batch.slice(Index(6), Index(7)).unwrap();
         assert_eq!(
             (middle.first(), middle.last()),

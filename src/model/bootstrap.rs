@@ -171,11 +171,11 @@ mod tests {
         let restored =
             SnapshotId { last: LogId::new(Term(7), Index(812)), bytes: 4160, hash: u128::MAX };
         for restored in [None, Some(restored)] {
-            assert_round_trip(&bootstrap(restored));
+            assert_round_trip(&sample_bootstrap(restored));
         }
     }
 
-    fn bootstrap(restored: Option<SnapshotId>) -> Bootstrap {
+    fn sample_bootstrap(restored: Option<SnapshotId>) -> Bootstrap {
         let member = MemberInfo {
             id: NodeId::new(1).unwrap(),
             incarnation: Some(Incarnation(5)),

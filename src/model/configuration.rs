@@ -338,11 +338,11 @@ mod tests {
     }
 
     fn joint_configuration() -> Configuration {
-        let before = Configuration::new(vec![
+        let previous = Configuration::new(vec![
             member_info(1, Some(5), MemberRole::Learner),
             member_info(5, Some(6), MemberRole::Learner),
         ]);
-        before.transition_to(vec![
+        previous.transition_to(vec![
             member_info(3, Some(9), MemberRole::Incoming),
             member_info(1, Some(7), MemberRole::Voter),
             member_info(3, Some(8), MemberRole::Outgoing),
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_sixty_four_removed_members_are_remembered() {
+    fn only_most_recently_removed_members_are_remembered() {
         assert_eq!(joint_configuration().removed(), [member(1, 5), member(5, 6)]);
         let mut configuration = joint_configuration();
         for incarnation in 0..=u128::from(MAX_REMOVED) {
@@ -410,14 +410,13 @@ mod tests {
 
     #[test]
     fn decode_rejects_excessive_member_counts() {
-        for (members, removed, field) in [(65, 0, "members"), (0, 65, "removed members")] {
+        for (member_count, removed_count, field) in [(65, 0, "members"), (0, 65, "removed members")]
+        {
             let mut bytes = Vec::new();
-            bytes.put_u16_le(members);
-            bytes.put_u16_le(removed);
+            bytes.put_u16_le(member_count);
+            bytes.put_u16_le(removed_count);
             let error = Configuration::decode(&mut ByteReader::new(&bytes)).unwrap_err();
-            assert!(
-                matches!(error, DecodeError::Invalid { field: actual_field, .. } if actual_field == field)
-            );
+            assert!(matches!(error, DecodeError::Invalid { field: actual, .. } if actual == field));
         }
     }
 

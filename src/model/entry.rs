@@ -172,11 +172,11 @@ impl<'a> EntryRef<'a> {
         if format > ENTRY_FORMAT {
             return Err(EntryError::Format(format));
         }
-        for (field, offset, value) in
+        for (field, offset, expected) in
             [("format", 8, ENTRY_FORMAT), ("flags", 9, 0), ("reserved", 11, 0)]
         {
             let found = u64::from(entry.bytes[offset]);
-            if found != u64::from(value) {
+            if found != u64::from(expected) {
                 return Err(EntryError::Impossible(DecodeError::Invalid { field, offset, found }));
             }
         }

@@ -14,9 +14,9 @@ pub const MARKER_BYTES: usize = 16;
 
 /// Returns the zero padding and the marker that follow a snapshot of this length.
 #[must_use]
-pub fn padding(snapshot_bytes: u64) -> Vec<u8> {
-    let used = snapshot_bytes + MARKER_BYTES as u64;
-    let zeros = vec![0; (used.next_multiple_of(SECTOR_BYTES) - used) as usize];
+pub fn padding_and_marker(snapshot_bytes: u64) -> Vec<u8> {
+    let unpadded_bytes = snapshot_bytes + MARKER_BYTES as u64;
+    let zeros = vec![0; (unpadded_bytes.next_multiple_of(SECTOR_BYTES) - unpadded_bytes) as usize];
     [&zeros[..], &MAGIC, &snapshot_bytes.to_le_bytes()].concat()
 }
 
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn snapshot_length_round_trips_through_trailer() {
         for length in 0..=2 * SECTOR_BYTES {
-            let file = [vec![7; length as usize], padding(length), vec![9; 32]].concat();
+            let file = [vec![7; length as usize], padding_and_marker(length), vec![9; 32]].concat();
             let offset = marker_offset(file.len() as u64).unwrap() as usize;
             assert_eq!(parse_marker(file[offset..].first_chunk().unwrap()), Some(length));
         }

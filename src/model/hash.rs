@@ -67,9 +67,9 @@ impl Hash128 {
         };
         // The first bytes complete the partial block, so the full blocks that follow need no
         // buffering.
-        let filled = (self.length % 16) as usize;
-        self.mix(self.tail | u128::from_le_bytes(*first) << (8 * filled));
-        let (blocks, rest) = bytes[16 - filled..].as_chunks::<16>();
+        let tail_len = (self.length % 16) as usize;
+        self.mix(self.tail | u128::from_le_bytes(*first) << (8 * tail_len));
+        let (blocks, rest) = bytes[16 - tail_len..].as_chunks::<16>();
         for block in blocks {
             self.mix(u128::from_le_bytes(*block));
         }
@@ -99,13 +99,13 @@ impl Hash128 {
     /// Feeds fewer than 16 bytes, passed as an integer. Short inputs are much cheaper to handle in
     /// registers than in memory.
     #[inline]
-    fn feed(mut self, bytes: u128, count: usize) -> Hash128 {
-        let filled = (self.length % 16) as usize;
-        self.length += count as u64;
-        self.tail |= bytes << (8 * filled);
-        if filled + count >= 16 {
+    fn feed(mut self, bytes: u128, len: usize) -> Hash128 {
+        let tail_len = (self.length % 16) as usize;
+        self.length += len as u64;
+        self.tail |= bytes << (8 * tail_len);
+        if tail_len + len >= 16 {
             self.mix(self.tail);
-            self.tail = bytes >> (8 * (16 - filled));
+            self.tail = bytes >> (8 * (16 - tail_len));
         }
         self
     }

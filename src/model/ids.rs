@@ -168,8 +168,8 @@ counter! {
 impl Add<u64> for Index {
     type Output = Index;
 
-    fn add(self, entries: u64) -> Index {
-        Index(self.0 + entries)
+    fn add(self, entry_count: u64) -> Index {
+        Index(self.0 + entry_count)
     }
 }
 

@@ -7,7 +7,7 @@
 use super::{ByteReader, DecodeError, Index, LogId, PutBytes, StartNumber, Term};
 
 /// The maximum number of terms in a lineage, including terms before the start of its log.
-pub(super) const MAX_TERMS: usize = 32;
+pub(super) const MAX_LINEAGE_TERMS: usize = 32;
 
 /// A range of entries that are known to have the same term. The term may have started earlier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +59,7 @@ impl Lineage {
     pub fn from_log(term_starts: impl Iterator<Item = LogId>, last: Index) -> Lineage {
         let mut spans: Vec<TermSpan> = term_starts.map(TermSpan::from_log_id).collect();
         spans.dedup_by_key(|span| span.term);
-        spans.drain(..spans.len().saturating_sub(MAX_TERMS));
+        spans.drain(..spans.len().saturating_sub(MAX_LINEAGE_TERMS));
         let mut end = last;
         for span in spans.iter_mut().rev() {
             span.last = end;
@@ -114,10 +114,16 @@ impl Lineage {
     /// Whether this log contradicts an entry that `other` has committed. That is normal only for the uncommitted
     /// entries of a leader that was deposed before the commit.
     fn contradicts_commit(&self, other: &Lineage) -> bool {
-        let is_later = |last: &&TermSpan| other.commit_term.is_some_and(|term| last.term >= term);
-        let end = self.spans.last().filter(is_later).map_or(self.committed.index, |span| span.last);
-        let mut local = self.spans.iter().filter_map(|span| span.truncated_to(end));
-        local.any(|local| other.committed_spans().any(|span| local.find_conflict(span).is_some()))
+        let is_after_commit =
+            |last: &&TermSpan| other.commit_term.is_some_and(|term| last.term >= term);
+        let end = self
+            .spans
+            .last()
+            .filter(is_after_commit)
+            .map_or(self.committed.index, |span| span.last);
+        let mut local_spans = self.spans.iter().filter_map(|span| span.truncated_to(end));
+        local_spans
+            .any(|local| other.committed_spans().any(|span| local.find_conflict(span).is_some()))
     }
 
     fn committed_spans(&self) -> impl Iterator<Item = TermSpan> {
@@ -146,7 +152,7 @@ impl Lineage {
         let term = Term(reader.u64("committed term")?);
         let index = Index(reader.u64("committed index")?);
         let mut spans = Vec::new();
-        for _ in 0..reader.bounded_u64("terms", MAX_TERMS as u64)? {
+        for _ in 0..reader.bounded_u64("terms", MAX_LINEAGE_TERMS as u64)? {
             spans.push(TermSpan {
                 term: Term(reader.u64("term")?),
                 first: Index(reader.u64("first index")?),
@@ -202,10 +208,10 @@ pub(super) mod tests {
         log
     }
 
-    /// The lineage of a log that is committed up to `commit`.
-    pub(crate) fn build_lineage(log: &[LogId], commit: usize) -> Lineage {
+    /// The lineage of a log that is committed up to `commit_index`.
+    pub(crate) fn build_lineage(log: &[LogId], commit_index: usize) -> Lineage {
         let last = log[log.len() - 1].index;
-        Lineage { committed: log[commit], ..Lineage::from_log(log.iter().copied(), last) }
+        Lineage { committed: log[commit_index], ..Lineage::from_log(log.iter().copied(), last) }
     }
 
     proptest! {
@@ -239,11 +245,11 @@ pub(super) mod tests {
     fn uncommitted_entries_are_a_fork_only_if_their_leader_came_after_the_commit() {
         let uncommitted = build_lineage(&build_log(&[1, 2, 0]), 1);
         // Term 4 may commit an entry of term 2, as in figure 8 of the Raft paper.
-        for (term, fork) in [(2, Some(Index(2))), (4, None)] {
+        for (term, expected_fork) in [(2, Some(Index(2))), (4, None)] {
             let committed =
                 Lineage { commit_term: Some(Term(term)), ..build_lineage(&build_log(&[1, 1]), 2) };
-            assert_eq!(uncommitted.find_fork(&committed), fork);
-            assert_eq!(committed.find_fork(&uncommitted), fork);
+            assert_eq!(uncommitted.find_fork(&committed), expected_fork);
+            assert_eq!(committed.find_fork(&uncommitted), expected_fork);
         }
     }
 }

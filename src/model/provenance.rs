@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use super::lineage::{MAX_TERMS, TermSpan};
+use super::lineage::{MAX_LINEAGE_TERMS, TermSpan};
 use super::{ByteReader, DecodeError, Index, Lineage, LogId, PutBytes, StartNumber, Term};
 
 /// Enough for the terms of the log and of two leaders' logs that overwrite it. This many fit into
 /// the hard state's page.
-const MAX_STORED_TERMS: usize = 3 * MAX_TERMS;
+const MAX_STORED_TERMS: usize = 3 * MAX_LINEAGE_TERMS;
 
 /// Which terms and leaders produced a log, and whether it may have lost entries. Stored with the
 /// hard state.
@@ -63,7 +63,8 @@ impl Provenance {
     pub fn lineage(&self, last: LogId) -> Lineage {
         let mut spans = Vec::new();
         let mut end = Some(last);
-        while let Some(LogId { term, index: last }) = end.filter(|_| spans.len() < MAX_TERMS)
+        while let Some(LogId { term, index: last }) =
+            end.filter(|_| spans.len() < MAX_LINEAGE_TERMS)
             && let Some(&TermStart { first, prev_term, leader }) = self.terms.get(&term)
             && first <= last
         {
@@ -169,7 +170,7 @@ impl Provenance {
         for _ in 0..reader.bounded_u64("terms", MAX_STORED_TERMS as u64)? {
             let term = Term(reader.u64("term")?);
             let first = Index(reader.u64("first index")?);
-            let prev_term = Some(Term(reader.u64("previous term")?)).filter(|other| *other < term);
+            let prev_term = Some(Term(reader.u64("previous term")?)).filter(|prev| *prev < term);
             let leader = Some(StartNumber(reader.u64("leader")?)).filter(|leader| leader.0 != 0);
             terms.insert(term, TermStart { first, prev_term, leader });
         }
@@ -214,11 +215,11 @@ mod tests {
 
     #[test]
     fn lineage_is_correct_before_and_after_log_tail_is_overwritten() {
-        let (old, new) = (build_log(&[1, 1, 0]), build_log(&[1, 0, 2]));
+        let (old_log, new_log) = (build_log(&[1, 1, 0]), build_log(&[1, 0, 2]));
         let mut provenance = Provenance::default();
-        provenance.record_terms(&build_lineage(&old, 0));
-        provenance.record_terms(&build_lineage(&new, 0));
-        assert_eq!(provenance.lineage(old[3]), build_lineage(&old, 0));
-        assert_eq!(provenance.lineage(new[3]), build_lineage(&new, 0));
+        provenance.record_terms(&build_lineage(&old_log, 0));
+        provenance.record_terms(&build_lineage(&new_log, 0));
+        assert_eq!(provenance.lineage(old_log[3]), build_lineage(&old_log, 0));
+        assert_eq!(provenance.lineage(new_log[3]), build_lineage(&new_log, 0));
     }
 }

@@ -26,7 +26,7 @@ pub struct SnapshotId {
 }
 
 /// The maximum term, index and length that decoding accepts.
-const MAX_COUNTER: u64 = 1 << 62;
+const MAX_DECODED_VALUE: u64 = 1 << 62;
 
 impl SnapshotId {
     /// Appends the encoding to `out`: log id (16), length (8), hash (16).
@@ -39,9 +39,9 @@ impl SnapshotId {
 
     /// Decodes the output of [`SnapshotId::encode`].
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<SnapshotId, DecodeError> {
-        let term = Term(reader.bounded_u64("snapshot term", MAX_COUNTER)?);
-        let index = Index(reader.bounded_u64("snapshot index", MAX_COUNTER)?);
-        let bytes = reader.bounded_u64("snapshot length", MAX_COUNTER)?;
+        let term = Term(reader.bounded_u64("snapshot term", MAX_DECODED_VALUE)?);
+        let index = Index(reader.bounded_u64("snapshot index", MAX_DECODED_VALUE)?);
+        let bytes = reader.bounded_u64("snapshot length", MAX_DECODED_VALUE)?;
         let hash = reader.u128("snapshot hash")?;
         Ok(SnapshotId { last: LogId { term, index }, bytes, hash })
     }

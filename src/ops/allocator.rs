@@ -68,11 +68,11 @@ macro_rules! limit_huge_pages_at_start {
 
 /// Turns transparent huge pages off if they are larger than mimalloc assumes. It must not allocate.
 pub extern "C" fn limit_huge_pages() {
-    let too_large = match huge_page_bytes() {
+    let is_too_large = match huge_page_bytes() {
         Some(bytes) => bytes > EXPECTED_HUGE_PAGE_BYTES,
         None => getpagesize() > EXPECTED_PAGE_BYTES,
     };
-    if too_large {
+    if is_too_large {
         // If a sandbox forbids this call, the only effect is higher memory use.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }

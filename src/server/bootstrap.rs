@@ -103,7 +103,7 @@ struct ConnectedPeer {
 pub(crate) struct Bootstrapper {
     local_member: Member,
     plan: BootstrapPlan,
-    connected: BTreeMap<NodeId, ConnectedPeer>,
+    connected_peers: BTreeMap<NodeId, ConnectedPeer>,
     /// Why each of the remaining peers isn't connected.
     absence_reasons: BTreeMap<NodeId, String>,
     /// The members that reject this node, and why. Tracked separately because they keep dialing
@@ -120,14 +120,14 @@ pub(crate) struct Bootstrapper {
 
 impl Bootstrapper {
     pub(crate) fn new(local_member: Member, plan: BootstrapPlan, now: Time) -> Bootstrapper {
-        let (connected, absence_reasons, rejections) =
+        let (connected_peers, absence_reasons, rejections) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let needs_all_nodes = plan.restore_snapshot.is_some();
         let feature_levels = BTreeMap::new();
         Bootstrapper {
             local_member,
             plan,
-            connected,
+            connected_peers,
             absence_reasons,
             rejections,
             feature_levels,
@@ -148,7 +148,7 @@ impl Bootstrapper {
             self.rejections.remove(&member.id);
         }
         self.peers_changed_at = now;
-        self.connected
+        self.connected_peers
             .insert(member.id, ConnectedPeer { incarnation: member.incarnation, is_bootstrapped });
     }
 
@@ -174,8 +174,8 @@ impl Bootstrapper {
     }
 
     /// Records that a node isn't connected or can't take part, and why.
-    pub(crate) fn mark_missing(&mut self, id: NodeId, reason: String, now: Time) {
-        match self.connected.remove(&id) {
+    pub(crate) fn on_unavailable(&mut self, id: NodeId, reason: String, now: Time) {
+        match self.connected_peers.remove(&id) {
             Some(_) => self.peers_changed_at = now,
             // The peer wasn't connected, so a dial has failed. That newer reason supersedes the
             // rejection.
@@ -199,18 +199,18 @@ impl Bootstrapper {
         self.rejections.values().any(|(code, _)| *code == HelloRejection::WIPED)
     }
 
-    /// Returns the bootstrap entry if this node should create it now. `random` becomes the cluster
+    /// Returns the bootstrap entry if this node should create it now. `random_id` becomes the cluster
     /// id unless raft.ini sets one.
     pub(crate) fn try_bootstrap(
         &self,
         now: Time,
         wall_time: LogTime,
-        random: u128,
+        random_id: u128,
     ) -> Option<BootstrapEntry> {
         if !self.can_bootstrap(now) {
             return None;
         }
-        let cluster = self.plan.cluster_id.unwrap_or(ClusterId(random.max(1)));
+        let cluster = self.plan.cluster_id.unwrap_or(ClusterId(random_id.max(1)));
         let configuration = Configuration::new(self.members());
         let mut settings = self.plan.settings.clone();
         Settings::append_feature_level(&mut settings, self.common_feature_level(&configuration));
@@ -244,8 +244,9 @@ impl Bootstrapper {
         };
         let peers =
             self.plan.initial_members.iter().filter(|member| member.id != self.local_member.id);
-        let missing = peers.filter(|member| {
-            !self.connected.contains_key(&member.id) || self.rejections.contains_key(&member.id)
+        let missing_peers = peers.filter(|member| {
+            !self.connected_peers.contains_key(&member.id)
+                || self.rejections.contains_key(&member.id)
         });
         let rejection = |id| self.rejections.get(&id).map(|(_, reason)| reason);
         let reason = |id| {
@@ -254,10 +255,11 @@ impl Bootstrapper {
                 .map_or("not reached yet", String::as_str)
         };
         let mut nodes: Vec<MissingNode> =
-            missing.map(|member| missing_node(member, reason(member.id))).collect();
+            missing_peers.map(|member| missing_node(member, reason(member.id))).collect();
         let lowest_voter = self.plan.initial_members.iter().find(|member| {
             member.is_voter
-                && (member.id == self.local_member.id || self.connected.contains_key(&member.id))
+                && (member.id == self.local_member.id
+                    || self.connected_peers.contains_key(&member.id))
         });
         nodes.extend(
             lowest_voter
@@ -294,22 +296,24 @@ impl Bootstrapper {
     }
 
     fn can_bootstrap(&self, now: Time) -> bool {
-        let all_peers_empty = self.connected.values().all(|peer| !peer.is_bootstrapped);
+        let all_peers_empty = self.connected_peers.values().all(|peer| !peer.is_bootstrapped);
         if self.plan.join_only || !all_peers_empty || !self.is_lowest_voter() {
             return false;
         }
-        let all_connected = self.connected.len() + 1 == self.plan.initial_members.len();
+        let all_connected = self.connected_peers.len() + 1 == self.plan.initial_members.len();
         let is_settled = self.peers_changed_at + SETTLE_DELAY <= now;
         all_connected || (self.plan.quorum_suffices && self.has_quorum() && is_settled)
     }
 
     /// A likely reason why the lowest voter that is up hasn't bootstrapped the cluster.
     fn founder_hint(&self) -> Option<&'static str> {
-        if self.connected.is_empty() || self.connected.values().any(|peer| peer.is_bootstrapped) {
+        if self.connected_peers.is_empty()
+            || self.connected_peers.values().any(|peer| peer.is_bootstrapped)
+        {
             return None;
         }
         let (is_founder, join_only) = (self.is_lowest_voter(), self.plan.join_only);
-        if self.connected.len() + 1 == self.plan.initial_members.len() {
+        if self.connected_peers.len() + 1 == self.plan.initial_members.len() {
             return if is_founder {
                 join_only.then_some(LOCAL_JOIN_HINT)
             } else {
@@ -326,12 +330,12 @@ impl Bootstrapper {
             self.plan.initial_members.iter().any(|node| node.id == id && node.is_voter)
         };
         is_voter(self.local_member.id)
-            && !self.connected.keys().any(|id| *id < self.local_member.id && is_voter(*id))
+            && !self.connected_peers.keys().any(|id| *id < self.local_member.id && is_voter(*id))
     }
 
     fn has_quorum(&self) -> bool {
         let voters = || self.plan.initial_members.iter().filter(|member| member.is_voter);
-        let is_up = |id| id == self.local_member.id || self.connected.contains_key(&id);
+        let is_up = |id| id == self.local_member.id || self.connected_peers.contains_key(&id);
         let voters_up = voters().filter(|member| is_up(member.id)).count();
         voters_up > voters().count() / 2
     }
@@ -341,7 +345,7 @@ impl Bootstrapper {
             if id == self.local_member.id {
                 Some(self.local_member.incarnation)
             } else {
-                self.connected.get(&id).map(|peer| peer.incarnation)
+                self.connected_peers.get(&id).map(|peer| peer.incarnation)
             }
         };
         let member_info = |node: &InitialMember| MemberInfo {
@@ -427,26 +431,26 @@ fn describe_restore_mismatch(offered: Option<SnapshotId>, local: Option<Snapshot
 
 /// A node's bootstrap entry and last log term, which rank it against a competing bootstrap entry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BootstrapClaim<'a> {
+pub(crate) struct BootstrapCandidate<'a> {
     pub(crate) bootstrap: &'a Bootstrap,
     pub(crate) last_term: Term,
 }
 
-impl BootstrapClaim<'_> {
+impl BootstrapCandidate<'_> {
     /// Whether this bootstrap entry must be abandoned for `other`, provided that no entry after it
     /// is committed. The higher last term wins, just as a later leader's entries replace earlier
     /// ones in a log. Ties go to the lower founder id, then to the lower cluster id.
-    pub(crate) fn yields_to(&self, other: &BootstrapClaim<'_>) -> bool {
-        let rank = |claim: &BootstrapClaim<'_>| {
-            let Bootstrap { founder, cluster, .. } = claim.bootstrap;
-            (Reverse(claim.last_term), *founder, *cluster)
+    pub(crate) fn yields_to(&self, other: &BootstrapCandidate<'_>) -> bool {
+        let rank = |side: &BootstrapCandidate<'_>| {
+            let Bootstrap { founder, cluster, .. } = side.bootstrap;
+            (Reverse(side.last_term), *founder, *cluster)
         };
-        let voters = |claim: &BootstrapClaim<'_>| -> Vec<NodeId> {
-            let members = claim.bootstrap.configuration.members().iter();
+        let voters = |side: &BootstrapCandidate<'_>| -> Vec<NodeId> {
+            let members = side.bootstrap.configuration.members().iter();
             members.filter(|member| member.standing.votes()).map(|member| member.id).collect()
         };
         // A cluster that restores a snapshot is bootstrapped only when all nodes are up.
-        let is_restored = |claim: &BootstrapClaim<'_>| claim.bootstrap.restored.is_some();
+        let is_restored = |side: &BootstrapCandidate<'_>| side.bootstrap.restored.is_some();
         if is_restored(self) || is_restored(other) {
             return false;
         }
@@ -461,23 +465,24 @@ impl BootstrapClaim<'_> {
 pub(crate) fn absent_voters_warning(configuration: &Configuration) -> Option<String> {
     let voters: Vec<&MemberInfo> =
         configuration.members().iter().filter(|member| member.standing.votes()).collect();
-    let absent: Vec<NodeId> = voters
+    let absent_voters: Vec<NodeId> = voters
         .iter()
         .filter(|member| member.identity().is_none())
         .map(|member| member.id)
         .collect();
-    if absent.is_empty() {
+    if absent_voters.is_empty() {
         return None;
     }
-    let tolerated_failures = (voters.len() - absent.len()).saturating_sub(voters.len() / 2 + 1);
+    let tolerated_failures =
+        (voters.len() - absent_voters.len()).saturating_sub(voters.len() / 2 + 1);
     let consequence = match tolerated_failures {
         0 => "if any other voter goes down, the cluster stops".to_owned(),
         _ => format!(
             "if more than {tolerated_failures} of the other voters go down, the cluster stops"
         ),
     };
-    let absent = format_node_list(&absent);
-    Some(format!("the cluster forms without {absent}: until all have joined, {consequence}"))
+    let absent_voters = format_node_list(&absent_voters);
+    Some(format!("the cluster forms without {absent_voters}: until all have joined, {consequence}"))
 }
 
 /// Explains why the voters that are up can't elect a leader, if the reason is that others were
@@ -489,27 +494,31 @@ pub(crate) fn describe_missing_votes(
 ) -> Option<String> {
     let voters: Vec<&MemberInfo> =
         configuration.members().iter().filter(|info| info.standing.votes()).collect();
-    let absent: Vec<NodeId> =
+    let vacancies: Vec<NodeId> =
         voters.iter().filter(|info| info.identity().is_none()).map(|info| info.id).collect();
     let known_voters = || voters.iter().filter_map(|info| info.identity());
-    let down: Vec<NodeId> =
+    let down_voters: Vec<NodeId> =
         known_voters().filter(|member| !is_up(*member)).map(|member| member.id).collect();
     let quorum = voters.len() / 2 + 1;
-    let shortfall = quorum.saturating_sub(known_voters().count() - down.len());
-    if absent.is_empty() || configuration.is_joint() || shortfall == 0 || down.len() < shortfall {
+    let shortfall = quorum.saturating_sub(known_voters().count() - down_voters.len());
+    if vacancies.is_empty()
+        || configuration.is_joint()
+        || shortfall == 0
+        || down_voters.len() < shortfall
+    {
         return None;
     }
-    let remedy = if down.len() == shortfall {
-        format!("start {}", format_node_list(&down))
+    let remedy = if down_voters.len() == shortfall {
+        format!("start {}", format_node_list(&down_voters))
     } else {
-        format!("start {shortfall} of {}", format_node_list(&down))
+        format!("start {shortfall} of {}", format_node_list(&down_voters))
     };
     Some(format!(
         "no leader can be elected: that takes {quorum} of {} votes, and nodes that were absent \
          when the cluster formed can't vote yet ({}). To continue, {remedy}. If that is impossible, \
          see `raft-ctl recover plan`",
         voters.len(),
-        format_node_list(&absent)
+        format_node_list(&vacancies)
     ))
 }
 

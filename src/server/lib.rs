@@ -32,7 +32,7 @@ mod shell;
 pub use bootstrap::BootstrapMode;
 pub use bootstrap::may_be_undecided;
 pub use connections::connection::{ConnectionId, DialTarget};
-pub use data::custom_machine::INCONSISTENT_MACHINE;
+pub use data::custom_machine::INCONSISTENT_MACHINE_REASON;
 pub use data::directory::{BlankDirectory, BootstrappedDirectory, DataDirectory, open_on_disk};
 pub use driver::{Job, JobReport, MachineType};
 pub use exit::ExitReason;

@@ -58,7 +58,7 @@ impl MemorySampler {
 pub(super) struct MemoryLimit {
     pub(super) limit: Option<u64>,
     /// The memory usage of the process, if it exceeds the limit by more than the tolerance.
-    pub(super) excessive_usage: Option<u64>,
+    pub(super) over_limit_usage: Option<u64>,
 }
 
 impl MemoryLimit {
@@ -66,7 +66,7 @@ impl MemoryLimit {
     pub(super) fn set(&mut self, limit: Option<u64>) -> bool {
         let has_changed = self.limit != limit;
         if has_changed {
-            *self = MemoryLimit { limit, excessive_usage: None };
+            *self = MemoryLimit { limit, over_limit_usage: None };
         }
         has_changed
     }
@@ -77,18 +77,18 @@ impl MemoryLimit {
         let Some(limit) = self.limit else { return false };
         let tolerance = (limit / TOLERANCE_DIVISOR).max(MIN_TOLERANCE_BYTES);
         let threshold =
-            limit + if self.excessive_usage.is_some() { tolerance / 2 } else { tolerance };
-        let excess = (usage > threshold).then_some(usage);
-        let has_changed = excess.is_some() != self.excessive_usage.is_some();
+            limit + if self.over_limit_usage.is_some() { tolerance / 2 } else { tolerance };
+        let over_limit_usage = (usage > threshold).then_some(usage);
+        let has_changed = over_limit_usage.is_some() != self.over_limit_usage.is_some();
         if has_changed {
-            self.excessive_usage = excess;
+            self.over_limit_usage = over_limit_usage;
         }
         has_changed
     }
 
     /// The limit that is advertised to peers: 0 if this node can't accept more data.
     pub(super) fn advertised_limit(&self) -> Option<u64> {
-        self.limit.map(|limit| if self.excessive_usage.is_some() { 0 } else { limit })
+        self.limit.map(|limit| if self.over_limit_usage.is_some() { 0 } else { limit })
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     /// The total memory of a process in `cgroups`, on a fake host with 8 GiB.
-    fn total_with(cgroups: &str, files: &[(&str, &str)]) -> Option<u64> {
+    fn total_memory_with(cgroups: &str, files: &[(&str, &str)]) -> Option<u64> {
         let root = tempfile::tempdir().unwrap();
         let meminfo = [("proc/meminfo", "MemTotal:  8388608 kB\nMemFree: 7 kB\n")];
         let cgroups = [("proc/self/cgroup", cgroups)];
@@ -148,13 +148,20 @@ mod tests {
         let service_high = ("sys/fs/cgroup/system.slice/raft.service/memory.high", "3000000\n");
         let slice_max = ("sys/fs/cgroup/system.slice/memory.max", "4000000\n");
         let unrelated = ("sys/fs/cgroup/user.slice/memory.max", "1000000\n");
-        assert_eq!(total_with(cgroups, &[service_max, unrelated]), Some(8 << 30));
-        assert_eq!(total_with(cgroups, &[service_max, slice_max, unrelated]), Some(4_000_000));
+        assert_eq!(total_memory_with(cgroups, &[service_max, unrelated]), Some(8 << 30));
         assert_eq!(
-            total_with(cgroups, &[service_max, slice_max, service_high, unrelated]),
+            total_memory_with(cgroups, &[service_max, slice_max, unrelated]),
+            Some(4_000_000)
+        );
+        assert_eq!(
+            total_memory_with(cgroups, &[service_max, slice_max, service_high, unrelated]),
             Some(3_000_000)
         );
-        assert_eq!(total_with("", &[slice_max]), Some(8 << 30), "the process isn't in a cgroup");
+        assert_eq!(
+            total_memory_with("", &[slice_max]),
+            Some(8 << 30),
+            "the process isn't in a cgroup"
+        );
     }
 
     #[test]
@@ -163,8 +170,8 @@ mod tests {
         let unlimited =
             ("sys/fs/cgroup/memory/docker/0123/memory.limit_in_bytes", "9223372036854771712");
         let container = ("sys/fs/cgroup/memory/memory.limit_in_bytes", "5000000\n");
-        assert_eq!(total_with(cgroups, &[unlimited]), Some(8 << 30));
-        assert_eq!(total_with(cgroups, &[container]), Some(5_000_000));
+        assert_eq!(total_memory_with(cgroups, &[unlimited]), Some(8 << 30));
+        assert_eq!(total_memory_with(cgroups, &[container]), Some(5_000_000));
     }
 
     #[test]
@@ -173,13 +180,13 @@ mod tests {
         assert!(!memory.record_usage(1 << 40), "there is no limit");
         let limit = 1600 << 20;
         assert!(memory.set(Some(limit)) && !memory.set(Some(limit)));
-        let mut advertised_limit =
+        let mut record_usage_mib =
             |mebibytes: u64| (memory.record_usage(mebibytes << 20), memory.advertised_limit());
-        assert_eq!(advertised_limit(1700), (false, Some(limit)));
-        assert_eq!(advertised_limit(1701), (true, Some(0)));
-        assert_eq!(advertised_limit(1651), (false, Some(0)));
-        assert_eq!(advertised_limit(1650), (true, Some(limit)));
-        assert_eq!(advertised_limit(1701), (true, Some(0)));
+        assert_eq!(record_usage_mib(1700), (false, Some(limit)));
+        assert_eq!(record_usage_mib(1701), (true, Some(0)));
+        assert_eq!(record_usage_mib(1651), (false, Some(0)));
+        assert_eq!(record_usage_mib(1650), (true, Some(limit)));
+        assert_eq!(record_usage_mib(1701), (true, Some(0)));
         assert!(!memory.set(Some(limit)), "a reload with the same limit");
         assert!(
             memory.record_usage(limit),

@@ -20,22 +20,22 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// member yet.
 #[derive(Debug)]
 pub struct RepairClient {
-    name: String,
+    peer_name: String,
     client: Client,
 }
 
 impl RepairClient {
-    /// `client` must be pinned to one node, and not follow the leader. `name` identifies that node
+    /// `client` must be pinned to one node, and not follow the leader. `peer_name` identifies that node
     /// in messages.
     #[must_use]
-    pub const fn new(name: String, client: Client) -> RepairClient {
-        RepairClient { name, client }
+    pub const fn new(peer_name: String, client: Client) -> RepairClient {
+        RepairClient { peer_name, client }
     }
 }
 
 impl LogProvider for RepairClient {
     fn name(&self) -> String {
-        self.name.clone()
+        self.peer_name.clone()
     }
 
     fn log(&mut self, after: &[LogId], until: Option<LogId>) -> Result<RemoteLog, String> {

@@ -10,7 +10,7 @@ use super::page::{MAX_COUNTER, checksum};
 pub(super) const BLOCK_HEADER_BYTES: usize = 64;
 
 /// Every block header starts with this value XORed with the segment's salt.
-const MAGIC: u64 = u64::from_le_bytes(*b"RAFTBLOK");
+const BLOCK_MAGIC: u64 = u64::from_le_bytes(*b"RAFTBLOK");
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BlockHeader {
@@ -29,7 +29,7 @@ pub(super) struct BlockHeader {
 impl BlockHeader {
     pub(super) fn encode(&self, salt: u64) -> [u8; BLOCK_HEADER_BYTES] {
         let mut header = [0; BLOCK_HEADER_BYTES];
-        LittleEndian::write_u64(&mut header[0..8], MAGIC ^ salt);
+        LittleEndian::write_u64(&mut header[0..8], BLOCK_MAGIC ^ salt);
         LittleEndian::write_u32(&mut header[12..16], self.entry_count);
         LittleEndian::write_u64(&mut header[16..24], self.offset);
         LittleEndian::write_u64(&mut header[24..32], self.watermark);
@@ -45,7 +45,7 @@ impl BlockHeader {
     /// with the given salt. Returns `None` if there is no valid header.
     pub(super) fn decode(bytes: &[u8], salt: u64, offset: u64) -> Option<BlockHeader> {
         let header = bytes.get(..BLOCK_HEADER_BYTES)?;
-        if LittleEndian::read_u64(&header[0..8]) != MAGIC ^ salt
+        if LittleEndian::read_u64(&header[0..8]) != BLOCK_MAGIC ^ salt
             || LittleEndian::read_u32(&header[8..12]) != checksum(header, 8)
             || LittleEndian::read_u64(&header[16..24]) != offset
         {
@@ -67,7 +67,7 @@ impl BlockHeader {
 
     /// Derives the segment's salt, assuming that `bytes` starts with one of its block headers.
     pub(super) fn extract_salt(bytes: &[u8]) -> Option<u64> {
-        bytes.first_chunk().map(|magic| u64::from_le_bytes(*magic) ^ MAGIC)
+        bytes.first_chunk().map(|magic| u64::from_le_bytes(*magic) ^ BLOCK_MAGIC)
     }
 
     pub(super) fn entries_offset(&self) -> u64 {

@@ -23,7 +23,7 @@ pub struct DeletionMonitor {
     pinned_files: Vec<(PathBuf, File)>,
     /// The highest ordinal of a log segment that any check has seen. The node removes a segment only when a
     /// later one exists, so the highest ordinal in the directory never falls unless someone else deletes files.
-    newest_segment: Option<u64>,
+    max_segment_ordinal: Option<u64>,
 }
 
 impl DeletionMonitor {
@@ -35,8 +35,8 @@ impl DeletionMonitor {
             let file = File::open(path).map_err(StorageError::disk("open", path))?;
             pinned_files.push((path.clone(), file));
         }
-        let newest_segment = newest_segment(&layout).ok().flatten();
-        Ok(DeletionMonitor { layout, pinned_files, newest_segment })
+        let max_segment_ordinal = newest_segment_ordinal(&layout).ok().flatten();
+        Ok(DeletionMonitor { layout, pinned_files, max_segment_ordinal })
     }
 
     /// Returns the path of something that was deleted or replaced. I/O errors other than "not found" are
@@ -59,9 +59,9 @@ impl DeletionMonitor {
     /// Lists the log directory. Returns whether its newest segment is older than one that was seen
     /// before.
     fn is_segment_missing(&mut self) -> bool {
-        let Ok(newest) = newest_segment(&self.layout) else { return false };
-        self.newest_segment = self.newest_segment.max(newest);
-        newest < self.newest_segment
+        let Ok(newest) = newest_segment_ordinal(&self.layout) else { return false };
+        self.max_segment_ordinal = self.max_segment_ordinal.max(newest);
+        newest < self.max_segment_ordinal
     }
 }
 
@@ -75,7 +75,7 @@ fn is_same_file(path: &Path, file: &File) -> io::Result<bool> {
     }
 }
 
-fn newest_segment(layout: &DirectoryLayout) -> io::Result<Option<u64>> {
+fn newest_segment_ordinal(layout: &DirectoryLayout) -> io::Result<Option<u64>> {
     let names = match RealDisk.list(&layout.log) {
         Err(error) if is_not_found(&error) => return Ok(None),
         names => names?,

@@ -156,9 +156,9 @@ impl<D: Disk> EmptyDirectory<D> {
     ) -> Result<OpenSegment<D>, StorageError> {
         let EmptyDirectory { shared, hard_state, .. } = self;
         let first_batch = Some(bootstrap.batch()).filter(|_| prev == LogId::ORIGIN);
-        let entry_bytes =
+        let block_bytes =
             first_batch.map_or(0, |first_batch| BLOCK_HEADER_BYTES + first_batch.bytes_len());
-        let spare = shared.create_spare(shared.segment_bytes_for(entry_bytes as u64))?;
+        let spare = shared.create_spare(shared.segment_bytes_for(block_bytes as u64))?;
         let record = hard_state.record();
         let cluster = Some((bootstrap.bootstrap().cluster, epoch));
         let identity = DirectoryIdentity { cluster, ..record.identity };

@@ -83,11 +83,11 @@ pub(super) fn start<D: Disk>(
 
 fn assert_valid_plan(plan: &EpochPlan) {
     assert!(plan.to > plan.from, "epoch {} doesn't follow {}", plan.to, plan.from);
-    let Some(first) = &plan.first else { return };
-    let entry = first.iter().next().expect("a batch has an entry");
+    let Some(first_batch) = &plan.first else { return };
+    let entry = first_batch.iter().next().expect("a batch has an entry");
     let id = LogId::new(plan.term, plan.last.index + 1);
-    let well_formed = first.len() == 1 && entry.kind() == EntryKind::CONFIGURATION;
-    assert!(well_formed && entry.id() == id, "{first:?} isn't a configuration at {id}");
+    let is_well_formed = first_batch.len() == 1 && entry.kind() == EntryKind::CONFIGURATION;
+    assert!(is_well_formed && entry.id() == id, "{first_batch:?} isn't a configuration at {id}");
     assert!(plan.term > plan.last.term, "term {} isn't above {}", plan.term, plan.last);
 }
 
@@ -174,8 +174,8 @@ impl<D: Disk> LockedDirectory<D> {
 
     fn start(self, plan: &EpochPlan) -> Result<(), StorageError> {
         self.back_up_files(plan)?;
-        let LockedDirectory { disk, layout, lock, hard_state: record, log, .. } = self;
-        let mut hard_state_file = HardStateFile::open(&disk, &layout, &record)?;
+        let LockedDirectory { disk, layout, lock, hard_state: loaded, log, .. } = self;
+        let mut hard_state_file = HardStateFile::open(&disk, &layout, &loaded)?;
         if hard_state_file.record().hard_state.term < plan.term {
             // No node has used this term yet, so no vote has been cast in it.
             hard_state_file.update(|record| {
@@ -193,7 +193,7 @@ impl<D: Disk> LockedDirectory<D> {
             seed: plan.seed,
         };
         let shared = SharedStorage::new(parts, log.map);
-        let segment = publish_segment(&shared, &prev_header, plan, record.record.boot)?;
+        let segment = publish_segment(&shared, &prev_header, plan, loaded.record.boot)?;
         let (identity, ordinal, offset) =
             (segment.header.identity, segment.header.ordinal, segment.end());
         let floor = DurableFloor { ordinal, offset };
@@ -203,8 +203,9 @@ impl<D: Disk> LockedDirectory<D> {
 
     /// Completes the epoch change in a directory whose log is already in the new epoch.
     fn finish(self) -> Result<(), StorageError> {
-        let last = self.log.segments.last().expect("a log in a cluster has a segment");
-        let (identity, ordinal, end) = (last.header.identity, last.header.ordinal, last.end);
+        let last_segment = self.log.segments.last().expect("a log in a cluster has a segment");
+        let (identity, ordinal, end) =
+            (last_segment.header.identity, last_segment.header.ordinal, last_segment.end);
         let mut hard_state = HardStateFile::open(&self.disk, &self.layout, &self.hard_state)?;
         if hard_state.record().identity != identity {
             let floor = DurableFloor { ordinal, offset: end };

@@ -167,23 +167,23 @@ impl<D: Disk> FileWorker<D> {
     fn compact(
         &mut self,
         through: Index,
-        wanted: Index,
+        retain_after: Index,
         max_bytes: u64,
     ) -> Result<FileReport, StorageError> {
         let base = self.shared.log_map().base().index;
-        let covered = self.snapshots.compaction_limit(base);
+        let compaction_limit = self.snapshots.compaction_limit(base);
         assert!(
-            through <= covered,
-            "can't compact through {through}: snapshots only cover {covered}"
+            through <= compaction_limit,
+            "can't compact through {through}: snapshots only cover {compaction_limit}"
         );
-        let obsolete = self.remove_obsolete_segments()?;
+        let obsolete_count = self.remove_obsolete_segments()?;
         if !self.shared.obsolete_segments().is_empty() {
-            return Ok(self.compaction_report(obsolete, true));
+            return Ok(self.compaction_report(obsolete_count, true));
         }
-        let (headers, more) = {
+        let (headers, has_more) = {
             // Hold the lock throughout, because the log thread may replace the map at any time.
             let mut map = self.shared.log_map();
-            let removable = map.removable_segments(through, wanted, max_bytes);
+            let removable = map.removable_segments(through, retain_after, max_bytes);
             let batch_size = removable.batch_size(REMOVAL_BATCH_SIZE);
             (map.remove_first_segments(batch_size), removable.total() > batch_size)
         };
@@ -191,7 +191,7 @@ impl<D: Disk> FileWorker<D> {
             self.reader.close(header.ordinal);
             self.remove_segment(&self.shared.layout.log.join(header.file_name()))?;
         }
-        Ok(self.compaction_report(obsolete + headers.len(), more))
+        Ok(self.compaction_report(obsolete_count + headers.len(), has_more))
     }
 
     /// Removes a batch of the segments that a log reset made obsolete, and returns how many. There

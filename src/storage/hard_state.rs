@@ -18,7 +18,7 @@ use super::layout::DirectoryLayout;
 use super::page::{MAX_COUNTER, PAGE_BYTES, PageError, PageKind, read_counter};
 use super::{AccessMode, Disk, DiskFile, StorageError};
 
-pub(super) const PAGE: PageKind = PageKind { magic: "RAFTHARD", format: 1 };
+pub(super) const PAGE_KIND: PageKind = PageKind { magic: "RAFTHARD", format: 1 };
 
 pub(super) const FILE_BYTES: usize = 65_536;
 
@@ -29,7 +29,7 @@ const FLAG_CLEAN_SHUTDOWN: u16 = 2;
 
 /// Stored in the quarantine field while the node is in doubt (its data may have been rolled back),
 /// so that release 0.10 doesn't let it vote either.
-const IN_DOUBT: u64 = 1;
+const IN_DOUBT_CODE: u64 = 1;
 
 /// The maximum for counters that increase on every startup. It is far below [`MAX_COUNTER`], so
 /// they remain decodable after any number of restarts.
@@ -63,7 +63,7 @@ impl QuarantineReason {
 
     const fn from_code(code: u64) -> Option<QuarantineReason> {
         match code {
-            0 | IN_DOUBT => None,
+            0 | IN_DOUBT_CODE => None,
             2 => Some(QuarantineReason::Superseded),
             _ => Some(QuarantineReason::Forked(Index(code - 1))),
         }
@@ -112,15 +112,15 @@ impl HardStateRecord {
         body.put_slice(&[0; 2]);
         body.put_u64_le(self.floor.ordinal);
         body.put_u64_le(self.floor.offset);
-        let doubt = self.provenance.doubt.map_or(0, |_| IN_DOUBT);
-        body.put_u64_le(self.pending_quarantine.map_or(doubt, QuarantineReason::to_code));
+        let doubt_code = self.provenance.doubt.map_or(0, |_| IN_DOUBT_CODE);
+        body.put_u64_le(self.pending_quarantine.map_or(doubt_code, QuarantineReason::to_code));
         self.provenance.encode(&mut body);
         let clean_flag = if self.clean_shutdown { FLAG_CLEAN_SHUTDOWN } else { 0 };
-        PAGE.encode(self.identity.flags() | clean_flag, &body)
+        PAGE_KIND.encode(self.identity.flags() | clean_flag, &body)
     }
 
     pub(super) fn decode(page: &[u8]) -> Result<HardStateRecord, PageError> {
-        let (flags, body) = PAGE.decode(page)?;
+        let (flags, body) = PAGE_KIND.decode(page)?;
         let mut reader = ByteReader::new(body);
         let identity = DirectoryIdentity::decode_fields(flags, &mut reader)?;
         let sequence = reader.bounded_u64("sequence", MAX_STARTUP_COUNTER)?;
@@ -133,9 +133,9 @@ impl HardStateRecord {
         let ordinal = read_counter(&mut reader, "floor's ordinal")?;
         let floor = DurableFloor { ordinal, offset: reader.u64("floor's offset")? };
         let hard_state = HardState { term, vote, pledge };
-        let code = reader.u64("judgement")?;
-        let pending_quarantine = QuarantineReason::from_code(code);
-        let provenance = Provenance::decode(&mut reader, code == IN_DOUBT)?;
+        let quarantine_code = reader.u64("judgement")?;
+        let pending_quarantine = QuarantineReason::from_code(quarantine_code);
+        let provenance = Provenance::decode(&mut reader, quarantine_code == IN_DOUBT_CODE)?;
         let clean_shutdown = flags & FLAG_CLEAN_SHUTDOWN != 0;
         Ok(HardStateRecord {
             sequence,

@@ -9,7 +9,7 @@ use super::layout::DirectoryLayout;
 use super::page::{PAGE_BYTES, PageError, PageKind};
 use super::{AccessMode, Disk, DiskFile, StorageError};
 
-pub(super) const PAGE: PageKind = PageKind { magic: "RAFTIDEN", format: 1 };
+pub(super) const PAGE_KIND: PageKind = PageKind { magic: "RAFTIDEN", format: 1 };
 
 /// The length of the file: two copies of one page.
 pub(super) const FILE_BYTES: usize = 2 * PAGE_BYTES;
@@ -67,11 +67,11 @@ impl DirectoryIdentity {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
         self.encode_fields(&mut body);
-        PAGE.encode(self.flags(), &body).repeat(2)
+        PAGE_KIND.encode(self.flags(), &body).repeat(2)
     }
 
     fn decode(page: &[u8]) -> Result<DirectoryIdentity, PageError> {
-        let (flags, body) = PAGE.decode(page)?;
+        let (flags, body) = PAGE_KIND.decode(page)?;
         DirectoryIdentity::decode_fields(flags, &mut ByteReader::new(body))
     }
 }
@@ -89,7 +89,7 @@ pub(super) fn read<D: Disk>(
     access: AccessMode,
 ) -> Result<Option<LoadedIdentity>, StorageError> {
     let path = &layout.identity;
-    let corrupt = |offset, component| Err(layout.corruption(path, offset, component).into());
+    let corrupt = |offset, reason| Err(layout.corruption(path, offset, reason).into());
     let file =
         ignore_not_found(disk.open(path, access)).map_err(StorageError::disk("open", path))?;
     let Some(file) = file else { return Ok(None) };

@@ -263,10 +263,10 @@ impl VerifyIssue {
     }
 }
 
-fn report_invalid_copies(issues: &mut Vec<VerifyIssue>, name: &str, copies: [bool; 2]) {
-    for (copy, is_valid) in copies.iter().enumerate() {
+fn report_invalid_copies(issues: &mut Vec<VerifyIssue>, component: &str, valid_copies: [bool; 2]) {
+    for (copy, is_valid) in valid_copies.iter().enumerate() {
         if !is_valid {
-            let text = format!("copy {} of the {name} is bad; the other is used", copy + 1);
+            let text = format!("copy {} of the {component} is bad; the other is used", copy + 1);
             issues.push(VerifyIssue::Note(text));
         }
     }

@@ -43,20 +43,24 @@ impl<D: Disk> Inspector<D> {
         for last in last_ids {
             let result = match self.open_snapshot(last)? {
                 Some(Ok(file)) => file.read(&mut |_| Ok(()))?,
-                Some(Err(fault)) => Err(fault),
+                Some(Err(error)) => Err(error),
                 None => continue,
             };
-            corruptions.extend(result.err().map(|fault| self.snapshot_corruption(last, fault)));
+            corruptions.extend(result.err().map(|error| self.snapshot_corruption(last, error)));
         }
         Ok(corruptions)
     }
 
-    pub(super) fn snapshot_corruption(&self, last: LogId, fault: SnapshotFileError) -> Corruption {
-        let (offset, what) = match fault {
-            SnapshotFileError::Damaged { offset, what } => (offset, what),
+    pub(super) fn snapshot_corruption(
+        &self,
+        last: LogId,
+        file_error: SnapshotFileError,
+    ) -> Corruption {
+        let (offset, reason) = match file_error {
+            SnapshotFileError::Damaged { offset, what: reason } => (offset, reason),
             SnapshotFileError::Refused(error) => (0, error.to_string()),
         };
-        self.layout.corruption(&self.layout.snapshot(last), offset, what)
+        self.layout.corruption(&self.layout.snapshot(last), offset, reason)
     }
 
     /// Opens the snapshot that ends at `last`. Returns `None` if the running node has removed it.
@@ -82,7 +86,7 @@ fn describe_snapshot<D: Disk>(
 ) -> StoredSnapshot {
     let metadata = match file {
         Ok(file) => Ok((file.id(), file.header().clone())),
-        Err(fault) => Err(fault.clone()),
+        Err(error) => Err(error.clone()),
     };
     StoredSnapshot { name: snapshot_name(last, SNAPSHOT_SUFFIX), last, metadata }
 }

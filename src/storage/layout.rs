@@ -117,9 +117,9 @@ impl DirectoryLayout {
 
     /// Describes corruption in `path`, a file in this directory, without a range of affected
     /// entries.
-    pub(super) fn corruption(&self, path: &Path, offset: u64, what: String) -> Corruption {
+    pub(super) fn corruption(&self, path: &Path, offset: u64, reason: String) -> Corruption {
         let file = path.strip_prefix(&self.root).unwrap_or(path).to_owned();
-        Corruption { directory: self.root.clone(), file, offset, what, entries: None }
+        Corruption { directory: self.root.clone(), file, offset, what: reason, entries: None }
     }
 
     /// The name for the backup of a corrupt segment. `number` distinguishes several backups of one
@@ -175,10 +175,10 @@ mod tests {
         let name = snapshot_name(last, SNAPSHOT_SUFFIX);
         assert_eq!(name, "00000000000000881703-7.snap");
         assert_eq!(parse_snapshot_name(&name, SNAPSHOT_SUFFIX), Some(last));
-        for other in
+        for invalid_name in
             ["00000000000000881703-7.part", "881703-7.snap", "00000000000000881703-07.snap"]
         {
-            assert_eq!(parse_snapshot_name(other, SNAPSHOT_SUFFIX), None, "{other}");
+            assert_eq!(parse_snapshot_name(invalid_name, SNAPSHOT_SUFFIX), None, "{invalid_name}");
         }
     }
 
@@ -187,8 +187,10 @@ mod tests {
         let name = segment_name(0x1f, Index(881_703));
         assert_eq!(name, "000000000000001f-00000000000000881703.seg");
         assert_eq!(parse_segment_name(&name), Some((0x1f, Index(881_703))));
-        for other in ["spare-1.tmp", "1f-881703.seg", "000000000000001f-00000000000000881703.bad"] {
-            assert_eq!(parse_segment_name(other), None, "{other}");
+        for invalid_name in
+            ["spare-1.tmp", "1f-881703.seg", "000000000000001f-00000000000000881703.bad"]
+        {
+            assert_eq!(parse_segment_name(invalid_name), None, "{invalid_name}");
         }
     }
 }

@@ -11,7 +11,7 @@ use super::layout::DirectoryLayout;
 use super::page::{PAGE_BYTES, PageKind};
 use super::{AccessMode, Disk, DiskFile};
 
-const PAGE: PageKind = PageKind { magic: "RAFTLINE", format: 1 };
+const PAGE_KIND: PageKind = PageKind { magic: "RAFTLINE", format: 1 };
 
 /// Returns the provenance in `record`, updated with the hint from the lineage file.
 pub(super) fn load_provenance<D: Disk>(
@@ -29,7 +29,7 @@ pub(super) fn load_provenance<D: Disk>(
 /// Returns `None` unless the file is intact and belongs to the node, cluster and epoch of `owner`.
 fn read<D: Disk>(disk: &D, layout: &DirectoryLayout, owner: DirectoryIdentity) -> Option<Lineage> {
     let page = read_small_file(disk, &layout.lineage, PAGE_BYTES as u64).ok()?;
-    let (flags, body) = PAGE.decode(page.get(..PAGE_BYTES)?).ok()?;
+    let (flags, body) = PAGE_KIND.decode(page.get(..PAGE_BYTES)?).ok()?;
     let mut reader = ByteReader::new(body);
     let identity = DirectoryIdentity::decode_fields(flags, &mut reader).ok()?;
     Lineage::from_bytes(reader.rest()).ok().filter(|_| identity == owner)
@@ -38,8 +38,8 @@ fn read<D: Disk>(disk: &D, layout: &DirectoryLayout, owner: DirectoryIdentity) -
 /// Opens the file for writing. The caller keeps it open, because the path would refer to a
 /// different file if another volume were mounted there later.
 pub(super) fn open<D: Disk>(disk: &D, layout: &DirectoryLayout) -> Option<D::File> {
-    let segment = |access| disk.open(&layout.lineage, access);
-    segment(AccessMode::Write).or_else(|_| segment(AccessMode::Create)).ok()
+    let open_with = |access| disk.open(&layout.lineage, access);
+    open_with(AccessMode::Write).or_else(|_| open_with(AccessMode::Create)).ok()
 }
 
 /// Overwrites the file. A failure leaves an older hint or none, which is no reason to stop the node.
@@ -51,5 +51,5 @@ fn encode(owner: DirectoryIdentity, lineage: &Lineage) -> Vec<u8> {
     let mut body = Vec::new();
     owner.encode_fields(&mut body);
     body.extend(lineage.to_bytes());
-    PAGE.encode(owner.flags(), &body)
+    PAGE_KIND.encode(owner.flags(), &body)
 }

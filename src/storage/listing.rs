@@ -35,8 +35,9 @@ impl LogListing {
         layout: &DirectoryLayout,
         access: AccessMode,
     ) -> Result<LogListing, StorageError> {
-        let log = &layout.log;
-        let names = ignore_not_found(disk.list(log)).map_err(StorageError::disk("list", log))?;
+        let log_dir = &layout.log;
+        let names =
+            ignore_not_found(disk.list(log_dir)).map_err(StorageError::disk("list", log_dir))?;
         let mut listing = LogListing::default();
         for name in names.unwrap_or_default() {
             if let Some((ordinal, first_index)) = parse_segment_name(&name) {
@@ -48,7 +49,7 @@ impl LogListing {
                         Err(PageError::WrongSegment { ordinal: header.ordinal })
                     }
                 };
-                let header = read_header(disk, &log.join(&name), access)?.and_then(check_name);
+                let header = read_header(disk, &log_dir.join(&name), access)?.and_then(check_name);
                 listing.segments.push(SegmentFile { name, ordinal, first_index, header });
             } else if name.ends_with(TEMP_SUFFIX) {
                 listing.temp_files.push(name);
@@ -95,8 +96,8 @@ impl SegmentFile {
 /// epoch.
 fn is_same_cluster(previous: &SegmentHeader, header: &SegmentHeader) -> bool {
     match (previous.identity.cluster, header.identity.cluster) {
-        (Some((previous, prev_epoch)), Some((cluster, epoch))) => {
-            cluster == previous && epoch >= prev_epoch
+        (Some((prev_cluster, prev_epoch)), Some((cluster, epoch))) => {
+            cluster == prev_cluster && epoch >= prev_epoch
         }
         (previous, current) => previous == current,
     }

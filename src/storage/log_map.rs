@@ -41,18 +41,22 @@ pub(super) struct SegmentInfo {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RemovableSegments {
     /// The lengths of the segment prefixes that can be removed, in ascending order.
-    counts: Vec<usize>,
+    prefix_lengths: Vec<usize>,
 }
 
 impl RemovableSegments {
     pub(super) fn total(&self) -> usize {
-        self.counts.last().copied().unwrap_or(0)
+        self.prefix_lengths.last().copied().unwrap_or(0)
     }
 
     /// The length of the shortest removable prefix with at least `min_count` segments, or the total
     /// if there is no such prefix.
     pub(super) fn batch_size(&self, min_count: usize) -> usize {
-        self.counts.iter().copied().find(|count| *count >= min_count).unwrap_or(self.total())
+        self.prefix_lengths
+            .iter()
+            .copied()
+            .find(|count| *count >= min_count)
+            .unwrap_or(self.total())
     }
 }
 
@@ -208,22 +212,22 @@ impl LogMap {
     }
 
     fn add_extent(&mut self, extent: Extent) {
-        if let Some(last) = self.extents.back_mut()
-            && last.starts_block
-            && last.ends_block
-            && !last.is_truncated
+        if let Some(tail) = self.extents.back_mut()
+            && tail.starts_block
+            && tail.ends_block
+            && !tail.is_truncated
             && extent.starts_block
-            && last.ordinal == extent.ordinal
-            && last.last.0 + 1 == extent.first.0
-            && extent.end - last.offset <= EXTENT_BYTES
+            && tail.ordinal == extent.ordinal
+            && tail.last.0 + 1 == extent.first.0
+            && extent.end - tail.offset <= EXTENT_BYTES
             && self.segments.back().is_some_and(|segment| {
                 // The new extent directly follows the last one.
-                segment.end == last.end && segment.header.align_up(last.end) == extent.offset
+                segment.end == tail.end && segment.header.align_up(tail.end) == extent.offset
             })
         {
-            last.last = extent.last;
-            last.end = extent.end;
-            last.ends_block = extent.ends_block;
+            tail.last = extent.last;
+            tail.end = extent.end;
+            tail.ends_block = extent.ends_block;
             return;
         }
         self.extents.push_back(extent);
@@ -270,17 +274,19 @@ impl LogMap {
             }
         }
         candidates.reverse();
-        let unwanted_count = candidates.partition_point(|(_, prev, _)| *prev <= retain_after);
+        let unretained_count = candidates.partition_point(|(_, prev, _)| *prev <= retain_after);
         let remaining_bytes =
-            unwanted_count.checked_sub(1).map_or(self.total_bytes(), |last| candidates[last].2);
-        let mut end = unwanted_count;
+            unretained_count.checked_sub(1).map_or(self.total_bytes(), |last| candidates[last].2);
+        let mut end = unretained_count;
         if remaining_bytes > max_bytes {
-            let first_fit = candidates[unwanted_count..]
+            let first_fit = candidates[unretained_count..]
                 .iter()
                 .position(|(_, _, remaining_bytes)| *remaining_bytes <= max_bytes);
-            end = first_fit.map_or(candidates.len(), |position| unwanted_count + position + 1);
+            end = first_fit.map_or(candidates.len(), |position| unretained_count + position + 1);
         }
-        RemovableSegments { counts: candidates[..end].iter().map(|(count, _, _)| *count).collect() }
+        RemovableSegments {
+            prefix_lengths: candidates[..end].iter().map(|(count, _, _)| *count).collect(),
+        }
     }
 
     /// Removes the first `count` segments from the map and returns their headers. The log then

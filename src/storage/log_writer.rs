@@ -208,14 +208,14 @@ impl<D: Disk> LogWriter<D> {
         &mut self,
         spare: SpareSegment<D>,
         prev: LogId,
-        reset: bool,
+        is_reset: bool,
         bootstrap: Option<&BootstrapEntry>,
     ) -> Result<(), StorageError> {
         let record = self.hard_state.record();
         let ordinal = self.segment.header.ordinal + 1;
         let identity =
             bootstrap.map_or(record.identity, |entry| record.identity.with_bootstrap(entry));
-        let spec = SegmentSpec { identity, ordinal, prev, reset, boot: record.boot };
+        let spec = SegmentSpec { identity, ordinal, prev, reset: is_reset, boot: record.boot };
         let batch = bootstrap.map(BootstrapEntry::batch);
         self.segment = OpenSegment::create(&self.shared, spare, spec, batch)?;
         let floor = DurableFloor { ordinal, offset: self.segment.end() };
@@ -256,11 +256,11 @@ impl<D: Disk> LogWriter<D> {
     fn rebootstrap(&mut self, bootstrap: &BootstrapEntry) -> Result<LogOutcome, StorageError> {
         {
             let map = self.shared.log_map();
-            let (base, last, terms) = (map.base(), map.last(), map.runs().len() as u64);
-            let only_elections = base == LogId::ORIGIN && terms == last.index.0;
+            let (base, last, term_count) = (map.base(), map.last(), map.runs().len() as u64);
+            let has_one_entry_per_term = base == LogId::ORIGIN && term_count == last.index.0;
             assert!(
-                only_elections,
-                "a log up to {last} with {terms} terms can't be bootstrapped again"
+                has_one_entry_per_term,
+                "a log up to {last} with {term_count} terms can't be bootstrapped again"
             );
         }
         let block_bytes = BLOCK_HEADER_BYTES + bootstrap.batch().bytes_len();

@@ -91,7 +91,7 @@ acknowledged is on disk, nothing later is: look at the kernel's log; exit 74\n";
 /// How long the signal handler waits for standard error to become writable.
 const STDERR_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
-const EXIT_DISK: i32 = 74;
+const DISK_ERROR_EXIT_CODE: i32 = 74;
 
 /// Installs a SIGBUS handler that prints one line to standard error and exits with code 74. Without
 /// it, a store to a mapped page that the disk can't back would kill the process without an
@@ -108,7 +108,7 @@ pub fn exit_on_sigbus() -> io::Result<()> {
         if rustix::event::poll(&mut poll_fds, Some(&STDERR_TIMEOUT)).is_ok_and(|ready| ready > 0) {
             let _ = rustix::io::write(&stderr, SIGBUS_MESSAGE);
         }
-        signal_hook::low_level::exit(EXIT_DISK);
+        signal_hook::low_level::exit(DISK_ERROR_EXIT_CODE);
     };
     // SAFETY: the action runs in a signal handler, so it may only do what is safe there. It makes
     // three system calls: poll(2), write(2) of a constant, and exit_group(2) through _exit(3). It

@@ -18,7 +18,7 @@ pub struct MemoryDisk {
 struct Namespace {
     files: BTreeMap<PathBuf, MemoryFile>,
     directories: BTreeSet<PathBuf>,
-    locked: BTreeSet<PathBuf>,
+    locked_paths: BTreeSet<PathBuf>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -61,8 +61,8 @@ impl Disk for MemoryDisk {
         }
         let paths = namespace.files.keys().chain(&namespace.directories);
         let mut children: Vec<String> = paths
-            .filter(|name| name.parent() == Some(path))
-            .filter_map(|name| Some(name.file_name()?.to_string_lossy().into_owned()))
+            .filter(|child| child.parent() == Some(path))
+            .filter_map(|child| Some(child.file_name()?.to_string_lossy().into_owned()))
             .collect();
         children.sort();
         Ok(children)
@@ -102,7 +102,7 @@ impl Disk for MemoryDisk {
 
     fn lock(&self, path: &Path) -> io::Result<MemoryLock> {
         let mut namespace = self.namespace();
-        if !namespace.locked.insert(path.to_owned()) {
+        if !namespace.locked_paths.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         namespace.files.entry(path.to_owned()).or_default();
@@ -110,7 +110,7 @@ impl Disk for MemoryDisk {
     }
 
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.namespace().locked.contains(path))
+        Ok(self.namespace().locked_paths.contains(path))
     }
 
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
@@ -120,7 +120,7 @@ impl Disk for MemoryDisk {
 
 impl Drop for MemoryLock {
     fn drop(&mut self) {
-        self.disk.namespace().locked.remove(&self.path);
+        self.disk.namespace().locked_paths.remove(&self.path);
     }
 }
 

@@ -43,9 +43,10 @@ impl<D: Disk> OpenSegment<D> {
         let (segment, block) = OpenSegment::publish(shared, spare, header, first_batch)?;
         let mut map = shared.log_map();
         if header.reset {
-            let old = mem::replace(&mut *map, LogMap::new(header.prev));
+            let old_map = mem::replace(&mut *map, LogMap::new(header.prev));
             // A segment with the same ordinal was replaced by the rename.
-            let obsolete = old.segments().iter().filter(|old| old.header.ordinal < header.ordinal);
+            let obsolete =
+                old_map.segments().iter().filter(|old| old.header.ordinal < header.ordinal);
             let paths = obsolete.map(|old| shared.layout.log.join(old.header.file_name()));
             shared.obsolete_segments().extend(paths);
         }
@@ -91,13 +92,13 @@ impl<D: Disk> OpenSegment<D> {
             None => None,
         };
         segment.sync(shared)?;
-        let log = &shared.layout.log;
+        let log_dir = &shared.layout.log;
         shared
             .disk
             .rename(&spare.path, &path)
             .map_err(StorageError::disk("rename", &spare.path))?;
         // A rename is durable only after a sync of the directory.
-        shared.disk.sync_directory(log).map_err(StorageError::disk("sync", log))?;
+        shared.disk.sync_directory(log_dir).map_err(StorageError::disk("sync", log_dir))?;
         Ok((segment, block))
     }
 
@@ -157,17 +158,17 @@ impl<D: Disk> OpenSegment<D> {
         prev: LogId,
         batches: &[Batch],
     ) -> Result<BlockLocation, StorageError> {
-        let count = batches.iter().map(Batch::len).sum::<usize>();
-        let length = batches.iter().map(Batch::bytes_len).sum::<usize>();
+        let entry_count = batches.iter().map(Batch::len).sum::<usize>();
+        let entry_bytes = batches.iter().map(Batch::bytes_len).sum::<usize>();
         let header = BlockHeader {
             offset: self.header.align_up(self.end),
             prev,
-            entry_count: u32::try_from(count).expect("a write is smaller than 4 GiB"),
-            entry_bytes: u32::try_from(length).expect("a write is smaller than 4 GiB"),
+            entry_count: u32::try_from(entry_count).expect("a write is smaller than 4 GiB"),
+            entry_bytes: u32::try_from(entry_bytes).expect("a write is smaller than 4 GiB"),
             // Lets recovery distinguish corruption before this offset from a torn write.
             watermark: self.synced_end,
         };
-        assert!(self.has_space_for(length as u64), "the block must fit in the segment");
+        assert!(self.has_space_for(entry_bytes as u64), "the block must fit in the segment");
         self.store(shared, header.offset, &header.encode(self.header.salt))?;
         let mut offset = header.entries_offset();
         for batch in batches {
@@ -176,7 +177,7 @@ impl<D: Disk> OpenSegment<D> {
         }
         self.end = header.end();
         self.block_count += 1;
-        self.needs_mark = count > 0;
+        self.needs_mark = entry_count > 0;
         let recycled = mem::take(&mut self.recycled);
         Ok(locate_block(self.header.ordinal, header, batches, recycled))
     }

@@ -25,7 +25,7 @@ use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
 use super::shared::SharedStorage;
 use super::{AccessMode, Disk, DiskFile};
 
-const FORMAT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// An outline is at most 1/1000 of the size of its segment, and a block length is a 32-bit value.
 const MAX_OUTLINE_BYTES: u64 = 8 << 20;
@@ -75,7 +75,7 @@ pub(super) fn read<D: Disk>(
     if crc32fast::hash(content) != u32::from_le_bytes(*crc) {
         return None;
     }
-    decode(content.strip_prefix(&[FORMAT])?, header).ok()?
+    decode(content.strip_prefix(&[FORMAT_VERSION])?, header).ok()?
 }
 
 fn outline_path(layout: &DirectoryLayout, header: &SegmentHeader) -> PathBuf {
@@ -155,7 +155,7 @@ fn plain_block(
 }
 
 fn encode(outline: &ScannedBlock, segment: &SegmentHeader) -> Vec<u8> {
-    let mut out = vec![FORMAT];
+    let mut out = vec![FORMAT_VERSION];
     // The salt ties the outline to this exact file: a repaired segment gets a new salt.
     out.put_slice(&outline.location.header.encode(segment.salt));
     out.put_u64_le(outline.last_time.unwrap_or_default().0);

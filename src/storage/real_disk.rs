@@ -203,11 +203,11 @@ impl RealFile {
         }
         let padding = scratch.as_ptr().align_offset(DIRECT_ALIGNMENT);
         let sectors = &mut scratch[padding..padding + length];
-        let mut filled = 0;
-        while filled < needed_len {
-            match self.file.read_at(&mut sectors[filled..], start + filled as u64) {
+        let mut filled_len = 0;
+        while filled_len < needed_len {
+            match self.file.read_at(&mut sectors[filled_len..], start + filled_len as u64) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(count) => filled += count,
+                Ok(count) => filled_len += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }

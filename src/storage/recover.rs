@@ -31,7 +31,7 @@ pub(super) struct ScannedLog {
     /// The segments that were read, in order.
     pub(super) segments: Vec<ScannedSegment>,
     /// Segments that a later log reset has made obsolete, in order.
-    pub(super) obsolete: Vec<String>,
+    pub(super) obsolete_segments: Vec<String>,
     pub(super) temp_files: Vec<String>,
     /// Unexpected files in the log directory.
     pub(super) unknown_files: Vec<String>,
@@ -125,7 +125,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
 
     fn read(mut self) -> Result<ScannedLog, StorageError> {
         let mut listing = LogListing::read(self.disk, self.layout, self.access)?;
-        self.log.obsolete = listing.take_obsolete();
+        self.log.obsolete_segments = listing.take_obsolete();
         self.log.temp_files = listing.temp_files;
         self.log.unknown_files = listing.unknown_files;
         match self.read_segments(&listing.segments)? {
@@ -147,7 +147,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         let Some(last) = segments.last() else {
             if floor.ordinal > 0 || self.record.identity.cluster.is_some() {
                 self.log.lost_segment = Some(LostSegment::missing(floor.ordinal));
-                return Ok(Err(self.missing_segments(floor.ordinal..floor.ordinal + 1, None)));
+                return Ok(Err(self.gap_corruption(floor.ordinal..floor.ordinal + 1, None)));
             }
             return Ok(Ok(()));
         };
@@ -177,13 +177,13 @@ impl<'a, D: Disk> LogReader<'a, D> {
                 let last_missing = next_header.map(|header| header.prev.index);
                 self.log.lost_segment = Some(LostSegment::missing(segment.ordinal + 1));
                 return Ok(Err(
-                    self.missing_segments(segment.ordinal + 1..next.ordinal, last_missing)
+                    self.gap_corruption(segment.ordinal + 1..next.ordinal, last_missing)
                 ));
             }
         }
         if floor.ordinal > last.ordinal {
             self.log.lost_segment = Some(LostSegment::missing(last.ordinal + 1));
-            return Ok(Err(self.missing_segments(last.ordinal + 1..floor.ordinal + 1, None)));
+            return Ok(Err(self.gap_corruption(last.ordinal + 1..floor.ordinal + 1, None)));
         }
         Ok(Ok(()))
     }
@@ -225,23 +225,23 @@ impl<'a, D: Disk> LogReader<'a, D> {
             return Ok(self.add_blocks(segment, header, window.length(), vec![outline]));
         }
         let mut scan = scan_segment(&mut window, &header)?;
-        let live_blocks = match expected_last {
+        let live_block_count = match expected_last {
             None => Some(scan.blocks.len()),
-            Some(id) => self.blocks_ending_at(id, &scan.blocks),
+            Some(id) => self.count_blocks_through(id, &scan.blocks),
         };
-        if is_last || live_blocks.is_none() {
+        if is_last || live_block_count.is_none() {
             scan_tail(&mut window, &header, &mut scan)?;
         }
         self.log.bytes_read += window.bytes_read;
         let blocks: Vec<ScannedBlock> =
-            scan.blocks.drain(..live_blocks.unwrap_or(scan.blocks.len())).collect();
+            scan.blocks.drain(..live_block_count.unwrap_or(scan.blocks.len())).collect();
         let file_bytes = window.length();
         self.log.lost_segment = None;
         if let Err(corruption) = self.add_blocks(segment, header, file_bytes, blocks) {
             return Ok(Err(corruption));
         }
         self.log.lost_segment = segment.to_lost_segment();
-        if live_blocks.is_none() {
+        if live_block_count.is_none() {
             let last = expected_last.map(|id| id.index);
             return Ok(Err(self.tail_corruption(segment, &header, &scan, last)));
         }
@@ -252,7 +252,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
     }
 
     /// Returns the length of the longest prefix of `blocks` after which the log ends at `id`.
-    fn blocks_ending_at(&self, id: LogId, blocks: &[ScannedBlock]) -> Option<usize> {
+    fn count_blocks_through(&self, id: LogId, blocks: &[ScannedBlock]) -> Option<usize> {
         let last = blocks.iter().rposition(|block| block.location.last == id);
         match last {
             Some(position) => Some(position + 1),
@@ -269,8 +269,8 @@ impl<'a, D: Disk> LogReader<'a, D> {
         blocks: Vec<ScannedBlock>,
     ) -> Result<(), Corruption> {
         let name = segment.name.clone();
-        let (end, count) = (super::segment::FIRST_BLOCK_OFFSET, blocks.len() as u64);
-        let mut scanned = ScannedSegment { name, header, file_bytes, end, block_count: count };
+        let (end, block_count) = (super::segment::FIRST_BLOCK_OFFSET, blocks.len() as u64);
+        let mut scanned = ScannedSegment { name, header, file_bytes, end, block_count };
         for block in blocks {
             let block_header = block.location.header;
             if let Err(reason) = self.add_block(block) {
@@ -343,7 +343,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         self.corruption(&segment.name, offset, reason, Some((first, last)))
     }
 
-    fn missing_segments(&self, ordinals: Range<u64>, last_missing: Option<Index>) -> Corruption {
+    fn gap_corruption(&self, ordinals: Range<u64>, last_missing: Option<Index>) -> Corruption {
         let reason = describe_missing(&ordinals);
         let first = self.log.map.last().index + 1;
         let entries = Some((first, last_missing.filter(|last| *last >= first)));

@@ -9,7 +9,7 @@ pub struct RecoveryReport {
     pub clean_shutdown: bool,
     pub segments_read: usize,
     /// The number of entries that the log holds.
-    pub entries: u64,
+    pub entry_count: u64,
     /// The number of bytes of the log that were read.
     pub bytes_read: u64,
     /// The snapshot that was read and loaded.

@@ -59,10 +59,10 @@ impl SegmentScan {
     /// based on the durable floor and on the contents of the tail.
     pub(super) fn is_tail_lost(&self, header: &SegmentHeader, floor: DurableFloor) -> bool {
         let offset = header.align_up(self.end);
-        let below_floor = floor.ordinal == header.ordinal && floor.offset > offset;
+        let is_below_floor = floor.ordinal == header.ordinal && floor.offset > offset;
         let is_corruption =
             matches!(self.error, BlockError::InvalidEntries { is_corruption: true, .. });
-        below_floor || self.watermark > offset || is_corruption
+        is_below_floor || self.watermark > offset || is_corruption
     }
 
     /// The remains of an interrupted write after the last intact block, if any.
@@ -211,7 +211,7 @@ fn scan_from<F: DiskFile>(
 ) -> Result<SegmentScan, StorageError> {
     let mut blocks = Vec::new();
     let mut end = from;
-    let fault = loop {
+    let error = loop {
         let offset = header.align_up(end);
         let bytes = window.get(offset, BLOCK_HEADER_BYTES)?;
         let Some(block) = BlockHeader::decode(bytes, header.salt, offset) else {
@@ -222,10 +222,10 @@ fn scan_from<F: DiskFile>(
                 end = scanned.location.header.end();
                 blocks.push(scanned);
             }
-            Err(fault) => break fault,
+            Err(error) => break error,
         }
     };
-    Ok(SegmentScan { blocks, ..SegmentScan::ending_at(end, fault) })
+    Ok(SegmentScan { blocks, ..SegmentScan::ending_at(end, error) })
 }
 
 /// Reads and verifies the entries of a block, and passes each to `visit`.
@@ -273,13 +273,13 @@ pub(super) fn read_block<F: DiskFile>(
                 Ok(entry) => entry,
                 // A newer version wrote this entry. It must not become a `BlockError`, which could be
                 // discarded as a torn write.
-                Err(EntryError::Format(scanned)) => {
-                    let (scanned, supported) = (u16::from(scanned), u16::from(ENTRY_FORMAT));
-                    let (path, reason) = (window.path.clone(), "an entry");
+                Err(EntryError::Format(version)) => {
+                    let (found, supported) = (u16::from(version), u16::from(ENTRY_FORMAT));
+                    let (path, component) = (window.path.clone(), "an entry");
                     return Err(StorageError::UnsupportedFormat {
                         path,
-                        component: reason,
-                        found: scanned,
+                        component,
+                        found,
                         supported,
                     });
                 }

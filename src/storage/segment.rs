@@ -7,7 +7,7 @@ use super::identity::DirectoryIdentity;
 use super::layout::segment_name;
 use super::page::{PAGE_BYTES, PageError, PageKind, read_counter};
 
-pub(super) const PAGE: PageKind = PageKind { magic: "RAFTSEGM", format: 1 };
+pub(super) const PAGE_KIND: PageKind = PageKind { magic: "RAFTSEGM", format: 1 };
 
 pub(super) const FIRST_BLOCK_OFFSET: u64 = PAGE_BYTES as u64;
 
@@ -48,12 +48,12 @@ impl SegmentHeader {
         body.put_u64_le(self.salt);
         body.put_u64_le(self.file_bytes);
         body.put_u32_le(self.alignment);
-        let reset = if self.reset { FLAG_RESET } else { 0 };
-        PAGE.encode(self.identity.flags() | reset, &body)
+        let reset_flag = if self.reset { FLAG_RESET } else { 0 };
+        PAGE_KIND.encode(self.identity.flags() | reset_flag, &body)
     }
 
     pub(super) fn decode(page: &[u8]) -> Result<SegmentHeader, PageError> {
-        let (flags, body) = PAGE.decode(page)?;
+        let (flags, body) = PAGE_KIND.decode(page)?;
         let mut reader = ByteReader::new(body);
         let identity = DirectoryIdentity::decode_fields(flags, &mut reader)?;
         let ordinal = read_counter(&mut reader, "ordinal")?;

@@ -169,15 +169,16 @@ impl<D: Disk> SharedStorage<D> {
     /// Fails with [`NoSpace`](super::ErrorClass::NoSpace) unless `directory` has space for `bytes`
     /// in addition to the `MinFreeSpace` reserve.
     pub(super) fn check_space(&self, directory: &Path, bytes: u64) -> Result<(), StorageError> {
-        let free = self
+        let free_bytes = self
             .disk
             .free_bytes(directory)
             .map_err(StorageError::disk("check the free space in", directory))?;
-        if free >= bytes.saturating_add(self.min_free_bytes) {
+        if free_bytes >= bytes.saturating_add(self.min_free_bytes) {
             return Ok(());
         }
-        let reserved = self.min_free_bytes;
-        let reason = format!("{free} bytes are free, of which MinFreeSpace keeps {reserved}");
+        let reserved_bytes = self.min_free_bytes;
+        let reason =
+            format!("{free_bytes} bytes are free, of which MinFreeSpace keeps {reserved_bytes}");
         let source = io::Error::new(io::ErrorKind::StorageFull, reason);
         Err(StorageError::NoSpace { path: directory.to_owned(), bytes, source })
     }

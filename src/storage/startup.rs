@@ -49,8 +49,8 @@ pub(super) fn open<D: Disk>(
     let hard_state_file = hard_state::read(&disk, &layout, AccessMode::ReadDirect)?;
     check_owner(&layout, &identity_file.identity, &hard_state_file.record.identity)?;
     let snapshots = snapshot::list(&disk, &layout, AccessMode::ReadDirect)?;
-    let newest = RefCell::new(SnapshotPreload::start(&disk, &layout, &snapshots, make_sink)?);
-    let load_step = || newest.borrow_mut().step();
+    let preload = RefCell::new(SnapshotPreload::start(&disk, &layout, &snapshots, make_sink)?);
+    let load_step = || preload.borrow_mut().step();
     let log = read_log_at_startup(
         &disk,
         &layout,
@@ -64,9 +64,9 @@ pub(super) fn open<D: Disk>(
     check_cluster(&layout, &identity_file.identity, &hard_state_file.record, &log)?;
     let restored_cluster = find_interrupted_restore(&disk, &layout, &snapshots, &log)?;
     let cluster = log_cluster(&log).or(restored_cluster);
-    let newest = newest.into_inner();
+    let preload = preload.into_inner();
     let selection =
-        snapshot::select(&disk, &layout, &snapshots, newest, cluster, &log.map, make_sink)?;
+        snapshot::select(&disk, &layout, &snapshots, preload, cluster, &log.map, make_sink)?;
     check_snapshot_coverage(&layout, &selection, &log)?;
     let parts = SharedStorageParts {
         disk,
@@ -202,9 +202,10 @@ fn format_directory<D: Disk>(
     }
     let missing_identity =
         |evidence| layout.corruption(&layout.identity, 0, format!("it is missing, but {evidence}"));
-    let log = ignore_not_found(disk.list(&layout.log))
+    let log_names = ignore_not_found(disk.list(&layout.log))
         .map_err(StorageError::disk("list", &layout.log))?;
-    if log.iter().flatten().any(|name| !name.ends_with(TEMP_SUFFIX) && name != LOST_AND_FOUND) {
+    if log_names.iter().flatten().any(|name| !name.ends_with(TEMP_SUFFIX) && name != LOST_AND_FOUND)
+    {
         return Err(missing_identity("there is a log").into());
     }
     if !snapshot_names(disk, layout)?.is_empty() {
@@ -234,13 +235,18 @@ fn finish_recovery<D: Disk>(
     parts: SharedStorageParts<D>,
     verified: VerifiedDirectory,
 ) -> Result<OpenOutcome<D>, StorageError> {
-    let VerifiedDirectory { identity_file, hard_state_file: record, log, snapshots, selection } =
-        verified;
-    let mut report = build_report(&identity_file, &record, &log, &snapshots, &selection);
-    let mut hard_state = HardStateFile::open(&parts.disk, &parts.layout, &record)?;
+    let VerifiedDirectory {
+        identity_file,
+        hard_state_file: loaded_hard_state,
+        log,
+        snapshots,
+        selection,
+    } = verified;
+    let mut report = build_report(&identity_file, &loaded_hard_state, &log, &snapshots, &selection);
+    let mut hard_state = HardStateFile::open(&parts.disk, &parts.layout, &loaded_hard_state)?;
     remove_temp_files(&parts.disk, &parts.layout, &log.temp_files)?;
     selection.clean_up(&parts.disk, &parts.layout, &snapshots)?;
-    let boot = record.record.boot.next();
+    let boot = loaded_hard_state.record.boot.next();
     let Some(last) = log.segments.last() else {
         return finish_without_log(parts, &identity_file, selection, report, hard_state, boot);
     };
@@ -256,16 +262,17 @@ fn finish_recovery<D: Disk>(
     let last_time = last_entry_time(&parts.disk, &parts.layout, &log, &selection)?;
     let configurations = collect_configurations(&log, &selection);
     let bootstrap = find_bootstrap_entry(&log, &selection);
-    let ScannedLog { map, obsolete, permissions, .. } = log;
+    let ScannedLog { map, obsolete_segments, permissions, .. } = log;
     let shared = SharedStorage::new(parts, map);
-    let loaded = selection.loaded.as_ref().map(|loaded| loaded.id.last);
-    let reset = loaded.filter(|last| !shared.log_map().contains(*last));
-    if let Some(base) = reset {
+    let snapshot_last = selection.loaded.as_ref().map(|loaded| loaded.id.last);
+    let reset_base = snapshot_last.filter(|last| !shared.log_map().contains(*last));
+    if let Some(base) = reset_base {
         report.notes.push(format!("the log was reset after the snapshot up to {base}"));
     }
     // Free disk space before anything tries to allocate it.
-    remove_obsolete_segments(&shared, obsolete)?;
-    let open_segment = start_or_reopen_segment(&shared, &last_segment, reset, boot, &mut report)?;
+    remove_obsolete_segments(&shared, obsolete_segments)?;
+    let open_segment =
+        start_or_reopen_segment(&shared, &last_segment, reset_base, boot, &mut report)?;
     hard_state.update(|record| {
         record.boot = boot;
         record.floor =
@@ -403,7 +410,7 @@ fn build_report(
     RecoveryReport {
         clean_shutdown: hard_state.record.clean_shutdown,
         segments_read: log.segments.len(),
-        entries: log.map.last().index.0 - log.map.base().index.0,
+        entry_count: log.map.last().index.0 - log.map.base().index.0,
         bytes_read: log.bytes_read,
         snapshot: selection.loaded.as_ref().map(|loaded| loaded.id),
         torn_tail: log.torn_tail.clone(),
@@ -467,13 +474,13 @@ fn last_entry_time<D: Disk>(
 fn start_or_reopen_segment<D: Disk>(
     shared: &SharedStorage<D>,
     last_segment: &ScannedSegment,
-    reset: Option<LogId>,
+    reset_base: Option<LogId>,
     boot: Boot,
     report: &mut RecoveryReport,
 ) -> Result<OpenSegment<D>, StorageError> {
-    match start_segment(shared, last_segment, reset, boot) {
+    match start_segment(shared, last_segment, reset_base, boot) {
         // Voting needs no disk space, so the node starts without a new segment.
-        Err(error) if error.class() == ErrorClass::NoSpace && reset.is_none() => {
+        Err(error) if error.class() == ErrorClass::NoSpace && reset_base.is_none() => {
             report.notes.push(format!("the log accepts no entries until space is freed: {error}"));
             OpenSegment::reopen_as_full(shared, last_segment)
         }
@@ -485,19 +492,19 @@ fn start_or_reopen_segment<D: Disk>(
 fn start_segment<D: Disk>(
     shared: &SharedStorage<D>,
     last_segment: &ScannedSegment,
-    reset: Option<LogId>,
+    reset_base: Option<LogId>,
     boot: Boot,
 ) -> Result<OpenSegment<D>, StorageError> {
     let spare = shared.create_spare(shared.segment_bytes_for(0))?;
-    let replaces_last = last_segment.block_count == 0 && reset.is_none();
-    let last_segment = &last_segment.header;
-    let ordinal = if replaces_last { last_segment.ordinal } else { last_segment.ordinal + 1 };
+    let replaces_last = last_segment.block_count == 0 && reset_base.is_none();
+    let last_header = &last_segment.header;
+    let ordinal = if replaces_last { last_header.ordinal } else { last_header.ordinal + 1 };
     let last = shared.log_map().last();
     let spec = SegmentSpec {
-        identity: last_segment.identity,
+        identity: last_header.identity,
         ordinal,
-        prev: reset.unwrap_or(last),
-        reset: reset.is_some() || (replaces_last && last_segment.reset),
+        prev: reset_base.unwrap_or(last),
+        reset: reset_base.is_some() || (replaces_last && last_header.reset),
         boot,
     };
     OpenSegment::create(shared, spare, spec, None)
@@ -527,8 +534,8 @@ fn remove_obsolete_segments<D: Disk>(
     let paths: Vec<_> = listed_paths.chain(shared.obsolete_segments().drain(..)).collect();
     for path in paths {
         shared.disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
-        let log = &shared.layout.log;
-        shared.disk.sync_directory(log).map_err(StorageError::disk("sync", log))?;
+        let log_dir = &shared.layout.log;
+        shared.disk.sync_directory(log_dir).map_err(StorageError::disk("sync", log_dir))?;
     }
     Ok(())
 }

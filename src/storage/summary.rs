@@ -75,15 +75,15 @@ impl<D: Disk> Inspector<D> {
     ) -> Result<Vec<(SnapshotId, SnapshotHeader)>, StorageError> {
         let mut verified = Vec::new();
         for stored in self.snapshots()? {
-            let fault = |fault| StorageError::from(self.snapshot_corruption(stored.last, fault));
-            let (id, header) = stored.metadata.map_err(fault)?;
+            let to_error = |error| StorageError::from(self.snapshot_corruption(stored.last, error));
+            let (id, header) = stored.metadata.map_err(to_error)?;
             if !header.belongs_to(log_cluster(log).or(metadata.identity.cluster)) {
-                let what = "it is a snapshot of another cluster".to_owned();
-                return Err(fault(SnapshotFileError::Damaged { offset: 0, what }));
+                let reason = "it is a snapshot of another cluster".to_owned();
+                return Err(to_error(SnapshotFileError::Damaged { offset: 0, what: reason }));
             }
             let file =
                 super::snapshot::open(&self.disk, &self.layout, id.last, self.access_mode())?;
-            file.map_err(fault)?.read(&mut |_| Ok(()))?.map_err(fault)?;
+            file.map_err(to_error)?.read(&mut |_| Ok(()))?.map_err(to_error)?;
             verified.push((id, header));
         }
         Ok(verified)

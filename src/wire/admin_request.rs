@@ -8,16 +8,16 @@ use super::GateAnnouncement;
 use super::archive::{ArchiverStatus, LegacyArchiveReport, put_age, read_age};
 
 // The tag (first byte) of each request. State machine queries use lower tags.
-const EVENTS: u8 = 64;
-const LOG_LEVELS: u8 = 65;
-const CLIENTS: u8 = 66;
-const CHECK_PERMISSION: u8 = 67;
-const AUDIT_REPORT: u8 = 68;
-const ARCHIVE: u8 = 69;
-const OBSERVED_ADDRESSES: u8 = 70;
-const ANNOUNCE_GATE: u8 = 71;
-const ARCHIVER_REPORT: u8 = 72;
-const PEER_STATE: u8 = 73;
+const TAG_EVENTS: u8 = 64;
+const TAG_LOG_LEVELS: u8 = 65;
+const TAG_CLIENTS: u8 = 66;
+const TAG_CHECK_PERMISSION: u8 = 67;
+const TAG_AUDIT_REPORT: u8 = 68;
+const TAG_ARCHIVE: u8 = 69;
+const TAG_OBSERVED_ADDRESSES: u8 = 70;
+const TAG_ANNOUNCE_GATE: u8 = 71;
+const TAG_ARCHIVER_REPORT: u8 = 72;
+const TAG_PEER_STATE: u8 = 73;
 
 /// The maximum number of audit records in one report.
 #[doc(hidden)]
@@ -119,36 +119,36 @@ impl AdminRequest {
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
             AdminRequest::Events { from } => {
-                out.put_u8(EVENTS);
+                out.put_u8(TAG_EVENTS);
                 out.put_u64_le(*from);
             }
             AdminRequest::LogLevels { set } => {
-                out.put_u8(LOG_LEVELS);
+                out.put_u8(TAG_LOG_LEVELS);
                 out.put_bool(set.is_some());
                 out.put_short_bytes(set.as_deref().unwrap_or_default().as_bytes());
             }
             AdminRequest::Archive { report } => {
-                out.put_u8(ARCHIVE);
+                out.put_u8(TAG_ARCHIVE);
                 put_age(report.map(|report| report.age), out);
                 out.put_u64_le(report.map_or(0, |report| report.last.0));
             }
             AdminRequest::ArchiverReport(status) => {
-                out.put_u8(ARCHIVER_REPORT);
+                out.put_u8(TAG_ARCHIVER_REPORT);
                 status.encode(out);
             }
-            AdminRequest::PeerState => out.put_u8(PEER_STATE),
-            AdminRequest::Clients => out.put_u8(CLIENTS),
-            AdminRequest::ObservedAddresses => out.put_u8(OBSERVED_ADDRESSES),
+            AdminRequest::PeerState => out.put_u8(TAG_PEER_STATE),
+            AdminRequest::Clients => out.put_u8(TAG_CLIENTS),
+            AdminRequest::ObservedAddresses => out.put_u8(TAG_OBSERVED_ADDRESSES),
             AdminRequest::AnnounceGate(announcement) => {
-                out.put_u8(ANNOUNCE_GATE);
+                out.put_u8(TAG_ANNOUNCE_GATE);
                 announcement.encode(out);
             }
             AdminRequest::CheckPermission(action) => {
-                out.put_u8(CHECK_PERMISSION);
+                out.put_u8(TAG_CHECK_PERMISSION);
                 action.encode(out);
             }
             AdminRequest::AuditReport(records) => {
-                out.put_u8(AUDIT_REPORT);
+                out.put_u8(TAG_AUDIT_REPORT);
                 out.put_u8(records.len().min(MAX_AUDIT_RECORDS) as u8);
                 records.iter().take(MAX_AUDIT_RECORDS).for_each(|record| record.encode(out));
             }
@@ -159,24 +159,28 @@ impl AdminRequest {
     pub fn decode(bytes: &[u8]) -> Result<AdminRequest, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let request = match reader.u8("request kind")? {
-            EVENTS => AdminRequest::Events { from: reader.u64("first event")? },
-            LOG_LEVELS => {
-                let is_set = reader.bool("whether to set levels")?;
-                let text = reader.short_text("log levels", MAX_FILTER_BYTES)?;
-                AdminRequest::LogLevels { set: is_set.then(|| text.to_owned()) }
+            TAG_EVENTS => AdminRequest::Events { from: reader.u64("first event")? },
+            TAG_LOG_LEVELS => {
+                let has_filter = reader.bool("whether to set levels")?;
+                let filter = reader.short_text("log levels", MAX_FILTER_BYTES)?;
+                AdminRequest::LogLevels { set: has_filter.then(|| filter.to_owned()) }
             }
-            ARCHIVE => {
+            TAG_ARCHIVE => {
                 let age = read_age(&mut reader)?;
                 let last = Index(reader.u64("last archived entry")?);
                 AdminRequest::Archive { report: age.map(|age| LegacyArchiveReport { age, last }) }
             }
-            ARCHIVER_REPORT => AdminRequest::ArchiverReport(ArchiverStatus::decode(&mut reader)?),
-            PEER_STATE => AdminRequest::PeerState,
-            CLIENTS => AdminRequest::Clients,
-            OBSERVED_ADDRESSES => AdminRequest::ObservedAddresses,
-            ANNOUNCE_GATE => AdminRequest::AnnounceGate(GateAnnouncement::decode(&mut reader)?),
-            CHECK_PERMISSION => AdminRequest::CheckPermission(IntendedAction::decode(&mut reader)?),
-            AUDIT_REPORT => {
+            TAG_ARCHIVER_REPORT => {
+                AdminRequest::ArchiverReport(ArchiverStatus::decode(&mut reader)?)
+            }
+            TAG_PEER_STATE => AdminRequest::PeerState,
+            TAG_CLIENTS => AdminRequest::Clients,
+            TAG_OBSERVED_ADDRESSES => AdminRequest::ObservedAddresses,
+            TAG_ANNOUNCE_GATE => AdminRequest::AnnounceGate(GateAnnouncement::decode(&mut reader)?),
+            TAG_CHECK_PERMISSION => {
+                AdminRequest::CheckPermission(IntendedAction::decode(&mut reader)?)
+            }
+            TAG_AUDIT_REPORT => {
                 let records =
                     (0..reader.u8("audit records")?).map(|_| AuditRecord::decode(&mut reader));
                 AdminRequest::AuditReport(records.collect::<Result<_, _>>()?)
@@ -190,7 +194,7 @@ impl AdminRequest {
     /// Whether the first byte of an encoded query marks it as an admin request.
     #[must_use]
     pub fn matches_tag(query: &[u8]) -> bool {
-        query.first().is_some_and(|tag| *tag >= EVENTS)
+        query.first().is_some_and(|tag| *tag >= TAG_EVENTS)
     }
 }
 

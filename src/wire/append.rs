@@ -77,13 +77,13 @@ impl Iterator for SplitAppend {
 
     fn next(&mut self) -> Option<AppendEntries> {
         let remaining = self.remaining.take()?;
-        let count = count_fitting_entries(&remaining);
+        let entry_count = count_fitting_entries(&remaining);
         let (first, last) = (remaining.first().index, remaining.last().index);
-        let chunk_last = first + (count as u64 - 1);
+        let chunk_last = first + (entry_count as u64 - 1);
         let chunk = remaining.slice(first, chunk_last).expect("at least the first entry fits");
         self.remaining = remaining.slice(chunk_last.next(), last);
         let append = AppendEntries { prev: self.prev, commit: self.commit, batch: Some(chunk) };
-        self.prev = remaining.metadata()[count - 1].id;
+        self.prev = remaining.metadata()[entry_count - 1].id;
         Some(append)
     }
 }

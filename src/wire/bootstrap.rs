@@ -10,9 +10,9 @@ use super::{Frame, FrameBuilder, FrameKind, WireError, fields};
 pub(super) const MAX_BOOTSTRAP_BYTES: usize = 32 << 10;
 
 // Wire tags of the `BootstrapReply` variants.
-const STORED: u8 = 1;
-const PREFERS: u8 = 2;
-const REJECTED: u8 = 3;
+const TAG_STORED: u8 = 1;
+const TAG_PREFERS: u8 = 2;
+const TAG_REJECTED: u8 = 3;
 
 /// Appends a frame to `out` that offers a bootstrap entry to a peer.
 ///
@@ -55,15 +55,15 @@ impl BootstrapReply {
         let frame = FrameBuilder::start(FrameKind::FoundingReply, out);
         match self {
             BootstrapReply::Stored { cluster } => {
-                out.put_u8(STORED);
+                out.put_u8(TAG_STORED);
                 out.put_u128_le(cluster.0);
             }
             BootstrapReply::Prefers(entry) => {
-                out.put_u8(PREFERS);
+                out.put_u8(TAG_PREFERS);
                 out.put_slice(&entry.batch().bytes());
             }
             BootstrapReply::Refused { text } => {
-                out.put_u8(REJECTED);
+                out.put_u8(TAG_REJECTED);
                 fields::put_text(text, out);
             }
         }
@@ -73,11 +73,11 @@ impl BootstrapReply {
     pub(super) fn decode(frame: &Frame) -> Result<BootstrapReply, WireError> {
         let mut reader = frame.body_reader();
         let reply = match frame.map_body_error(reader.u8("result"))? {
-            STORED => BootstrapReply::Stored {
+            TAG_STORED => BootstrapReply::Stored {
                 cluster: ClusterId(frame.map_body_error(reader.u128("cluster id"))?),
             },
-            PREFERS => BootstrapReply::Prefers(read_entry(frame, &mut reader)?),
-            REJECTED => BootstrapReply::Refused {
+            TAG_PREFERS => BootstrapReply::Prefers(read_entry(frame, &mut reader)?),
+            TAG_REJECTED => BootstrapReply::Refused {
                 text: frame.map_body_error(fields::read_text(&mut reader, "text"))?,
             },
             other => {

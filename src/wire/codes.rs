@@ -293,8 +293,12 @@ mod tests {
             (BadRequest, "permission denied: user bot may not", None),
             (Unsupported, "no memory is left for more data: node 1", None),
         ];
-        for (code, text, cause) in cases {
-            assert_eq!(RejectionCause::from_rejection(code, text), cause, "{code:?}: {text}");
+        for (code, text, expected_cause) in cases {
+            assert_eq!(
+                RejectionCause::from_rejection(code, text),
+                expected_cause,
+                "{code:?}: {text}"
+            );
         }
     }
 }

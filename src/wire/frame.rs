@@ -23,7 +23,7 @@ pub const FRAME_HEADER_BYTES: usize = 10;
 const CHECKSUM_END: usize = 8;
 
 /// Space for the fields of a request or reply other than the command, query or response payload.
-const CLIENT_FIELDS_BYTES: usize = 4096;
+const MAX_CLIENT_FIELDS_BYTES: usize = 4096;
 
 /// Declares the frame kinds. Each row has: variant, number, name, minimum and maximum body size in
 /// bytes, description.
@@ -96,9 +96,9 @@ frame_kinds! {
         "The cluster's bootstrap entry, for the receiver to store."
     FoundingReply 0x11 "founding_reply" 1, 1 + bootstrap::MAX_BOOTSTRAP_BYTES,
         "The reply to founding."
-    Request 0x20 "request" 13, CLIENT_FIELDS_BYTES + super::MAX_REDIS_BATCH_BYTES,
+    Request 0x20 "request" 13, MAX_CLIENT_FIELDS_BYTES + super::MAX_REDIS_BATCH_BYTES,
         "A client request."
-    Reply 0x21 "reply" 9, CLIENT_FIELDS_BYTES + MAX_ENTRY_BYTES, "The reply to a client request."
+    Reply 0x21 "reply" 9, MAX_CLIENT_FIELDS_BYTES + MAX_ENTRY_BYTES, "The reply to a client request."
     Goodbye 0x30 "goodbye" 2, 2 + super::MAX_TEXT_BYTES,
         "The last frame of a connection: why the sender closes it."
 }
@@ -243,10 +243,10 @@ impl FrameHeader {
         if flags != 0 {
             return Err(WireError::Flags { offset, kind, found: flags });
         }
-        let (min, max) = kind.bounds();
+        let (min_len, max_len) = kind.bounds();
         let length = found as usize;
-        if !(min..=max).contains(&length) {
-            return Err(WireError::Length { offset, kind, found, least: min, most: max });
+        if !(min_len..=max_len).contains(&length) {
+            return Err(WireError::Length { offset, kind, found, least: min_len, most: max_len });
         }
         Ok(Some(FrameHeader { kind, length }))
     }

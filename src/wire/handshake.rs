@@ -6,14 +6,14 @@ use raft_model::ByteReader;
 
 use super::{ForeignProtocol, HELLO_MAGIC, HELLO_REPLY_MAGIC, MAX_HELLO_BYTES, WireError};
 
-const MAGIC_BYTES: usize = 8;
+const MAGIC_LEN: usize = 8;
 
 /// The combined size of the magic bytes, the length field and the checksum.
-pub(super) const HEADER_BYTES: usize = 16;
+pub(super) const HANDSHAKE_HEADER_BYTES: usize = 16;
 
 /// The minimum size of a hello: the header, the fixed-size fields, two empty strings, and an
 /// authentication method with an empty proof.
-const MIN_HELLO_BYTES: usize = HEADER_BYTES + FIXED_FIELDS_BYTES + 2 + 3;
+const MIN_HELLO_BYTES: usize = HANDSHAKE_HEADER_BYTES + FIXED_FIELDS_BYTES + 2 + 3;
 
 /// The size of the fields from the protocol versions through the node list hash.
 const FIXED_FIELDS_BYTES: usize = 16 + 16 + 8 + 18 + 8 + 8 + 8 + 16 + 18 + 1 + 8;
@@ -32,20 +32,20 @@ pub(super) fn finish_message(start: usize, out: &mut BytesMut) {
     let length = message.len() as u32;
     message[8..12].copy_from_slice(&length.to_le_bytes());
     let crc = checksum(message);
-    message[12..HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
+    message[12..HANDSHAKE_HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Computes the checksum of a message, skipping the checksum field.
 fn checksum(message: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&message[..12]);
-    hasher.update(&message[HEADER_BYTES..]);
+    hasher.update(&message[HANDSHAKE_HEADER_BYTES..]);
     hasher.finalize()
 }
 
 pub(super) fn body_reader(bytes: &[u8]) -> ByteReader<'_> {
     let mut reader = ByteReader::new(bytes);
-    reader.take("header", HEADER_BYTES).expect("the reader has verified the header");
+    reader.take("header", HANDSHAKE_HEADER_BYTES).expect("the reader has verified the header");
     reader
 }
 
@@ -80,17 +80,17 @@ impl HandshakeKind {
 
     /// Whether the bytes received so far match this message's magic bytes.
     pub(super) fn matches_magic_prefix(self, stream: &[u8]) -> bool {
-        let prefix_len = stream.len().min(MAGIC_BYTES);
+        let prefix_len = stream.len().min(MAGIC_LEN);
         stream[..prefix_len] == self.magic()[..prefix_len]
     }
 
     /// Verifies the header and checksum of the message at the start of `stream`, and returns its
     /// length. Returns `None` if the message is incomplete.
     pub(super) fn verified_len(self, stream: &[u8]) -> Result<Option<usize>, WireError> {
-        if stream.len() >= MAGIC_BYTES && !self.matches_magic_prefix(stream) {
+        if stream.len() >= MAGIC_LEN && !self.matches_magic_prefix(stream) {
             return Err(self.bad_magic_error(stream));
         }
-        let Some(header) = stream.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+        let Some(header) = stream.first_chunk::<HANDSHAKE_HEADER_BYTES>() else { return Ok(None) };
         let message_name = self.name();
         let found = u32::from_le_bytes([header[8], header[9], header[10], header[11]]);
         let length = found as usize;
@@ -113,12 +113,12 @@ impl HandshakeKind {
     }
 
     fn bad_magic_error(self, stream: &[u8]) -> WireError {
-        let other = match self {
+        let other_kind = match self {
             HandshakeKind::Hello => HandshakeKind::Reply,
             HandshakeKind::Reply => HandshakeKind::Hello,
         };
-        if other.matches_magic_prefix(stream) {
-            let (expected, found) = (self.name_with_article(), other.name_with_article());
+        if other_kind.matches_magic_prefix(stream) {
+            let (expected, found) = (self.name_with_article(), other_kind.name_with_article());
             return WireError::Crossed { expected, found };
         }
         WireError::Foreign(ForeignProtocol::detect(stream))

@@ -14,7 +14,7 @@ use raft_model::{
 };
 
 use self::tagged_fields::{put_tagged_fields, read_tagged_fields};
-use super::handshake::{HEADER_BYTES, body_reader, finish_message, start_message};
+use super::handshake::{HANDSHAKE_HEADER_BYTES, body_reader, finish_message, start_message};
 use super::identity::IdentityTags;
 use super::{HelloRejection, ObservedAddress, fields};
 
@@ -391,7 +391,7 @@ fn put_result(
 }
 
 /// The offset of the sender's node id in a hello.
-const SENDER_OFFSET: usize = HEADER_BYTES + 16 + 16 + 8;
+const SENDER_OFFSET: usize = HANDSHAKE_HEADER_BYTES + 16 + 16 + 8;
 
 fn put_peer_info(
     peer_info: &PeerInfo,

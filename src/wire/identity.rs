@@ -60,10 +60,10 @@ pub struct KnownProgress {
 }
 
 impl KnownProgress {
-    /// Records a report from the leader of `term`, whose commit index is `commit`.
-    pub fn record(&mut self, term: Term, commit: Index, report: PeerMatch) {
+    /// Records a report from the leader of `term`, whose commit index is `commit_index`.
+    pub fn record(&mut self, term: Term, commit_index: Index, report: PeerMatch) {
         self.boot = self.boot.max(report.boot);
-        self.committed_floor = self.committed_floor.max(report.matched.min(commit));
+        self.committed_floor = self.committed_floor.max(report.matched.min(commit_index));
         // A leader reports zero for a member that hasn't responded in its term.
         if report.matched > Index::ZERO {
             (self.term, self.matched) = (self.term, self.matched).max((term, report.matched));
@@ -94,7 +94,7 @@ impl IdentityTags {
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         if let Some(HistoryId { hash, created_at, restored }) = self.history {
-            put_field(TAG_HISTORY, out, |value| {
+            put_tagged_field(TAG_HISTORY, out, |value| {
                 value.put_u128_le(hash);
                 value.put_u64_le(created_at.0);
                 if let Some(restored) = restored {
@@ -103,10 +103,10 @@ impl IdentityTags {
             });
         }
         if let Some(lineage) = &self.lineage {
-            put_field(TAG_LINEAGE, out, |value| lineage.encode(value));
+            put_tagged_field(TAG_LINEAGE, out, |value| lineage.encode(value));
         }
         if let Some((incarnation, progress)) = self.known_progress {
-            put_field(TAG_KNOWN_PROGRESS, out, |value| {
+            put_tagged_field(TAG_KNOWN_PROGRESS, out, |value| {
                 value.put_u128_le(incarnation.0);
                 value.put_u64_le(progress.term.0);
                 value.put_u64_le(progress.matched.0);
@@ -115,21 +115,21 @@ impl IdentityTags {
             });
         }
         if let Some(member_state) = self.member_state {
-            put_field(TAG_MEMBER_STATE, out, |value| value.put_u8(member_state as u8));
+            put_tagged_field(TAG_MEMBER_STATE, out, |value| value.put_u8(member_state as u8));
         }
         if self.is_regressed {
-            put_field(TAG_REGRESSED, out, |_| ());
+            put_tagged_field(TAG_REGRESSED, out, |_| ());
         }
         if !self.address_hashes.is_empty() {
-            put_field(TAG_ADDRESS_HASHES, out, |value| {
+            put_tagged_field(TAG_ADDRESS_HASHES, out, |value| {
                 self.address_hashes.iter().for_each(|hash| value.put_u64_le(*hash));
             });
         }
         if let Some(state) = &self.state {
-            put_field(TAG_PEER_STATE, out, |value| state.encode_without_lineage(value));
+            put_tagged_field(TAG_PEER_STATE, out, |value| state.encode_without_lineage(value));
         }
         if let Some(start) = self.admitted_start {
-            put_field(TAG_ADMITTED_START, out, |value| value.put_u64_le(start.0));
+            put_tagged_field(TAG_ADMITTED_START, out, |value| value.put_u64_le(start.0));
         }
     }
 
@@ -169,7 +169,7 @@ impl IdentityTags {
     }
 }
 
-fn put_field(tag: u16, out: &mut BytesMut, put_value: impl FnOnce(&mut BytesMut)) {
+fn put_tagged_field(tag: u16, out: &mut BytesMut, put_value: impl FnOnce(&mut BytesMut)) {
     let mut value = BytesMut::new();
     put_value(&mut value);
     out.put_u16_le(tag);

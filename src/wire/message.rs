@@ -19,12 +19,12 @@ pub(super) const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;
 const ENTRY_TERM_OFFSET: usize = 20;
 
 // Wire tags of the `AppendEntriesReply` variants.
-const ACCEPTED: u8 = 1;
-const CONFLICT: u8 = 2;
-const BUSY: u8 = 3;
+const TAG_ACCEPTED: u8 = 1;
+const TAG_CONFLICT: u8 = 2;
+const TAG_BUSY: u8 = 3;
 
-const LAST_FIELD_NAMES: [&str; 2] = ["last term", "last index"];
-const PREV_FIELD_NAMES: [&str; 2] = ["previous term", "previous index"];
+const LAST_LOG_ID_FIELDS: [&str; 2] = ["last term", "last index"];
+const PREV_LOG_ID_FIELDS: [&str; 2] = ["previous term", "previous index"];
 
 /// Appends a Raft message to `out` as a frame.
 ///
@@ -58,17 +58,17 @@ pub fn encode_message(term: Term, body: &MessageBody, out: &mut BytesMut) {
             out.put_u64_le(log_time.0);
             put_peer_matches(peer_matches, out);
         }
-        MessageBody::HeartbeatReply { round, matched, durable, pledge } => {
+        MessageBody::HeartbeatReply { round, matched, durable, pledge: lease_grant } => {
             out.put_u64_le(round.0);
             out.put_u64_le(matched.0);
             out.put_u64_le(durable.0);
-            fields::put_duration(*pledge, out);
+            fields::put_duration(*lease_grant, out);
         }
         MessageBody::Piece(chunk) => put_chunk(chunk, out),
         MessageBody::PieceReply(reply) => put_chunk_reply(reply, out),
-        MessageBody::ReadIndex(read_id) => encode_read_index_id(*read_id, out),
-        MessageBody::ReadIndexReply { question: read_id, confirmed } => {
-            encode_read_index_id(*read_id, out);
+        MessageBody::ReadIndex(request_id) => encode_read_index_id(*request_id, out),
+        MessageBody::ReadIndexReply { question: request_id, confirmed } => {
+            encode_read_index_id(*request_id, out);
             let (index, log_time) = confirmed.unwrap_or((Index::ZERO, LogTime(0)));
             out.put_bool(confirmed.is_some());
             out.put_u64_le(index.0);
@@ -105,13 +105,13 @@ fn encode_read_index_id(id: ReadIndexId, out: &mut BytesMut) {
 fn put_append_reply(reply: &AppendEntriesReply, out: &mut BytesMut) {
     match reply {
         AppendEntriesReply::Accepted { matched, durable } => {
-            put_progress(ACCEPTED, *matched, *durable, out)
+            put_progress(TAG_ACCEPTED, *matched, *durable, out)
         }
         AppendEntriesReply::Busy { matched, durable } => {
-            put_progress(BUSY, *matched, *durable, out)
+            put_progress(TAG_BUSY, *matched, *durable, out)
         }
         AppendEntriesReply::Conflict { rejected, hint } => {
-            out.put_u8(CONFLICT);
+            out.put_u8(TAG_CONFLICT);
             out.put_u64_le(rejected.0);
             fields::put_log_id(*hint, out);
         }
@@ -124,9 +124,9 @@ fn put_progress(result_tag: u8, matched: Index, durable: Index, out: &mut BytesM
     out.put_u64_le(durable.0);
 }
 
-fn put_peer_matches(matches: &[PeerMatch], out: &mut BytesMut) {
-    out.put_u32_le(matches.len() as u32);
-    for peer in matches {
+fn put_peer_matches(peer_matches: &[PeerMatch], out: &mut BytesMut) {
+    out.put_u32_le(peer_matches.len() as u32);
+    for peer in peer_matches {
         fields::put_member(peer.member, out);
         out.put_u64_le(peer.matched.0);
         out.put_u64_le(peer.boot.0);
@@ -154,14 +154,14 @@ fn read_body(
     Ok(match kind {
         FrameKind::PreVote => MessageBody::PreVote {
             candidate_term: fields::read_term(reader, "candidate term")?,
-            last: fields::read_bounded_log_id(reader, LAST_FIELD_NAMES, term)?,
+            last: fields::read_bounded_log_id(reader, LAST_LOG_ID_FIELDS, term)?,
         },
         FrameKind::PreVoteReply => MessageBody::PreVoteReply {
             candidate_term: fields::read_term(reader, "candidate term")?,
             granted: reader.bool("granted")?,
         },
         FrameKind::Vote => MessageBody::Vote {
-            last: fields::read_bounded_log_id(reader, LAST_FIELD_NAMES, term)?,
+            last: fields::read_bounded_log_id(reader, LAST_LOG_ID_FIELDS, term)?,
             transfer: reader.bool("transfer")?,
         },
         FrameKind::VoteReply => MessageBody::VoteReply { granted: reader.bool("granted")? },
@@ -175,8 +175,8 @@ fn read_body(
         FrameKind::HeartbeatReply => {
             let round = Round(fields::read_counter(reader, "round")?);
             let (matched, durable) = read_progress(reader)?;
-            let pledge = fields::read_duration(reader, "pledge")?;
-            MessageBody::HeartbeatReply { round, matched, durable, pledge }
+            let lease_grant = fields::read_duration(reader, "pledge")?;
+            MessageBody::HeartbeatReply { round, matched, durable, pledge: lease_grant }
         }
         FrameKind::TimeoutNow => MessageBody::TimeoutNow,
         FrameKind::PieceReply => MessageBody::PieceReply(read_chunk_reply(term, reader)?),
@@ -214,16 +214,16 @@ fn read_append_reply(
     reader: &mut ByteReader<'_>,
 ) -> Result<AppendEntriesReply, DecodeError> {
     match reader.u8("result")? {
-        ACCEPTED => {
+        TAG_ACCEPTED => {
             let (matched, durable) = read_progress(reader)?;
             Ok(AppendEntriesReply::Accepted { matched, durable })
         }
-        CONFLICT => {
+        TAG_CONFLICT => {
             let rejected = fields::read_index(reader, "rejected index")?;
             let hint = fields::read_bounded_log_id(reader, ["hint term", "hint index"], term)?;
             Ok(AppendEntriesReply::Conflict { rejected, hint })
         }
-        BUSY => {
+        TAG_BUSY => {
             let (matched, durable) = read_progress(reader)?;
             Ok(AppendEntriesReply::Busy { matched, durable })
         }
@@ -245,15 +245,15 @@ fn read_progress(reader: &mut ByteReader<'_>) -> Result<(Index, Index), DecodeEr
 
 fn read_peer_matches(reader: &mut ByteReader<'_>) -> Result<Vec<PeerMatch>, DecodeError> {
     let count = reader.count("peer matches", MAX_MEMBERS, PEER_MATCH_BYTES)?;
-    let mut matches = Vec::with_capacity(count);
+    let mut peer_matches = Vec::with_capacity(count);
     for _ in 0..count {
-        matches.push(PeerMatch {
+        peer_matches.push(PeerMatch {
             member: fields::read_member(reader, ["peer node", "peer incarnation"])?,
             matched: fields::read_index(reader, "peer match")?,
             boot: Boot(fields::read_counter(reader, "peer boot")?),
         });
     }
-    Ok(matches)
+    Ok(peer_matches)
 }
 
 /// Batches smaller than this are copied out of the receive buffer. Entries are long-lived, and
@@ -265,7 +265,8 @@ fn read_append(
     term: Term,
     reader: &mut ByteReader<'_>,
 ) -> Result<AppendEntries, WireError> {
-    let prev = frame.map_body_error(fields::read_bounded_log_id(reader, PREV_FIELD_NAMES, term))?;
+    let prev =
+        frame.map_body_error(fields::read_bounded_log_id(reader, PREV_LOG_ID_FIELDS, term))?;
     let commit = frame.map_body_error(fields::read_index(reader, "commit index"))?;
     if reader.remaining() == 0 {
         return Ok(AppendEntries { prev, commit, batch: None });

@@ -40,9 +40,9 @@ impl<S: Read> Read for PolledStream<'_, S> {
         if self.is_drained {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let count = self.stream.read(buf)?;
-        self.is_drained = !self.is_closed && count > 0 && count < buf.len();
-        Ok(count)
+        let bytes_read = self.stream.read(buf)?;
+        self.is_drained = !self.is_closed && bytes_read > 0 && bytes_read < buf.len();
+        Ok(bytes_read)
     }
 }
 
@@ -55,7 +55,7 @@ mod tests {
 
     impl Read for ChunkedReader {
         fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-            Ok(self.0.pop().map_or(0, |count| count.min(buf.len())))
+            Ok(self.0.pop().map_or(0, |len| len.min(buf.len())))
         }
     }
 

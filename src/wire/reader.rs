@@ -149,10 +149,13 @@ impl FrameReader {
             let max_len = spare.len().min(budget - total_read);
             match source.read(&mut spare[..max_len]) {
                 Ok(0) => return Ok(FillResult { bytes: total_read, end: FillStopReason::Closed }),
-                Ok(count) => {
-                    assert!(count <= max_len, "read returned more bytes than the buffer holds");
-                    total_read += count;
-                    self.filled += count;
+                Ok(bytes_read) => {
+                    assert!(
+                        bytes_read <= max_len,
+                        "read returned more bytes than the buffer holds"
+                    );
+                    total_read += bytes_read;
+                    self.filled += bytes_read;
                     if self.filled == self.buffer.len() {
                         self.read_size = (self.read_size * 2).min(self.max_read_size());
                     }
@@ -328,22 +331,22 @@ impl FrameReader {
     /// New space is zeroed once.
     fn reserve_read_space(&mut self) -> bool {
         let spare_len = self.buffer.len() - self.filled;
-        let Some(missing) = self.missing_bytes() else { return spare_len >= MIN_READ_BYTES };
+        let Some(missing_bytes) = self.missing_bytes() else { return spare_len >= MIN_READ_BYTES };
         // If growing would copy only a few bytes, require at least half the read size, so that one
         // read gets all available data.
         let is_cheap_to_copy = self.filled <= MIN_READ_BYTES;
         let min_spare_len =
-            if is_cheap_to_copy { self.read_size / 2 } else { missing.min(MIN_READ_BYTES) };
+            if is_cheap_to_copy { self.read_size / 2 } else { missing_bytes.min(MIN_READ_BYTES) };
         if spare_len < min_spare_len {
             // For a frame that is larger than one read, double the buffer as the bytes arrive.
-            let new_spare_len = self.read_size.max(missing.min(self.filled));
+            let new_spare_len = self.read_size.max(missing_bytes.min(self.filled));
             // Reserve all of a long reply, so that it is moved only once. The spare capacity isn't
             // touched until it is needed.
             let is_long_reply =
                 self.traffic == TrafficKind::Replies && self.filled >= MAX_CLIENT_READ_BYTES;
             self.buffer.truncate(self.filled);
             self.buffer.reserve(if is_long_reply {
-                missing + self.read_size
+                missing_bytes + self.read_size
             } else {
                 new_spare_len
             });

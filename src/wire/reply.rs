@@ -9,20 +9,20 @@ use super::log_page::{self, LogPage};
 use super::{Frame, FrameBuilder, FrameKind, RejectionCode, StatusReply, fields, snapshot, status};
 
 // Wire tags of the `ReplyBody` variants.
-const WRITE_RESULT: u8 = 1;
-const READ_RESULT: u8 = 2;
-const REJECTED: u8 = 3;
-const UNKNOWN_OUTCOME: u8 = 4;
-const STATUS: u8 = 5;
-const TRANSFERRED: u8 = 6;
-const PONG: u8 = 7;
-const SNAPSHOTS: u8 = 8;
-const SNAPSHOT_CHUNK: u8 = 9;
-const MEMBERS: u8 = 10;
-const LOG: u8 = 11;
-const READ_PART: u8 = 12;
-const EVENTS: u8 = 13;
-const COMPACTED: u8 = 14;
+const TAG_WRITE_RESULT: u8 = 1;
+const TAG_READ_RESULT: u8 = 2;
+const TAG_REJECTED: u8 = 3;
+const TAG_UNKNOWN_OUTCOME: u8 = 4;
+const TAG_STATUS: u8 = 5;
+const TAG_TRANSFERRED: u8 = 6;
+const TAG_PONG: u8 = 7;
+const TAG_SNAPSHOTS: u8 = 8;
+const TAG_SNAPSHOT_CHUNK: u8 = 9;
+const TAG_MEMBERS: u8 = 10;
+const TAG_LOG: u8 = 11;
+const TAG_READ_PART: u8 = 12;
+const TAG_EVENTS: u8 = 13;
+const TAG_COMPACTED: u8 = 14;
 
 /// The maximum number of snapshots in one reply.
 const MAX_SNAPSHOTS: u32 = 64;
@@ -169,24 +169,24 @@ impl Reply {
                 encode_rejection(id, *code, leader.as_ref(), text, out);
             }
             ReplyBody::Unknown { text } => {
-                let frame = start_reply(id, UNKNOWN_OUTCOME, out);
+                let frame = start_reply(id, TAG_UNKNOWN_OUTCOME, out);
                 fields::put_text(text, out);
                 frame.finish(out);
             }
             ReplyBody::Status(reply) => {
-                let frame = start_reply(id, STATUS, out);
+                let frame = start_reply(id, TAG_STATUS, out);
                 status::encode(reply, out);
                 frame.finish(out);
             }
             ReplyBody::Transferred { leader, term } => {
-                let frame = start_reply(id, TRANSFERRED, out);
+                let frame = start_reply(id, TAG_TRANSFERRED, out);
                 out.put_u16_le(leader.number());
                 out.put_u64_le(term.0);
                 frame.finish(out);
             }
-            ReplyBody::Pong => start_reply(id, PONG, out).finish(out),
+            ReplyBody::Pong => start_reply(id, TAG_PONG, out).finish(out),
             ReplyBody::Snapshots(snapshots) => {
-                let frame = start_reply(id, SNAPSHOTS, out);
+                let frame = start_reply(id, TAG_SNAPSHOTS, out);
                 out.put_u32_le(snapshots.len() as u32);
                 for snapshot in snapshots {
                     snapshot.id.encode(out);
@@ -195,17 +195,17 @@ impl Reply {
                 frame.finish(out);
             }
             ReplyBody::Piece(bytes) => {
-                let frame = start_reply(id, SNAPSHOT_CHUNK, out);
+                let frame = start_reply(id, TAG_SNAPSHOT_CHUNK, out);
                 out.put_slice(bytes);
                 frame.finish(out);
             }
             ReplyBody::Members { index } => {
-                let frame = start_reply(id, MEMBERS, out);
+                let frame = start_reply(id, TAG_MEMBERS, out);
                 out.put_u64_le(index.0);
                 frame.finish(out);
             }
             ReplyBody::Log(page) => {
-                let frame = start_reply(id, LOG, out);
+                let frame = start_reply(id, TAG_LOG, out);
                 log_page::put_page(page, out);
                 frame.finish(out);
             }
@@ -220,7 +220,7 @@ impl Reply {
                 frame.finish(*through, out);
             }
             ReplyBody::Gone { first } => {
-                let frame = start_reply(id, COMPACTED, out);
+                let frame = start_reply(id, TAG_COMPACTED, out);
                 out.put_u64_le(first.0);
                 frame.finish(out);
             }
@@ -259,7 +259,7 @@ pub fn encode_write_reply(id: u64, entry_id: LogId, response: &[u8], out: &mut B
 /// ```
 #[inline]
 pub fn start_write_reply(id: u64, entry_id: LogId, out: &mut BytesMut) -> FrameBuilder {
-    let frame = start_reply(id, WRITE_RESULT, out);
+    let frame = start_reply(id, TAG_WRITE_RESULT, out);
     fields::put_log_id(entry_id, out);
     frame
 }
@@ -290,7 +290,7 @@ pub fn start_read_reply(
     since_leader_contact: Option<Duration>,
     out: &mut BytesMut,
 ) -> FrameBuilder {
-    let frame = start_reply(id, READ_RESULT, out);
+    let frame = start_reply(id, TAG_READ_RESULT, out);
     put_read_header(read_index, log_time, since_leader_contact, out);
     frame
 }
@@ -301,7 +301,7 @@ pub fn start_read_reply(
 #[derive(Debug)]
 pub struct ReadPartBuilder {
     frame: FrameBuilder,
-    outcome_offset: usize,
+    tag_offset: usize,
 }
 
 /// Starts the frame for one part of a read result, like [`start_write_reply`].
@@ -312,10 +312,10 @@ pub fn start_read_part(
     since_leader_contact: Option<Duration>,
     out: &mut BytesMut,
 ) -> ReadPartBuilder {
-    let frame = start_reply(id, READ_PART, out);
-    let outcome_offset = out.len() - 1;
+    let frame = start_reply(id, TAG_READ_PART, out);
+    let tag_offset = out.len() - 1;
     put_read_header(read_index, log_time, since_leader_contact, out);
-    ReadPartBuilder { frame, outcome_offset }
+    ReadPartBuilder { frame, tag_offset }
 }
 
 impl ReadPartBuilder {
@@ -325,7 +325,7 @@ impl ReadPartBuilder {
     ///
     /// If the response is too large for a frame.
     pub fn finish(self, is_last: bool, out: &mut BytesMut) {
-        out[self.outcome_offset] = if is_last { READ_RESULT } else { READ_PART };
+        out[self.tag_offset] = if is_last { TAG_READ_RESULT } else { TAG_READ_PART };
         self.frame.finish(out);
     }
 }
@@ -354,7 +354,7 @@ pub struct EventsReplyBuilder {
 /// Starts a [`ReplyBody::Events`] frame. The caller appends the events to `out` and then finishes
 /// the frame.
 pub fn start_events_reply(id: u64, out: &mut BytesMut) -> EventsReplyBuilder {
-    let frame = start_reply(id, EVENTS, out);
+    let frame = start_reply(id, TAG_EVENTS, out);
     let through_offset = out.len();
     out.put_u64_le(0);
     EventsReplyBuilder { frame, through_offset }
@@ -381,7 +381,7 @@ pub fn encode_rejection(
     text: &str,
     out: &mut BytesMut,
 ) {
-    let frame = start_reply(id, REJECTED, out);
+    let frame = start_reply(id, TAG_REJECTED, out);
     out.put_u16_le(code as u16);
     fields::put_optional_node_id(leader.map(|leader| leader.id), out);
     out.put_u64_le(leader.map_or(0, |leader| leader.term.0));
@@ -391,10 +391,10 @@ pub fn encode_rejection(
 }
 
 #[inline]
-fn start_reply(id: u64, outcome: u8, out: &mut BytesMut) -> FrameBuilder {
+fn start_reply(id: u64, tag: u8, out: &mut BytesMut) -> FrameBuilder {
     let frame = FrameBuilder::start(FrameKind::Reply, out);
     out.put_u64_le(id);
-    out.put_u8(outcome);
+    out.put_u8(tag);
     frame
 }
 
@@ -403,11 +403,11 @@ pub(super) fn decode(frame: &Frame) -> Result<Reply, DecodeError> {
     let mut reader = frame.body_reader();
     let id = reader.u64("request id")?;
     let body = match reader.u8("outcome")? {
-        WRITE_RESULT => ReplyBody::Done {
+        TAG_WRITE_RESULT => ReplyBody::Done {
             at: fields::read_log_id(&mut reader, ["entry term", "entry index"])?,
             answer: frame.take_remaining(&mut reader),
         },
-        READ_RESULT => ReplyBody::Answer {
+        TAG_READ_RESULT => ReplyBody::Answer {
             read_index: fields::read_index(&mut reader, "read index")?,
             log_time: fields::read_log_time(&mut reader, "log time")?,
             heard_ago: fields::read_optional_duration(
@@ -416,21 +416,21 @@ pub(super) fn decode(frame: &Frame) -> Result<Reply, DecodeError> {
             )?,
             answer: frame.take_remaining(&mut reader),
         },
-        REJECTED => read_rejection(&mut reader)?,
-        UNKNOWN_OUTCOME => ReplyBody::Unknown { text: fields::read_text(&mut reader, "text")? },
-        STATUS => ReplyBody::Status(Box::new(status::decode(&mut reader)?)),
-        TRANSFERRED => ReplyBody::Transferred {
+        TAG_REJECTED => read_rejection(&mut reader)?,
+        TAG_UNKNOWN_OUTCOME => ReplyBody::Unknown { text: fields::read_text(&mut reader, "text")? },
+        TAG_STATUS => ReplyBody::Status(Box::new(status::decode(&mut reader)?)),
+        TAG_TRANSFERRED => ReplyBody::Transferred {
             leader: fields::read_node_id(&mut reader, "leader")?,
             term: fields::read_term(&mut reader, "leader term")?,
         },
-        PONG => ReplyBody::Pong,
-        SNAPSHOTS => ReplyBody::Snapshots(read_snapshots(&mut reader)?),
-        SNAPSHOT_CHUNK => ReplyBody::Piece(frame.take_remaining(&mut reader)),
-        MEMBERS => {
+        TAG_PONG => ReplyBody::Pong,
+        TAG_SNAPSHOTS => ReplyBody::Snapshots(read_snapshots(&mut reader)?),
+        TAG_SNAPSHOT_CHUNK => ReplyBody::Piece(frame.take_remaining(&mut reader)),
+        TAG_MEMBERS => {
             ReplyBody::Members { index: fields::read_index(&mut reader, "configuration index")? }
         }
-        LOG => ReplyBody::Log(log_page::read_page(frame, &mut reader)?),
-        READ_PART => ReplyBody::Part {
+        TAG_LOG => ReplyBody::Log(log_page::read_page(frame, &mut reader)?),
+        TAG_READ_PART => ReplyBody::Part {
             read_index: fields::read_index(&mut reader, "read index")?,
             log_time: fields::read_log_time(&mut reader, "log time")?,
             heard_ago: fields::read_optional_duration(
@@ -439,11 +439,11 @@ pub(super) fn decode(frame: &Frame) -> Result<Reply, DecodeError> {
             )?,
             answer: frame.take_remaining(&mut reader),
         },
-        EVENTS => ReplyBody::Events {
+        TAG_EVENTS => ReplyBody::Events {
             through: fields::read_index(&mut reader, "last index")?,
             events: frame.take_remaining(&mut reader),
         },
-        COMPACTED => ReplyBody::Gone { first: fields::read_index(&mut reader, "first index")? },
+        TAG_COMPACTED => ReplyBody::Gone { first: fields::read_index(&mut reader, "first index")? },
         other => return Err(reader.invalid("outcome", 1, u64::from(other))),
     };
     reader.finish()?;

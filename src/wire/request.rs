@@ -7,18 +7,18 @@ use super::log_page::{self, LogRequest};
 use super::{Frame, FrameBuilder, FrameKind, fields, snapshot};
 
 // Wire tags of the `RequestBody` variants.
-const WRITE: u8 = 1;
-const READ: u8 = 2;
-const STATUS: u8 = 3;
-const TRANSFER: u8 = 4;
-const PING: u8 = 5;
-const TAKE_SNAPSHOT: u8 = 6;
-const SNAPSHOTS: u8 = 7;
-const SNAPSHOT_CHUNK: u8 = 8;
-const CHANGE_MEMBERS: u8 = 9;
-const LOG: u8 = 10;
-const SCAN: u8 = 11;
-const WATCH: u8 = 12;
+const TAG_WRITE: u8 = 1;
+const TAG_READ: u8 = 2;
+const TAG_STATUS: u8 = 3;
+const TAG_TRANSFER: u8 = 4;
+const TAG_PING: u8 = 5;
+const TAG_TAKE_SNAPSHOT: u8 = 6;
+const TAG_SNAPSHOTS: u8 = 7;
+const TAG_SNAPSHOT_CHUNK: u8 = 8;
+const TAG_CHANGE_MEMBERS: u8 = 9;
+const TAG_LOG: u8 = 10;
+const TAG_SCAN: u8 = 11;
+const TAG_WATCH: u8 = 12;
 
 /// A client request. A connection can have many pending requests, and each reply is sent as soon as
 /// it is ready.
@@ -129,42 +129,42 @@ impl Request {
             RequestBody::Read { consistency, query } => {
                 encode_read(id, timeout_ms, *consistency, query, out);
             }
-            RequestBody::Status => start_request(id, timeout_ms, STATUS, out).finish(out),
+            RequestBody::Status => start_request(id, timeout_ms, TAG_STATUS, out).finish(out),
             RequestBody::Transfer(target) => {
-                let frame = start_request(id, timeout_ms, TRANSFER, out);
+                let frame = start_request(id, timeout_ms, TAG_TRANSFER, out);
                 fields::put_optional_node_id(*target, out);
                 frame.finish(out);
             }
-            RequestBody::Ping => start_request(id, timeout_ms, PING, out).finish(out),
+            RequestBody::Ping => start_request(id, timeout_ms, TAG_PING, out).finish(out),
             RequestBody::TakeSnapshot => {
-                start_request(id, timeout_ms, TAKE_SNAPSHOT, out).finish(out)
+                start_request(id, timeout_ms, TAG_TAKE_SNAPSHOT, out).finish(out)
             }
-            RequestBody::Snapshots => start_request(id, timeout_ms, SNAPSHOTS, out).finish(out),
+            RequestBody::Snapshots => start_request(id, timeout_ms, TAG_SNAPSHOTS, out).finish(out),
             RequestBody::SnapshotPiece { snapshot, offset } => {
-                let frame = start_request(id, timeout_ms, SNAPSHOT_CHUNK, out);
+                let frame = start_request(id, timeout_ms, TAG_SNAPSHOT_CHUNK, out);
                 snapshot.encode(out);
                 out.put_u64_le(*offset);
                 frame.finish(out);
             }
             RequestBody::ChangeMembers { expected, members } => {
-                let frame = start_request(id, timeout_ms, CHANGE_MEMBERS, out);
+                let frame = start_request(id, timeout_ms, TAG_CHANGE_MEMBERS, out);
                 out.put_u64_le(expected.0);
                 members.encode(out);
                 frame.finish(out);
             }
             RequestBody::Log(request) => {
-                let frame = start_request(id, timeout_ms, LOG, out);
+                let frame = start_request(id, timeout_ms, TAG_LOG, out);
                 log_page::put_request(request, out);
                 frame.finish(out);
             }
             RequestBody::Scan { consistency, query } => {
-                let frame = start_request(id, timeout_ms, SCAN, out);
+                let frame = start_request(id, timeout_ms, TAG_SCAN, out);
                 out.put_u8(*consistency as u8);
                 out.put_slice(query);
                 frame.finish(out);
             }
             RequestBody::Watch { from, keys } => {
-                let frame = start_request(id, timeout_ms, WATCH, out);
+                let frame = start_request(id, timeout_ms, TAG_WATCH, out);
                 out.put_u64_le(from.map_or(0, |from| from.0));
                 out.put_slice(keys);
                 frame.finish(out);
@@ -179,7 +179,7 @@ impl Request {
 ///
 /// If the command is too long for a frame.
 pub fn encode_write(id: u64, timeout_ms: u32, command: &[u8], out: &mut BytesMut) {
-    let frame = start_request(id, timeout_ms, WRITE, out);
+    let frame = start_request(id, timeout_ms, TAG_WRITE, out);
     out.put_slice(command);
     frame.finish(out);
 }
@@ -196,17 +196,17 @@ pub fn encode_read(
     query: &[u8],
     out: &mut BytesMut,
 ) {
-    let frame = start_request(id, timeout_ms, READ, out);
+    let frame = start_request(id, timeout_ms, TAG_READ, out);
     out.put_u8(consistency as u8);
     out.put_slice(query);
     frame.finish(out);
 }
 
-fn start_request(id: u64, timeout_ms: u32, operation: u8, out: &mut BytesMut) -> FrameBuilder {
+fn start_request(id: u64, timeout_ms: u32, tag: u8, out: &mut BytesMut) -> FrameBuilder {
     let frame = FrameBuilder::start(FrameKind::Request, out);
     out.put_u64_le(id);
     out.put_u32_le(timeout_ms);
-    out.put_u8(operation);
+    out.put_u8(tag);
     frame
 }
 
@@ -217,31 +217,33 @@ pub(super) fn decode(frame: &Frame) -> Result<Request, DecodeError> {
     let id = reader.u64("request id")?;
     let timeout_ms = reader.u32("timeout")?;
     let body = match reader.u8("operation")? {
-        WRITE => RequestBody::Write(frame.take_remaining(&mut reader)),
-        READ => RequestBody::Read {
+        TAG_WRITE => RequestBody::Write(frame.take_remaining(&mut reader)),
+        TAG_READ => RequestBody::Read {
             consistency: read_consistency(&mut reader)?,
             query: frame.take_remaining(&mut reader),
         },
-        STATUS => RequestBody::Status,
-        TRANSFER => RequestBody::Transfer(fields::read_optional_node_id(&mut reader, "target")?),
-        PING => RequestBody::Ping,
-        TAKE_SNAPSHOT => RequestBody::TakeSnapshot,
-        SNAPSHOTS => RequestBody::Snapshots,
-        SNAPSHOT_CHUNK => {
+        TAG_STATUS => RequestBody::Status,
+        TAG_TRANSFER => {
+            RequestBody::Transfer(fields::read_optional_node_id(&mut reader, "target")?)
+        }
+        TAG_PING => RequestBody::Ping,
+        TAG_TAKE_SNAPSHOT => RequestBody::TakeSnapshot,
+        TAG_SNAPSHOTS => RequestBody::Snapshots,
+        TAG_SNAPSHOT_CHUNK => {
             let snapshot = SnapshotId::decode(&mut reader)?;
             let offset = snapshot::read_offset(snapshot.bytes, 1, &mut reader)?;
             RequestBody::SnapshotPiece { snapshot, offset }
         }
-        CHANGE_MEMBERS => RequestBody::ChangeMembers {
+        TAG_CHANGE_MEMBERS => RequestBody::ChangeMembers {
             expected: fields::read_index(&mut reader, "expected index")?,
             members: Configuration::decode(&mut reader)?,
         },
-        LOG => RequestBody::Log(log_page::read_request(&mut reader)?),
-        SCAN => RequestBody::Scan {
+        TAG_LOG => RequestBody::Log(log_page::read_request(&mut reader)?),
+        TAG_SCAN => RequestBody::Scan {
             consistency: read_consistency(&mut reader)?,
             query: frame.take_remaining(&mut reader),
         },
-        WATCH => {
+        TAG_WATCH => {
             let from = fields::read_index(&mut reader, "first index")?;
             let from = (from > Index::ZERO).then_some(from);
             RequestBody::Watch { from, keys: frame.take_remaining(&mut reader) }

@@ -57,12 +57,12 @@ pub(super) fn read_chunk_reply(
     reader: &mut ByteReader<'_>,
 ) -> Result<InstallSnapshotReply, DecodeError> {
     let snapshot = read_snapshot_id(term, reader)?;
-    let receipt = match reader.u8("receipt")? {
+    let progress = match reader.u8("receipt")? {
         PROGRESS_PARTIAL => SnapshotProgress::Has(read_offset(snapshot.bytes, 0, reader)?),
         PROGRESS_DONE => SnapshotProgress::Done,
         other => return Err(reader.invalid("receipt", 1, u64::from(other))),
     };
-    Ok(InstallSnapshotReply { snapshot, receipt })
+    Ok(InstallSnapshotReply { snapshot, receipt: progress })
 }
 
 /// Reads a snapshot id, and checks that the term of its last entry doesn't exceed `sender_term`.

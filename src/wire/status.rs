@@ -206,7 +206,7 @@ pub struct HealthReason {
 
 /// Appends the fields of `status` to `out`, truncating lists that exceed their limits.
 pub(super) fn encode(status: &StatusReply, out: &mut BytesMut) {
-    put_identity(status, out);
+    put_identity_and_role(status, out);
     put_log_fields(status, out);
     put_storage_and_state(status, out);
     out.put_u64_le(status.configuration_index.0);
@@ -233,7 +233,7 @@ fn put_list_len<'a, T>(list: &'a [T], max_len: u32, out: &mut BytesMut) -> &'a [
     items
 }
 
-fn put_identity(status: &StatusReply, out: &mut BytesMut) {
+fn put_identity_and_role(status: &StatusReply, out: &mut BytesMut) {
     fields::put_member(status.node, out);
     fields::put_short_text(&status.label, out);
     fields::put_short_text(&status.address, out);

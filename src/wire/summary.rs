@@ -213,12 +213,12 @@ impl MessageSummary {
                 snapshot,
                 receipt: SnapshotProgress::Done,
             }) => self.text("snapshot", snapshot.last).outcome("done"),
-            MessageBody::ReadIndex(read_id) => self.number("id", read_id.number),
-            MessageBody::ReadIndexReply { question: read_id, confirmed: Some((commit, _)) } => {
-                self.number("id", read_id.number).outcome("confirmed").number("commit", commit.0)
+            MessageBody::ReadIndex(request_id) => self.number("id", request_id.number),
+            MessageBody::ReadIndexReply { question: request_id, confirmed: Some((commit, _)) } => {
+                self.number("id", request_id.number).outcome("confirmed").number("commit", commit.0)
             }
-            MessageBody::ReadIndexReply { question: read_id, confirmed: None } => {
-                self.number("id", read_id.number).outcome("unconfirmed")
+            MessageBody::ReadIndexReply { question: request_id, confirmed: None } => {
+                self.number("id", request_id.number).outcome("unconfirmed")
             }
         }
     }

@@ -18,7 +18,7 @@ use raft_wire::{
 use rustix::process::{Signal, getpid, kill_process};
 
 /// The timeout for every operation in this test.
-const MAX_WAIT: Duration = Duration::from_secs(20);
+const IO_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct RawClient {
     stream: TcpStream,
@@ -29,12 +29,12 @@ struct RawClient {
 impl RawClient {
     fn connect(address: SocketAddr) -> (RawClient, HelloReply) {
         let stream = TcpStream::connect(address).expect("failed to connect");
-        stream.set_read_timeout(Some(MAX_WAIT)).expect("failed to set the timeout");
-        stream.set_write_timeout(Some(MAX_WAIT)).expect("failed to set the timeout");
+        stream.set_read_timeout(Some(IO_TIMEOUT)).expect("failed to set the timeout");
+        stream.set_write_timeout(Some(IO_TIMEOUT)).expect("failed to set the timeout");
         let reader = FrameReader::outbound(ConnectionKind::Client);
         let mut client = RawClient { stream, reader, last_request_id: 0 };
         let mut bytes = BytesMut::new();
-        hello().encode(&mut bytes);
+        client_hello().encode(&mut bytes);
         client.stream.write_all(&bytes).expect("failed to send the hello");
         let hello_reply = loop {
             if let Some(hello_reply) =
@@ -75,7 +75,7 @@ impl RawClient {
     }
 }
 
-fn hello() -> Hello {
+fn client_hello() -> Hello {
     Hello {
         party: PeerInfo {
             protocol: PROTOCOL_VERSIONS,
@@ -119,7 +119,7 @@ fn put_until_acked(client: &mut RawClient, key: &str, value: &[u8]) {
         match client.receive().body {
             ReplyBody::Done { .. } => return,
             ReplyBody::Refused { code, .. } if code.retry_safe() => {
-                assert!(started_at.elapsed() < MAX_WAIT, "still rejected: {}", code.name());
+                assert!(started_at.elapsed() < IO_TIMEOUT, "still rejected: {}", code.name());
                 thread::sleep(Duration::from_millis(5)); // polls
             }
             other => panic!("{other:?}"),
@@ -138,9 +138,9 @@ fn wait_until_closed(stream: &mut TcpStream) {
 
 #[test]
 fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
-    let (address, node) = lone_node::start();
-    let (mut client, response) = RawClient::connect(address);
-    assert!(matches!(response.verdict, HelloResult::Accepted { .. }));
+    let (address, node_thread) = lone_node::start();
+    let (mut client, hello_reply) = RawClient::connect(address);
+    assert!(matches!(hello_reply.verdict, HelloResult::Accepted { .. }));
     let value = vec![b'x'; 100 << 10];
     put_until_acked(&mut client, "k", &value);
 
@@ -156,21 +156,24 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
 
     // A silent connection is closed after a timeout, and one that speaks another protocol
     // immediately.
-    let mut silent = TcpStream::connect(address).expect("failed to connect");
-    silent.set_read_timeout(Some(MAX_WAIT)).expect("failed to set the timeout");
+    let mut silent_client = TcpStream::connect(address).expect("failed to connect");
+    silent_client.set_read_timeout(Some(IO_TIMEOUT)).expect("failed to set the timeout");
     let mut http_client = TcpStream::connect(address).expect("failed to connect");
-    http_client.set_read_timeout(Some(MAX_WAIT)).expect("failed to set the timeout");
+    http_client.set_read_timeout(Some(IO_TIMEOUT)).expect("failed to set the timeout");
     http_client.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("failed to send the request");
     wait_until_closed(&mut http_client);
-    wait_until_closed(&mut silent);
+    wait_until_closed(&mut silent_client);
 
     // The node notices a client that disconnects right after a request, even if one event reports
     // both.
     for _ in 0..20 {
-        let (mut short_lived, _) = RawClient::connect(address);
-        short_lived.send(RequestBody::Ping);
-        short_lived.stream.shutdown(Shutdown::Write).expect("failed to shut down the socket");
-        wait_until_closed(&mut short_lived.stream);
+        let (mut short_lived_client, _) = RawClient::connect(address);
+        short_lived_client.send(RequestBody::Ping);
+        short_lived_client
+            .stream
+            .shutdown(Shutdown::Write)
+            .expect("failed to shut down the socket");
+        wait_until_closed(&mut short_lived_client.stream);
     }
 
     // A client beyond `MaxConnections` can request the node's status, but can neither write nor
@@ -186,9 +189,9 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
         wait_until_closed(&mut excess_client.stream);
     }
     let (mut excess_client, _) = RawClient::connect(address);
-    for (mut other, _) in other_clients {
-        other.stream.shutdown(Shutdown::Write).expect("failed to shut down the socket");
-        wait_until_closed(&mut other.stream);
+    for (mut other_client, _) in other_clients {
+        other_client.stream.shutdown(Shutdown::Write).expect("failed to shut down the socket");
+        wait_until_closed(&mut other_client.stream);
     }
     excess_client.send(get("k"));
     assert!(matches!(excess_client.receive().body, ReplyBody::Answer { .. }));
@@ -196,15 +199,15 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
     // The number of such excess clients is limited too, and the rejection code reports that.
     let connections: Vec<(RawClient, HelloReply)> =
         (0..20).map(|_| RawClient::connect(address)).collect();
-    let rejected = connections.iter().filter(|(_, response)| {
-        matches!(&response.verdict, HelloResult::Refused { code, .. } if *code == HelloRejection::TOO_MANY)
+    let rejected = connections.iter().filter(|(_, hello_reply)| {
+        matches!(&hello_reply.verdict, HelloResult::Refused { code, .. } if *code == HelloRejection::TOO_MANY)
     });
     assert_eq!(rejected.count(), 3, "1 regular client and 16 excess clients are admitted");
 
     client.send(RequestBody::Ping);
     assert_eq!(client.receive().body, ReplyBody::Pong);
     kill_process(getpid(), Signal::TERM).expect("failed to send SIGTERM");
-    let exit = node.join().expect("the node panicked");
-    assert!(matches!(exit, ExitReason::Clean), "{exit}");
+    let exit_reason = node_thread.join().expect("the node panicked");
+    assert!(matches!(exit_reason, ExitReason::Clean), "{exit_reason}");
     wait_until_closed(&mut client.stream);
 }

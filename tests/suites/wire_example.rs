@@ -42,6 +42,8 @@ fn example_reply_contains_key_version() {
     let DecodedFrame::Reply(reply) = decode_example("reply done", TrafficKind::Replies) else {
         panic!("not a reply");
     };
-    let ReplyBody::Done { answer, .. } = reply.body else { panic!("not a write acknowledgement") };
-    assert_eq!(Response::decode(&answer), Ok(Response::Put { version: 3 }));
+    let ReplyBody::Done { answer: response, .. } = reply.body else {
+        panic!("not a write acknowledgement")
+    };
+    assert_eq!(Response::decode(&response), Ok(Response::Put { version: 3 }));
 }

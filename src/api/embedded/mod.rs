@@ -113,12 +113,12 @@ pub struct Node<M> {
     /// this end closes. Writing a byte only wakes the loop.
     control_socket: UnixStream,
     /// Each request is a channel on which the event loop sends the metrics.
-    metrics_requests: Sender<Sender<String>>,
+    metrics_tx: Sender<Sender<String>>,
     id: NodeId,
     thread: JoinHandle<()>,
     exit_latch: Arc<ExitLatch>,
     /// The options and credentials for the node's clients.
-    setup: raft_client::ClientSetup,
+    client_setup: raft_client::ClientSetup,
     machine: PhantomData<fn() -> M>,
 }
 
@@ -157,16 +157,17 @@ impl<M> Node<M> {
                 .map_err(|error| config_error(error.to_string()))?,
         };
         let auth = auth.cluster_id(loaded_config.config.cluster.cluster_id);
-        let setup = raft_client::Options::from_config(&loaded_config.config).with_auth(&auth);
+        let client_setup =
+            raft_client::Options::from_config(&loaded_config.config).with_auth(&auth);
 
         let system_error = |error| ExitReason::System { resource: "to start a node", error };
         let (control_socket, control_receiver) = UnixStream::pair().map_err(system_error)?;
         let (listening_tx, listening_rx) = channel();
-        let (metrics_requests, metrics_receiver) = channel();
-        let signals = Signals::embedded(control_receiver, hooks, metrics_receiver);
+        let (metrics_tx, metrics_rx) = channel();
+        let signals = Signals::embedded(control_receiver, hooks, metrics_rx);
         let id = local_node.id;
         let run = move || {
-            let start = StartOptions {
+            let start_options = StartOptions {
                 bootstrap_mode: if join {
                     BootstrapMode::Join(None)
                 } else {
@@ -180,17 +181,17 @@ impl<M> Node<M> {
                 ..StartOptions::new(machine, loaded_config, local_node.id, config_path, overrides)
             };
             let source = EventSource::Node { id: local_node.id, label: local_node.label };
-            run_event_loop(start, source, signals)
+            run_event_loop(start_options, source, signals)
         };
         let exit_latch = Arc::new(ExitLatch::default());
         let thread = spawn_event_loop(run, Arc::clone(&exit_latch)).map_err(system_error)?;
         let node = Node {
             control_socket,
-            metrics_requests,
+            metrics_tx,
             id,
             thread,
             exit_latch,
-            setup,
+            client_setup,
             machine: PhantomData,
         };
         if listening_rx.recv().is_ok() {
@@ -207,7 +208,7 @@ impl<M> Node<M> {
     /// commands.
     #[must_use]
     pub fn client(&self) -> Client {
-        Client::from_setup(self.setup.clone())
+        Client::from_setup(self.client_setup.clone())
     }
 
     /// Creates an async cluster client. It starts at this node, and moves to the leader when it
@@ -219,7 +220,7 @@ impl<M> Node<M> {
     #[cfg(feature = "tokio")]
     #[must_use]
     pub fn async_client(&self) -> raft_client::AsyncClient {
-        raft_client::AsyncClient::with_preferred_node(self.setup.clone(), Some(self.id))
+        raft_client::AsyncClient::with_preferred_node(self.client_setup.clone(), Some(self.id))
     }
 
     /// The id of this node.
@@ -236,7 +237,7 @@ impl<M> Node<M> {
     #[must_use]
     pub fn metrics(&self) -> Option<String> {
         let (response_tx, response_rx) = channel();
-        self.metrics_requests.send(response_tx).ok()?;
+        self.metrics_tx.send(response_tx).ok()?;
         // If the socket is full or closed, the event loop is awake anyway.
         let _ = (&self.control_socket).write(&[0]);
         response_rx.recv().ok()
@@ -290,14 +291,18 @@ fn spawn_event_loop(
 }
 
 /// Runs a node on this thread until it stops, and records its events.
-fn run_event_loop(start: StartOptions, source: EventSource, signals: Signals) -> ExitReason {
-    let recorder = start.recorder.clone();
+fn run_event_loop(
+    start_options: StartOptions,
+    source: EventSource,
+    signals: Signals,
+) -> ExitReason {
+    let recorder = start_options.recorder.clone();
     // From now on, a logger wrapped by `recording_logger` forwards this thread's events to this
     // node's event files.
     RECORDER.with(|slot| {
         slot.get_or_init(|| recorder.logger(source));
     });
-    let exit = raft_server::run_with_signals(start, signals);
+    let exit = raft_server::run_with_signals(start_options, signals);
     let level = if matches!(exit, ExitReason::Clean) { Level::Info } else { Level::Error };
     log::log!(target: log_target::EMBEDDED, level, code = exit.code(), reason:% = exit; "stopped");
     recorder.finish();

@@ -11,9 +11,9 @@ use super::state::{ArchiverState, AuditResult, AuditStatus};
 use crate::catalog::MAX_CLOCK_SKEW;
 use crate::{ArchiveError, ArchiveTarget, Catalog, FileName};
 
-/// The audit interval is `min(ROUNDS_PER_AUDIT * log shipping interval, MAX_INTERVAL)`.
+/// The audit interval is `min(ROUNDS_PER_AUDIT * log shipping interval, MAX_AUDIT_INTERVAL)`.
 const ROUNDS_PER_AUDIT: u32 = 20;
-const MAX_INTERVAL: Duration = Duration::from_secs(20);
+const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The poll interval while the archiver is still looking for the end of the archive.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -28,16 +28,16 @@ struct AuditListing {
 
 /// Runs one audit and repairs any loss. Returns the delay until the next call.
 pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
-    let (target, before) = archiver.current_timeline();
-    let Some(last_file) = before.last_file else { return Ok(STARTUP_POLL_INTERVAL) };
+    let (target, state_before) = archiver.current_timeline();
+    let Some(last_file) = state_before.last_file else { return Ok(STARTUP_POLL_INTERVAL) };
     let listing = list_with_retry(archiver, &target, &last_file)?;
-    let files_lost = listing.has_lost_files(&archiver.state(), &before);
-    if files_lost {
+    let has_lost_files = listing.has_lost_files(&archiver.state(), &state_before);
+    if has_lost_files {
         let after = listing.last_contiguous.map(|file| file.last.index);
         archiver.io.emit_event(ArchiverEvent::Missing { after });
-        archiver.lock().needs_tail_refresh = true;
+        archiver.lock_state().needs_tail_refresh = true;
     }
-    match listing.audit.full_backup.filter(|_| files_lost) {
+    match listing.audit.full_backup.filter(|_| has_lost_files) {
         None => record_audit(archiver, &target, listing.audit),
         Some(backup) => {
             record_audit(
@@ -53,7 +53,7 @@ pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
             }
         }
     }
-    let interval = MAX_INTERVAL.min(ROUNDS_PER_AUDIT * archiver.config.interval);
+    let interval = MAX_AUDIT_INTERVAL.min(ROUNDS_PER_AUDIT * archiver.config.shipping_interval);
     let elapsed = archiver.io.now().since(listing.audit.started_at);
     Ok(interval.saturating_sub(elapsed))
 }
@@ -86,7 +86,7 @@ fn list_with_retry(
     last_file: &FileName,
 ) -> Result<AuditListing, ArchiveError> {
     if archiver.archive.list_timelines()?.iter().any(|other| other.timeline() > target.timeline()) {
-        archiver.lock().needs_tail_refresh = true;
+        archiver.lock_state().needs_tail_refresh = true;
         return Err(ArchiveError::Transient("another archiver has started a new timeline"));
     }
     let listing = list_once(archiver, target, last_file)?;
@@ -130,18 +130,18 @@ fn list_once(
 }
 
 impl AuditListing {
-    /// Whether files are missing that no archiver skipped or discarded. `before` is the state
-    /// before the listing, and `after` also reflects what was discarded during it.
-    fn has_lost_files(&self, after: &ArchiverState, before: &ArchiverState) -> bool {
+    /// Whether files are missing that no archiver skipped or discarded. `state_before` is the state
+    /// before the listing, and `state_after` also reflects what was discarded during it.
+    fn has_lost_files(&self, state_after: &ArchiverState, state_before: &ArchiverState) -> bool {
         let Some((backup, last_contiguous)) = self.audit.full_backup.zip(self.last_contiguous)
         else {
-            return before.audit.is_some_and(|audit| audit.full_backup.is_some());
+            return state_before.audit.is_some_and(|audit| audit.full_backup.is_some());
         };
         let has_gap =
             self.catalog.gaps.iter().any(|gap| gap.last.index > last_contiguous.last.index);
-        let was_complete =
-            before.usable_backup().is_some() && before.min_backup_index == after.min_backup_index;
-        let should_be_complete = was_complete || backup.last.index >= after.min_backup_index;
+        let was_complete = state_before.usable_backup().is_some()
+            && state_before.min_backup_index == state_after.min_backup_index;
+        let should_be_complete = was_complete || backup.last.index >= state_after.min_backup_index;
         should_be_complete && self.audit.status != AuditStatus::Complete && !has_gap
     }
 }
@@ -165,8 +165,9 @@ fn repair_holes(
             .map_or((last_file.last.index, last_file.timestamp), |log| (log.after, log.timestamp));
         while last_contiguous.last.index < last {
             // The leader's log must match the files on both sides of the hole.
-            copier.source.find_last_entry(last_file)?.fingerprint()?;
-            if copier.source.find_last_entry(&last_contiguous)?.fingerprint()?.is_none() {
+            copier.source.find_last_entry(last_file)?.ensure_not_rolled_back()?;
+            if copier.source.find_last_entry(&last_contiguous)?.ensure_not_rolled_back()?.is_none()
+            {
                 archiver.update_state(target, |state| state.require_backup_from(last));
                 return Ok(());
             }

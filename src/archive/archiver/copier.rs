@@ -23,15 +23,15 @@ impl LogCopier<'_> {
         let LogHead { last, timestamp, .. } = self.source.head;
         let mut total_bytes = 0;
         loop {
-            let (name, bytes) = self.copy_one_file(last_file, last.index, timestamp)?;
-            self.archiver.lock().record_stored_file(name, bytes);
+            let (name, file_bytes) = self.copy_one_file(last_file, last.index, timestamp)?;
+            self.archiver.lock_state().record_stored_file(name, file_bytes);
             last_file = name;
-            total_bytes += bytes;
+            total_bytes += file_bytes;
             if last_file.last == last {
                 return Ok(total_bytes);
             }
             // The nodes may have been rolled back during a slow upload.
-            self.source.find_head_entry()?.fingerprint()?;
+            self.source.find_head_entry()?.ensure_not_rolled_back()?;
         }
     }
 
@@ -42,17 +42,17 @@ impl LogCopier<'_> {
         last_file: FileName,
         fingerprint: Option<EntryFingerprint>,
     ) -> Result<usize, ArchiveError> {
-        let (name, bytes) =
+        let (name, file_bytes) =
             self.store_log_file(last_file, None, self.source.head.timestamp, fingerprint)?;
-        self.archiver.lock().record_stored_file(name, bytes);
-        Ok(bytes)
+        self.archiver.lock_state().record_stored_file(name, file_bytes);
+        Ok(file_bytes)
     }
 
     /// Stores a gap marker so that the archive continues at the log head, because it is new or
     /// can't get the earlier entries.
     pub(super) fn skip_to_head(&mut self, last_file: Option<FileName>) -> Result<(), ArchiveError> {
         let LogHead { last, timestamp, .. } = self.source.head;
-        let tag = FileTag::standalone(self.source.find_head_entry()?.fingerprint()?);
+        let tag = FileTag::standalone(self.source.find_head_entry()?.ensure_not_rolled_back()?);
         let after = last_file.map_or(Index::ZERO, |last_file| last_file.last.index);
         let gap = self.archiver.file_name(FileKind::Gap, after, last, timestamp, tag);
         self.archiver.store_file(&self.target, &gap, |_| Ok(()))?;
@@ -64,7 +64,7 @@ impl LogCopier<'_> {
                 from,
             });
         }
-        let mut state = self.archiver.lock();
+        let mut state = self.archiver.lock_state();
         state.last_file = Some(gap);
         state.require_backup_from(last.index);
         Ok(())
@@ -78,7 +78,7 @@ impl LogCopier<'_> {
         last: Index,
         reference_time: DualTimestamp,
     ) -> Result<(FileName, usize), ArchiveError> {
-        let entries = self.source.fetch(previous.last, last)?;
+        let entries = self.source.fetch_entries(previous.last, last)?;
         let entry = entries.entry(entries.last().index).expect("a batch has its last entry");
         let fingerprint = EntryFingerprint::from_entry(entry);
         let is_latest = entry.id() == self.source.head.last;
@@ -105,7 +105,8 @@ impl LogCopier<'_> {
             (after.next()..=last.index).contains(&checkpoint.index).then_some(checkpoint);
         let full_backup = self.archiver.state().audit.and_then(|audit| audit.full_backup);
         let content =
-            LogFile { name, previous: Some(previous), full_backup, checkpoint, entries }.encode();
+            LogFile { name, previous_file: Some(previous), full_backup, checkpoint, entries }
+                .encode();
         self.archiver.store_file(&self.target, &name, |write| write(&content))?;
         Ok((name, content.len()))
     }

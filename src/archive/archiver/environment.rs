@@ -95,7 +95,7 @@ pub enum ArchiverEvent {
     },
     /// The nodes no longer have the archived entry `lost`, so a new timeline starts.
     RolledBack {
-        lost: Index,
+        lost_index: Index,
         timeline: u32,
     },
 }

@@ -17,11 +17,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// No full backup starts while log shipping lags by more than this, since the cluster or the target
 /// is then failing.
-const MAX_LAG: Duration = Duration::from_secs(30);
+const MAX_SHIPPING_LAG: Duration = Duration::from_secs(30);
 
 /// A full backup is taken early when the entries since the last one exceed both of these limits.
 /// That bounds the replay time of a restore.
-const MIN_LOG_BYTES: u64 = 1 << 30;
+const EARLY_BACKUP_LOG_BYTES: u64 = 1 << 30;
 const LOG_TO_BACKUP_RATIO: u64 = 4;
 
 /// A full backup is also taken after this many log files, since each audit lists them all.
@@ -42,7 +42,7 @@ impl FullBackupScheduler {
     /// Stores a full backup if one is due. Returns the delay until the next call.
     pub(super) fn store_if_due(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
         let state = archiver.state();
-        let max_lag = MAX_LAG + archiver.config.interval;
+        let max_lag = MAX_SHIPPING_LAG + archiver.config.shipping_interval;
         if state
             .complete_at
             .is_none_or(|(complete_at, _)| archiver.io.now().since(complete_at) > max_lag)
@@ -61,7 +61,7 @@ impl FullBackupScheduler {
                 .bytes;
         }
         self.failing_since = None;
-        archiver.lock().backups_failing = false;
+        archiver.lock_state().are_backups_failing = false;
         Ok(CHECK_INTERVAL)
     }
 
@@ -73,7 +73,7 @@ impl FullBackupScheduler {
         if now.since(since) < archiver.config.full_backup_interval.min(MAX_FAILING_TIME) {
             return;
         }
-        archiver.lock().backups_failing = true;
+        archiver.lock_state().are_backups_failing = true;
         let (target, state) = archiver.current_timeline();
         let unmarked_audit = state.audit.filter(|audit| !audit.is_marked_overdue);
         if let Some(backup) = unmarked_audit.and_then(|audit| audit.full_backup) {
@@ -93,7 +93,8 @@ impl FullBackupScheduler {
         };
         // The wall clock may have been set back.
         let age = Duration::from_millis(now.wall.0.abs_diff(backup.timestamp.wall.0));
-        let max_log_bytes = MIN_LOG_BYTES.max(LOG_TO_BACKUP_RATIO * self.last_backup_bytes);
+        let max_log_bytes =
+            EARLY_BACKUP_LOG_BYTES.max(LOG_TO_BACKUP_RATIO * self.last_backup_bytes);
         let is_log_long =
             state.bytes_since_backup > max_log_bytes || audit.log_file_count > MAX_LOG_FILES;
         let has_changed = last_file.last.index > backup.last.index;
@@ -111,7 +112,8 @@ pub(super) fn store(
     let RetainedSnapshot { id, log_time } = archiver.io.take_snapshot()?;
     let index = id.last.index;
     let mut source = LogSource::new(archiver.find_leader()?)?;
-    let fingerprint = source.find_entry(id.last, |_, time| time == log_time)?.fingerprint()?;
+    let fingerprint =
+        source.find_entry(id.last, |_, time| time == log_time)?.ensure_not_rolled_back()?;
     let timestamp = source.head.timestamp.at_log_time(log_time);
     let name = archiver.file_name(
         FileKind::FullBackup,
@@ -149,20 +151,20 @@ fn confirm_listed(archiver: &Archiver, backup: SnapshotId) -> Result<(), Archive
     }
 }
 
-/// Waits until the log shipping task makes `is_done` true.
+/// Waits until the log shipping task makes `condition` true.
 pub(super) fn wait_until(
     archiver: &Archiver,
-    is_done: impl Fn(&ArchiverState) -> bool,
+    condition: impl Fn(&ArchiverState) -> bool,
 ) -> Result<(), ArchiveError> {
-    let deadline = archiver.io.now() + MAX_LAG + archiver.config.interval;
-    while !is_done(&archiver.state()) {
+    let deadline = archiver.io.now() + MAX_SHIPPING_LAG + archiver.config.shipping_interval;
+    while !condition(&archiver.state()) {
         // Give up eventually: the unfinished backup may occupy the space that the entries need.
         if archiver.io.now() > deadline {
             return Err(ArchiveError::Transient(
                 "the entries before a new full backup aren't archived yet",
             ));
         }
-        archiver.io.sleep(CHECK_INTERVAL.min(archiver.config.interval))?;
+        archiver.io.sleep(CHECK_INTERVAL.min(archiver.config.shipping_interval))?;
     }
     Ok(())
 }
@@ -170,14 +172,14 @@ pub(super) fn wait_until(
 /// Fails if the nodes have lost the backup's last entry. Retries long enough that an election
 /// doesn't waste the upload.
 fn check_not_rolled_back(archiver: &Archiver, backup: &FileName) -> Result<(), ArchiveError> {
-    let deadline = archiver.io.now() + MAX_LAG;
+    let deadline = archiver.io.now() + MAX_SHIPPING_LAG;
     let find_entry = || LogSource::new(archiver.find_leader()?)?.find_last_entry(backup);
     loop {
         match find_entry() {
             Err(error) if !error.is_fatal() && archiver.io.now() < deadline => {
                 archiver.io.sleep(CHECK_INTERVAL)?
             }
-            lookup => return lookup?.fingerprint().map(drop),
+            lookup => return lookup?.ensure_not_rolled_back().map(drop),
         }
     }
 }

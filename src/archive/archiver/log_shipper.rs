@@ -18,12 +18,12 @@ use crate::{ArchiveError, FileName};
 
 /// After a round that stores this many bytes, the next round starts sooner. At full load, the
 /// leader's log holds only about a second of entries.
-const BUSY_BYTES: usize = TARGET_FILE_BYTES / 2;
+const BUSY_ROUND_BYTES: usize = TARGET_FILE_BYTES / 2;
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often an empty log file is stored for an idle cluster. It proves that nothing was written
 /// until then, and that the target still works.
-const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+const IDLE_FILE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A round that is delayed by more than this counts as an interruption, as a failure does.
 const MAX_ROUND_LATENESS: Duration = Duration::from_secs(5);
@@ -70,47 +70,48 @@ impl LogShipper {
         let (mut source, resume_point) = self.start_round(archiver, started_at)?;
         let head = source.head;
         // Log time stops on a leader without a quorum, and another node may be the leader by now.
-        let previous_ms = self.last_log_ms.replace(head.timestamp.log_ms);
-        let has_quorum = previous_ms.is_some_and(|previous_ms| previous_ms < head.timestamp.log_ms);
+        let previous_log_ms = self.last_log_ms.replace(head.timestamp.log_ms);
+        let has_quorum =
+            previous_log_ms.is_some_and(|previous_log_ms| previous_log_ms < head.timestamp.log_ms);
         let needs_idle_file = has_quorum
-            && self.last_stored_at.is_none_or(|time| started_at.since(time) >= IDLE_INTERVAL);
-        let archive_end = check_continuity(archiver, &mut source, resume_point)?;
+            && self.last_stored_at.is_none_or(|time| started_at.since(time) >= IDLE_FILE_INTERVAL);
+        let continuity = check_continuity(archiver, &mut source, resume_point)?;
         let was_suspected = mem::replace(
             &mut self.suspects_rollback,
-            matches!(archive_end, LogContinuity::Diverged(_)),
+            matches!(continuity, LogContinuity::Diverged(_)),
         );
 
         let (target, _) = archiver.current_timeline();
         let mut copier = LogCopier { archiver, target, source };
-        let stored_bytes = match archive_end {
-            LogContinuity::Contiguous(archive_end, _) if archive_end.last != head.last => {
-                write_or_reclaim(&mut copier, |copier| copier.catch_up(archive_end))?
+        let stored_bytes = match continuity {
+            LogContinuity::Contiguous(last_file, _) if last_file.last != head.last => {
+                write_or_reclaim(&mut copier, |copier| copier.catch_up(last_file))?
             }
-            LogContinuity::Contiguous(archive_end, fingerprint) if needs_idle_file => {
-                copier.store_idle_file(archive_end, fingerprint)?
+            LogContinuity::Contiguous(last_file, fingerprint) if needs_idle_file => {
+                copier.store_idle_file(last_file, fingerprint)?
             }
             LogContinuity::Contiguous(..) => 0,
-            LogContinuity::Detached(archive_end) => write_or_reclaim(&mut copier, |copier| {
-                copier.skip_to_head(archive_end).map(|()| 0)
-            })?,
+            LogContinuity::Detached(last_file) => {
+                write_or_reclaim(&mut copier, |copier| copier.skip_to_head(last_file).map(|()| 0))?
+            }
             LogContinuity::Diverged(lost_index) if was_suspected && has_quorum => {
                 return Ok(start_timeline(archiver, lost_index));
             }
             LogContinuity::Diverged(_) if was_suspected => return Err(ArchiveError::NoLeader),
             LogContinuity::Diverged(_) => return Ok(BUSY_INTERVAL),
         };
-        archiver.lock().full_since = None;
+        archiver.lock_state().target_full_since = None;
         if stored_bytes > 0 {
             self.last_stored_at = Some(started_at);
         }
         if has_quorum {
-            archiver.lock().complete_at = Some((started_at, head.timestamp));
-        } else if previous_ms.is_some() {
+            archiver.lock_state().complete_at = Some((started_at, head.timestamp));
+        } else if previous_log_ms.is_some() {
             return Err(ArchiveError::NoLeader);
         }
         self.last_round = Some((copier.source, started_at));
-        let is_urgent = stored_bytes >= BUSY_BYTES || !has_quorum;
-        let normal_interval = archiver.config.interval;
+        let is_urgent = stored_bytes >= BUSY_ROUND_BYTES || !has_quorum;
+        let normal_interval = archiver.config.shipping_interval;
         let interval = if is_urgent { normal_interval.min(BUSY_INTERVAL) } else { normal_interval };
         Ok(interval.saturating_sub(archiver.io.now().since(started_at)).max(MIN_ROUND_DELAY))
     }
@@ -121,7 +122,7 @@ impl LogShipper {
         now: Time,
     ) -> Result<(LogSource, ResumePoint), ArchiveError> {
         let is_recent =
-            |time: Time| now.since(time) <= archiver.config.interval + MAX_ROUND_LATENESS;
+            |time: Time| now.since(time) <= archiver.config.shipping_interval + MAX_ROUND_LATENESS;
         let (leader, resume_point) = match self.last_round.take() {
             Some((source, time)) if is_recent(time) && !archiver.state().needs_tail_refresh => {
                 (source.leader, ResumePoint::PreviousHead(source.head))
@@ -183,7 +184,7 @@ fn write_or_reclaim(
 /// Starts a new timeline after a rollback. Returns the delay until its first round.
 fn start_timeline(archiver: &Archiver, lost_index: Index) -> Duration {
     let timeline = archiver.state().timeline + 1;
-    *archiver.lock() = ArchiverState::for_timeline(timeline);
-    archiver.io.emit_event(ArchiverEvent::RolledBack { lost: lost_index, timeline });
+    *archiver.lock_state() = ArchiverState::for_timeline(timeline);
+    archiver.io.emit_event(ArchiverEvent::RolledBack { lost_index, timeline });
     BUSY_INTERVAL
 }

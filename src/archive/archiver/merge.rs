@@ -39,7 +39,7 @@ pub(super) struct LogMerger {
     /// The full paths of the past hours' directories that are completely merged.
     finished_hours: BTreeSet<String>,
     /// The paths of the files that are skipped because they turned out to be large or corrupt.
-    unmergeable: BTreeSet<String>,
+    unmergeable_paths: BTreeSet<String>,
 }
 
 impl LogMerger {
@@ -64,23 +64,25 @@ impl LogMerger {
     fn merge_current_and_backlog(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
         let config = &archiver.config;
         let (target, state) = archiver.current_timeline();
-        let Some(last_file) = state.last_file else { return Ok(config.interval) };
+        let Some(last_file) = state.last_file else { return Ok(config.shipping_interval) };
         let current_hour = hour_directory(last_file.timestamp.wall);
         self.merge_hour(archiver, &target, &current_hour, &last_file)?;
 
-        let hours = target.list_hours()?;
-        let existing: BTreeSet<String> = hours.iter().map(|hour| target.full_path(hour)).collect();
-        self.finished_hours.retain(|hour| existing.contains(hour));
+        let hours = target.list_hour_directories()?;
+        let existing_hours: BTreeSet<String> =
+            hours.iter().map(|hour| target.full_path(hour)).collect();
+        self.finished_hours.retain(|hour| existing_hours.contains(hour));
         let is_pending = |hour: &&String| {
             **hour < current_hour && !self.finished_hours.contains(&target.full_path(hour))
         };
         let Some(past_hour) = hours.iter().rfind(is_pending) else {
-            let delay = config.interval * config.files_per_merge as u32 / LISTINGS_PER_MERGE;
+            let delay =
+                config.shipping_interval * config.files_per_merge as u32 / LISTINGS_PER_MERGE;
             return Ok(delay.min(IDLE_DELAY));
         };
         self.merge_hour(archiver, &target, past_hour, &last_file)?;
         self.finished_hours.insert(target.full_path(past_hour));
-        self.unmergeable.retain(|path| !path.starts_with(past_hour));
+        self.unmergeable_paths.retain(|path| !path.starts_with(past_hour));
         Ok(Duration::ZERO)
     }
 
@@ -94,7 +96,7 @@ impl LogMerger {
         let mut names = archiver.list_files(target, hour)?;
         // The newest file stays, since its name has the fingerprint that the next start needs.
         names.retain(|name| name.timestamp.wall < last_file.timestamp.wall);
-        names.retain(|name| !self.unmergeable.contains(&name.path()));
+        names.retain(|name| !self.unmergeable_paths.contains(&name.path()));
         let group_size = archiver.config.files_per_merge;
         let runs = split_into_runs(&names);
         let mut groups: Vec<&[FileName]> =
@@ -111,28 +113,28 @@ impl LogMerger {
         &mut self,
         archiver: &Archiver,
         target: &ArchiveTarget,
-        mut unread: &[FileName],
+        mut unread_names: &[FileName],
     ) -> Result<(), ArchiveError> {
         let mut originals: Vec<(FileName, Bytes)> = Vec::new();
-        let mut bytes = 0;
-        while !unread.is_empty() {
-            let names = take_read_batch(&mut unread);
+        let mut merged_bytes = 0;
+        while !unread_names.is_empty() {
+            let names = take_read_batch(&mut unread_names);
             for (name, content) in
                 names.iter().zip(target.parallel_map(names, |name| target.read(name))?)
             {
                 // Another archiver has already merged this file.
                 let Some(content) = content else { return Ok(()) };
                 if !check_mergeable(archiver, target, name, &content)? {
-                    self.unmergeable.insert(name.path());
+                    self.unmergeable_paths.insert(name.path());
                     continue;
                 }
                 let is_contiguous =
                     originals.iter().any(|(earlier, _)| earlier.last.index >= name.after);
-                if !is_contiguous || bytes + content.len() > MAX_MERGED_BYTES {
+                if !is_contiguous || merged_bytes + content.len() > MAX_MERGED_BYTES {
                     replace_with_merged(archiver, target, mem::take(&mut originals))?;
-                    bytes = 0;
+                    merged_bytes = 0;
                 }
-                bytes += content.len();
+                merged_bytes += content.len();
                 originals.push((*name, content));
             }
         }
@@ -175,7 +177,8 @@ fn files_after_clock_steps(names: &[FileName]) -> Vec<&FileName> {
 
 fn is_small(name: &FileName) -> bool {
     let has_few_entries = name.last.index.0 - name.after.0 <= SMALL_FILE_ENTRIES;
-    name.kind == FileKind::Log && (name.tag.is_small() || name.tag.is_random() && has_few_entries)
+    name.kind == FileKind::Log
+        && (name.tag.is_small() || name.tag.is_unclassified() && has_few_entries)
 }
 
 /// Whether the file is intact and small enough. A corrupt file keeps its own name, and the archive

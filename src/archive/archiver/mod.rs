@@ -53,7 +53,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug)]
 pub struct ArchiverConfig {
     /// How often the new entries are stored.
-    pub interval: Duration,
+    pub shipping_interval: Duration,
     pub full_backup_interval: Duration,
     pub retention_period: Duration,
     /// The number of small files that are merged into one. A value below 2 disables merging.
@@ -104,13 +104,13 @@ impl Archiver {
     /// Makes the archiver report the archive as broken until there is a full backup, even though
     /// the archive looks new.
     pub fn expect_full_backup(&self) {
-        self.lock().had_full_backup = true;
+        self.lock_state().had_full_backup = true;
     }
 
     pub fn ship_log(&self) -> ArchiveError {
         self.run_task(SHORT_BACKOFF, |shipper: &mut LogShipper, archiver| {
             let delay = shipper.run_round(archiver);
-            delay.inspect_err(|_| archiver.lock().last_failure_at = Some(archiver.io.now()))
+            delay.inspect_err(|_| archiver.lock_state().last_failure_at = Some(archiver.io.now()))
         })
     }
 
@@ -127,9 +127,9 @@ impl Archiver {
         backoff: Backoff,
         step: fn(&mut T, &Archiver) -> Result<Duration, ArchiveError>,
     ) -> ArchiveError {
-        let mut task = T::default();
+        let mut task_state = T::default();
         loop {
-            let delay = with_retries(&*self.io, backoff, || step(&mut task, self));
+            let delay = with_retries(&*self.io, backoff, || step(&mut task_state, self));
             if let Err(error) = delay.and_then(|delay| self.io.sleep(delay)) {
                 return error;
             }
@@ -140,24 +140,24 @@ impl Archiver {
     /// one.
     fn report_status(&self) -> Duration {
         self.io.report_status(&|| self.state().status(&self.config, self.io.now()));
-        if self.lock().poll_caught_up(&self.config, self.io.now()) {
+        if self.lock_state().poll_caught_up(&self.config, self.io.now()) {
             self.io.emit_event(ArchiverEvent::CaughtUp);
         }
-        REPORT_INTERVAL.min(2 * self.config.interval)
+        REPORT_INTERVAL.min(2 * self.config.shipping_interval)
     }
 
-    fn lock(&self) -> MutexGuard<'_, ArchiverState> {
+    fn lock_state(&self) -> MutexGuard<'_, ArchiverState> {
         self.state.lock().expect("the state mutex isn't poisoned")
     }
 
     fn state(&self) -> ArchiverState {
-        *self.lock()
+        *self.lock_state()
     }
 
     /// Updates the shared state, unless the archiver has moved on from `target`'s timeline in the
     /// meantime.
     fn update_state(&self, target: &ArchiveTarget, update: impl FnOnce(&mut ArchiverState)) {
-        let mut state = self.lock();
+        let mut state = self.lock_state();
         if state.timeline == target.timeline() {
             update(&mut state);
         }
@@ -257,11 +257,11 @@ impl Archiver {
     ) -> Result<Vec<FileName>, ArchiveError> {
         let first_hour = hour_directory(since);
         let mut names = Vec::new();
-        for hour in target.list_hours()?.iter().rev() {
+        for hour in target.list_hour_directories()?.iter().rev() {
             let hour_files = self.list_files(target, hour)?;
-            let reached_start = *hour <= first_hour && !hour_files.is_empty();
+            let has_reached_start = *hour <= first_hour && !hour_files.is_empty();
             names.extend(hour_files);
-            if reached_start {
+            if has_reached_start {
                 break;
             }
         }

@@ -12,8 +12,8 @@ use crate::file_name::hour_directory;
 use crate::{ArchiveError, ArchiveTarget, DualTimestamp, FULL_BACKUP_DIR, FileKind, FileName};
 
 /// The delay between passes is the retention period, clamped to these bounds.
-const MIN_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_INTERVAL: Duration = Duration::from_secs(600);
+const MIN_PASS_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_PASS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Health checks fail for `min(MAX_WARNING_TIME, retention period)` before the newest entries are
 /// discarded.
@@ -26,7 +26,7 @@ pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
     let now = archiver.find_leader()?.log_head()?.timestamp;
     let retention_period = archiver.config.retention_period;
     delete_expired(archiver, &target, now.saturating_sub(retention_period))?;
-    Ok(retention_period.clamp(MIN_INTERVAL, MAX_INTERVAL))
+    Ok(retention_period.clamp(MIN_PASS_INTERVAL, MAX_PASS_INTERVAL))
 }
 
 /// Raises the alarm for a full target, and tries to free space. Entries normally expire only
@@ -37,7 +37,7 @@ pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveErr
     let (archiver, target) = (copier.archiver, &copier.target.clone());
     let retention_period = archiver.config.retention_period;
     let now = archiver.io.now();
-    let full_since = *archiver.lock().full_since.get_or_insert(now);
+    let full_since = *archiver.lock_state().target_full_since.get_or_insert(now);
     let cutoff = copier.source.head.timestamp.saturating_sub(retention_period);
     let has_expired = |name: &FileName| name.timestamp.is_certainly_before(cutoff);
     if !archiver.state().last_file.as_ref().is_some_and(has_expired) {
@@ -59,7 +59,7 @@ pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveErr
     if !later_logs.iter().any(FileName::has_entries) || !later_logs.iter().all(has_expired) {
         return Ok(());
     }
-    archiver.lock().require_backup_from(backup.last.index.next());
+    archiver.lock_state().require_backup_from(backup.last.index.next());
     later_logs.sort_by_key(|name| Reverse(name.sort_key()));
     // Until the gap is recorded, the newest file keeps readers from mistaking the full backup for
     // the newest state.
@@ -81,33 +81,39 @@ fn delete_expired(
     cutoff: DualTimestamp,
 ) -> Result<u64, ArchiveError> {
     let backup_files = archiver.list_files(target, FULL_BACKUP_DIR)?;
-    let Some(oldest) = oldest_needed_backup(&backup_files, cutoff) else { return Ok(0) };
-    let horizon = oldest.last.index;
+    let Some(oldest_backup) = oldest_needed_backup(&backup_files, cutoff) else { return Ok(0) };
+    let horizon = oldest_backup.last.index;
     // Store the horizon marker first, so that readers don't report the deleted files as missing.
     let is_marked = backup_files
         .iter()
         .any(|name| name.kind == FileKind::Horizon && name.last.index >= horizon);
-    let marker_result =
-        if is_marked { Ok(()) } else { archiver.store_marker(target, FileKind::Horizon, oldest) };
+    let marker_result = if is_marked {
+        Ok(())
+    } else {
+        archiver.store_marker(target, FileKind::Horizon, oldest_backup)
+    };
     // Keep an idle cluster's recent log files: they show how long its state stayed unchanged.
     let should_delete = |name: &FileName| {
         name.has_expired(horizon)
             && (name.kind != FileKind::Log || name.timestamp.is_certainly_before(cutoff))
     };
-    let mut files = delete_where(archiver, target, cutoff, should_delete)?;
+    let mut deleted_count = delete_where(archiver, target, cutoff, should_delete)?;
     for old_timeline in
         target.list_timelines()?.iter().filter(|other| other.timeline() < target.timeline())
     {
-        files += delete_timeline(archiver, old_timeline, cutoff)?;
+        deleted_count += delete_timeline(archiver, old_timeline, cutoff)?;
     }
-    if files > 0 {
-        archiver.io.emit_event(ArchiverEvent::Expired { files, oldest: oldest.timestamp.wall });
+    if deleted_count > 0 {
+        archiver.io.emit_event(ArchiverEvent::Expired {
+            files: deleted_count,
+            oldest: oldest_backup.timestamp.wall,
+        });
     }
     // A full target may only accept the marker after these deletions, on the next attempt.
-    if files > 0 {
+    if deleted_count > 0 {
         marker_result?;
     }
-    Ok(files)
+    Ok(deleted_count)
 }
 
 /// Deletes an earlier timeline. It ended before the oldest needed full backup, unless a version 0.9
@@ -147,14 +153,14 @@ fn delete_where(
     should_delete: impl Fn(&FileName) -> bool,
 ) -> Result<u64, ArchiveError> {
     let last_hour = hour_directory(cutoff.wall);
-    let hours = target.list_hours()?.into_iter().filter(|hour| *hour <= last_hour);
-    let mut deleted = 0;
+    let hours = target.list_hour_directories()?.into_iter().filter(|hour| *hour <= last_hour);
+    let mut deleted_count = 0;
     for directory in [FULL_BACKUP_DIR.to_owned()].into_iter().chain(hours) {
         let mut names = archiver.list_files(target, &directory)?;
         names.retain(&should_delete);
-        deleted += target.delete(&names)?;
+        deleted_count += target.delete(&names)?;
     }
-    Ok(deleted)
+    Ok(deleted_count)
 }
 
 #[cfg(test)]

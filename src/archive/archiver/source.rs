@@ -38,7 +38,7 @@ pub(super) enum EntryLookup {
 
 impl EntryLookup {
     /// Fails if the entry is absent.
-    pub(super) fn fingerprint(self) -> Result<Option<EntryFingerprint>, ArchiveError> {
+    pub(super) fn ensure_not_rolled_back(self) -> Result<Option<EntryFingerprint>, ArchiveError> {
         match self {
             EntryLookup::Found(fingerprint) => Ok(Some(fingerprint)),
             EntryLookup::Compacted => Ok(None),
@@ -114,7 +114,11 @@ impl LogSource {
     }
 
     /// Fetches the entries for one file: at least one, and none beyond `last`.
-    pub(super) fn fetch(&mut self, mut after: LogId, last: Index) -> Result<Batch, ArchiveError> {
+    pub(super) fn fetch_entries(
+        &mut self,
+        mut after: LogId,
+        last: Index,
+    ) -> Result<Batch, ArchiveError> {
         let mut bytes = BytesMut::new();
         while after.index < last && bytes.len() < TARGET_FILE_BYTES {
             let first = after.index.next();

@@ -9,8 +9,8 @@ use raft_wire::ArchiverStatus;
 use super::ArchiverConfig;
 use crate::{DualTimestamp, FIRST_TIMELINE, FileName, WallTime};
 
-/// If no attempt has failed, a full backup may be late by `max(MIN_GRACE, backup interval)`.
-const MIN_GRACE: Duration = Duration::from_secs(3600);
+/// If no attempt has failed, a full backup may be late by `max(MIN_BACKUP_GRACE, backup interval)`.
+const MIN_BACKUP_GRACE: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct ArchiverState {
@@ -28,11 +28,11 @@ pub(super) struct ArchiverState {
     /// The bytes of entries that this process has stored since its last full backup.
     pub(super) bytes_since_backup: u64,
     /// Whether full backup attempts have been failing for too long.
-    pub(super) backups_failing: bool,
+    pub(super) are_backups_failing: bool,
     /// The time of the last failure or alarm. Cleared once the recovery has been reported.
     pub(super) last_failure_at: Option<Time>,
     /// Since when the target has had no free space for new entries.
-    pub(super) full_since: Option<Time>,
+    pub(super) target_full_since: Option<Time>,
     /// When the archive last had all committed entries: on the monotonic clock, and as wall and log
     /// time.
     pub(super) complete_at: Option<(Time, DualTimestamp)>,
@@ -86,9 +86,9 @@ impl ArchiverState {
     }
 
     fn is_backup_overdue(&self, interval: Duration) -> bool {
-        self.backups_failing
+        self.are_backups_failing
             || self.audit.is_some_and(|audit| audit.is_marked_overdue)
-            || self.backup_lateness(interval) > Some(interval.max(MIN_GRACE))
+            || self.backup_lateness(interval) > Some(interval.max(MIN_BACKUP_GRACE))
     }
 
     /// Returns how late the next full backup is. Based only on the archive, since an archiver that
@@ -111,7 +111,7 @@ impl ArchiverState {
     }
 
     pub(super) fn status(&self, config: &ArchiverConfig, now: Time) -> ArchiverStatus {
-        let is_restorable = self.usable_backup().is_some() && self.full_since.is_none();
+        let is_restorable = self.usable_backup().is_some() && self.target_full_since.is_none();
         let complete_at = self.complete_at.filter(|_| is_restorable);
         ArchiverStatus {
             archiver: config.id,

@@ -23,52 +23,52 @@ pub(super) struct ArchiveTail {
     fingerprint: Option<EntryFingerprint>,
     /// The last file with a fingerprint in its name. A version 0.9 archiver may have continued
     /// after a rollback, in which case `last_file` doesn't reveal the rollback.
-    last_tagged: Option<FileName>,
+    last_fingerprinted: Option<FileName>,
 }
 
 /// Checks that this archiver may continue the archive. Returns its last entry.
 pub(super) fn check_archive(archiver: &Archiver) -> Result<Option<Index>, ArchiveError> {
-    let mut last = None;
+    let mut last_index = None;
     let mut is_encrypted = false;
     for target in archiver.archive.list_timelines()? {
         let names = list_recent_files(archiver, &target)?;
         let with_content = names.iter().filter(|name| name.kind.has_content());
         if let Some(newest) = with_content.max_by_key(|name| (name.last.index, name.timestamp.wall))
         {
-            last = Some(newest.last.index);
+            last_index = Some(newest.last.index);
             is_encrypted = newest.is_encrypted();
         }
-        *archiver.lock() = ArchiverState::for_timeline(target.timeline());
+        *archiver.lock_state() = ArchiverState::for_timeline(target.timeline());
     }
     let config = &archiver.config;
     if is_encrypted && config.key_set.is_none() && !config.allows_plaintext {
         return Err(ArchiveError::EncryptionRequired(archiver.archive.to_string()));
     }
-    Ok(last)
+    Ok(last_index)
 }
 
 impl ArchiveTail {
     /// Moves the archiver to the newest timeline, and lists its end. `None` if it is empty.
     pub(super) fn list(archiver: &Archiver) -> Result<Option<ArchiveTail>, ArchiveError> {
-        archiver.lock().needs_tail_refresh = false;
+        archiver.lock_state().needs_tail_refresh = false;
         let newest =
             archiver.archive.list_timelines()?.pop().expect("the first timeline always exists");
         if newest.timeline() > archiver.state().timeline {
-            *archiver.lock() = ArchiverState::for_timeline(newest.timeline());
+            *archiver.lock_state() = ArchiverState::for_timeline(newest.timeline());
         }
         let (target, _) = archiver.current_timeline();
         let mut names = list_recent_files(archiver, &target)?;
-        let is_tagged = |name: &FileName| name.tag.fingerprint().is_some();
-        let is_verifiable = |name: &FileName| is_tagged(name) || name.has_entries();
+        let has_fingerprint = |name: &FileName| name.tag.fingerprint().is_some();
+        let is_verifiable = |name: &FileName| has_fingerprint(name) || name.has_entries();
         names.sort_by_key(|name| {
-            (name.last.index, is_tagged(name), is_verifiable(name), name.timestamp.wall)
+            (name.last.index, has_fingerprint(name), is_verifiable(name), name.timestamp.wall)
         });
         let Some(last_file) = names.last().copied() else { return Ok(None) };
-        let last_tagged = names.into_iter().rfind(is_tagged);
+        let last_fingerprinted = names.into_iter().rfind(has_fingerprint);
         Ok(Some(ArchiveTail {
             last_file,
             fingerprint: read_fingerprint(&target, &last_file)?,
-            last_tagged,
+            last_fingerprinted,
         }))
     }
 
@@ -87,10 +87,10 @@ impl ArchiveTail {
         if lookup == EntryLookup::Absent {
             return Ok(Some(self.last_file.last.index));
         }
-        let Some(tagged) = self.last_tagged.filter(|tagged| *tagged != self.last_file) else {
+        let Some(file) = self.last_fingerprinted.filter(|file| *file != self.last_file) else {
             return Ok(None);
         };
-        Ok((source.find_last_entry(&tagged)? == EntryLookup::Absent).then_some(tagged.last.index))
+        Ok((source.find_last_entry(&file)? == EntryLookup::Absent).then_some(file.last.index))
     }
 
     /// Resumes the archive from this tail, unless this process already knows a last file that is at
@@ -98,7 +98,7 @@ impl ArchiveTail {
     pub(super) fn adopt(&self, archiver: &Archiver) {
         let is_trusted =
             self.fingerprint.is_some() && self.last_file.key_set == archiver.config.key_set;
-        let mut state = archiver.lock();
+        let mut state = archiver.lock_state();
         if state
             .last_file
             .is_some_and(|current| !is_trusted || current.last.index >= self.last_file.last.index)

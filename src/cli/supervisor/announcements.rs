@@ -57,8 +57,8 @@ impl Supervisor<'_> {
     fn suggest_command(&self) -> String {
         let args = self.plan.args;
         let machine_name = args.machine_name;
-        let Some(id) = self.last_exited else {
-            let flag = args.config_flag(&self.plan.loaded.config);
+        let Some(id) = self.last_exited_node else {
+            let flag = args.raft_ctl_flag(&self.plan.loaded.config);
             let example = if machine_name.is_some() { "status" } else { "put greeting hello" };
             return format!("try: raft-ctl{flag} {example}");
         };

@@ -8,7 +8,7 @@ use std::process::{self, Command, ExitStatus};
 use std::sync::mpsc::Sender;
 use std::thread;
 
-use raft_ops::daemon::{self, SUPERVISOR_VARIABLE};
+use raft_ops::daemon::{self, SUPERVISOR_PID_VARIABLE};
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Socket, Type};
 
@@ -35,9 +35,9 @@ pub(super) struct ChildProcess {
     pub(super) phase: ChildPhase,
     /// Set when the process is reaped. From then on, its id may belong to another process.
     pub(super) status: Option<ExitStatus>,
-    pub(super) output_closed: bool,
+    pub(super) is_output_closed: bool,
     /// Whether to send SIGHUP once the child is ready.
-    reload_pending: bool,
+    is_reload_pending: bool,
 }
 
 impl ChildProcess {
@@ -46,11 +46,11 @@ impl ChildProcess {
     pub(super) fn spawn(
         mut command: Command,
         log_writer: impl Write + Send + 'static,
-        events: &Sender<SupervisorEvent>,
+        event_tx: &Sender<SupervisorEvent>,
     ) -> io::Result<ChildProcess> {
         let (pipe_reader, pipe_writer) = pipe()?;
         let (notify_rx, notify_tx) = Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
-        command.env(SUPERVISOR_VARIABLE, process::id().to_string());
+        command.env(SUPERVISOR_PID_VARIABLE, process::id().to_string());
         // systemd tracks the supervisor, not its children.
         command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_PID");
         daemon::inherit_journal_stream(&mut command, &pipe_writer);
@@ -63,29 +63,29 @@ impl ChildProcess {
             pid,
             phase: ChildPhase::Starting,
             status: None,
-            output_closed: false,
-            reload_pending: false,
+            is_output_closed: false,
+            is_reload_pending: false,
         };
 
-        let sender = events.clone();
+        let sender = event_tx.clone();
         let copy_log = move || {
             forward_output(pipe_reader, log_writer);
             // This fails only if the supervisor has exited.
             let _ = sender.send(SupervisorEvent::OutputClosed(pid));
         };
-        let sender = events.clone();
+        let sender = event_tx.clone();
         let read_notifications = move || forward_notifications(notify_rx, pid, &sender);
         let named_thread = |name: &str| thread::Builder::new().name(name.to_owned());
         let spawn_result = named_thread("child's log").spawn(copy_log);
         let spawn_result =
             spawn_result.and_then(|_| named_thread("child's reports").spawn(read_notifications));
-        spawn_result.inspect_err(|_| child.signal(Signal::KILL))?;
+        spawn_result.inspect_err(|_| child.send_signal(Signal::KILL))?;
         Ok(child)
     }
 
     /// Returns the exit status, once the child is reaped and all its output has been forwarded.
     pub(super) fn exit_status(&self) -> Option<ExitStatus> {
-        self.status.filter(|_| self.output_closed)
+        self.status.filter(|_| self.is_output_closed)
     }
 
     /// Updates the phase from a notification. Returns whether a start or reload has just finished.
@@ -96,21 +96,21 @@ impl ChildProcess {
         } else if contains("RELOADING=1") && self.phase == ChildPhase::Ready {
             self.phase = ChildPhase::Starting;
         }
-        let is_ready = contains("READY=1") && self.phase != ChildPhase::Stopping;
-        if is_ready {
+        let became_ready = contains("READY=1") && self.phase != ChildPhase::Stopping;
+        if became_ready {
             self.phase = ChildPhase::Ready;
-            if mem::take(&mut self.reload_pending) {
+            if mem::take(&mut self.is_reload_pending) {
                 self.reload();
             }
         }
-        is_ready
+        became_ready
     }
 
     pub(super) fn reload(&mut self) {
         match self.phase {
             // The signal would kill a process that has no handler yet.
-            ChildPhase::Starting => self.reload_pending = true,
-            ChildPhase::Ready => self.signal(Signal::HUP),
+            ChildPhase::Starting => self.is_reload_pending = true,
+            ChildPhase::Ready => self.send_signal(Signal::HUP),
             ChildPhase::Stopping => {}
         }
     }
@@ -119,12 +119,12 @@ impl ChildProcess {
     /// all processes, and a second signal would cut the shutdown short.
     pub(super) fn stop(&self) {
         if self.phase != ChildPhase::Stopping {
-            self.signal(Signal::TERM);
+            self.send_signal(Signal::TERM);
         }
     }
 
     /// Sends a signal, unless the process has been reaped.
-    pub(super) fn signal(&self, signal: Signal) {
+    pub(super) fn send_signal(&self, signal: Signal) {
         if self.status.is_none() {
             // The process may have just exited, in which case it needs no signal.
             let _ = kill_process(self.pid, signal);
@@ -151,11 +151,11 @@ fn forward_output(output: PipeReader, mut log_writer: impl Write) {
 }
 
 /// Turns each of a child's notifications into an event, until the child exits.
-fn forward_notifications(mut notify_rx: Socket, pid: Pid, events: &Sender<SupervisorEvent>) {
+fn forward_notifications(mut notify_rx: Socket, pid: Pid, event_tx: &Sender<SupervisorEvent>) {
     let mut buffer = [0; MAX_NOTIFICATION_BYTES];
     while let Ok(length @ 1..) = notify_rx.read(&mut buffer) {
         let notification = String::from_utf8_lossy(&buffer[..length]).into_owned();
-        if events.send(SupervisorEvent::Notification(pid, notification)).is_err() {
+        if event_tx.send(SupervisorEvent::Notification(pid, notification)).is_err() {
             return;
         }
     }

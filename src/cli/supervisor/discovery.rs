@@ -65,7 +65,7 @@ impl LocalNodes {
 
     /// Whether none of the nodes has a directory yet, so that a start would create all of them.
     fn is_new_cluster(&self, config: &Config) -> bool {
-        let exists = |node| config.data_directory(node).exists();
-        config.cluster.storage_class == StorageClass::File && !self.nodes.iter().any(exists)
+        let has_directory = |node| config.data_directory(node).exists();
+        config.cluster.storage_class == StorageClass::File && !self.nodes.iter().any(has_directory)
     }
 }

@@ -101,14 +101,14 @@ impl Supervisor<'_> {
         if let Some(child) =
             self.gate.child.as_ref().filter(|child| child.phase == ChildPhase::Ready)
         {
-            child.signal(Signal::USR2);
+            child.send_signal(Signal::USR2);
         }
     }
 
     pub(super) fn kill_gate(&self, reason: &str) {
         if let Some(child) = &self.gate.child {
             warn!(target: log_target::CLI, reason; "gate_killed");
-            child.signal(Signal::KILL);
+            child.send_signal(Signal::KILL);
         }
     }
 
@@ -117,8 +117,8 @@ impl Supervisor<'_> {
         let (code, description) = self.classify_exit(status);
         log!(target: log_target::CLI, self.exit_log_level(code), how = description; "gate_ended");
         if self.is_stopping() {
-            self.set_exit_code(code);
-            self.stop_next();
+            self.record_exit_code(code);
+            self.stop_gate_or_nodes();
         } else {
             self.handle_gate_failure(code);
         }
@@ -134,7 +134,7 @@ impl Supervisor<'_> {
         let hint =
             "the gate takes its options from [Gate], for example --set Gate.Redis=127.0.0.1:6390";
         error!(target: log_target::CLI, reason = "the gate has failed", hint; "not_started");
-        self.set_exit_code(code);
+        self.record_exit_code(code);
         self.start_shutdown();
     }
 }

@@ -64,7 +64,7 @@ impl LaunchPlan<'_> {
             command.env(CLUSTER_ID_VARIABLE, id.to_string());
         }
         if let Some(history_id) = cluster.and_then(|cluster| cluster.history_id) {
-            command.env(daemon::HISTORY_VARIABLE, history_id.to_string());
+            command.env(daemon::HISTORY_ID_VARIABLE, history_id.to_string());
         }
         // This variable may be set for `raft-ctl`, and point to another cluster.
         command.env_remove("RAFT_ENDPOINTS");

@@ -81,20 +81,20 @@ impl ReadinessProbe {
 fn poll_until_ready(
     (config, auth): (&Config, &ClientAuth),
     nodes: &[NodeConfig],
-    is_current: impl Fn() -> bool,
+    is_latest: impl Fn() -> bool,
     report: impl Fn(Readiness) -> bool,
 ) {
     let options = Options { timeout: REQUEST_TIMEOUT, ..Options::from_config(config) };
     let is_local = |endpoint: &&Endpoint| nodes.iter().any(|node| endpoint.node == Some(node.id));
-    let single_node = |endpoint: &Endpoint| {
+    let client_for_node = |endpoint: &Endpoint| {
         let endpoints = vec![endpoint.clone()];
-        let single_node = Options { endpoints, fixed: true, patient: false, ..options.clone() };
-        Client::from_setup(single_node.with_auth(auth))
+        let node_options = Options { endpoints, fixed: true, patient: false, ..options.clone() };
+        Client::from_setup(node_options.with_auth(auth))
     };
     let mut clients: Vec<Client> =
-        options.endpoints.iter().filter(is_local).map(single_node).collect();
-    let (started_at, mut reported_no_leader) = (Instant::now(), false);
-    while is_current() {
+        options.endpoints.iter().filter(is_local).map(client_for_node).collect();
+    let (started_at, mut has_reported_no_leader) = (Instant::now(), false);
+    while is_latest() {
         let replies = fetch_statuses(&mut clients);
         // The nodes may still report a leader that has just died. Only a leader with a majority can
         // serve a linearizable read, so do a read and then query the nodes again.
@@ -107,8 +107,8 @@ fn poll_until_ready(
             report(Readiness::Ready { nodes: nodes.len(), leader });
             return;
         }
-        if !reported_no_leader && started_at.elapsed() >= NO_LEADER_REPORT_DELAY {
-            reported_no_leader = true;
+        if !has_reported_no_leader && started_at.elapsed() >= NO_LEADER_REPORT_DELAY {
+            has_reported_no_leader = true;
             if !report(Readiness::NoLeader(no_leader_reason(config, &replies))) {
                 return;
             }

@@ -455,10 +455,10 @@ impl AsyncClient {
         make_request: &impl Fn(Option<SessionHeader<'_>>) -> Result<ClientRequest, ClientError>,
         deadline: Time,
     ) -> Result<ReplyBody, ClientError> {
-        let seq = self.with_deadline(deadline, Arc::clone(window).acquire()).await?;
-        let request = make_request(Some(seq.part()))?;
+        let guard = self.with_deadline(deadline, Arc::clone(window).acquire()).await?;
+        let request = make_request(Some(guard.part()))?;
         window.reopen_state().add_dependency(dependency);
-        let (reply, _) = self.submit(request, Some(seq), deadline, NO_JOIN_LIMIT).await?;
+        let (reply, _) = self.submit(request, Some(guard), deadline, NO_JOIN_LIMIT).await?;
         Ok(reply)
     }
 
@@ -474,7 +474,7 @@ impl AsyncClient {
             // There is no successor if the application itself has replaced the session.
             return old_window.successor.get().cloned();
         }
-        if !old_window.reopen_state().try_start() {
+        if !old_window.reopen_state().try_start_reopen() {
             return None;
         }
         let state = self

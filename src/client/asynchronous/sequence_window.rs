@@ -95,7 +95,7 @@ impl SequenceGuard {
     /// The session data to send with the write.
     #[must_use]
     pub fn part(&self) -> SessionHeader<'_> {
-        self.window.session.session_part(self.seq, self.lowest_seq)
+        self.window.session.header(self.seq, self.lowest_seq)
     }
 }
 
@@ -106,8 +106,8 @@ impl Drop for SequenceGuard {
         state.in_use.remove(&self.seq);
         // The window advances only if this was the lowest sequence number. It then skips all
         // numbers that were released earlier.
-        let distance = state.lowest_seq() - old_lowest;
+        let freed_slots = state.lowest_seq() - old_lowest;
         drop(state);
-        self.window.permits.add_permits(distance as usize);
+        self.window.permits.add_permits(freed_slots as usize);
     }
 }

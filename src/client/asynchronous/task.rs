@@ -66,12 +66,12 @@ pub(super) async fn serve(
             }));
         }
         deliver_outcomes(&mut dispatcher);
-        let pending_requests = dispatcher.pending_tags().len();
-        if !has_clients && pending_requests == 0 {
+        let pending_count = dispatcher.pending_tags().len();
+        if !has_clients && pending_count == 0 {
             return;
         }
 
-        let capacity = MAX_PENDING_REQUESTS - pending_requests;
+        let capacity = MAX_PENDING_REQUESTS - pending_count;
         let socket = dispatcher.connection.as_ref().map(Connection::socket);
         let timer = dispatcher.next_deadline().map(|wake_at| sleep(wake_at.since(clock.now())));
         tokio::select! {
@@ -110,10 +110,10 @@ fn deliver_outcomes(dispatcher: &mut Dispatcher<AsyncSocket, Responder>) {
         // Reading stops at the first request that completes with a part, so the detached connection
         // belongs to this request.
         let is_part = matches!(result, Ok(ReplyBody::Part { .. }));
-        let detached = dispatcher.detached.take_if(|_| is_part);
-        let remaining = RemainingParts { detached, idle_timeout: dispatcher.options.timeout };
+        let detached = dispatcher.detached_connection.take_if(|_| is_part);
+        let remaining_parts = RemainingParts { detached, idle_timeout: dispatcher.options.timeout };
         // This fails only if the caller has dropped its future.
-        let _ = responder.result_tx.send(result.map(|body| (body, remaining)));
+        let _ = responder.result_tx.send(result.map(|body| (body, remaining_parts)));
     }
 }
 
@@ -139,8 +139,8 @@ impl AsyncSocket {
     /// Wraps a connected stream, and returns it with its peer address.
     fn new(stream: std::net::TcpStream) -> io::Result<(AsyncSocket, IpAddr)> {
         stream.set_nonblocking(true)?;
-        let address = stream.peer_addr()?.ip();
-        Ok((AsyncSocket { stream: TcpStream::from_std(stream)?, is_write_blocked: false }, address))
+        let peer_ip = stream.peer_addr()?.ip();
+        Ok((AsyncSocket { stream: TcpStream::from_std(stream)?, is_write_blocked: false }, peer_ip))
     }
 
     pub(super) async fn readable(&self) -> io::Result<()> {

@@ -23,16 +23,22 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Handles the result of the last [`DialRequest`]: the socket and its peer address, or an
     /// error.
-    pub fn on_dialed(&mut self, socket: io::Result<(S, IpAddr)>) {
+    pub fn on_dialed(&mut self, dial_result: io::Result<(S, IpAddr)>) {
         if !self.is_connecting() {
             return;
         }
         // A ping sent on the previous connection will never get a reply.
         self.stall_detector.is_ping_pending = false;
-        let result = socket.map_err(ConnectError::Unreachable).and_then(|(socket, address)| {
-            self.route.peer_ip = Some(address);
-            Ok(Connection::with_recipient(&self.handshake, self.route.recipient, socket, address)?)
-        });
+        let result =
+            dial_result.map_err(ConnectError::Unreachable).and_then(|(socket, peer_ip)| {
+                self.route.peer_ip = Some(peer_ip);
+                Ok(Connection::with_recipient(
+                    &self.handshake,
+                    self.route.recipient,
+                    socket,
+                    peer_ip,
+                )?)
+            });
         match result {
             Ok(connection) => self.connection = Some(connection),
             Err(error) => self.on_connect_failed(&error),

@@ -32,7 +32,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             *answer = take(&mut request.partial_response).into();
         }
         let connection = self.connection.take().expect("the part arrived on this connection");
-        self.detached = Some(Box::new(DetachedConnection { connection, request_id }));
+        self.detached_connection = Some(Box::new(DetachedConnection { connection, request_id }));
         self.finish_attempt(index, AttemptDecision::Complete(Ok(part)));
         // The other requests may have waited behind several large responses, each of which forced a
         // reconnect.

@@ -67,7 +67,7 @@ impl<T> PendingRequest<T> {
     /// other reply is returned unchanged.
     pub(super) fn join_parts(&mut self, mut body: ReplyBody) -> Option<ReplyBody> {
         match &mut body {
-            ReplyBody::Part { answer, .. } if self.tracker.request.is_executed() => {
+            ReplyBody::Part { answer, .. } if self.tracker.request.is_redis_or_etcd() => {
                 self.partial_response.extend_from_slice(answer);
                 return None;
             }

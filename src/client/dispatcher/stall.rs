@@ -47,7 +47,7 @@ pub(super) struct StallDetector {
     pub(super) is_ping_pending: bool,
     /// How long to postpone the next stall. A pong sets it, and [`StallDetector::start`] consumes
     /// it.
-    next_delay: Duration,
+    next_stall_delay: Duration,
     /// The term of the leader that the dispatcher switched to during this stall. Each leader is
     /// followed only once, because this client may be unable to reach it.
     followed_term: Option<Term>,
@@ -71,7 +71,7 @@ impl StallDetector {
             probe,
             stall: None,
             is_ping_pending: false,
-            next_delay: Duration::ZERO,
+            next_stall_delay: Duration::ZERO,
             followed_term: None,
             last_checked_term: Term::ZERO,
         }
@@ -85,7 +85,7 @@ impl StallDetector {
 
     /// Starts timing a stall because requests are waiting, unless one is already in progress.
     pub(super) fn start(&mut self, now: Time) {
-        let started_at = now + take(&mut self.next_delay);
+        let started_at = now + take(&mut self.next_stall_delay);
         self.stall
             .get_or_insert_with(|| Stall { started_at, next_check_at: started_at + PING_DELAY });
     }
@@ -94,7 +94,7 @@ impl StallDetector {
     pub(super) const fn clear(&mut self) {
         self.stall = None;
         self.followed_term = None;
-        self.next_delay = Duration::ZERO;
+        self.next_stall_delay = Duration::ZERO;
     }
 
     /// Handles a pong, which shows that the node is alive. If requests are still waiting, a new
@@ -103,7 +103,7 @@ impl StallDetector {
         self.is_ping_pending = false;
         if self.stall.is_some() {
             self.clear();
-            self.next_delay = DELAY_AFTER_PONG;
+            self.next_stall_delay = DELAY_AFTER_PONG;
         }
     }
 

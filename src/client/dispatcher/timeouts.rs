@@ -10,11 +10,14 @@ use crate::connection::ConnectError;
 impl<S: Read + Write, T> Dispatcher<S, T> {
     /// When to call [`Dispatcher::handle_timeout`].
     pub fn next_deadline(&self) -> Option<Time> {
-        let state = match self.state {
+        let state_deadline = match self.state {
             DispatchState::Backoff { until } | DispatchState::Connecting { until } => Some(until),
             DispatchState::Searching | DispatchState::Sending => None,
         };
-        [state, self.next_timeout, self.stall_detector.next_deadline()].into_iter().flatten().min()
+        [state_deadline, self.next_timeout, self.stall_detector.next_deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Handles all expired backoffs, attempts and requests.

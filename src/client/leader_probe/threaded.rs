@@ -219,17 +219,19 @@ impl ThreadedLeaderProbe {
         status: &StatusReply,
         state: &ProbeState,
     ) -> Option<LeaderInfo> {
-        let id = status.leader?;
-        let endpoint = if id == status.node.id {
+        let leader_id = status.leader?;
+        let endpoint = if leader_id == status.node.id {
             self.endpoints[index].clone()
-        } else if let Some(leader_index) = state.node_ids.iter().position(|node| *node == Some(id))
+        } else if let Some(leader_index) =
+            state.node_ids.iter().position(|node| *node == Some(leader_id))
         {
             self.endpoints[leader_index].clone()
         } else {
-            let member = status.configuration.members().iter().find(|member| member.id == id)?;
-            Endpoint { node: Some(id), ..Endpoint::parse(&member.address).ok()? }
+            let member =
+                status.configuration.members().iter().find(|member| member.id == leader_id)?;
+            Endpoint { node: Some(leader_id), ..Endpoint::parse(&member.address).ok()? }
         };
-        Some(LeaderInfo { term: status.term, id, endpoint })
+        Some(LeaderInfo { term: status.term, id: leader_id, endpoint })
     }
 }
 

@@ -25,11 +25,11 @@ async fn put_many(client: &AsyncClient, count: u64) -> Vec<Result<(), ClientErro
 #[tokio::test]
 async fn without_session_lost_write_is_unknown_and_lost_read_is_retried() {
     // The node drops the connection on every write and on the first read.
-    let mut reads = 0;
+    let mut read_count = 0;
     let node = FakeNode::start(move |request| {
         let RequestBody::Read { .. } = request.body else { return Reaction::Disconnect };
-        reads += 1;
-        if reads == 1 {
+        read_count += 1;
+        if read_count == 1 {
             Reaction::Disconnect
         } else {
             reply_to_read(1, &Response::Values(vec![None]))

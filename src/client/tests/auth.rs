@@ -99,19 +99,19 @@ fn only_expected_node_of_expected_cluster_is_accepted() {
     let alice = authority.issue("user-alice.raft.raft.internal", 2);
     let auth = ClientAuth::new().tls(load_credentials(&authority, Some(&alice)));
     let expired_at = SystemTime::now() - 3 * DAY;
-    for (cert, expected) in [
+    for (cert, expected_text) in [
         (other_ca.issue("node-1.raft.raft.internal", 1), "none of the CAs"),
         (authority.issue("node-1.prod.raft.internal", 1), "node-1.prod.raft.internal"),
         (authority.issue("node-2.raft.raft.internal", 1), "node-2.raft.raft.internal"),
         (authority.issue("user-bob.raft.raft.internal", 1), "user-bob.raft.raft.internal"),
         (authority.issue_until("node-1.raft.raft.internal", 1, expired_at), "expired 3 days ago"),
     ] {
-        let signer = if expected == "none of the CAs" { &other_ca } else { &authority };
+        let signer = if expected_text == "none of the CAs" { &other_ca } else { &authority };
         let node = start_tls_node(load_credentials(signer, Some(&cert)));
         let mut options = node.options(LONG_TIMEOUT);
         options.endpoints[0].node = NodeId::new(1);
         let text = auth_failure_message(options, &auth);
-        assert!(text.contains(expected), "{expected}: {text}");
+        assert!(text.contains(expected_text), "{expected_text}: {text}");
         assert_eq!(node.hellos(), []);
     }
 }
@@ -144,10 +144,10 @@ fn client_learns_why_its_certificate_is_rejected() {
 #[test]
 fn token_is_sent_only_over_tls_or_loopback() {
     let auth = ClientAuth::new().token(b"secret").unwrap();
-    let proof = Authentication { method: 1, proof: b"secret".to_vec() };
+    let expected_auth = Authentication { method: 1, proof: b"secret".to_vec() };
     let local_node = FakeNode::start(|_| reply_to_write(7, &PUT_RESPONSE));
     put_once(local_node.options(LONG_TIMEOUT), &auth).unwrap();
-    assert_eq!(local_node.hellos()[0].authentication, proof);
+    assert_eq!(local_node.hellos()[0].authentication, expected_auth);
 
     let handshake = HandshakeOptions::new(None, StartNumber(1)).with_auth(&auth);
     let open = |address: IpAddr| Connection::new(&handshake, None, io::empty(), address);
@@ -160,7 +160,7 @@ fn token_is_sent_only_over_tls_or_loopback() {
     let node = start_node_signed_by(&authority);
     let auth = auth.tls(load_credentials(&authority, None));
     put_once(node.options(LONG_TIMEOUT), &auth).unwrap();
-    assert_eq!(node.hellos()[0].authentication, proof);
+    assert_eq!(node.hellos()[0].authentication, expected_auth);
     assert!(!format!("{auth:?}").contains("secret"));
 }
 
@@ -211,9 +211,10 @@ fn tls_mode_comes_from_config_unless_overridden() {
     let with_ca = ClientAuthFiles { ca: Some(path.join("ca.pem")), ..ClientAuthFiles::default() };
     assert!(can_connect(&with_ca, TlsMode::Off));
 
-    let token = path.join("token");
-    std::fs::write(&token, "\u{feff}secret\r\n").unwrap();
-    let with_token = ClientAuthFiles { token: Some(token.clone()), ..ClientAuthFiles::default() };
+    let token_path = path.join("token");
+    std::fs::write(&token_path, "\u{feff}secret\r\n").unwrap();
+    let with_token =
+        ClientAuthFiles { token: Some(token_path.clone()), ..ClientAuthFiles::default() };
     assert!(can_connect(&with_token, TlsMode::Require));
     assert_eq!(node.hellos().last().unwrap().authentication.proof, b"secret");
 
@@ -221,7 +222,7 @@ fn tls_mode_comes_from_config_unless_overridden() {
     let without_ca =
         ClientAuthFiles { certificate: Some(path.join("client.pem")), ..Default::default() };
     assert!(load_error(without_ca).contains("name the certificates of the CA"));
-    std::fs::write(&token, "\n").unwrap();
+    std::fs::write(&token_path, "\n").unwrap();
     assert!(load_error(with_token).contains("this one has 0"));
     let missing_ca = ClientAuthFiles { ca: Some(path.join("missing.pem")), ..Default::default() };
     assert!(load_error(missing_ca).contains("missing.pem"));

@@ -62,19 +62,26 @@ fn write_with_truncated_reply_is_unknown_and_not_retried() {
 
 #[test]
 fn session_write_is_retried_with_the_same_seq() {
-    let mut disconnects = 2;
+    let mut remaining_disconnects = 2;
     let node = start_session_node(move |_| {
-        disconnects -= 1;
-        if disconnects >= 0 { Reaction::Disconnect } else { reply_to_write(5, &PUT_RESPONSE) }
+        remaining_disconnects -= 1;
+        if remaining_disconnects >= 0 {
+            Reaction::Disconnect
+        } else {
+            reply_to_write(5, &PUT_RESPONSE)
+        }
     });
     let mut client = node.client(LONG_TIMEOUT);
     client.open_session(b"s").unwrap();
     client.put(b"a", b"1").unwrap();
     client.put(b"b", b"2").unwrap();
     client.close_session().unwrap();
-    let seqs: Vec<_> = node.requests().iter().filter_map(session_fields).collect();
+    let headers: Vec<_> = node.requests().iter().filter_map(session_fields).collect();
     let opened_at = LogTime(77);
-    assert_eq!(seqs, [(1, 1, opened_at), (1, 1, opened_at), (1, 1, opened_at), (2, 2, opened_at)]);
+    assert_eq!(
+        headers,
+        [(1, 1, opened_at), (1, 1, opened_at), (1, 1, opened_at), (2, 2, opened_at)]
+    );
 }
 
 #[test]
@@ -186,10 +193,12 @@ fn connection_closed_while_idle_is_replaced_before_sending() {
 
 #[test]
 fn failed_session_close_can_be_retried() {
-    let mut rejections = 1;
+    let mut remaining_rejections = 1;
     let node = FakeNode::start(move |request| match default_reaction(request) {
-        Reaction::Reply(ReplyBody::Done { at, .. }) if at.index == Index(9) && rejections > 0 => {
-            rejections -= 1;
+        Reaction::Reply(ReplyBody::Done { at, .. })
+            if at.index == Index(9) && remaining_rejections > 0 =>
+        {
+            remaining_rejections -= 1;
             reject(RejectionCode::TooLarge)
         }
         reaction => reaction,
@@ -197,11 +206,11 @@ fn failed_session_close_can_be_retried() {
     let mut client = node.client(LONG_TIMEOUT);
     client.open_session(b"s").unwrap();
     client.close_session().unwrap_err();
-    let count = node.request_count();
+    let request_count = node.request_count();
     client.close_session().unwrap();
-    assert_eq!(node.request_count(), count + 1);
+    assert_eq!(node.request_count(), request_count + 1);
     client.close_session().unwrap();
-    assert_eq!(node.request_count(), count + 1, "no session remains to be closed");
+    assert_eq!(node.request_count(), request_count + 1, "no session remains to be closed");
 }
 
 #[test]

@@ -69,13 +69,13 @@ fn hinted_leader_is_tried_next_and_stays_preferred() {
 #[test]
 fn hint_is_followed_once_per_term() {
     let mut write = start_call(write_request());
-    let mut order = Vec::new();
+    let mut tried_ports = Vec::new();
     for (term, port) in [(5, 3), (5, 1), (4, 1), (6, 8)] {
-        order.push(write.connect_and_send());
+        tried_ports.push(write.connect_and_send());
         write.redirect(term, port);
     }
-    order.push(write.connect_and_send());
-    assert_eq!(order, [1, 3, 2, 3, 8]);
+    tried_ports.push(write.connect_and_send());
+    assert_eq!(tried_ports, [1, 3, 2, 3, 8]);
     write.reject(RejectionCode::NotLeader);
     assert!(matches!(write.action, CallAction::Pause { .. }), "all nodes have been tried");
 }
@@ -83,25 +83,28 @@ fn hint_is_followed_once_per_term() {
 #[test]
 fn redirect_loop_backs_off_and_fails_with_no_leader() {
     let mut write = start_call(write_request());
-    let mut backoffs = 0;
-    let mut attempts = 0;
+    let mut backoff_count = 0;
+    let mut attempt_count = 0;
     loop {
         match write.action {
             CallAction::Connect { .. } => {
                 let other_port = if write.connect_and_send() == 1 { 2 } else { 1 };
-                attempts += 1;
+                attempt_count += 1;
                 write.redirect(7, other_port);
             }
             CallAction::Pause { .. } => {
                 write.advance_time();
-                backoffs += 1;
+                backoff_count += 1;
             }
             _ => break,
         }
     }
     assert!(write.now <= write.deadline);
-    assert!(attempts <= (backoffs + 1) * 4, "{attempts} requests, {backoffs} backoffs");
-    assert!((12..40).contains(&backoffs), "{backoffs} backoffs");
+    assert!(
+        attempt_count <= (backoff_count + 1) * 4,
+        "{attempt_count} requests, {backoff_count} backoffs"
+    );
+    assert!((12..40).contains(&backoff_count), "{backoff_count} backoffs");
     let error = write.into_error();
     assert_eq!((error.attempts().len(), rejection_reason(error)), (3, RejectionReason::NoLeader));
 }
@@ -460,15 +463,15 @@ fn bad_request_rejection_of_valid_request_becomes_unsupported() {
     assert_eq!(reported_code(empty_key), RejectionCode::BadRequest);
 }
 
-/// Returns why a lease read fails when the followers redirect to port 1, and `play_leader` scripts
+/// Returns why a lease read fails when the followers redirect to port 1, and `script_leader` scripts
 /// that node.
-fn lease_read_rejection(mut play_leader: impl FnMut(&mut CallHarness)) -> RejectionReason {
+fn lease_read_rejection(mut script_leader: impl FnMut(&mut CallHarness)) -> RejectionReason {
     let query = Query::Get { keys: vec![b"k"] };
     let mut read = start_call(ClientRequest::query(&query, Consistency::Lease).unwrap());
     loop {
         match &read.action {
             CallAction::Connect { endpoint, .. } if endpoint.address.port == 1 => {
-                play_leader(&mut read)
+                script_leader(&mut read)
             }
             CallAction::Connect { .. } => {
                 read.connect_and_send();

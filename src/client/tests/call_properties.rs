@@ -20,17 +20,23 @@ use crate::{
 
 #[derive(Clone, Copy, Debug)]
 struct RandomStep {
-    selector: u8,
-    code: u8,
-    port: u16,
-    term: u64,
+    event_selector: u8,
+    rejection_selector: u8,
+    hint_port: u16,
+    hint_term: u64,
     /// The share of the action's timeout that elapses before the event, in units of 1/2550.
     delay: u8,
 }
 
 fn arb_steps() -> impl Strategy<Value = Vec<RandomStep>> {
     let step = (any::<u8>(), any::<u8>(), 1..6_u16, 0..5_u64, any::<u8>()).prop_map(
-        |(selector, code, port, term, delay)| RandomStep { selector, code, port, term, delay },
+        |(event_selector, rejection_selector, hint_port, hint_term, delay)| RandomStep {
+            event_selector,
+            rejection_selector,
+            hint_port,
+            hint_term,
+            delay,
+        },
     );
     vec(step, 1..60)
 }
@@ -53,7 +59,7 @@ fn store_response(step: RandomStep) -> Response<'static> {
         CommandRejection::AboveWindow { lowest: 1 },
         CommandRejection::SessionInUse { opened_at: LogTime(1) },
     ];
-    match rejections.get(usize::from(step.code % 8)) {
+    match rejections.get(usize::from(step.rejection_selector % 8)) {
         Some(rejection) => Response::Refused(*rejection),
         None => PUT_RESPONSE,
     }
@@ -62,7 +68,7 @@ fn store_response(step: RandomStep) -> Response<'static> {
 /// What really happened to the attempts.
 #[derive(Default, Debug)]
 struct GroundTruth {
-    attempts: usize,
+    attempt_count: usize,
     /// How many attempts may have taken effect, or may still do so.
     possibly_applied: usize,
     /// Whether the state machine has decided the outcome.
@@ -73,10 +79,11 @@ struct GroundTruth {
 impl GroundTruth {
     /// Generates the event that follows a send, and records its true effect.
     fn reply_event(&mut self, request: &ClientRequest, step: RandomStep) -> CallEvent {
-        match step.selector % 16 {
+        match step.event_selector % 16 {
             0..8 => {
-                let code = RejectionCode::ALL[usize::from(step.code) % RejectionCode::ALL.len()];
-                let leader = (step.port < 5).then_some((step.term, step.port));
+                let code = RejectionCode::ALL
+                    [usize::from(step.rejection_selector) % RejectionCode::ALL.len()];
+                let leader = (step.hint_port < 5).then_some((step.hint_term, step.hint_port));
                 return CallEvent::Replied(rejection_reply(code, leader));
             }
             8 => {
@@ -96,7 +103,7 @@ impl GroundTruth {
             }
             _ => self.possibly_applied += 1,
         }
-        match step.selector % 16 {
+        match step.event_selector % 16 {
             9 => CallEvent::Replied(ReplyBody::Pong),
             10..12 => CallEvent::Replied(ReplyBody::Unknown { text: String::new() }),
             12 => CallEvent::Lost(ConnectionLostError::Goodbye("stopping".to_owned())),
@@ -107,11 +114,12 @@ impl GroundTruth {
 }
 
 fn connect_event(step: RandomStep) -> CallEvent {
-    match step.selector % 8 {
+    match step.event_selector % 8 {
         0 => connection_refused(),
         1 => CallEvent::TimePassed,
         2 => CallEvent::Unopened(ConnectError::Refused {
-            code: HelloRejection::ALL[usize::from(step.code) % HelloRejection::ALL.len()],
+            code: HelloRejection::ALL
+                [usize::from(step.rejection_selector) % HelloRejection::ALL.len()],
             text: String::new(),
         }),
         _ => CallEvent::Connected,
@@ -132,7 +140,7 @@ fn check_call(
         let event = match harness.action {
             CallAction::Connect { .. } => connect_event(*step),
             CallAction::Send { .. } => {
-                truth.attempts += 1;
+                truth.attempt_count += 1;
                 assert!(*is_repeatable || truth.possibly_applied == 0, "unsafe retry: {truth:?}");
                 truth.reply_event(request, *step)
             }
@@ -153,7 +161,7 @@ fn check_call(
             let is_uncertain = *has_effect && (truth.possibly_applied > 0 || truth.is_session_lost);
             assert!(is_uncertain, "{} though {truth:?}", unknown.doubt);
         }
-        CallAction::End(Ok(_)) => assert!(truth.attempts > 0),
+        CallAction::End(Ok(_)) => assert!(truth.attempt_count > 0),
         other => panic!("the call hasn't finished: {other:?}"),
     }
 }

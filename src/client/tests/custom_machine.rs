@@ -41,14 +41,14 @@ pub(super) fn start_echo_node() -> FakeNode {
         else {
             return Reaction::Ignore;
         };
-        let (Some("echo"), after_name) = custom::split_name(bytes).unwrap() else {
+        let (Some("echo"), after_name) = custom::split_machine_name(bytes).unwrap() else {
             return default_reaction(request);
         };
         if let RequestBody::Read { .. } = request.body {
             return with_reply(default_reaction(request), after_name);
         }
         let (session, command) = custom::split_command(after_name).unwrap();
-        if session.is_some_and(|part| part.number == 1) && !has_disconnected {
+        if session.is_some_and(|header| header.number == 1) && !has_disconnected {
             has_disconnected = true;
             return Reaction::Disconnect;
         }
@@ -112,14 +112,14 @@ fn pipeline_resends_commands_and_decodes_replies() {
 
 #[test]
 fn cached_reply_can_be_read_from_the_session() {
-    let too_long =
+    let too_large_response =
         encode_response(&Response::Refused(CommandRejection::NumberForgotten { lowest: 3 }));
     let node = FakeNode::start(move |request| {
         let RequestBody::Read { query, .. } = &request.body else { return Reaction::Ignore };
         let applied = |answer| kv::SequenceOutcome::Done { id: LogId::ORIGIN, answer };
         let outcome = match Query::decode(query).unwrap() {
             Query::Outcome { name: b"s", number: 1 } => applied(&[custom::CUSTOM_TAG, 7]),
-            Query::Outcome { name: b"s", number: 2 } => applied(&too_long),
+            Query::Outcome { name: b"s", number: 2 } => applied(&too_large_response),
             _ => kv::SequenceOutcome::NotDone,
         };
         reply_to_read(1, &Response::Outcome(outcome))

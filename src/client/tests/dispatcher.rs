@@ -47,14 +47,15 @@ fn expiring_request_does_not_shorten_the_handshake() {
 
 #[test]
 fn dial_cut_short_by_deadline_does_not_hide_connection_refused() {
-    for (dialed_at, expected) in [(8999, ErrorKind::ConnectionRefused), (7000, ErrorKind::TimedOut)]
+    for (dialed_at_ms, expected) in
+        [(8999, ErrorKind::ConnectionRefused), (7000, ErrorKind::TimedOut)]
     {
         let (_node, mut dispatcher) = dispatcher_with_two_requests(Time::ZERO);
         dispatcher.send(Time::ZERO).unwrap();
         dispatcher.on_dialed(Err(ErrorKind::ConnectionRefused.into()));
         assert!(dispatcher.send(Time::ZERO).is_none(), "expected a backoff");
-        dispatcher.handle_timeout(at_ms(dialed_at));
-        dispatcher.send(at_ms(dialed_at)).unwrap();
+        dispatcher.handle_timeout(at_ms(dialed_at_ms));
+        dispatcher.send(at_ms(dialed_at_ms)).unwrap();
         dispatcher.on_dialed(Err(ErrorKind::TimedOut.into()));
         dispatcher.handle_timeout(at_ms(9000));
         let error = dispatcher.take_completed().unwrap().1.unwrap_err();
@@ -87,8 +88,8 @@ fn attempt_timeout_counts_from_the_last_reply() {
 #[test]
 fn etcd_request_outlasts_its_deadline_while_node_replies_to_pings() {
     let (node, mut dispatcher) = dispatcher_with_two_requests(Time::ZERO);
-    let call = ClientRequest::etcd_read(&Default::default(), Consistency::Linearizable);
-    dispatcher.submit(call.unwrap(), "call", Time::ZERO, TIMEOUT);
+    let etcd_request = ClientRequest::etcd_read(&Default::default(), Consistency::Linearizable);
+    dispatcher.submit(etcd_request.unwrap(), "call", Time::ZERO, TIMEOUT);
     dispatcher.send(Time::ZERO).unwrap();
     let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
     socket.set_nonblocking(true).unwrap();
@@ -147,11 +148,11 @@ fn error_after_disconnects(
     let mut dispatcher = Dispatcher::<TcpStream, ()>::new(node.options(timeout), handshake, 0);
     dispatcher.submit(client_request, (), Time::ZERO, timeout);
     let mut now = Time::ZERO;
-    for disconnects in 0..3 {
+    for disconnect_count in 0..3 {
         let ping_count = || {
             node.requests().iter().filter(|received| received.id == SLOW_REQUESTS_PING_ID).count()
         };
-        while ping_count() == disconnects || dispatcher.connection.is_some() {
+        while ping_count() == disconnect_count || dispatcher.connection.is_some() {
             if dispatcher.send(now).is_some() {
                 let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
                 socket.set_nonblocking(true).unwrap();

@@ -97,11 +97,11 @@ fn history_restarts_after_compaction_or_permission_change() {
     let compacted = PollResponse { compact_revision: 30, ..PollResponse::default() };
     let new_permissions =
         PollResponse { from: 13, through: 20, permissions_index: 1, ..PollResponse::default() };
-    for changes in [compacted, new_permissions] {
+    for poll_response in [compacted, new_permissions] {
         let replies = [
             poll_reply(10, 12, vec![put_event(11, 1)]),
             read_reply(20, None),
-            reply(20, changes.encode_to_vec()),
+            reply(20, poll_response.encode_to_vec()),
             poll_reply(30, 40, vec![]),
             read_reply(40, None),
         ];

@@ -18,7 +18,7 @@ use super::support::{
 use crate::Lock;
 
 /// The session name, and key suffix, of the waiter written by entry 4.
-const PREDECESSOR: &[u8] = b"lock-0123456789abcdef";
+const PREDECESSOR_SESSION: &[u8] = b"lock-0123456789abcdef";
 
 /// Acts as a node on which entry 5 writes the client's waiter key. If `has_predecessor`, entry 4
 /// wrote an earlier waiter.
@@ -31,11 +31,12 @@ fn handle_request(request: &Request, has_predecessor: bool) -> Reaction {
             _ => default_reaction(request),
         },
         RequestBody::Read { query, .. } => match Query::decode(query).unwrap() {
-            Query::Session { name } => {
-                reply_to_read(77, &Response::Session((name == PREDECESSOR).then_some(OPEN_SESSION)))
-            }
+            Query::Session { name } => reply_to_read(
+                77,
+                &Response::Session((name == PREDECESSOR_SESSION).then_some(OPEN_SESSION)),
+            ),
             _ => {
-                let key = [b"l/", PREDECESSOR].concat();
+                let key = [b"l/", PREDECESSOR_SESSION].concat();
                 let waiter = |index| PageItem {
                     key: &key,
                     value: None,
@@ -73,10 +74,10 @@ fn waiter_is_renewed_before_its_predecessor_is_checked() {
     while !lock.needs_renewal() {
         thread::yield_now();
     }
-    let count = node.request_count();
+    let request_count = node.request_count();
     assert!(lock.acquire(Duration::ZERO).unwrap());
     assert!(
-        matches!(node.requests()[count].body, RequestBody::Write(_)),
+        matches!(node.requests()[request_count].body, RequestBody::Write(_)),
         "the renewal must come first"
     );
 }

@@ -27,12 +27,12 @@ fn submit_put(pipeline: &mut Pipeline, key: u64) -> Option<Ticket> {
     pipeline.submit(&Operation::Put { key: &key, value: &value })
 }
 
-/// Submits `count` more writes, and returns all outcomes in submission order.
-fn submit_and_drain(pipeline: &mut Pipeline, count: u64) -> Vec<&'static str> {
-    let (mut outcomes, mut submitted) = (BTreeMap::new(), 0);
+/// Submits `write_count` more writes, and returns all outcomes in submission order.
+fn submit_and_drain(pipeline: &mut Pipeline, write_count: u64) -> Vec<&'static str> {
+    let (mut outcomes, mut submitted_count) = (BTreeMap::new(), 0);
     loop {
-        while submitted < count && submit_put(pipeline, submitted).is_some() {
-            submitted += 1;
+        while submitted_count < write_count && submit_put(pipeline, submitted_count).is_some() {
+            submitted_count += 1;
         }
         let Some((ticket, result)) = pipeline.receive().unwrap() else {
             return outcomes.into_values().collect();
@@ -82,10 +82,10 @@ fn responses_may_arrive_out_of_order() {
 
 #[test]
 fn unacknowledged_writes_are_resent_with_the_same_seqs() {
-    let mut disconnects = 5;
+    let mut remaining_disconnects = 5;
     let node = start_session_node(move |seq| {
-        if seq % 400 == 399 && disconnects > 0 {
-            disconnects -= 1;
+        if seq % 400 == 399 && remaining_disconnects > 0 {
+            remaining_disconnects -= 1;
             return Reaction::Disconnect;
         }
         reply_to_write(seq, &PUT_RESPONSE)
@@ -219,9 +219,9 @@ fn writes_rejected_by_follower_and_leader_are_reported_as_rejected() {
 
 #[test]
 fn session_end_is_unknown_only_after_a_lost_response() {
-    let mut is_first = true;
+    let mut is_first_write = true;
     let node = start_session_node(move |seq| {
-        if std::mem::take(&mut is_first) {
+        if std::mem::take(&mut is_first_write) {
             Reaction::Disconnect
         } else {
             reply_to_write(seq, &Response::Refused(CommandRejection::SessionForgotten))

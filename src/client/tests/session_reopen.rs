@@ -25,14 +25,14 @@ const PUT_SESSION_KEY: Operation<'static> =
 
 struct TestStore {
     machine: Machine,
-    time: LogTime,
+    log_time: LogTime,
     /// Whether to drop the next response and expire the session before the retry.
     drop_next_response: bool,
 }
 
 impl TestStore {
     fn expire_sessions(&mut self) {
-        self.time = self.time + 2 * self.machine.settings().session_timeout;
+        self.log_time = self.log_time + 2 * self.machine.settings().session_timeout;
     }
 
     fn increment_count(&self) -> u64 {
@@ -42,7 +42,8 @@ impl TestStore {
     fn apply(&mut self, command: &[u8]) -> BytesMut {
         let id = LogId::new(Term(1), self.machine.applied().index.next());
         let mut entry = BytesMut::new();
-        EntryHeader { kind: EntryKind::COMMAND, id, time: self.time }.encode(command, &mut entry);
+        EntryHeader { kind: EntryKind::COMMAND, id, time: self.log_time }
+            .encode(command, &mut entry);
         let mut response = BytesMut::new();
         self.machine.apply(EntryRef::read(&entry).unwrap(), &mut response).unwrap();
         response
@@ -60,14 +61,14 @@ impl TestStore {
     }
 
     fn handle_request(&mut self, request: &RequestBody) -> Reaction {
-        self.time.0 += 1;
+        self.log_time.0 += 1;
         let RequestBody::Write(command) = request else {
             return reply_to_read(
-                self.time.0,
+                self.log_time.0,
                 &Response::Session(self.machine.session(SESSION_NAME)),
             );
         };
-        let response = match custom::split_name(command).unwrap() {
+        let response = match custom::split_machine_name(command).unwrap() {
             (Some(_), after_name) => self.apply_custom(after_name),
             (None, _) => self.apply(command),
         };
@@ -87,7 +88,7 @@ struct TestServer {
 impl TestServer {
     fn start() -> TestServer {
         let store =
-            TestStore { machine: Machine::new(), time: LogTime(1), drop_next_response: false };
+            TestStore { machine: Machine::new(), log_time: LogTime(1), drop_next_response: false };
         let store = Arc::new(Mutex::new(store));
         let node_store = Arc::clone(&store);
         let node = FakeNode::start(move |request| {
@@ -125,13 +126,13 @@ fn blocking_writer(options: Options) -> Writer {
 fn pipelined_writer(options: Options) -> Writer {
     let mut pipeline = Pipeline::open(options, SESSION_NAME).unwrap();
     Box::new(move |kind| {
-        let submitted = match kind {
+        let submitted_ticket = match kind {
             WriteKind::Increment => pipeline.submit(&INCREMENT),
             WriteKind::PutSessionKey => pipeline.submit(&PUT_SESSION_KEY),
             WriteKind::Propose => pipeline.propose_bytes("own", b"command"),
         };
         let (ticket, outcome) = pipeline.receive_encoded().unwrap().remove(0);
-        assert_eq!(Some(ticket), submitted);
+        assert_eq!(Some(ticket), submitted_ticket);
         outcome.map(drop)
     })
 }
@@ -150,19 +151,19 @@ fn async_writer(options: Options) -> Writer {
 }
 
 fn with_each_client(test: impl Fn(&TestServer, Writer)) {
-    for open in [blocking_writer, pipelined_writer, async_writer] {
+    for new_writer in [blocking_writer, pipelined_writer, async_writer] {
         let server = TestServer::start();
-        test(&server, open(server.node.options(LONG_TIMEOUT)));
+        test(&server, new_writer(server.node.options(LONG_TIMEOUT)));
     }
 }
 
 #[test]
 fn write_after_session_expiry_takes_effect_once() {
     with_each_client(|server, mut write| {
-        for count in 1..=3 {
+        for expected_count in 1..=3 {
             server.store().expire_sessions();
             write(WriteKind::Increment).unwrap();
-            assert_eq!(server.store().increment_count(), count);
+            assert_eq!(server.store().increment_count(), expected_count);
         }
     });
 }
@@ -192,11 +193,11 @@ fn session_with_attached_key_is_not_reopened() {
 #[test]
 fn expiry_is_reported_once_after_a_custom_command() {
     with_each_client(|server, mut write| {
-        for count in 1..=3 {
+        for expected_count in 1..=3 {
             write(WriteKind::Propose).unwrap();
             server.store().expire_sessions();
             assert!(is_orphaned_write(&write(WriteKind::Propose).unwrap_err()));
-            assert_eq!(server.store().increment_count(), count);
+            assert_eq!(server.store().increment_count(), expected_count);
         }
     });
 }
@@ -288,16 +289,16 @@ fn full_pipeline_keeps_its_tickets_after_reopening() {
 
 #[tokio::test]
 async fn concurrent_tasks_share_one_reopened_session() {
-    const TASKS: u64 = 50;
+    const TASK_COUNT: u64 = 50;
     let server = TestServer::start();
     let client = AsyncClient::new(server.node.options(LONG_TIMEOUT));
     client.open_session(SESSION_NAME).await.unwrap();
     server.store().expire_sessions();
     let mut tasks = tokio::task::JoinSet::new();
-    for _ in 0..TASKS {
+    for _ in 0..TASK_COUNT {
         let client = client.clone();
         tasks.spawn(async move { client.increment(COUNTER_KEY, 1).await.unwrap() });
     }
     tasks.join_all().await;
-    assert_eq!(server.store().increment_count(), TASKS);
+    assert_eq!(server.store().increment_count(), TASK_COUNT);
 }

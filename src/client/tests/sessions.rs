@@ -20,9 +20,9 @@ fn start_node(session: Option<SessionState>) -> FakeNode {
         RequestBody::Scan { .. } => {
             let (id, log_time) = (LogId::new(Term(3), Index(9)), LogTime(77));
             let page = InspectedPage { id, log_time, session_timeout: MINUTE, parts: Vec::new() };
-            let mut answer = Vec::new();
-            page.encode(&mut answer);
-            let (read_index, heard_ago, answer) = (id.index, None, answer.into());
+            let mut encoded_page = Vec::new();
+            page.encode(&mut encoded_page);
+            let (read_index, heard_ago, answer) = (id.index, None, encoded_page.into());
             Reaction::Reply(ReplyBody::Answer { read_index, log_time, heard_ago, answer })
         }
         _ => reply_to_write(10, &Response::SessionOpened),

@@ -24,16 +24,16 @@ const FOREVER: Duration = Duration::from_secs(86_400);
 struct ProbedNode {
     node: FakeNode,
     /// The node id reported as the leader of term 2, or 0 for none.
-    leader: Arc<AtomicU16>,
+    leader_id: Arc<AtomicU16>,
 }
 
 impl ProbedNode {
-    fn start(leader: u16) -> Arc<ProbedNode> {
-        let (mut status, leader) =
-            (Box::new(fake::leader_status()), Arc::new(AtomicU16::new(leader)));
+    fn start(leader_id: u16) -> Arc<ProbedNode> {
+        let (mut status, leader_id) =
+            (Box::new(fake::leader_status()), Arc::new(AtomicU16::new(leader_id)));
         status.node.id = NodeId::new(2).unwrap();
         (status.term, status.heard_ago) = (Term(2), Some(Duration::ZERO));
-        let reported_leader = Arc::clone(&leader);
+        let reported_leader = Arc::clone(&leader_id);
         let node = FakeNode::start(move |request| match request.body {
             RequestBody::Status => {
                 status.leader = NodeId::new(reported_leader.load(Ordering::Relaxed));
@@ -42,15 +42,15 @@ impl ProbedNode {
             RequestBody::Write(_) => reply_to_write(2, &PUT_RESPONSE),
             _ => reply_key_not_found(),
         });
-        Arc::new(ProbedNode { node, leader })
+        Arc::new(ProbedNode { node, leader_id })
     }
 
-    /// Starts a node that delays its reaction to a request until this node has reported `leader` a
+    /// Starts a node that delays its reaction to a request until this node has reported `leader_id` a
     /// few times.
-    fn start_slow_node(self: &Arc<Self>, leader: u16, reaction: Reaction) -> FakeNode {
+    fn start_slow_node(self: &Arc<Self>, leader_id: u16, reaction: Reaction) -> FakeNode {
         let probed = Arc::clone(self);
         FakeNode::start(move |_| {
-            probed.leader.store(leader, Ordering::Relaxed);
+            probed.leader_id.store(leader_id, Ordering::Relaxed);
             while probed.node.request_count() < 5 {
                 thread::sleep(Duration::from_millis(1)); // polls
             }
@@ -59,16 +59,16 @@ impl ProbedNode {
     }
 
     /// Creates a client of node 1, which can only find this node through the leader probe.
-    fn client(&self, first: Endpoint) -> Client {
-        self.client_with_auth(first, &ClientAuth::new())
+    fn client(&self, node1: Endpoint) -> Client {
+        self.client_with_auth(node1, &ClientAuth::new())
     }
 
-    fn client_with_auth(&self, first: Endpoint, auth: &ClientAuth) -> Client {
-        let first = Endpoint { node: NodeId::new(1), ..first };
-        let options = Options::new(vec![first.clone(), self.node.endpoint()]);
+    fn client_with_auth(&self, node1: Endpoint, auth: &ClientAuth) -> Client {
+        let node1 = Endpoint { node: NodeId::new(1), ..node1 };
+        let options = Options::new(vec![node1.clone(), self.node.endpoint()]);
         let mut client =
             Client::from_setup(Options { timeout: FOREVER, ..options }.with_auth(auth));
-        client.dispatcher.finder = LeaderFinder::new(vec![first], false, 0);
+        client.dispatcher.finder = LeaderFinder::new(vec![node1], false, 0);
         client
     }
 }
@@ -135,7 +135,7 @@ fn reader_stays_on_follower_until_it_needs_the_leader() {
 
 #[test]
 fn no_probing_for_node_specific_requests_or_single_endpoint() {
-    let (probed, first) = (ProbedNode::start(2), endpoint(1));
+    let (probed, node1) = (ProbedNode::start(2), endpoint(1));
     let can_probe = |mut client: Client, requests: Vec<ClientRequest>| {
         requests
             .into_iter()
@@ -143,7 +143,7 @@ fn no_probing_for_node_specific_requests_or_single_endpoint() {
         client.dispatcher.can_probe()
     };
     let (read, client) =
-        (ClientRequest::permissions(Consistency::Stale), || probed.client(first.clone()));
+        (ClientRequest::permissions(Consistency::Stale), || probed.client(node1.clone()));
     assert!(!can_probe(
         client(),
         vec![ClientRequest::status(), ClientRequest::snapshots(), ClientRequest::ping()]
@@ -165,7 +165,7 @@ fn node_specific_request_stays_on_slow_node_after_election() {
     }
     reader.get(&[b"k"]).unwrap();
     client.dispatcher.handle_stall(Time::ZERO + FOREVER / 100);
-    assert_eq!(client.dispatcher.in_flight, 1);
+    assert_eq!(client.dispatcher.in_flight_count, 1);
 }
 
 #[test]

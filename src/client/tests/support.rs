@@ -135,7 +135,7 @@ pub(super) fn decode_command(request: &Request) -> Option<Command<'_>> {
 /// The session fields of a write: `(seq, lowest pending seq, session opening time)`.
 pub(super) fn session_fields(request: &Request) -> Option<(u64, u64, LogTime)> {
     let Command::Change { session, .. } = decode_command(request)? else { return None };
-    session.map(|part| (part.number, part.lowest, part.id.opened_at))
+    session.map(|header| (header.number, header.lowest, header.id.opened_at))
 }
 
 /// Replies as a node that has no sessions yet, and treats every write as a put.

@@ -154,8 +154,8 @@ impl WatchHarness {
     }
 }
 
-fn compacted(first: u64) -> CallEvent {
-    CallEvent::Replied(ReplyBody::Gone { first: Index(first) })
+fn compacted(first_retained: u64) -> CallEvent {
+    CallEvent::Replied(ReplyBody::Gone { first: Index(first_retained) })
 }
 
 #[test]

@@ -38,7 +38,7 @@ pub struct Credentials {
     validity: Validity,
     /// Verifies the certificates of inbound connections.
     client_verifier: Arc<dyn ClientCertVerifier>,
-    names: Arc<CertificateNames>,
+    name_rules: Arc<CertificateNames>,
 }
 
 impl Credentials {
@@ -60,7 +60,10 @@ impl Credentials {
     /// # Errors
     ///
     /// As for [`Credentials::load`].
-    pub fn load_with(files: &TlsFiles, names: &CertificateNames) -> Result<Credentials, LoadError> {
+    pub fn load_with(
+        files: &TlsFiles,
+        name_rules: &CertificateNames,
+    ) -> Result<Credentials, LoadError> {
         let provider = Arc::new(crypto_provider());
         let cas = files::read_certificates(&files.ca)?;
         let roots = build_root_store(&files.ca, &cas)?;
@@ -81,12 +84,12 @@ impl Credentials {
                 .build()
                 .map_err(|error| files.verifier_error(&error))?;
         let algorithms = provider.signature_verification_algorithms;
-        let names = Arc::new(names.clone());
+        let name_rules = Arc::new(name_rules.clone());
         let verifier = NodeVerifier {
             roots,
             algorithms,
             client_verifier: client_verifier.clone(),
-            names: names.clone(),
+            name_rules: name_rules.clone(),
         };
         let identity = LocalIdentity::load(files, &cas, &verifier)?;
         let validity = match &identity {
@@ -107,7 +110,7 @@ impl Credentials {
             certificate,
             validity,
             client_verifier,
-            names,
+            name_rules,
         })
     }
 
@@ -170,7 +173,7 @@ impl Credentials {
         self.verify_ignoring_time(certificates)?;
         // The name rules may have changed since the handshake. The certificate must still identify
         // the same subjects.
-        let reparsed = Certificate::parse(certificates, &[], &self.names).ok();
+        let reparsed = Certificate::parse(certificates, &[], &self.name_rules).ok();
         let new_subjects = || reparsed.iter().flat_map(|certificate| certificate.subjects(None));
         let is_removed =
             |subject: &&CertificateSubject| !new_subjects().any(|candidate| candidate == *subject);
@@ -207,7 +210,7 @@ impl Credentials {
     #[must_use]
     pub fn accept(&self) -> TlsSession {
         let config = self.server_config.clone().expect("accepting TLS requires a certificate");
-        TlsSession::accept(config, self.names.clone())
+        TlsSession::accept(config, self.name_rules.clone())
     }
 
     /// Starts a session on an outbound connection to the expected node.
@@ -217,7 +220,7 @@ impl Credentials {
             rustls::ClientConnection::new(self.client_config.clone(), expected.server_name());
         TlsSession::new(
             connection.expect("the configuration is complete").into(),
-            self.names.clone(),
+            self.name_rules.clone(),
         )
     }
 }
@@ -243,8 +246,8 @@ impl LocalIdentity<'_> {
         cas: &[CertificateDer<'_>],
         verifier: &NodeVerifier,
     ) -> Result<Option<LocalIdentity<'a>>, LoadError> {
-        let Some((path, key_path)) = &files.own else { return Ok(None) };
-        let identity = LocalIdentity::read(path, key_path, cas, &verifier.names)?;
+        let Some((cert_path, key_path)) = &files.own else { return Ok(None) };
+        let identity = LocalIdentity::read(cert_path, key_path, cas, &verifier.name_rules)?;
         let leaf = &identity.chain[0];
         let intermediates = &identity.chain[1..];
         // Verify the certificate at a time when it is valid, so that its expiry hides no other
@@ -261,7 +264,7 @@ impl LocalIdentity<'_> {
         };
         match result {
             Err(error) if !is_validity_period_error(&error) => {
-                return Err(files.certificate_error(path, &error));
+                return Err(files.certificate_error(cert_path, &error));
             }
             _ => {}
         }
@@ -269,20 +272,20 @@ impl LocalIdentity<'_> {
     }
 
     pub(super) fn read<'a>(
-        path: &'a Path,
+        cert_path: &'a Path,
         key_path: &'a Path,
         cas: &[CertificateDer<'_>],
         names: &CertificateNames,
     ) -> Result<LocalIdentity<'a>, LoadError> {
-        let chain = files::read_certificates(path)?;
+        let chain = files::read_certificates(cert_path)?;
         let key = files::read_private_key(key_path)?;
         let certificate = Certificate::parse(&chain, cas, names).map_err(|reason| {
             LoadError::new(
-                path,
+                cert_path,
                 format!("its certificate {}", messages::describe_chain_error(&reason)),
             )
         })?;
-        Ok(LocalIdentity { paths: (path, key_path), certificate, chain, key })
+        Ok(LocalIdentity { paths: (cert_path, key_path), certificate, chain, key })
     }
 
     pub(super) fn validity(&self) -> Validity {
@@ -309,24 +312,24 @@ impl LocalIdentity<'_> {
     }
 
     fn to_load_error(&self, error: &Error) -> LoadError {
-        let (certificate, key) = self.paths;
+        let (cert_path, key_path) = self.paths;
         match error {
             Error::InconsistentKeys(_) => {
-                let certificate = certificate.display();
-                LoadError::new(key, format!("isn't the key of the certificate in {certificate}"))
+                let cert_path = cert_path.display();
+                LoadError::new(key_path, format!("isn't the key of the certificate in {cert_path}"))
             }
             Error::InvalidCertificate(reason) => {
                 let problem =
                     format!("its certificate {}", messages::describe_certificate_error(reason));
-                LoadError::new(certificate, problem)
+                LoadError::new(cert_path, problem)
             }
             Error::General(_) => {
                 let problem = "the private key is damaged, or of a kind that isn't supported: use \
                                ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
-                LoadError::new(key, problem)
+                LoadError::new(key_path, problem)
             }
             other => LoadError::new(
-                key,
+                key_path,
                 format!("can't be used: {}", messages::describe_protocol_error(other)),
             ),
         }

@@ -7,7 +7,7 @@ use raft_model::NodeId;
 use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 
 /// The suffix of all names. No public name has it, because `internal` is reserved for private use.
-const SUFFIX: &str = ".raft.internal";
+const DNS_SUFFIX: &str = ".raft.internal";
 
 /// The maximum length of a cluster name, as in raft.ini. It ensures that every name is a valid DNS
 /// name.
@@ -92,8 +92,8 @@ impl fmt::Display for CertificateName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let CertificateName { subject, cluster } = self;
         match subject {
-            CertificateSubject::Node(id) => write!(f, "node-{id}.{cluster}{SUFFIX}"),
-            CertificateSubject::User(user) => write!(f, "user-{user}.{cluster}{SUFFIX}"),
+            CertificateSubject::Node(id) => write!(f, "node-{id}.{cluster}{DNS_SUFFIX}"),
+            CertificateSubject::User(user) => write!(f, "user-{user}.{cluster}{DNS_SUFFIX}"),
         }
     }
 }
@@ -106,11 +106,12 @@ impl FromStr for CertificateName {
         let invalid = || {
             let text = text.escape_debug();
             NameError(format!(
-                "\"{text}\" isn't of the form node-3.NAME{SUFFIX} or user-alice.NAME{SUFFIX}"
+                "\"{text}\" isn't of the form node-3.NAME{DNS_SUFFIX} or \
+                 user-alice.NAME{DNS_SUFFIX}"
             ))
         };
         let lower_case = text.to_ascii_lowercase();
-        let rest = lower_case.strip_suffix(SUFFIX).ok_or_else(invalid)?;
+        let rest = lower_case.strip_suffix(DNS_SUFFIX).ok_or_else(invalid)?;
         let (subject, cluster) = rest.split_once('.').ok_or_else(invalid)?;
         let subject = match subject.split_once('-').ok_or_else(invalid)? {
             ("node", id) if !id.starts_with(['0', '+']) => {

@@ -96,7 +96,7 @@ impl<T> Reloadable<T> {
     }
 
     /// Loads the files if they have changed.
-    pub(crate) fn refresh(&self) {
+    pub(crate) fn reload_if_changed(&self) {
         self.lock().load_if_needed();
     }
 

@@ -52,7 +52,7 @@ pub struct TlsSession {
     is_eof: bool,
     is_established: bool,
     /// The name rules used to parse `peer`.
-    names: Arc<CertificateNames>,
+    name_rules: Arc<CertificateNames>,
     peer: Option<Certificate>,
     /// Why the connection has failed, if it has.
     error: Option<TlsError>,
@@ -65,7 +65,7 @@ impl TlsSession {
         TlsSession::new(connection.expect("the configuration is complete").into(), names)
     }
 
-    pub(super) fn new(mut tls: Connection, names: Arc<CertificateNames>) -> TlsSession {
+    pub(super) fn new(mut tls: Connection, name_rules: Arc<CertificateNames>) -> TlsSession {
         tls.set_buffer_limit(Some(WRITE_BUFFER_BYTES));
         TlsSession {
             tls,
@@ -75,7 +75,7 @@ impl TlsSession {
             has_received_record: false,
             is_eof: false,
             is_established: false,
-            names,
+            name_rules,
             peer: None,
             error: None,
         }
@@ -109,15 +109,15 @@ impl TlsSession {
         self.tls.peer_certificates()
     }
 
-    /// Allows only `count` more bytes without application data.
+    /// Allows only `len` more bytes without application data.
     #[cfg(test)]
-    pub(super) const fn set_overhead_budget(&mut self, count: usize) {
-        self.overhead_bytes = MAX_OVERHEAD_BYTES - count;
+    pub(super) const fn set_overhead_budget(&mut self, len: usize) {
+        self.overhead_bytes = MAX_OVERHEAD_BYTES - len;
     }
 
     /// The negotiated cipher suite.
     #[cfg(test)]
-    pub(super) fn cipher(&self) -> Option<rustls::CipherSuite> {
+    pub(super) fn cipher_suite(&self) -> Option<rustls::CipherSuite> {
         self.tls.negotiated_cipher_suite().map(|suite| suite.suite())
     }
 
@@ -157,8 +157,8 @@ impl TlsSession {
     /// Any error from `source`, or a [`TlsError`]. After a TLS error, all further reads fail.
     pub fn read(&mut self, source: &mut impl Read, buf: &mut [u8]) -> io::Result<usize> {
         loop {
-            if let Some(count) = self.read_buffered(buf)? {
-                return Ok(count);
+            if let Some(len) = self.read_buffered(buf)? {
+                return Ok(len);
             }
             self.process_input(source)?;
         }
@@ -170,9 +170,9 @@ impl TlsSession {
             return Err(tls_error.clone().into_io());
         }
         match self.tls.reader().read(buf) {
-            Ok(count) => {
+            Ok(len) => {
                 self.overhead_bytes = 0;
-                Ok(Some(count))
+                Ok(Some(len))
             }
             // Protocol frames are length-prefixed, so an EOF without `close_notify` can't hide a
             // truncation.
@@ -232,8 +232,8 @@ impl TlsSession {
             self.read_buf = SPARE_BUFFER.take();
             self.read_buf.resize(READ_BUFFER_BYTES, 0);
         }
-        let count = match source.read(&mut self.read_buf) {
-            Ok(count) => count,
+        let len = match source.read(&mut self.read_buf) {
+            Ok(len) => len,
             Err(error) => {
                 SPARE_BUFFER.set(mem::take(&mut self.read_buf));
                 let is_reset = error.kind() == io::ErrorKind::ConnectionReset;
@@ -244,8 +244,8 @@ impl TlsSession {
                 });
             }
         };
-        self.unread = 0..count;
-        if count == 0 {
+        self.unread = 0..len;
+        if len == 0 {
             self.is_eof = true;
             if !self.is_established {
                 return Err(if self.has_received_record {
@@ -282,7 +282,7 @@ impl TlsSession {
     fn finish_handshake(&mut self) -> io::Result<()> {
         self.peer = self
             .peer_certificates()
-            .and_then(|chain| Certificate::parse(chain, &[], &self.names).ok());
+            .and_then(|chain| Certificate::parse(chain, &[], &self.name_rules).ok());
         if let Connection::Client(_) = self.tls
             && let Some(message) =
                 self.peer.as_ref().and_then(|peer| peer.expiry_message(SystemTime::now()))

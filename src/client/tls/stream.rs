@@ -74,8 +74,8 @@ impl<S: Read + Write> Read for TlsStream<S> {
             // Output that the socket doesn't accept now is sent later. The peer may stop reading
             // until its own data is read.
             self.session.flush(&mut self.socket)?;
-            if let Some(count) = self.session.read_buffered(buf)? {
-                return Ok(count);
+            if let Some(len) = self.session.read_buffered(buf)? {
+                return Ok(len);
             }
             self.session.process_input(&mut self.socket)?;
         }

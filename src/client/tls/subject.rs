@@ -54,7 +54,7 @@ const SUBJECT_ALT_NAME_OID: DerElement<'_> =
     DerElement { tag: OBJECT_IDENTIFIER_TAG, value: &[0x55, 0x1d, 0x11] };
 
 /// The maximum number of subject alternative names read from one certificate.
-const MAX_NAMES: usize = 256;
+const MAX_ALT_NAMES: usize = 256;
 
 /// The limits on the number of names in an error message, and on the length of each.
 const MAX_DISPLAYED_NAMES: usize = 4;
@@ -64,7 +64,7 @@ const MAX_DISPLAYED_CHARS: usize = 128;
 pub(super) fn parse_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let alt_names = alternative_names(certificate).unwrap_or_default();
     let mut names: Vec<String> =
-        alt_names.into_iter().take(MAX_NAMES).filter_map(format_alternative_name).collect();
+        alt_names.into_iter().take(MAX_ALT_NAMES).filter_map(format_alternative_name).collect();
     if let Some(name) = common_name(certificate) {
         names.push(format!("CN:{name}"));
     }
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     /// The last components of the object identifiers 2.5.4.3 and 2.5.4.10.
-    const CN: u8 = 3;
+    const COMMON_NAME: u8 = 3;
     const ORGANIZATION: u8 = 10;
 
     const UTF16_STRING_TAG: u8 = 0x1e;
@@ -188,16 +188,19 @@ mod tests {
 
     #[test]
     fn last_common_name_wins_and_other_attributes_are_ignored() {
-        let ann = encode_attribute(CN, UTF8_STRING_TAG, b"ann");
-        let root = encode_attribute(CN, UTF8_STRING_TAG, b"root");
+        let ann = encode_attribute(COMMON_NAME, UTF8_STRING_TAG, b"ann");
+        let root = encode_attribute(COMMON_NAME, UTF8_STRING_TAG, b"root");
         // The padding exercises each length encoding.
         for padding in [0, 150, 300] {
             let looks_like_root = [&root[..], &vec![b'x'; padding]].concat();
-            let other = encode_attribute(ORGANIZATION, UTF8_STRING_TAG, &looks_like_root);
-            assert_eq!(find_common_name(&other), None);
-            assert_eq!(find_common_name(&[&root[..], &other, &ann, &other].concat()), Some("ann"));
+            let organization = encode_attribute(ORGANIZATION, UTF8_STRING_TAG, &looks_like_root);
+            assert_eq!(find_common_name(&organization), None);
+            assert_eq!(
+                find_common_name(&[&root[..], &organization, &ann, &organization].concat()),
+                Some("ann")
+            );
         }
-        let in_utf16 = encode_attribute(CN, UTF16_STRING_TAG, b"root");
+        let in_utf16 = encode_attribute(COMMON_NAME, UTF16_STRING_TAG, b"root");
         assert_eq!(find_common_name(&[&ann[..], &in_utf16].concat()), None);
         for end in 1..ann.len() {
             assert_eq!(find_common_name(&[&root[..], &ann[..end]].concat()), None);

@@ -65,10 +65,10 @@ impl Validity {
 
         // Follow the issuer names upwards. Each issuer is removed from its list, so the loop
         // terminates even on a cycle.
-        let mut name = leaf.issuer().to_vec();
+        let mut issuer_name = leaf.issuer().to_vec();
         loop {
-            let issuer =
-                take_issuer(&mut cas, &name).or_else(|| take_issuer(&mut intermediates, &name));
+            let issuer = take_issuer(&mut cas, &issuer_name)
+                .or_else(|| take_issuer(&mut intermediates, &issuer_name));
             let Some(Issuer { certificate, period }) = issuer else { break };
             let is_self_signed = certificate.issuer() == certificate.subject();
             // A chain may include its root, which then counts as the CA.
@@ -77,7 +77,7 @@ impl Validity {
                 break;
             }
             periods.push(period);
-            name = certificate.issuer().to_vec();
+            issuer_name = certificate.issuer().to_vec();
         }
         Ok(Validity { periods, file: None })
     }
@@ -166,7 +166,7 @@ impl Validity {
     fn warning_lead_secs(&self, period: &ValidityPeriod) -> u64 {
         // The operator's renewal schedule follows the lifetime of the leaf, even if a CA has a
         // shorter one.
-        let lifetime = period.lifetime().max(self.periods[0].lifetime());
+        let lifetime = period.lifetime_secs().max(self.periods[0].lifetime_secs());
         (lifetime / WARNING_DIVISOR).min(MAX_WARNING_SECONDS)
     }
 
@@ -206,7 +206,7 @@ impl ValidityPeriod {
         }
     }
 
-    const fn lifetime(&self) -> u64 {
+    const fn lifetime_secs(&self) -> u64 {
         self.not_after.saturating_sub(self.not_before)
     }
 }

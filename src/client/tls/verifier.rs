@@ -107,7 +107,7 @@ pub(super) struct NodeVerifier {
     pub(super) algorithms: WebPkiSupportedAlgorithms,
     /// Verifies client certificates.
     pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
-    pub(super) names: Arc<CertificateNames>,
+    pub(super) name_rules: Arc<CertificateNames>,
 }
 
 impl NodeVerifier {
@@ -143,7 +143,7 @@ impl ServerCertVerifier for NodeVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.verify_chain(end_entity, intermediates, now)?;
-        let certificate = Certificate::parse(slice::from_ref(end_entity), &[], &self.names)
+        let certificate = Certificate::parse(slice::from_ref(end_entity), &[], &self.name_rules)
             .or(Err(Error::InvalidCertificate(CertificateError::BadEncoding)))?;
         let expected =
             ExpectedPeer::from_server_name(server_name).ok_or(Error::UnsupportedNameType)?;

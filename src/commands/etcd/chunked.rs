@@ -15,7 +15,7 @@ use std::{mem, vec};
 use bytes::{BufMut, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message};
-use raft_state::kv::effect::EXECUTED_RESPONSE;
+use raft_state::kv::effect::EXECUTED_RESPONSE_TAG;
 
 use super::EtcdResponse;
 use super::messages::{KeyValue, RangeResponse, ResponseHeader, TxnResponse};
@@ -52,7 +52,7 @@ impl ChunkedRange {
         let txn_bytes =
             txn_without_responses.encoded_len() + field_len(RESPONSES_TAG, operation_bytes);
 
-        let mut head = vec![EXECUTED_RESPONSE];
+        let mut head = vec![EXECUTED_RESPONSE_TAG];
         EtcdResponse { header, ..EtcdResponse::default() }.encode_raw(&mut head);
         let remaining_bytes = head.len() + field_len(RESPONSE_TXN_TAG, txn_bytes);
         encode_field_header(RESPONSE_TXN_TAG, txn_bytes, &mut head);
@@ -115,8 +115,8 @@ mod tests {
     fn concatenated_chunks_equal_the_complete_response() {
         let header = |revision| Some(ResponseHeader { revision, ..ResponseHeader::default() });
         let make_kv = |len: &usize| KeyValue { value: vec![7; *len].into(), ..KeyValue::default() };
-        for (lengths, expected_chunks) in [(&[][..], 1), (&[1 << 20], 1), (&[100_000; 7], 3)] {
-            let kvs = lengths.iter().map(make_kv).collect();
+        for (value_lens, chunk_count) in [(&[][..], 1), (&[1 << 20], 1), (&[100_000; 7], 3)] {
+            let kvs = value_lens.iter().map(make_kv).collect();
             let range = RangeResponse { header: header(8), kvs, more: true, count: 99 };
             let operation =
                 ResponseOp { response_range: Some(range.clone()), ..ResponseOp::default() };
@@ -125,15 +125,15 @@ mod tests {
             let expected =
                 EtcdResponse { header: header(9), txn, ..EtcdResponse::default() }.encode_to_vec();
 
-            let mut chunks = ChunkedRange::new(header(9), range, 0);
+            let mut chunked_range = ChunkedRange::new(header(9), range, 0);
             let mut out = BytesMut::new();
-            for _ in 0..expected_chunks {
-                assert_eq!(chunks.remaining_bytes(), 1 + expected.len() - out.len());
-                assert_ne!(chunks.remaining_bytes(), 0);
-                chunks.write_next_chunk(&mut out);
+            for _ in 0..chunk_count {
+                assert_eq!(chunked_range.remaining_bytes(), 1 + expected.len() - out.len());
+                assert_ne!(chunked_range.remaining_bytes(), 0);
+                chunked_range.write_next_chunk(&mut out);
             }
-            assert_eq!(chunks.remaining_bytes(), 0);
-            assert!(out == [&[EXECUTED_RESPONSE][..], &expected].concat());
+            assert_eq!(chunked_range.remaining_bytes(), 0);
+            assert!(out == [&[EXECUTED_RESPONSE_TAG][..], &expected].concat());
         }
     }
 }

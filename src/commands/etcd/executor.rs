@@ -10,7 +10,7 @@
 
 use prost::Message;
 use raft_model::{LogId, LogTime};
-use raft_state::kv::effect::{EXECUTED_RESPONSE, EffectLog};
+use raft_state::kv::effect::{EXECUTED_RESPONSE_TAG, EffectLog};
 use raft_state::kv::execution::PAGE_BYTES;
 use raft_state::kv::{ExecutionResult, KeyRange, SessionHeader, State, UserCommand};
 use raft_state::machine::state::CommonState;
@@ -89,7 +89,7 @@ pub fn execute(
     let mut ran_out_of_memory = false;
     let mut copied_bytes = 0;
     let mut execution =
-        state.execute(id_and_time, sender, |store, context, log, _session_capacity| {
+        state.execute(id_and_time, sender, |store, context, effect_log, _session_capacity| {
             // If an operation fails, the earlier ones are rolled back by restoring a clone of the
             // store. While the clone exists, every write must copy the data it touches, so a single
             // operation runs without a clone.
@@ -99,18 +99,20 @@ pub fn execute(
             let may_need_rollback = transactions.any(has_multiple_operations);
             let original_store = may_need_rollback.then(|| store.clone());
             let store_bytes = store.memory_usage() as usize;
-            let access = StoreAccess::Write(store, log, limits);
+            let access = StoreAccess::Write(store, effect_log, limits);
             let initial_budget = Budget::FULL.with_memory_limit(limits.memory_bytes);
             let (response, budget) = run_request(access, context.common, request, initial_budget);
             if let Some(original_store) = original_store.filter(|_| response.is_err()) {
                 *store = original_store;
-                *log = EffectLog::default();
+                *effect_log = EffectLog::default();
             }
             ran_out_of_memory = response.as_ref().is_err_and(|error| *error == NO_MEMORY);
             // Each effect may have copied a page, and adds its key and value to the cloned store.
-            copied_bytes = (log.effect_count() * PAGE_BYTES).min(store_bytes) + log.len();
+            copied_bytes =
+                (effect_log.effect_count() * PAGE_BYTES).min(store_bytes) + effect_log.len();
             // An expensive request ends the executor's job.
-            let should_yield = budget.exceeds_event_loop_budget() || log.len() > YIELD_AFTER_BYTES;
+            let should_yield =
+                budget.exceeds_event_loop_budget() || effect_log.len() > YIELD_AFTER_BYTES;
             (encode_response(response, context.common), should_yield)
         });
     execution.ran_out_of_memory = ran_out_of_memory;
@@ -149,23 +151,25 @@ pub fn read(state: &State, request: &Request, limits: ReadLimits) -> ReadOutcome
 /// such keys. Keys attached to a lease don't count: they live until a log entry ends the lease.
 #[must_use]
 pub fn might_return_expired(state: &State, request: &Request, now: LogTime) -> bool {
-    let expired: Vec<_> =
+    let expired_keys: Vec<_> =
         state.live_view().keys_expired_by(now).take(MAX_EXPIRED_KEYS_CHECKED + 1).collect();
-    if expired.is_empty() {
+    if expired_keys.is_empty() {
         return false;
     }
-    let may_have_expired = |range: KeyRange| {
-        expired.len() > MAX_EXPIRED_KEYS_CHECKED || expired.iter().any(|key| range.contains(key))
+    let may_contain_expired = |range: KeyRange| {
+        expired_keys.len() > MAX_EXPIRED_KEYS_CHECKED
+            || expired_keys.iter().any(|key| range.contains(key))
     };
     let transactions = request.txn.iter().flat_map(TxnRequest::self_and_nested);
-    transactions.flat_map(ranges_read_by).any(may_have_expired)
+    transactions.flat_map(ranges_read_by).any(may_contain_expired)
 }
 
 /// Returns the key ranges that a transaction compares or reads, excluding nested transactions.
 fn ranges_read_by(txn: &TxnRequest) -> impl Iterator<Item = KeyRange> {
-    let compared = txn.compare.iter().map(|compare| to_key_range(&compare.key, &compare.range_end));
-    let ranges = txn.operations().filter_map(|operation| operation.request_range.as_ref());
-    compared.chain(ranges.map(|range| to_key_range(&range.key, &range.range_end)))
+    let compared_ranges =
+        txn.compare.iter().map(|compare| to_key_range(&compare.key, &compare.range_end));
+    let range_requests = txn.operations().filter_map(|operation| operation.request_range.as_ref());
+    compared_ranges.chain(range_requests.map(|range| to_key_range(&range.key, &range.range_end)))
 }
 
 /// Encodes the complete response to a read, unless the read must be retried on the executor thread.
@@ -194,8 +198,14 @@ fn run_request(
     budget: Budget,
 ) -> ResponseAndBudget {
     let is_standalone = request.is_standalone;
-    let mut executor =
-        TxnExecutor { access, common, budget, is_standalone, is_partial: false, deleted_keys: 0 };
+    let mut executor = TxnExecutor {
+        access,
+        common,
+        budget,
+        is_standalone,
+        is_partial: false,
+        deleted_key_count: 0,
+    };
     let response = dispatch(&mut executor, request);
     (response, executor.budget)
 }
@@ -225,7 +235,7 @@ fn encode_response(response: Result<EtcdResponse, EtcdError>, common: &CommonSta
         ..response.unwrap_or_else(EtcdResponse::from)
     };
     let mut out = Vec::with_capacity(1 + response.encoded_len());
-    out.push(EXECUTED_RESPONSE);
+    out.push(EXECUTED_RESPONSE_TAG);
     response.encode(&mut out).expect("encoding into a Vec can't fail");
     out
 }

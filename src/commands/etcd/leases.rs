@@ -11,7 +11,7 @@ use super::range::Budget;
 use super::{EtcdResponse, Lease, LeaseQuery, Request, attached_lease_id, lease_session_name};
 
 /// The memory cost of one lease id: its slot in a growing vector plus its encoding.
-const ID_MEMORY_BYTES: usize = 32;
+const MEMORY_BYTES_PER_ID: usize = 32;
 
 /// Looks up one lease, or lists all lease ids. If `owner` is set, only that user's leases are
 /// listed.
@@ -38,21 +38,21 @@ fn find_lease(
     query: &LeaseQuery,
     budget: &mut Budget,
 ) -> Result<Lease, EtcdError> {
-    let name = lease_session_name(query.id);
+    let session_name = lease_session_name(query.id);
     let max_seconds = state.max_lease_timeout().as_secs();
     let mut lease =
         Lease { log_time: now.0, max_ttl_seconds: max_seconds.cast_signed(), ..Lease::default() };
-    let Some(session) = state.session(&name).filter(|session| !session.is_closed()) else {
+    let Some(session) = state.session(&session_name).filter(|session| !session.is_closed()) else {
         // An unset `opened_at` signals to the gate that the lease doesn't exist.
         return Ok(lease);
     };
-    let timeout = state.effective_timeout(&name, &session);
+    let timeout = state.effective_timeout(&session_name, &session);
     lease.opened_at = Some(session.opened_at.0);
     lease.timeout_nanos = timeout.as_nanos() as u64;
     let expires_at = session.active_at + timeout;
     lease.remaining_nanos = expires_at.0.saturating_sub(now.0);
     if query.keys {
-        for key in state.session_keys(&name) {
+        for key in state.session_keys(&session_name) {
             budget.charge(1, key.len())?;
             budget.reserve(2 * (size_of::<Bytes>() + key.len()))?;
             lease.keys.push(Bytes::copy_from_slice(key));
@@ -76,7 +76,7 @@ fn list_lease_ids(
         // id.
         let is_lease = id != 0;
         if is_lease && is_visible && !session.is_closed() {
-            budget.reserve(ID_MEMORY_BYTES)?;
+            budget.reserve(MEMORY_BYTES_PER_ID)?;
             ids.push(id);
         }
     }

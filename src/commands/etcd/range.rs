@@ -181,11 +181,11 @@ pub(super) fn current_keys<'a>(
     range: &'a KeyRange,
     budget: &mut Budget,
 ) -> Result<CountedKeys<'a>, EtcdError> {
-    let stored = live_view.store.current_range(range);
+    let stored_range = live_view.store.current_range(range);
     let hidden_count = count_hidden(live_view, range, budget)?;
-    let count = stored.count - hidden_count;
+    let count = stored_range.key_count - hidden_count;
     if hidden_count == 0 {
-        return Ok((count, Box::new(stored.keys())));
+        return Ok((count, Box::new(stored_range.keys())));
     }
     if count > 0 {
         // The iterator must step over the hidden keys to find the visible ones.
@@ -210,8 +210,8 @@ fn keys_at_revision<'a>(
         return Err(COMPACTED);
     }
     budget.charge_steps(live_view.store.undo_cost(range, index) / CHANGES_PER_STEP)?;
-    let revision = live_view.store.range_at(range, index).ok_or(COMPACTED)?;
-    Ok((revision.count, Box::new(revision.keys())))
+    let past_range = live_view.store.range_at(range, index).ok_or(COMPACTED)?;
+    Ok((past_range.key_count, Box::new(past_range.keys())))
 }
 
 fn count_hidden(
@@ -219,7 +219,9 @@ fn count_hidden(
     range: &KeyRange,
     budget: &mut Budget,
 ) -> Result<usize, EtcdError> {
-    live_view.count_hidden_in_range(range, |keys| budget.charge_steps(keys / HIDDEN_KEYS_PER_STEP))
+    live_view.count_hidden_in_range(range, |key_count| {
+        budget.charge_steps(key_count / HIDDEN_KEYS_PER_STEP)
+    })
 }
 
 /// Builds the response to a range request, without a header. The caller has checked that the
@@ -255,8 +257,8 @@ pub(super) fn read_range(
     matching_keys
         .extend(keys.take(scan_count).filter(|key| is_within_revision_bounds(request, key)));
     if request.sort_target() == SortTarget::Value {
-        let bytes: usize = matching_keys.iter().map(|key| key.value.bytes().len()).sum();
-        budget.charge_steps(SORT_COMPARISONS_PER_VALUE * bytes / BYTES_PER_STEP)?;
+        let value_bytes: usize = matching_keys.iter().map(|key| key.value.bytes().len()).sum();
+        budget.charge_steps(SORT_COMPARISONS_PER_VALUE * value_bytes / BYTES_PER_STEP)?;
     }
     sort_keys(request, &mut matching_keys);
     response.more = matching_keys.len() > limit;
@@ -272,13 +274,13 @@ pub(super) fn read_range(
 
 /// Whether the request neither sorts nor filters. Then only the first keys, up to its limit, need to be read.
 fn can_stop_at_limit(request: &RangeRequest) -> bool {
-    let filters = [
+    let revision_bounds = [
         request.min_mod_revision,
         request.max_mod_revision,
         request.min_create_revision,
         request.max_create_revision,
     ];
-    is_sorted_by_ascending_key(request) && filters.iter().all(|bound| *bound == 0)
+    is_sorted_by_ascending_key(request) && revision_bounds.iter().all(|bound| *bound == 0)
 }
 
 fn is_sorted_by_ascending_key(request: &RangeRequest) -> bool {

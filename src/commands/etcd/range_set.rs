@@ -32,7 +32,7 @@ impl KeyRangeSet {
     }
 
     pub(super) fn add(&mut self, range: &KeyRange) {
-        let end = range.end().map_or(RangeEnd::Open, |to| RangeEnd::Before(to.to_vec()));
+        let end = range.end().map_or(RangeEnd::Open, |end_key| RangeEnd::Before(end_key.to_vec()));
         if end.is_after(range.start()) {
             self.insert(range.start().to_vec(), end);
         }
@@ -49,11 +49,12 @@ impl KeyRangeSet {
         // If the new range starts inside an existing one, extend it to the left, so that the loop
         // merges both.
         let start = self.containing_range_start(&start).cloned().unwrap_or(start);
-        while let Some((next, _)) = self.0.range::<Vec<u8>, _>(&start..).next()
-            && end.is_after(next)
+        while let Some((next_start, _)) = self.0.range::<Vec<u8>, _>(&start..).next()
+            && end.is_after(next_start)
         {
-            let overlapped = self.0.remove(&next.clone()).expect("the range was just found");
-            end = end.max(overlapped);
+            let overlapped_end =
+                self.0.remove(&next_start.clone()).expect("the range was just found");
+            end = end.max(overlapped_end);
         }
         self.0.insert(start, end);
     }

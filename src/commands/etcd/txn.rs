@@ -42,7 +42,7 @@ const PUT_EFFECT_BYTES: usize = 64;
 const DELETE_EFFECT_BYTES: usize = 8;
 
 /// The maximum value length of a put that may use the memory reserved for locks and leases.
-const MAX_LOCK_BYTES: u64 = 4 << 10;
+const MAX_LOCK_VALUE_BYTES: u64 = 4 << 10;
 
 /// A transaction's read-only or mutable access to the store.
 pub(super) enum StoreAccess<'a> {
@@ -65,7 +65,7 @@ pub(super) struct TxnExecutor<'a> {
     /// request.
     pub(super) is_partial: bool,
     /// The number of keys matched so far by the request's deletions; see [`MAX_DELETED_KEYS`].
-    pub(super) deleted_keys: usize,
+    pub(super) deleted_key_count: usize,
 }
 
 /// The branch chosen by a transaction's comparisons. As in etcd, all branches, including those of
@@ -80,10 +80,15 @@ struct TxnPlan<'a> {
 
 impl TxnPlan<'_> {
     /// Calls `check` on each operation, including those of nested transactions.
-    fn check(&self, check: &impl Fn(&RequestOp) -> Result<(), EtcdError>) -> Result<(), EtcdError> {
+    fn check_each(
+        &self,
+        check: &impl Fn(&RequestOp) -> Result<(), EtcdError>,
+    ) -> Result<(), EtcdError> {
         let mut nested = self.nested.iter();
         self.operations.iter().try_for_each(|operation| match operation.request_txn {
-            Some(_) => nested.next().expect("every nested transaction has a plan").check(check),
+            Some(_) => {
+                nested.next().expect("every nested transaction has a plan").check_each(check)
+            }
             None => check(operation),
         })
     }
@@ -103,20 +108,20 @@ impl StoreAccess<'_> {
 }
 
 impl TxnExecutor<'_> {
-    /// Executes a transaction that has been [validated](super::check).
+    /// Executes a transaction that has been [validated](super::check_each).
     pub(super) fn execute_txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, EtcdError> {
         // As in etcd, comparisons are evaluated first, then puts are checked, then ranges.
         let plan = self.plan(txn)?;
-        plan.check(&|operation| match &operation.request_put {
+        plan.check_each(&|operation| match &operation.request_put {
             Some(put) => self.check_put(put),
             None => Ok(()),
         })?;
         // The revision of the last compaction is still readable. A revision of 0 or less means the
         // current one.
-        let compacted = 1..self.access.store().journal.compact_revision.0.cast_signed();
-        plan.check(&|operation| match &operation.request_range {
+        let compacted_revisions = 1..self.access.store().journal.compact_revision.0.cast_signed();
+        plan.check_each(&|operation| match &operation.request_range {
             Some(range) if range.revision > self.revision() => Err(FUTURE_REVISION),
-            Some(range) if compacted.contains(&range.revision) => Err(COMPACTED),
+            Some(range) if compacted_revisions.contains(&range.revision) => Err(COMPACTED),
             _ => Ok(()),
         })?;
         self.execute_plan(&plan)
@@ -128,12 +133,12 @@ impl TxnExecutor<'_> {
     /// revision from then on. An expiry counts as such a change: keys that expire with the entry
     /// are deleted before the transaction starts.
     pub(super) fn revision(&self) -> i64 {
-        let applied = self.common.applied().index.0.cast_signed();
+        let applied_index = self.common.applied().index.0.cast_signed();
         match &self.access {
             StoreAccess::Write(store, log, _) if log.len() == 0 && !store.has_changes() => {
-                applied - 1
+                applied_index - 1
             }
-            StoreAccess::Write(..) | StoreAccess::Read(_) => applied,
+            StoreAccess::Write(..) | StoreAccess::Read(_) => applied_index,
         }
     }
 
@@ -231,24 +236,24 @@ impl TxnExecutor<'_> {
             return Err(TOO_LARGE);
         }
         // In the store, a lease is a session, and a key with a lease expires with that session.
-        let expiration = match previous {
+        let owned_expiry = match previous {
             Some(previous) if put.ignore_lease => OwnedExpiry::from_expiry(previous.expiry),
             _ if put.lease != 0 => {
                 OwnedExpiry::from_expiry(Expiry::WithSession(&lease_session_name(put.lease)))
             }
             _ => None,
         };
-        let expiry = expiration.as_ref().map_or(Expiry::Never, OwnedExpiry::as_expiry);
+        let expiry = owned_expiry.as_ref().map_or(Expiry::Never, OwnedExpiry::as_expiry);
         // A lease holds a limited number of keys. A key that is already attached to it doesn't
         // count again.
         if let Expiry::WithSession(name) = expiry
             && previous.is_none_or(|previous| previous.expiry != expiry)
-            && store.count_session_keys(name) >= self.common.max_session_keys(name)
+            && store.session_key_count(name) >= self.common.max_session_keys(name)
         {
             return Err(NO_SPACE);
         }
         let has_lease = matches!(expiry, Expiry::WithSession(_));
-        limits.check_memory(store, previous, (&put.key, &value), has_lease)?;
+        limits.check_growth(store, previous, (&put.key, &value), has_lease)?;
         let prev_kv = match previous {
             Some(previous) if put.prev_kv => {
                 Some(self.budget.build_key_value(previous, Projection::WithValue)?)
@@ -267,8 +272,8 @@ impl TxnExecutor<'_> {
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, EtcdError> {
         let kvs = self.keys_to_delete(request)?;
-        for deleted in &kvs {
-            self.apply_effect(&deleted.key, Effect::JournaledDelete);
+        for kv in &kvs {
+            self.apply_effect(&kv.key, Effect::JournaledDelete);
         }
         let deleted = kvs.len() as i64;
         let prev_kvs = if request.prev_kv { kvs } else { Vec::new() };
@@ -289,10 +294,10 @@ impl TxnExecutor<'_> {
         let mut kvs = Vec::new();
         let mut logged_bytes = self.access.logged_bytes();
         for key in keys {
-            self.deleted_keys += 1;
+            self.deleted_key_count += 1;
             logged_bytes += key.key.len() + DELETE_EFFECT_BYTES;
             let is_entry_full =
-                self.deleted_keys > MAX_DELETED_KEYS || logged_bytes > MAX_EFFECT_BYTES;
+                self.deleted_key_count > MAX_DELETED_KEYS || logged_bytes > MAX_EFFECT_BYTES;
             let is_out_of_memory = self.budget.memory_cost(key.key, 0) > self.budget.memory_bytes;
             if may_be_partial && (is_entry_full || (is_out_of_memory && !kvs.is_empty())) {
                 self.is_partial = true;
@@ -313,11 +318,11 @@ impl TxnExecutor<'_> {
 
     /// Makes the revisions before `revision` unreadable.
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
-        let compacted = self.access.store().journal.compact_revision.0.cast_signed();
-        // `compacted` is 0 before the first compaction, so a request for revision 0 is not a
+        let compact_revision = self.access.store().journal.compact_revision.0.cast_signed();
+        // `compact_revision` is 0 before the first compaction, so a request for revision 0 is not a
         // repeat.
-        let is_repeated = revision == compacted && revision != 0;
-        if revision < compacted || is_repeated {
+        let is_repeated = revision == compact_revision && revision != 0;
+        if revision < compact_revision || is_repeated {
             return Err(COMPACTED);
         }
         if revision > self.revision() {
@@ -340,23 +345,23 @@ impl TxnExecutor<'_> {
 
 impl WriteLimits {
     /// Rejects a put that would grow the store beyond its size limit.
-    fn check_memory(
+    fn check_growth(
         &self,
         store: &Store,
         previous: Option<KeyVersion<'_>>,
         (key, value): (&[u8], &[u8]),
         has_lease: bool,
     ) -> Result<(), EtcdError> {
-        let growth = match previous {
+        let added_bytes = match previous {
             Some(previous) => value.len().saturating_sub(previous.value.bytes().len()) as u64,
             None => (key.len() + value.len()) as u64 + KEY_OVERHEAD_BYTES,
         };
         // Locks must keep working when memory is short, so short values with a lease may use a reserve. So may
         // short values of existing keys, because the holder of a lock often updates such a record.
         let may_use_reserve =
-            (has_lease || previous.is_some()) && value.len() as u64 <= MAX_LOCK_BYTES;
+            (has_lease || previous.is_some()) && value.len() as u64 <= MAX_LOCK_VALUE_BYTES;
         let max_bytes = if may_use_reserve { self.max_bytes_for_locks } else { self.max_bytes };
-        if growth == 0 || store.memory_usage() + growth <= max_bytes {
+        if added_bytes == 0 || store.memory_usage() + added_bytes <= max_bytes {
             Ok(())
         } else {
             Err(NO_SPACE)

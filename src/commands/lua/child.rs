@@ -40,8 +40,9 @@ pub fn serve_if_child() -> Option<ExitCode> {
         return None;
     }
     // Serving always ends with an error. EOF is the normal case: the node has closed the pipe.
-    let is_closed = serve_parent().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
-    Some(if is_closed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let is_pipe_closed =
+        serve_parent().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
+    Some(if is_pipe_closed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn serve_parent() -> io::Result<()> {

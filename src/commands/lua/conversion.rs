@@ -26,13 +26,13 @@ impl MessageBudget {
         const VALUE_OVERHEAD_BYTES: usize = 32;
         /// Both processes hold the data in a message and in a reply, where each value also has a
         /// slot in a vector.
-        const COPIES: usize = 4;
+        const COPIES_IN_TRANSIT: usize = 4;
         const VALUE_MEMORY_BYTES: usize = 200;
         self.message_bytes = self
             .message_bytes
             .checked_sub(length + VALUE_OVERHEAD_BYTES)
             .ok_or(LimitError::MessageSize)?;
-        let memory_bytes = COPIES * length + VALUE_MEMORY_BYTES;
+        let memory_bytes = COPIES_IN_TRANSIT * length + VALUE_MEMORY_BYTES;
         self.memory_bytes =
             self.memory_bytes.checked_sub(memory_bytes).ok_or(LimitError::NodeMemory)?;
         Ok(())
@@ -205,9 +205,9 @@ impl ReplyBuilder {
         if let Value::String(digits) = table.raw_get("big_number")? {
             return Ok(Reply::BigNumber(self.convert_line(&digits)?.replace(['\r', '\n'], " ")));
         }
-        if let Value::Table(text) = table.raw_get("verbatim_string")?
-            && let Value::String(format) = text.raw_get("format")?
-            && let Value::String(text) = text.raw_get("string")?
+        if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
+            && let Value::String(format) = verbatim.raw_get("format")?
+            && let Value::String(text) = verbatim.raw_get("string")?
         {
             self.budget.charge(text.as_bytes().len())?;
             let format = format.as_bytes();

@@ -92,8 +92,8 @@ fn may_stack_growth_fail(lua: &Lua) -> bool {
 /// Turns `prelude:12: message` into `message`; `None` if the text doesn't begin with such a location.
 fn strip_prelude_location(text: &[u8]) -> Option<&[u8]> {
     let rest = text.strip_prefix(PRELUDE_CHUNK_NAME.as_bytes())?.strip_prefix(b":")?;
-    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    rest[digits..].strip_prefix(b": ")
+    let digit_count = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    rest[digit_count..].strip_prefix(b": ")
 }
 
 /// The value that a script gets when it catches an error. A [`RedisError`] error becomes a table with the field
@@ -124,20 +124,20 @@ pub(super) fn convert_caught_error(lua: &Lua, error_value: Value) -> Result<Valu
 pub(super) fn describe_uncaught_error(lua: &Lua, error_value: &Value) -> UncaughtError {
     let location = script_location(lua);
     // Lua's own errors start with the location, so add it to the other errors too.
-    let line = match &location {
+    let line_prefix = match &location {
         Some(location) => format!("{}: ", location.trim_start_matches('@')),
         // After a tail call, the script has no frame on the stack.
         None => String::new(),
     };
     let message = match error_value {
         Value::Error(error) if error.downcast_ref::<RedisError>().is_some() => error_message(error),
-        Value::Error(error) => format!("ERR {line}{}", error_message(error)),
+        Value::Error(error) => format!("ERR {line_prefix}{}", error_message(error)),
         Value::Table(table) => match table.raw_get("err") {
             Ok(Value::String(message)) => truncate_message(&message.as_bytes()),
             _ => "ERR the error is a table without the field 'err'".to_owned(),
         },
         Value::String(message) => match strip_prelude_location(&message.as_bytes()) {
-            Some(rest) => format!("ERR {line}{}", truncate_message(rest)),
+            Some(rest) => format!("ERR {line_prefix}{}", truncate_message(rest)),
             None => format!("ERR {}", truncate_message(&message.as_bytes())),
         },
         other => format!("ERR {}", other.to_string().unwrap_or_default()),

@@ -99,24 +99,23 @@ impl LuaInstance {
     fn try_run(&mut self, request: &RunRequest<'_>) -> Result<ScriptOutcome> {
         // The previous script may have left this marker.
         self.lua.remove_app_data::<UsesCoroutines>();
-        let (digest, keys, arguments) =
-            without_limit_if_safe(&self.lua, request.input_bytes(), || {
-                let digest = self.lua.create_string(request.digest)?;
-                Ok((
-                    digest,
-                    self.create_string_array(&request.keys)?,
-                    self.create_string_array(&request.arguments)?,
-                ))
-            })?;
-        if let Some(text) = request.source {
+        let (digest, keys, args) = without_limit_if_safe(&self.lua, request.input_bytes(), || {
+            let digest = self.lua.create_string(request.digest)?;
+            Ok((
+                digest,
+                self.create_string_array(&request.keys)?,
+                self.create_string_array(&request.args)?,
+            ))
+        })?;
+        if let Some(source) = request.source {
             // Remove the old script first. If the new source doesn't compile, the digest must not
             // find the old script.
             self.compiled_scripts.raw_set(&digest, Value::Nil)?;
             let (function, error): (Option<Function>, Value) =
-                self.compile.call((self.lua.create_string(text)?, SCRIPT_CHUNK_NAME))?;
+                self.compile.call((self.lua.create_string(source)?, SCRIPT_CHUNK_NAME))?;
             let Some(function) = function else {
-                let text = format!("{COMPILE_ERROR} (new function): {}", error.to_string()?);
-                return Ok(ScriptOutcome::Finished(Reply::error(text)));
+                let message = format!("{COMPILE_ERROR} (new function): {}", error.to_string()?);
+                return Ok(ScriptOutcome::Finished(Reply::error(message)));
             };
             self.compiled_scripts.raw_set(&digest, function)?;
         }
@@ -126,7 +125,7 @@ impl LuaInstance {
             Some(_) if self.state.is_out_of_time() => Err(self.state.time_limit_error().into()),
             Some(_) if request.compile_only => Ok(ScriptOutcome::Finished(Reply::Null)),
             Some(function) => {
-                self.run_script(function, keys, arguments, request).map(ScriptOutcome::Finished)
+                self.run_script(function, keys, args, request).map(ScriptOutcome::Finished)
             }
         }
     }
@@ -137,12 +136,11 @@ impl LuaInstance {
         &self,
         function: Function,
         keys: Table,
-        arguments: Table,
+        args: Table,
         request: &RunRequest<'_>,
     ) -> Result<Reply> {
         self.state.seed_rng(request.seed);
-        let (succeeded, value): (bool, Value) =
-            self.run_compiled.call((function, keys, arguments))?;
+        let (succeeded, value): (bool, Value) = self.run_compiled.call((function, keys, args))?;
         if succeeded {
             let convert =
                 || to_reply(&value, self.state.resp_version.get(), self.state.message_budget());
@@ -157,8 +155,8 @@ impl LuaInstance {
         // The prelude's error handler has stored the error in the state, and returned nil.
         let uncaught_error = self.state.uncaught_error.take();
         match uncaught_error.filter(|_| value.is_nil()) {
-            Some(UncaughtError { message, location: Some(place) }) => {
-                Ok(script_error_reply(&message, request.digest, &place))
+            Some(UncaughtError { message, location: Some(location) }) => {
+                Ok(script_error_reply(&message, request.digest, &location))
             }
             Some(UncaughtError { message, location: None }) => Ok(Reply::Error(message.into())),
             // Lua couldn't run the handler, for lack of memory or stack, so `value` is the raw error.

@@ -144,16 +144,16 @@ impl JsonEncoder<'_> {
     /// positive integers as keys. It may have holes, which become `null`, as far as the settings allow.
     fn array_length(&self, table: &Table) -> Result<Option<usize>> {
         let mut max_index = 0;
-        let mut count = 0;
+        let mut value_count = 0;
         for pair in table.pairs::<Value, Value>() {
             match pair?.0 {
                 Value::Integer(index @ 1..) => max_index = max_index.max(index as usize),
                 _ => return Ok(None),
             }
-            count += 1;
+            value_count += 1;
         }
         let JsonSettings { sparse_convert, sparse_ratio, sparse_safe, .. } = self.settings;
-        let has_few_holes = max_index <= sparse_safe.max(sparse_ratio.saturating_mul(count));
+        let has_few_holes = max_index <= sparse_safe.max(sparse_ratio.saturating_mul(value_count));
         if sparse_ratio == 0 || has_few_holes {
             return Ok(Some(max_index));
         }
@@ -198,8 +198,15 @@ impl JsonEncoder<'_> {
                 FORM_FEED => self.out.extend_from_slice(b"\\f"),
                 // The other control characters.
                 0..b' ' | DELETE => {
-                    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
-                    self.out.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
+                    let hex_digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+                    self.out.extend([
+                        b'\\',
+                        b'u',
+                        b'0',
+                        b'0',
+                        hex_digit(byte >> 4),
+                        hex_digit(byte & 15),
+                    ]);
                 }
                 _ => self.out.push(byte),
             }
@@ -446,9 +453,9 @@ impl JsonDecoder<'_> {
         let (first, mut rest) = parse_code_unit(&self.input[self.pos..])?;
         let mut second = None;
         if HIGH_SURROGATES.contains(&first) {
-            let (unit, after) = parse_code_unit(rest.strip_prefix(b"\\")?)?;
+            let (unit, after_unit) = parse_code_unit(rest.strip_prefix(b"\\")?)?;
             second = Some(unit);
-            rest = after;
+            rest = after_unit;
         }
         let character = char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?;
         self.pos = self.input.len() - rest.len();

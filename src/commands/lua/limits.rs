@@ -8,15 +8,15 @@ use crate::redis::Reply;
 pub(super) const MAX_SCRIPT_BYTES: usize = 512 << 10;
 
 /// The number of Lua instructions between two checks of the time limit.
-pub(super) const INSTRUCTIONS_PER_CHECK: u32 = 1000;
+pub(super) const INSTRUCTIONS_PER_TIME_CHECK: u32 = 1000;
 
 /// Returns how long the node waits for the scripts of a command or transaction, if Lua may compute
 /// for `max_time`. After that, the node kills the interpreter. This catches an interpreter that
 /// gets no CPU time, or spends its time sending commands.
 pub(super) fn max_wait(max_time: Duration) -> Duration {
     const MIN_WAIT: Duration = Duration::from_secs(2);
-    const FACTOR: u32 = 5;
-    (FACTOR * max_time).max(MIN_WAIT)
+    const WAIT_FACTOR: u32 = 5;
+    (WAIT_FACTOR * max_time).max(MIN_WAIT)
 }
 
 /// The kernel-enforced memory limit of the interpreter process. It covers Lua's heap, messages, and

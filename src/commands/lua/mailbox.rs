@@ -23,7 +23,7 @@ use raft_model::read_uint_le;
 use super::shared_memory::{self, SharedMemory};
 
 const CELL_BYTES: usize = size_of::<AtomicU64>();
-const MEMORY_BYTES: usize = 64 << 10;
+const MAILBOX_BYTES: usize = 64 << 10;
 
 // Cell indexes. The flags seldom change, so they are kept out of the cache lines that messages use.
 const NODE_ASLEEP_CELL: usize = 0;
@@ -32,7 +32,7 @@ const MAY_SPIN_CELL: usize = 2;
 const HEADER_CELL: usize = 16;
 const PAYLOAD_CELL: usize = HEADER_CELL + 1;
 
-pub(super) const CHUNK_BYTES: usize = MEMORY_BYTES - PAYLOAD_CELL * CELL_BYTES;
+pub(super) const CHUNK_BYTES: usize = MAILBOX_BYTES - PAYLOAD_CELL * CELL_BYTES;
 
 /// How many times a spinning side polls the header between two clock reads.
 const POLLS_PER_CLOCK_READ: usize = 128;
@@ -49,14 +49,14 @@ enum Side {
 }
 
 impl Side {
-    const fn other(self) -> Side {
+    const fn peer(self) -> Side {
         match self {
             Side::Interpreter => Side::Node,
             Side::Node => Side::Interpreter,
         }
     }
 
-    const fn sleep_flag(self) -> usize {
+    const fn asleep_cell(self) -> usize {
         match self {
             Side::Interpreter => INTERPRETER_ASLEEP_CELL,
             Side::Node => NODE_ASLEEP_CELL,
@@ -109,18 +109,18 @@ pub(super) struct Mailbox {
 impl Mailbox {
     /// Creates a mailbox, and returns the node's side.
     pub(super) fn create() -> io::Result<(Mailbox, MailboxFds)> {
-        let file = shared_memory::create_file("raft-mailbox", MEMORY_BYTES)?;
+        let file = shared_memory::create_file("raft-mailbox", MAILBOX_BYTES)?;
         let memory = SharedMemory::map(&file)?;
-        let (input, other_output) = io::pipe()?;
-        let (other_input, output) = io::pipe()?;
-        let descriptors = MailboxFds { input: other_input, output: other_output, memory: file };
-        Ok((Mailbox { side: Side::Node, memory, input, output }, descriptors))
+        let (input, peer_output) = io::pipe()?;
+        let (peer_input, output) = io::pipe()?;
+        let fds = MailboxFds { input: peer_input, output: peer_output, memory: file };
+        Ok((Mailbox { side: Side::Node, memory, input, output }, fds))
     }
 
     /// Opens the interpreter's side.
     pub(super) fn open(MailboxFds { input, output, memory }: MailboxFds) -> io::Result<Mailbox> {
         let memory = SharedMemory::map(&memory)?;
-        if size_of_val(memory.cells()) != MEMORY_BYTES {
+        if size_of_val(memory.cells()) != MAILBOX_BYTES {
             return Err(ErrorKind::InvalidInput.into());
         }
         Ok(Mailbox { side: Side::Interpreter, memory, input, output })
@@ -134,7 +134,7 @@ impl Mailbox {
 
     /// Makes the next message write to the pipe, so that sending fails if the other side has died.
     pub(super) fn assume_peer_asleep(&self) {
-        self.set_flag(self.side.other().sleep_flag(), true);
+        self.set_flag(self.side.peer().asleep_cell(), true);
     }
 
     /// Sends a message. This side must hold the mailbox.
@@ -144,7 +144,7 @@ impl Mailbox {
         loop {
             let (chunk, tail) = rest.split_at(rest.len().min(CHUNK_BYTES));
             self.write_chunk(chunk);
-            self.hand_over(MessageHeader { kind, payload_len })?;
+            self.pass_to_peer(MessageHeader { kind, payload_len })?;
             if tail.is_empty() {
                 return Ok(());
             }
@@ -165,7 +165,7 @@ impl Mailbox {
         while remaining > CHUNK_BYTES {
             cells.extend(self.read_chunk(CHUNK_BYTES));
             remaining -= CHUNK_BYTES;
-            self.hand_over(header)?;
+            self.pass_to_peer(header)?;
             self.wait()?;
         }
         cells.extend(self.read_chunk(remaining));
@@ -195,10 +195,10 @@ impl Mailbox {
     /// This writes the header and then reads the flag; [`Mailbox::sleep`] writes the flag and then
     /// reads the header. With `SeqCst`, at least one of them sees the other's write, so no wakeup
     /// is lost.
-    fn hand_over(&mut self, header: MessageHeader) -> io::Result<()> {
-        let other = self.side.other();
-        self.memory.cells()[HEADER_CELL].store(header.encode(other), SeqCst);
-        if self.flag(other.sleep_flag()) {
+    fn pass_to_peer(&mut self, header: MessageHeader) -> io::Result<()> {
+        let peer = self.side.peer();
+        self.memory.cells()[HEADER_CELL].store(header.encode(peer), SeqCst);
+        if self.is_flag_set(peer.asleep_cell()) {
             self.output.write_all(&[0])?;
         }
         Ok(())
@@ -212,15 +212,15 @@ impl Mailbox {
         };
         // `sleep` or `assume_peer_asleep` may have set the flag. A needless write would invalidate
         // the other side's cache line.
-        if self.flag(self.side.sleep_flag()) {
-            self.set_flag(self.side.sleep_flag(), false);
+        if self.is_flag_set(self.side.asleep_cell()) {
+            self.set_flag(self.side.asleep_cell(), false);
         }
         Ok(header)
     }
 
     fn spin(&self) -> Option<MessageHeader> {
-        let mut first_check = None;
-        while self.flag(MAY_SPIN_CELL) {
+        let mut spin_start = None;
+        while self.is_flag_set(MAY_SPIN_CELL) {
             for _ in 0..POLLS_PER_CLOCK_READ {
                 if let Some(header) = self.poll() {
                     return Some(header);
@@ -228,7 +228,7 @@ impl Mailbox {
                 std::hint::spin_loop();
             }
             let now = Instant::now();
-            if now - *first_check.get_or_insert(now) > MAX_SPIN {
+            if now - *spin_start.get_or_insert(now) > MAX_SPIN {
                 break;
             }
         }
@@ -236,7 +236,7 @@ impl Mailbox {
     }
 
     fn sleep(&mut self) -> io::Result<MessageHeader> {
-        self.set_flag(self.side.sleep_flag(), true);
+        self.set_flag(self.side.asleep_cell(), true);
         loop {
             if let Some(header) = self.poll() {
                 return Ok(header);
@@ -251,7 +251,7 @@ impl Mailbox {
         MessageHeader::decode(self.memory.cells()[HEADER_CELL].load(SeqCst), self.side)
     }
 
-    fn flag(&self, index: usize) -> bool {
+    fn is_flag_set(&self, index: usize) -> bool {
         self.memory.cells()[index].load(SeqCst) != 0
     }
 
@@ -270,8 +270,8 @@ mod tests {
 
     /// Returns the node's side and the interpreter's side.
     fn mailbox_pair() -> (Mailbox, Mailbox) {
-        let (node, descriptors) = Mailbox::create().unwrap();
-        (node, Mailbox::open(descriptors).unwrap())
+        let (node, fds) = Mailbox::create().unwrap();
+        (node, Mailbox::open(fds).unwrap())
     }
 
     #[test]
@@ -286,8 +286,9 @@ mod tests {
                 }
             });
             let mut rng = SplitMix64::new(1);
-            let around = |len: usize| len - CELL_BYTES..=len + CELL_BYTES;
-            for len in [CELL_BYTES, CHUNK_BYTES, 3 * CHUNK_BYTES].into_iter().flat_map(around) {
+            let lens_around = |len: usize| len - CELL_BYTES..=len + CELL_BYTES;
+            for len in [CELL_BYTES, CHUNK_BYTES, 3 * CHUNK_BYTES].into_iter().flat_map(lens_around)
+            {
                 let kind = len as u8;
                 let payload: Vec<u8> = (0..len).map(|_| rng.next_below(256) as u8).collect();
                 interpreter.send(kind, &payload).unwrap();
@@ -312,9 +313,11 @@ mod tests {
         let len = CHUNK_BYTES + 1;
         let (_, payload) = thread::scope(|scope| {
             scope.spawn(|| {
-                interpreter.hand_over(MessageHeader { kind: 0, payload_len: len as u32 }).unwrap();
+                interpreter
+                    .pass_to_peer(MessageHeader { kind: 0, payload_len: len as u32 })
+                    .unwrap();
                 interpreter.wait().unwrap();
-                interpreter.hand_over(MessageHeader { kind: 0, payload_len: u32::MAX }).unwrap();
+                interpreter.pass_to_peer(MessageHeader { kind: 0, payload_len: u32::MAX }).unwrap();
             });
             node.receive(len).unwrap()
         });
@@ -330,7 +333,7 @@ mod tests {
             assert_eq!(node.receive(0).unwrap_err().kind(), ErrorKind::UnexpectedEof);
             node.assume_peer_asleep();
             // A child process spawned by another test briefly holds a copy of the pipe.
-            let error = (0..MEMORY_BYTES * 2).find_map(|_| node.send(0, b"").err());
+            let error = (0..MAILBOX_BYTES * 2).find_map(|_| node.send(0, b"").err());
             assert_eq!(error.unwrap().kind(), ErrorKind::BrokenPipe);
         }
     }

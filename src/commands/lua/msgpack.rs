@@ -49,9 +49,9 @@ mod tag {
 pub(super) fn create_library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
     library.set("pack", lua.create_function(pack)?)?;
-    let unpack_all = |lua: &Lua, text: LuaString| unpack(lua, (text, NO_LIMIT, None));
+    let unpack_all = |lua: &Lua, input: LuaString| unpack(lua, (input, NO_LIMIT, None));
     library.set("unpack", lua.create_function(unpack_all)?)?;
-    let unpack_one = |lua: &Lua, (text, offset)| unpack(lua, (text, 1, offset));
+    let unpack_one = |lua: &Lua, (input, offset)| unpack(lua, (input, 1, offset));
     library.set("unpack_one", lua.create_function(unpack_one)?)?;
     library.set("unpack_limit", lua.create_function(unpack)?)?;
     Ok(library)
@@ -133,17 +133,17 @@ fn put_integer(number: i64, out: &mut Vec<u8>) {
 /// Appends a table: as an array if its keys are exactly `1..=count`, and otherwise as a map.
 fn put_table(table: &Table, depth: usize, max_bytes: usize, out: &mut Vec<u8>) -> Result<()> {
     let mut count = 0;
-    let mut highest_index = 0;
+    let mut max_index = 0;
     let mut has_other_keys = false;
     table.for_each(|key: Value, _: Value| {
         count += 1;
         match key {
-            Value::Integer(index @ 1..) => highest_index = highest_index.max(index as u64),
+            Value::Integer(index @ 1..) => max_index = max_index.max(index as u64),
             _ => has_other_keys = true,
         }
         Ok(())
     })?;
-    if !has_other_keys && highest_index == count {
+    if !has_other_keys && max_index == count {
         put_container_header(tag::FIXARRAY, tag::ARRAY_16, count, out);
         return (1..=count)
             .try_for_each(|index| put_value(&table.raw_get(index)?, depth, max_bytes, out));
@@ -165,17 +165,17 @@ fn put_container_header(fixed_tag: u8, tag_16: u8, count: u64, out: &mut Vec<u8>
 
 /// Decodes values from `text`. Without a limit and an offset, it returns all of them. Otherwise it returns the
 /// offset at which to continue, followed by at most `limit` values.
-fn unpack(lua: &Lua, (text, limit, offset): (LuaString, i64, Option<i64>)) -> Result<MultiValue> {
-    let text = text.as_bytes();
+fn unpack(lua: &Lua, (input, limit, offset): (LuaString, i64, Option<i64>)) -> Result<MultiValue> {
+    let input = input.as_bytes();
     let offset = offset.unwrap_or(0);
     if limit < 0 || offset < 0 {
-        let text =
+        let message =
             format!("Invalid request to unpack with offset of {offset} and limit of {limit}.");
-        return Err(Error::runtime(text));
+        return Err(Error::runtime(message));
     }
-    let Some(rest) = text.get(offset as usize..) else {
-        let text = format!("Start offset {offset} greater than input length {}.", text.len());
-        return Err(Error::runtime(text));
+    let Some(rest) = input.get(offset as usize..) else {
+        let message = format!("Start offset {offset} greater than input length {}.", input.len());
+        return Err(Error::runtime(message));
     };
     let mut decoder = MsgpackDecoder { lua, rest };
     let mut values = MultiValue::new();
@@ -190,7 +190,7 @@ fn unpack(lua: &Lua, (text, limit, offset): (LuaString, i64, Option<i64>)) -> Re
         let next_offset = if decoder.rest.is_empty() {
             END_OF_INPUT
         } else {
-            (text.len() - decoder.rest.len()) as i64
+            (input.len() - decoder.rest.len()) as i64
         };
         values.push_front(Value::Integer(next_offset));
     }

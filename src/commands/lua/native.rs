@@ -37,12 +37,12 @@ pub(super) fn create_table(lua: &Lua, state: &Rc<ScriptState>) -> Result<Table> 
     };
     native.set("record_coroutine_use", lua.create_function(record_coroutine_use)?)?;
     native.set("random", state.create_function(lua, random)?)?;
-    let seed = |_: &Lua, state: &ScriptState, seed: f64| {
+    let set_seed = |_: &Lua, state: &ScriptState, seed: f64| {
         // Going through `i64` wraps a seed outside of `u32`, where a direct cast would saturate.
         state.seed_rng(seed as i64 as u32);
         Ok(())
     };
-    native.set("randomseed", state.create_function(lua, seed)?)?;
+    native.set("randomseed", state.create_function(lua, set_seed)?)?;
     let clock = state.create_function(lua, |_, state, ()| Ok(state.call_time().as_secs_f64()))?;
     native.set("clock", clock)?;
     Ok(native)
@@ -81,10 +81,10 @@ fn add_limits(native: &Table, lua: &Lua) -> Result<()> {
         ("text", MAX_STRING_BYTES, LimitError::StringSize),
         ("script", MAX_SCRIPT_BYTES, LimitError::ScriptSize),
     ];
-    for (name, bytes, limit) in limits {
-        native.set(format!("max_{name}"), bytes)?;
-        let fail = lua.create_function(move |_, ()| Err::<(), _>(limit.into()))?;
-        native.set(format!("reject_{name}"), fail)?;
+    for (name, max_bytes, limit) in limits {
+        native.set(format!("max_{name}"), max_bytes)?;
+        let reject = lua.create_function(move |_, ()| Err::<(), _>(limit.into()))?;
+        native.set(format!("reject_{name}"), reject)?;
     }
     Ok(())
 }
@@ -145,13 +145,14 @@ fn log(lua: &Lua, state: &ScriptState, (level, args): (Value, Variadic<Value>)) 
     let Some(level) = lua.coerce_number(level)? else {
         return Err(redis_error("First argument must be a number (log level)."));
     };
-    let Some(name) = usize::try_from(level as i64).ok().and_then(|level| LOG_LEVELS.get(level))
+    let Some(level_name) =
+        usize::try_from(level as i64).ok().and_then(|level| LOG_LEVELS.get(level))
     else {
         return Err(redis_error("Invalid log level."));
     };
-    let mut line = name.as_bytes().to_vec();
-    for text in args {
-        let Some(text) = lua.coerce_string(text)? else { continue };
+    let mut line = level_name.as_bytes().to_vec();
+    for arg in args {
+        let Some(text) = lua.coerce_string(arg)? else { continue };
         line.push(b' ');
         line.extend(text.as_bytes().iter().take(MAX_LOG_LINE_BYTES));
         line.truncate(MAX_LOG_LINE_BYTES);

@@ -84,8 +84,8 @@ mod tests {
             (all_cpus, Placement::SeparateCpus, all_cpus != single_cpu),
             (single_cpu, Placement::SeparateCpus, false),
         ];
-        for (allowed, requested, is_separate) in cases {
-            sched_setaffinity(None, &allowed).unwrap();
+        for (allowed_cpus, requested, is_separate) in cases {
+            sched_setaffinity(None, &allowed_cpus).unwrap();
             let guard = AffinityGuard::pin(&child, requested).unwrap();
             let child_cpus = sched_getaffinity(Some(Pid::from_child(&child))).unwrap();
             assert_eq!(guard.placement == Placement::SeparateCpus, is_separate);

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 /// The script run time of one measurement *period*. The placement is fixed within a period.
-const PERIOD: Duration = Duration::from_millis(20);
+const PERIOD_LENGTH: Duration = Duration::from_millis(20);
 
 /// One period in this many is a *trial* of the placement that seems worse.
 const PERIODS_PER_TRIAL: u32 = 24;
@@ -40,7 +40,7 @@ pub(super) struct PlacementTuner {
     /// Whether the last period has reached [`MIN_ROUND_TRIPS_PER_SLICE`].
     has_long_slices: bool,
     /// The number of this period, modulo [`PERIODS_PER_TRIAL`].
-    period: u32,
+    period_index: u32,
     time_in_period: Duration,
     round_trips_in_period: u64,
     /// Only time slices that ran scripts count.
@@ -65,14 +65,14 @@ impl PlacementTuner {
         self.time_in_period += elapsed;
         self.round_trips_in_period += round_trips;
         self.slices_in_period += u64::from(round_trips > 0);
-        if self.time_in_period >= PERIOD {
+        if self.time_in_period >= PERIOD_LENGTH {
             self.end_period();
         }
     }
 
     /// The first trial follows the first period.
     const fn is_trial(&self) -> bool {
-        self.period == 1
+        self.period_index == 1
     }
 
     fn end_period(&mut self) {
@@ -87,7 +87,7 @@ impl PlacementTuner {
         *rate += weight * (measured_rate - *rate);
         self.has_long_slices =
             self.round_trips_in_period >= MIN_ROUND_TRIPS_PER_SLICE * self.slices_in_period;
-        self.period = (self.period + 1) % PERIODS_PER_TRIAL;
+        self.period_index = (self.period_index + 1) % PERIODS_PER_TRIAL;
         self.time_in_period = Duration::ZERO;
         self.round_trips_in_period = 0;
         self.slices_in_period = 0;
@@ -108,7 +108,10 @@ mod tests {
         let mut count = 0;
         for _ in 0..PERIODS_PER_TRIAL {
             let is_separate = tuner.placement() == Placement::SeparateCpus;
-            tuner.record_slice(PERIOD, if is_separate { separate_trips } else { same_cpu_trips });
+            tuner.record_slice(
+                PERIOD_LENGTH,
+                if is_separate { separate_trips } else { same_cpu_trips },
+            );
             count += u32::from(is_separate);
         }
         count
@@ -118,14 +121,14 @@ mod tests {
     fn second_cpu_is_used_only_while_it_gives_a_large_speedup() {
         let mut tuner = PlacementTuner::default();
         let non_trial_periods = PERIODS_PER_TRIAL - 1;
-        let loads = [
+        let cases = [
             (100, 200, non_trial_periods),
             (100, 50, 1),
             (40, 80, non_trial_periods),
             (100, 110, 1),
             (2, 4, 0),
         ];
-        for (same_cpu_trips, separate_trips, expected) in loads {
+        for (same_cpu_trips, separate_trips, expected) in cases {
             // It takes two trials to notice some changes.
             for _ in 0..2 {
                 count_separate_periods(&mut tuner, same_cpu_trips, separate_trips);
@@ -141,9 +144,9 @@ mod tests {
     #[test]
     fn single_slow_slice_does_not_change_placement() {
         let mut tuner = PlacementTuner::default();
-        tuner.record_slice(PERIOD, 100);
-        tuner.record_slice(PERIOD, 200);
-        tuner.record_slice(100 * PERIOD, MIN_ROUND_TRIPS_PER_SLICE);
+        tuner.record_slice(PERIOD_LENGTH, 100);
+        tuner.record_slice(PERIOD_LENGTH, 200);
+        tuner.record_slice(100 * PERIOD_LENGTH, MIN_ROUND_TRIPS_PER_SLICE);
         assert_eq!(tuner.placement(), Placement::SeparateCpus);
     }
 }

@@ -44,7 +44,7 @@ pub(super) const LOG: u8 = b'L';
 pub(super) const NEEDS_SOURCE: u8 = b'?';
 
 /// The size of the length prefix of each argument.
-const LENGTH_BYTES: usize = size_of::<u32>();
+const LENGTH_PREFIX_BYTES: usize = size_of::<u32>();
 
 /// One side of the mailbox, with a buffer for encoding outgoing messages.
 #[derive(Debug)]
@@ -101,7 +101,7 @@ pub(super) fn read_reply(message: &Bytes) -> io::Result<Reply> {
 
 fn put_args(args: &[Bytes], out: &mut Vec<u8>) {
     out.extend((args.len() as u32).to_le_bytes());
-    out.reserve(args.iter().map(|arg| LENGTH_BYTES + arg.len()).sum());
+    out.reserve(args.iter().map(|arg| LENGTH_PREFIX_BYTES + arg.len()).sum());
     args.iter().for_each(|arg| out.put_long_bytes(arg));
 }
 
@@ -111,7 +111,7 @@ pub(super) fn read_args<'a, T>(
     convert: impl Fn(&'a [u8]) -> T,
 ) -> Result<Vec<T>, DecodeError> {
     // Even an empty argument has a length prefix.
-    let count = reader.count("words", u32::MAX, LENGTH_BYTES)?;
+    let count = reader.count("words", u32::MAX, LENGTH_PREFIX_BYTES)?;
     let mut args = Vec::with_capacity(count);
     for _ in 0..count {
         args.push(convert(reader.long_bytes("word", u32::MAX)?));
@@ -133,13 +133,13 @@ pub(super) struct RunRequest<'a, List = Vec<&'a [u8]>> {
     /// How long Lua may compute for all scripts of the command or transaction.
     pub(super) max_time: Duration,
     /// [`ScriptInvocation::max_memory_bytes`](crate::redis::ScriptInvocation::max_memory_bytes).
-    pub(super) memory_bytes: usize,
+    pub(super) max_memory_bytes: usize,
     /// The key under which the interpreter caches the compiled script.
     pub(super) digest: &'a [u8],
     /// The script's source code; `None` if it is the source that was last sent with this digest.
     pub(super) source: Option<&'a [u8]>,
     pub(super) keys: List,
-    pub(super) arguments: List,
+    pub(super) args: List,
 }
 
 impl RunRequest<'_, &[Bytes]> {
@@ -147,24 +147,24 @@ impl RunRequest<'_, &[Bytes]> {
         out.extend([self.starts_call, self.compile_only, self.source.is_some()].map(u8::from));
         out.extend(self.seed.to_le_bytes());
         out.extend((self.max_time.as_millis() as u64).to_le_bytes());
-        out.extend((self.memory_bytes as u64).to_le_bytes());
+        out.extend((self.max_memory_bytes as u64).to_le_bytes());
         out.put_long_bytes(self.digest);
         out.put_long_bytes(self.source.unwrap_or_default());
         put_args(self.keys, out);
-        put_args(self.arguments, out);
+        put_args(self.args, out);
     }
 }
 
 impl<'a> RunRequest<'a> {
     /// Returns the maximum number of bytes that Lua may allocate.
     pub(super) fn lua_memory_limit(&self) -> usize {
-        self.memory_bytes.min(MAX_LUA_BYTES)
+        self.max_memory_bytes.min(MAX_LUA_BYTES)
     }
 
     /// Returns roughly how many bytes of the request are converted to Lua values on each run.
     pub(super) fn input_bytes(&self) -> usize {
-        let args = self.keys.iter().chain(&self.arguments);
-        self.digest.len() + args.map(|arg| LENGTH_BYTES + arg.len()).sum::<usize>()
+        let args = self.keys.iter().chain(&self.args);
+        self.digest.len() + args.map(|arg| LENGTH_PREFIX_BYTES + arg.len()).sum::<usize>()
     }
 
     pub(super) fn decode(message: &'a [u8]) -> Result<RunRequest<'a>, DecodeError> {
@@ -174,21 +174,21 @@ impl<'a> RunRequest<'a> {
         let has_source = reader.bool("flag")?;
         let seed = reader.u32("seed")?;
         let max_time = Duration::from_millis(reader.u64("time")?);
-        let memory_bytes = reader.u64("memory")? as usize;
+        let max_memory_bytes = reader.u64("memory")? as usize;
         let digest = reader.long_bytes("digest", u32::MAX)?;
         let source = has_source.then_some(reader.long_bytes("text", u32::MAX)?);
         let keys = read_args(reader, identity)?;
-        let arguments = read_args(reader, identity)?;
+        let args = read_args(reader, identity)?;
         Ok(RunRequest {
             starts_call,
             compile_only,
             seed,
             max_time,
-            memory_bytes,
+            max_memory_bytes,
             digest,
             source,
             keys,
-            arguments,
+            args,
         })
     }
 }

@@ -48,9 +48,9 @@ impl CommandResponse {
 }
 
 /// `redis.call`, which raises a Lua error if the command fails.
-pub(super) fn call(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result<Value> {
+pub(super) fn call(lua: &Lua, state: &ScriptState, args: MultiValue) -> Result<Value> {
     state.run_untimed(|| {
-        let response = send_command(lua, state, values)?;
+        let response = send_command(lua, state, args)?;
         match response.reply {
             Reply::Error(text) => Err(Error::external(RedisError(text.into_owned()))),
             _ => response.to_lua(lua, state),
@@ -59,31 +59,31 @@ pub(super) fn call(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result
 }
 
 /// `redis.pcall`, which returns the command's error as a table.
-pub(super) fn pcall(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result<Value> {
-    state.run_untimed(|| send_command(lua, state, values)?.to_lua(lua, state))
+pub(super) fn pcall(lua: &Lua, state: &ScriptState, args: MultiValue) -> Result<Value> {
+    state.run_untimed(|| send_command(lua, state, args)?.to_lua(lua, state))
 }
 
 /// Sends a command to the node, and waits for the response.
-fn send_command(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result<CommandResponse> {
+fn send_command(lua: &Lua, state: &ScriptState, args: MultiValue) -> Result<CommandResponse> {
     // A script that was aborted sends no further commands.
     if let Some(limit) = state.aborted_by.get() {
         return Err(state.abort(lua, limit));
     }
-    if values.is_empty() {
+    if args.is_empty() {
         return Ok(CommandResponse::error(
             "Please specify at least one argument for this redis lib call",
         ));
     }
-    if !values.iter().all(|value| value.is_string() || as_number(value).is_some()) {
+    if !args.iter().all(|value| value.is_string() || as_number(value).is_some()) {
         return Ok(CommandResponse::error(
             "Lua redis lib command arguments must be strings or integers",
         ));
     }
     let mut channel = state.channel.borrow_mut();
-    encode_command(&values, state.message_budget(), channel.start_message())?;
+    encode_command(&args, state.message_budget(), channel.start_message())?;
     channel.finish_message(CALL).map_err(|_| state.abort(lua, LimitError::AbortedByNode))?;
     // Free the values now, while the node is executing the command.
-    drop(values);
+    drop(args);
     let response =
         channel.receive_reply().and_then(|message| CommandResponse::decode(&message.into()));
     response.ok_or_else(|| state.abort(lua, LimitError::AbortedByNode))
@@ -91,17 +91,17 @@ fn send_command(lua: &Lua, state: &ScriptState, values: MultiValue) -> Result<Co
 
 /// Encodes strings and numbers as command arguments. Fails if they exceed the message budget.
 fn encode_command(
-    values: &MultiValue,
+    args: &MultiValue,
     mut budget: MessageBudget,
     out: &mut Vec<u8>,
 ) -> std::result::Result<(), LimitError> {
-    out.extend((values.len() as u32).to_le_bytes());
+    out.extend((args.len() as u32).to_le_bytes());
     let mut put_arg = |arg: &[u8]| -> std::result::Result<(), LimitError> {
         budget.charge(arg.len())?;
         out.put_long_bytes(arg);
         Ok(())
     };
-    values.iter().try_for_each(|value| match value {
+    args.iter().try_for_each(|value| match value {
         Value::String(string) => put_arg(&string.as_bytes()),
         other => put_arg(format_double(as_number(other).unwrap_or_default()).as_bytes()),
     })

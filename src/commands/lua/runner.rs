@@ -49,12 +49,12 @@ const TIME_SLICE: Duration = Duration::from_millis(15);
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The CPU time that an interpreter may use to start.
-const MAX_START_TIME: Duration = Duration::from_secs(2);
+const MAX_STARTUP_TIME: Duration = Duration::from_secs(2);
 
 /// The maximum number of `redis.log` lines kept per batch.
 const MAX_LOG_LINES: usize = 64;
 
-/// The memory that an entry of `InterpreterHandle::sources` needs in addition to its digest and
+/// The memory that an entry of `InterpreterHandle::sent_sources` needs in addition to its digest and
 /// source code.
 const SOURCE_OVERHEAD_BYTES: usize = 128;
 
@@ -75,10 +75,10 @@ pub struct LuaRunner<const IS_PROCESS: bool> {
     time_in_slice: Duration,
     /// How long the node has waited for the scripts of this call; `None` until one of them has run.
     call_wait_time: Option<Duration>,
-    /// The lines of `redis.log` since the last [`ScriptEngine::take_log`].
+    /// The lines of `redis.log` since the last [`ScriptEngine::take_log_lines`].
     log_lines: Vec<Bytes>,
-    /// The digest and run time of the slowest script since the last [`ScriptEngine::take_slowest`].
-    slowest: Option<(String, Duration)>,
+    /// The digest and run time of the slowest script since the last [`ScriptEngine::take_slowest_script`].
+    slowest_script: Option<(String, Duration)>,
 }
 
 impl ThreadRunner {
@@ -116,12 +116,12 @@ impl<const IS_PROCESS: bool> ScriptEngine for LuaRunner<IS_PROCESS> {
         self.time_in_slice = Duration::ZERO;
     }
 
-    fn take_log(&mut self) -> Vec<Bytes> {
+    fn take_log_lines(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.log_lines)
     }
 
-    fn take_slowest(&mut self) -> Option<(String, Duration)> {
-        self.slowest.take()
+    fn take_slowest_script(&mut self) -> Option<(String, Duration)> {
+        self.slowest_script.take()
     }
 
     fn should_yield(&self) -> bool {
@@ -145,9 +145,11 @@ impl<const IS_PROCESS: bool> ScriptEngine for LuaRunner<IS_PROCESS> {
         let elapsed = start.elapsed();
         self.time_in_slice += elapsed;
         // A script that is shorter than a time slice isn't worth reporting as slow.
-        let longest = self.slowest.as_ref().map_or(TIME_SLICE, |(_, longest)| *longest);
-        if elapsed > longest {
-            self.slowest = Some((String::from_utf8_lossy(invocation.digest).into_owned(), elapsed));
+        let slowest_time =
+            self.slowest_script.as_ref().map_or(TIME_SLICE, |(_, slowest_time)| *slowest_time);
+        if elapsed > slowest_time {
+            self.slowest_script =
+                Some((String::from_utf8_lossy(invocation.digest).into_owned(), elapsed));
         }
         match run_result {
             Ok(result) => result,
@@ -225,7 +227,7 @@ struct InterpreterHandle {
     /// The source code that was last sent with each digest. Nodes don't verify digests, so a user
     /// could send different code under a known digest. A compiled script is therefore reused only
     /// if the source matches.
-    sources: HashMap<Box<[u8]>, Box<[u8]>>,
+    sent_sources: HashMap<Box<[u8]>, Box<[u8]>>,
     /// The memory added to `sources` since it was last cleared.
     source_bytes: usize,
     /// The child's memory usage at the last sample.
@@ -237,24 +239,24 @@ struct InterpreterHandle {
 impl InterpreterHandle {
     /// Starts an interpreter in a child process, or else in a thread, and waits until it is ready.
     fn start(is_process: bool) -> io::Result<InterpreterHandle> {
-        let (mailbox, descriptors) = Mailbox::create()?;
+        let (mailbox, fds) = Mailbox::create()?;
         let child = if is_process {
-            Some(spawn_interpreter(descriptors)?)
+            Some(spawn_interpreter(fds)?)
         } else {
-            let thread =
+            let builder =
                 std::thread::Builder::new().name(PROCESS_NAME.into()).stack_size(STACK_BYTES);
-            thread.spawn(move || serve(Mailbox::open(descriptors)?))?;
+            builder.spawn(move || serve(Mailbox::open(fds)?))?;
             None
         };
         let mut interpreter = InterpreterHandle {
             child,
-            channel: TimedChannel::new(mailbox, MAX_START_TIME),
+            channel: TimedChannel::new(mailbox, MAX_STARTUP_TIME),
             affinity: None,
             tuner: PlacementTuner::default(),
             has_multiple_cpus: std::thread::available_parallelism()
                 .is_ok_and(|count| count.get() > 1),
             round_trips_in_slice: 0,
-            sources: HashMap::new(),
+            sent_sources: HashMap::new(),
             source_bytes: 0,
             process_bytes: 0,
             // Take a sample at the end of the first time slice.
@@ -327,21 +329,21 @@ impl InterpreterHandle {
             max_memory_bytes,
             compile_only,
         } = invocation;
-        let is_new = self.sources.get(digest).is_none_or(|cached| **cached != *source);
-        if is_new {
+        let is_new_source = self.sent_sources.get(digest).is_none_or(|cached| **cached != *source);
+        if is_new_source {
             self.cache_source(digest, source);
         }
-        let source = is_new.then_some(source);
+        let source = is_new_source.then_some(source);
         let request = RunRequest {
             starts_call,
             compile_only,
             seed,
             max_time,
-            memory_bytes: max_memory_bytes,
+            max_memory_bytes,
             digest,
             source,
             keys,
-            arguments: args,
+            args,
         };
         self.channel.send(RUN, |out| request.encode(out))
     }
@@ -350,11 +352,11 @@ impl InterpreterHandle {
     /// be sent again.
     fn cache_source(&mut self, digest: &[u8], source: &[u8]) {
         if self.source_bytes > MAX_RETAINED_BYTES {
-            self.sources = HashMap::new();
+            self.sent_sources = HashMap::new();
             self.source_bytes = 0;
         }
         self.source_bytes += digest.len() + source.len() + SOURCE_OVERHEAD_BYTES;
-        self.sources.insert(digest.into(), source.into());
+        self.sent_sources.insert(digest.into(), source.into());
     }
 
     /// Executes the script's commands until the script finishes.
@@ -370,7 +372,7 @@ impl InterpreterHandle {
             if matches!(kind, ABORT | NO_MEMORY | NEEDS_SOURCE) {
                 // The interpreter may not have compiled this source, and may still have another
                 // script under the digest.
-                self.sources.remove(invocation.digest);
+                self.sent_sources.remove(invocation.digest);
             }
             match kind {
                 CALL => {

@@ -94,7 +94,7 @@ mod tests {
     fn sandbox_allows_pipes_and_memory_but_not_files_sockets_or_signals() {
         let (mut reader, mut writer) = io::pipe().unwrap();
         let pid = rustix::process::getpid();
-        let confined = std::thread::spawn(move || {
+        let confined_thread = std::thread::spawn(move || {
             enter().unwrap();
             // The large vector makes the allocator ask the kernel for memory.
             writer.write_all(&vec![7; 64 << 20][..1]).unwrap();
@@ -105,7 +105,8 @@ mod tests {
                 memmap2::MmapMut::map_anon(1).unwrap().make_exec().map(drop),
             ]
         });
-        let errors = confined.join().unwrap().map(|result| result.map_err(|error| error.kind()));
+        let errors =
+            confined_thread.join().unwrap().map(|result| result.map_err(|error| error.kind()));
         assert_eq!(errors, [Err(ErrorKind::PermissionDenied); 4]);
         assert_eq!(reader.read(&mut [0; 2]).unwrap(), 1);
     }

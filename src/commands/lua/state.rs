@@ -21,7 +21,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::conversion::MessageBudget;
 use super::json::JsonSettings;
-use super::limits::{INSTRUCTIONS_PER_CHECK, LimitError};
+use super::limits::{INSTRUCTIONS_PER_TIME_CHECK, LimitError};
 use super::mailbox::Mailbox;
 use super::memory::set_memory_limit;
 use super::protocol::{MessageChannel, RunRequest};
@@ -60,8 +60,8 @@ pub(super) struct ScriptState {
     resumed_at: Cell<Instant>,
     /// How long the scripts of the call may compute.
     max_time: Cell<Duration>,
-    /// [`RunRequest::memory_bytes`] of the running script.
-    memory_bytes: Cell<usize>,
+    /// [`RunRequest::max_memory_bytes`] of the running script.
+    max_memory_bytes: Cell<usize>,
     /// The limit that has aborted the script, if any.
     pub(super) aborted_by: Cell<Option<LimitError>>,
     /// The settings of the `cjson` library.
@@ -85,7 +85,7 @@ impl ScriptState {
             time_at_pause: Cell::default(),
             resumed_at: Cell::new(Instant::now()),
             max_time: Cell::new(Duration::MAX),
-            memory_bytes: Cell::new(0),
+            max_memory_bytes: Cell::new(0),
             aborted_by: Cell::new(None),
             json_settings: Rc::default(),
             resp_version: Cell::new(RespVersion::Resp2),
@@ -101,13 +101,13 @@ impl ScriptState {
         function: impl Fn(&Lua, &ScriptState, A) -> Result<R> + 'static,
     ) -> Result<Function> {
         let state = Rc::clone(self);
-        lua.create_function(move |lua, arguments| function(lua, &state, arguments))
+        lua.create_function(move |lua, args| function(lua, &state, args))
     }
 
     /// Installs the hook that aborts a script which has computed for too long.
     pub(super) fn install_time_check(self: &Rc<ScriptState>, lua: &Lua) -> Result<()> {
         let state = Rc::clone(self);
-        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
+        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_TIME_CHECK);
         lua.set_global_hook(triggers, move |lua, _| {
             if state.is_out_of_time() {
                 Err(state.abort(lua, state.time_limit_error()))
@@ -135,7 +135,7 @@ impl ScriptState {
         }
         self.resumed_at.set(now);
         self.max_time.set(request.max_time);
-        self.memory_bytes.set(request.memory_bytes);
+        self.max_memory_bytes.set(request.max_memory_bytes);
         set_memory_limit(lua, request.lua_memory_limit())?;
         self.resp_version.set(RespVersion::default());
         self.json_settings.set(JsonSettings::default());
@@ -147,7 +147,7 @@ impl ScriptState {
 
     /// Returns the budget for one command or for the reply of the running script.
     pub(super) fn message_budget(&self) -> MessageBudget {
-        MessageBudget::new(self.memory_bytes.get().saturating_mul(2))
+        MessageBudget::new(self.max_memory_bytes.get().saturating_mul(2))
     }
 
     /// Pauses the stopwatch. Setting `resumed_at` starts it again.

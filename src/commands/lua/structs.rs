@@ -52,9 +52,9 @@ impl<'a> FormatParser<'a> {
         FormatParser { rest, is_big_endian: false, alignment: 1, function_name }
     }
 
-    fn bad_argument(&self, argument: usize, reason: &str) -> Error {
+    fn bad_argument(&self, arg_number: usize, reason: &str) -> Error {
         Error::runtime(format_args!(
-            "bad argument #{argument} to '{}' ({reason})",
+            "bad argument #{arg_number} to '{}' ({reason})",
             self.function_name
         ))
     }
@@ -116,23 +116,23 @@ impl<'a> FormatParser<'a> {
 
     /// Reads the number after a letter, as in `i2`; `default` if there is none.
     fn read_number_or(&mut self, default: usize) -> Result<usize> {
-        let length = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        let (digits, rest) = self.rest.split_at(length);
+        let digit_count = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let (digits, rest) = self.rest.split_at(digit_count);
         self.rest = rest;
         if digits.is_empty() {
             return Ok(default);
         }
-        let count = String::from_utf8_lossy(digits).parse::<i32>();
-        count.map(|count| count as usize).map_err(|_| Error::runtime("integral size overflow"))
+        let number = String::from_utf8_lossy(digits).parse::<i32>();
+        number.map(|number| number as usize).map_err(|_| Error::runtime("integral size overflow"))
     }
 }
 
 fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaString> {
     let format = format.as_bytes();
-    let mut format = FormatParser::new(&format, "pack");
+    let mut parser = FormatParser::new(&format, "pack");
     let mut out = Vec::new();
-    let count = values.len();
-    while let Some(StructField { letter, start, size }) = format.next_field(out.len())? {
+    let value_count = values.len();
+    while let Some(StructField { letter, start, size }) = parser.next_field(out.len())? {
         out.resize(start, 0);
         let mut next_value = || values.pop_front().unwrap_or(Value::Nil);
         match letter {
@@ -143,8 +143,8 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaS
                 let Some(text) = text.get(..length) else {
                     // The format is argument 1, and Redis reports the argument after the invalid
                     // one.
-                    let argument = count - values.len() + 2;
-                    return Err(format.bad_argument(argument, "string too short"));
+                    let arg_number = value_count - values.len() + 2;
+                    return Err(parser.bad_argument(arg_number, "string too short"));
                 };
                 out.extend(text);
                 if letter == b's' {
@@ -156,7 +156,7 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaS
                 out.extend(bits.to_le_bytes());
                 // Truncate or zero-pad the eight bytes to the field's size.
                 out.resize(start + size, 0);
-                if format.is_big_endian {
+                if parser.is_big_endian {
                     out[start..].reverse();
                 }
             }
@@ -184,15 +184,15 @@ fn unpack(
     (format, data, start_position): (LuaString, LuaString, Option<i64>),
 ) -> Result<MultiValue> {
     let format = format.as_bytes();
-    let mut format = FormatParser::new(&format, "unpack");
+    let mut parser = FormatParser::new(&format, "unpack");
     let data = data.as_bytes();
     let mut values = MultiValue::new();
     // Lua counts positions from 1.
     let mut end = match start_position.unwrap_or(1) {
-        ..1 => return Err(format.bad_argument(3, "offset must be 1 or greater")),
+        ..1 => return Err(parser.bad_argument(3, "offset must be 1 or greater")),
         start_position => start_position as usize - 1,
     };
-    while let Some(StructField { letter, start, mut size }) = format.next_field(end)? {
+    while let Some(StructField { letter, start, mut size }) = parser.next_field(end)? {
         let rest = data.get(start..);
         if letter == b's' {
             let length = rest.and_then(|rest| rest.iter().position(|byte| *byte == 0));
@@ -204,13 +204,13 @@ fn unpack(
                 length.ok_or_else(|| Error::runtime("format 'c0' needs a previous size"))? as usize;
         }
         let bytes = rest.and_then(|rest| rest.get(..size));
-        let bytes = bytes.ok_or_else(|| format.bad_argument(2, "data string too short"))?;
+        let bytes = bytes.ok_or_else(|| parser.bad_argument(2, "data string too short"))?;
         end = start + size;
         values.push_back(match letter {
             b'x' => continue,
             b'c' => Value::String(lua.create_string(bytes)?),
             b's' => Value::String(lua.create_string(&bytes[..size - 1])?),
-            _ => Value::Number(read_number(letter, bytes, format.is_big_endian)),
+            _ => Value::Number(read_number(letter, bytes, parser.is_big_endian)),
         });
     }
     values.push_back(Value::Number((end + 1) as f64));
@@ -231,12 +231,12 @@ fn read_number(letter: u8, bytes: &[u8], is_big_endian: bool) -> f64 {
 
 fn size(_: &Lua, format: LuaString) -> Result<usize> {
     let format = format.as_bytes();
-    let mut format = FormatParser::new(&format, "size");
+    let mut parser = FormatParser::new(&format, "size");
     let mut end = 0;
-    while let Some(field) = format.next_field(end)? {
+    while let Some(field) = parser.next_field(end)? {
         end = match (field.letter, field.size) {
-            (b's', _) => return Err(format.bad_argument(1, "option 's' has no fixed size")),
-            (b'c', 0) => return Err(format.bad_argument(1, "option 'c0' has no fixed size")),
+            (b's', _) => return Err(parser.bad_argument(1, "option 's' has no fixed size")),
+            (b'c', 0) => return Err(parser.bad_argument(1, "option 'c0' has no fixed size")),
             _ => field.start + field.size,
         };
     }

@@ -86,12 +86,12 @@ impl TimedChannel {
     /// dropped.
     pub(super) fn start_watchdog(&self, child: &Child) -> io::Result<()> {
         let weak_slot = Arc::downgrade(&self.pending_io);
-        let child = Pid::from_child(child);
+        let pid = Pid::from_child(child);
         let watchdog = move || {
             while let Some(slot) = weak_slot.upgrade() {
                 thread::sleep(SAMPLE_INTERVAL);
                 if let Some(pending_io) = &mut *lock(&slot) {
-                    pending_io.sample(child);
+                    pending_io.sample(pid);
                 }
             }
         };
@@ -121,9 +121,9 @@ impl TimedChannel {
 
 impl PendingIo {
     /// Takes a sample, and kills the interpreter if it has exceeded a limit.
-    fn sample(&mut self, child: Pid) {
+    fn sample(&mut self, pid: Pid) {
         self.wait_time += SAMPLE_INTERVAL;
-        let cpu_time = self.measure_cpu_time(child);
+        let cpu_time = self.measure_cpu_time(pid);
         let max_wait = max_wait(self.max_time);
         // Lua normally aborts a slow script itself, but can't check the time inside a C function.
         let limit = if cpu_time > self.max_time {
@@ -135,14 +135,14 @@ impl PendingIo {
         };
         self.exceeded_limit.get_or_insert(limit);
         // The child isn't reaped during a wait, so its process id can't have been reused.
-        let _ = kill_process(child, Signal::KILL);
+        let _ = kill_process(pid, Signal::KILL);
     }
 
     /// Returns the interpreter's CPU time since the first sample, or zero if it is unavailable.
-    fn measure_cpu_time(&mut self, child: Pid) -> Duration {
-        let Some(now) = process_cpu_time(child) else { return Duration::ZERO };
-        let initial = *self.initial_cpu_time.get_or_insert(now);
-        now.saturating_sub(initial)
+    fn measure_cpu_time(&mut self, pid: Pid) -> Duration {
+        let Some(cpu_time) = process_cpu_time(pid) else { return Duration::ZERO };
+        let initial = *self.initial_cpu_time.get_or_insert(cpu_time);
+        cpu_time.saturating_sub(initial)
     }
 }
 
@@ -151,12 +151,12 @@ fn lock(pending_io: &Mutex<Option<PendingIo>>) -> MutexGuard<'_, Option<PendingI
 }
 
 /// Returns the CPU time of all threads of a process.
-fn process_cpu_time(process: Pid) -> Option<Duration> {
+fn process_cpu_time(pid: Pid) -> Option<Duration> {
     /// The number of fields between the program's name and `utime` and `stime`; see proc_pid_stat(5).
     const SKIPPED_FIELDS: usize = 11;
     /// These fields count clock ticks, of which Linux reports 100 a second (`USER_HZ`).
     const MILLISECONDS_PER_TICK: u64 = 10;
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name is in parentheses, and may contain spaces.
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_whitespace().skip(SKIPPED_FIELDS);

@@ -13,11 +13,11 @@ pub const DATABASE_COUNT: u8 = 16;
 const DATABASE_MARKER: u8 = 0xff;
 
 /// The length of the shortest key that is too long for the store.
-const OVERLONG_BYTES: usize = MAX_KEY_BYTES as usize + 1;
+const OVERLONG_KEY_BYTES: usize = MAX_KEY_BYTES as usize + 1;
 
 /// A placeholder for names in database 0 that start with the marker byte, and would otherwise
 /// address keys of other databases.
-static RESERVED_PREFIX_KEY: [u8; OVERLONG_BYTES] = [DATABASE_MARKER; OVERLONG_BYTES];
+static RESERVED_PREFIX_KEY: [u8; OVERLONG_KEY_BYTES] = [DATABASE_MARKER; OVERLONG_KEY_BYTES];
 
 /// An error in a command's arguments.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -86,9 +86,9 @@ impl Database {
     /// Splits a store key into its database and the name that clients use.
     pub fn split_key(key: &[u8]) -> Option<(Database, &[u8])> {
         let (number, name) = match key {
-            [DATABASE_MARKER, ones @ b'1'..=b'9', b'/', name @ ..] => (ones - b'0', name),
-            [DATABASE_MARKER, b'1', ones @ b'0'..=b'9', b'/', name @ ..] => {
-                (10 + ones - b'0', name)
+            [DATABASE_MARKER, digit @ b'1'..=b'9', b'/', name @ ..] => (digit - b'0', name),
+            [DATABASE_MARKER, b'1', digit @ b'0'..=b'9', b'/', name @ ..] => {
+                (10 + digit - b'0', name)
             }
             [DATABASE_MARKER, ..] => return None,
             name => (0, name),
@@ -136,7 +136,7 @@ impl Database {
             (_, None) => Bytes::new(),
             (0, Some(&DATABASE_MARKER)) => Bytes::from_static(&RESERVED_PREFIX_KEY),
             (0, _) => name.clone(),
-            _ => [&self.prefix(), name.get(..OVERLONG_BYTES).unwrap_or(name)].concat().into(),
+            _ => [&self.prefix(), name.get(..OVERLONG_KEY_BYTES).unwrap_or(name)].concat().into(),
         }
     }
 }
@@ -144,7 +144,7 @@ impl Database {
 /// Checks that the store can hold a result of [`Database::lookup_key`].
 pub(super) fn check_key(key: &[u8]) -> Result<(), ArgError> {
     match key.len() {
-        1..OVERLONG_BYTES => Ok(()),
+        1..OVERLONG_KEY_BYTES => Ok(()),
         _ if key == RESERVED_PREFIX_KEY => Err(ArgError::ReservedKeyPrefix),
         _ => Err(ArgError::InvalidKeyLength),
     }

@@ -14,11 +14,11 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use raft_model::{ByteReader, DecodeError, Index, LogTime, PutBytes};
 use raft_state::kv::MapKind;
-use raft_state::kv::effect::EXECUTED_RESPONSE;
+use raft_state::kv::effect::EXECUTED_RESPONSE_TAG;
 use raft_state::machine::fields::reader_after_tag;
 
 use super::reply_codec::{read_bytes, read_list};
-use super::report::{BatchReport, REPORT, ReportRequest};
+use super::report::{BatchReport, REPORT_TAG, ReportRequest};
 use super::{Database, Reply};
 
 /// The maximum accepted wall-clock time, in milliseconds. It is far below `i64::MAX`, so sums of
@@ -29,19 +29,19 @@ pub(super) const MAX_WALL_CLOCK_MS: i64 = 1 << 52;
 const COUNT_BYTES: usize = size_of::<u32>();
 
 /// The tags for the kinds of call.
-const COMMAND: u8 = 0;
-const TRANSACTION: u8 = 1;
-const FIRST_ATTEMPT: u8 = 2;
+const COMMAND_TAG: u8 = 0;
+const TRANSACTION_TAG: u8 = 1;
+const FIRST_ATTEMPT_TAG: u8 = 2;
 
 /// The bit in a call's tag that encodes [`Call::is_tracked`].
-const TRACKED: u8 = 0x80;
+const TRACKED_FLAG: u8 = 0x80;
 
 /// The first byte of a [`WaitCondition`]. No reply begins with it.
-const WAIT: u8 = b'W';
+const WAIT_TAG: u8 = b'W';
 
 /// In a response, the first byte of a `redis.log` line; no reply starts with it either. After the
 /// calls of a batch, it encodes [`Batch::wants_log`].
-const LOG_LINE: u8 = b'L';
+const LOG_LINE_TAG: u8 = b'L';
 
 /// In a longer response, the gate leaves collections encoded.
 const MAX_EAGER_DECODE_BYTES: usize = 256 << 10;
@@ -176,20 +176,20 @@ impl Call {
         /// The database, the kind, and the counts of watched keys and of commands.
         const HEADER_BYTES: usize = 2 + 2 * COUNT_BYTES;
         /// The key's length prefix, modification index and expiry time.
-        const WATCHED_BYTES: usize = COUNT_BYTES + 2 * size_of::<u64>();
-        let watched = self.watched.iter().map(|watched| WATCHED_BYTES + watched.key.len());
-        let commands = self.commands.iter().map(|args| COUNT_BYTES + args_encoded_len(args));
-        HEADER_BYTES + watched.sum::<usize>() + commands.sum::<usize>()
+        const WATCHED_KEY_BYTES: usize = COUNT_BYTES + 2 * size_of::<u64>();
+        let watched_lens = self.watched.iter().map(|watched| WATCHED_KEY_BYTES + watched.key.len());
+        let command_lens = self.commands.iter().map(|args| COUNT_BYTES + args_encoded_len(args));
+        HEADER_BYTES + watched_lens.sum::<usize>() + command_lens.sum::<usize>()
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(self.database.number());
         let kind = match self {
-            Call { is_transaction: true, .. } => TRANSACTION,
-            Call { is_first_attempt: true, .. } => FIRST_ATTEMPT,
-            _ => COMMAND,
+            Call { is_transaction: true, .. } => TRANSACTION_TAG,
+            Call { is_first_attempt: true, .. } => FIRST_ATTEMPT_TAG,
+            _ => COMMAND_TAG,
         };
-        out.put_u8(if self.is_tracked { kind | TRACKED } else { kind });
+        out.put_u8(if self.is_tracked { kind | TRACKED_FLAG } else { kind });
         put_list(&self.watched, out, |watched, out| {
             out.put_long_bytes(&watched.key);
             out.put_u64_le(watched.mod_index.0);
@@ -203,17 +203,17 @@ impl Call {
         source: &Bytes,
         budget: &DecodeBudget,
     ) -> Result<Call, DecodeError> {
-        let number = reader.u8("database")?;
-        let invalid = |_| reader.invalid("database", 1, number.into());
-        let database = Database::new(number.into()).map_err(invalid)?;
+        let db_number = reader.u8("database")?;
+        let invalid = |_| reader.invalid("database", 1, db_number.into());
+        let database = Database::new(db_number.into()).map_err(invalid)?;
         let kind = reader.u8("kind of call")?;
-        let is_tracked = kind & TRACKED != 0;
-        let kind = kind & !TRACKED;
-        if !matches!(kind, COMMAND | TRANSACTION | FIRST_ATTEMPT) {
+        let is_tracked = kind & TRACKED_FLAG != 0;
+        let kind = kind & !TRACKED_FLAG;
+        if !matches!(kind, COMMAND_TAG | TRANSACTION_TAG | FIRST_ATTEMPT_TAG) {
             return Err(reader.invalid("kind of call", 1, kind.into()));
         }
-        let is_transaction = kind == TRANSACTION;
-        let is_first_attempt = kind == FIRST_ATTEMPT;
+        let is_transaction = kind == TRANSACTION_TAG;
+        let is_first_attempt = kind == FIRST_ATTEMPT_TAG;
         let watched = budget.read_list(reader, |reader| {
             let key = read_bytes(reader, source)?;
             let mod_index = Index(reader.u64("modification index")?);
@@ -236,9 +236,9 @@ impl Batch {
     pub fn encode(&self) -> Vec<u8> {
         /// An upper bound for everything except the scripts and the calls.
         const FIXED_BYTES: usize = 32;
-        let encoded_len =
+        let script_len =
             |script: &Script| 2 * COUNT_BYTES + script.digest.len() + script.text.len();
-        let script_bytes: usize = self.scripts.iter().map(encoded_len).sum();
+        let script_bytes: usize = self.scripts.iter().map(script_len).sum();
         let call_bytes: usize = self.calls.iter().map(Call::encoded_len).sum();
         let mut out = Vec::with_capacity(FIXED_BYTES + script_bytes + call_bytes);
         out.put_i64_le(self.wall_clock_ms);
@@ -249,7 +249,7 @@ impl Batch {
         });
         put_list(&self.calls, &mut out, Call::encode);
         if self.wants_log {
-            out.put_u8(LOG_LINE);
+            out.put_u8(LOG_LINE_TAG);
         }
         if let Some(request) = self.report {
             request.encode(&mut out);
@@ -283,11 +283,11 @@ impl Batch {
             Ok(Script { digest: read_bytes(reader, source)?, text: read_bytes(reader, source)? })
         })?;
         let calls = budget.read_list(&mut reader, |reader| Call::decode(reader, source, budget))?;
-        let wants_log = source.get(reader.offset()) == Some(&LOG_LINE);
+        let wants_log = source.get(reader.offset()) == Some(&LOG_LINE_TAG);
         if wants_log {
             reader.u8("flag")?;
         }
-        let wants_report = source.get(reader.offset()) == Some(&REPORT);
+        let wants_report = source.get(reader.offset()) == Some(&REPORT_TAG);
         let report = wants_report.then(|| ReportRequest::decode(&mut reader)).transpose()?;
         reader.finish()?;
         Ok(Batch { wall_clock_ms, seed, scripts, calls, wants_log, report })
@@ -303,12 +303,12 @@ impl CallOutcome {
                 reply.write(out);
             }
             CallOutcome::Wait(wait) => {
-                out.put_slice(&[WAIT, wait.kind as u8]);
+                out.put_slice(&[WAIT_TAG, wait.kind as u8]);
                 put_args(&wait.keys, out);
                 // 0 encodes "no timeout", so a real timeout is rounded up to at least 1 ms.
-                let milliseconds = |time: Duration| time.as_nanos().div_ceil(1_000_000).max(1);
-                let timeout = wait.timeout.map_or(0, milliseconds);
-                out.put_u64_le(timeout.try_into().unwrap_or(u64::MAX));
+                let to_millis = |time: Duration| time.as_nanos().div_ceil(1_000_000).max(1);
+                let timeout_ms = wait.timeout.map_or(0, to_millis);
+                out.put_u64_le(timeout_ms.try_into().unwrap_or(u64::MAX));
                 put_args(&wait.retry_command, out);
             }
         }
@@ -335,14 +335,14 @@ impl CallOutcome {
         response: &Bytes,
         read_reply: ReplyDecoder,
     ) -> Result<(Vec<CallOutcome>, ResponseTrailer), DecodeError> {
-        let mut reader = reader_after_tag(EXECUTED_RESPONSE, "answer", response)?;
+        let mut reader = reader_after_tag(EXECUTED_RESPONSE_TAG, "answer", response)?;
         let mut outcomes = Vec::new();
         let mut trailer = ResponseTrailer::default();
         while let Some(&tag) = response.get(reader.offset()) {
-            if tag == LOG_LINE {
+            if tag == LOG_LINE_TAG {
                 reader.u8("line")?;
                 trailer.script_log.push(read_bytes(&mut reader, response)?);
-            } else if tag == REPORT {
+            } else if tag == REPORT_TAG {
                 trailer.report = Some(BatchReport::decode(&mut reader, response)?);
             } else {
                 outcomes.push(CallOutcome::decode(&mut reader, response, read_reply)?);
@@ -356,7 +356,7 @@ impl CallOutcome {
         source: &Bytes,
         read_reply: ReplyDecoder,
     ) -> Result<CallOutcome, DecodeError> {
-        if source[reader.offset()] != WAIT {
+        if source[reader.offset()] != WAIT_TAG {
             return read_reply(reader, source).map(CallOutcome::Reply);
         }
         reader.u8("outcome")?;
@@ -377,7 +377,7 @@ impl CallOutcome {
 
 /// Appends a `redis.log` line to a response.
 pub(super) fn put_log_line(line: &[u8], response: &mut Vec<u8>) {
-    response.put_u8(LOG_LINE);
+    response.put_u8(LOG_LINE_TAG);
     response.put_long_bytes(line);
 }
 

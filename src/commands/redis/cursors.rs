@@ -44,8 +44,12 @@ impl ScanCursor {
         if digits.len() == HASH_DIGITS {
             return parse_decimal(digits).map(ScanCursor::Short);
         }
-        let (bytes, []) = digits.as_chunks::<3>() else { return None };
-        bytes.iter().map(|byte| parse_decimal(byte)).collect::<Option<_>>().map(ScanCursor::Full)
+        let (triples, []) = digits.as_chunks::<3>() else { return None };
+        triples
+            .iter()
+            .map(|triple| parse_decimal(triple))
+            .collect::<Option<_>>()
+            .map(ScanCursor::Full)
     }
 }
 
@@ -92,7 +96,7 @@ struct CachedCursor {
     progress: ScanProgress,
     /// The number of scans that received this cursor and haven't resumed yet. Scans of the same
     /// keys get the same cursors.
-    holders: u32,
+    holder_count: u32,
     last_use: u64,
 }
 
@@ -106,7 +110,7 @@ struct RetentionPriority {
 
 impl CachedCursor {
     const fn priority(&self) -> RetentionPriority {
-        RetentionPriority { is_held: self.holders > 0, last_use: self.last_use }
+        RetentionPriority { is_held: self.holder_count > 0, last_use: self.last_use }
     }
 }
 
@@ -115,13 +119,13 @@ impl CursorCache {
     pub(super) fn issue(&self, user: u64, name: &[u8], progress: ScanProgress) -> Bytes {
         let hash = hash_name(name);
         let mut table = self.lock();
-        let (progress, holders) = match table.remove((user, hash)) {
-            Some(cached) if cached.holders > 0 => {
-                (cached.progress.merge(progress), cached.holders.saturating_add(1))
+        let (progress, holder_count) = match table.remove((user, hash)) {
+            Some(cached) if cached.holder_count > 0 => {
+                (cached.progress.merge(progress), cached.holder_count.saturating_add(1))
             }
             _ => (progress, 1),
         };
-        table.insert((user, hash), name.into(), progress, holders);
+        table.insert((user, hash), name.into(), progress, holder_count);
         format!("1{hash:0HASH_DIGITS$}").into()
     }
 
@@ -129,8 +133,8 @@ impl CursorCache {
     /// progress.
     pub(super) fn resume(&self, user: u64, hash: u64) -> Option<(Vec<u8>, ScanProgress)> {
         let mut table = self.lock();
-        let CachedCursor { name, progress, holders, .. } = table.remove((user, hash))?;
-        table.insert((user, hash), name.clone(), progress, holders.saturating_sub(1));
+        let CachedCursor { name, progress, holder_count, .. } = table.remove((user, hash))?;
+        table.insert((user, hash), name.clone(), progress, holder_count.saturating_sub(1));
         Some((name.into(), progress))
     }
 
@@ -167,9 +171,15 @@ impl CursorTable {
     }
 
     /// Inserts a cursor, and evicts one if the cache is full. `key` must not be present.
-    fn insert(&mut self, key: CacheKey, name: Box<[u8]>, progress: ScanProgress, holders: u32) {
+    fn insert(
+        &mut self,
+        key: CacheKey,
+        name: Box<[u8]>,
+        progress: ScanProgress,
+        holder_count: u32,
+    ) {
         self.use_counter += 1;
-        let entry = CachedCursor { name, progress, holders, last_use: self.use_counter };
+        let entry = CachedCursor { name, progress, holder_count, last_use: self.use_counter };
         self.by_priority.insert(entry.priority(), key);
         self.entries.insert(key, entry);
         if self.entries.len() > MAX_CURSORS

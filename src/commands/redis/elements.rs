@@ -38,7 +38,7 @@ pub const fn has_scalar_elements(kind: MapKind) -> bool {
 }
 
 /// The length of a collection, as `HLEN`, `LLEN`, `SCARD`, `ZCARD` or `XLEN` reports it.
-pub(super) fn length(map: Map<'_>) -> usize {
+pub(super) fn collection_len(map: Map<'_>) -> usize {
     match map.kind() {
         MapKind::Hash | MapKind::List | MapKind::Set | MapKind::SortedSet => map.element_count(),
         MapKind::Stream => stream_length(map),
@@ -63,7 +63,7 @@ pub(super) fn iter_from<'a>(map: Map<'a>, offset: usize) -> Box<dyn Iterator<Ite
     }
 }
 
-/// Iterates over the elements that [`length`] counts: only the entries of a stream, and all
+/// Iterates over the elements that [`collection_len`] counts: only the entries of a stream, and all
 /// elements of other collections.
 pub(super) fn iter_data<'a>(map: Map<'a>) -> Box<dyn Iterator<Item = Element> + 'a> {
     match map.kind() {
@@ -126,14 +126,14 @@ pub struct RestoreTarget {
 
 impl RestoreTarget {
     /// Builds the batches that add `elements`, which must have passed [`validate`]. Each batch is
-    /// one transaction. A large collection is restored in parts; `is_first` marks the first part,
+    /// one transaction. A large collection is restored in parts; `is_first_part` marks the first part,
     /// which replaces the key's current value.
-    pub fn build_batches(&self, elements: &[Element], is_first: bool) -> Vec<Batch> {
+    pub fn build_batches(&self, elements: &[Element], is_first_part: bool) -> Vec<Batch> {
         let mut builder = BatchBuilder { target: self, batches: Vec::new() };
         // This starts the first batch. Only stream commands depend on the clock, and they set it
         // again.
         builder.set_clock(0);
-        if is_first {
+        if is_first_part {
             builder.add_command("DEL", &[]);
         }
         let args: Vec<&[u8]> = elements.iter().flatten().map(|arg| &arg[..]).collect();
@@ -148,7 +148,7 @@ impl RestoreTarget {
                 builder.add_command("ZADD", &pairs.collect::<Vec<_>>());
             }
             MapKind::Stream => {
-                if is_first {
+                if is_first_part {
                     // This creates the stream without an entry.
                     builder.add_command("XGROUP CREATE", &[b"", b"0", b"MKSTREAM"]);
                     builder.add_command("XGROUP DESTROY", &[b""]);
@@ -206,10 +206,10 @@ impl BatchBuilder<'_> {
             [b"group", name, last_id, entries_read] => {
                 self.add_command("XGROUP CREATE", &[name, last_id, b"ENTRIESREAD", entries_read])
             }
-            [b"pending", group, id, consumer, delivered_at, count] => {
+            [b"pending", group, id, consumer, delivered_at, delivery_count] => {
                 // `XCLAIM` doesn't accept a `TIME` in the future, so the clock is set to its maximum.
                 self.set_clock(MAX_WALL_CLOCK_MS);
-                let claim = [
+                let claim_args = [
                     group,
                     consumer,
                     NO_MIN_IDLE,
@@ -217,19 +217,19 @@ impl BatchBuilder<'_> {
                     b"TIME",
                     delivered_at,
                     b"RETRYCOUNT",
-                    count,
+                    delivery_count,
                     b"FORCE",
                     b"JUSTID",
                 ];
-                self.with_temporary_entry(id, |builder| builder.add_command("XCLAIM", &claim));
+                self.with_temporary_entry(id, |builder| builder.add_command("XCLAIM", &claim_args));
             }
             [b"consumer", group, name, seen_at, active_at] => {
                 // The time is -1 if the consumer has never received an entry.
                 if parse_time(active_at) >= 0 {
                     self.set_clock(parse_time(active_at));
-                    let claim = [group, name, NO_MIN_IDLE, TEMPORARY_ID, b"FORCE", b"JUSTID"];
+                    let claim_args = [group, name, NO_MIN_IDLE, TEMPORARY_ID, b"FORCE", b"JUSTID"];
                     self.with_temporary_entry(TEMPORARY_ID, |builder| {
-                        builder.add_command("XCLAIM", &claim);
+                        builder.add_command("XCLAIM", &claim_args);
                         builder.add_command("XACK", &[group, TEMPORARY_ID]);
                     });
                 }

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use raft_model::{ByteReader, DecodeError};
 
 use super::reply::{ReplyShape, encode_bulk};
-use super::reply_codec::{BULK, MAX_DEPTH, shape_from_tag};
+use super::reply_codec::{BULK_TAG, MAX_DEPTH, shape_from_tag};
 use super::{Reply, RespVersion};
 
 /// The maximum number of bytes by which a string grows in RESP, where its length is written in
@@ -94,7 +94,7 @@ fn read_collection_header(
 
 /// Reads a string, if one comes next. Nearly all values are strings, and this is faster than [`Reply::read`].
 fn read_bulk<'a>(reader: &mut ByteReader<'a>) -> Result<Option<&'a [u8]>, DecodeError> {
-    if peek_tag(reader) != Some(BULK) {
+    if peek_tag(reader) != Some(BULK_TAG) {
         return Ok(None);
     }
     reader.u8("reply")?;

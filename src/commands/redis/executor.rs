@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::{Index, LogId, LogTime, SplitMix64, Term};
-use raft_state::kv::effect::{EXECUTED_RESPONSE, PATCH_LEVEL};
+use raft_state::kv::effect::{EXECUTED_RESPONSE_TAG, PATCH_FEATURE_LEVEL};
 use raft_state::kv::execution::can_cache_response;
 use raft_state::kv::{
     AccessRight, ExecutionResult, Role, SessionHeader, State, Store, UserCommand,
@@ -132,24 +132,18 @@ pub fn execute(
     state: &mut State,
     (id, time): (LogId, LogTime),
     request: &BatchRequest<'_>,
-    environment: &ExecutionEnv,
-    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+    env: &ExecutionEnv,
+    engine: Option<&mut (dyn ScriptEngine + 'static)>,
 ) -> ExecutionResult {
     let mut trailer = Vec::new();
     let mut copied_bytes = 0;
     let sender = (request.session, request.user);
     let mut execution =
-        state.execute((id, time), sender, |store, context, log, session_capacity| {
+        state.execute((id, time), sender, |store, context, effect_log, session_capacity| {
             let original_store = store.clone();
-            let access = StoreAccess::Write(store, log, id.index);
-            let mut keyspace = Keyspace::new(
-                access,
-                context.time(),
-                request.batch,
-                environment,
-                scripts,
-                FULL_BUDGET,
-            );
+            let access = StoreAccess::Write(store, effect_log, id.index);
+            let mut keyspace =
+                Keyspace::new(access, context.time(), request.batch, env, engine, FULL_BUDGET);
             keyspace.feature_level = context.common.feature_level();
             keyspace.notifications = NotificationFlags::from_store(&original_store);
             let mode = ExecutionMode::Write { original_store: &original_store, session_capacity };
@@ -163,7 +157,7 @@ pub fn execute(
             (outcomes, should_yield)
         });
     execution.copied_bytes = copied_bytes;
-    execution.ran_out_of_memory = environment.ran_out_of_memory.take();
+    execution.ran_out_of_memory = env.ran_out_of_memory.take();
     // The trailer is added only now, so that the session doesn't cache it.
     if let Some(response) = &mut execution.response {
         extend_exact(response, &trailer);
@@ -187,21 +181,21 @@ pub enum ReadDeferredError {
     NeedsExecutor,
 }
 
-/// Serves a read-only batch. The event loop passes no `scripts`, and gets a small budget. On
-/// [`ReadDeferredError::NeedsExecutor`], the executor thread retries the read with `scripts` and
+/// Serves a read-only batch. The event loop passes no `engine`, and gets a small budget. On
+/// [`ReadDeferredError::NeedsExecutor`], the executor thread retries the read with `engine` and
 /// the full budget.
 pub fn read_chunked(
     state: &State,
     now: LogTime,
     batch: &Batch,
-    environment: &ExecutionEnv,
-    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+    env: &ExecutionEnv,
+    engine: Option<&mut (dyn ScriptEngine + 'static)>,
 ) -> std::result::Result<BatchReadResponse, ReadDeferredError> {
-    let mode = if scripts.is_some() { ExecutionMode::Read } else { ExecutionMode::ReadOnEventLoop };
-    let budget = if scripts.is_some() { FULL_BUDGET } else { EVENT_LOOP_BUDGET };
+    let mode = if engine.is_some() { ExecutionMode::Read } else { ExecutionMode::ReadOnEventLoop };
+    let budget = if engine.is_some() { FULL_BUDGET } else { EVENT_LOOP_BUDGET };
     let live_view = state.live_view();
     let access = StoreAccess::Read(live_view.store);
-    let mut keyspace = Keyspace::new(access, now, batch, environment, scripts, budget);
+    let mut keyspace = Keyspace::new(access, now, batch, env, engine, budget);
     // A read may report a key as absent only if it had expired by the last applied entry.
     keyspace.expiry_cutoff = live_view.cutoff;
     keyspace.feature_level = state.feature_level();
@@ -220,10 +214,10 @@ pub fn read(
     state: &State,
     now: LogTime,
     batch: &Batch,
-    environment: &ExecutionEnv,
-    scripts: Option<&mut (dyn ScriptEngine + 'static)>,
+    env: &ExecutionEnv,
+    engine: Option<&mut (dyn ScriptEngine + 'static)>,
 ) -> std::result::Result<Vec<u8>, ReadDeferredError> {
-    Ok(match read_chunked(state, now, batch, environment, scripts)? {
+    Ok(match read_chunked(state, now, batch, env, engine)? {
         BatchReadResponse::Complete(response) => response,
         BatchReadResponse::Chunked(chunks) => chunks.into_bytes(),
     })
@@ -256,7 +250,7 @@ impl<'a> Keyspace<'a> {
         now: LogTime,
         batch: &'a Batch,
         env: &'a ExecutionEnv,
-        scripts: Option<&'a mut (dyn ScriptEngine + 'static)>,
+        engine: Option<&'a mut (dyn ScriptEngine + 'static)>,
         budget: Budget,
     ) -> Keyspace<'a> {
         let store_bytes =
@@ -265,7 +259,7 @@ impl<'a> Keyspace<'a> {
             access,
             env,
             batch,
-            scripts: scripts.map(|scripts| scripts as &mut dyn ScriptEngine),
+            script_engine: engine.map(|engine| engine as &mut dyn ScriptEngine),
             now,
             expiry_cutoff: now,
             database: super::Database::default(),
@@ -280,7 +274,7 @@ impl<'a> Keyspace<'a> {
             budget: Cell::new(budget),
             memory: MemoryBudget::new(env.memory_bytes, store_bytes),
             removals: RemovalCounter::default(),
-            omission: NotificationOverflow::default(),
+            notification_overflow: NotificationOverflow::default(),
             rng: Cell::new(SplitMix64::new(batch.seed)),
         }
     }
@@ -291,14 +285,14 @@ impl<'a> Keyspace<'a> {
         &mut self,
         mode: ExecutionMode<'_>,
     ) -> std::result::Result<(Vec<u8>, Option<Box<LongReply>>), ReadDeferredError> {
-        let mut response = vec![EXECUTED_RESPONSE];
+        let mut response = vec![EXECUTED_RESPONSE_TAG];
         let initial_budget = self.budget.get();
         let is_on_event_loop = matches!(mode, ExecutionMode::ReadOnEventLoop);
         for (position, call) in self.batch.calls.iter().enumerate() {
             // The first call must get its outcome, or the gate would send the same batch for ever.
             let may_defer = position > 0;
             let savepoint = self.savepoint();
-            let earlier_writes = self.memory.writes;
+            let write_usage = self.memory.writes;
             // A script in an earlier call may have raised the memory limit.
             self.memory.limit = self.env.memory_bytes;
             // The earlier replies are now in the response buffer, which is copied when it grows.
@@ -308,7 +302,7 @@ impl<'a> Keyspace<'a> {
                 && result.is_err()
             {
                 self.rollback_to(original_store, savepoint);
-                self.memory.writes = earlier_writes;
+                self.memory.writes = write_usage;
             }
             let outcome = match result {
                 Ok(CompletedCall::Outcome(outcome)) => outcome,
@@ -388,9 +382,9 @@ impl<'a> Keyspace<'a> {
             self.reporter.report.term = term;
             self.reporter.report.encode(response);
         }
-        let Some(scripts) = &mut self.scripts else { return };
+        let Some(engine) = &mut self.script_engine else { return };
         // Always take the lines, so that they don't leak into the next batch.
-        let lines = scripts.take_log();
+        let lines = engine.take_log_lines();
         if self.batch.wants_log {
             lines.iter().for_each(|line| put_log_line(line, response));
         }
@@ -405,7 +399,7 @@ impl<'a> Keyspace<'a> {
     fn should_yield(&self, initial_budget: Budget, response_bytes: usize) -> bool {
         initial_budget.steps - self.budget.get().steps > YIELD_AFTER_STEPS
             || response_bytes + self.effect_bytes() > YIELD_AFTER_BYTES
-            || self.scripts.as_ref().is_some_and(|scripts| scripts.should_yield())
+            || self.script_engine.as_ref().is_some_and(|engine| engine.should_yield())
     }
 
     /// Returns a position in the effect log for [`Keyspace::rollback_to`].
@@ -420,15 +414,15 @@ impl<'a> Keyspace<'a> {
         let StoreAccess::Write(store, log, index) = &mut self.access else { return };
         if log.len() > savepoint {
             store.clone_from(original_store);
-            let mut replayed = 0;
+            let mut replayed_effects = 0;
             // Truncate the effect log, and replay the effects that remain.
             for (key, effect) in log.rollback_to(savepoint) {
                 store.apply_effect(key, effect, *index);
-                replayed += 1;
+                replayed_effects += 1;
             }
             // The replay counts as work, but must not fail.
             let budget = self.budget.get();
-            let steps = budget.steps.saturating_sub(EFFECT_STEPS * replayed);
+            let steps = budget.steps.saturating_sub(EFFECT_STEPS * replayed_effects);
             self.budget.set(Budget { steps, ..budget });
             // The call may have changed the setting.
             self.notifications = NotificationFlags::from_store(store);
@@ -442,16 +436,16 @@ impl<'a> Keyspace<'a> {
         self.is_first_attempt = call.is_first_attempt;
         self.footprint = WriteFootprint::default();
         self.removals = RemovalCounter::default();
-        self.omission =
+        self.notification_overflow =
             NotificationOverflow::new(self.effect_bytes() == 0 && !self.notifications.is_off());
         self.reporter.start_call(call);
-        if self.feature_level >= PATCH_LEVEL {
+        if self.feature_level >= PATCH_FEATURE_LEVEL {
             // A few randomly chosen calls use no patches; see `CALLS_PER_UNPATCHED_CALL`.
             let logs_whole_values = self.random_below(CALLS_PER_UNPATCHED_CALL) == 0;
             self.patch_budget = if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES };
         }
-        if let Some(scripts) = &mut self.scripts {
-            scripts.start_call();
+        if let Some(engine) = &mut self.script_engine {
+            engine.start_call();
         }
     }
 
@@ -486,7 +480,7 @@ impl<'a> Keyspace<'a> {
                 return Ok(Reply::NullArray);
             }
         }
-        self.reserve(call.commands.len() * size_of::<Reply>())?;
+        self.reserve_memory(call.commands.len() * size_of::<Reply>())?;
         let mut replies = Vec::with_capacity(call.commands.len());
         for args in &call.commands {
             match self.run_command(args) {
@@ -545,7 +539,7 @@ impl<'a> Keyspace<'a> {
         let result = handler(self, &mut Args::with_unchecked_keys(&args[1..], self.database));
         self.memory.reserved.set(reserved_before);
         if let Ok(reply) | Err(CommandError::Redis(reply)) = &result {
-            self.reserve(reply.memory_bytes())?;
+            self.reserve_memory(reply.memory_bytes())?;
         }
         if self.key_effect_count != key_effects_before {
             self.footprint.on_write_command(spec.name);

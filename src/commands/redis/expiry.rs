@@ -54,7 +54,7 @@ impl ExpiryArg {
         base: TimeBase,
         command: &'static str,
     ) -> Result<ExpiryArg, ArgError> {
-        let factor = match unit {
+        let millis_per_unit = match unit {
             TimeUnit::Seconds => 1000,
             TimeUnit::Milliseconds => 1,
         };
@@ -63,7 +63,8 @@ impl ExpiryArg {
             TimeBase::Now => i64::MAX - APPROXIMATE_NOW_MS,
             TimeBase::UnixEpoch => i64::MAX,
         };
-        let milliseconds = number.checked_mul(factor).filter(|time| *time <= max_milliseconds);
+        let milliseconds =
+            number.checked_mul(millis_per_unit).filter(|time| *time <= max_milliseconds);
         let milliseconds = milliseconds.ok_or(ArgError::InvalidExpireTime(command))?;
         Ok(match base {
             TimeBase::Now => ExpiryArg::After(milliseconds),

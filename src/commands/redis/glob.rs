@@ -7,7 +7,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_with_budget(pattern, text, &mut unlimited) == Some(true)
 }
 
-/// Like `matches`, but deducts one from `comparisons` for each pattern byte examined. Returns
+/// Like `matches`, but deducts one from `budget` for each pattern byte examined. Returns
 /// `None` if that budget runs out.
 ///
 /// A typical match costs about `text.len()` comparisons, and the worst case
@@ -15,14 +15,14 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 pub(super) fn matches_with_budget(
     mut pattern: &[u8],
     mut text: &[u8],
-    comparisons: &mut usize,
+    budget: &mut usize,
 ) -> Option<bool> {
     // The pattern after the latest star, and the text from which it was last tried. After a mismatch, the
     // star takes one more byte of that text, and the match resumes there.
     let mut backtrack: Option<(&[u8], &[u8])> = None;
     loop {
         if let [b'*', pattern_rest @ ..] = pattern {
-            *comparisons = comparisons.checked_sub(1)?;
+            *budget = budget.checked_sub(1)?;
             // A star at the end of the pattern matches the rest of any text.
             if pattern_rest.is_empty() {
                 return Some(true);
@@ -31,13 +31,13 @@ pub(super) fn matches_with_budget(
             backtrack = Some((pattern_rest, text));
             continue;
         }
-        let Some((byte, rest)) = text.split_first() else { return Some(pattern.is_empty()) };
+        let Some((byte, text_rest)) = text.split_first() else { return Some(pattern.is_empty()) };
         let (is_match, pattern_rest) = match_byte(pattern, *byte);
         let examined_bytes = pattern.len() - pattern_rest.len();
-        *comparisons = comparisons.checked_sub(examined_bytes.max(1))?;
+        *budget = budget.checked_sub(examined_bytes.max(1))?;
         if is_match {
             pattern = pattern_rest;
-            text = rest;
+            text = text_rest;
         } else if let Some((after_star, [_, remaining_text @ ..])) = backtrack {
             backtrack = Some((after_star, remaining_text));
             pattern = after_star;
@@ -133,16 +133,16 @@ mod tests {
 
     #[test]
     fn budget_counts_only_actual_comparisons() {
-        let comparisons = |pattern: &str, text: &str| {
+        let count_comparisons = |pattern: &str, text: &str| {
             let mut remaining = 100;
             matches_with_budget(pattern.as_bytes(), text.as_bytes(), &mut remaining)
                 .map(|_| 100 - remaining)
         };
-        assert_eq!(comparisons("my:*abc", "your:channel"), Some(1));
-        assert_eq!(comparisons("my:*xyz", "my:channel"), Some(4 + 7));
-        assert_eq!(comparisons("my:*", "my:channel"), Some(4));
-        assert_eq!(comparisons("*[xyz]", "channel"), Some(1 + 5 * 7));
-        assert_eq!(comparisons("*aaaaab", &"a".repeat(30)), None);
+        assert_eq!(count_comparisons("my:*abc", "your:channel"), Some(1));
+        assert_eq!(count_comparisons("my:*xyz", "my:channel"), Some(4 + 7));
+        assert_eq!(count_comparisons("my:*", "my:channel"), Some(4));
+        assert_eq!(count_comparisons("*[xyz]", "channel"), Some(1 + 5 * 7));
+        assert_eq!(count_comparisons("*aaaaab", &"a".repeat(30)), None);
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl KeyList {
     pub(super) fn push(&mut self, keyspace: &Keyspace<'_>, name: &[u8]) -> Result<()> {
         let item = ReplyItem::Bulk(name);
         keyspace.charge_value(name)?;
-        keyspace.reserve(item.encoded_len())?;
+        keyspace.reserve_memory(item.encoded_len())?;
         item.write(&mut self.current_buffer);
         self.size.count += 1;
         self.size.encoded_len += item.encoded_len();
@@ -57,7 +57,7 @@ impl KeyList {
 
     pub(super) fn into_array(self, keyspace: &Keyspace<'_>) -> Result {
         let ReplySize { count, encoded_len } = self.size;
-        keyspace.reserve(encoded_len)?;
+        keyspace.reserve_memory(encoded_len)?;
         let mut bytes = Vec::new();
         ReplyShape::Array.write_header(count, &mut bytes);
         bytes.reserve_exact(encoded_len);

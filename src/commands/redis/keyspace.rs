@@ -88,7 +88,7 @@ pub(super) const CALLS_PER_UNPATCHED_CALL: usize = 64;
 /// can merge repeated writes of those, but not patches.
 pub(super) const PATCH_BUDGET_BYTES: usize = 16 << 20;
 
-const TOO_MANY_BYTES: AbortError =
+const ENTRY_TOO_LARGE: AbortError =
     AbortError::BudgetExhausted("writes more than an entry of the log can hold");
 
 /// The work and reply bytes that a batch may still use.
@@ -117,7 +117,7 @@ pub(super) struct Keyspace<'a> {
     /// wall clock.
     pub(super) batch: &'a Batch,
     /// The script runner. It is `None` on the event loop, and while a script is running.
-    pub(super) scripts: Option<&'a mut dyn super::ScriptEngine>,
+    pub(super) script_engine: Option<&'a mut dyn super::ScriptEngine>,
     /// The current log time, which determines when keys expire.
     pub(super) now: LogTime,
     /// Keys that have expired by this time count as absent. For a write this is `now`, and for a read it is
@@ -150,7 +150,7 @@ pub(super) struct Keyspace<'a> {
     pub(super) patch_budget: usize,
     /// The call's effects that remove fields. They count toward the limits of an entry only when the call ends.
     pub(super) removals: RemovalCounter,
-    pub(super) omission: NotificationOverflow,
+    pub(super) notification_overflow: NotificationOverflow,
 }
 
 /// Random numbers and blocking commands.
@@ -241,7 +241,7 @@ impl Keyspace<'_> {
 
     /// Postpones a read if any key has expired since the last entry. Commands that count keys need this,
     /// because they don't check each key with [`Keyspace::has_expired`].
-    pub(super) fn check_pending_expirations(&self) -> Result<()> {
+    pub(super) fn check_pending_expiry(&self) -> Result<()> {
         let has_pending =
             self.live_view().next_expiry().is_some_and(|expires_at| expires_at <= self.now);
         if has_pending { Err(AbortError::PendingExpiry.into()) } else { Ok(()) }
@@ -393,8 +393,8 @@ impl Keyspace<'_> {
     /// Removes a field, and returns whether it existed. A key is deleted with its last field.
     pub(super) fn remove_field(&mut self, key: &[u8], kind: MapKind, field: &[u8]) -> Result<bool> {
         self.check_permission(AccessRight::Write, key)?;
-        let Some(old) = self.get_map(key, kind)?.get(field) else { return Ok(false) };
-        let changes = 1 + old.len() / BYTES_PER_CHANGE;
+        let Some(old_value) = self.get_map(key, kind)?.get(field) else { return Ok(false) };
+        let changes = 1 + old_value.len() / BYTES_PER_CHANGE;
         self.record_effect(key, Effect::RemoveFields { first: field, last: field }, changes)?;
         Ok(true)
     }
@@ -426,7 +426,7 @@ impl Keyspace<'_> {
         check_key(to)?;
         let ttl = self.remaining_ttl(from).map_or(Ttl::Unlimited, Ttl::Remaining);
         if let Some(TypedValue::String(value)) = self.get(from)? {
-            self.reserve(value.len())?;
+            self.reserve_memory(value.len())?;
             let value = value.to_vec();
             self.delete(to)?;
             return self.put(to, &value, ttl);
@@ -460,11 +460,11 @@ impl Keyspace<'_> {
 
     /// Rejects a length that exceeds `MaxValueSize + slack`.
     fn check_length(&self, bytes: usize, slack: u64) -> Result<()> {
-        let max = self.env.max_value_bytes;
-        if bytes as u64 <= max.saturating_add(slack) {
+        let max_bytes = self.env.max_value_bytes;
+        if bytes as u64 <= max_bytes.saturating_add(slack) {
             return Ok(());
         }
-        let message = format_args!("the value has {bytes} bytes; MaxValueSize allows {max}");
+        let message = format_args!("the value has {bytes} bytes; MaxValueSize allows {max_bytes}");
         Err(AbortError::LimitExceeded(Reply::error(message)).into())
     }
 
@@ -510,7 +510,7 @@ impl Keyspace<'_> {
 
     /// Applies an effect to the store, adds it to the entry, and charges `changes` for it.
     fn record_effect(&mut self, key: &[u8], effect: Effect<'_>, changes: usize) -> Result<()> {
-        if !self.omission.admit_effect(key, effect) {
+        if !self.notification_overflow.admit_effect(key, effect) {
             return Ok(());
         }
         // A removal costs one change less here. `count_removals` charges that one at the end of the call,

@@ -26,7 +26,7 @@ use super::reply_codec::read_bytes;
 
 /// The first byte of a [`LinkUpdate`]. An update is sent as a scan query, and this byte
 /// distinguishes it from a real scan.
-const LINK: u8 = 13;
+const LINK_UPDATE_TAG: u8 = 13;
 
 /// The maximum total [weight](InterestChange::weight) of the changes in one update.
 pub const MAX_UPDATE_WEIGHT: usize = 512 << 10;
@@ -35,7 +35,7 @@ pub const MAX_UPDATE_WEIGHT: usize = 512 << 10;
 const NAME_OVERHEAD_BYTES: usize = 192;
 
 /// The maximum length of a pattern after its first star.
-const MAX_TAIL_BYTES: usize = 256;
+const MAX_PATTERN_TAIL_BYTES: usize = 256;
 
 /// The prefix that distinguishes a shard channel (`SPUBLISH`) from an ordinary one in a log entry.
 const SHARD_PREFIX: &[u8] = b"\xffshard/";
@@ -49,7 +49,7 @@ const SUBSCRIBERS: u8 = 1;
 const WAIT: u8 = 2;
 const CANCEL_WAIT: u8 = 3;
 
-/// The byte after [`LINK`] for each kind of [`LinkUpdate`].
+/// The byte after [`LINK_UPDATE_TAG`] for each kind of [`LinkUpdate`].
 const OPEN: u8 = 1;
 const RESTORE: u8 = 2;
 const CHANGE: u8 = 3;
@@ -207,7 +207,7 @@ impl Topic {
             _ if topic.name.len() > MAX_KEY_BYTES as usize => {
                 Err("a channel or pattern has at most 4096 bytes")
             }
-            _ if topic.tail_bytes() > MAX_TAIL_BYTES => {
+            _ if topic.tail_bytes() > MAX_PATTERN_TAIL_BYTES => {
                 Err("a pattern has at most 256 bytes after its first *")
             }
             TopicKind::Channel if topic.name.starts_with(SHARD_PREFIX) => {
@@ -225,12 +225,12 @@ impl Topic {
 
     /// Splits a channel name from a log entry into its kind and name.
     pub fn parse_logged_channel(channel: &[u8]) -> (TopicKind, &[u8]) {
-        let shard = channel.strip_prefix(SHARD_PREFIX);
-        shard.map_or((TopicKind::Channel, channel), |name| (TopicKind::Shard, name))
+        let shard_name = channel.strip_prefix(SHARD_PREFIX);
+        shard_name.map_or((TopicKind::Channel, channel), |name| (TopicKind::Shard, name))
     }
 
     /// Returns the literal prefix of a pattern, or `None` if this topic is not a pattern.
-    pub fn prefix(&self) -> Option<&[u8]> {
+    pub fn pattern_prefix(&self) -> Option<&[u8]> {
         (self.kind == TopicKind::Pattern).then(|| glob::literal_prefix(&self.name))
     }
 
@@ -353,22 +353,24 @@ impl InterestChange {
 impl LinkUpdate {
     /// Whether a scan query is a link update.
     pub fn matches_tag(query: &[u8]) -> bool {
-        query.first() == Some(&LINK)
+        query.first() == Some(&LINK_UPDATE_TAG)
     }
 
     pub fn encode(&self) -> Vec<u8> {
         let (tag, changes) = match self {
-            LinkUpdate::Open(after) => return [&[LINK, OPEN][..], &after.0.to_le_bytes()].concat(),
+            LinkUpdate::Open(last_index) => {
+                return [&[LINK_UPDATE_TAG, OPEN][..], &last_index.0.to_le_bytes()].concat();
+            }
             LinkUpdate::Restore(changes) => (RESTORE, changes),
             LinkUpdate::Change(changes) => (CHANGE, changes),
         };
-        let mut out = vec![LINK, tag];
+        let mut out = vec![LINK_UPDATE_TAG, tag];
         changes.iter().for_each(|change| change.encode(&mut out));
         out
     }
 
     pub fn decode(query: &[u8]) -> Result<LinkUpdate, DecodeError> {
-        let mut reader = reader_after_tag(LINK, "query", query)?;
+        let mut reader = reader_after_tag(LINK_UPDATE_TAG, "query", query)?;
         let update = match reader.u8("update")? {
             OPEN => LinkUpdate::Open(Index(reader.u64("last entry")?)),
             RESTORE => LinkUpdate::Restore(read_changes(&mut reader)?),

@@ -127,15 +127,15 @@ impl Keyspace<'_> {
         if self.can_chunk_reply()
             && let Some(size) = self.measure_if_long(items.clone())?
         {
-            let mut shared = Vec::with_capacity(keys.len());
+            let mut shared_strings = Vec::with_capacity(keys.len());
             for (key, string) in keys.iter().zip(&strings) {
                 // The store may still have a key that has expired.
-                shared.push(if string.is_some() { self.share_string(key)? } else { None });
+                shared_strings.push(if string.is_some() { self.share_string(key)? } else { None });
             }
             return Err(self.chunked_reply(
                 ReplyShape::Array,
                 size,
-                ItemSource::Strings(shared.into_iter()),
+                ItemSource::Strings(shared_strings.into_iter()),
             ));
         }
         self.build_reply(ReplyShape::Array, items)
@@ -145,7 +145,7 @@ impl Keyspace<'_> {
     fn share_string(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let Some(stored) = self.store().key_version(key) else { return Ok(None) };
         if !stored.value.is_shareable() {
-            self.reserve(stored.value.bytes().len())?;
+            self.reserve_memory(stored.value.bytes().len())?;
         }
         Ok(Some(stored.value.to_shared_bytes()))
     }
@@ -154,7 +154,7 @@ impl Keyspace<'_> {
     /// the complete reply. Replies built on the event loop are short anyway.
     pub(super) const fn can_chunk_reply(&self) -> bool {
         let is_plain_command = self.may_block;
-        let is_on_executor_thread = self.scripts.is_some();
+        let is_on_executor_thread = self.script_engine.is_some();
         matches!(self.access, StoreAccess::Read(_)) && is_plain_command && is_on_executor_thread
     }
 

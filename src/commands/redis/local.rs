@@ -19,7 +19,7 @@ use super::{
 pub struct LocalExecutor {
     pub machine: Machine,
     pub env: ExecutionEnv,
-    pub scripts: Box<dyn ScriptEngine>,
+    pub script_engine: Box<dyn ScriptEngine>,
     pub log_time: LogTime,
     /// The wall-clock time for [`LocalExecutor::call`], in milliseconds since the Unix epoch.
     pub wall_clock_ms: i64,
@@ -28,21 +28,21 @@ pub struct LocalExecutor {
 }
 
 impl LocalExecutor {
-    pub fn new(scripts: Box<dyn ScriptEngine>) -> LocalExecutor {
+    pub fn new(script_engine: Box<dyn ScriptEngine>) -> LocalExecutor {
         let machine = Machine::new();
         let env = ExecutionEnv::default();
-        let mut local = LocalExecutor {
+        let mut executor = LocalExecutor {
             machine,
             env,
-            scripts,
+            script_engine,
             log_time: LogTime(1),
             wall_clock_ms: 1_700_000_000_000,
             published: Vec::new(),
         };
-        let mut level = Vec::new();
-        FeatureLevel { level: FEATURE_LEVEL, version: FEATURE_LEVEL_SINCE }.encode(&mut level);
-        local.apply(EntryKind::FEATURE_LEVEL, &level);
-        local
+        let mut payload = Vec::new();
+        FeatureLevel { level: FEATURE_LEVEL, version: FEATURE_LEVEL_SINCE }.encode(&mut payload);
+        executor.apply(EntryKind::FEATURE_LEVEL, &payload);
+        executor
     }
 
     /// Advances the log time and the wall clock.
@@ -72,8 +72,13 @@ impl LocalExecutor {
         let mut state = self.machine.view();
         let id_and_time = (self.next_id(), self.log_time);
         let request = BatchRequest { session, user: None, batch };
-        let execution =
-            super::execute(&mut state, id_and_time, &request, &self.env, Some(&mut *self.scripts));
+        let execution = super::execute(
+            &mut state,
+            id_and_time,
+            &request,
+            &self.env,
+            Some(&mut *self.script_engine),
+        );
         let (id, response) = self.apply(EntryKind::COMMAND, &execution.command);
         assert_eq!(
             self.machine.state_hash(),
@@ -96,12 +101,12 @@ impl LocalExecutor {
     /// Serves a read-only batch like a leader: first as the event loop, and if that gives up, as
     /// the executor thread.
     pub fn read(&mut self, batch: &Batch) -> Bytes {
-        let mut is_on_executor = false;
+        let mut is_on_executor_thread = false;
         loop {
-            let scripts = is_on_executor.then_some(&mut *self.scripts);
-            match super::read(&self.machine, self.log_time, batch, &self.env, scripts) {
+            let script_engine = is_on_executor_thread.then_some(&mut *self.script_engine);
+            match super::read(&self.machine, self.log_time, batch, &self.env, script_engine) {
                 Ok(response) => return response.into(),
-                Err(ReadDeferredError::NeedsExecutor) => is_on_executor = true,
+                Err(ReadDeferredError::NeedsExecutor) => is_on_executor_thread = true,
                 // An entry with the current log time deletes the key.
                 Err(ReadDeferredError::PendingExpiry) => drop(self.apply(EntryKind::NOOP, &[])),
             }

@@ -137,13 +137,13 @@ impl NotificationFlags {
         else {
             return messages;
         };
-        let number = database.number();
+        let db_number = database.number();
         if self.has_flag(KEYSPACE_FLAG) {
-            let channel = [format!("__keyspace@{number}__:").as_bytes(), name].concat();
+            let channel = [format!("__keyspace@{db_number}__:").as_bytes(), name].concat();
             messages.push((channel, event.as_bytes()));
         }
         if self.has_flag(KEYEVENT_FLAG) {
-            messages.push((format!("__keyevent@{number}__:{event}").into_bytes(), name));
+            messages.push((format!("__keyevent@{db_number}__:{event}").into_bytes(), name));
         }
         messages
     }
@@ -171,8 +171,8 @@ mod tests {
 
     #[test]
     fn every_flag_combination_round_trips() {
-        for setting in (0..1 << FLAG_LETTERS.len()).map(NotificationFlags) {
-            assert_eq!(NotificationFlags::from_value(setting.to_string().as_bytes()), setting);
+        for flags in (0..1 << FLAG_LETTERS.len()).map(NotificationFlags) {
+            assert_eq!(NotificationFlags::from_value(flags.to_string().as_bytes()), flags);
         }
     }
 

@@ -7,11 +7,11 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 /// Iterates over the entries whose key is a prefix of `name`, longest first. Adds the number of
-/// lookups to `steps`.
+/// lookups to `lookup_count`.
 pub fn find_prefixes<'a, T>(
     name: &'a [u8],
     map: &'a BTreeMap<Bytes, T>,
-    steps: &'a mut usize,
+    lookup_count: &'a mut usize,
 ) -> impl Iterator<Item = (&'a Bytes, &'a T)> {
     // All remaining matches are prefixes of `rest`.
     let mut rest = Some(name);
@@ -20,7 +20,7 @@ pub fn find_prefixes<'a, T>(
             let name = rest?;
             let up_to_name = (Bound::Unbounded, Bound::Included(name));
             let (nearest, value) = map.range::<[u8], _>(up_to_name).next_back()?;
-            *steps += 1;
+            *lookup_count += 1;
             let common_len =
                 nearest.iter().zip(name).take_while(|(left, right)| left == right).count();
             if common_len == nearest.len() {

@@ -91,7 +91,7 @@ impl ReplyShape {
 
     /// Appends the RESP header of a collection with `count` items.
     pub(super) fn encode_header(self, count: usize, version: RespVersion, out: &mut BytesMut) {
-        let (kind, count) = match (self, version) {
+        let (type_byte, count) = match (self, version) {
             _ if self.has_array_per_pair(version) => (b'*', count),
             (ReplyShape::Set, RespVersion::Resp3) => (b'~', count),
             (ReplyShape::Push, RespVersion::Resp3) => (b'>', count),
@@ -99,7 +99,7 @@ impl ReplyShape {
             // One array with all values.
             _ => (b'*', count * self.values_per_item()),
         };
-        put_number_line(kind, count as i64, out);
+        put_number_line(type_byte, count as i64, out);
     }
 
     /// Appends the RESP header of one item, if it needs one.
@@ -259,15 +259,15 @@ pub(super) fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
 }
 
 /// Appends a line with a number: an integer reply, or the length of what follows.
-fn put_number_line(kind: u8, number: i64, out: &mut BytesMut) {
-    out.put_u8(kind);
+fn put_number_line(type_byte: u8, number: i64, out: &mut BytesMut) {
+    out.put_u8(type_byte);
     out.put_slice(itoa::Buffer::new().format(number).as_bytes());
     out.put_slice(b"\r\n");
 }
 
 /// Appends a line of text. A line break would end the reply, so it is replaced with a space.
-fn put_text_line(kind: u8, text: &str, out: &mut BytesMut) {
-    out.put_u8(kind);
+fn put_text_line(type_byte: u8, text: &str, out: &mut BytesMut) {
+    out.put_u8(type_byte);
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
     out.put_slice(b"\r\n");
 }

@@ -12,7 +12,7 @@ use super::reply::ReplyShape;
 pub(super) const MAX_DEPTH: usize = 128;
 
 /// The tag of a bulk string.
-pub(super) const BULK: u8 = b'$';
+pub(super) const BULK_TAG: u8 = b'$';
 
 /// Each reply begins with a tag. A length or a count takes four bytes, and a number eight.
 const TAG_BYTES: usize = 1;
@@ -25,7 +25,7 @@ impl Reply {
         match self {
             Reply::Status(text) => put_bytes(b'+', text.as_bytes(), out),
             Reply::Error(text) => put_bytes(b'-', text.as_bytes(), out),
-            Reply::Bulk(bytes) => put_bytes(BULK, bytes, out),
+            Reply::Bulk(bytes) => put_bytes(BULK_TAG, bytes, out),
             Reply::BigNumber(digits) => put_bytes(b'(', digits.as_bytes(), out),
             Reply::Verbatim(format, text) => {
                 put_bytes(b'=', text, out);
@@ -80,13 +80,13 @@ impl ReplyItem<'_> {
     pub(super) fn write(self, out: &mut impl PutBytes) {
         match self {
             ReplyItem::Null => Reply::Null.write(out),
-            ReplyItem::Bulk(bytes) => put_bytes(BULK, bytes, out),
+            ReplyItem::Bulk(bytes) => put_bytes(BULK_TAG, bytes, out),
             ReplyItem::Pair(name, value) => {
-                put_bytes(BULK, name, out);
-                put_bytes(BULK, value, out);
+                put_bytes(BULK_TAG, name, out);
+                put_bytes(BULK_TAG, value, out);
             }
             ReplyItem::Scored(name, score) => {
-                put_bytes(BULK, name, out);
+                put_bytes(BULK_TAG, name, out);
                 Reply::Double(score).write(out);
             }
         }
@@ -183,17 +183,17 @@ fn read_nested(
     source: &Bytes,
     depth: usize,
 ) -> Result<Reply, DecodeError> {
-    let text = |reader: &mut ByteReader<'_>| {
+    let read_text = |reader: &mut ByteReader<'_>| {
         Ok(String::from_utf8_lossy(reader.long_bytes("text", u32::MAX)?).into_owned())
     };
     let read_item = |reader: &mut ByteReader<'_>| read_nested(reader, source, depth + 1);
     let read_pair = |reader: &mut ByteReader<'_>| Ok((read_item(reader)?, read_item(reader)?));
     Ok(match reader.u8("reply")? {
         _ if depth > MAX_DEPTH => return Err(reader.invalid("depth", 1, depth as u64)),
-        b'+' => Reply::Status(text(reader)?.into()),
-        b'-' => Reply::Error(text(reader)?.into()),
-        BULK => Reply::Bulk(read_bytes(reader, source)?),
-        b'(' => Reply::BigNumber(text(reader)?),
+        b'+' => Reply::Status(read_text(reader)?.into()),
+        b'-' => Reply::Error(read_text(reader)?.into()),
+        BULK_TAG => Reply::Bulk(read_bytes(reader, source)?),
+        b'(' => Reply::BigNumber(read_text(reader)?),
         b'=' => {
             let text = read_bytes(reader, source)?;
             Reply::Verbatim(

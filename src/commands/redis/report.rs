@@ -16,7 +16,7 @@ use super::reply_codec::read_list;
 pub const REPORTS_LEVEL: u32 = 10;
 
 /// The first byte of a [`ReportRequest`] and of a [`BatchReport`]. No reply begins with it.
-pub(super) const REPORT: u8 = b'R';
+pub(super) const REPORT_TAG: u8 = b'R';
 
 /// The sentinel that encodes an absent duration.
 const NO_DURATION: u32 = u32::MAX;
@@ -57,7 +57,7 @@ pub struct CallReport {
 
 impl ReportRequest {
     pub(super) fn encode(self, out: &mut Vec<u8>) {
-        out.put_u8(REPORT);
+        out.put_u8(REPORT_TAG);
         put_duration(self.slow_threshold, out);
     }
 
@@ -69,7 +69,7 @@ impl ReportRequest {
 
 impl BatchReport {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u8(REPORT);
+        out.put_u8(REPORT_TAG);
         out.put_u32_le(self.hits);
         out.put_u32_le(self.misses);
         out.put_u64_le(self.expired_keys);

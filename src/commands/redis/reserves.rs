@@ -53,13 +53,14 @@ impl StoreSizeLimits {
         &self,
         footprint: &WriteFootprint,
         size_before: u64,
-        size: u64,
+        size_after: u64,
     ) -> Result<(), AbortError> {
-        let fits = size <= size_before
-            || size <= self.max_bytes
-            || (footprint.is_record() && size <= self.max_bytes_for_records)
-            || (footprint.is_lock(size - size_before) && size <= self.max_bytes_for_locks)
-            || (footprint.is_consumer() && size <= self.max_bytes_for_consumers);
+        let fits = size_after <= size_before
+            || size_after <= self.max_bytes
+            || (footprint.is_record() && size_after <= self.max_bytes_for_records)
+            || (footprint.is_lock(size_after - size_before)
+                && size_after <= self.max_bytes_for_locks)
+            || (footprint.is_consumer() && size_after <= self.max_bytes_for_consumers);
         let error = if self.is_disk_bound { VOLUME_FULL } else { MEMORY_FULL };
         if fits { Ok(()) } else { Err(AbortError::LimitExceeded(Reply::Error(error.into()))) }
     }

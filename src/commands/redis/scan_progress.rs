@@ -52,8 +52,8 @@ impl ScanProgress {
     /// been abandoned, so its progress is kept only if replacing it would prevent the scan from
     /// terminating.
     pub(super) const fn merge(self, newer: ScanProgress) -> ScanProgress {
-        let is_needed = self.has_range_grown && self.remaining_keys() < newer.remaining_keys();
-        if is_needed && self.range_hash == newer.range_hash { self } else { newer }
+        let must_keep = self.has_range_grown && self.remaining_keys() < newer.remaining_keys();
+        if must_keep && self.range_hash == newer.range_hash { self } else { newer }
     }
 
     const fn remaining_keys(self) -> usize {

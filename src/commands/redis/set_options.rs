@@ -78,9 +78,9 @@ pub fn parse_set(args: &mut Args<'_>) -> ParseResult<SetCommand> {
             reply_kind = SetReplyKind::OldValue;
         } else if let Some(new_condition) = parse_condition(args)? {
             // A condition may be repeated, but not combined with another.
-            let is_same =
+            let is_same_kind =
                 std::mem::discriminant(&condition) == std::mem::discriminant(&new_condition);
-            if condition != SetCondition::None && !is_same {
+            if condition != SetCondition::None && !is_same_kind {
                 return Err(ArgError::Syntax);
             }
             condition = new_condition;
@@ -114,7 +114,7 @@ pub(super) struct ExpiryOption {
     /// The option in upper case, such as `EX`; `None` until one was read.
     name: Option<&'static str>,
     /// The option's argument. It is parsed after all options, so that errors come in the same order as in Redis.
-    time: Bytes,
+    time_arg: Bytes,
 }
 
 impl ExpiryOption {
@@ -133,7 +133,7 @@ impl ExpiryOption {
         }
         self.name = Some(name);
         if name != flag_option {
-            self.time = args.next()?;
+            self.time_arg = args.next()?;
         }
         Ok(())
     }
@@ -149,7 +149,7 @@ impl ExpiryOption {
         };
         let base =
             if matches!(name, "EXAT" | "PXAT") { TimeBase::UnixEpoch } else { TimeBase::Now };
-        let time = parse_integer(&self.time).ok_or(ArgError::NotAnInteger)?;
+        let time = parse_integer(&self.time_arg).ok_or(ArgError::NotAnInteger)?;
         positive_expiry(time, unit, base, command).map(Some)
     }
 }

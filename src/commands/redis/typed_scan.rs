@@ -19,16 +19,16 @@ use super::elements::{self, Element};
 use super::reply_codec::{read_bytes, read_list};
 
 /// The first byte of the query, and the first byte of each response page.
-const TYPED_SCAN: u8 = 16;
-const TYPED_PAGE: u8 = 41;
+const TYPED_SCAN_TAG: u8 = 16;
+const TYPED_PAGE_TAG: u8 = 41;
 
 /// The tags within a page. Each record begins with `LENGTH`, `VALUE` or `COLLECTION`. The page ends with
 /// `CURSOR` if more keys follow, and otherwise with `LAST`.
-const LAST: u8 = 0;
-const LENGTH: u8 = 1;
-const VALUE: u8 = 2;
-const CURSOR: u8 = 3;
-const COLLECTION: u8 = 4;
+const END_TAG: u8 = 0;
+const LENGTH_TAG: u8 = 1;
+const VALUE_TAG: u8 = 2;
+const CURSOR_TAG: u8 = 3;
+const COLLECTION_TAG: u8 = 4;
 
 /// A large collection is split into records of at most this many elements and bytes; a single
 /// element may be longer. The limits are fixed, so the split doesn't depend on the page size.
@@ -96,7 +96,7 @@ pub struct CollectionChunk {
     /// The result of `HLEN`, `LLEN`, `SCARD`, `ZCARD` or `XLEN`.
     pub length: u64,
     /// The approximate memory usage of the collection.
-    pub bytes: u64,
+    pub memory_bytes: u64,
     /// The number of elements before `elements`.
     pub offset: u64,
     /// Whether another record of this collection follows.
@@ -107,11 +107,11 @@ pub struct CollectionChunk {
 impl<'a> TypedScan<'a> {
     /// Whether a scan query is a typed scan.
     pub fn matches_tag(query: &[u8]) -> bool {
-        query.first() == Some(&TYPED_SCAN)
+        query.first() == Some(&TYPED_SCAN_TAG)
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![TYPED_SCAN, self.detail as u8];
+        let mut out = vec![TYPED_SCAN_TAG, self.detail as u8];
         out.put_long_bytes(&self.resume.key);
         out.put_u64_le(self.resume.mod_index.0);
         out.put_u64_le(self.resume.offset);
@@ -120,7 +120,7 @@ impl<'a> TypedScan<'a> {
     }
 
     pub fn decode(bytes: &'a [u8]) -> Result<TypedScan<'a>, DecodeError> {
-        let mut reader = reader_after_tag(TYPED_SCAN, "query", bytes)?;
+        let mut reader = reader_after_tag(TYPED_SCAN_TAG, "query", bytes)?;
         let detail = read_bounded_u8(ScanDetail::Full as u8, "detail", &mut reader)?;
         let detail =
             [ScanDetail::MetadataOnly, ScanDetail::Preview, ScanDetail::Full][usize::from(detail)];
@@ -145,10 +145,10 @@ impl<'a> TypedScan<'a> {
     ) -> Option<Vec<u8>> {
         // The iterator borrows this copy, while `self` turns into the query for the rest.
         let scan = self.scan;
-        out.put_u8(TYPED_PAGE);
+        out.put_u8(TYPED_PAGE_TAG);
         let target_len = out.len() + scan.max_bytes.clamp(1, max_bytes) as usize;
         let mut previous_key = scan.to;
-        let mut expired_keys = 0;
+        let mut expired_count = 0;
         let store = state.live_view().store;
         for (key, item) in state.live_view().scan_iter(&scan) {
             // If the page ends here, the next one must begin with this key. The cursor of a backward scan is
@@ -158,10 +158,10 @@ impl<'a> TypedScan<'a> {
             // one page.
             let item = match item {
                 Some(item) => item,
-                None if expired_keys == HIDDEN_SKIP_LIMIT => return self.end_page(cursor, out),
+                None if expired_count == HIDDEN_SKIP_LIMIT => return self.end_page(cursor, out),
                 None => {
                     previous_key = key;
-                    expired_keys += 1;
+                    expired_count += 1;
                     continue;
                 }
             };
@@ -173,7 +173,7 @@ impl<'a> TypedScan<'a> {
             previous_key = key;
             self.scan.limit -= 1;
         }
-        out.put_u8(LAST);
+        out.put_u8(END_TAG);
         None
     }
 
@@ -207,7 +207,7 @@ impl<'a> TypedScan<'a> {
     /// Terminates a page that isn't the last. Returns the query for the remaining pages, unless the
     /// limit is used up.
     fn end_page(self, cursor: &[u8], out: &mut BytesMut) -> Option<Vec<u8>> {
-        out.put_u8(CURSOR);
+        out.put_u8(CURSOR_TAG);
         out.put_long_bytes(cursor);
         let next_query = TypedScan { scan: self.scan.next_page(cursor), ..self };
         (next_query.scan.limit > 0).then(|| next_query.encode())
@@ -222,8 +222,8 @@ impl<'a> TypedScan<'a> {
         map: Option<Map<'_>>,
         out: &mut BytesMut,
     ) -> Option<u64> {
-        let string_tag = if self.scan.keys_only { LENGTH } else { VALUE };
-        out.put_u8(if map.is_some() { COLLECTION } else { string_tag });
+        let string_tag = if self.scan.keys_only { LENGTH_TAG } else { VALUE_TAG };
+        out.put_u8(if map.is_some() { COLLECTION_TAG } else { string_tag });
         out.put_long_bytes(key);
         out.put_u64_le(item.version);
         out.put_u64_le(item.mod_index.0);
@@ -245,7 +245,7 @@ impl<'a> TypedScan<'a> {
             }
         };
         out.put_u8(map.kind() as u8);
-        out.put_u64_le(elements::length(map) as u64);
+        out.put_u64_le(elements::collection_len(map) as u64);
         out.put_u64_le(map.memory_usage());
         out.put_u64_le(offset);
         out.put_bool(has_more);
@@ -284,12 +284,12 @@ fn take_record(elements: impl Iterator<Item = Element>) -> (Vec<Element>, bool) 
 
 impl TypedPage {
     pub fn decode(page: &Bytes) -> Result<TypedPage, DecodeError> {
-        let mut reader = reader_after_tag(TYPED_PAGE, "answer", page)?;
+        let mut reader = reader_after_tag(TYPED_PAGE_TAG, "answer", page)?;
         let mut records = Vec::new();
         let cursor = loop {
-            match read_bounded_u8(COLLECTION, "what follows", &mut reader)? {
-                LAST => break None,
-                CURSOR => break Some(reader.long_bytes("cursor", MAX_KEY_BYTES)?.to_vec()),
+            match read_bounded_u8(COLLECTION_TAG, "what follows", &mut reader)? {
+                END_TAG => break None,
+                CURSOR_TAG => break Some(reader.long_bytes("cursor", MAX_KEY_BYTES)?.to_vec()),
                 tag => records.push(TypedRecord::decode(tag, &mut reader, page)?),
             }
         };
@@ -308,12 +308,12 @@ impl TypedRecord {
         let version = reader.u64("version")?;
         let mod_index = Index(reader.u64("modification index")?);
         let content = match tag {
-            LENGTH => RecordContent::Length(reader.u32("length")?),
-            VALUE => RecordContent::Value(read_bytes(reader, page)?),
+            LENGTH_TAG => RecordContent::Length(reader.u32("length")?),
+            VALUE_TAG => RecordContent::Value(read_bytes(reader, page)?),
             _ => RecordContent::CollectionChunk(CollectionChunk {
                 kind: MapKind::decode(reader)?,
                 length: reader.u64("length")?,
-                bytes: reader.u64("bytes")?,
+                memory_bytes: reader.u64("bytes")?,
                 offset: reader.u64("offset")?,
                 has_more: reader.bool("more")?,
                 elements: read_list(reader, |reader| read_args(reader, page))?,

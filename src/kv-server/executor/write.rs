@@ -30,38 +30,34 @@ pub(super) struct ExecutedWrite {
 pub(super) fn execute_write(
     state: &mut State,
     id_and_time: (LogId, LogTime),
-    submitted: &ExecutorRequest,
+    write: &ExecutorRequest,
     budget: MemoryBudget,
-    environment: &mut ExecutionEnv,
-    scripts: &mut (dyn ScriptEngine + 'static),
+    env: &mut ExecutionEnv,
+    script_engine: &mut (dyn ScriptEngine + 'static),
 ) -> Result<ExecutedWrite, RequestError> {
     let (session, body_offset) =
-        decode_session(&submitted.bytes).map_err(InvalidCommandError::Malformed)?;
+        decode_session(&write.bytes).map_err(InvalidCommandError::Malformed)?;
     // The users may have changed since the request arrived.
-    let requester = resolve_requester(submitted, state);
+    let requester = resolve_requester(write, state);
     if let Some(requester) = &requester
         && let Err(AuthorizeError::Denied(denial)) =
-            authorize::check_command(requester, &submitted.bytes, state)
+            authorize::check_command(requester, &write.bytes, state)
     {
         return Err(RequestError::Denied(denial));
     }
     // While permissions are enabled, the entry records the user.
-    let sender = requester.as_ref().and_then(|requester| requester.attach_user(&submitted.bytes));
-    let execution = if is_etcd_request(&submitted.bytes) {
-        let request = decode_and_authorize_etcd(
-            submitted.bytes.slice(body_offset..),
-            requester.as_ref(),
-            state,
-        )?;
-        let limits = etcd_write_limits(environment, budget);
+    let sender = requester.as_ref().and_then(|requester| requester.attach_user(&write.bytes));
+    let execution = if is_etcd_request(&write.bytes) {
+        let request =
+            decode_and_authorize_etcd(write.bytes.slice(body_offset..), requester.as_ref(), state)?;
+        let limits = etcd_write_limits(env, budget);
         etcd::execute(state, id_and_time, (session, sender), &request, &limits)
     } else {
-        let (batch, memory_bytes) =
-            decode_write_batch(&submitted.bytes.slice(body_offset..), budget)?;
-        environment.memory_bytes = memory_bytes;
-        environment.roles = requester.clone().map(Requester::into_roles);
+        let (batch, memory_bytes) = decode_write_batch(&write.bytes.slice(body_offset..), budget)?;
+        env.memory_bytes = memory_bytes;
+        env.roles = requester.clone().map(Requester::into_roles);
         let request = redis::BatchRequest { session, user: sender, batch: &batch };
-        redis::execute(state, id_and_time, &request, environment, Some(scripts))
+        redis::execute(state, id_and_time, &request, env, Some(script_engine))
     };
     let response_bytes = execution.response.as_ref().map_or(0, Vec::len);
     if (execution.ran_out_of_memory && budget.can_grow) || budget.must_defer_reply(response_bytes) {
@@ -70,12 +66,12 @@ pub(super) fn execute_write(
         let result = ExecutionResult::Rejected(RequestError::ReplyMemoryExhausted);
         return Ok(ExecutedWrite { result, ends_job: true });
     }
-    let (entry_id, time) = id_and_time;
+    let (entry_id, log_time) = id_and_time;
     let reply = execution.response.map(|response| {
         let mut frames = BytesMut::new();
         let last_part =
-            encode_leading_parts(submitted.id, (entry_id.index, time), &response, &mut frames);
-        encode_write_reply(submitted.id, entry_id, last_part, &mut frames);
+            encode_leading_parts(write.id, (entry_id.index, log_time), &response, &mut frames);
+        encode_write_reply(write.id, entry_id, last_part, &mut frames);
         frames
     });
     let (kind, payload) = match sender {
@@ -85,7 +81,7 @@ pub(super) fn execute_write(
         ),
         None => (EntryKind::COMMAND, execution.command),
     };
-    let denial = take_denial(environment);
+    let denial = take_denial(env);
     let prepared = execution.prepared.map(|store| Box::new(store) as _);
     let result = ExecutionResult::Entry {
         kind,
@@ -98,9 +94,9 @@ pub(super) fn execute_write(
     Ok(ExecutedWrite { result, ends_job: execution.should_yield })
 }
 
-fn etcd_write_limits(environment: &ExecutionEnv, budget: MemoryBudget) -> etcd::WriteLimits {
-    let StoreSizeLimits { max_bytes, max_bytes_for_locks, .. } = environment.size_limits;
-    let max_value_bytes = environment.max_value_bytes;
+fn etcd_write_limits(env: &ExecutionEnv, budget: MemoryBudget) -> etcd::WriteLimits {
+    let StoreSizeLimits { max_bytes, max_bytes_for_locks, .. } = env.size_limits;
+    let max_value_bytes = env.max_value_bytes;
     etcd::WriteLimits {
         max_value_bytes,
         max_bytes,

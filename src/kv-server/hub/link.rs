@@ -30,7 +30,7 @@ use raft_state::kv::{AccessRight, KeyRange};
 use raft_wire::{Reply, ReplyBody};
 
 use super::HubContext;
-use super::notices::{EncodedNotices, encode_batch};
+use super::notifications::{EncodedNotifications, encode_batch};
 use super::topics::SubscribedTopics;
 use crate::history::AppliedBatch;
 
@@ -124,10 +124,10 @@ impl GateLink {
     ) {
         // A subscription change must take effect in order with the messages. Waiter changes don't
         // have to wait for earlier messages.
-        let changes_subscribers =
+        let has_subscription_change =
             changes.iter().any(|change| matches!(change, InterestChange::Subscribers(..)));
         let due_after =
-            if self.is_restoring || changes_subscribers { last_applied } else { Index::ZERO };
+            if self.is_restoring || has_subscription_change { last_applied } else { Index::ZERO };
         self.pending_update = Some(PendingUpdate { request_id, changes, due_after });
         self.is_unresponsive = false;
     }
@@ -158,9 +158,9 @@ impl GateLink {
     /// Returns whether the batch was skipped.
     pub(super) fn try_skip_batch(&mut self, batch: &AppliedBatch, has_messages: bool) -> bool {
         let may_get_messages = has_messages && !self.topics.is_empty();
-        let may_get_notices =
+        let may_get_notifications =
             may_get_messages || self.is_restoring || self.topics.has_key_tracking();
-        if may_get_notices || self.delivered_through.next() != batch.first_index() {
+        if may_get_notifications || self.delivered_through.next() != batch.first_index() {
             return false;
         }
         self.delivered_through = batch.last_index();
@@ -178,32 +178,32 @@ impl GateLink {
         let Some(batch) = context.history.batch_containing(next_index) else {
             // The entry has been evicted from the history.
             self.delivered_through = context.history.last_index();
-            self.send_notice(&LinkNotification::Gap, context.clients);
+            self.send_notification(&LinkNotification::Gap, context.clients);
             return 1;
         };
-        let EncodedNotices { notices, through, steps } =
-            encode_batch(self, batch, self.delivered_through, context.notifications_after(batch));
+        let EncodedNotifications { payload, through, steps } =
+            encode_batch(self, batch, self.delivered_through, context.keyspace_flags_after(batch));
         self.delivered_through = through;
         // A gate with client-side caching only responds to a write once this link has reported the
         // write's entry, so it also needs empty replies.
-        if !notices.is_empty() || self.topics.has_key_tracking() {
-            self.send_notices(notices, context.clients);
+        if !payload.is_empty() || self.topics.has_key_tracking() {
+            self.send_encoded(payload, context.clients);
         }
         steps
     }
 
     /// Sends a reply without notices, which shows that the leader is alive and reports the cursor.
     pub(super) fn send_heartbeat(&self, clients: &mut Clients) {
-        self.send_notices(Vec::new(), clients);
+        self.send_encoded(Vec::new(), clients);
     }
 
-    pub(super) fn send_notice(&self, notice: &LinkNotification, clients: &mut Clients) {
+    pub(super) fn send_notification(&self, notification: &LinkNotification, clients: &mut Clients) {
         let mut encoded = Vec::new();
-        notice.encode(&mut encoded);
-        self.send_notices(encoded, clients);
+        notification.encode(&mut encoded);
+        self.send_encoded(encoded, clients);
     }
 
-    pub(super) fn send_notices(&self, encoded: Vec<u8>, clients: &mut Clients) {
+    pub(super) fn send_encoded(&self, encoded: Vec<u8>, clients: &mut Clients) {
         let body =
             ReplyBody::Events { through: self.delivered_through, events: Bytes::from(encoded) };
         clients.send_stream_reply(self.client, |out| {
@@ -226,7 +226,7 @@ impl GateLink {
 
     pub(super) fn can_subscribe(&self, topic: &Topic) -> bool {
         let Some(requester) = &self.requester else { return true };
-        match topic.prefix() {
+        match topic.pattern_prefix() {
             // Permission is checked for each key when the key changes.
             _ if topic.kind.is_tracking() => true,
             // A pattern needs read permission for all channels that it could match.

@@ -2,7 +2,7 @@
 //!
 //! Each gate (the `raft-gate` proxy) keeps one [link] to the leader, over which it registers its
 //! blocked clients ([`waiters`]) and its subscriptions ([`topics`]). The hub notifies the gate when
-//! to wake a client, and forwards published messages and changed keys ([`notices`]).
+//! to wake a client, and forwards published messages and changed keys ([`notifications`]).
 //!
 //! None of this state is in the log, and messages are never queued. A link is a position in the
 //! [`ChangeHistory`], which every node has, so after a leader change a gate resumes where it left
@@ -22,7 +22,7 @@
 //! cost in *steps*.
 
 mod link;
-mod notices;
+mod notifications;
 mod subscribers;
 #[cfg(test)]
 mod tests;
@@ -81,7 +81,7 @@ pub(super) struct NotificationHub {
     closed_links: Vec<(ClientId, SubscribedTopics)>,
     waiters: WaiterRegistry,
     subscribers: SubscriptionTotals,
-    next_heartbeat: Time,
+    next_heartbeat_at: Time,
     /// The unspent part of [`STEPS_PER_ITERATION`].
     remaining_steps: usize,
 }
@@ -159,9 +159,9 @@ impl NotificationHub {
         }
         let Some(batch) = context.history.latest_batch() else { return };
         let has_published = self.process_effects(batch);
-        let may_notify =
-            !batch.notifications.is_off() || !context.notifications_after(batch).is_off();
-        let has_messages = has_published || may_notify;
+        let may_emit_keyspace_events =
+            !batch.keyspace_flags.is_off() || !context.keyspace_flags_after(batch).is_off();
+        let has_messages = has_published || may_emit_keyspace_events;
         // A key can also disappear without a Redis command's effect: when it expires, or when a
         // non-Redis client deletes it.
         if self.waiters.wakes_on_deletion() {
@@ -183,7 +183,7 @@ impl NotificationHub {
     /// Marks the keys that the batch's Redis commands changed, so that their waiters are checked.
     /// Returns whether any of the commands published a message.
     fn process_effects(&mut self, batch: &AppliedBatch) -> bool {
-        let mut has_messages = false;
+        let mut has_published = false;
         let mut previous_key: &[u8] = &[];
         let effects = batch
             .entries()
@@ -191,24 +191,24 @@ impl NotificationHub {
             .flat_map(|executed| executed.effects());
         for (key, effect) in effects {
             if matches!(effect, Effect::Publish(_)) {
-                has_messages = true;
+                has_published = true;
             } else if !self.waiters.is_empty() && key != previous_key {
                 // A command often has many effects on one key, and one lookup is enough for them.
                 previous_key = key;
                 self.waiters.mark_changed(key);
             }
         }
-        has_messages
+        has_published
     }
 
     /// Refills the budget at the start of an event loop iteration, and sends heartbeats if they are
     /// due.
     pub(super) fn tick(&mut self, context: &mut HubContext<'_>) {
         self.remaining_steps = STEPS_PER_ITERATION;
-        if context.now < self.next_heartbeat {
+        if context.now < self.next_heartbeat_at {
             return;
         }
-        self.next_heartbeat =
+        self.next_heartbeat_at =
             context.now + context.election_timeout / HEARTBEATS_PER_ELECTION_TIMEOUT;
         for link in self.links.values() {
             if context.clients.can_stream(link.client) {
@@ -235,18 +235,18 @@ impl NotificationHub {
         !self.scheduled.is_empty()
             || !self.closed_links.is_empty()
             || self.waiters.has_work()
-            || self.waiters.expired_claim(now).is_some()
+            || self.waiters.expired_claim_holder(now).is_some()
     }
 
     /// Returns when the hub next needs to run.
     pub(super) fn deadline(&self, now: Time) -> Option<Time> {
         let work_deadline = self.has_work(now).then_some(now);
-        let heartbeat_deadline = (!self.links.is_empty()).then_some(self.next_heartbeat);
+        let heartbeat_deadline = (!self.links.is_empty()).then_some(self.next_heartbeat_at);
         [work_deadline, heartbeat_deadline, self.waiters.deadline()].into_iter().flatten().min()
     }
 
     /// Schedules the client's link, if any, because its connection may accept replies again.
-    pub(super) fn resume(&mut self, client: ClientId) {
+    pub(super) fn resume_client(&mut self, client: ClientId) {
         if let Some(link) = self.links.get_mut(&client) {
             link.schedule(&mut self.scheduled);
         }
@@ -340,7 +340,7 @@ impl NotificationHub {
                 rejection.encode(&mut rejections);
             }
         }
-        self.links[&client].send_notices(rejections, context.clients);
+        self.links[&client].send_encoded(rejections, context.clients);
         context.acknowledge(client, request_id);
         steps
     }
@@ -391,8 +391,8 @@ impl NotificationHub {
     /// Removes one waiter or subscription of a closed link.
     fn clean_up_next(&mut self) -> usize {
         let Some((client, topics)) = self.closed_links.last_mut() else { return 0 };
-        if let Some(waiter) = self.waiters.first_for_link(*client) {
-            return self.waiters.remove(waiter);
+        if let Some(waiter_id) = self.waiters.first_for_link(*client) {
+            return self.waiters.remove(waiter_id);
         }
         if let Some(topic) = topics.first_topic() {
             let old_count = topics.set_subscriber_count(&topic, 0);
@@ -405,21 +405,21 @@ impl NotificationHub {
 
     /// Releases an expired claim, or wakes a waiter whose key is ready.
     fn wake_next(&mut self, context: &mut HubContext<'_>) -> usize {
-        if let Some(waiter) = self.waiters.expired_claim(context.now) {
-            if let Some(link) = self.links.get_mut(&waiter.link) {
+        if let Some(waiter_id) = self.waiters.expired_claim_holder(context.now) {
+            if let Some(link) = self.links.get_mut(&waiter_id.link) {
                 link.on_claim_expired();
             }
-            return self.waiters.remove(waiter);
+            return self.waiters.remove(waiter_id);
         }
         let WakeOutcome { woken, steps } = self.waiters.wake_next(context.state, context.now);
-        let Some(waiter) = woken else { return steps };
-        let link = self.links.get(&waiter.link);
+        let Some(waiter_id) = woken else { return steps };
+        let link = self.links.get(&waiter_id.link);
         if let Some(link) = link {
-            link.send_notice(&LinkNotification::Wake(waiter.ticket), context.clients);
+            link.send_notification(&LinkNotification::Wake(waiter_id.ticket), context.clients);
         }
         // Don't reserve an element for a gate that probably won't fetch it.
         if !link.is_some_and(GateLink::can_hold_claims) {
-            self.waiters.remove(waiter);
+            self.waiters.remove(waiter_id);
         }
         steps
     }
@@ -427,9 +427,9 @@ impl NotificationHub {
 
 impl HubContext<'_> {
     /// Returns the keyspace notification setting that was in effect after `batch`.
-    fn notifications_after(&self, batch: &AppliedBatch) -> NotificationFlags {
+    fn keyspace_flags_after(&self, batch: &AppliedBatch) -> NotificationFlags {
         match self.history.batch_containing(batch.last_index().next()) {
-            Some(next) => next.notifications,
+            Some(next) => next.keyspace_flags,
             None => NotificationFlags::from_store(self.state.live_view().store),
         }
     }
@@ -437,13 +437,13 @@ impl HubContext<'_> {
     /// Acknowledges an update. The response holds the milliseconds of silence after which the gate
     /// should look for a new leader.
     fn acknowledge(&mut self, client: ClientId, request_id: u64) {
-        let silence_ms = MAX_SILENT_ELECTION_TIMEOUTS * self.election_timeout.as_millis();
-        let silence_ms = u32::try_from(silence_ms).unwrap_or(u32::MAX);
+        let max_silence_ms = MAX_SILENT_ELECTION_TIMEOUTS * self.election_timeout.as_millis();
+        let max_silence_ms = u32::try_from(max_silence_ms).unwrap_or(u32::MAX);
         let index = self.history.last_index();
         let log_time = self.state.log_time();
         self.clients.reply(client, |out| {
             let frame = start_read_reply(request_id, index, log_time, Some(Duration::ZERO), out);
-            out.extend_from_slice(&silence_ms.to_le_bytes());
+            out.extend_from_slice(&max_silence_ms.to_le_bytes());
             frame.finish(out);
         });
     }

@@ -20,7 +20,7 @@ const TAIL_BYTE_WEIGHT: usize = 64;
 pub(super) struct SubscriptionTotals {
     /// The number of subscribers per topic.
     pub(super) counts: Subscriptions,
-    pub(super) weight: usize,
+    pub(super) total_weight: usize,
     pattern_weight: usize,
 }
 
@@ -28,7 +28,8 @@ impl SubscriptionTotals {
     /// Whether a link may add this topic.
     pub(super) fn has_capacity_for(&self, topic: &Topic) -> bool {
         let is_pattern = topic.kind == TopicKind::Pattern;
-        self.weight < MAX_TOTAL_WEIGHT && (!is_pattern || self.pattern_weight < MAX_PATTERN_WEIGHT)
+        self.total_weight < MAX_TOTAL_WEIGHT
+            && (!is_pattern || self.pattern_weight < MAX_PATTERN_WEIGHT)
     }
 
     /// Records that a link's number of subscribers to `topic` has changed from `old_count` to
@@ -36,10 +37,10 @@ impl SubscriptionTotals {
     pub(super) fn update_count(&mut self, topic: &Topic, old_count: u32, new_count: u32) {
         self.counts.update(topic, old_count, new_count);
         if old_count == 0 && new_count > 0 {
-            self.weight += topic.weight();
+            self.total_weight += topic.weight();
             self.pattern_weight += pattern_weight(topic);
         } else if old_count > 0 && new_count == 0 {
-            self.weight -= topic.weight();
+            self.total_weight -= topic.weight();
             self.pattern_weight -= pattern_weight(topic);
         }
     }

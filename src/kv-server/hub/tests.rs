@@ -87,9 +87,9 @@ impl TestLeader {
 
     fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> Index {
         let id = LogId::new(Term(1), self.history.last_index().next());
-        let mut batch = BatchBuilder::default();
-        batch.push(EntryHeader { kind, id, time: self.log_time }, payload);
-        let batch = batch.take().expect("an entry was pushed");
+        let mut builder = BatchBuilder::default();
+        builder.push(EntryHeader { kind, id, time: self.log_time }, payload);
+        let batch = builder.take().expect("an entry was pushed");
         self.history
             .apply(&mut self.state_machine, batch.iter().next().expect("the batch has an entry"))
             .expect("the entry is valid");
@@ -149,19 +149,19 @@ impl TestLeader {
                     DecodedFrame::Reply(Reply {
                         body: ReplyBody::Events { events, .. }, ..
                     }) => {
-                        let notices =
+                        let notifications =
                             LinkNotification::decode_all(&events).expect("the notices decode");
-                        received.extend(notices.into_iter().map(Some));
+                        received.extend(notifications.into_iter().map(Some));
                     }
                     _ => received.push(UPDATE_ACK),
                 }
             }
             self.clients.on_sent(client, bytes.len());
-            self.run_until_idle(|hub, _| hub.resume(client));
+            self.run_until_idle(|hub, _| hub.resume_client(client));
         }
     }
 
-    fn read_notices(&mut self, client: ClientId) -> Vec<LinkNotification> {
+    fn read_notifications(&mut self, client: ClientId) -> Vec<LinkNotification> {
         self.read_replies(client).into_iter().flatten().collect()
     }
 }
@@ -172,12 +172,12 @@ fn ticket(id: u32) -> WaitTicket {
 
 fn wait(
     ticket_id: u32,
-    kind: WakeCondition,
+    condition: WakeCondition,
     attempt_index: Index,
     keys: &[&'static str],
 ) -> InterestChange {
     let keys = keys.iter().map(|key| Bytes::from(*key)).collect();
-    InterestChange::Wait(Waiter { ticket: ticket(ticket_id), condition: kind, attempt_index, keys })
+    InterestChange::Wait(Waiter { ticket: ticket(ticket_id), condition, attempt_index, keys })
 }
 
 /// Registers a client that is blocked on the key `list`. Its command also names an absent key, and
@@ -214,7 +214,7 @@ fn expired_list_awaiting_deletion_wakes_no_waiter() {
     leader.apply_effects(&effects);
     assert!(leader.state_machine.get(b"list").is_some());
     leader.send_changes(GATE_A, [blpop(1)]);
-    assert_eq!(leader.read_notices(GATE_A), []);
+    assert_eq!(leader.read_notifications(GATE_A), []);
 }
 
 #[test]
@@ -227,12 +227,15 @@ fn each_element_wakes_the_earliest_waiter_across_links() {
     );
     leader.set_fields("list", MapKind::List, &["a", "b"]);
     assert_eq!(
-        (leader.read_notices(GATE_A), leader.read_notices(GATE_B)),
+        (leader.read_notifications(GATE_A), leader.read_notifications(GATE_B)),
         (vec![wake(2)], vec![wake(1)])
     );
     leader.send_changes(GATE_B, [wait(6, WakeCondition::SortedSet, Index(1), &["set"])]);
     leader.set_fields("set", MapKind::SortedSet, &["member", "its score"]);
-    assert_eq!((leader.read_notices(GATE_A), leader.read_notices(GATE_B)), (vec![], vec![wake(5)]));
+    assert_eq!(
+        (leader.read_notifications(GATE_A), leader.read_notifications(GATE_B)),
+        (vec![], vec![wake(5)])
+    );
 }
 
 #[test]
@@ -242,17 +245,17 @@ fn claim_passes_to_next_waiter_on_release_timeout_or_link_close() {
     leader.send_changes(GATE_A, [blpop(1), blpop(2), blpop(3), blpop(6)]);
     leader.send_changes(GATE_B, [blpop(4), blpop(5)]);
     assert_eq!(leader.hub.waiters.demand_by_key.get(b"list"), 6);
-    assert_eq!(leader.read_notices(GATE_A), [wake(1)]);
+    assert_eq!(leader.read_notifications(GATE_A), [wake(1)]);
 
     // The gate reports that its client is no longer waiting.
     leader.send_changes(GATE_A, [InterestChange::CancelWait(ticket(1))]);
-    assert_eq!(leader.read_notices(GATE_A), [wake(2)]);
+    assert_eq!(leader.read_notifications(GATE_A), [wake(2)]);
 
     // The gate stays silent, so its next client is woken without a claim.
     leader.now = leader.now + CLAIM_TIMEOUT;
     leader.run_until_idle(|_, _| {});
     assert_eq!(
-        (leader.read_notices(GATE_A), leader.read_notices(GATE_B)),
+        (leader.read_notifications(GATE_A), leader.read_notifications(GATE_B)),
         (vec![wake(3)], vec![wake(4)])
     );
 
@@ -261,7 +264,7 @@ fn claim_passes_to_next_waiter_on_release_timeout_or_link_close() {
     leader.run_until_idle(|hub, context| {
         hub.close_link(GATE_B, context.clients, &RequestError::Stopping)
     });
-    assert_eq!(leader.read_notices(GATE_A), [wake(6)]);
+    assert_eq!(leader.read_notifications(GATE_A), [wake(6)]);
 
     leader.send_changes(GATE_A, [InterestChange::CancelWait(ticket(6))]);
     assert_eq!(leader.hub.waiters.demand_by_key.get(b"list"), 0);
@@ -275,7 +278,9 @@ fn stream_wakes_all_readers_that_may_have_missed_its_last_change() {
     let mut leader = TestLeader::with_links();
     let write_index = leader.set_fields("stream", MapKind::Stream, &["a"]);
     let later_index = leader.apply_effects(&[]);
-    let xread = |ticket_id, kind, attempt| wait(ticket_id, kind, attempt, &["stream"]);
+    let xread = |ticket_id, condition, attempt_index| {
+        wait(ticket_id, condition, attempt_index, &["stream"])
+    };
     let plain_reader = WakeCondition::Stream;
     let group_reader = WakeCondition::Group;
     leader.send_changes(
@@ -286,9 +291,9 @@ fn stream_wakes_all_readers_that_may_have_missed_its_last_change() {
             xread(3, group_reader, later_index),
         ],
     );
-    assert_eq!(leader.read_notices(GATE_A), [wake(2)]);
+    assert_eq!(leader.read_notifications(GATE_A), [wake(2)]);
     leader.set_fields("stream", MapKind::Stream, &["b"]);
-    assert_eq!(leader.read_notices(GATE_A), [wake(3), wake(1)]);
+    assert_eq!(leader.read_notifications(GATE_A), [wake(3), wake(1)]);
 
     let later_index = leader.apply_effects(&[]);
     leader.send_changes(
@@ -301,7 +306,7 @@ fn stream_wakes_all_readers_that_may_have_missed_its_last_change() {
     leader.apply(EntryKind::COMMAND, &delete);
     leader.send_changes(GATE_B, [xread(4, group_reader, later_index)]);
     assert_eq!(
-        (leader.read_notices(GATE_A), leader.read_notices(GATE_B)),
+        (leader.read_notifications(GATE_A), leader.read_notifications(GATE_B)),
         (vec![wake(3)], vec![wake(4)])
     );
 }
@@ -318,12 +323,12 @@ fn message_is_sent_once_if_a_channel_or_pattern_prefix_matches() {
     for channel in ["news", "b", "ac", ""] {
         leader.publish(channel, "m");
     }
-    assert_eq!(leader.read_notices(GATE_A), [message("news", "m"), message("ac", "m")]);
-    assert_eq!(leader.read_notices(GATE_B), []);
+    assert_eq!(leader.read_notifications(GATE_A), [message("news", "m"), message("ac", "m")]);
+    assert_eq!(leader.read_notifications(GATE_B), []);
 }
 
 #[test]
-fn link_resumes_at_its_cursor_or_gets_a_gap_notice() {
+fn link_resumes_at_its_cursor_or_is_notified_of_a_gap() {
     let mut leader = TestLeader::new();
     let resume_index = leader.publish("c", "1");
     leader.publish("c", "2");
@@ -350,7 +355,7 @@ fn link_resumes_at_its_cursor_or_gets_a_gap_notice() {
     leader.send_update(GATE_B, restore);
     leader.send_changes(GATE_B, []);
     assert_eq!(
-        (leader.read_notices(GATE_A), leader.read_notices(GATE_B)),
+        (leader.read_notifications(GATE_A), leader.read_notifications(GATE_B)),
         (vec![message("c", "5")], vec![LinkNotification::Gap])
     );
 }
@@ -369,7 +374,7 @@ fn messages_for_a_slow_gate_wait_in_the_history() {
     );
     assert!(
         leader
-            .read_notices(GATE_A)
+            .read_notifications(GATE_A)
             .into_iter()
             .eq(payloads.into_iter().map(|payload| message("c", payload)))
     );
@@ -385,18 +390,18 @@ fn patterns_over_the_limit_are_rejected_until_others_are_removed() {
     for first in (0..MAX_PATTERN_WEIGHT / PATTERN_WEIGHT).step_by(patterns_per_update) {
         leader.send_changes(GATE_A, (first..first + patterns_per_update).map(pattern));
     }
-    assert_eq!(leader.read_notices(GATE_A), []);
+    assert_eq!(leader.read_notifications(GATE_A), []);
     leader.send_changes(GATE_B, [pattern(0)]);
     assert!(matches!(
-        leader.read_notices(GATE_B)[..],
+        leader.read_notifications(GATE_B)[..],
         [LinkNotification::TopicRejected(_, LinkRejection::Full)]
     ));
     leader.run_until_idle(|hub, context| {
         hub.close_link(GATE_A, context.clients, &RequestError::Stopping)
     });
     leader.send_changes(GATE_B, [pattern(0)]);
-    assert_eq!(leader.read_notices(GATE_B), []);
-    assert_eq!(leader.hub.subscribers.weight, PATTERN_WEIGHT);
+    assert_eq!(leader.read_notifications(GATE_B), []);
+    assert_eq!(leader.hub.subscribers.total_weight, PATTERN_WEIGHT);
 
     let oversized_update = LinkUpdate::Change((0..=patterns_per_update).map(pattern).collect());
     assert!(LinkUpdate::decode(&oversized_update.encode()).is_err());
@@ -408,7 +413,7 @@ fn patterns_that_are_slow_to_match_reach_the_limit_sooner() {
     let pattern = |i: usize| subscribe(TopicKind::Pattern, format!("*{i:256}"));
     leader.send_changes(GATE_A, (0..126).map(pattern));
     assert!(matches!(
-        leader.read_notices(GATE_A)[..],
+        leader.read_notifications(GATE_A)[..],
         [LinkNotification::TopicRejected(_, LinkRejection::Full)]
     ));
 }

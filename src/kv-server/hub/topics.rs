@@ -13,7 +13,7 @@ type NameCounts = BTreeMap<Bytes, u32>;
 #[derive(Debug, Default)]
 pub(super) struct SubscribedTopics {
     /// The number of subscribers for each name, by kind.
-    subscribers: [NameCounts; TopicKind::ALL.len()],
+    subscriber_counts: [NameCounts; TopicKind::ALL.len()],
     /// The number of patterns with each literal prefix (the text before the first wildcard). The
     /// link receives all channels that start with such a prefix, so pattern matching happens in the
     /// gate, never on the event loop.
@@ -22,26 +22,29 @@ pub(super) struct SubscribedTopics {
 
 impl SubscribedTopics {
     pub(super) fn is_empty(&self) -> bool {
-        self.subscribers.iter().all(BTreeMap::is_empty)
+        self.subscriber_counts.iter().all(BTreeMap::is_empty)
     }
 
     pub(super) fn subscriber_count(&self, topic: &Topic) -> u32 {
-        self.subscribers[topic.kind as usize].get(&topic.name).copied().unwrap_or(0)
+        self.subscriber_counts[topic.kind as usize].get(&topic.name).copied().unwrap_or(0)
     }
 
     /// Returns the first topic that has subscribers, if any.
     pub(super) fn first_topic(&self) -> Option<Topic> {
         TopicKind::ALL.into_iter().find_map(|kind| {
-            let (name, _) = self.subscribers[kind as usize].first_key_value()?;
+            let (name, _) = self.subscriber_counts[kind as usize].first_key_value()?;
             Some(Topic { kind, name: name.clone() })
         })
     }
 
     /// Sets the number of subscribers to a topic, and returns the previous number.
     pub(super) fn set_subscriber_count(&mut self, topic: &Topic, count: u32) -> u32 {
-        let old_count =
-            replace_count(&mut self.subscribers[topic.kind as usize], topic.name.clone(), count);
-        if let Some(prefix) = topic.prefix() {
+        let old_count = replace_count(
+            &mut self.subscriber_counts[topic.kind as usize],
+            topic.name.clone(),
+            count,
+        );
+        if let Some(prefix) = topic.pattern_prefix() {
             // The pattern counts once for its prefix, however many subscribers it has.
             let old_pattern_count = self.pattern_prefixes.get(prefix).copied().unwrap_or(0);
             let pattern_count = old_pattern_count + u32::from(count > 0) - u32::from(old_count > 0);
@@ -58,7 +61,7 @@ impl SubscribedTopics {
     /// the number of lookups to `steps`.
     pub(super) fn matches_channel(&self, channel: &[u8], steps: &mut usize) -> bool {
         let (kind, name) = Topic::parse_logged_channel(channel);
-        if self.subscribers[kind as usize].contains_key(name) {
+        if self.subscriber_counts[kind as usize].contains_key(name) {
             return true;
         }
         // Patterns don't apply to shard channels.
@@ -72,7 +75,7 @@ impl SubscribedTopics {
             let first = names.range(Bytes::from_static(prefix)..).next();
             first.is_some_and(|(name, _)| name.starts_with(prefix))
         };
-        let channels = &self.subscribers[TopicKind::Channel as usize];
+        let channels = &self.subscriber_counts[TopicKind::Channel as usize];
         has_name_with_prefix(channels)
             || has_name_with_prefix(&self.pattern_prefixes)
             || self.matches_channel(prefix, &mut 0)
@@ -80,14 +83,16 @@ impl SubscribedTopics {
 
     /// Whether the link tracks changes to any keys.
     pub(super) fn has_key_tracking(&self) -> bool {
-        TopicKind::TRACKING.into_iter().any(|kind| !self.subscribers[kind as usize].is_empty())
+        TopicKind::TRACKING
+            .into_iter()
+            .any(|kind| !self.subscriber_counts[kind as usize].is_empty())
     }
 
     /// Whether the link tracks changes to keys with this name. Adds the number of lookups to
     /// `steps`.
     pub(super) fn tracks_key(&self, name: &[u8], steps: &mut usize) -> bool {
-        let prefixes = &self.subscribers[TopicKind::KeyPrefix as usize];
-        let tracks_all = !self.subscribers[TopicKind::ReadKeys as usize].is_empty();
+        let prefixes = &self.subscriber_counts[TopicKind::KeyPrefix as usize];
+        let tracks_all = !self.subscriber_counts[TopicKind::ReadKeys as usize].is_empty();
         tracks_all || find_prefixes(name, prefixes, steps).next().is_some()
     }
 }

@@ -60,7 +60,7 @@ pub(super) struct WaiterRegistry {
     /// executor reads this, so that a new `BLPOP` leaves that many elements to the earlier clients.
     pub(super) demand_by_key: ClientCounts,
     /// How many clients wait in `XREADGROUP`.
-    group_readers: usize,
+    group_reader_count: usize,
     /// The estimated memory usage of `waiting`, in bytes.
     weight: usize,
 }
@@ -78,7 +78,7 @@ struct ElementClaim {
 struct WaitQueue {
     entries: BTreeSet<QueueEntry>,
     /// How many elements of the key are reserved for woken clients.
-    claimed_elements: usize,
+    claim_count: usize,
     /// Whether the key is in `changed_keys`, so that further changes needn't add it again.
     is_marked_changed: bool,
 }
@@ -88,7 +88,7 @@ struct WaitQueue {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct QueueEntry {
     /// The kind of waiter. Clients may wait on one key for different types of value.
-    kind: WakeCondition,
+    condition: WakeCondition,
     /// For a stream reader, the log index of its last attempt, so that the reader that is furthest
     /// behind comes first. Zero for all other waiters, so that they are ordered by ticket.
     attempt_index: Index,
@@ -112,13 +112,13 @@ impl QueueEntry {
     fn new(link: ClientId, waiter: &Waiter) -> QueueEntry {
         let attempt_index =
             if consumes_element(waiter.condition) { Index::ZERO } else { waiter.attempt_index };
-        QueueEntry { kind: waiter.condition, attempt_index, ticket: waiter.ticket, link }
+        QueueEntry { condition: waiter.condition, attempt_index, ticket: waiter.ticket, link }
     }
 }
 
 /// Whether this kind of waiter removes an element when it is served, and so needs a claim.
-const fn consumes_element(kind: WakeCondition) -> bool {
-    matches!(kind, WakeCondition::List | WakeCondition::SortedSet)
+const fn consumes_element(condition: WakeCondition) -> bool {
+    matches!(condition, WakeCondition::List | WakeCondition::SortedSet)
 }
 
 impl WaiterRegistry {
@@ -130,7 +130,7 @@ impl WaiterRegistry {
     /// Whether deleting a key can wake any client. A deletion only wakes clients in `XREADGROUP`,
     /// which get an error once their stream is gone.
     pub(super) const fn wakes_on_deletion(&self) -> bool {
-        self.group_readers > 0
+        self.group_reader_count > 0
     }
 
     pub(super) const fn weight(&self) -> usize {
@@ -148,7 +148,7 @@ impl WaiterRegistry {
     }
 
     /// Returns the holder of an expired claim, if there is one.
-    pub(super) fn expired_claim(&self, now: Time) -> Option<WaiterId> {
+    pub(super) fn expired_claim_holder(&self, now: Time) -> Option<WaiterId> {
         let (expires_at, id) = self.claims_by_expiry.first()?;
         (*expires_at <= now).then_some(*id)
     }
@@ -177,7 +177,7 @@ impl WaiterRegistry {
             // The key may have gained an element since the client's attempt.
             self.mark_changed(key);
         }
-        self.group_readers += usize::from(waiter.condition == WakeCondition::Group);
+        self.group_reader_count += usize::from(waiter.condition == WakeCondition::Group);
         self.weight += waiter.weight();
         self.waiting.insert(WaiterId { link, ticket: waiter.ticket }, waiter);
     }
@@ -196,7 +196,7 @@ impl WaiterRegistry {
                 queue.entries.remove(&entry);
             });
         }
-        self.group_readers -= usize::from(waiter.condition == WakeCondition::Group);
+        self.group_reader_count -= usize::from(waiter.condition == WakeCondition::Group);
         self.weight -= waiter.weight();
         1 + waiter.keys.len()
     }
@@ -205,7 +205,7 @@ impl WaiterRegistry {
         let Some(ElementClaim { key, expires_at }) = self.claims.remove(&id) else { return };
         self.claims_by_expiry.remove(&(expires_at, id));
         self.decrement_demand(&key);
-        self.update_queue(&key, |queue| queue.claimed_elements -= 1);
+        self.update_queue(&key, |queue| queue.claim_count -= 1);
         // If the client didn't take its element, the next waiter gets it.
         self.mark_changed(&key);
     }
@@ -224,12 +224,12 @@ impl WaiterRegistry {
     pub(super) fn wake_next(&mut self, state: &State, now: Time) -> WakeOutcome {
         let Some(key) = self.changed_keys.pop_front() else { return WakeOutcome::NONE };
         let ready = self.queues.get(&key).and_then(|queue| queue.first_ready(state, &key));
-        let Some(QueueEntry { kind, ticket, link, .. }) = ready else {
+        let Some(QueueEntry { condition, ticket, link, .. }) = ready else {
             self.update_queue(&key, |queue| queue.is_marked_changed = false);
             return WakeOutcome::NONE;
         };
         let id = WaiterId { link, ticket };
-        let steps = if consumes_element(kind) {
+        let steps = if consumes_element(condition) {
             self.convert_to_claim(id, &key, now + CLAIM_TIMEOUT)
         } else {
             self.remove(id)
@@ -243,7 +243,7 @@ impl WaiterRegistry {
     /// Returns the cost in steps.
     fn convert_to_claim(&mut self, id: WaiterId, key: &Bytes, expires_at: Time) -> usize {
         // Count the claim first, because `remove` drops a queue that becomes empty.
-        self.update_queue(key, |queue| queue.claimed_elements += 1);
+        self.update_queue(key, |queue| queue.claim_count += 1);
         let steps = self.remove(id);
         // Insert the claim only now, because `remove` would have released it.
         self.claims.insert(id, ElementClaim { key: key.clone(), expires_at });
@@ -264,7 +264,7 @@ impl WaiterRegistry {
     fn update_queue(&mut self, key: &[u8], update: impl FnOnce(&mut WaitQueue)) {
         let Some(queue) = self.queues.get_mut(key) else { return };
         update(queue);
-        if queue.entries.is_empty() && queue.claimed_elements == 0 {
+        if queue.entries.is_empty() && queue.claim_count == 0 {
             self.queues.remove(key);
         }
     }
@@ -282,19 +282,21 @@ impl WaitQueue {
     fn first_ready(&self, state: &State, key: &[u8]) -> Option<QueueEntry> {
         // If the key no longer holds a stream, clients in `XREADGROUP` must wake up to get their
         // error.
-        let orphaned_group_reader = || self.first_of_kind(WakeCondition::Group);
+        let orphaned_group_reader = || self.first_with_condition(WakeCondition::Group);
         // The store keeps lists, sets, hashes and streams all as maps.
-        let Some((TypedValue::Map(collection), written_at)) = unexpired_value(state, key) else {
+        let Some((TypedValue::Map(collection), write_index)) = unexpired_value(state, key) else {
             return orphaned_group_reader();
         };
 
-        let first_if_element_is_free = |kind| {
-            self.first_of_kind(kind).filter(|_| collection.element_count() > self.claimed_elements)
+        let first_if_element_is_free = |condition| {
+            self.first_with_condition(condition)
+                .filter(|_| collection.element_count() > self.claim_count)
         };
         // Equal indexes count too: one entry holds the commands of many clients, and a later
         // command in that entry may have written the key.
-        let first_if_written_since_attempt =
-            |kind| self.first_of_kind(kind).filter(|entry| entry.attempt_index <= written_at);
+        let first_if_written_since_attempt = |condition| {
+            self.first_with_condition(condition).filter(|entry| entry.attempt_index <= write_index)
+        };
         match collection.kind() {
             MapKind::Stream => first_if_written_since_attempt(WakeCondition::Group)
                 .or_else(|| first_if_written_since_attempt(WakeCondition::Stream)),
@@ -308,13 +310,17 @@ impl WaitQueue {
         }
     }
 
-    fn first_of_kind(&self, kind: WakeCondition) -> Option<QueueEntry> {
+    fn first_with_condition(&self, condition: WakeCondition) -> Option<QueueEntry> {
         let lower_bound = QueueEntry {
-            kind,
+            condition,
             attempt_index: Index::ZERO,
             ticket: WaitTicket::default(),
             link: ClientId(0),
         };
-        self.entries.range(lower_bound..).next().copied().filter(|entry| entry.kind == kind)
+        self.entries
+            .range(lower_bound..)
+            .next()
+            .copied()
+            .filter(|entry| entry.condition == condition)
     }
 }

@@ -64,11 +64,11 @@ impl CertificateNames {
     /// Fails if the flag's value is invalid.
     #[doc(hidden)]
     pub fn from_config_and_flag(
-        settings: Option<&TlsConfig>,
-        flag: Option<&str>,
+        tls_config: Option<&TlsConfig>,
+        node_names_flag: Option<&str>,
     ) -> Result<CertificateNames, String> {
-        let names = settings.map(|tls| tls.names.clone()).unwrap_or_default();
-        let Some(text) = flag else { return Ok(names) };
+        let names = tls_config.map(|tls| tls.names.clone()).unwrap_or_default();
+        let Some(text) = node_names_flag else { return Ok(names) };
         names.with_nodes(text).map_err(|error| format!("--node-names: {error}"))
     }
 
@@ -145,15 +145,17 @@ impl CertificateNames {
     /// name.
     #[doc(hidden)]
     #[must_use]
-    pub fn match_nodes(&self, names: &[String]) -> Vec<(NodeId, String)> {
-        let names: Vec<String> = names.iter().map(|name| normalize(name)).collect();
+    pub fn match_nodes(&self, presented_names: &[String]) -> Vec<(NodeId, String)> {
+        let presented_names: Vec<String> =
+            presented_names.iter().map(|name| normalize(name)).collect();
         // Collect all candidate nodes, then keep those for which a rule expands to exactly one of
         // the names.
         let mut candidates: Vec<NodeId> = self.hosts.iter().map(|(id, _)| *id).collect();
         for rule in &self.node_rules {
             candidates.extend(rule.subject);
-            let ids =
-                names.iter().filter_map(|name| rule.capture(NODE_PLACEHOLDER, name)?.parse().ok());
+            let ids = presented_names
+                .iter()
+                .filter_map(|name| rule.capture(NODE_PLACEHOLDER, name)?.parse().ok());
             candidates.extend(ids.filter_map(NodeId::new));
         }
         candidates.sort_unstable();
@@ -162,7 +164,7 @@ impl CertificateNames {
         let mut matched = Vec::new();
         for id in candidates {
             if let Some(name) =
-                self.names_for_node(id).into_iter().find(|name| names.contains(name))
+                self.names_for_node(id).into_iter().find(|name| presented_names.contains(name))
             {
                 matched.push((id, name));
             }
@@ -174,10 +176,11 @@ impl CertificateNames {
     /// first matching rule wins.
     #[doc(hidden)]
     #[must_use]
-    pub fn match_user(&self, names: &[String]) -> Option<(String, String)> {
-        let names: Vec<String> = names.iter().map(|name| normalize(name)).collect();
+    pub fn match_user(&self, presented_names: &[String]) -> Option<(String, String)> {
+        let presented_names: Vec<String> =
+            presented_names.iter().map(|name| normalize(name)).collect();
         for rule in &self.user_rules {
-            for name in &names {
+            for name in &presented_names {
                 if let Some(user) = rule.match_user(name) {
                     return Some((user.to_owned(), name.clone()));
                 }
@@ -231,9 +234,10 @@ impl<T> RuleSyntax<T> {
     /// Parses comma-separated rules.
     fn parse_rules(&self, text: &str) -> Result<Vec<NameRule<T>>, String> {
         let mut rules = Vec::new();
-        for text in text.split(',').map(str::trim) {
-            let rule =
-                self.parse_rule(text).map_err(|error| format!("\"{}\" {error}", sanitize(text)))?;
+        for rule_text in text.split(',').map(str::trim) {
+            let rule = self
+                .parse_rule(rule_text)
+                .map_err(|error| format!("\"{}\" {error}", sanitize(rule_text)))?;
             rules.push(rule);
         }
         Ok(rules)
@@ -254,11 +258,11 @@ impl<T> RuleSyntax<T> {
         let value = value.trim();
 
         // A pattern has exactly one placeholder, and an exact name has none.
-        let expected_placeholders = if subject.is_some() { 0 } else { 1 };
-        let placeholders: usize =
+        let expected_count = if subject.is_some() { 0 } else { 1 };
+        let placeholder_count: usize =
             self.placeholders.iter().map(|candidate| value.matches(candidate).count()).sum();
-        let has_other_braces = value.matches(['{', '}']).count() != 2 * placeholders;
-        if value.is_empty() || placeholders != expected_placeholders || has_other_braces {
+        let has_other_braces = value.matches(['{', '}']).count() != 2 * placeholder_count;
+        if value.is_empty() || placeholder_count != expected_count || has_other_braces {
             return Err(self.usage());
         }
         if value.contains('*') {

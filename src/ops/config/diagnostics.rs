@@ -121,10 +121,14 @@ impl Diagnostics {
     /// Formats the diagnostics without the final error count.
     #[must_use]
     pub fn format_list(&self) -> String {
-        let mut lines: Vec<String> =
-            self.diagnostics.iter().take(MAX_DISPLAYED).map(Diagnostic::to_string).collect();
-        if self.diagnostics.len() > MAX_DISPLAYED {
-            lines.push(format!("... and {} more", self.diagnostics.len() - MAX_DISPLAYED));
+        let mut lines: Vec<String> = self
+            .diagnostics
+            .iter()
+            .take(MAX_LISTED_DIAGNOSTICS)
+            .map(Diagnostic::to_string)
+            .collect();
+        if self.diagnostics.len() > MAX_LISTED_DIAGNOSTICS {
+            lines.push(format!("... and {} more", self.diagnostics.len() - MAX_LISTED_DIAGNOSTICS));
         }
         lines.join("\n")
     }
@@ -142,7 +146,7 @@ impl Diagnostics {
 }
 
 /// The maximum number of diagnostics to display. A file with more isn't a raft.ini.
-const MAX_DISPLAYED: usize = 100;
+const MAX_LISTED_DIAGNOSTICS: usize = 100;
 
 impl fmt::Display for Diagnostics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -160,13 +164,13 @@ impl std::error::Error for Diagnostics {
 
 /// Sorts by location. The sort is stable.
 pub(super) fn sort_by_location(diagnostics: &mut [Diagnostic]) {
-    let rank = |location: &Location| match location {
+    let sort_key = |location: &Location| match location {
         Location::File { .. } => (0, 0, 0),
         Location::Line { line, column, .. } => (1, *line, *column),
         Location::Environment { .. } => (2, 0, 0),
         Location::Flag { .. } => (3, 0, 0),
     };
-    diagnostics.sort_by_key(|diagnostic| rank(&diagnostic.place));
+    diagnostics.sort_by_key(|diagnostic| sort_key(&diagnostic.place));
 }
 
 /// The maximum length of untrusted text in a message.
@@ -176,8 +180,8 @@ const MAX_TEXT_CHARS: usize = 200;
 /// terminal, and truncates long text.
 pub(super) fn sanitize(text: &str) -> String {
     let mut sanitized = String::new();
-    for (count, character) in text.chars().enumerate() {
-        if count == MAX_TEXT_CHARS {
+    for (index, character) in text.chars().enumerate() {
+        if index == MAX_TEXT_CHARS {
             sanitized.push_str("...");
             break;
         }

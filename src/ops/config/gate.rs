@@ -10,7 +10,7 @@ use super::ini::normalize_key;
 use super::keys::{KeyDefault, KeySpec, ValueKind};
 use super::schema::{HOUR, millis, with_defaults};
 use super::settings::Address;
-use super::values::parse_listen;
+use super::values::parse_listen_address;
 
 /// `[Gate]`: settings of `raft-gate`, the proxy that serves Redis and etcd clients from a cluster.
 /// `Default` gives each key its default value.
@@ -66,8 +66,8 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         default: KeyDefault::Text("127.0.0.1:6379"),
         kind: ValueKind::Text {
             allowed: "IP:PORT or off",
-            store: |gate, text| parse_listener(text).map(|address| gate.redis = address),
-            format: |gate| Some(format_listener(gate.redis)),
+            store: |gate, text| parse_listen_or_off(text).map(|address| gate.redis = address),
+            format: |gate| Some(format_listen_or_off(gate.redis)),
         },
         doc: "Where the gate listens for Redis clients. Port 0 picks a free port, which is logged.",
     },
@@ -82,7 +82,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         default: KeyDefault::Absent("off"),
         kind: ValueKind::Text {
             allowed: "IP:PORT or off",
-            store: |gate, text| parse_listener(text).map(|address| gate.sentinel = address),
+            store: |gate, text| parse_listen_or_off(text).map(|address| gate.sentinel = address),
             format: |gate| gate.sentinel.as_ref().map(SocketAddr::to_string),
         },
         doc: "Where the gate listens as a [Sentinel](gates.md#sentinel), usually at port 26379.",
@@ -141,8 +141,8 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         default: KeyDefault::Text("127.0.0.1:2379"),
         kind: ValueKind::Text {
             allowed: "IP:PORT or off",
-            store: |gate, text| parse_listener(text).map(|address| gate.etcd = address),
-            format: |gate| Some(format_listener(gate.etcd)),
+            store: |gate, text| parse_listen_or_off(text).map(|address| gate.etcd = address),
+            format: |gate| Some(format_listen_or_off(gate.etcd)),
         },
         doc: "Where the gate listens for [etcd](etcd.md) clients. If this is unset and the port is \
               taken, it serves only Redis.",
@@ -281,7 +281,7 @@ impl Default for GateConfig {
 
 /// Parses a listen address. Host names are rejected, since they would have to be resolved and may
 /// have several addresses.
-fn parse_listener(text: &str) -> Result<Option<SocketAddr>, String> {
+fn parse_listen_or_off(text: &str) -> Result<Option<SocketAddr>, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(None);
     }
@@ -301,7 +301,7 @@ fn parse_master_names(text: &str) -> Result<Vec<String>, String> {
 /// Parses an address that clients connect to.
 fn parse_address(text: &str) -> Result<Address, String> {
     let error = "must be a host with a port, such as 10.0.0.1:6379 or [::1]:6379";
-    let parsed = parse_listen(text).map_err(|_| error)?;
+    let parsed = parse_listen_address(text).map_err(|_| error)?;
     Ok(Address { host: parsed.host, port: parsed.port.ok_or(error)? })
 }
 
@@ -321,6 +321,6 @@ fn parse_urls(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
-fn format_listener(address: Option<SocketAddr>) -> String {
+fn format_listen_or_off(address: Option<SocketAddr>) -> String {
     address.map_or_else(|| "off".to_owned(), |address| address.to_string())
 }

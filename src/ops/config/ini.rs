@@ -22,7 +22,7 @@ pub(super) struct Position {
 
 /// A `key = value` line.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Entry {
+pub(super) struct IniEntry {
     /// The key as it is written.
     pub(super) key: String,
     pub(super) key_position: Position,
@@ -35,7 +35,7 @@ pub(super) struct Entry {
 pub(super) struct Section {
     pub(super) name: String,
     pub(super) position: Position,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<IniEntry>,
     pub(super) state: SectionState,
 }
 
@@ -100,7 +100,7 @@ struct Parser {
     /// continues its value.
     indent: usize,
     in_value: bool,
-    reported_missing_section: bool,
+    has_reported_missing_section: bool,
 }
 
 impl Parser {
@@ -192,8 +192,8 @@ impl Parser {
         if self.document.sections.is_empty() {
             // Report this only once, since it would apply to every line of a file in another
             // format.
-            if !self.reported_missing_section {
-                self.reported_missing_section = true;
+            if !self.has_reported_missing_section {
+                self.has_reported_missing_section = true;
                 let message = "this is before the first section, such as [Cluster]";
                 self.report_error(line_number, column, message.to_owned());
             }
@@ -226,7 +226,7 @@ impl Parser {
             .map_err(|message| self.report_error(line_number, value_column, message.to_owned()))
             .ok();
         if let Some(section) = self.document.sections.last_mut() {
-            section.entries.push(Entry {
+            section.entries.push(IniEntry {
                 key: key.to_owned(),
                 key_position: Position { line: line_number, column },
                 value,
@@ -236,10 +236,10 @@ impl Parser {
     }
 
     fn report_invalid_utf8(&mut self, line_number: u32, line: &[u8], offset: usize) {
-        let valid_chars = String::from_utf8_lossy(&line[..offset]).chars().count();
+        let valid_char_count = String::from_utf8_lossy(&line[..offset]).chars().count();
         let byte = line.get(offset).copied().unwrap_or_default();
         let message = format!("byte 0x{byte:02x} isn't UTF-8; save the file as UTF-8");
-        self.report_error(line_number, column_after(valid_chars), message);
+        self.report_error(line_number, column_after(valid_char_count), message);
     }
 
     fn report_error(&mut self, line: u32, column: u32, message: String) {
@@ -270,8 +270,8 @@ fn is_space(character: char) -> bool {
     character.is_whitespace() || ('\u{1c}'..='\u{1f}').contains(&character)
 }
 
-fn column_after(characters: usize) -> u32 {
-    u32::try_from(characters).unwrap_or(u32::MAX).saturating_add(1)
+fn column_after(char_count: usize) -> u32 {
+    u32::try_from(char_count).unwrap_or(u32::MAX).saturating_add(1)
 }
 
 /// Replaces `%%` with `%`, and rejects any other use of `%`.

@@ -150,10 +150,10 @@ impl<T> fmt::Display for ValueKind<T> {
                 write!(f, "a size of {}", format_range(range, values::format_size))
             }
             ValueKind::PageAlignedSize(_, range) => {
-                let page = values::format_size(PAGE_BYTES);
+                let page_size = values::format_size(PAGE_BYTES);
                 write!(
                     f,
-                    "a size of {}, a multiple of {page}",
+                    "a size of {}, a multiple of {page_size}",
                     format_range(range, values::format_size)
                 )
             }

@@ -66,7 +66,7 @@ pub struct LoadedConfig {
     pub(super) tls: TlsConfig,
     pub(super) gate: GateConfig,
     /// The HTTP addresses of the nodes that have one.
-    http: BTreeMap<NodeId, Address>,
+    http_addresses: BTreeMap<NodeId, Address>,
     priorities: BTreeMap<NodeId, u16>,
     /// The name of the file that was read.
     pub(super) file: String,
@@ -104,7 +104,7 @@ impl LoadedConfig {
     /// The address at which a node serves HTTP, if any.
     #[must_use]
     pub fn http(&self, node: NodeId) -> Option<&Address> {
-        self.http.get(&node)
+        self.http_addresses.get(&node)
     }
 
     /// A node's leadership priority.
@@ -184,15 +184,15 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     }
     let loader = Loader {
         document: &document,
-        sections: &sections,
+        section_indexes: &sections,
         environment: EnvOverrides::new(environment),
         flags: FlagOverrides::new(overrides, &mut report),
         report,
         origins: Origins::new(),
         suspicious_values: Vec::new(),
-        http: BTreeMap::new(),
+        http_addresses: BTreeMap::new(),
         priorities: BTreeMap::new(),
-        listed_count: 0,
+        listed_node_count: 0,
     };
     loader.run(overrides)
 }
@@ -200,16 +200,16 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
 struct Loader<'a> {
     document: &'a Document,
     /// Maps each section name to its indexes in the document.
-    sections: &'a HashMap<&'a str, Vec<usize>>,
+    section_indexes: &'a HashMap<&'a str, Vec<usize>>,
     environment: EnvOverrides,
     flags: FlagOverrides,
     report: DiagnosticReport<'a>,
     origins: Origins,
     suspicious_values: Vec<SuspiciousValue>,
-    http: BTreeMap<NodeId, Address>,
+    http_addresses: BTreeMap<NodeId, Address>,
     priorities: BTreeMap<NodeId, u16>,
     /// The number of listed nodes, including invalid ones.
-    listed_count: usize,
+    listed_node_count: usize,
 }
 
 impl Loader<'_> {
@@ -250,13 +250,13 @@ impl Loader<'_> {
         validate::check_constraints(
             &config,
             &tls.names,
-            self.listed_count,
+            self.listed_node_count,
             &self.origins,
             &mut self.report,
         );
         let file = self.report.file().to_owned();
         let warnings = self.report.finish()?;
-        let Loader { suspicious_values, origins, http, priorities, .. } = self;
+        let Loader { suspicious_values, origins, http_addresses, priorities, .. } = self;
         Ok(LoadedConfig {
             config,
             warnings,
@@ -269,7 +269,7 @@ impl Loader<'_> {
             max_script_time: client.max_script_time,
             tls,
             gate,
-            http,
+            http_addresses,
             priorities,
             file,
             origins,
@@ -286,7 +286,7 @@ impl Loader<'_> {
 
     fn apply_file<T: Clone>(&mut self, name: &str, keys: &[KeySpec<T>], target: &mut T) {
         let document = self.document;
-        for index in self.sections.get(name).into_iter().flatten() {
+        for index in self.section_indexes.get(name).into_iter().flatten() {
             let section = &document.sections[*index];
             match section.state {
                 SectionState::Valid => self.apply_section(section, keys, target),
@@ -299,8 +299,8 @@ impl Loader<'_> {
     fn apply_overrides<T: Clone>(&mut self, name: &str, keys: &[KeySpec<T>], target: &mut T) {
         for key in keys {
             let mut overrides: Vec<OverrideValue> =
-                self.environment.take(name, key.name).into_iter().collect();
-            overrides.extend(self.flags.take(name, key.name));
+                self.environment.consume(name, key.name).into_iter().collect();
+            overrides.extend(self.flags.consume(name, key.name));
             for OverrideValue { origin, value } in overrides {
                 self.store_value(name, key, target, value.as_deref(), origin);
             }
@@ -374,14 +374,14 @@ impl Loader<'_> {
         self.suspicious_values
             .retain(|value| (value.section.as_str(), value.key) != (section, key.name));
         if let ValueKind::Text { .. } | ValueKind::Directory(_) | ValueKind::File(_) = key.kind
-            && let Some(fix) = suspicious_values::suggest_fix(text, origin)
+            && let Some(suggested_fix) = suspicious_values::suggest_fix(text, origin)
         {
             self.suspicious_values.push(SuspiciousValue {
                 section: section.to_owned(),
                 key: key.name,
                 location: self.report.location(origin),
                 setting: format!("{} = {}", key.name, sanitize(text)),
-                fix,
+                suggested_fix,
             });
         }
     }

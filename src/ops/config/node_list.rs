@@ -22,7 +22,7 @@ pub(super) struct ListedNode {
 pub(super) struct NodeList {
     pub(super) nodes: Vec<ListedNode>,
     /// The number of entries, including invalid ones.
-    pub(super) listed_count: usize,
+    pub(super) entry_count: usize,
 }
 
 pub(super) fn origin() -> Origin {
@@ -33,9 +33,9 @@ pub(super) fn origin() -> Origin {
 /// skips an id, so that removing a node doesn't renumber the following ones.
 pub(super) fn parse(list: &OsStr, report: &mut DiagnosticReport<'_>) -> NodeList {
     let list = list.to_string_lossy();
-    let numbered = (1..).zip(list.split(',').map(str::trim));
-    let entries = numbered.filter(|(_, entry)| !entry.is_empty());
-    let listed_count = entries.clone().count();
+    let numbered_entries = (1..).zip(list.split(',').map(str::trim));
+    let entries = numbered_entries.filter(|(_, entry)| !entry.is_empty());
+    let entry_count = entries.clone().count();
     let mut nodes = Vec::new();
     // A later check reports a list that is too long.
     for (position, entry) in entries.take(MAX_NODES) {
@@ -47,7 +47,7 @@ pub(super) fn parse(list: &OsStr, report: &mut DiagnosticReport<'_>) -> NodeList
             }
         }
     }
-    NodeList { nodes, listed_count }
+    NodeList { nodes, entry_count }
 }
 
 fn parse_entry(

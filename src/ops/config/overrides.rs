@@ -68,7 +68,7 @@ pub(super) fn to_env_case(name: &str) -> String {
 #[derive(Default)]
 pub(super) struct EnvOverrides {
     variables: BTreeMap<String, OsString>,
-    unused: BTreeSet<String>,
+    unused_names: BTreeSet<String>,
     service_links: Vec<ServiceLink>,
     /// The value of `RAFT_NODES`, unless it is empty.
     pub(super) node_list: Option<OsString>,
@@ -93,21 +93,21 @@ impl EnvOverrides {
             }
         }
         let service_links = service_links::take_service_links(&mut key_variables);
-        let unused = key_variables.keys().cloned().collect();
-        EnvOverrides { variables: key_variables, unused, service_links, node_list }
+        let unused_names = key_variables.keys().cloned().collect();
+        EnvOverrides { variables: key_variables, unused_names, service_links, node_list }
     }
 
-    pub(super) fn take(&mut self, section: &str, key: &str) -> Option<OverrideValue> {
+    pub(super) fn consume(&mut self, section: &str, key: &str) -> Option<OverrideValue> {
         let name = variable_name(section, key);
         let value = self.variables.get(&name)?;
-        self.unused.remove(&name);
+        self.unused_names.remove(&name);
         let value = value.to_str().map(|value| value.trim().to_owned());
         Some(OverrideValue { origin: Origin::Environment(name), value })
     }
 
     /// The variables that matched no key.
     pub(super) fn unused(&self) -> impl Iterator<Item = &str> {
-        self.unused.iter().map(String::as_str)
+        self.unused_names.iter().map(String::as_str)
     }
 
     /// The Kubernetes or Docker service links, whose variables are ignored.
@@ -121,7 +121,7 @@ struct FlagOverride {
     section: String,
     key: String,
     setting: OverrideValue,
-    used: bool,
+    is_used: bool,
 }
 
 /// The flags that set keys, in command line order. A later flag wins.
@@ -174,7 +174,7 @@ impl FlagOverrides {
         }
     }
 
-    pub(super) fn take(&mut self, section: &str, key: &str) -> Vec<OverrideValue> {
+    pub(super) fn consume(&mut self, section: &str, key: &str) -> Vec<OverrideValue> {
         let key = normalize_key(key);
         let matching = self
             .0
@@ -182,7 +182,7 @@ impl FlagOverrides {
             .filter(|flag| flag.section == section && normalize_key(&flag.key) == key);
         matching
             .map(|flag| {
-                flag.used = true;
+                flag.is_used = true;
                 flag.setting.clone()
             })
             .collect()
@@ -200,7 +200,7 @@ impl FlagOverrides {
     pub(super) fn unused(&self) -> impl Iterator<Item = (&str, &str, &Origin)> {
         self.0
             .iter()
-            .filter(|flag| !flag.used)
+            .filter(|flag| !flag.is_used)
             .map(|flag| (flag.section.as_str(), flag.key.as_str(), &flag.setting.origin))
     }
 
@@ -208,7 +208,7 @@ impl FlagOverrides {
         // Values are trimmed, as in the file.
         let setting = OverrideValue { origin, value: Some(value.trim().to_owned()) };
         let (section, key) = (section.to_owned(), key.to_owned());
-        self.0.push(FlagOverride { section, key, setting, used: false });
+        self.0.push(FlagOverride { section, key, setting, is_used: false });
     }
 }
 

@@ -85,8 +85,8 @@ impl<'a> DiagnosticReport<'a> {
         }
     }
 
-    fn line_text(&self, number: u32) -> &str {
-        let index = usize::try_from(number).unwrap_or(usize::MAX).wrapping_sub(1);
+    fn line_text(&self, line_number: u32) -> &str {
+        let index = usize::try_from(line_number).unwrap_or(usize::MAX).wrapping_sub(1);
         self.lines.get(index).map_or("", String::as_str)
     }
 }

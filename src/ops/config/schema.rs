@@ -32,7 +32,7 @@ pub(super) const fn millis(count: u64) -> Duration {
 }
 
 /// The space that a segment needs beyond one batch: one maximum-size entry, plus headers.
-pub(super) const SEGMENT_RESERVE: u64 = MAX_ENTRY_BYTES as u64 + MIB;
+pub(super) const SEGMENT_RESERVE_BYTES: u64 = MAX_ENTRY_BYTES as u64 + MIB;
 
 /// The upper bound of `MaxValueSize`. It is below the entry size limit because a transaction is a
 /// single entry with several values.
@@ -309,7 +309,9 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
         default: KeyDefault::Absent("Host and Port"),
         kind: ValueKind::Text {
             allowed: "HOST or HOST:PORT",
-            store: |node, text| values::parse_listen(text).map(|listen| node.listen = Some(listen)),
+            store: |node, text| {
+                values::parse_listen_address(text).map(|listen| node.listen = Some(listen))
+            },
             format: |node| node.listen.as_ref().map(ListenAddress::to_string),
         },
         doc: "The address to bind, such as `0.0.0.0` behind NAT.",

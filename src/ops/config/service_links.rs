@@ -25,14 +25,14 @@ pub(super) struct ServiceLink {
 
 /// Removes all service link variables from `variables`, and returns them grouped by service.
 pub(super) fn take_service_links(variables: &mut BTreeMap<String, OsString>) -> Vec<ServiceLink> {
-    let mut names: Vec<String> = variables
+    let mut service_names: Vec<String> = variables
         .iter()
         .filter_map(|(name, value)| Some(detect_service(name, value.to_str()?)?.to_owned()))
         .collect();
-    names.sort();
-    names.dedup();
-    let mut services = Vec::new();
-    for name in names {
+    service_names.sort();
+    service_names.dedup();
+    let mut links = Vec::new();
+    for name in service_names {
         let belongs_to_service = |variable: &str, value: &OsStr| {
             let suffix =
                 variable.strip_prefix(name.as_str()).and_then(|rest| rest.strip_prefix('_'));
@@ -43,10 +43,10 @@ pub(super) fn take_service_links(variables: &mut BTreeMap<String, OsString>) -> 
         let matching: Vec<String> = matching.map(|(variable, _)| variable.clone()).collect();
         variables.retain(|variable, _| !matching.contains(variable));
         if !matching.is_empty() {
-            services.push(ServiceLink { name, variables: matching });
+            links.push(ServiceLink { name, variables: matching });
         }
     }
-    services
+    links
 }
 
 /// Returns the service name if the variable's name and value identify it as a service link. No

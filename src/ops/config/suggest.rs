@@ -31,11 +31,11 @@ mod tests {
 
     #[test]
     fn typos_match_and_unrelated_words_do_not() {
-        let known = ["ElectionTimeout", "HeartbeatInterval", "Name"];
-        assert_eq!(closest_match("HeartBeatIntervall", known), Some("HeartbeatInterval"));
-        assert_eq!(closest_match("electiontimeuot", known), Some("ElectionTimeout"));
-        assert_eq!(closest_match("Nmae", known), Some("Name"));
-        assert_eq!(closest_match("Colour", known), None);
-        assert_eq!(closest_match(&"x".repeat(1 << 20), known), None);
+        let candidates = ["ElectionTimeout", "HeartbeatInterval", "Name"];
+        assert_eq!(closest_match("HeartBeatIntervall", candidates), Some("HeartbeatInterval"));
+        assert_eq!(closest_match("electiontimeuot", candidates), Some("ElectionTimeout"));
+        assert_eq!(closest_match("Nmae", candidates), Some("Name"));
+        assert_eq!(closest_match("Colour", candidates), None);
+        assert_eq!(closest_match(&"x".repeat(1 << 20), candidates), None);
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct SuspiciousValue {
     pub(super) location: Location,
     /// `Key = Value`, sanitized for display.
     pub(super) setting: String,
-    pub(super) fix: &'static str,
+    pub(super) suggested_fix: &'static str,
 }
 
 /// Returns a suggested fix if `text` was probably not meant literally.
@@ -100,11 +100,11 @@ impl LoadedConfig {
         let starting_node = starting_node.and_then(|name| self.config.node(name));
         let new_diagnostics = self.suspicious_values.iter().map(|value| {
             let affected = affected_nodes(&self.config, value);
-            let is_in_use = self.config.cluster.storage_class == StorageClass::Memory
+            let is_tolerated = self.config.cluster.storage_class == StorageClass::Memory
                 || starting_node.is_some_and(|node| !affected.contains(&node))
                 || (is_joining && value.key == "Name")
                 || affected.iter().any(|node| has_data(&self.config.data_directory(node)));
-            value.to_diagnostic(is_in_use)
+            value.to_diagnostic(is_tolerated)
         });
         let new_diagnostics: Vec<Diagnostic> = new_diagnostics.collect();
         self.warnings.extend(new_diagnostics);
@@ -126,10 +126,10 @@ fn affected_nodes<'a>(config: &'a Config, value: &SuspiciousValue) -> Vec<&'a No
 }
 
 impl SuspiciousValue {
-    fn to_diagnostic(&self, is_in_use: bool) -> Diagnostic {
-        let SuspiciousValue { key, location, setting, fix, .. } = self;
-        let (severity, message) = match (is_in_use, *key) {
-            (false, _) => (Severity::Error, format!("{setting}: {fix}")),
+    fn to_diagnostic(&self, is_tolerated: bool) -> Diagnostic {
+        let SuspiciousValue { key, location, setting, suggested_fix, .. } = self;
+        let (severity, message) = match (is_tolerated, *key) {
+            (false, _) => (Severity::Error, format!("{setting}: {suggested_fix}")),
             (true, "Name") => {
                 let advice =
                     "leave it as it is, since nodes with another cluster name are rejected";

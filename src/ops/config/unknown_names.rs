@@ -11,7 +11,7 @@ use super::suggest::closest_match;
 use super::tls::TLS_KEYS;
 
 /// The sections other than `[Nodes]` and `[Node.X]`.
-const SECTIONS: &[&str] = &["Cluster", "Storage", "Snapshot", "Client", "Tls", "Gate"];
+const GLOBAL_SECTIONS: &[&str] = &["Cluster", "Storage", "Snapshot", "Client", "Tls", "Gate"];
 
 /// Reports unknown sections in the file. `[Node.X]` sections are checked elsewhere.
 pub(super) fn report_sections(
@@ -21,7 +21,8 @@ pub(super) fn report_sections(
 ) {
     for section in &document.sections {
         let name = section.name.as_str();
-        let is_known = SECTIONS.contains(&name) || name == "Nodes" || name.starts_with("Node.");
+        let is_known =
+            GLOBAL_SECTIONS.contains(&name) || name == "Nodes" || name.starts_with("Node.");
         if !is_known && section.state == SectionState::Valid {
             report.error_at(section.position, unknown_section_message(name, labels));
         }
@@ -34,10 +35,10 @@ pub(super) fn report_flags(
     labels: &[&str],
     report: &mut DiagnosticReport<'_>,
 ) {
-    for (section, name, origin) in flags.unused() {
+    for (section, key, origin) in flags.unused() {
         let message = match section_keys(section, labels) {
             _ if section == "Nodes" => "only the file and RAFT_NODES can list nodes".to_owned(),
-            Some(names) => unknown_key_message(name, section, &names),
+            Some(valid_keys) => unknown_key_message(key, section, &valid_keys),
             None => unknown_section_message(section, labels),
         };
         report.error(origin, message);
@@ -52,8 +53,9 @@ pub(super) fn report_variables(
     report: &mut DiagnosticReport<'_>,
 ) {
     let mut known = Vec::new();
-    let nodes = labels.iter().map(|label| format!("Node.{label}"));
-    for section in SECTIONS.iter().map(|section| (*section).to_owned()).chain(nodes) {
+    let node_sections = labels.iter().map(|label| format!("Node.{label}"));
+    for section in GLOBAL_SECTIONS.iter().map(|section| (*section).to_owned()).chain(node_sections)
+    {
         let keys = section_keys(&section, labels).unwrap_or_default();
         known.extend(keys.into_iter().map(|key| variable_name(&section, key)));
     }
@@ -65,7 +67,8 @@ pub(super) fn report_variables(
         report.warning(&Origin::Environment(name.to_owned()), message);
     }
     for service in environment.service_links() {
-        let (first, others) = service.variables.split_first().expect("a service has a variable");
+        let (first_variable, others) =
+            service.variables.split_first().expect("a service has a variable");
         let others = match others.len() {
             0 => String::new(),
             1 => " with another one".to_owned(),
@@ -76,31 +79,37 @@ pub(super) fn report_variables(
              begin with {}",
             service.name
         );
-        report.warning(&Origin::Environment(first.clone()), message);
+        report.warning(&Origin::Environment(first_variable.clone()), message);
     }
 }
 
-/// Formats the error for an unknown key in `section`, whose valid keys are `names`.
-pub(super) fn unknown_key_message(key: &str, section: &str, names: &[&'static str]) -> String {
+/// Formats the error for an unknown key in `section`, whose valid keys are `valid_keys`.
+pub(super) fn unknown_key_message(key: &str, section: &str, valid_keys: &[&'static str]) -> String {
     let contains_key = |section: &&&str| {
         let keys = section_keys(section, &[]).unwrap_or_default();
         keys.iter().any(|name| normalize_key(name) == normalize_key(key))
     };
-    let other_section = SECTIONS.iter().find(contains_key);
-    let hint = match (other_section, closest_match(key, names.iter().copied())) {
+    let other_section = GLOBAL_SECTIONS.iter().find(contains_key);
+    let hint = match (other_section, closest_match(key, valid_keys.iter().copied())) {
         (Some(section), _) => format!("; it belongs in [{section}]"),
         (None, Some(name)) => format!("; did you mean \"{name}\"?"),
-        (None, None) => format!("; valid keys are {}", names.join(", ")),
+        (None, None) => format!("; valid keys are {}", valid_keys.join(", ")),
     };
     format!("unknown key \"{}\" in [{}]{hint}", sanitize(key), sanitize(section))
 }
 
 fn unknown_section_message(name: &str, labels: &[&str]) -> String {
-    let nodes: Vec<String> = labels.iter().map(|label| format!("Node.{label}")).collect();
-    let known = SECTIONS.iter().copied().chain(["Nodes"]).chain(nodes.iter().map(String::as_str));
+    let node_sections: Vec<String> = labels.iter().map(|label| format!("Node.{label}")).collect();
+    let known = GLOBAL_SECTIONS
+        .iter()
+        .copied()
+        .chain(["Nodes"])
+        .chain(node_sections.iter().map(String::as_str));
     let hint = match closest_match(name, known) {
         Some(known) => format!("; did you mean [{known}]?"),
-        None => format!("; valid sections are [{}], [Nodes] and [Node.X]", SECTIONS.join("], [")),
+        None => {
+            format!("; valid sections are [{}], [Nodes] and [Node.X]", GLOBAL_SECTIONS.join("], ["))
+        }
     };
     format!("unknown section [{}]{hint}", sanitize(name))
 }

@@ -7,13 +7,13 @@ use raft_model::MAX_MEMBERS;
 
 use super::certificate_names::CertificateNames;
 use super::report::{DiagnosticReport, Origin, Origins};
-use super::schema::SEGMENT_RESERVE;
+use super::schema::SEGMENT_RESERVE_BYTES;
 use super::settings::{Config, NodeConfig, Role};
 use super::values::{format_duration, format_size};
 
 /// The minimum number of heartbeats per election timeout. With fewer, a single late heartbeat would
 /// trigger an election.
-const MIN_HEARTBEATS: u32 = 3;
+const MIN_HEARTBEATS_PER_TIMEOUT: u32 = 3;
 
 /// Fewer heartbeats per election timeout cause a warning.
 const MIN_RECOMMENDED_HEARTBEATS: u32 = 5;
@@ -29,12 +29,12 @@ pub(super) const MAX_NODES: usize = MAX_MEMBERS as usize;
 /// More voters slow down every write, and only protect against unlikely failures.
 const MAX_RECOMMENDED_VOTERS: usize = 7;
 
-/// Checks the values against each other. `listed_count` is the number of nodes that the file lists,
+/// Checks the values against each other. `listed_node_count` is the number of nodes that the file lists,
 /// including invalid ones.
 pub(super) fn check_constraints(
     config: &Config,
     names: &CertificateNames,
-    listed_count: usize,
+    listed_node_count: usize,
     origins: &Origins,
     report: &mut DiagnosticReport<'_>,
 ) {
@@ -42,8 +42,8 @@ pub(super) fn check_constraints(
     validator.check_timing();
     validator.check_lease_reads();
     validator.check_sizes();
-    validator.check_node_count(listed_count);
-    validator.check_voters(listed_count);
+    validator.check_node_count(listed_node_count);
+    validator.check_voters(listed_node_count);
     validator.check_addresses();
     validator.check_directories();
     validator.check_certificate_names(names);
@@ -58,38 +58,39 @@ struct Validator<'a, 'b> {
 impl Validator<'_, '_> {
     fn check_timing(&mut self) {
         let cluster = &self.config.cluster;
-        let (election, heartbeat) = (cluster.election_timeout, cluster.heartbeat_interval);
-        if self.any_invalid("Cluster", &["ElectionTimeout", "HeartbeatInterval"]) {
+        let (election_timeout, heartbeat_interval) =
+            (cluster.election_timeout, cluster.heartbeat_interval);
+        if self.has_invalid_value("Cluster", &["ElectionTimeout", "HeartbeatInterval"]) {
             return;
         }
         let origin =
             self.first_explicit_origin("Cluster", &["ElectionTimeout", "HeartbeatInterval"]);
         let setting = format!(
             "ElectionTimeout = {} with HeartbeatInterval = {}",
-            format_duration(election),
-            format_duration(heartbeat)
+            format_duration(election_timeout),
+            format_duration(heartbeat_interval)
         );
-        if election < heartbeat * MIN_HEARTBEATS {
+        if election_timeout < heartbeat_interval * MIN_HEARTBEATS_PER_TIMEOUT {
             let message = format!(
-                "{setting}: must be at least {MIN_HEARTBEATS} heartbeats, {}",
-                format_duration(heartbeat * MIN_HEARTBEATS)
+                "{setting}: must be at least {MIN_HEARTBEATS_PER_TIMEOUT} heartbeats, {}",
+                format_duration(heartbeat_interval * MIN_HEARTBEATS_PER_TIMEOUT)
             );
             self.report.error(&origin, message);
-        } else if election < heartbeat * MIN_RECOMMENDED_HEARTBEATS {
+        } else if election_timeout < heartbeat_interval * MIN_RECOMMENDED_HEARTBEATS {
             let message = format!(
                 "{setting}: two late heartbeats start an election; 10 heartbeats are recommended"
             );
             self.report.warning(&origin, message);
         }
         let origin = self.origin("Cluster", "ElectionTimeout");
-        let setting = format!("ElectionTimeout = {}", format_duration(election));
-        if election > MAX_RECOMMENDED_TIMEOUT {
+        let setting = format!("ElectionTimeout = {}", format_duration(election_timeout));
+        if election_timeout > MAX_RECOMMENDED_TIMEOUT {
             let message = format!(
                 "{setting}: when the leader fails, writes stop for up to {} or longer",
-                format_duration(election * 2)
+                format_duration(election_timeout * 2)
             );
             self.report.warning(&origin, message);
-        } else if election < MIN_RECOMMENDED_TIMEOUT {
+        } else if election_timeout < MIN_RECOMMENDED_TIMEOUT {
             let message = format!("{setting}: a slow sync or a busy host will start elections");
             self.report.warning(&origin, message);
         }
@@ -97,8 +98,8 @@ impl Validator<'_, '_> {
 
     fn check_lease_reads(&mut self) {
         let cluster = &self.config.cluster;
-        let invalid = self.any_invalid("Cluster", &["LeaseReads", "CheckQuorum"]);
-        if cluster.lease_reads && !cluster.check_quorum && !invalid {
+        let has_invalid_key = self.has_invalid_value("Cluster", &["LeaseReads", "CheckQuorum"]);
+        if cluster.lease_reads && !cluster.check_quorum && !has_invalid_key {
             let origin = self.origin("Cluster", "LeaseReads");
             let message = "LeaseReads = True: needs CheckQuorum = True; without it, a leader \
                            that is cut off keeps its lease forever";
@@ -107,18 +108,20 @@ impl Validator<'_, '_> {
     }
 
     fn check_sizes(&mut self) {
-        let batch = self.config.cluster.max_batch_bytes;
-        let segment = self.config.storage.segment_size;
-        if self.any_invalid("Cluster", &["MaxBatchBytes"]) {
+        let batch_bytes = self.config.cluster.max_batch_bytes;
+        let segment_bytes = self.config.storage.segment_size;
+        if self.has_invalid_value("Cluster", &["MaxBatchBytes"]) {
             return;
         }
-        if segment < batch + SEGMENT_RESERVE && !self.any_invalid("Storage", &["SegmentSize"]) {
+        if segment_bytes < batch_bytes + SEGMENT_RESERVE_BYTES
+            && !self.has_invalid_value("Storage", &["SegmentSize"])
+        {
             let message = format!(
                 "SegmentSize = {} with MaxBatchBytes = {}: must be at least {}, one batch plus {}",
-                format_size(segment),
-                format_size(batch),
-                format_size(batch + SEGMENT_RESERVE),
-                format_size(SEGMENT_RESERVE)
+                format_size(segment_bytes),
+                format_size(batch_bytes),
+                format_size(batch_bytes + SEGMENT_RESERVE_BYTES),
+                format_size(SEGMENT_RESERVE_BYTES)
             );
             let origin = match self.origin("Storage", "SegmentSize") {
                 Origin::Default => self.origin("Cluster", "MaxBatchBytes"),
@@ -126,12 +129,14 @@ impl Validator<'_, '_> {
             };
             self.report.error(&origin, message);
         }
-        let unpersisted = self.config.cluster.max_unpersisted_bytes;
-        if unpersisted < batch && !self.any_invalid("Cluster", &["MaxUnpersistedBytes"]) {
+        let unpersisted_bytes = self.config.cluster.max_unpersisted_bytes;
+        if unpersisted_bytes < batch_bytes
+            && !self.has_invalid_value("Cluster", &["MaxUnpersistedBytes"])
+        {
             let message = format!(
                 "MaxUnpersistedBytes = {}: must be at least MaxBatchBytes = {}",
-                format_size(unpersisted),
-                format_size(batch)
+                format_size(unpersisted_bytes),
+                format_size(batch_bytes)
             );
             let origin =
                 self.first_explicit_origin("Cluster", &["MaxUnpersistedBytes", "MaxBatchBytes"]);
@@ -139,50 +144,52 @@ impl Validator<'_, '_> {
         }
     }
 
-    fn check_node_count(&mut self, listed_count: usize) {
+    fn check_node_count(&mut self, listed_node_count: usize) {
         if let Some(count) = self.config.cluster.node_count
-            && count != listed_count as u64
+            && count != listed_node_count as u64
         {
             let origin = self.origin("Cluster", "NodeCount");
-            let message = format!("NodeCount = {count}: must be {listed_count}, as [Nodes] lists");
+            let message =
+                format!("NodeCount = {count}: must be {listed_node_count}, as [Nodes] lists");
             self.report.error(&origin, message);
         }
     }
 
-    fn check_voters(&mut self, listed_count: usize) {
-        let voters = self.config.nodes.iter().filter(|node| node.role == Role::Voter).count();
-        let all_nodes_valid = listed_count == self.config.nodes.len();
-        if listed_count == 0 {
+    fn check_voters(&mut self, listed_node_count: usize) {
+        let voter_count = self.config.nodes.iter().filter(|node| node.role == Role::Voter).count();
+        let all_nodes_valid = listed_node_count == self.config.nodes.len();
+        if listed_node_count == 0 {
             let message = "there are no nodes; [Nodes] must list at least one, for example \
                            \"Node1 = A\"";
             self.report.error(&Origin::Default, message.to_owned());
-        } else if listed_count > MAX_NODES {
+        } else if listed_node_count > MAX_NODES {
             let message =
-                format!("there are {listed_count} nodes; at most {MAX_NODES} are possible");
+                format!("there are {listed_node_count} nodes; at most {MAX_NODES} are possible");
             self.report.error(&Origin::Default, message);
-        } else if all_nodes_valid && voters == 0 {
+        } else if all_nodes_valid && voter_count == 0 {
             let message = "there are no voters; at least one node needs Role = voter";
             self.report.error(&Origin::Default, message.to_owned());
-        } else if all_nodes_valid && voters.is_multiple_of(2) {
+        } else if all_nodes_valid && voter_count.is_multiple_of(2) {
             let message = format!(
-                "{voters} voters tolerate no more failures than {} do; an odd number is better",
-                voters - 1
+                "{voter_count} voters tolerate no more failures than {} do; an odd number is \
+                 better",
+                voter_count - 1
             );
             self.report.warning(&Origin::Default, message);
-        } else if all_nodes_valid && voters > MAX_RECOMMENDED_VOTERS {
-            let message = format!("{voters} voters make each write slow; make some learners");
+        } else if all_nodes_valid && voter_count > MAX_RECOMMENDED_VOTERS {
+            let message = format!("{voter_count} voters make each write slow; make some learners");
             self.report.warning(&Origin::Default, message);
         }
     }
 
     fn check_addresses(&mut self) {
-        let mut seen: BTreeMap<String, &NodeConfig> = BTreeMap::new();
+        let mut nodes_by_address: BTreeMap<String, &NodeConfig> = BTreeMap::new();
         let is_local = |node: &&NodeConfig| node.host == "localhost" || is_loopback(&node.host);
         let local_count = self.config.nodes.iter().filter(is_local).count();
         for node in &self.config.nodes {
             let address = node.address().to_string();
             let section = format!("Node.{}", node.label);
-            if let Some(first) = seen.get(&address) {
+            if let Some(first) = nodes_by_address.get(&address) {
                 let origin = self.first_explicit_origin(&section, &["Port", "Host"]);
                 let message = format!(
                     "nodes {} and {} have the same address, {address}",
@@ -190,7 +197,7 @@ impl Validator<'_, '_> {
                 );
                 self.report.error(&origin, message);
             }
-            seen.entry(address).or_insert(node);
+            nodes_by_address.entry(address).or_insert(node);
             let origin = self.origin(&section, "Host");
             if ["0.0.0.0", "::"].contains(&node.host.as_str()) {
                 let message = format!(
@@ -210,10 +217,10 @@ impl Validator<'_, '_> {
     }
 
     fn check_directories(&mut self) {
-        let mut seen = BTreeMap::new();
+        let mut nodes_by_directory = BTreeMap::new();
         for node in &self.config.nodes {
             let directory = self.config.data_directory(node);
-            let first = seen.entry((&node.host, directory.clone())).or_insert(node);
+            let first = nodes_by_directory.entry((&node.host, directory.clone())).or_insert(node);
             if first.id != node.id {
                 let sections = [format!("Node.{}", node.label), format!("Node.{}", first.label)];
                 let explicit_origin = sections
@@ -234,11 +241,11 @@ impl Validator<'_, '_> {
     }
 
     fn check_certificate_names(&mut self, names: &CertificateNames) {
-        if !names.has_rules() || self.any_invalid("Tls", &["NodeNames"]) {
+        if !names.has_rules() || self.has_invalid_value("Tls", &["NodeNames"]) {
             return;
         }
         let origin = self.first_explicit_origin("Tls", &["NodeNames", "UserNames"]);
-        let unnamed =
+        let unnamed_node =
             self.config.nodes.iter().find(|node| names.names_for_node(node.id).is_empty());
         if names.format_node_rules().is_none() {
             let message = format!(
@@ -247,7 +254,7 @@ impl Validator<'_, '_> {
                 self.config.cluster.name
             );
             self.report.error(&origin, message);
-        } else if let Some(NodeConfig { id, .. }) = unnamed {
+        } else if let Some(NodeConfig { id, .. }) = unnamed_node {
             let message = format!("NodeNames has no name for node {id}: add one, as {id}=DNS:NAME");
             self.report.error(&origin, message);
         }
@@ -258,7 +265,7 @@ impl Validator<'_, '_> {
         }
     }
 
-    fn any_invalid(&self, section: &str, keys: &[&'static str]) -> bool {
+    fn has_invalid_value(&self, section: &str, keys: &[&'static str]) -> bool {
         keys.iter().any(|key| self.report.is_invalid(section, key))
     }
 

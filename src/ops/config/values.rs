@@ -58,28 +58,28 @@ pub(super) fn parse_count(text: &str) -> Option<u64> {
 /// unit for milliseconds.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    parse_scaled(text, DURATION_UNITS).map(Duration::from_millis)
+    parse_with_unit(text, DURATION_UNITS).map(Duration::from_millis)
 }
 
 pub(super) fn format_duration(value: Duration) -> String {
     let milliseconds = u64::try_from(value.as_millis()).unwrap_or(u64::MAX);
-    format_scaled(milliseconds, DURATION_UNITS)
+    format_with_unit(milliseconds, DURATION_UNITS)
 }
 
 /// Parses a size as in raft.ini: a whole number with `KiB`, `MiB`, `GiB`, `TiB`, `KB`, `MB`, `GB`,
 /// `TB` or `B`, or without a unit for bytes.
 #[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {
-    parse_scaled(text, SIZE_UNITS)
+    parse_with_unit(text, SIZE_UNITS)
 }
 
 pub(super) fn format_size(bytes: u64) -> String {
-    format_scaled(bytes, &SIZE_UNITS[..5])
+    format_with_unit(bytes, &SIZE_UNITS[..5])
 }
 
-fn parse_scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
+fn parse_with_unit(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = text.split_at(digit_count);
     let number = parse_count(number)?;
     let unit = unit.trim();
     if unit.is_empty() {
@@ -97,7 +97,7 @@ pub(super) fn parse_max_memory(text: &str) -> Result<u64, String> {
 }
 
 /// Formats `number` in the largest unit that divides it evenly.
-fn format_scaled(number: u64, units: &[(&str, u64)]) -> String {
+fn format_with_unit(number: u64, units: &[(&str, u64)]) -> String {
     let divides = |scale: u64| number >= scale && number.is_multiple_of(scale);
     let best_unit = units.iter().find(|(_, scale)| divides(*scale)).or(units.last());
     match best_unit {
@@ -139,7 +139,7 @@ pub(super) fn parse_port(text: &str) -> Result<u16, String> {
 }
 
 /// Parses a host with an optional port.
-pub(super) fn parse_listen(text: &str) -> Result<ListenAddress, String> {
+pub(super) fn parse_listen_address(text: &str) -> Result<ListenAddress, String> {
     let syntax_error = || "must be HOST or HOST:PORT, such as 0.0.0.0 or [::]:3111".to_owned();
     if let Ok(host) = parse_host(text) {
         return Ok(ListenAddress { host, port: None });
@@ -158,7 +158,7 @@ impl FromStr for Address {
 
     /// Parses `host:port`, with brackets around an IPv6 address.
     fn from_str(text: &str) -> Result<Address, String> {
-        match parse_listen(text) {
+        match parse_listen_address(text) {
             Ok(ListenAddress { host, port: Some(port) }) => Ok(Address { host, port }),
             Ok(ListenAddress { port: None, .. }) => {
                 Err("must be HOST:PORT; the port is missing".into())
@@ -285,8 +285,9 @@ mod tests {
 
     #[test]
     fn listen_address_port_is_optional() {
-        let listen =
-            |text: &str| parse_listen(text).ok().map(|address| (address.host, address.port));
+        let listen = |text: &str| {
+            parse_listen_address(text).ok().map(|address| (address.host, address.port))
+        };
         assert_eq!(listen("0.0.0.0"), Some(("0.0.0.0".to_owned(), None)));
         assert_eq!(listen("0.0.0.0:99"), Some(("0.0.0.0".to_owned(), Some(99))));
         assert_eq!(listen("::"), Some(("::".to_owned(), None)));

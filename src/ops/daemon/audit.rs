@@ -17,7 +17,7 @@ use log::{Level, Record};
 use raft_model::{AuditActor, AuditKind, AuditRecord, Time};
 
 /// Repeated rejections within this period are summarized when it ends.
-const PERIOD: Duration = Duration::from_secs(10);
+const THROTTLE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The maximum number of groups in a period: per host, per reporter, and in total.
 const MAX_GROUPS_PER_HOST: usize = 8;
@@ -56,7 +56,7 @@ impl AuditThrottle {
     /// Returns the record if it should be logged now. Otherwise counts it for
     /// [`AuditThrottle::take_summaries`].
     pub fn admit(&mut self, now: Time, mut record: AuditRecord) -> Option<AuditRecord> {
-        self.period_end.get_or_insert(now + PERIOD);
+        self.period_end.get_or_insert(now + THROTTLE_PERIOD);
         let mut key = group_key(&record);
         // Once a host exceeds its limit, strip the user and reason, so that its further rejections
         // form one group.
@@ -180,7 +180,7 @@ mod tests {
         let mut throttle = AuditThrottle::default();
         let mut events: Vec<_> =
             records.filter_map(|record| throttle.admit(Time::ZERO, record)).collect();
-        assert_eq!(throttle.deadline(), Some(Time::ZERO + PERIOD));
+        assert_eq!(throttle.deadline(), Some(Time::ZERO + THROTTLE_PERIOD));
         events.extend(throttle.take_summaries());
         assert_eq!(throttle.deadline(), None);
         events

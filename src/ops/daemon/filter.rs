@@ -8,7 +8,7 @@ use log::LevelFilter;
 use super::{RECORDER_TARGET, TERMINAL_TARGET};
 
 /// The modules that log events. Their names are the log targets.
-const MODULES: [&str; 4] = ["node", "raft", "storage", "wire"];
+const LOG_MODULES: [&str; 4] = ["node", "raft", "storage", "wire"];
 
 /// A default log level with per-module overrides.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,14 +37,14 @@ impl LogFilter {
     }
 
     /// The default level.
-    pub(super) fn level(&self) -> LevelFilter {
+    pub(super) fn default_level(&self) -> LevelFilter {
         self.default_level.unwrap_or(LevelFilter::Info)
     }
 
     /// Builds the `env_filter` filter that is applied to each event.
     pub(super) fn to_env_filter(&self) -> env_filter::Filter {
         let mut builder = env_filter::Builder::new();
-        builder.filter_level(self.level());
+        builder.filter_level(self.default_level());
         for (module, level) in &self.module_levels {
             builder.filter_module(&format!("raft_node::{module}"), *level);
         }
@@ -59,10 +59,12 @@ impl LogFilter {
 /// Formats the filter in the syntax that [`LogFilter::from_str`] parses.
 impl fmt::Display for LogFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = |level: LevelFilter| level.as_str().to_lowercase();
-        let default_level = self.default_level.map(name);
-        let modules =
-            self.module_levels.iter().map(|(module, level)| format!("{module}={}", name(*level)));
+        let level_name = |level: LevelFilter| level.as_str().to_lowercase();
+        let default_level = self.default_level.map(level_name);
+        let modules = self
+            .module_levels
+            .iter()
+            .map(|(module, level)| format!("{module}={}", level_name(*level)));
         f.write_str(&default_level.into_iter().chain(modules).collect::<Vec<_>>().join(","))
     }
 }
@@ -76,12 +78,15 @@ impl FromStr for LogFilter {
         for part in text.split(',').map(str::trim) {
             match part.split_once('=') {
                 None => filter.default_level = Some(parse_level(part)?),
-                Some((name, text)) => {
-                    let module = MODULES.into_iter().find(|module| *module == name.trim());
+                Some((name, level_text)) => {
+                    let module = LOG_MODULES.into_iter().find(|module| *module == name.trim());
                     let module = module.ok_or_else(|| {
-                        format!("there is no module \"{name}\"; there are {}", MODULES.join(", "))
+                        format!(
+                            "there is no module \"{name}\"; there are {}",
+                            LOG_MODULES.join(", ")
+                        )
                     })?;
-                    let level = parse_level(text.trim())?;
+                    let level = parse_level(level_text.trim())?;
                     filter.module_levels.retain(|(other, _)| *other != module);
                     filter.module_levels.push((module, level));
                 }

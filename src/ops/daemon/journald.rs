@@ -9,11 +9,11 @@ use log::Level;
 use rustix::fs::fstat;
 
 /// The variable that identifies the stream connected to the journal.
-const STREAM_VARIABLE: &str = "JOURNAL_STREAM";
+const JOURNAL_STREAM_VARIABLE: &str = "JOURNAL_STREAM";
 
 /// Whether `output` is connected to the journal.
 pub(super) fn is_connected(output: &impl AsFd) -> bool {
-    env::var(STREAM_VARIABLE).is_ok_and(|stream| has_stream_id(output, &stream))
+    env::var(JOURNAL_STREAM_VARIABLE).is_ok_and(|stream| has_stream_id(output, &stream))
 }
 
 /// If this process logs to the journal, makes a child that logs to `pipe` write priority prefixes
@@ -22,7 +22,7 @@ pub fn inherit_journal_stream(child: &mut Command, pipe: &impl AsFd) {
     if is_connected(&stderr())
         && let Some(stream) = stream_id(pipe)
     {
-        child.env(STREAM_VARIABLE, stream);
+        child.env(JOURNAL_STREAM_VARIABLE, stream);
     }
 }
 

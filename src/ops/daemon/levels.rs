@@ -66,7 +66,7 @@ pub(super) fn install(output: Logger, recorder: Option<Logger>, initial_filter: 
 /// # Errors
 ///
 /// If `new_filter` is invalid or no logger is installed. The levels are then unchanged.
-pub fn log_levels(new_filter: Option<&str>) -> Result<String, String> {
+pub fn get_or_set_log_levels(new_filter: Option<&str>) -> Result<String, String> {
     let Some(logger) = LOGGER.get() else { return Err("this process has no log".to_owned()) };
     let filter = match new_filter {
         None => {
@@ -74,7 +74,9 @@ pub fn log_levels(new_filter: Option<&str>) -> Result<String, String> {
             return Ok(current.filter.to_string());
         }
         Some("") => logger.initial_filter.clone(),
-        Some(text) => text.parse::<LogFilter>()?.or_default_level(logger.initial_filter.level()),
+        Some(text) => {
+            text.parse::<LogFilter>()?.or_default_level(logger.initial_filter.default_level())
+        }
     };
     let (text, compiled) = (filter.to_string(), CompiledFilter::from(filter));
     let mut current = logger.current_filter.write().unwrap_or_else(PoisonError::into_inner);
@@ -85,8 +87,8 @@ pub fn log_levels(new_filter: Option<&str>) -> Result<String, String> {
 
 impl Log for ReloadableLogger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        let present = self.current_filter.read().unwrap_or_else(PoisonError::into_inner);
-        present.rules.enabled(metadata)
+        let current = self.current_filter.read().unwrap_or_else(PoisonError::into_inner);
+        current.rules.enabled(metadata)
     }
 
     fn log(&self, record: &Record<'_>) {
@@ -113,16 +115,16 @@ mod tests {
 
     #[test]
     fn module_level_overrides_default_and_terminal_lines_always_pass() {
-        let allows = |text: &str, level: Level, target: &str| {
+        let is_enabled = |text: &str, level: Level, target: &str| {
             let filter = text.parse::<LogFilter>().unwrap().or_default_level(LevelFilter::Warn);
             let metadata = Metadata::builder().level(level).target(target).build();
             CompiledFilter::from(filter).rules.enabled(&metadata)
         };
-        assert!(allows("wire=debug", Level::Debug, "raft_node::wire"));
-        assert!(!allows("wire=debug", Level::Trace, "raft_node::wire"));
-        assert!(!allows("wire=debug", Level::Info, "raft_node::raft"));
-        assert!(allows("wire=debug", Level::Warn, "raft_node::raft"));
-        assert!(allows("off", Level::Info, super::super::TERMINAL_TARGET));
-        assert!(!allows("off", Level::Error, "raft_node::raft"));
+        assert!(is_enabled("wire=debug", Level::Debug, "raft_node::wire"));
+        assert!(!is_enabled("wire=debug", Level::Trace, "raft_node::wire"));
+        assert!(!is_enabled("wire=debug", Level::Info, "raft_node::raft"));
+        assert!(is_enabled("wire=debug", Level::Warn, "raft_node::raft"));
+        assert!(is_enabled("off", Level::Info, super::super::TERMINAL_TARGET));
+        assert!(!is_enabled("off", Level::Error, "raft_node::raft"));
     }
 }

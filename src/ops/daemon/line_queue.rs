@@ -34,17 +34,17 @@ struct Shared {
 #[derive(Default)]
 struct QueueState {
     pending: Vec<u8>,
-    dropped: u64,
+    dropped_lines: u64,
     /// Whether the thread is writing lines at the moment.
-    writing: bool,
+    is_writing: bool,
 }
 
 impl LineQueue {
-    /// Spawns a thread that writes the queued lines to `output`. `drop_notice` formats the line
+    /// Spawns a thread that writes the queued lines to `output`. `format_drop_warning` formats the line
     /// that reports how many lines were dropped.
     pub(super) fn start(
         output: impl Write + AsFd + Send + 'static,
-        drop_notice: impl Fn(u64) -> String + Send + 'static,
+        format_drop_warning: impl Fn(u64) -> String + Send + 'static,
     ) -> io::Result<LineQueue> {
         let shared = Arc::new(Shared {
             is_journal: journald::is_connected(&output),
@@ -55,7 +55,7 @@ impl LineQueue {
         let writer = Arc::clone(&shared);
         thread::Builder::new()
             .name("log lines".to_owned())
-            .spawn(move || writer.run_writer(output, drop_notice))?;
+            .spawn(move || writer.run_writer(output, format_drop_warning))?;
         Ok(LineQueue(shared))
     }
 
@@ -87,7 +87,7 @@ impl LineQueue {
     /// Waits until all lines are written or `timeout` has elapsed.
     fn wait_until_drained(&self, timeout: Duration) {
         let LineQueue(shared) = self;
-        let has_pending = |state: &mut QueueState| state.writing || !state.pending.is_empty();
+        let has_pending = |state: &mut QueueState| state.is_writing || !state.pending.is_empty();
         // The caller continues whether or not the wait timed out.
         drop(shared.drained.wait_timeout_while(shared.lock(), timeout, has_pending));
     }
@@ -98,7 +98,7 @@ impl Write for LineQueue {
         let LineQueue(shared) = self;
         let mut state = shared.lock();
         if state.pending.len() + line.len() > MAX_QUEUED_BYTES {
-            state.dropped += 1;
+            state.dropped_lines += 1;
         } else {
             state.pending.extend_from_slice(line);
         }
@@ -112,23 +112,28 @@ impl Write for LineQueue {
 }
 
 impl Shared {
-    fn run_writer(&self, mut output: impl Write + AsFd, drop_notice: impl Fn(u64) -> String) {
+    fn run_writer(
+        &self,
+        mut output: impl Write + AsFd,
+        format_drop_warning: impl Fn(u64) -> String,
+    ) {
         let mut lines = Vec::new();
         loop {
-            let is_idle = |state: &mut QueueState| state.pending.is_empty() && state.dropped == 0;
+            let is_idle =
+                |state: &mut QueueState| state.pending.is_empty() && state.dropped_lines == 0;
             let state = self.not_empty.wait_while(self.lock(), is_idle);
             let mut state = state.unwrap_or_else(PoisonError::into_inner);
             lines.clear();
             std::mem::swap(&mut lines, &mut state.pending);
-            let dropped = std::mem::take(&mut state.dropped);
-            state.writing = true;
+            let dropped_lines = std::mem::take(&mut state.dropped_lines);
+            state.is_writing = true;
             drop(state);
-            if dropped > 0 {
+            if dropped_lines > 0 {
                 lines.extend_from_slice(self.priority_prefix(Level::Warn).as_bytes());
-                lines.extend_from_slice(drop_notice(dropped).as_bytes());
+                lines.extend_from_slice(format_drop_warning(dropped_lines).as_bytes());
             }
-            write_all(&mut output, &lines);
-            self.lock().writing = false;
+            write_or_discard(&mut output, &lines);
+            self.lock().is_writing = false;
             self.drained.notify_all();
         }
     }
@@ -144,7 +149,7 @@ impl Shared {
 
 /// Writes all lines, blocking as long as necessary. If the reader is gone, the lines are discarded
 /// and the process keeps running.
-fn write_all(output: &mut (impl Write + AsFd), mut lines: &[u8]) {
+fn write_or_discard(output: &mut (impl Write + AsFd), mut lines: &[u8]) {
     while !lines.is_empty() {
         match output.write(lines) {
             Ok(count) if count > 0 => lines = &lines[count..],
@@ -168,8 +173,8 @@ mod tests {
 
     fn start_queue() -> (LineQueue, PipeReader) {
         let (reader, writer) = pipe().expect("a pipe");
-        let drop_notice = |count| format!("{count} dropped\n");
-        (LineQueue::start(writer, drop_notice).expect("a thread"), reader)
+        let format_drop_warning = |count| format!("{count} dropped\n");
+        (LineQueue::start(writer, format_drop_warning).expect("a thread"), reader)
     }
 
     #[test]
@@ -189,26 +194,26 @@ mod tests {
         for _ in 0..64 {
             queue.write_all(&line).expect("writing never fails");
         }
-        let (mut complete, mut dropped) = (0, 0);
+        let (mut complete_lines, mut dropped_lines) = (0, 0);
         for received in BufReader::new(reader).lines() {
             let received = received.expect("the pipe stays open");
             match received.strip_suffix(" dropped") {
-                Some(count) => dropped += count.parse::<u64>().expect("a number"),
-                None => complete += u64::from(received.len() + 1 == line.len()),
+                Some(count) => dropped_lines += count.parse::<u64>().expect("a number"),
+                None => complete_lines += u64::from(received.len() + 1 == line.len()),
             }
-            if complete + dropped == 64 {
+            if complete_lines + dropped_lines == 64 {
                 break;
             }
         }
-        assert!(dropped > 0, "64 lines of 64 KiB should overflow the queue");
+        assert!(dropped_lines > 0, "64 lines of 64 KiB should overflow the queue");
     }
 
     #[test]
     fn nonblocking_pipe_loses_no_lines() {
         let (reader, writer) = pipe().expect("a pipe");
         fcntl_setfl(&writer, OFlags::NONBLOCK).expect("a pipe can be made non-blocking");
-        let drop_notice = |count| format!("{count} dropped\n");
-        let mut queue = LineQueue::start(writer, drop_notice).expect("a thread");
+        let format_drop_warning = |count| format!("{count} dropped\n");
+        let mut queue = LineQueue::start(writer, format_drop_warning).expect("a thread");
         let line = [&[b'x'; (1 << 16) - 1][..], b"\n"].concat();
         for _ in 0..8 {
             queue.write_all(&line).expect("writing never fails");

@@ -44,7 +44,7 @@ pub(super) fn timestamp() -> impl Display {
 
 /// Writes a human-readable line: time, level, node, term, role, event, then `key=value` for each
 /// field. Unknown values are written as `-`.
-pub fn write_event(
+pub fn write_text_event(
     out: &mut impl Write,
     time: &impl Display,
     style: Style,
@@ -113,7 +113,7 @@ pub(super) fn write_json(
 }
 
 /// Returns the line that reports `count` dropped lines.
-pub(super) fn dropped_lines_notice(format: LogFormat, count: u64) -> String {
+pub(super) fn format_drop_warning(format: LogFormat, count: u64) -> String {
     match format {
         LogFormat::Text => format!("{count} lines are missing here: the log's reader is slow\n"),
         LogFormat::Json => format!("{{\"v\":1,\"event\":\"lines_missing\",\"count\":{count}}}\n"),
@@ -296,7 +296,7 @@ mod tests {
     fn assert_text(event: &str, fields: &[(&str, Value<'_>)], expected: &str) {
         with_record(event, fields, |record, source| {
             let mut line = Vec::new();
-            write_event(&mut line, &TIME, Style::new(), source, record)
+            write_text_event(&mut line, &TIME, Style::new(), source, record)
                 .expect("writing to a Vec can't fail");
             assert_eq!(
                 String::from_utf8(line).expect("valid UTF-8"),

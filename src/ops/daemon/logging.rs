@@ -77,7 +77,7 @@ impl LogHandle {
                 }
                 (LogFormat::Text, _) => {
                     let style = out.default_level_style(record.level());
-                    log_format::write_event(out, &time, style, &source, record)
+                    log_format::write_text_event(out, &time, style, &source, record)
                 }
             }
         });
@@ -85,9 +85,9 @@ impl LogHandle {
             filter.clone().or_default_level(default_level)
         });
         levels::install(builder.build(), recorder_logger, initial_filter);
-        let log = LogHandle { queue: queue.clone(), format, use_color, recorder };
-        log.install_panic_hook();
-        log
+        let handle = LogHandle { queue: queue.clone(), format, use_color, recorder };
+        handle.install_panic_hook();
+        handle
     }
 
     #[must_use]
@@ -154,13 +154,13 @@ impl LogHandle {
             let mut reason =
                 format!("thread '{}' {panic_info}", thread.name().unwrap_or("unnamed"));
             reason.extend(
-                super::panic_context::current_message().map(|advice| format!("\n{advice}")),
+                super::panic_context::current_explanation().map(|advice| format!("\n{advice}")),
             );
             queue.print_with_level(Level::Error, &format!("{reason}\n"));
             log::error!(target: RECORDER_TARGET, code = exit::BUG, reason; "stopped");
-            let trace = Backtrace::capture();
-            if trace.status() == BacktraceStatus::Captured {
-                queue.print_with_level(Level::Error, &format!("{trace}\n"));
+            let backtrace = Backtrace::capture();
+            if backtrace.status() == BacktraceStatus::Captured {
+                queue.print_with_level(Level::Error, &format!("{backtrace}\n"));
             }
             recorder.finish();
             queue.finish();

@@ -48,8 +48,8 @@ pub fn render_man_page(command: &Command) -> Vec<u8> {
 /// Keeps the line breaks of tables and examples at the end of the help. The renderer writes them as
 /// prose, whose lines `man` joins.
 fn preserve_tables(page: &str) -> String {
-    const HEADING: &str = "\n.SH EXTRA\n";
-    let Some((head, extra)) = page.split_once(HEADING) else { return page.to_owned() };
+    const EXTRA_HEADING: &str = "\n.SH EXTRA\n";
+    let Some((head, extra)) = page.split_once(EXTRA_HEADING) else { return page.to_owned() };
     let (extra, rest) = extra.split_at(extra.find("\n.SH ").unwrap_or(extra.len()));
     let paragraphs: Vec<String> = extra
         .split("\n\n")
@@ -61,7 +61,7 @@ fn preserve_tables(page: &str) -> String {
             }
         })
         .collect();
-    format!("{head}{HEADING}{}{rest}", paragraphs.join("\n\n"))
+    format!("{head}{EXTRA_HEADING}{}{rest}", paragraphs.join("\n\n"))
 }
 
 #[cfg(test)]

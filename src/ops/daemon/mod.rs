@@ -27,20 +27,20 @@ use std::time::Duration;
 
 pub use audit::log_audit_event;
 pub use audit::{AuditThrottle, log_rejection};
-pub use fd_limit::{cap_max_clients, raise_file_limit};
+pub use fd_limit::{cap_max_clients, raise_fd_limit};
 pub use filter::LogFilter;
 pub use journald::inherit_journal_stream;
-pub use levels::log_levels;
+pub use levels::get_or_set_log_levels;
 pub use line_queue::LineQueue;
-pub use log_format::{DETAIL_PREFIX, EventSource, LogFormat, QuotedValue, write_event};
+pub use log_format::{DETAIL_PREFIX, EventSource, LogFormat, QuotedValue, write_text_event};
 pub use logging::{LogHandle, LogOptions};
 pub use man_pages::{render_man_page, write_man_and_completions};
 pub use memory::{parse_proc_size, resident_bytes};
-pub use panic_context::{apply_panic_message, with_apply_context};
+pub use panic_context::{explain_apply_panic, with_apply_context};
 pub use recorder::EventRecorder;
 pub use secrets::disable_core_dumps;
 pub use supervised::supervisor_history_id;
-pub use supervised::{HISTORY_VARIABLE, SUPERVISOR_VARIABLE, is_supervised};
+pub use supervised::{HISTORY_ID_VARIABLE, SUPERVISOR_PID_VARIABLE, is_supervised};
 pub use systemd::ServiceManager;
 pub use terminal::{stderr_is_terminal, supports_color};
 
@@ -62,7 +62,7 @@ pub fn run(format: LogFormat, program: impl FnOnce(&LineQueue) -> u8) -> ExitCod
         return ExitCode::from(exit::CLEAN);
     }
     let queue = match LineQueue::start(io::stderr(), move |count| {
-        log_format::dropped_lines_notice(format, count)
+        log_format::format_drop_warning(format, count)
     }) {
         Ok(queue) => queue,
         Err(error) => {
@@ -72,7 +72,7 @@ pub fn run(format: LogFormat, program: impl FnOnce(&LineQueue) -> u8) -> ExitCod
             return ExitCode::from(exit::UNAVAILABLE);
         }
     };
-    let code = program(&queue);
+    let exit_code = program(&queue);
     queue.finish();
-    ExitCode::from(code)
+    ExitCode::from(exit_code)
 }

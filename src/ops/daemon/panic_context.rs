@@ -18,12 +18,12 @@ pub fn with_apply_context<T>(entry: LogId, apply: impl FnOnce() -> T) -> T {
 }
 
 /// Returns the explanation to append to a panic report, if this thread is applying an entry.
-pub(super) fn current_message() -> Option<String> {
-    CURRENT_ENTRY.get().map(apply_panic_message)
+pub(super) fn current_explanation() -> Option<String> {
+    CURRENT_ENTRY.get().map(explain_apply_panic)
 }
 
 /// Explains the consequences of a panic while applying `entry`, and how to recover.
-pub fn apply_panic_message(entry: LogId) -> String {
+pub fn explain_apply_panic(entry: LogId) -> String {
     format!(
         "the state machine panicked while it applied entry {entry}. The entry is committed, so \
          every node will apply it, even after a restart: fix the state machine, then start the \

@@ -17,9 +17,9 @@ mod tests {
 
     #[test]
     fn process_becomes_non_dumpable() {
-        let before = dumpable_behavior().unwrap();
+        let original_behavior = dumpable_behavior().unwrap();
         disable_core_dumps();
         assert_eq!(dumpable_behavior().unwrap(), DumpableBehavior::NotDumpable);
-        set_dumpable_behavior(before).unwrap();
+        set_dumpable_behavior(original_behavior).unwrap();
     }
 }

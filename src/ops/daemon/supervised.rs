@@ -1,6 +1,6 @@
 //! Support for a node or gate that runs as a child of the `raft` supervisor.
 //!
-//! The supervisor passes its process id in [`SUPERVISOR_VARIABLE`]. The child's standard input is a
+//! The supervisor passes its process id in [`SUPERVISOR_PID_VARIABLE`]. The child's standard input is a
 //! socket, on which it sends the supervisor the notifications that it would otherwise send to
 //! systemd.
 
@@ -13,19 +13,19 @@ use rustix::fs::{FileType, Stat, fstat};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
 /// The variable with the supervisor's process id.
-pub const SUPERVISOR_VARIABLE: &str = "RAFT_SUPERVISOR_PID";
+pub const SUPERVISOR_PID_VARIABLE: &str = "RAFT_SUPERVISOR_PID";
 
 /// The variable that pins a gate to its node's history id (the hash of the cluster's first entry).
-pub const HISTORY_VARIABLE: &str = "RAFT_SUPERVISOR_HISTORY";
+pub const HISTORY_ID_VARIABLE: &str = "RAFT_SUPERVISOR_HISTORY";
 
 /// Returns the history id that the supervisor passed, if any.
 #[must_use]
 pub fn supervisor_history_id() -> Option<u128> {
-    env::var(HISTORY_VARIABLE).ok()?.parse().ok()
+    env::var(HISTORY_ID_VARIABLE).ok()?.parse().ok()
 }
 
 fn supervisor_pid() -> Option<i32> {
-    env::var(SUPERVISOR_VARIABLE).ok()?.parse().ok()
+    env::var(SUPERVISOR_PID_VARIABLE).ok()?.parse().ok()
 }
 
 /// Whether this process is a direct child of the supervisor. The variable alone isn't enough: a
@@ -39,8 +39,8 @@ pub fn is_supervised() -> bool {
 /// whether the supervisor is still running.
 pub(super) fn exit_with_supervisor() -> bool {
     let result = set_parent_process_death_signal(Some(Signal::TERM));
-    let parent = getppid().map(|parent| parent.as_raw_pid());
-    result.is_ok() && parent == supervisor_pid()
+    let parent_pid = getppid().map(|parent_pid| parent_pid.as_raw_pid());
+    result.is_ok() && parent_pid == supervisor_pid()
 }
 
 /// The socket that is connected to the supervisor.

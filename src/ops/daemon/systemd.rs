@@ -24,33 +24,33 @@ pub struct ServiceManager {
     /// Without an address, the socket is connected to the supervisor.
     socket: Option<(UnixDatagram, Option<SocketAddr>)>,
     /// The variables that are still to be sent, each with its latest value.
-    pending: Vec<(&'static str, String)>,
+    pending_variables: Vec<(&'static str, String)>,
     /// The service is restarted if the watchdog isn't fed for this time.
     watchdog_timeout: Option<Duration>,
     watchdog_enabled: bool,
-    last_fed: Instant,
+    last_fed_at: Instant,
 }
 
 impl ServiceManager {
     /// Locates the service manager through its environment variables.
     #[must_use]
     pub fn from_env() -> ServiceManager {
-        let watchdog =
+        let watchdog_timeout =
             parse_watchdog_timeout(env::var("WATCHDOG_USEC").ok(), env::var("WATCHDOG_PID").ok());
         if supervised::is_supervised() {
             let socket = supervised::notify_socket().ok().map(|socket| (socket, None));
-            return ServiceManager::from_socket(socket, watchdog);
+            return ServiceManager::from_socket(socket, watchdog_timeout);
         }
-        ServiceManager::new(env::var_os("NOTIFY_SOCKET").as_deref(), watchdog)
+        ServiceManager::new(env::var_os("NOTIFY_SOCKET").as_deref(), watchdog_timeout)
     }
 
-    pub fn new(socket: Option<&OsStr>, watchdog: Option<Duration>) -> ServiceManager {
+    pub fn new(socket_name: Option<&OsStr>, watchdog_timeout: Option<Duration>) -> ServiceManager {
         // An invalid address isn't reported here: it shows up as a service that never becomes
         // ready.
-        let socket = socket.and_then(|name| open_socket(name).ok());
+        let socket = socket_name.and_then(|name| open_socket(name).ok());
         ServiceManager::from_socket(
             socket.map(|(socket, address)| (socket, Some(address))),
-            watchdog,
+            watchdog_timeout,
         )
     }
 
@@ -59,22 +59,29 @@ impl ServiceManager {
         watchdog_timeout: Option<Duration>,
     ) -> ServiceManager {
         let watchdog_timeout = watchdog_timeout.filter(|_| socket.is_some());
-        let (pending, last_fed) = (Vec::new(), Instant::now());
-        ServiceManager { socket, pending, watchdog_timeout, watchdog_enabled: true, last_fed }
+        let (pending_variables, last_fed_at) = (Vec::new(), Instant::now());
+        ServiceManager {
+            socket,
+            pending_variables,
+            watchdog_timeout,
+            watchdog_enabled: true,
+            last_fed_at,
+        }
     }
 
     /// Takes the watchdog timeout, so that a child can feed the watchdog instead.
-    pub const fn take_watchdog(&mut self) -> Option<Duration> {
+    pub const fn take_watchdog_timeout(&mut self) -> Option<Duration> {
         self.watchdog_timeout.take()
     }
 
     /// Forwards a child's notification, except for `READY` and `STOPPING`, which depend on all
     /// children.
     pub fn forward(&mut self, notification: &str) {
-        const FORWARDED: [&str; 5] =
+        const FORWARDED_VARIABLES: [&str; 5] =
             ["STATUS", "WATCHDOG", "WATCHDOG_USEC", "RELOADING", "MONOTONIC_USEC"];
         for (name, value) in notification.lines().filter_map(|line| line.split_once('=')) {
-            if let Some(name) = FORWARDED.into_iter().find(|forwarded| *forwarded == name) {
+            if let Some(name) = FORWARDED_VARIABLES.into_iter().find(|forwarded| *forwarded == name)
+            {
                 self.enqueue(name, value);
             }
         }
@@ -109,7 +116,7 @@ impl ServiceManager {
         if let Some(timeout) = self.watchdog_timeout
             && self.watchdog_enabled != enabled
         {
-            (self.watchdog_enabled, self.last_fed) = (enabled, Instant::now());
+            (self.watchdog_enabled, self.last_fed_at) = (enabled, Instant::now());
             let timeout = if enabled { timeout } else { Duration::ZERO };
             self.notify("WATCHDOG_USEC", &timeout.as_micros().to_string());
         }
@@ -120,7 +127,7 @@ impl ServiceManager {
     #[inline]
     pub fn feed_watchdog(&mut self) {
         if self.time_until_feed().is_some_and(|remaining| remaining.is_zero()) {
-            self.last_fed = Instant::now();
+            self.last_fed_at = Instant::now();
             self.enqueue("WATCHDOG", "1");
         }
         self.send_pending();
@@ -130,15 +137,15 @@ impl ServiceManager {
     #[must_use]
     #[inline]
     pub fn max_wait(&self) -> Option<Duration> {
-        let retry = (!self.pending.is_empty()).then_some(RETRY_DELAY);
-        self.time_until_feed().into_iter().chain(retry).min()
+        let retry_delay = (!self.pending_variables.is_empty()).then_some(RETRY_DELAY);
+        self.time_until_feed().into_iter().chain(retry_delay).min()
     }
 
     /// The watchdog is fed twice per timeout, which leaves slack for a slow loop iteration.
     #[inline]
     fn time_until_feed(&self) -> Option<Duration> {
         let timeout = self.watchdog_timeout.filter(|_| self.watchdog_enabled)?;
-        Some((timeout / 2).saturating_sub(self.last_fed.elapsed()))
+        Some((timeout / 2).saturating_sub(self.last_fed_at.elapsed()))
     }
 
     fn notify(&mut self, name: &'static str, value: &str) {
@@ -147,13 +154,13 @@ impl ServiceManager {
     }
 
     fn enqueue(&mut self, name: &'static str, value: &str) {
-        self.pending.retain(|(pending_name, _)| *pending_name != name);
-        self.pending.push((name, value.to_owned()));
+        self.pending_variables.retain(|(pending_name, _)| *pending_name != name);
+        self.pending_variables.push((name, value.to_owned()));
     }
 
     #[inline]
     fn send_pending(&mut self) {
-        if !self.pending.is_empty() {
+        if !self.pending_variables.is_empty() {
             self.send_datagram();
         }
     }
@@ -162,7 +169,7 @@ impl ServiceManager {
     /// since the caller must not block.
     fn send_datagram(&mut self) {
         let mut text = String::new();
-        for (name, value) in &self.pending {
+        for (name, value) in &self.pending_variables {
             writeln!(text, "{name}={value}").expect("writing to a String can't fail");
         }
         let is_sent = match &self.socket {
@@ -171,7 +178,7 @@ impl ServiceManager {
             None => true,
         };
         if is_sent {
-            self.pending.clear();
+            self.pending_variables.clear();
         }
     }
 }
@@ -202,13 +209,13 @@ mod tests {
     /// Returns a client, and a listener on an abstract socket that stands in for systemd.
     fn manager_and_listener(
         name: &str,
-        watchdog: Option<Duration>,
+        watchdog_timeout: Option<Duration>,
     ) -> (ServiceManager, UnixDatagram) {
         let name = format!("raft-test-{name}-{}", process::id());
         let address = SocketAddr::from_abstract_name(&name).unwrap();
         let listener = UnixDatagram::bind_addr(&address).unwrap();
         listener.set_nonblocking(true).unwrap();
-        (ServiceManager::new(Some(OsStr::new(&format!("@{name}"))), watchdog), listener)
+        (ServiceManager::new(Some(OsStr::new(&format!("@{name}"))), watchdog_timeout), listener)
     }
 
     fn recv_notification(listener: &UnixDatagram) -> Option<String> {
@@ -254,15 +261,15 @@ mod tests {
     #[test]
     fn latest_values_are_resent_after_full_socket() {
         let (mut manager, listener) = manager_and_listener("full", None);
-        let mut sent = 0;
+        let mut status_count = 0;
         while manager.max_wait().is_none() {
-            sent += 1;
-            manager.set_status(&sent.to_string());
+            status_count += 1;
+            manager.set_status(&status_count.to_string());
         }
         manager.notify_ready();
         manager.set_status("the latest");
         assert_eq!(manager.max_wait(), Some(RETRY_DELAY));
-        for number in 1..sent {
+        for number in 1..status_count {
             assert_eq!(recv_notification(&listener), Some(format!("STATUS={number}\n")));
         }
         manager.feed_watchdog();
@@ -293,16 +300,16 @@ mod tests {
 
     #[test]
     fn watchdog_of_another_process_is_ignored() {
-        let text = |text: &str| Some(text.to_owned());
-        let second = Some(Duration::from_secs(1));
-        assert_eq!(parse_watchdog_timeout(text("1000000"), None), second);
+        let env_value = |text: &str| Some(text.to_owned());
+        let one_second = Some(Duration::from_secs(1));
+        assert_eq!(parse_watchdog_timeout(env_value("1000000"), None), one_second);
         assert_eq!(
-            parse_watchdog_timeout(text("1000000"), Some(process::id().to_string())),
-            second
+            parse_watchdog_timeout(env_value("1000000"), Some(process::id().to_string())),
+            one_second
         );
-        assert_eq!(parse_watchdog_timeout(text("1000000"), text("1")), None);
-        assert_eq!(parse_watchdog_timeout(text("0"), None), None);
-        assert_eq!(parse_watchdog_timeout(text("soon"), None), None);
+        assert_eq!(parse_watchdog_timeout(env_value("1000000"), env_value("1")), None);
+        assert_eq!(parse_watchdog_timeout(env_value("0"), None), None);
+        assert_eq!(parse_watchdog_timeout(env_value("soon"), None), None);
         assert_eq!(parse_watchdog_timeout(None, None), None);
     }
 }

@@ -17,8 +17,8 @@ pub fn supports_color() -> bool {
     if is_set("NO_COLOR") {
         return false;
     }
-    let forced =
+    let is_forced =
         env::var_os("CLICOLOR_FORCE").is_some_and(|value| !value.is_empty() && value != "0");
-    forced
+    is_forced
         || (stderr_is_terminal() && env::var_os("TERM").is_none_or(|terminal| terminal != "dumb"))
 }

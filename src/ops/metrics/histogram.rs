@@ -7,7 +7,7 @@ use super::{Labels, Metric};
 
 /// The upper bounds of the buckets, in nanoseconds. A sync of a fast disk and a round trip in a LAN
 /// take some tens of microseconds, and a write that takes longer than ten seconds has timed out.
-const BUCKET_BOUNDS: [u64; 18] = [
+const BUCKET_BOUNDS_NANOS: [u64; 18] = [
     25_000,
     50_000,
     100_000,
@@ -32,7 +32,7 @@ const BUCKET_BOUNDS: [u64; 18] = [
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
     /// The non-cumulative count of each bucket. The last bucket counts durations above all bounds.
-    counts: [u64; BUCKET_BOUNDS.len() + 1],
+    counts: [u64; BUCKET_BOUNDS_NANOS.len() + 1],
     sum: Duration,
 }
 
@@ -40,7 +40,7 @@ impl Histogram {
     #[inline]
     pub fn record(&mut self, duration: Duration) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        let bucket = BUCKET_BOUNDS.partition_point(|bound| *bound < nanos);
+        let bucket = BUCKET_BOUNDS_NANOS.partition_point(|bound| *bound < nanos);
         self.counts[bucket] += 1;
         self.sum = self.sum.saturating_add(duration);
     }
@@ -67,18 +67,19 @@ impl Histogram {
     pub fn write_samples(&self, metric: Metric, labels: &Labels, output: &mut String) {
         let (name, labels) = (metric.name, labels.to_string());
         let comma = if labels.is_empty() { "" } else { "," };
-        let bounds = BUCKET_BOUNDS.iter().map(|bound| Duration::from_nanos(*bound).as_secs_f64());
-        let mut cumulative = 0;
+        let bounds =
+            BUCKET_BOUNDS_NANOS.iter().map(|bound| Duration::from_nanos(*bound).as_secs_f64());
+        let mut cumulative_count = 0;
         for (bound, count) in bounds.zip(self.counts) {
-            cumulative += count;
-            writeln!(output, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {cumulative}")
+            cumulative_count += count;
+            writeln!(output, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {cumulative_count}")
                 .expect(INFALLIBLE_WRITE);
         }
-        let (count, seconds) = (self.count(), self.sum.as_secs_f64());
+        let (count, sum_seconds) = (self.count(), self.sum.as_secs_f64());
         let braced_labels = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
         write!(
             output,
-            "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}\n{name}_sum{braced_labels} {seconds}\n\
+            "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}\n{name}_sum{braced_labels} {sum_seconds}\n\
              {name}_count{braced_labels} {count}\n"
         )
         .expect(INFALLIBLE_WRITE);
@@ -101,7 +102,7 @@ mod tests {
         let metric = Metric::new("x_seconds", "How long x takes.");
         histogram.write_samples(metric, &Labels::default().with("node", 1), &mut output);
         let lines: Vec<&str> = output.lines().collect();
-        assert_eq!(lines.len(), BUCKET_BOUNDS.len() + 3);
+        assert_eq!(lines.len(), BUCKET_BOUNDS_NANOS.len() + 3);
         for line in [
             "x_seconds_bucket{node=\"1\",le=\"0.000025\"} 2",
             "x_seconds_bucket{node=\"1\",le=\"0.00005\"} 3",

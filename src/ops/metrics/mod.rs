@@ -65,13 +65,13 @@ pub const ARCHIVE_AGE: Metric = Metric::new(
 );
 
 /// The version of a node, as a label.
-pub const VERSION: Metric =
+pub const VERSION_INFO: Metric =
     Metric::new("raft_version_info", "The version of raft that the node runs.");
 
-pub const PROBLEM: Metric =
+pub const HEALTH_PROBLEM: Metric =
     Metric::new("raft_problem", "What `raft-ctl health` reports, and for which node.");
 
-/// Returns one sample of [`PROBLEM`] for each pair of problem code and affected node.
+/// Returns one sample of [`HEALTH_PROBLEM`] for each pair of problem code and affected node.
 pub fn problem_samples(
     problems: impl Iterator<Item = (String, Option<NodeId>)>,
 ) -> impl Iterator<Item = Sample> {
@@ -79,7 +79,7 @@ pub fn problem_samples(
     let problems: BTreeSet<_> = problems.collect();
     problems.into_iter().map(|(code, node)| {
         let node = node.map_or_else(String::new, |node| node.to_string());
-        PROBLEM.sample(
+        HEALTH_PROBLEM.sample(
             Labels::default().with("code", code).with("node", node),
             MetricValue::Integer(1),
         )
@@ -102,15 +102,15 @@ pub struct StatusMetric {
     /// The name and help text.
     pub metric: Metric,
     /// Extracts the value. Returns `None` if there is none yet.
-    pub value: fn(&NodeObservation<'_>) -> Option<MetricValue>,
+    pub extract_value: fn(&NodeObservation<'_>) -> Option<MetricValue>,
 }
 
 const fn status_metric(
     name: &'static str,
     help: &'static str,
-    value: fn(&NodeObservation<'_>) -> Option<MetricValue>,
+    extract_value: fn(&NodeObservation<'_>) -> Option<MetricValue>,
 ) -> StatusMetric {
-    StatusMetric { metric: Metric::new(name, help), value }
+    StatusMetric { metric: Metric::new(name, help), extract_value }
 }
 
 /// The metrics exported for each responding node.
@@ -236,10 +236,10 @@ impl Labels {
 
 impl fmt::Display for Labels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (label, value)) in self.0.iter().enumerate() {
+        for (index, (name, value)) in self.0.iter().enumerate() {
             let comma = if index == 0 { "" } else { "," };
             let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            write!(f, "{comma}{label}=\"{value}\"")?;
+            write!(f, "{comma}{name}=\"{value}\"")?;
         }
         Ok(())
     }

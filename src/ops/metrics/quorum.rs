@@ -25,17 +25,17 @@ pub(super) fn tolerated_failures(status: &StatusReply) -> Option<u64> {
         return None;
     }
     // During a membership change there are two voter sets, and each needs a majority.
-    let outgoing = spare_voters(status, MemberRole::votes_in_outgoing);
-    let incoming = spare_voters(status, MemberRole::votes_in_incoming);
+    let outgoing = spare_voter_count(status, MemberRole::votes_in_outgoing);
+    let incoming = spare_voter_count(status, MemberRole::votes_in_incoming);
     Some(outgoing.min(incoming))
 }
 
 /// Returns the number of healthy voters in one set, minus the set's majority.
-fn spare_voters(leader: &StatusReply, is_in_set: fn(MemberRole) -> bool) -> u64 {
+fn spare_voter_count(leader: &StatusReply, is_in_set: fn(MemberRole) -> bool) -> u64 {
     let voters = leader.configuration.members().iter().filter(|member| is_in_set(member.standing));
     let majority = voters.clone().count() / 2 + 1;
-    let healthy = voters.filter(|member| is_healthy_voter(member, leader)).count();
-    healthy.saturating_sub(majority) as u64
+    let healthy_count = voters.filter(|member| is_healthy_voter(member, leader)).count();
+    healthy_count.saturating_sub(majority) as u64
 }
 
 fn is_healthy_voter(member: &MemberInfo, leader: &StatusReply) -> bool {
@@ -59,9 +59,9 @@ fn is_healthy_voter(member: &MemberInfo, leader: &StatusReply) -> bool {
 
 /// Whether a voter keeps up with the commit index. Heartbeats don't show this: a voter with a full
 /// or stuck disk still responds to them.
-fn is_caught_up(matched: Index, commit: Index, since_last_entry: Duration) -> bool {
+fn is_caught_up(match_index: Index, commit_index: Index, since_last_entry: Duration) -> bool {
     let tolerated_lag = if since_last_entry < CATCH_UP_TIME { MAX_LAG_ENTRIES } else { 0 };
-    matched + tolerated_lag >= commit
+    match_index + tolerated_lag >= commit_index
 }
 
 #[cfg(test)]

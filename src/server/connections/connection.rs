@@ -100,7 +100,7 @@ pub(crate) struct Connection<S> {
     /// The highest feature level that the remote side supports, from its hello or hello reply.
     pub(crate) max_feature_level: u32,
     /// The cluster id in a client's hello.
-    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) client_cluster_id: Option<ClusterId>,
     /// How a client has authenticated.
     pub(crate) identity: ClientIdentity,
     /// Whether this node was in no cluster when it sent its hello.
@@ -111,7 +111,7 @@ pub(crate) struct Connection<S> {
     /// process that claims to be the same member.
     pub(crate) probe_rival: Option<StartNumber>,
     /// The latest rival for which the peer has responded to a probe.
-    pub(crate) outlived_rival: Option<StartNumber>,
+    pub(crate) refuted_rival: Option<StartNumber>,
     /// How many more bytes may be read and discarded while the connection is closing.
     pub(crate) drain_budget: usize,
     pub(crate) traffic: TrafficStats,
@@ -121,7 +121,7 @@ pub(crate) struct Connection<S> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct TrafficStats {
     /// The number of client requests.
-    pub(crate) requests: u64,
+    pub(crate) request_count: u64,
     /// The bytes that this node has read and written, excluding TLS overhead.
     pub(crate) bytes_in: u64,
     pub(crate) bytes_out: u64,
@@ -142,7 +142,7 @@ impl TrafficStats {
     }
 
     const fn total_load(&self) -> u64 {
-        self.requests + (self.bytes_in + self.bytes_out) / 4096
+        self.request_count + (self.bytes_in + self.bytes_out) / 4096
     }
 }
 
@@ -196,12 +196,12 @@ impl<S: Read + Write> Connection<S> {
             is_paused: false,
             is_over_limit: false,
             max_feature_level: 0,
-            cluster: None,
+            client_cluster_id: None,
             identity: ClientIdentity::Anonymous,
             sent_hello_without_cluster: false,
             peer_state: None,
             probe_rival: None,
-            outlived_rival: None,
+            refuted_rival: None,
             drain_budget: 0,
             traffic: TrafficStats::default(),
         }
@@ -233,13 +233,13 @@ impl<S: Read + Write> Connection<S> {
     /// Writes queued data. Without TLS, this takes a single system call.
     pub(crate) fn write(&mut self) -> io::Result<WriteProgress> {
         let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
-        let count = self.send_queue.fill_slices(&mut slices);
-        let pending_bytes: usize = slices[..count].iter().map(|slice| slice.len()).sum();
+        let slice_count = self.send_queue.fill_slices(&mut slices);
+        let pending_bytes: usize = slices[..slice_count].iter().map(|slice| slice.len()).sum();
         if pending_bytes == 0 && !self.transport.wants_write() {
             return Ok(WriteProgress { bytes: 0, has_more: false });
         }
         loop {
-            match self.transport.write(&mut self.stream, &slices[..count]) {
+            match self.transport.write(&mut self.stream, &slices[..slice_count]) {
                 Ok((bytes, is_writable)) => {
                     self.send_queue.advance(bytes);
                     self.traffic.bytes_out += bytes as u64;

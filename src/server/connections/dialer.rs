@@ -58,9 +58,9 @@ pub(crate) struct Dialer {
 struct TargetState {
     addresses: BTreeMap<AddressSource, Address>,
     /// How many addresses have failed since the node was last reached.
-    failed_addresses: usize,
+    failed_address_count: usize,
     /// The untried IP addresses of the current host name, in dial order.
-    resolved: Vec<SocketAddr>,
+    resolved_addresses: Vec<SocketAddr>,
     phase: DialPhase,
     /// The upper bound of the delay after the next failure.
     backoff: Duration,
@@ -68,7 +68,7 @@ struct TargetState {
     last_good_address: Option<SocketAddr>,
     /// The earliest time for the next urgent dial.
     next_urgent_at: Time,
-    observed: Option<ObservedDial>,
+    observed_dial: Option<ObservedDial>,
 }
 
 /// A scheduled dial to the address at which another member sees the peer.
@@ -88,11 +88,14 @@ impl ObservedDial {
 
 impl TargetState {
     fn deadline(&self) -> Option<Time> {
-        let regular = match self.phase {
+        let regular_deadline = match self.phase {
             DialPhase::Scheduled(deadline) => Some(deadline),
             DialPhase::Resolving | DialPhase::Dialed(_) => None,
         };
-        regular.into_iter().chain(self.observed.map(|observed| observed.deadline)).min()
+        regular_deadline
+            .into_iter()
+            .chain(self.observed_dial.map(|observed| observed.deadline))
+            .min()
     }
 
     fn address(&self) -> Option<&Address> {
@@ -102,7 +105,7 @@ impl TargetState {
                 distinct.push(address);
             }
         }
-        let index = self.failed_addresses % distinct.len().max(1);
+        let index = self.failed_address_count % distinct.len().max(1);
         distinct.get(index).copied()
     }
 }
@@ -144,20 +147,20 @@ impl Dialer {
     ) {
         let state = self.targets.entry(target).or_insert_with(|| TargetState {
             addresses: BTreeMap::new(),
-            failed_addresses: 0,
-            resolved: Vec::new(),
+            failed_address_count: 0,
+            resolved_addresses: Vec::new(),
             phase: DialPhase::Scheduled(now),
             backoff: MIN_BACKOFF,
             last_good_address: None,
             next_urgent_at: Time::ZERO,
-            observed: None,
+            observed_dial: None,
         });
         if state.addresses.get(&source) == Some(address) {
             return;
         }
         state.addresses.insert(source, address.clone());
-        (state.failed_addresses, state.backoff) = (0, MIN_BACKOFF);
-        state.resolved.clear();
+        (state.failed_address_count, state.backoff) = (0, MIN_BACKOFF);
+        state.resolved_addresses.clear();
         if let DialPhase::Scheduled(deadline) = state.phase {
             state.phase = DialPhase::Scheduled(deadline.min(now));
         }
@@ -194,14 +197,14 @@ impl Dialer {
         now: Time,
     ) {
         if let Some(state) = self.targets.get_mut(&target) {
-            state.observed = ObservedDial::schedule(0, address, now);
+            state.observed_dial = ObservedDial::schedule(0, address, now);
         }
     }
 
     /// Cancels the dials to the observed address, because the peer is now connected.
     pub(crate) fn clear_observed_address(&mut self, target: DialTarget) {
         if let Some(state) = self.targets.get_mut(&target) {
-            state.observed = None;
+            state.observed_dial = None;
         }
     }
 
@@ -212,8 +215,9 @@ impl Dialer {
         now: Time,
     ) -> Option<SocketAddr> {
         let state = self.targets.get_mut(&target)?;
-        let observed = state.observed.filter(|observed| observed.deadline <= now)?;
-        state.observed = ObservedDial::schedule(observed.prior_attempts + 1, observed.address, now);
+        let observed = state.observed_dial.filter(|observed| observed.deadline <= now)?;
+        state.observed_dial =
+            ObservedDial::schedule(observed.prior_attempts + 1, observed.address, now);
         Some(observed.address)
     }
 
@@ -234,7 +238,7 @@ impl Dialer {
         if let Some(state) = self.targets.get_mut(&target)
             && state.phase == DialPhase::Resolving
         {
-            state.resolved = addresses;
+            state.resolved_addresses = addresses;
             state.phase = DialPhase::Scheduled(now);
         }
     }
@@ -243,7 +247,7 @@ impl Dialer {
     /// fails.
     pub(crate) fn pop_resolved_address(&mut self, target: DialTarget) -> Option<SocketAddr> {
         let state = self.targets.get_mut(&target)?;
-        (!state.resolved.is_empty()).then(|| state.resolved.remove(0))
+        (!state.resolved_addresses.is_empty()).then(|| state.resolved_addresses.remove(0))
     }
 
     /// Dials a peer again although it is connected. The new connection replaces the current one.
@@ -265,7 +269,7 @@ impl Dialer {
             state.phase = DialPhase::Scheduled(now);
             state.backoff = URGENT_BACKOFF;
             // Skip name resolution.
-            state.resolved = vec![address];
+            state.resolved_addresses = vec![address];
             state.next_urgent_at = now + URGENT_INTERVAL;
         }
     }
@@ -303,8 +307,8 @@ impl Dialer {
         let delay = state.backoff / 2 + state.backoff.mul_f64(jitter / 2.0);
         state.phase = DialPhase::Scheduled(now + delay);
         state.backoff = (state.backoff * 2).min(MAX_BACKOFF);
-        if state.resolved.is_empty() {
-            state.failed_addresses += 1;
+        if state.resolved_addresses.is_empty() {
+            state.failed_address_count += 1;
         }
     }
 
@@ -348,7 +352,7 @@ mod tests {
     fn backoff_doubles_with_jitter_up_to_the_maximum() {
         let (mut dialer, target) = dialer_with_target();
         let mut now = Time::ZERO;
-        let mut expected = MIN_BACKOFF;
+        let mut expected_backoff = MIN_BACKOFF;
         for attempt in 0..10 {
             assert_eq!(dialer.ready_target(now), Some(target));
             dialer.on_dialed(target, ConnectionId(attempt));
@@ -359,8 +363,11 @@ mod tests {
             );
             dialer.on_closed(ConnectionId(attempt), now);
             let delay = dialer.deadline().unwrap().since(now);
-            assert!(delay >= expected / 2 && delay <= expected, "{delay:?} of {expected:?}");
-            expected = (expected * 2).min(MAX_BACKOFF);
+            assert!(
+                delay >= expected_backoff / 2 && delay <= expected_backoff,
+                "{delay:?} of {expected_backoff:?}"
+            );
+            expected_backoff = (expected_backoff * 2).min(MAX_BACKOFF);
             now = dialer.deadline().unwrap();
         }
         dialer.on_dialed(target, ConnectionId(99));

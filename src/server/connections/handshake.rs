@@ -109,12 +109,12 @@ pub(crate) struct Handshaker {
     starts: BTreeMap<Member, KnownStart>,
     /// The acknowledged progress of each member, and of the other nodes in the leader's latest
     /// report.
-    matches: BTreeMap<Member, KnownProgress>,
+    peer_progress: BTreeMap<Member, KnownProgress>,
     /// Starts that were rejected as `outdated`, with the member's known progress at the first
     /// rejection, and the time of that rejection.
     outdated_starts: BTreeMap<Member, (StartNumber, KnownProgress, Time)>,
     now: Time,
-    accepted_hellos: u64,
+    accepted_hello_count: u64,
 }
 
 impl Handshaker {
@@ -122,10 +122,10 @@ impl Handshaker {
         Handshaker {
             local_node,
             starts: BTreeMap::new(),
-            matches: BTreeMap::new(),
+            peer_progress: BTreeMap::new(),
             outdated_starts: BTreeMap::new(),
             now: Time::ZERO,
-            accepted_hellos: 0,
+            accepted_hello_count: 0,
         }
     }
 
@@ -165,7 +165,7 @@ impl Handshaker {
                     .unwrap_or(PROTOCOL_VERSIONS.highest),
                 feature_level: match local.feature_level {
                     0 => {
-                        let supported = self.features();
+                        let supported = self.supported_feature_levels();
                         supported.highest_common(hello.party.features).unwrap_or(supported.highest)
                     }
                     level => level,
@@ -247,7 +247,7 @@ impl Handshaker {
     }
 
     /// The feature levels that this node supports. A new cluster starts at 0.
-    const fn features(&self) -> VersionRange {
+    const fn supported_feature_levels(&self) -> VersionRange {
         VersionRange { lowest: 0, highest: self.local_node.feature_level }
     }
 
@@ -255,7 +255,7 @@ impl Handshaker {
         let (cluster, epoch) = local.cluster.unzip();
         PeerInfo {
             protocol: PROTOCOL_VERSIONS,
-            features: self.features(),
+            features: self.supported_feature_levels(),
             cluster,
             epoch: epoch.unwrap_or_default(),
             member: Some(self.local_node.member),
@@ -283,8 +283,8 @@ impl Handshaker {
             );
             return Err(reject(HelloRejection::PROTOCOL, message));
         }
-        if let ConnectionKind::Unknown(role) = hello.purpose {
-            let message = format!("this version doesn't know the role {role}");
+        if let ConnectionKind::Unknown(kind) = hello.purpose {
+            let message = format!("this version doesn't know the role {kind}");
             return Err(reject(HelloRejection::ROLE, message));
         }
         let is_auth_supported = match hello.purpose {

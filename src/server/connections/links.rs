@@ -11,7 +11,7 @@ use super::connection::ConnectionId;
 /// both.
 #[derive(Debug, Default)]
 pub(crate) struct PeerLinks {
-    members: BTreeMap<Member, Vec<PeerLink>>,
+    by_member: BTreeMap<Member, Vec<PeerLink>>,
 }
 
 /// One connection to a member.
@@ -35,16 +35,16 @@ impl PeerLinks {
     /// before the member's last restart. Returns the replaced connections, which the caller must
     /// close. The memory limit from the latest hello applies to all connections to the member.
     pub(crate) fn add(&mut self, member: Member, link: PeerLink) -> Vec<ConnectionId> {
-        let links = self.members.entry(member).or_default();
+        let links = self.by_member.entry(member).or_default();
         let is_replaced =
             |other: &PeerLink| other.is_outbound == link.is_outbound || other.boot < link.boot;
-        let stale = links
+        let replaced = links
             .extract_if(.., |other| is_replaced(other))
-            .map(|stale| stale.connection)
+            .map(|replaced| replaced.connection)
             .collect();
         links.iter_mut().for_each(|other| other.max_memory = link.max_memory);
         links.push(link);
-        stale
+        replaced
     }
 
     /// Removes a closed connection. If this node was sending on it, returns `Some(fallback)`, where
@@ -54,31 +54,31 @@ impl PeerLinks {
         member: Member,
         connection: ConnectionId,
     ) -> Option<Option<PeerLink>> {
-        let links = self.members.get_mut(&member)?;
+        let links = self.by_member.get_mut(&member)?;
         let index = links.iter().position(|link| link.connection == connection)?;
         let was_send_connection = index + 1 == links.len();
         links.remove(index);
         let fallback = links.last().cloned();
         if fallback.is_none() {
-            self.members.remove(&member);
+            self.by_member.remove(&member);
         }
         was_send_connection.then_some(fallback)
     }
 
     /// Returns one connection per member, preferring the outbound one.
     pub(crate) fn one_per_member(&self) -> impl Iterator<Item = (Member, &PeerLink)> {
-        self.members.iter().filter_map(|(member, links)| {
+        self.by_member.iter().filter_map(|(member, links)| {
             Some((*member, links.iter().max_by_key(|link| link.is_outbound)?))
         })
     }
 
     pub(crate) fn connections_to(&self, member: Member) -> impl Iterator<Item = ConnectionId> {
-        self.members.get(&member).into_iter().flatten().map(|link| link.connection)
+        self.by_member.get(&member).into_iter().flatten().map(|link| link.connection)
     }
 
     /// The connection on which this node sends to a member.
     pub(crate) fn send_connection(&self, member: Member) -> Option<ConnectionId> {
-        self.members.get(&member)?.last().map(|link| link.connection)
+        self.by_member.get(&member)?.last().map(|link| link.connection)
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct SendQueue {
     /// The bulk frames, each in one or more parts.
     bulk: VecDeque<FramePart>,
     /// Whether the first frame of `bulk` is partly written.
-    in_bulk_frame: bool,
+    is_mid_bulk_frame: bool,
     urgent_bytes: usize,
     bulk_bytes: usize,
 }
@@ -72,11 +72,11 @@ impl SendQueue {
 
     /// Fills `slices` with what to write next, in order. Returns how many were filled.
     pub(crate) fn fill_slices<'a>(&'a self, slices: &mut [IoSlice<'a>; MAX_IO_SLICES]) -> usize {
-        let partial_parts = self.partial_frame_parts();
+        let partial_count = self.partial_frame_part_count();
         let parts = |range| self.bulk.range(range).map(|part: &FramePart| &part.bytes);
-        let buffers = parts(0..partial_parts)
+        let buffers = parts(0..partial_count)
             .chain(&self.urgent)
-            .chain(parts(partial_parts..self.bulk.len()));
+            .chain(parts(partial_count..self.bulk.len()));
         let mut count = 0;
         for (slice, bytes) in slices.iter_mut().zip(buffers) {
             *slice = IoSlice::new(bytes);
@@ -87,7 +87,7 @@ impl SendQueue {
 
     /// Consumes the first `written` bytes of the slices from [`SendQueue::fill_slices`].
     pub(crate) fn advance(&mut self, mut written: usize) {
-        if self.in_bulk_frame {
+        if self.is_mid_bulk_frame {
             written = self.advance_bulk(written, true);
         }
         while written > 0
@@ -106,8 +106,8 @@ impl SendQueue {
     }
 
     /// How many parts at the front of `bulk` belong to a frame that is partly written.
-    fn partial_frame_parts(&self) -> usize {
-        if !self.in_bulk_frame {
+    fn partial_frame_part_count(&self) -> usize {
+        if !self.is_mid_bulk_frame {
             return 0;
         }
         let end = self.bulk.iter().position(|part| part.ends_frame);
@@ -125,12 +125,12 @@ impl SendQueue {
             self.bulk_bytes -= consumed;
             written -= consumed;
             if !front.bytes.is_empty() {
-                self.in_bulk_frame = true;
+                self.is_mid_bulk_frame = true;
                 break;
             }
-            self.in_bulk_frame = !front.ends_frame;
+            self.is_mid_bulk_frame = !front.ends_frame;
             self.bulk.pop_front();
-            if stop_at_frame_end && !self.in_bulk_frame {
+            if stop_at_frame_end && !self.is_mid_bulk_frame {
                 break;
             }
         }

@@ -137,8 +137,8 @@ fn spawn_resolver(address: Address) -> io::Result<Receiver<io::Result<Vec<Socket
     let (sender, receiver) = channel();
     let resolve_loop = move || loop {
         let result = resolve(&address);
-        let is_done = result.is_ok();
-        if sender.send(result).is_err() || is_done {
+        let is_resolved = result.is_ok();
+        if sender.send(result).is_err() || is_resolved {
             return;
         }
         thread::sleep(RESOLVE_RETRY_DELAY);
@@ -205,9 +205,11 @@ mod tests {
 
     #[test]
     fn address_in_use_is_fatal_only_if_it_is_first() {
-        let in_use = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let in_use =
-            in_use.local_addr().map(|address| (in_use, address)).expect("the listener is bound");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let in_use = listener
+            .local_addr()
+            .map(|address| (listener, address))
+            .expect("the listener is bound");
         let free = "127.0.0.2:0".parse().expect("the address is valid");
         let bind_error = bind(&[in_use.1, free]).expect_err("the first address is in use");
         assert_eq!(

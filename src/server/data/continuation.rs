@@ -17,12 +17,12 @@ const NANOS_PER_INDEX: u64 = 1000;
 /// entries per second.
 const FALLBACK_INDEX_GAP: u64 = 1 << 40;
 
-/// Returns the new index for a state whose last applied entry is `last`.
-pub(super) fn continuation_index(last: Index, wall_time: LogTime) -> Index {
+/// Returns the new index for a state whose last applied entry is `last_applied`.
+pub(super) fn continuation_index(last_applied: Index, wall_time: LogTime) -> Index {
     let clock_index = wall_time.0 / NANOS_PER_INDEX;
     // A host without a real-time clock boots in 1970.
-    let is_plausible = clock_index > last.0.max(FALLBACK_INDEX_GAP);
-    if is_plausible { Index(clock_index) } else { last + FALLBACK_INDEX_GAP }
+    let is_plausible = clock_index > last_applied.0.max(FALLBACK_INDEX_GAP);
+    if is_plausible { Index(clock_index) } else { last_applied + FALLBACK_INDEX_GAP }
 }
 
 #[cfg(test)]
@@ -37,8 +37,8 @@ mod tests {
     fn later_restore_continues_at_higher_index_regardless_of_backup() {
         let first = continuation_index(Index(211), TODAY);
         assert_eq!(first, Index(1_800_000_000_000_000));
-        for backup in [Index(211), first + 500] {
-            let second = continuation_index(backup, TODAY + Duration::from_secs(10));
+        for backup_index in [Index(211), first + 500] {
+            let second = continuation_index(backup_index, TODAY + Duration::from_secs(10));
             assert_eq!(second, first + 10_000_000);
         }
     }

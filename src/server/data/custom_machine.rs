@@ -20,7 +20,7 @@ use crate::driver::{MachineInstance, MachineState};
 use crate::exit::ExitReason;
 
 /// The reason given for a rebuild that is the state machine's fault.
-pub const INCONSISTENT_MACHINE: &str = "its state doesn't match its bookmark: `commit` must store \
+pub const INCONSISTENT_MACHINE_REASON: &str = "its state doesn't match its bookmark: `commit` must store \
                                         both atomically, and nothing else may change them";
 
 /// Whether the state machine can resume from its bookmark.
@@ -41,12 +41,12 @@ pub(super) fn evaluate_bookmark<D: Disk>(
     directory: &Path,
 ) -> Result<ResumeDecision, ExitReason> {
     let bookmark = instance.bookmark().map_err(machine_error_to_exit)?.unwrap_or_default();
-    let Some(seal) = BookmarkManifest::from_bookmark(&bookmark) else {
+    let Some(manifest) = BookmarkManifest::from_bookmark(&bookmark) else {
         return Ok(ResumeDecision::Rebuild {
             reason: "its bookmark was revoked, or has another format",
         });
     };
-    if seal.incarnation != incarnation(outcome) {
+    if manifest.incarnation != incarnation(outcome) {
         // The state machine may hold the last copy of the other directory's data.
         return Err(ExitReason::Configuration(format!(
             "the state machine's files belong to another data directory than {}; they weren't \
@@ -57,7 +57,7 @@ pub(super) fn evaluate_bookmark<D: Disk>(
     let OpenOutcome::Recovered(recovered) = outcome else {
         return Ok(ResumeDecision::Rebuild { reason: "a restore was interrupted" });
     };
-    match instance.resume(bookmark, &seal) {
+    match instance.resume(bookmark, &manifest) {
         Ok(state) if can_resume_after(&recovered.initial_state, state.0.common().applied()) => {
             Ok(ResumeDecision::Resume(state))
         }
@@ -66,16 +66,16 @@ pub(super) fn evaluate_bookmark<D: Disk>(
         }
         Err(error) if error.is::<MachineError>() => Err(machine_error_to_exit(error)),
         Err(_) => {
-            log::warn!(target: log_target::NODE, detail = INCONSISTENT_MACHINE; "machine_inconsistent");
-            Ok(ResumeDecision::Rebuild { reason: INCONSISTENT_MACHINE })
+            log::warn!(target: log_target::NODE, detail = INCONSISTENT_MACHINE_REASON; "machine_inconsistent");
+            Ok(ResumeDecision::Rebuild { reason: INCONSISTENT_MACHINE_REASON })
         }
     }
 }
 
 /// Whether the log holds this entry, and no snapshot is newer.
 fn can_resume_after(log: &InitialState, entry: LogId) -> bool {
-    let run = log.runs.iter().rfind(|run| run.first <= entry.index);
-    let term = run.map_or(log.base.term, |run| run.term);
+    let term_run = log.runs.iter().rfind(|term_run| term_run.first <= entry.index);
+    let term = term_run.map_or(log.base.term, |term_run| term_run.term);
     (log.applied..=log.last).contains(&entry.index) && term == entry.term
 }
 

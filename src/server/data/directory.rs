@@ -13,7 +13,7 @@ use raft_model::{
     Provenance, SnapshotId,
 };
 use raft_ops::config::{Config, NodeConfig, StorageClass, SyncPolicy};
-use raft_state::machine::custom::{describe_machine, split_name};
+use raft_state::machine::custom::{describe_machine, split_machine_name};
 use raft_storage::{
     Disk, EmptyDirectory, ErrorClass, LoadedSnapshot, MemoryDisk, OpenOptions, OpenOutcome,
     PendingQuarantine, Quarantine, QuarantineReason, RealDisk, RecoveredStorage, RecoveryReport,
@@ -121,7 +121,7 @@ const IN_MEMORY_RESTORE_ERROR: &str = "--restore doesn't work with InMemoryStora
 pub(crate) fn open(
     config: &Config,
     node: &NodeConfig,
-    machine: MachineType,
+    machine_type: MachineType,
     random: (u128, u64),
     restore_path: Option<&Path>,
 ) -> Result<OpenedDirectory, ExitReason> {
@@ -129,9 +129,9 @@ pub(crate) fn open(
     let (result, path) = match config.cluster.storage_class {
         StorageClass::File => {
             let path = absolute_data_path(config, node);
-            let machine = (machine, SnapshotLoader::background_sink as SinkFactory);
+            let type_and_sink = (machine_type, SnapshotLoader::background_sink as SinkFactory);
             (
-                open_with_sink(RealDisk, config, node, random, &path, restore_path, machine),
+                open_with_sink(RealDisk, config, node, random, &path, restore_path, type_and_sink),
                 Some(path),
             )
         }
@@ -139,7 +139,7 @@ pub(crate) fn open(
             return Err(ExitReason::Configuration(IN_MEMORY_RESTORE_ERROR.to_owned()));
         }
         StorageClass::Memory => {
-            (open_on_disk(MemoryDisk::default(), config, node, machine, random, None), None)
+            (open_on_disk(MemoryDisk::default(), config, node, machine_type, random, None), None)
         }
     };
     let (data_dir, report) = result?;
@@ -337,7 +337,7 @@ fn check_machine_type(
     bootstrap: &BootstrapEntry,
     expected: &MachineType,
 ) -> Result<(), ExitReason> {
-    match split_name(&bootstrap.bootstrap().settings) {
+    match split_machine_name(&bootstrap.bootstrap().settings) {
         Ok((stored_name, _)) if stored_name != expected.name => {
             Err(ExitReason::Configuration(format!(
                 "{}: this directory has the log of {}, and this program runs {}; nothing was \
@@ -376,7 +376,7 @@ const ALREADY_RESTORED_NOTE: &str = "this cluster was already restored from the 
 
 fn blank_directory<D: Disk>(
     empty_dir: Box<EmptyDirectory<D>>,
-    machine: MachineType,
+    machine_type: MachineType,
     restore_info: Option<RestoreInfo>,
     restored_state: Option<MachineState>,
 ) -> BlankDirectory {
@@ -385,7 +385,7 @@ fn blank_directory<D: Disk>(
         member: Member { id: identity.node, incarnation: identity.incarnation },
         boot: empty_dir.boot(),
         restore_info,
-        machine_type: machine.clone(),
+        machine_type: machine_type.clone(),
         store_bootstrap: Box::new(move |bootstrap, epoch| {
             // A node that joins in a later epoch gets the state from the leader.
             let is_first_epoch = epoch == bootstrap.bootstrap().epoch;
@@ -393,14 +393,14 @@ fn blank_directory<D: Disk>(
                 Some(state) => empty_dir.restore(initial_snapshot(state, bootstrap), bootstrap),
                 None => empty_dir.bootstrap_in_epoch(bootstrap, epoch),
             };
-            recovered.map(|recovered| bootstrapped_directory(recovered, &machine, None))
+            recovered.map(|recovered| bootstrapped_directory(recovered, &machine_type, None))
         }),
     }
 }
 
 fn bootstrapped_directory<D: Disk>(
     recovered: RecoveredStorage<D>,
-    machine: &MachineType,
+    machine_type: &MachineType,
     resumed_state: Option<MachineState>,
 ) -> BootstrappedDirectory {
     let RecoveredStorage {
@@ -417,7 +417,7 @@ fn bootstrapped_directory<D: Disk>(
         &initial_state.snapshots,
         recovered.older_snapshot_time,
     );
-    let machine = resumed_state.unwrap_or_else(|| snapshot_state_or_empty(machine, snapshot));
+    let machine = resumed_state.unwrap_or_else(|| snapshot_state_or_empty(machine_type, snapshot));
     BootstrappedDirectory {
         bootstrap,
         member: Member { id: identity.node, incarnation: identity.incarnation },
@@ -481,7 +481,7 @@ fn describe_recovery(report: &RecoveryReport, in_memory: bool) -> Vec<String> {
     if report.segments_read > 0 {
         lines.push(format!(
             "{} in {}, {} bytes read; the last stop was {}",
-            pluralize(report.entries, "entry", "entries"),
+            pluralize(report.entry_count, "entry", "entries"),
             pluralize(report.segments_read as u64, "segment", "segments"),
             report.bytes_read,
             if report.clean_shutdown { "clean" } else { "a crash" }

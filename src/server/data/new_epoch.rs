@@ -50,13 +50,14 @@ pub(crate) fn skip_lost_indexes(
     } = directory;
     replay_log(&mut machine, initial_state.last, &mut workers)?;
     let last_applied = machine.0.common().applied();
-    let last = LogId::new(last_applied.term, continuation_index(last_applied.index, wall_time));
-    let MachineState(mut state) = machine.advance_to(last.index);
+    let snapshot_last =
+        LogId::new(last_applied.term, continuation_index(last_applied.index, wall_time));
+    let MachineState(mut state) = machine.advance_to(snapshot_last.index);
     let hash = state.try_state_hash().map_err(|error| ExitReason::Panic(error.to_string()))?;
     let header = SnapshotHeader {
         cluster,
         epoch,
-        last,
+        last: snapshot_last,
         time: state.common().log_time(),
         configuration: initial_state
             .configurations
@@ -67,7 +68,7 @@ pub(crate) fn skip_lost_indexes(
     write_snapshot(header, Box::new(state.snapshot_image(hash)), &mut workers)?;
     Ok(format!(
         "epoch {epoch} begins with the state at entry {last_applied}, and continues after index {}",
-        last.index
+        snapshot_last.index
     ))
 }
 
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_node_that_got_epoch_entry_from_recover_skips_indexes() {
+    fn only_node_prepared_by_recover_is_at_epoch_start() {
         assert!(is_at_epoch_start(&state_after_recovery()));
 
         let mut follower = state_after_recovery();

@@ -51,13 +51,13 @@ impl StartupRepair<'_> {
     /// why it couldn't be opened.
     pub(crate) fn run(self, open_error: &str) -> Result<String, ExitReason> {
         let mut logger = EventLogger::new();
-        let mut pending = None;
+        let mut pending_repair = None;
         let (mut last_response_at, mut logged_reason) = (Instant::now(), String::new());
         loop {
-            let mut current = match pending.take() {
-                Some(current) => current,
-                None => match self.inspect()? {
-                    Diagnosis::Damaged(current) => current,
+            let mut repair = match pending_repair.take() {
+                Some(repair) => repair,
+                None => match self.diagnose()? {
+                    Diagnosis::Damaged(repair) => repair,
                     // Only the snapshot was missing, and an earlier attempt has fetched it.
                     Diagnosis::Whole if !logged_reason.is_empty() => {
                         logger.info("log_repaired", SNAPSHOT_FETCHED_MESSAGE);
@@ -69,32 +69,35 @@ impl StartupRepair<'_> {
                 },
             };
             if logged_reason.is_empty() {
-                logger.set_repairing(current.term());
-                logger.error("log_damaged", &current.corruption().to_string());
+                logger.set_repairing(repair.term());
+                logger.error("log_damaged", &repair.corruption().to_string());
             }
-            let peers = self.peer_addresses(&current);
-            if peers.is_empty() && current.next_need() != RepairNeed::Nothing {
+            let peers = self.peer_addresses(&repair);
+            if peers.is_empty() && repair.next_need() != RepairNeed::Nothing {
                 return Err(repair_failed_exit(
                     open_error,
                     "no other node is known that may have the lost entries",
                 ));
             }
-            let PeerConnections { mut sources, mut reasons, has_response } =
-                connect_to_peers(&peers, &current, &self.auth);
-            match current.attempt(&mut sources, &mut reasons).map_err(storage_error_to_exit)? {
+            let PeerConnections { mut sources, mut failure_reasons, has_response } =
+                connect_to_peers(&peers, &repair, &self.auth);
+            match repair
+                .attempt(&mut sources, &mut failure_reasons)
+                .map_err(storage_error_to_exit)?
+            {
                 RepairOutcome::Done(summary) => {
                     let message = describe_repair(&summary);
                     logger.info("log_repaired", &message);
                     return Ok(message);
                 }
-                RepairOutcome::Waits(remaining) => pending = remaining,
+                RepairOutcome::Waits(remaining) => pending_repair = remaining,
             }
-            if let Some(current) = &pending
-                && current.quarantine_if_forked(&mut sources).map_err(storage_error_to_exit)?
+            if let Some(repair) = &pending_repair
+                && repair.quarantine_if_forked(&mut sources).map_err(storage_error_to_exit)?
             {
                 return Ok(FORKED_MESSAGE.to_owned());
             }
-            let reason = reasons.join("; ");
+            let reason = failure_reasons.join("; ");
             if has_response {
                 last_response_at = Instant::now();
             } else if last_response_at.elapsed() >= NO_RESPONSE_TIMEOUT {
@@ -111,7 +114,7 @@ impl StartupRepair<'_> {
         }
     }
 
-    fn inspect(&self) -> Result<Diagnosis<RealDisk>, ExitReason> {
+    fn diagnose(&self) -> Result<Diagnosis<RealDisk>, ExitReason> {
         let machine_type = self.machine_type.clone();
         // Loading would clear a custom state machine, which may be able to resume after the repair.
         let make_sink = move || match machine_type.instance() {
@@ -140,7 +143,7 @@ impl StartupRepair<'_> {
 struct PeerConnections {
     sources: Vec<RepairClient>,
     /// Why the remaining nodes can't help.
-    reasons: Vec<String>,
+    failure_reasons: Vec<String>,
     /// Whether any peer has responded, even with a rejection.
     has_response: bool,
 }
@@ -156,7 +159,7 @@ fn connect_to_peers(
         connections.has_response |= result.is_ok();
         match result.flatten() {
             Ok(source) => connections.sources.push(source),
-            Err(error) => connections.reasons.push(format!("{address}: {error}")),
+            Err(error) => connections.failure_reasons.push(format!("{address}: {error}")),
         }
     }
     connections
@@ -201,8 +204,8 @@ fn connect(
     Ok(Ok(RepairClient::new(address.to_owned(), new_client(REQUEST_TIMEOUT))))
 }
 
-fn describe_repair(summary: &RepairReport) -> String {
-    let RepairReport { segment, kept, fetched } = summary;
+fn describe_repair(report: &RepairReport) -> String {
+    let RepairReport { segment, kept, fetched } = report;
     let kept = match kept {
         Some(kept) => format!("; the damaged file is kept as log/{kept}"),
         None => String::new(),

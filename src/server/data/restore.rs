@@ -38,7 +38,7 @@ impl<D: Disk> BackupFile<D> {
     pub(crate) fn open(disk: &D, path: &Path) -> Result<BackupFile<D>, ExitReason> {
         let opened =
             SnapshotFile::open(disk, path).map_err(|error| read_error_to_exit(path, error))?;
-        let file = opened.map_err(|fault| snapshot_error_to_exit(path, fault))?;
+        let file = opened.map_err(|file_error| snapshot_error_to_exit(path, file_error))?;
         Ok(BackupFile { path: path.to_owned(), file })
     }
 
@@ -47,7 +47,7 @@ impl<D: Disk> BackupFile<D> {
     pub(crate) fn load(
         self,
         new_cluster_id: Option<ClusterId>,
-        machine: &MachineType,
+        machine_type: &MachineType,
     ) -> Result<(RestoreInfo, MachineState, String), ExitReason> {
         let BackupFile { path, file } = self;
         let (id, header) = (file.id(), file.header().clone());
@@ -60,21 +60,21 @@ impl<D: Disk> BackupFile<D> {
                 header.cluster
             )));
         }
-        let mut sink = SnapshotLoader::sink(machine);
+        let mut sink = SnapshotLoader::sink(machine_type);
         let read_result = file.read(&mut |payload| sink.take(payload));
         let read_result = read_result.map_err(|error| read_error_to_exit(&path, error))?;
         let load_result = read_result.and_then(|()| Ok(sink.finish()?));
-        load_result.map_err(|fault| snapshot_error_to_exit(&path, fault))?;
+        load_result.map_err(|file_error| snapshot_error_to_exit(&path, file_error))?;
         let machine = SnapshotLoader::extract_state(sink);
         check_last_applied(&machine, header.last, header.time).map_err(|detail| {
             snapshot_error_to_exit(&path, SnapshotFileError::Damaged { offset: 0, what: detail })
         })?;
-        let key_count = match machine.0.machine_type().name {
-            None => format!(", {} keys", machine.0.usage().keys),
+        let key_count_note = match machine.0.machine_type().name {
+            None => format!(", {} keys", machine.0.usage().key_count),
             Some(_) => String::new(),
         };
         let note = format!(
-            "restoring {}: the state of cluster {} at entry {}{key_count}",
+            "restoring {}: the state of cluster {} at entry {}{key_count_note}",
             path.display(),
             header.cluster,
             id.last,
@@ -120,11 +120,11 @@ pub(super) fn initial_snapshot(
                       fencing tokens of the lost cluster will be reused";
         log::warn!(target: log_target::NODE, detail; "indexes_reused");
     }
-    let last = machine.0.common().applied();
+    let last_applied = machine.0.common().applied();
     let time = machine.0.common().log_time();
     let source = Box::new(machine.0.snapshot_image(machine.0.state_hash()));
     let sink: Box<dyn SnapshotSink> = Box::new(SnapshotLoader::Loaded(machine));
-    RestoreState { last, time, source, sink }
+    RestoreState { last: last_applied, time, source, sink }
 }
 
 fn read_error_to_exit(path: &Path, error: StorageError) -> ExitReason {
@@ -147,18 +147,18 @@ fn read_error_to_exit(path: &Path, error: StorageError) -> ExitReason {
     }
 }
 
-fn snapshot_error_to_exit(path: &Path, fault: SnapshotFileError) -> ExitReason {
+fn snapshot_error_to_exit(path: &Path, file_error: SnapshotFileError) -> ExitReason {
     let path = path.display();
-    if let SnapshotFileError::Refused(newer @ PayloadError::UnsupportedFormat { .. }) = fault {
+    if let SnapshotFileError::Refused(newer @ PayloadError::UnsupportedFormat { .. }) = file_error {
         return ExitReason::UpgradeRequired(format!(
             "{path}: {newer}; nothing was restored: use the newer version that wrote the file"
         ));
     }
-    if let SnapshotFileError::Refused(PayloadError::Incompatible(reason)) = fault {
+    if let SnapshotFileError::Refused(PayloadError::Incompatible(reason)) = file_error {
         return ExitReason::Configuration(format!("{path}: {reason}; nothing was restored"));
     }
     ExitReason::Corrupt(format!(
-        "{path}: {fault}; nothing was restored: use another copy of the file, and check it with \
+        "{path}: {file_error}; nothing was restored: use another copy of the file, and check it with \
          `raft-ctl snapshot verify {path}`"
     ))
 }

@@ -44,23 +44,24 @@ impl Driver {
             if self.budget.apply_steps == 0 || self.replica.defer_if_heavy(entry, entries) {
                 break;
             }
-            let (applied, steps) = self.replica.apply(entry)?;
-            self.on_entry_applied(entry, applied, steps, None);
+            let (result, steps) = self.replica.apply(entry)?;
+            self.on_entry_applied(entry, result, steps, None);
             self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps);
         }
         // Nothing was applied if the first entry is heavy.
-        let Some(applied) = entries.slice(entries.first().index, self.replica.applied_index())
+        let Some(applied_batch) =
+            entries.slice(entries.first().index, self.replica.applied_index())
         else {
             return Ok(());
         };
-        self.budget.apply_bytes = self.budget.apply_bytes.saturating_sub(applied.bytes_len());
-        let copied_bytes = self.replica.finish_batch(&applied);
+        self.budget.apply_bytes = self.budget.apply_bytes.saturating_sub(applied_batch.bytes_len());
+        let copied_bytes = self.replica.finish_batch(&applied_batch);
         self.snapshots.record_copies(copied_bytes);
         // Recheck permissions first, so that no watch sees a write after its permission was
         // revoked.
         self.recheck_stream_permissions();
-        let (streams, mut host) = self.streams_and_host();
-        streams.on_applied(&mut host, &applied);
+        let (streams, mut context) = self.streams_and_context();
+        streams.on_applied(&mut context, &applied_batch);
         Ok(())
     }
 
@@ -69,11 +70,11 @@ impl Driver {
         &mut self,
         state: MachineState,
         batches: &[Batch],
-        results: Vec<AppliedEntry>,
+        applied_entries: Vec<AppliedEntry>,
     ) {
         self.replica.set_machine(state);
-        for (entry, result) in batches.iter().flat_map(Batch::iter).zip(results) {
-            self.on_entry_applied(entry, result.result, result.steps, Some(&result.response));
+        for (entry, applied) in batches.iter().flat_map(Batch::iter).zip(applied_entries) {
+            self.on_entry_applied(entry, applied.result, applied.steps, Some(&applied.response));
         }
         self.recheck_stream_permissions();
         self.replica.notify_applied(&mut self.consensus);
@@ -142,8 +143,8 @@ impl Driver {
     /// permitted.
     fn recheck_stream_permissions(&mut self) {
         if self.access.refresh_permissions(&mut self.clients, &self.replica) {
-            let (streams, mut host) = self.streams_and_host();
-            streams.recheck_permissions(&mut host);
+            let (streams, mut context) = self.streams_and_context();
+            streams.recheck_permissions(&mut context);
         }
     }
 }

@@ -29,9 +29,9 @@ impl Driver {
         match output {
             Output::Proposed { token, header, configuration } => {
                 match token.map(TokenKind::from_token) {
-                    Some(TokenKind::Proposal(seq)) => self.append_proposal(seq, header),
-                    Some(TokenKind::MembershipChange(seq)) => {
-                        let waiter = members.on_change_accepted(seq);
+                    Some(TokenKind::Proposal(id)) => self.append_proposal(id, header),
+                    Some(TokenKind::MembershipChange(id)) => {
+                        let waiter = members.on_change_accepted(id);
                         self.append_consensus_entry(waiter, header, configuration.as_deref());
                     }
                     None => self.append_consensus_entry(None, header, configuration.as_deref()),
@@ -46,7 +46,7 @@ impl Driver {
             Output::SendAppendEntries { to, term, prev_log_id, leader_commit, range } => {
                 log.replicate(
                     consensus,
-                    ReplicateRequest { to, term, prev: prev_log_id, commit: leader_commit, range },
+                    ReplicateRequest { to, term, prev_log_id, leader_commit, range },
                 );
             }
             Output::Send(message) => consensus.send(&message),
@@ -97,9 +97,7 @@ impl Driver {
             Output::Compact { max_index, preferred_index } => {
                 log.compact(max_index, preferred_index, snapshots.max_lag_bytes(consensus.now()));
             }
-            Output::RetainSnapshots(last_kept) => {
-                snapshots.retain_snapshots(log.files(), last_kept)
-            }
+            Output::RetainSnapshots(keep) => snapshots.retain_snapshots(log.files(), keep),
             Output::Event(event) => self.on_raft_event(event),
         }
     }
@@ -107,19 +105,17 @@ impl Driver {
     fn on_rejected(&mut self, token: RequestToken, reason: RaftError) {
         let Driver { consensus, clients, replica, members, .. } = self;
         match TokenKind::from_token(token) {
-            TokenKind::Proposal(seq) => self.on_proposal_rejected(seq, reason),
-            TokenKind::Read(group) => {
+            TokenKind::Proposal(id) => self.on_proposal_rejected(id, reason),
+            TokenKind::Read(group_id) => {
                 replica.reject_reads(
                     clients,
-                    group,
+                    group_id,
                     &RequestError::from_raft_error(reason, consensus),
                 );
             }
-            TokenKind::Transfer(seq) => {
-                members.on_transfer_rejected(consensus, clients, seq, reason)
-            }
-            TokenKind::MembershipChange(seq) => {
-                members.on_change_rejected(consensus, clients, seq, reason)
+            TokenKind::Transfer(id) => members.on_transfer_rejected(consensus, clients, id, reason),
+            TokenKind::MembershipChange(id) => {
+                members.on_change_rejected(consensus, clients, id, reason)
             }
         }
     }
@@ -153,6 +149,6 @@ impl Driver {
         }
         replica.redirect_waiting_reads(consensus, clients);
         members.respond_to_transfers(consensus, clients);
-        consensus.halt_after_handover();
+        consensus.halt_after_failover();
     }
 }

@@ -92,7 +92,7 @@ impl Driver {
         let Driver {
             consensus, clients, log, replica, access, members, snapshots, capacity, ..
         } = self;
-        consensus.advance_to(now);
+        consensus.advance_clock(now);
         match input {
             DriverInput::Tick => self.tick(),
             DriverInput::Clock => consensus.handle(Input::ClockUpdate),
@@ -134,21 +134,19 @@ impl Driver {
                 access.set_certificate_reload_error(detail)
             }
             DriverInput::Request { client, request } => self.handle_request(client, request),
-            DriverInput::AdminResponse { client, request_id: request, response } => {
-                match response {
-                    Ok(response) => self.send_admin_response(client, request, &response),
-                    Err(detail) => {
-                        clients.reject(client, request, &RequestError::AdminRequestFailed(detail))
-                    }
+            DriverInput::AdminResponse { client, request_id, response } => match response {
+                Ok(response) => self.send_admin_response(client, request_id, &response),
+                Err(detail) => {
+                    clients.reject(client, request_id, &RequestError::AdminRequestFailed(detail))
                 }
-            }
+            },
             DriverInput::RepliesSent { client, bytes } => {
-                let parked = clients.on_sent(client, bytes);
-                replica.resume_client(clients, client, parked);
+                let parked_reads = clients.on_sent(client, bytes);
+                replica.resume_client(clients, client, parked_reads);
             }
             DriverInput::ClientDisconnected(client) => self.on_client_disconnected(client),
             DriverInput::LogDone { report, elapsed } => self.on_log_done(report, elapsed),
-            DriverInput::LogFull { error: detail } => self.on_log_full(detail),
+            DriverInput::LogFull { error } => self.on_log_full(error),
             DriverInput::FileDone(report) => self.on_file_done(report),
             DriverInput::JobDone(report) => self.on_job_done(report),
             DriverInput::SnapshotJobDone(report) => self.on_snapshot_job_done(report),
@@ -172,8 +170,8 @@ impl Driver {
     fn on_client_disconnected(&mut self, client: ClientId) {
         self.clients.remove(client);
         self.execution.drop_streaming_responses(self.consensus.outbox(), client);
-        let (streams, mut host) = self.streams_and_host();
-        streams.on_client_disconnected(&mut host, client);
+        let (streams, mut context) = self.streams_and_context();
+        streams.on_client_disconnected(&mut context, client);
     }
 
     fn start_shutdown(&mut self, deadline: Time) {

@@ -19,7 +19,7 @@ const MAX_APPLY_STEPS: usize = 512;
 const MAX_APPLY_BYTES: usize = 4 << 20;
 
 /// The maximum number of reads served per iteration.
-const MAX_READS: usize = 4096;
+const MAX_READS_PER_ITERATION: usize = 4096;
 
 /// A read counts as `1 + query_len / QUERY_BYTES_PER_READ` reads, to account for multi-key queries.
 const QUERY_BYTES_PER_READ: usize = 64;
@@ -36,7 +36,7 @@ const MAX_STREAMED_BYTES: usize = 2 << 20;
 pub(super) struct IterationBudget {
     pub(super) apply_steps: usize,
     pub(super) apply_bytes: usize,
-    reads: usize,
+    read_count: usize,
     response_bytes: usize,
     streamed_bytes: usize,
 }
@@ -45,7 +45,7 @@ impl IterationBudget {
     const FULL: IterationBudget = IterationBudget {
         apply_steps: MAX_APPLY_STEPS,
         apply_bytes: MAX_APPLY_BYTES,
-        reads: MAX_READS,
+        read_count: MAX_READS_PER_ITERATION,
         response_bytes: MAX_RESPONSE_BYTES,
         streamed_bytes: MAX_STREAMED_BYTES,
     };
@@ -70,7 +70,7 @@ impl Driver {
         // Propose. Client writes were proposed on arrival, and these requests are batched with
         // them.
         self.replica.request_read_index(&mut self.consensus)
-            || self.record_clock_offset()
+            || self.propose_clock_offset()
             // Replicate and persist. Frames go first, because they have to cross the network.
             || self.consensus.flush_peers()
             || self.write_log()
@@ -118,7 +118,7 @@ impl Driver {
 
 /// Stages that involve several components.
 impl Driver {
-    fn record_clock_offset(&mut self) -> bool {
+    fn propose_clock_offset(&mut self) -> bool {
         self.can_propose()
             && self.log.propose_clock_offset(&mut self.consensus, self.replica.machine())
     }
@@ -136,13 +136,13 @@ impl Driver {
 
     fn serve_reads(&mut self) -> bool {
         let mut made_progress = false;
-        while self.budget.reads > 0
+        while self.budget.read_count > 0
             && self.budget.response_bytes > 0
             && let Some(read) = self.replica.pop_ready_read()
         {
             let weight = 1 + read.query.len() / QUERY_BYTES_PER_READ;
             let bytes = self.serve_read(read);
-            self.budget.reads = self.budget.reads.saturating_sub(weight);
+            self.budget.read_count = self.budget.read_count.saturating_sub(weight);
             self.budget.response_bytes = self.budget.response_bytes.saturating_sub(bytes);
             made_progress = true;
         }
@@ -167,8 +167,8 @@ impl Driver {
     }
 
     fn advance_streams(&mut self) -> bool {
-        let (streams, mut host) = self.streams_and_host();
-        streams.produce_replies(&mut host)
+        let (streams, mut context) = self.streams_and_context();
+        streams.produce_replies(&mut context)
     }
 }
 
@@ -213,8 +213,8 @@ impl Driver {
         let reply_bytes = held_reply_bytes(&self.clients, &self.replica, &self.execution);
         let spare_memory =
             self.capacity.memory_for_scans(&self.consensus, &self.replica, reply_bytes);
-        let (streams, mut host) = self.streams_and_host();
-        streams.tick(&mut host, is_isolated, spare_memory);
+        let (streams, mut context) = self.streams_and_context();
+        streams.tick(&mut context, is_isolated, spare_memory);
     }
 
     /// Checks the worker threads, disk space and memory.
@@ -231,8 +231,8 @@ impl Driver {
 
     fn continue_shutdown(&mut self) {
         if self.consensus.is_stopping() {
-            let PendingWork { proposals, queries, .. } = self.pending_work();
-            let is_drained = proposals == 0 && queries == 0 && self.execution.is_idle();
+            let PendingWork { proposal_count, read_count, .. } = self.pending_work();
+            let is_drained = proposal_count == 0 && read_count == 0 && self.execution.is_idle();
             self.consensus.advance_shutdown(is_drained, self.log.writes().is_stopped());
         }
     }

@@ -91,7 +91,7 @@ pub struct Driver {
 /// The parameters of `Driver::new`.
 #[derive(Debug)]
 pub struct DriverSetup {
-    pub node_info: NodeMetadata,
+    pub metadata: NodeMetadata,
     /// The limits on client requests.
     pub limits: NodeLimits,
     /// The cluster's first entry.
@@ -103,7 +103,7 @@ pub struct DriverSetup {
     /// The maximum size of one log block.
     pub max_batch_bytes: u64,
     /// When snapshots are taken.
-    pub snapshot_rules: SnapshotPolicy,
+    pub snapshot_policy: SnapshotPolicy,
     /// The intact snapshots, newest first.
     pub snapshots: Vec<RetainedSnapshot>,
 }
@@ -112,7 +112,7 @@ impl Driver {
     #[must_use]
     pub fn new(setup: DriverSetup, now: Time) -> Driver {
         let mut consensus =
-            RaftHandle::new(setup.raft, setup.node_info, setup.limits, setup.bootstrap, now);
+            RaftHandle::new(setup.raft, setup.metadata, setup.limits, setup.bootstrap, now);
         let mut replica = Replica::new(&consensus, setup.machine);
         replica.check_backlog(&mut consensus);
         let mut log = Log::new(consensus.metadata(), setup.max_batch_bytes);
@@ -126,7 +126,7 @@ impl Driver {
             snapshots: SnapshotManager::new(
                 &consensus,
                 &replica,
-                setup.snapshot_rules,
+                setup.snapshot_policy,
                 setup.snapshots,
             ),
             execution: JobScheduler::default(),
@@ -139,19 +139,19 @@ impl Driver {
     }
 
     /// Borrows the state machine's scans and watches, together with the context in which they run.
-    fn streams_and_host(&mut self) -> (&mut dyn StreamService, StreamContext<'_>) {
+    fn streams_and_context(&mut self) -> (&mut dyn StreamService, StreamContext<'_>) {
         let copied_bytes = self.replica.copied_bytes();
-        let host = StreamContext::new(
+        let context = StreamContext::new(
             &mut self.consensus,
             &mut self.clients,
             copied_bytes,
             self.access.is_bypassed(),
         );
-        (self.replica.streams(), host)
+        (self.replica.streams(), context)
     }
 
     fn close_streams(&mut self, error: &RequestError) {
-        let (streams, mut host) = self.streams_and_host();
-        streams.close_all(&mut host, error);
+        let (streams, mut context) = self.streams_and_context();
+        streams.close_all(&mut context, error);
     }
 }

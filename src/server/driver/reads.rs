@@ -28,9 +28,9 @@ impl Driver {
         }
         audit_read(consensus.outbox(), clients, replica, &read);
         if read.is_scan {
-            let since_leader_contact = consensus.staleness();
-            let (streams, mut host) = self.streams_and_host();
-            return streams.start_scan(&mut host, &read, since_leader_contact);
+            let staleness = consensus.staleness();
+            let (streams, mut context) = self.streams_and_context();
+            return streams.start_scan(&mut context, &read, staleness);
         }
         if replica.has_custom_machine() && !CommonState::handles_query(&read.query) {
             execution.queue_read(consensus, clients, read);
@@ -46,7 +46,7 @@ impl Driver {
         read: &ClientRead,
         job_response: Option<Result<BytesMut, Error>>,
     ) -> usize {
-        let max_bytes = self.allowance_for(read).bytes;
+        let max_bytes = self.memory_budget_for(read).bytes;
         self.replica.reply_to_query(
             &self.consensus,
             &mut self.clients,
@@ -57,16 +57,23 @@ impl Driver {
     }
 
     fn execute_read(&mut self, read: ClientRead) -> usize {
-        let allowance = self.allowance_for(&read);
+        let memory_budget = self.memory_budget_for(&read);
         let Driver { consensus, clients, replica, access, snapshots, execution, capacity, .. } =
             self;
-        let gauge = capacity.memory_gauge(consensus, replica, snapshots);
-        let request =
-            to_executor_read(consensus, clients, replica, access, &read, allowance, gauge);
+        let memory_gauge = capacity.memory_gauge(consensus, replica, snapshots);
+        let request = to_executor_read(
+            consensus,
+            clients,
+            replica,
+            access,
+            &read,
+            memory_budget,
+            memory_gauge,
+        );
         execution.execute_read(consensus, clients, replica, read, &request)
     }
 
-    fn allowance_for(&self, read: &ClientRead) -> MemoryBudget {
+    fn memory_budget_for(&self, read: &ClientRead) -> MemoryBudget {
         let Driver { consensus, clients, replica, execution, capacity, .. } = self;
         let budget = capacity.reply_budget(consensus, clients, replica, execution);
         budget.allowance_on_event_loop(clients, read.client)
@@ -87,8 +94,8 @@ impl Driver {
                 DownloadKind::Changes,
             );
         }
-        let (streams, mut host) = self.streams_and_host();
-        streams.start_watch(&mut host, watch, is_isolated);
+        let (streams, mut context) = self.streams_and_context();
+        streams.start_watch(&mut context, watch, is_isolated);
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use super::access::audit_download_chunk;
 use super::clients::{ClientRead, RequestError};
 use super::consensus::{ClientId, DownloadKind, DriverOutput, Waiter};
 use super::service::ClientWatch;
-use super::writes::check_term;
+use super::writes::check_term_fence;
 
 /// The longest timeout that a request can set.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -69,7 +69,7 @@ impl Driver {
         let Waiter { client, request_id, .. } = waiter;
         match body {
             RequestBody::Write(command) => {
-                let command = check_term(consensus, command)?;
+                let command = check_term_fence(consensus, command)?;
                 self.handle_write(waiter, command)?;
             }
             RequestBody::Read { query, .. } if AdminRequest::matches_tag(&query) => {
@@ -157,7 +157,7 @@ impl Driver {
         let admin_request = AdminRequest::decode(&query);
         let body = RequestBody::Read { consistency: Consistency::Stale, query };
         access.authorize_request(consensus, clients, replica, client, &body)?;
-        if consensus.outbox().pending_admin_requests() >= MAX_ADMIN_REQUESTS_PER_ITERATION {
+        if consensus.outbox().admin_request_count() >= MAX_ADMIN_REQUESTS_PER_ITERATION {
             return Err(RequestError::TooManyAdminRequests);
         }
         let malformed = |error| RequestError::Malformed { subject: "question", error };
@@ -176,8 +176,8 @@ impl Driver {
                 log.handle_archive_request(consensus, Some(status))
             }
             AdminRequest::AnnounceGate(announcement) => {
-                let (streams, mut host) = self.streams_and_host();
-                streams.handle_gate_announcement(&mut host, client, announcement).encode()
+                let (streams, mut context) = self.streams_and_context();
+                streams.handle_gate_announcement(&mut context, client, announcement).encode()
             }
             admin_request => {
                 consensus.push_output(DriverOutput::AdminRequest {
@@ -200,9 +200,9 @@ impl Driver {
     ) {
         let applied = self.replica.state().applied().index;
         let log_time = self.consensus.raft().log_time();
-        let since_leader_contact = self.consensus.staleness();
+        let staleness = self.consensus.staleness();
         self.clients.reply(client, |out| {
-            let frame = start_read_reply(request_id, applied, log_time, since_leader_contact, out);
+            let frame = start_read_reply(request_id, applied, log_time, staleness, out);
             out.extend_from_slice(response);
             frame.finish(out);
         });

@@ -45,8 +45,8 @@ impl Driver {
         self.log.set_wall_clock(now, wall_time);
     }
 
-    pub(crate) fn record_arrival(&mut self, now: Time) {
-        self.consensus.record_arrival(now);
+    pub(crate) fn record_arrival_time(&mut self, now: Time) {
+        self.consensus.record_arrival_time(now);
     }
 
     pub fn record_memory_usage(&mut self, usage: u64) {
@@ -67,7 +67,7 @@ impl Driver {
     }
 
     #[must_use]
-    pub const fn bootstrap(&self) -> &BootstrapEntry {
+    pub const fn bootstrap_entry(&self) -> &BootstrapEntry {
         self.consensus.bootstrap_entry()
     }
 
@@ -145,7 +145,7 @@ impl Driver {
         self.members.required_level(&self.replica)
     }
 
-    pub fn set_initial_members_level(&mut self, level: u32) {
+    pub fn record_initial_feature_level(&mut self, level: u32) {
         self.members.record_initial_level(level);
     }
 
@@ -155,35 +155,35 @@ impl Driver {
         Some((leader, self.consensus.peers().address(leader)?.to_owned()))
     }
 
-    pub(crate) fn add_applicant(
+    pub(crate) fn start_auto_join(
         &mut self,
         now: Time,
-        applicant: &JoiningNode<'_>,
+        joiner: &JoiningNode<'_>,
     ) -> Result<(), JoinError> {
-        self.consensus.advance_to(now);
-        self.members.start_auto_join(&mut self.consensus, applicant)
+        self.consensus.advance_clock(now);
+        self.members.start_auto_join(&mut self.consensus, joiner)
     }
 
-    pub(crate) fn can_spare_member(&mut self, now: Time, node: NodeId) -> bool {
-        self.consensus.advance_to(now);
+    pub(crate) fn is_member_expendable(&mut self, now: Time, node: NodeId) -> bool {
+        self.consensus.advance_clock(now);
         self.members.is_member_expendable(&mut self.consensus, node)
     }
 
-    pub(crate) fn record_claimant(
+    pub(crate) fn record_id_conflict(
         &mut self,
         now: Time,
         node: NodeId,
-        claim: IdConflictKind,
+        kind: IdConflictKind,
         location: &str,
     ) -> Option<HealthReason> {
-        self.members.record_duplicate_id(now, node, claim, location)
+        self.members.record_id_conflict(now, node, kind, location)
     }
 
     pub(crate) fn set_rollback_reasons(&mut self, reasons: Vec<HealthReason>) {
         self.members.set_rollback_reasons(reasons);
     }
 
-    pub(crate) fn record_quarantines(&mut self, quarantines: Vec<Quarantine>) {
+    pub(crate) fn set_quarantines(&mut self, quarantines: Vec<Quarantine>) {
         self.members.set_quarantines(quarantines);
     }
 
@@ -191,7 +191,7 @@ impl Driver {
         self.members.quarantines()
     }
 
-    pub(crate) fn record_loss(&mut self, node: NodeId, address: &str, loss: DataLoss) {
+    pub(crate) fn record_data_loss(&mut self, node: NodeId, address: &str, loss: DataLoss) {
         self.members.record_data_loss(&self.consensus, node, address, loss);
     }
 
@@ -200,12 +200,12 @@ impl Driver {
         self.consensus.raft_mut()
     }
 
-    /// Queues `memo` for the log thread, which persists it for the next start.
-    pub(crate) fn persist_memo(&mut self, memo: MetadataUpdate) {
-        self.log.queue_memo(memo);
+    /// Queues `update` for the log thread, which persists it for the next start.
+    pub(crate) fn persist_metadata(&mut self, update: MetadataUpdate) {
+        self.log.queue_metadata(update);
     }
 
-    pub(crate) fn has_unwritten_memos(&self) -> bool {
-        self.log.writes().has_unwritten_memos()
+    pub(crate) fn has_unwritten_metadata(&self) -> bool {
+        self.log.writes().has_unwritten_metadata()
     }
 }

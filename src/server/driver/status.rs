@@ -32,9 +32,9 @@ pub struct PendingWork {
     /// The size of the log entries in memory. Some are kept only for slightly lagging followers.
     pub entry_bytes: usize,
     /// The number of proposals without an outcome.
-    pub proposals: usize,
+    pub proposal_count: usize,
     /// The number of pending reads.
-    pub queries: usize,
+    pub read_count: usize,
     /// The total size of the pending queries, including those that are parked until their client
     /// has read earlier replies.
     pub query_bytes: usize,
@@ -73,7 +73,7 @@ impl Driver {
     #[must_use]
     pub fn status(&self) -> StatusReply {
         let raft = self.consensus.raft().status();
-        let node_info = self.consensus.metadata();
+        let metadata = self.consensus.metadata();
         let (snapshot, snapshot_time) = self.snapshots.newest();
         let checkpoint = self.replica.latest_checkpoint();
         let state_hash_index = checkpoint.map_or(Index::ZERO, |report| report.index);
@@ -96,14 +96,14 @@ impl Driver {
         });
         StatusReply {
             node: self.consensus.local_member(),
-            label: node_info.label.clone(),
-            address: node_info.address.clone(),
-            version: node_info.version.clone(),
-            boot: node_info.boot,
+            label: metadata.label.clone(),
+            address: metadata.address.clone(),
+            version: metadata.version.clone(),
+            boot: metadata.boot,
             uptime: self.consensus.uptime(),
-            cluster_name: node_info.cluster_name.clone(),
-            cluster: Some(node_info.cluster),
-            epoch: node_info.epoch,
+            cluster_name: metadata.cluster_name.clone(),
+            cluster: Some(metadata.cluster),
+            epoch: metadata.epoch,
             role,
             role_for: self.consensus.now().since(self.members.role_since()),
             term: raft.term,
@@ -120,15 +120,15 @@ impl Driver {
             snapshot,
             snapshot_time,
             log_bytes: self.log.disk_bytes(),
-            segments: self.log.metrics().segments,
-            writes: self.log.metrics().writes,
-            storage: node_info.storage,
+            segments: self.log.metrics().segment_count,
+            writes: self.log.metrics().write_count,
+            storage: metadata.storage,
             disk_ok: self.log.disk_problem(&self.consensus).is_none(),
             sync_p99: self.log.writes().sync_p99(self.consensus.now()),
             feature_level: self.replica.state().feature_level(),
             state_hash,
             state_hash_index,
-            keys: self.replica.machine().usage().keys,
+            keys: self.replica.machine().usage().key_count,
             state_bytes: self.replica.machine().usage().bytes,
             clients: self.clients.count(),
             configuration_index: raft.configuration.0,
@@ -236,8 +236,9 @@ impl Driver {
     pub fn pending_work(&self) -> PendingWork {
         PendingWork {
             entry_bytes: self.log.cache().bytes(),
-            proposals: self.consensus.pending_proposals() + self.replica.pending_writes(),
-            queries: self.replica.pending_reads(),
+            proposal_count: self.consensus.pending_proposal_count()
+                + self.replica.pending_write_count(),
+            read_count: self.replica.pending_read_count(),
             query_bytes: self.replica.query_bytes(&self.clients),
         }
     }
@@ -247,8 +248,8 @@ impl Driver {
         let requests = self.clients.metrics();
         let audit = self.access.metrics();
         Metrics {
-            sync_latency: self.log.metrics().sync_times.clone(),
-            commit_latency: self.replica.commit_times().clone(),
+            sync_latency: self.log.metrics().sync_latency.clone(),
+            commit_latency: self.replica.commit_latency().clone(),
             read_latency: requests.read_latency.clone(),
             write_latency: requests.write_latency.clone(),
             failed_writes: requests.failed_writes,

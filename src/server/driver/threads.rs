@@ -71,21 +71,21 @@ impl Driver {
             consensus, clients, log, replica, access, snapshots, execution, capacity, ..
         } = self;
         if replica.has_custom_machine() {
-            let wants_image = snapshots.is_awaiting_image();
+            let needs_image = snapshots.is_awaiting_image();
             return execution.start_next_machine_job(
                 consensus,
                 clients,
                 log,
                 replica,
                 access,
-                wants_image,
+                needs_image,
             );
         }
         if !execution.can_start_job(replica) {
             return false;
         }
-        let grant = capacity.job_grant(consensus, clients, replica, snapshots, execution);
-        execution.start_next_job(consensus, clients, log, replica, access, grant)
+        let budget = capacity.job_budget(consensus, clients, replica, snapshots, execution);
+        execution.start_next_job(consensus, clients, log, replica, access, budget)
     }
 
     pub(super) fn on_job_done(&mut self, report: JobReport) {

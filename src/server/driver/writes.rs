@@ -45,7 +45,7 @@ impl Driver {
             capacity,
             ..
         } = self;
-        let (kind, level) = replica.classify_command(consensus, command)?;
+        let (kind, required_level) = replica.classify_command(consensus, command)?;
         if consensus.is_stopping() {
             return Err(RequestError::Stopping);
         }
@@ -60,7 +60,7 @@ impl Driver {
         if is_machine_overloaded(consensus, replica) {
             return Err(RequestError::busy(consensus));
         }
-        members.check_feature_level(consensus, replica, level)?;
+        members.check_feature_level(consensus, replica, required_level)?;
         Ok(kind)
     }
 
@@ -83,8 +83,8 @@ impl Driver {
 
     /// Appends a proposal to which the core has assigned a log position. Its client then waits
     /// until the entry is applied.
-    pub(super) fn append_proposal(&mut self, seq: u64, header: EntryHeader) {
-        let Proposal { waiter, payload, executed_at } = self.consensus.take_proposal(seq);
+    pub(super) fn append_proposal(&mut self, proposal_id: u64, header: EntryHeader) {
+        let Proposal { waiter, payload, executed_at } = self.consensus.take_proposal(proposal_id);
         self.append_entry(header, executed_at, &payload);
         let Some(mut waiter) = waiter else { return };
         if executed_at.is_some() {
@@ -119,8 +119,8 @@ impl Driver {
         self.log.append(self.consensus.now(), header, executed_at, payload);
     }
 
-    pub(super) fn on_proposal_rejected(&mut self, seq: u64, reason: RaftError) {
-        let proposal = self.consensus.take_proposal(seq);
+    pub(super) fn on_proposal_rejected(&mut self, proposal_id: u64, reason: RaftError) {
+        let proposal = self.consensus.take_proposal(proposal_id);
         if let Some(Waiter { client, request_id, .. }) = proposal.waiter {
             self.access.on_proposal_rejected(&proposal.payload);
             self.clients.reject(
@@ -139,7 +139,10 @@ impl Driver {
 
 /// Checks and unwraps a command that may only be appended in a specific term. Such commands are for
 /// custom state machines, so no executor job can delay them into a later term.
-pub(super) fn check_term(consensus: &RaftHandle, command: Bytes) -> Result<Bytes, RequestError> {
+pub(super) fn check_term_fence(
+    consensus: &RaftHandle,
+    command: Bytes,
+) -> Result<Bytes, RequestError> {
     let (Some(required), inner) = split_term_fence(&command) else { return Ok(command) };
     let (current, _) = consensus.raft().term_and_leader();
     // A follower in an earlier term can't decide, and redirects to its leader as usual.

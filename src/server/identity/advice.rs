@@ -12,8 +12,8 @@ pub fn lost_member_advice(
     configuration: &Configuration,
 ) -> String {
     let voters = configuration.members().iter().filter(|info| info.standing.votes());
-    let intact_voters = voters.clone().filter(|info| !lost_nodes.contains(&info.id)).count();
-    if intact_voters <= voters.count() / 2 {
+    let intact_voter_count = voters.clone().filter(|info| !lost_nodes.contains(&info.id)).count();
+    if intact_voter_count <= voters.count() / 2 {
         return "Too few voters have their data to replace it. Put the latest directories back. If \
                 they are gone, restore a backup, or continue from what is left with `raft-ctl \
                 recover`"

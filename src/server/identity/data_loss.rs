@@ -5,7 +5,7 @@ use raft_wire::KnownProgress;
 
 /// The text that follows the node id in every data loss message. `raft-ctl explain` searches for
 /// it.
-pub const HAS_LOST_STATE: &str = "has lost durable state";
+pub const LOST_STATE_MARKER: &str = "has lost durable state";
 
 /// Describes the state lost by a member that is in `term` and whose log ends at `last_index`.
 /// Always returns `None` for an intact node, no matter how stale `known` is.
@@ -34,7 +34,9 @@ pub(crate) fn detect_lost_state(
 }
 
 pub(crate) fn describe_data_loss(node: NodeId, detail: &str) -> String {
-    format!("node {node} {HAS_LOST_STATE}: {detail}. An older copy of its directory was put back")
+    format!(
+        "node {node} {LOST_STATE_MARKER}: {detail}. An older copy of its directory was put back"
+    )
 }
 
 /// Describes a boot count lower than the known one. This does not prove data loss: an intact

@@ -161,7 +161,7 @@ impl RollbackProtection {
             leader
                 .configuration
                 .as_ref()
-                .is_some_and(|members| is_quorum(members, is_serving_in_term))
+                .is_some_and(|configuration| is_quorum(configuration, is_serving_in_term))
         })
     }
 }

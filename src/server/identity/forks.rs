@@ -8,18 +8,18 @@ use raft_wire::PeerState;
 use super::protection::{ForkedPeer, PeerVerdict, RECONNECT_WINDOW, RollbackProtection};
 
 impl RollbackProtection {
-    /// Checks a message before it is passed to the core. `start` and `state` are the latest values
+    /// Checks a message before it is passed to the core. `start_number` and `state` are the latest values
     /// received on the sender's connection.
     pub fn on_message(
         &mut self,
         raft: &Raft,
         message: &Message,
-        start: StartNumber,
+        start_number: StartNumber,
         state: &PeerState,
     ) -> PeerVerdict {
         self.record_terms(raft);
         let (term, leader) = raft.term_and_leader();
-        let sender = Some((message.term, start));
+        let sender = Some((message.term, start_number));
         let would_follow = matches!(
             message.body,
             MessageBody::Heartbeat { .. } | MessageBody::Append(_) | MessageBody::Piece(_)
@@ -38,8 +38,9 @@ impl RollbackProtection {
         }
         // This node may have committed more since the peer's state arrived.
         let local_lineage = self.lineage(raft);
-        let message_fork =
-            is_state_stale.then(|| find_fork_in_message(&local_lineage, message, start)).flatten();
+        let message_fork = is_state_stale
+            .then(|| find_fork_in_message(&local_lineage, message, start_number))
+            .flatten();
         if let Some(fork_index) = local_lineage.find_fork(&state.lineage).or(message_fork) {
             self.record_fork(message.from, state, fork_index);
             return PeerVerdict::Fork(fork_index);
@@ -92,10 +93,10 @@ impl RollbackProtection {
         let term_starts = raft.term_runs().map(|run| LogId::new(run.term, run.first));
         let mut log_lineage =
             Lineage::from_log([raft.log_base()].into_iter().chain(term_starts), last.index);
-        if let Some((term, start)) =
+        if let Some((term, start_number)) =
             raft.leadership_term().map(|term| (term, self.start_number)).or(self.leader)
         {
-            log_lineage = log_lineage.with_leader(term, start);
+            log_lineage = log_lineage.with_leader(term, start_number);
         }
         self.needs_persist |= self.provenance.record_terms(&log_lineage);
         // The new entries may come from a snapshot sent by an earlier leader.
@@ -114,14 +115,14 @@ impl RollbackProtection {
     }
 }
 
-/// Returns the index at which a leader's message contradicts the local lineage, if it does. `start`
+/// Returns the index at which a leader's message contradicts the local lineage, if it does. `start_number`
 /// identifies the leader's process.
 fn find_fork_in_message(
     local_lineage: &Lineage,
     message: &Message,
-    start: StartNumber,
+    start_number: StartNumber,
 ) -> Option<Index> {
-    local_lineage.find_fork_by_leader(message.term, start).or_else(|| match &message.body {
+    local_lineage.find_fork_by_leader(message.term, start_number).or_else(|| match &message.body {
         MessageBody::Append(append) => {
             let ids = append.batch.iter().flat_map(|batch| batch.metadata()).map(|meta| meta.id);
             [append.prev].into_iter().chain(ids).find_map(|id| local_lineage.find_fork_by_entry(id))

@@ -54,7 +54,7 @@ impl RejectionTracker {
             (member_state == Some(MemberState::InUse)).then_some(now + RECONNECT_WINDOW),
         );
         let is_id_taken = self.by_peer.values().any(|expires_at| Some(now) < *expires_at);
-        let rejecting_voters =
+        let rejection_count =
             voters.iter().filter(|voter| self.by_peer.contains_key(voter)).count();
         match member_state.filter(|_| !is_id_taken) {
             Some(MemberState::Replaceable) if auto_join => RejectionAction::Quarantine,
@@ -63,7 +63,7 @@ impl RejectionTracker {
                 self.by_peer.remove(&rejected_by);
                 RejectionAction::Wait
             }
-            _ if is_decisive || rejecting_voters > voters.len() / 2 => RejectionAction::Exit,
+            _ if is_decisive || rejection_count > voters.len() / 2 => RejectionAction::Exit,
             _ => RejectionAction::Wait,
         }
     }

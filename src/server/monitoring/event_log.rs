@@ -226,22 +226,23 @@ impl EventLogger {
     fn log_slow_execution(
         &mut self,
         now: Time,
-        busy: Duration,
+        busy_for: Duration,
         script: Option<&(String, Duration)>,
     ) {
-        let route = self.stall_limiter.route(now, "slow_execution", &duration_bucket(busy), NODE);
+        let route =
+            self.stall_limiter.route(now, "slow_execution", &duration_bucket(busy_for), NODE);
         let Some((target, suppressed)) = route else { return };
         let digest = script.map(|(digest, _)| digest.as_str());
         let elapsed = script.map(|(_, elapsed)| elapsed.as_secs_f64());
-        event!(self, target, Warn, seconds = busy.as_secs_f64(), script = digest,
+        event!(self, target, Warn, seconds = busy_for.as_secs_f64(), script = digest,
             script_seconds = elapsed, repeated = suppressed; "slow_execution");
     }
 
-    fn log_slow_machine(&mut self, now: Time, machine: &str, busy: Duration, method: &str) {
-        let key = format!("{method} {}", duration_bucket(busy));
+    fn log_slow_machine(&mut self, now: Time, machine: &str, busy_for: Duration, method: &str) {
+        let key = format!("{method} {}", duration_bucket(busy_for));
         let route = self.stall_limiter.route(now, "slow_machine", &key, NODE);
         let Some((target, suppressed)) = route else { return };
-        event!(self, target, Warn, seconds = busy.as_secs_f64(), machine = machine, method = method,
+        event!(self, target, Warn, seconds = busy_for.as_secs_f64(), machine = machine, method = method,
             repeated = suppressed; "slow_machine");
     }
 
@@ -354,8 +355,8 @@ impl EventLogger {
         missing_nodes: Vec<MissingNode>,
         is_joining: bool,
     ) {
-        let since = *self.waiting_since.get_or_insert(now);
-        if since + MISSING_NODES_LOG_DELAY > now {
+        let waiting_since = *self.waiting_since.get_or_insert(now);
+        if waiting_since + MISSING_NODES_LOG_DELAY > now {
             return;
         }
         let is_due =

@@ -68,9 +68,9 @@ impl StartupBanner {
         match log.format() {
             LogFormat::Text => {
                 log.print(&self.to_text());
-                let lines = log.queue();
+                let queue = log.queue();
                 for warning in &self.warnings {
-                    lines.print_with_level(Level::Warn, &format!("  WARNING        {warning}\n"));
+                    queue.print_with_level(Level::Warn, &format!("  WARNING        {warning}\n"));
                 }
                 self.log(RECORDER_TARGET);
             }

@@ -16,7 +16,7 @@ use raft_ops::daemon::disable_core_dumps;
 use crate::exit::ExitReason;
 
 /// How often the node checks whether the files have changed.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Loads the TLS credentials of node `local_id` in the cluster `name`. Returns `None` if TLS is
 /// off.
@@ -26,14 +26,14 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Returns a message that names the invalid file and how to fix it.
 pub(super) fn load_credentials(
     settings: &config::TlsConfig,
-    name: &str,
+    cluster_name: &str,
     local_id: NodeId,
 ) -> Result<Option<Credentials>, String> {
     if settings.mode == TlsMode::Off {
         return Ok(None);
     }
     disable_core_dumps();
-    let name = CertificateName::new(CertificateSubject::Node(local_id), name)
+    let name = CertificateName::new(CertificateSubject::Node(local_id), cluster_name)
         .map_err(|error| error.to_string())?;
     let credentials =
         Credentials::load_as(&TlsFiles::for_node(settings, local_id), &settings.names, &name);
@@ -76,7 +76,7 @@ pub(super) struct CertificateWatcher {
     latest_timestamps: FileTimestamps,
     /// Why the files with the latest timestamps couldn't be loaded.
     pub(super) load_error: Option<String>,
-    next_check: Time,
+    next_check_at: Time,
 }
 
 impl CertificateWatcher {
@@ -88,23 +88,23 @@ impl CertificateWatcher {
     ) -> CertificateWatcher {
         let files = TlsFiles::for_node(&settings, local_id);
         let timestamps = files.timestamps();
-        let (loaded_timestamps, latest_timestamps, load_error, next_check) =
-            (timestamps.clone(), timestamps, None, now + CHECK_INTERVAL);
+        let (loaded_timestamps, latest_timestamps, load_error, next_check_at) =
+            (timestamps.clone(), timestamps, None, now + CERTIFICATE_CHECK_INTERVAL);
         CertificateWatcher {
             settings,
             files,
             loaded_timestamps,
             latest_timestamps,
             load_error,
-            next_check,
+            next_check_at,
         }
     }
 
     /// Returns whether a check is due, and if so schedules the next one.
     pub(super) fn poll_check_timer(&mut self, now: Time) -> bool {
-        let is_due = self.settings.mode != TlsMode::Off && now >= self.next_check;
+        let is_due = self.settings.mode != TlsMode::Off && now >= self.next_check_at;
         if is_due {
-            self.next_check = now + CHECK_INTERVAL;
+            self.next_check_at = now + CERTIFICATE_CHECK_INTERVAL;
         }
         is_due
     }
@@ -174,7 +174,7 @@ mod tests {
         let mut watcher = CertificateWatcher::new(settings, NodeId::new(1).unwrap(), Time::ZERO);
         assert!(
             !watcher.poll_check_timer(Time::ZERO)
-                && watcher.poll_check_timer(Time::ZERO + CHECK_INTERVAL)
+                && watcher.poll_check_timer(Time::ZERO + CERTIFICATE_CHECK_INTERVAL)
         );
         assert!(!watcher.poll_changed());
         fs::write(directory.path().join("node-1.pem"), "new").unwrap();

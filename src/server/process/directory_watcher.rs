@@ -33,13 +33,13 @@ enum DirectoryStatus {
 
 impl DirectoryWatcher {
     pub(super) fn start(directory: &Path) -> Result<DirectoryWatcher, ExitReason> {
-        let mut presence = DeletionMonitor::new(directory)
+        let mut monitor = DeletionMonitor::new(directory)
             .map_err(|error| ExitReason::Disk(format_with_advice(&error)))?;
         let (status_tx, status_rx) = channel();
         let (stop_tx, stop_rx) = channel();
         let directory = directory.to_owned();
         let mut check = move || {
-            let status = match presence.find_missing() {
+            let status = match monitor.find_missing() {
                 Some(path) => {
                     Ok(DirectoryStatus::Missing { path, is_replaced: holds_data(&directory) })
                 }

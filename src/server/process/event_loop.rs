@@ -15,14 +15,14 @@ use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use raft_model::{Index, LogTime, NodeId, Term, Time};
 use raft_ops::config::{self, Address, Diagnostics, Overrides, TlsMode};
-use raft_ops::daemon::{EventRecorder, ServiceManager, log_levels};
+use raft_ops::daemon::{EventRecorder, ServiceManager, get_or_set_log_levels};
 use raft_ops::daemon::{SIGNAL_DEBOUNCE, TERMINAL_TARGET};
 use raft_storage::{FileWork, LogWork};
 use raft_wire::{AdminRequest, EventPage};
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::certificates::{self, CHECK_INTERVAL, CertificateCheck, CertificateWatcher};
+use super::certificates::{self, CERTIFICATE_CHECK_INTERVAL, CertificateCheck, CertificateWatcher};
 use super::directory_watcher::DirectoryWatcher;
 use super::fd_limit::clamp_max_connections;
 use super::signals::Signals;
@@ -33,12 +33,12 @@ use crate::driver::{Driver, Job};
 use crate::exit::ExitReason;
 use crate::io_trait::{DiskWorkers, Io, Readiness, ThreadTime, WorkerReport};
 use crate::memory::{self, MemorySampler};
-use crate::monitoring::http::{self, HttpServer, process_lines};
+use crate::monitoring::http::{self, HttpServer, format_process_metrics};
 use crate::shell::Server;
 
-const LISTENER: Token = Token(0);
-const WAKER: Token = Token(1);
-const SIGNALS: Token = Token(2);
+const LISTENER_TOKEN: Token = Token(0);
+const WAKER_TOKEN: Token = Token(1);
+const SIGNALS_TOKEN: Token = Token(2);
 
 /// The maximum number of readiness events per loop iteration.
 const MAX_EVENTS: usize = 1024;
@@ -74,7 +74,7 @@ pub(super) struct LoopResources {
     signals: Signals,
     reports: Receiver<WorkerReport>,
     reload: ReloadState,
-    memory_monitor: MemorySampler,
+    memory_sampler: MemorySampler,
     service_manager: ServiceManager,
     /// The role and term last reported to the service manager.
     notified_role: Option<(&'static str, Term)>,
@@ -111,26 +111,26 @@ pub(super) fn create_resources(
     let poll = Poll::new().map_err(system_error("to wait for events"))?;
     let registry = poll.registry().try_clone().map_err(system_error("to wait for events"))?;
     let (report_tx, reports) = channel();
-    let waker = Waker::new(&registry, WAKER).map_err(system_error("to be woken"))?;
-    let report_sender = ReportSender { reports: report_tx, waker: Arc::new(waker) };
+    let waker = Waker::new(&registry, WAKER_TOKEN).map_err(system_error("to be woken"))?;
+    let report_sender = ReportSender { report_tx, waker: Arc::new(waker) };
     for listener in &mut listeners {
-        let registered = registry.register(listener, LISTENER, Interest::READABLE);
+        let registered = registry.register(listener, LISTENER_TOKEN, Interest::READABLE);
         registered.map_err(system_error("to listen"))?;
     }
-    signals.register(&registry, SIGNALS).map_err(system_error("signals"))?;
+    signals.register(&registry, SIGNALS_TOKEN).map_err(system_error("signals"))?;
     let http = registry.try_clone().and_then(|registry| http.move_to(registry));
     let http = http.map_err(system_error("to listen"))?;
     let (origin, threads, schedstat_file) = (time_since_boot(), None, None);
     let system_io =
         SystemIo { origin, registry, listeners, report_sender, threads, recorder, schedstat_file };
-    let memory_monitor = MemorySampler::default();
+    let memory_sampler = MemorySampler::default();
     let resources = LoopResources {
         poll,
         http,
         signals,
         reports,
         reload,
-        memory_monitor,
+        memory_sampler,
         service_manager,
         notified_role: None,
         notified_applied: Index::ZERO,
@@ -198,7 +198,7 @@ impl EventLoop {
     fn run_iteration(&mut self, events: &mut Events) -> Result<(), ExitReason> {
         let certificate_timeout = (self.resources.reload.certificate_watcher.settings.mode
             != TlsMode::Off)
-            .then_some(CHECK_INTERVAL);
+            .then_some(CERTIFICATE_CHECK_INTERVAL);
         let http_timeout = self.resources.http.timeout(self.server.now);
         // A process pause is detected only if it outlasts the poll timeout, and any pause long
         // enough to cause a leader change must be detected.
@@ -224,9 +224,9 @@ impl EventLoop {
         self.server.start_iteration(timeout);
         for event in events.iter() {
             match event.token() {
-                LISTENER => self.server.on_listener_ready(),
-                WAKER => {}
-                SIGNALS => self.handle_signals()?,
+                LISTENER_TOKEN => self.server.on_listener_ready(),
+                WAKER_TOKEN => {}
+                SIGNALS_TOKEN => self.handle_signals()?,
                 _ if self.resources.http.handle_event(event) => {}
                 Token(id) => {
                     let closed = event.is_read_closed() || event.is_error();
@@ -239,7 +239,7 @@ impl EventLoop {
         while let Ok(report) = self.resources.reports.try_recv() {
             self.server.handle_report(report)?;
         }
-        if let Some(used_bytes) = self.resources.memory_monitor.sample(self.server.now) {
+        if let Some(used_bytes) = self.resources.memory_sampler.sample(self.server.now) {
             self.server.record_memory_usage(used_bytes);
         }
         self.server.finish_iteration()?;
@@ -442,8 +442,10 @@ impl Io for SystemIo {
                     .encode(&mut response);
                 Ok(response)
             }
-            AdminRequest::LogLevels { set } => log_levels(set.as_deref()).map(String::into_bytes),
-            AdminRequest::Clients => Ok(process_lines().into_bytes()),
+            AdminRequest::LogLevels { set } => {
+                get_or_set_log_levels(set.as_deref()).map(String::into_bytes)
+            }
+            AdminRequest::Clients => Ok(format_process_metrics().into_bytes()),
             _ => unreachable!("the shell or the driver handles all other requests"),
         }
     }

@@ -3,7 +3,7 @@
 use raft_ops::config::ClientConfig;
 use raft_ops::daemon;
 
-use crate::monitoring::http::MAX_CONNECTIONS;
+use crate::monitoring::http::MAX_HTTP_CONNECTIONS;
 use crate::shell::MAX_EXTRA_CONNECTIONS;
 
 /// The file descriptors needed besides accepted connections: for log and snapshot files, outbound
@@ -11,7 +11,7 @@ use crate::shell::MAX_EXTRA_CONNECTIONS;
 const INTERNAL_FDS: u64 = 128;
 
 /// The file descriptors that are unavailable to clients.
-const RESERVED_FDS: u64 = (MAX_EXTRA_CONNECTIONS + MAX_CONNECTIONS) as u64 + INTERNAL_FDS;
+const RESERVED_FDS: u64 = (MAX_EXTRA_CONNECTIONS + MAX_HTTP_CONNECTIONS) as u64 + INTERNAL_FDS;
 
 /// Lowers `MaxConnections` to fit the open file limit. Returns a warning if it was lowered.
 pub(super) fn clamp_max_connections(config: &mut ClientConfig) -> Option<String> {

@@ -18,7 +18,7 @@ use crate::monitoring::event_log::EventLogger;
 
 /// The maximum number of entries searched in the parent directory. A larger directory is unlikely
 /// to be meant for data directories.
-const MAX_ENTRIES: usize = 1000;
+const MAX_SEARCHED_ENTRIES: usize = 1000;
 
 /// Returns whether `directory` holds a node's data. An unreadable directory is assumed to.
 #[must_use]
@@ -72,7 +72,8 @@ impl MisplacedDataSearch {
         }
         let parent = data_directory.parent().filter(|parent| *parent != Path::new(""));
         let entries = fs::read_dir(parent.unwrap_or(Path::new("."))).ok()?;
-        let directories = entries.take(MAX_ENTRIES).filter_map(|entry| Some(entry.ok()?.path()));
+        let directories =
+            entries.take(MAX_SEARCHED_ENTRIES).filter_map(|entry| Some(entry.ok()?.path()));
         let candidates = directories.filter_map(|directory| {
             let owner = unused_directory_owner(&directory)?;
             Some(CandidateDirectory { directory, owner })
@@ -85,9 +86,9 @@ impl MisplacedDataSearch {
 
     /// Returns whether `candidate` is the configured directory of another node on this host.
     fn belongs_to_colocated_node(&self, candidate: &CandidateDirectory) -> bool {
-        let Some(other) = self.config.node_by_id(candidate.owner) else { return false };
-        let directory = self.config.data_directory(other);
-        other.host == self.node.host && directory.file_name() == candidate.directory.file_name()
+        let Some(owner) = self.config.node_by_id(candidate.owner) else { return false };
+        let directory = self.config.data_directory(owner);
+        owner.host == self.node.host && directory.file_name() == candidate.directory.file_name()
     }
 
     /// Describes the directory that was found, and what to do if it holds this node's data.

@@ -58,11 +58,12 @@ impl Signals {
     /// Creates the signal source of an embedded node, which stops when the other end of
     /// `stop_socket` is closed.
     pub fn embedded(
-        stop: UnixStream,
+        stop_socket: UnixStream,
         hooks: EmbeddedHooks,
         metrics_requests: Receiver<Sender<String>>,
     ) -> Signals {
-        let source = SignalSource::Embedded { stop_socket: Some(stop), hooks, metrics_requests };
+        let source =
+            SignalSource::Embedded { stop_socket: Some(stop_socket), hooks, metrics_requests };
         Signals { source, pending: Vec::new() }
     }
 
@@ -117,8 +118,8 @@ impl Signals {
     pub(super) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         match &mut self.source {
             SignalSource::Process(signals) => registry.register(signals, token, Interest::READABLE),
-            SignalSource::Embedded { stop_socket: Some(stop), .. } => {
-                registry.register(stop, token, Interest::READABLE)
+            SignalSource::Embedded { stop_socket: Some(socket), .. } => {
+                registry.register(socket, token, Interest::READABLE)
             }
             SignalSource::Embedded { stop_socket: None, .. } => Ok(()),
         }

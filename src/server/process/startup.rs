@@ -311,7 +311,7 @@ fn prepare_process(
         if owns_process { ServiceManager::from_env() } else { ServiceManager::new(None, None) };
     service_manager.set_status("reading its data");
     if owns_process {
-        daemon::raise_file_limit();
+        daemon::raise_fd_limit();
     }
     let fd_warning = fd_limit::clamp_max_connections(&mut config.client);
     if owns_process && config.cluster.storage_class == StorageClass::File {
@@ -328,9 +328,12 @@ fn build_banner(
 ) -> StartupBanner {
     let (boot, cluster_id, replay_entries) = match &opened.data_dir {
         DataDirectory::Blank(empty) => (empty.boot, None, 0),
-        DataDirectory::Bootstrapped(store) => {
-            let entries = entries_to_replay(store.initial_state.applied, store.initial_state.last);
-            (store.initial_state.boot, Some(store.cluster), entries)
+        DataDirectory::Bootstrapped(bootstrapped) => {
+            let entries = entries_to_replay(
+                bootstrapped.initial_state.applied,
+                bootstrapped.initial_state.last,
+            );
+            (bootstrapped.initial_state.boot, Some(bootstrapped.cluster), entries)
         }
     };
     StartupBanner {
@@ -356,11 +359,12 @@ fn open_with_http(
     options: &StartOptions,
     node: &NodeConfig,
     signals: &mut Signals,
-    manager: &mut ServiceManager,
+    service_manager: &mut ServiceManager,
 ) -> Result<(OpenedDirectory, HttpServer), ExitReason> {
     let listeners = listen_for_http(options.http_address.as_ref(), signals)?;
-    let open =
-        |activity: &StartupActivity| open_or_repair(options, node, signals, manager, activity);
+    let open = |activity: &StartupActivity| {
+        open_or_repair(options, node, signals, service_manager, activity)
+    };
     let (opened, http) = run_monitored(listeners, open)
         .map_err(|error| ExitReason::System { resource: "to start a thread", error })?;
     let opened = opened?;
@@ -387,12 +391,12 @@ fn bind(configured_address: &Address, signals: &mut Signals) -> Result<Vec<Socke
     .ok_or(ExitReason::Clean)?;
     let (bound_sockets, bind_errors) =
         sockets::bind(&addresses).map_err(|BindError { address, error }| {
-            let place = if address.ip().to_string() == host {
+            let address_text = if address.ip().to_string() == host {
                 address.to_string()
             } else {
                 format!("{address} ({host})")
             };
-            ExitReason::Listen { address: place, error }
+            ExitReason::Listen { address: address_text, error }
         })?;
     for BindError { address, error } in bind_errors {
         log::warn!(target: log_target::NODE, address:%, reason:% = error; "not_listening");
@@ -437,16 +441,16 @@ const MAX_REPAIRS: usize = 64;
 /// Opens the data directory. Unless `--no-repair` was given, repairs a corrupt log from the other
 /// nodes for as long as each repair makes progress.
 fn open_or_repair(
-    start_options: &StartOptions,
+    options: &StartOptions,
     node: &NodeConfig,
     signals: &mut Signals,
-    manager: &mut ServiceManager,
+    service_manager: &mut ServiceManager,
     activity: &StartupActivity,
 ) -> Result<OpenedDirectory, ExitReason> {
     let (mut repair_notes, mut previous_corruption) = (Vec::new(), String::new());
     loop {
         activity.set_reading();
-        let corruption = match open_directory(start_options, node) {
+        let corruption = match open_directory(options, node) {
             Ok(mut opened) => {
                 opened.recovery_notes.append(&mut repair_notes);
                 return Ok(opened);
@@ -454,29 +458,29 @@ fn open_or_repair(
             Err(ExitReason::Corrupt(corruption)) => corruption,
             Err(other) => return Err(other),
         };
-        let is_persistent = start_options.config.cluster.storage_class == StorageClass::File;
-        if start_options.no_repair || !is_persistent || repair_notes.len() == MAX_REPAIRS {
+        let is_persistent = options.config.cluster.storage_class == StorageClass::File;
+        if options.no_repair || !is_persistent || repair_notes.len() == MAX_REPAIRS {
             return Err(ExitReason::Corrupt(corruption));
         }
         if corruption == previous_corruption {
             return Err(ExitReason::Corrupt(format!("{corruption}. The repair didn't help")));
         }
         activity.set_repairing();
-        manager.set_status("repairing its data with the help of the other nodes");
+        service_manager.set_status("repairing its data with the help of the other nodes");
         // The repair may wait for the other nodes indefinitely, which must not block the host's
         // boot.
-        manager.set_watchdog_enabled(false);
-        manager.notify_ready();
+        service_manager.set_watchdog_enabled(false);
+        service_manager.notify_ready();
         let repairer = StartupRepair {
-            config: &start_options.config,
-            auth: certificates::client_auth(&start_options.tls, start_options.local_id)?,
+            config: &options.config,
+            auth: certificates::client_auth(&options.tls, options.local_id)?,
             node,
-            machine_type: start_options.machine_type.clone(),
-            directory: absolute_data_path(&start_options.config, node),
-            options: open_options(&start_options.config, node, (rand::random(), rand::random())),
+            machine_type: options.machine_type.clone(),
+            directory: absolute_data_path(&options.config, node),
+            options: open_options(&options.config, node, (rand::random(), rand::random())),
             is_stop_requested: &mut || {
                 // Retry notifications that the service manager had no buffer space for.
-                manager.feed_watchdog();
+                service_manager.feed_watchdog();
                 signals.has_stop_signal()
             },
         };
@@ -489,12 +493,12 @@ fn open_directory(
     options: &StartOptions,
     node: &NodeConfig,
 ) -> Result<OpenedDirectory, ExitReason> {
-    let random = (rand::random(), rand::random());
+    let incarnation_and_seed = (rand::random(), rand::random());
     let opened = open(
         &options.config,
         node,
         options.machine_type.clone(),
-        random,
+        incarnation_and_seed,
         options.restore_path.as_deref(),
     )?;
     let has_fixed_cluster_id = options.config.cluster.cluster_id.is_some();
@@ -509,10 +513,10 @@ fn open_directory(
         {
             Err(ExitReason::Configuration(FORM_WITH_AUTO_JOIN_ERROR.to_owned()))
         }
-        DataDirectory::Bootstrapped(store)
-            if new_epoch::is_at_epoch_start(&store.initial_state) =>
+        DataDirectory::Bootstrapped(bootstrapped)
+            if new_epoch::is_at_epoch_start(&bootstrapped.initial_state) =>
         {
-            let skip_note = new_epoch::skip_lost_indexes(*store, event_loop::wall_time())?;
+            let skip_note = new_epoch::skip_lost_indexes(*bootstrapped, event_loop::wall_time())?;
             let mut reopened = open_directory(options, node)?;
             reopened.recovery_notes =
                 [opened.recovery_notes, vec![skip_note], reopened.recovery_notes].concat();

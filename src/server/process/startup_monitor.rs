@@ -14,10 +14,10 @@ use mio::{Events, Poll, Token, Waker};
 use raft_model::Time;
 use raft_model::log_target;
 
-use crate::monitoring::http::{HttpServer, MAX_CONNECTIONS, respond_during_startup};
+use crate::monitoring::http::{HttpServer, MAX_HTTP_CONNECTIONS, respond_during_startup};
 
 /// The token that wakes the monitor thread when the work is done.
-const DONE: Token = Token(0);
+const WAKER_TOKEN: Token = Token(0);
 
 /// The interval at which a slow startup logs its progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ pub(super) fn run_monitored<T>(
     work: impl FnOnce(&StartupActivity) -> T,
 ) -> io::Result<(T, HttpServer)> {
     let poll = Poll::new()?;
-    let waker = Waker::new(poll.registry(), DONE)?;
+    let waker = Waker::new(poll.registry(), WAKER_TOKEN)?;
     let http = HttpServer::new(poll.registry().try_clone()?, listeners)?;
     let activity = StartupActivity::default();
     let monitor =
@@ -88,7 +88,7 @@ impl StartupMonitor<'_> {
         let StartupMonitor { mut poll, mut http, activity, initial_bytes_read } = self;
         let bytes_read_so_far = || Some(bytes_read()?.saturating_sub(initial_bytes_read?));
         let started_at = Instant::now();
-        let mut events = Events::with_capacity(MAX_CONNECTIONS);
+        let mut events = Events::with_capacity(MAX_HTTP_CONNECTIONS);
         let mut next_report = Time::ZERO + REPORT_INTERVAL;
         loop {
             let now = Time::ZERO + started_at.elapsed();
@@ -113,7 +113,7 @@ impl StartupMonitor<'_> {
                 return Err(error);
             }
             for event in &events {
-                if event.token() == DONE {
+                if event.token() == WAKER_TOKEN {
                     return Ok(http);
                 }
                 http.handle_event(event);

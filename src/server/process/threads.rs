@@ -21,7 +21,7 @@ use crate::io_trait::{DiskWorkers, WorkerReport};
 /// Sends reports to the event loop and wakes it up.
 #[derive(Clone)]
 pub(crate) struct ReportSender {
-    pub(crate) reports: Sender<WorkerReport>,
+    pub(crate) report_tx: Sender<WorkerReport>,
     pub(crate) waker: Arc<Waker>,
 }
 
@@ -29,7 +29,7 @@ impl ReportSender {
     /// Sends a report. Returns whether the event loop is still running.
     fn send(&self, report: WorkerReport) -> bool {
         // The waker fails only if the event loop has exited.
-        self.reports.send(report).is_ok() && self.waker.wake().is_ok()
+        self.report_tx.send(report).is_ok() && self.waker.wake().is_ok()
     }
 }
 
@@ -52,7 +52,7 @@ impl WorkerThreads {
         let DiskWorkers { log: mut log_worker, files: mut file_worker } = workers;
         let (log_tx, log_rx) = channel::<LogWork>();
         let (file_tx, file_rx) = channel::<FileWork>();
-        let (executor_tx, executor) =
+        let (executor_tx, executor_thread) =
             spawn_job_thread("raft-executor", WorkerReport::Executed, report_sender.clone())?;
         let (snapshot_tx, snapshot_thread) =
             spawn_job_thread("raft-snapshot", WorkerReport::SnapshotJob, report_sender.clone())?;
@@ -74,7 +74,7 @@ impl WorkerThreads {
                 }
             }
         })?;
-        let handles = [log_thread, file_thread, executor, snapshot_thread];
+        let handles = [log_thread, file_thread, executor_thread, snapshot_thread];
         Ok(WorkerThreads { log_tx, file_tx, executor_tx, snapshot_tx, handles })
     }
 

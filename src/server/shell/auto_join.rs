@@ -71,9 +71,11 @@ impl<I: Io> Server<I> {
             HelloRejection::WIPED
                 if requested_cluster
                     .is_some_and(|requested_cluster| requested_cluster != serving.cluster) => {}
-            HelloRejection::WIPED => {
-                serving.driver.record_loss(member.id, &peer_info.address, DataLoss::EmptyDirectory)
-            }
+            HelloRejection::WIPED => serving.driver.record_data_loss(
+                member.id,
+                &peer_info.address,
+                DataLoss::EmptyDirectory,
+            ),
             HelloRejection::REMOVED => {}
             _ => return,
         }
@@ -119,7 +121,7 @@ impl<I: Io> Server<I> {
         {
             return Err(format!("its ClusterId isn't that of this cluster, {}", serving.cluster));
         }
-        serving.driver.add_applicant(self.now, applicant).map_err(|error| error.to_string())
+        serving.driver.start_auto_join(self.now, applicant).map_err(|error| error.to_string())
     }
 }
 

@@ -62,22 +62,23 @@ impl<I: Io> Server<I> {
     ) -> Result<(), ExitReason> {
         // Log this before storing the entry, so that a crash can't hide it.
         if self.join_policy.is_requesting_join(&self.phase) {
-            let at = self.system_time();
-            self.join_policy.report_auto_join(&mut self.logger, offer.bootstrap(), at);
+            let time = self.system_time();
+            self.join_policy.report_auto_join(&mut self.logger, offer.bootstrap(), time);
         }
         let NodePhase::Bootstrapping(state) =
             mem::replace(&mut self.phase, NodePhase::Transitioning)
         else {
             unreachable!("only a node without a log stores a bootstrap entry")
         };
-        let level = state.bootstrapper.common_feature_level(&offer.bootstrap().configuration);
-        let store = state.store.bootstrap(offer, epoch).map_err(storage_error_to_exit)?;
-        self.start_serving(store, is_bootstrapper)?;
+        let feature_level =
+            state.bootstrapper.common_feature_level(&offer.bootstrap().configuration);
+        let directory = state.directory.bootstrap(offer, epoch).map_err(storage_error_to_exit)?;
+        self.start_serving(directory, is_bootstrapper)?;
         if let NodePhase::Serving(serving) = &mut self.phase {
-            serving.driver.set_initial_members_level(level);
+            serving.driver.record_initial_feature_level(feature_level);
         }
         // A previously used directory may be a copy from before the cluster was bootstrapped.
-        if !is_bootstrapper && self.handshake.local_node().boot > Boot(1) {
+        if !is_bootstrapper && self.handshaker.local_node().boot > Boot(1) {
             self.await_objections();
         }
         Ok(())
@@ -85,7 +86,7 @@ impl<I: Io> Server<I> {
 
     /// Offers the bootstrap entry to a node that has no cluster or a different one.
     pub(super) fn offer_bootstrap(&mut self, id: ConnectionId) {
-        let Some(bootstrap) = self.driver().map(|driver| driver.bootstrap().clone()) else {
+        let Some(bootstrap) = self.driver().map(|driver| driver.bootstrap_entry().clone()) else {
             return;
         };
         self.send(id, |out| encode_bootstrap(&bootstrap, out));
@@ -148,7 +149,7 @@ impl<I: Io> Server<I> {
             NodePhase::Bootstrapping(state) => {
                 state.bootstrapper.on_offer(member.id);
                 if let Err(text) = state.bootstrapper.check_offer(offer.bootstrap()) {
-                    state.bootstrapper.mark_missing(member.id, text.clone(), self.now);
+                    state.bootstrapper.on_unavailable(member.id, text.clone(), self.now);
                     return Ok(BootstrapReply::Refused { text });
                 }
                 self.logger.info("founding_accepted", &format!("cluster {cluster}"));
@@ -163,7 +164,7 @@ impl<I: Io> Server<I> {
             }
             NodePhase::Serving(serving) => {
                 let (local_member, is_decided) =
-                    (self.handshake.local_node().member, !may_be_undecided(last_log_id));
+                    (self.handshaker.local_node().member, !may_be_undecided(last_log_id));
                 let switch_check = check_cluster_switch(
                     local_member,
                     self.join_policy.plan(),
@@ -179,7 +180,9 @@ impl<I: Io> Server<I> {
                         Ok(BootstrapReply::Refused { text: text.to_owned() })
                     }
                     (true, Err(text)) => Ok(BootstrapReply::Refused { text }),
-                    (false, _) => Ok(BootstrapReply::Prefers(serving.driver.bootstrap().clone())),
+                    (false, _) => {
+                        Ok(BootstrapReply::Prefers(serving.driver.bootstrap_entry().clone()))
+                    }
                 }
             }
             NodePhase::Rebootstrapping(_) | NodePhase::Transitioning => {
@@ -256,13 +259,13 @@ impl<I: Io> Server<I> {
             applied: Index::ZERO,
             snapshots: Vec::new(),
             receiving: None,
-            boot: self.handshake.local_node().boot,
+            boot: self.handshaker.local_node().boot,
         };
-        self.handshake.clear_matches();
+        self.handshaker.clear_progress();
         let cluster = offer.bootstrap().cluster;
         let epoch = offer.bootstrap().epoch;
-        let node_info = self.settings.node_info(
-            self.handshake.local_node(),
+        let metadata = self.settings.node_metadata(
+            self.handshaker.local_node(),
             cluster,
             epoch,
             initial_state.boot,
@@ -271,7 +274,7 @@ impl<I: Io> Server<I> {
         self.start_driver(
             (initial_state, Provenance::default()),
             (self.machine_type.empty(), Vec::new()),
-            node_info,
+            metadata,
             offer,
             false,
         );

@@ -56,7 +56,7 @@ impl<I: Io> Server<I> {
         if !self.dialer.update_configuration(index) {
             return;
         }
-        let local_node = self.handshake.local_node();
+        let local_node = self.handshaker.local_node();
         // The configuration of a node in doubt may be far out of date.
         let is_discoverable = serving.protection.provenance().doubt.is_none()
             && configuration
@@ -119,8 +119,8 @@ impl<I: Io> Server<I> {
         match self.io.connect(socket_addr, ack_timeout) {
             Ok(stream) => {
                 let connection = Connection::outbound(stream, socket_addr, target);
-                if let Some(connection) = self.register_connection(connection) {
-                    self.dialer.on_dialed(target, connection);
+                if let Some(id) = self.register_connection(connection) {
+                    self.dialer.on_dialed(target, id);
                 }
             }
             Err(error) => {
@@ -207,7 +207,9 @@ impl<I: Io> Server<I> {
                         );
                         continue;
                     }
-                    if let Some(id) = self.listener.evict(&self.connections, || self.io.random()) {
+                    if let Some(id) =
+                        self.listener.pick_eviction_victim(&self.connections, || self.io.random())
+                    {
                         self.close(id, "too many connections haven't sent a hello");
                     }
                     let transport = self.tls.inbound_transport();

@@ -26,7 +26,7 @@ impl<I: Io> Server<I> {
         Authenticator {
             tls: &self.tls,
             phase: &self.phase,
-            local_node: self.handshake.local_node(),
+            local_node: self.handshaker.local_node(),
             now: self.system_time(),
             connection_id,
             transport: self.connections.get(connection_id).map(|connection| &connection.transport),
@@ -73,7 +73,7 @@ impl<I: Io> Server<I> {
     pub fn set_tls(&mut self, mode: TlsMode, credentials: Option<Credentials>) {
         self.tls.configure(mode, credentials, &self.connections, &mut self.logger);
         let wants_tls = self.tls.is_outbound_enabled();
-        let (mut rejected, mut handshaking) = (Vec::new(), Vec::new());
+        let (mut rejected_ids, mut handshaking_ids) = (Vec::new(), Vec::new());
         for (id, connection) in self.connections.iter() {
             let is_plaintext = matches!(connection.transport, Transport::Plain);
             match connection.stage {
@@ -85,19 +85,19 @@ impl<I: Io> Server<I> {
                 ConnectionStage::Client(_)
                     if self.tls.is_unverified_client(&self.phase, connection) =>
                 {
-                    rejected.push(*id)
+                    rejected_ids.push(*id)
                 }
                 // The next dial verifies the peer with the new credentials.
                 ConnectionStage::HelloSent(_) if connection.transport.is_handshaking() => {
-                    handshaking.push(*id)
+                    handshaking_ids.push(*id)
                 }
                 _ => {}
             }
         }
-        for id in handshaking {
+        for id in handshaking_ids {
             self.close_with_level(Level::Debug, id, "the certificates were loaded again");
         }
-        for id in rejected {
+        for id in rejected_ids {
             let text = "this node now accepts only TLS connections with a certificate or a token";
             self.send(id, |out| encode_goodbye(text, out));
             // Write now, because only a limited number of closing connections may wait to flush.
@@ -196,7 +196,7 @@ impl<I: Io> Server<I> {
     /// connection whose certificate was revoked, or whose CA or name is no longer trusted.
     pub(super) fn reverify_certificates(&mut self) {
         for _ in 0..MAX_VERIFICATIONS_PER_ITERATION {
-            let Some(id) = self.tls.next_to_reverify() else { return };
+            let Some(id) = self.tls.pop_reverify_queue() else { return };
             if let Some(connection) = self.connections.get(id)
                 && let Transport::Tls(session) = &connection.transport
                 && let Some(credentials) = self.tls.credentials()

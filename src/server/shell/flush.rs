@@ -13,7 +13,7 @@ use crate::io_trait::Io;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SendQueueStats {
     /// Whether the remote side is a node, as opposed to a client or an unidentified connection.
-    pub is_node: bool,
+    pub is_peer: bool,
     /// Bytes that are sent ahead of any queued log entries.
     pub urgent_bytes: usize,
     /// Bytes of entries and their headers.
@@ -24,7 +24,7 @@ impl<I: Io> Server<I> {
     /// Returns the send queue sizes of each connection.
     pub fn send_queue_stats(&self) -> impl Iterator<Item = SendQueueStats> {
         self.connections.values().map(|connection| SendQueueStats {
-            is_node: connection.stage.is_peer(),
+            is_peer: connection.stage.is_peer(),
             urgent_bytes: connection.send_queue.urgent_bytes(),
             entry_bytes: connection.send_queue.bulk_bytes(),
         })
@@ -65,31 +65,31 @@ impl<I: Io> Server<I> {
         if !connection.is_writable || matches!(connection.stage, ConnectionStage::Connecting(_)) {
             return false;
         }
-        let written = match connection.write() {
-            Ok(written) => written,
+        let progress = match connection.write() {
+            Ok(progress) => progress,
             Err(error) => {
                 self.close(id, &error.to_string());
                 return false;
             }
         };
         let is_flushed = connection.is_flushed();
-        connection.is_dirty = written.has_more;
+        connection.is_dirty = progress.has_more;
         if is_flushed && connection.stage == ConnectionStage::Closing {
             self.finish_sending(id);
             return false;
         }
-        let is_blocked = !is_flushed && !written.has_more;
-        if is_blocked && (written.bytes > 0 || !self.deadlines.contains(TimerKind::WriteStall(id)))
+        let is_blocked = !is_flushed && !progress.has_more;
+        if is_blocked && (progress.bytes > 0 || !self.deadlines.contains(TimerKind::WriteStall(id)))
         {
             self.deadlines.set(TimerKind::WriteStall(id), self.now + WRITE_STALL_TIMEOUT);
         } else if is_flushed {
             self.deadlines.remove(TimerKind::WriteStall(id));
         }
         if let ConnectionStage::Client(client) = connection.stage
-            && written.bytes > 0
+            && progress.bytes > 0
         {
-            self.notify_driver(DriverInput::RepliesSent { client, bytes: written.bytes });
+            self.notify_driver(DriverInput::RepliesSent { client, bytes: progress.bytes });
         }
-        written.has_more
+        progress.has_more
     }
 }

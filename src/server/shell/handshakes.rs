@@ -53,7 +53,7 @@ impl<I: Io> Server<I> {
         connection.sent_hello_without_cluster = self.phase.is_bootstrapping();
         self.tls.encrypt_outbound(connection, &self.settings.config().cluster.name, target);
         let hello = self
-            .handshake
+            .handshaker
             .build_hello(target.node_id(), &self.phase.local_state(self.is_stopping()));
         let members = self.driver().map(|driver| driver.raft().configuration().1.members());
         let mut members = members.into_iter().flatten().filter_map(MemberInfo::identity);
@@ -100,7 +100,7 @@ impl<I: Io> Server<I> {
         let mut local_state = self.phase.local_state(self.is_stopping());
         local_state.is_peer_in_doubt =
             self.connections.handshake_peer_state(id).is_some_and(|state| state.is_in_doubt);
-        let relation = self.handshake.check_hello(hello, &local_state)?;
+        let relation = self.handshaker.check_hello(hello, &local_state)?;
         self.check_addition_is_committed(id, &hello.party)?;
         let is_client = hello.purpose == ConnectionKind::Client;
         if is_client && !self.can_admit_client() {
@@ -108,7 +108,7 @@ impl<I: Io> Server<I> {
             let text = format!("this node has reached its limit of {max_connections} clients");
             return Err(reject(HelloRejection::TOO_MANY, text));
         }
-        if !is_client && self.connections.count_nodes() >= MAX_PEER_CONNECTIONS {
+        if !is_client && self.connections.count_peers() >= MAX_PEER_CONNECTIONS {
             let text = format!(
                 "this node has reached its limit of {MAX_PEER_CONNECTIONS} peer connections"
             );
@@ -145,7 +145,7 @@ impl<I: Io> Server<I> {
             self.on_empty_node_rejected(id, &hello.party, rejection);
         }
         let local_state = self.phase.local_state(self.is_stopping());
-        let mut reply = self.handshake.build_reply(hello, &local_state, result.as_ref().err());
+        let mut reply = self.handshaker.build_reply(hello, &local_state, result.as_ref().err());
         // An unauthenticated sender is not trusted, and learns nothing about this node.
         let is_unauthenticated =
             matches!(&result, Err(error) if error.code == HelloRejection::AUTHENTICATION);
@@ -178,10 +178,11 @@ impl<I: Io> Server<I> {
             // An in-memory cluster is expected to bootstrap again, and its clients to keep using
             // it.
             let history =
-                self.phase.history().filter(|_| !self.handshake.local_node().is_in_memory);
+                self.phase.history().filter(|_| !self.handshaker.local_node().is_in_memory);
             let identity = IdentityTags { history, ..IdentityTags::default() };
-            let max_feature_level =
-                self.settings.effective_feature_level_cap(self.handshake.local_node(), &self.phase);
+            let max_feature_level = self
+                .settings
+                .effective_feature_level_cap(self.handshaker.local_node(), &self.phase);
             return HelloTags {
                 state_machine,
                 max_feature_level,
@@ -233,7 +234,7 @@ impl<I: Io> Server<I> {
         connection.stage = ConnectionStage::Client(client_id(id));
         connection.is_over_limit = is_over_limit;
         connection.max_feature_level = hello.party.features.highest;
-        connection.cluster = hello.party.cluster;
+        connection.client_cluster_id = hello.party.cluster;
         connection.identity = identity;
         // A client may be slower than another node.
         if let Err(error) = self.io.set_ack_timeout(&connection.stream, WRITE_STALL_TIMEOUT) {
@@ -248,7 +249,7 @@ impl<I: Io> Server<I> {
         for id in self.connections.ids_in_stage(|stage| matches!(stage, ConnectionStage::Client(_)))
         {
             let Some(client) = self.connections.get(id) else { continue };
-            if client.cluster.is_some_and(|requested| requested != cluster)
+            if client.client_cluster_id.is_some_and(|requested| requested != cluster)
                 || client
                     .reader
                     .identity()
@@ -361,7 +362,7 @@ impl<I: Io> Server<I> {
         let mut local_state = self.phase.local_state(self.is_stopping());
         local_state.is_peer_in_doubt =
             self.connections.handshake_peer_state(id).is_some_and(|state| state.is_in_doubt);
-        self.handshake.check_reply(target.node_id(), reply, &local_state)
+        self.handshaker.check_reply(target.node_id(), reply, &local_state)
     }
 
     fn on_hello_rejected(
@@ -379,7 +380,7 @@ impl<I: Io> Server<I> {
         let expected =
             target.node_id().filter(|_| self.same_cluster_member(id, &reply.party).is_none());
         // A guard rejection tells this node to stop, because it could break an earlier promise.
-        let mut is_guard_rejection = self.handshake.is_safety_rejection(expected, reply);
+        let mut is_safety_rejection = self.handshaker.is_safety_rejection(expected, reply);
         let tags = self
             .connections
             .identity_tags(id)
@@ -394,9 +395,9 @@ impl<I: Io> Server<I> {
                 self.on_member_response(member.id, Some(code));
                 self.check_evidence(id, (member, &reply.party), Some(code))
             });
-            is_guard_rejection &= result.is_ok();
+            is_safety_rejection &= result.is_ok();
         }
-        if is_guard_rejection || code == HelloRejection::FORKED {
+        if is_safety_rejection || code == HelloRejection::FORKED {
             self.dial_leader_hint(id);
         }
         if let (HelloRejection::CONTESTED, Some(connection)) = (code, self.connections.get(id)) {
@@ -409,7 +410,7 @@ impl<I: Io> Server<I> {
         if shares_history {
             self.stop_if_superseded(&reply.party)?;
         }
-        if is_guard_rejection { self.on_guard_rejection(reply, &tags) } else { Ok(()) }
+        if is_safety_rejection { self.on_safety_rejection(reply, &tags) } else { Ok(()) }
     }
 
     /// Stops this node if a later epoch was started without it, since such nodes could together
@@ -422,7 +423,7 @@ impl<I: Io> Server<I> {
         // The member is still connected in this epoch, so the sender runs on a copy of its directory.
         let is_clone =
             peer_info.member.is_some_and(|member| self.links.send_connection(member).is_some());
-        if has_leader || is_clone || !self.handshake.is_superseded_by(peer_info, &local_state) {
+        if has_leader || is_clone || !self.handshaker.is_superseded_by(peer_info, &local_state) {
             return Ok(());
         }
         let (epoch, local_epoch) = (peer_info.epoch, serving.epoch);
@@ -469,14 +470,14 @@ impl<I: Io> Server<I> {
             member.id,
             self.now,
         );
-        let (boot, address, supports) =
+        let (boot, address, feature_level) =
             (peer_info.boot, peer_info.address.clone(), peer_info.features.highest);
         let link = PeerLink {
             connection: id,
             is_outbound,
             boot,
             address,
-            max_feature_level: supports,
+            max_feature_level: feature_level,
             max_memory,
         };
         for replaced in self.links.add(member, link.clone()) {
@@ -502,12 +503,12 @@ impl<I: Io> Server<I> {
                     // would report it, but may never be sent.
                     let raft = serving.driver.raft();
                     let (term, _) = raft.term_and_leader();
-                    let (_, members) = raft.configuration();
-                    self.handshake.record_matches(
+                    let (_, configuration) = raft.configuration();
+                    self.handshaker.record_progress(
                         term,
                         raft.commit_index(),
                         &raft.peer_matches(),
-                        members,
+                        configuration,
                     );
                 }
                 self.notify_driver(DriverInput::PeerDisconnected(member));

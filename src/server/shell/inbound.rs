@@ -44,20 +44,21 @@ impl<I: Io> Server<I> {
     pub(super) fn read_ready_connections(&mut self) -> Result<(), ExitReason> {
         let mut ready = self.connections.take_ready();
         for id in &ready {
-            if self.connections.is_node(*id) {
+            if self.connections.is_peer(*id) {
                 self.read_connection(*id, CONNECTION_READ_BUDGET)?;
             }
         }
         self.budget.start_iteration();
-        let mut budget = ITERATION_READ_BUDGET;
+        let mut remaining_bytes = ITERATION_READ_BUDGET;
         let mut next = 0;
-        while budget > 0
+        while remaining_bytes > 0
             && !self.budget.is_exhausted()
             && let Some(id) = ready.get(next)
         {
-            if !self.connections.is_node(*id) && !self.defer_handshake_if_busy(*id) {
-                let bytes_read = self.read_connection(*id, CONNECTION_READ_BUDGET.min(budget))?;
-                budget = budget.saturating_sub(bytes_read);
+            if !self.connections.is_peer(*id) && !self.defer_handshake_if_busy(*id) {
+                let bytes_read =
+                    self.read_connection(*id, CONNECTION_READ_BUDGET.min(remaining_bytes))?;
+                remaining_bytes = remaining_bytes.saturating_sub(bytes_read);
             }
             next += 1;
         }
@@ -92,7 +93,7 @@ impl<I: Io> Server<I> {
         let Some(connection) = self.connections.get_mut(id) else { return Ok(0) };
         connection.is_ready = false;
         self.budget.start_client();
-        let mut remaining = max_bytes;
+        let mut remaining_bytes = max_bytes;
         // Process the buffered frames before reading more.
         while self.process_frames(id)? {
             let Some(connection) = self.connections.get_mut(id) else { break };
@@ -100,12 +101,12 @@ impl<I: Io> Server<I> {
             {
                 break;
             }
-            if remaining == 0 {
+            if remaining_bytes == 0 {
                 self.connections.mark_ready(id);
                 break;
             }
             let was_in_handshake = connection.transport.is_handshaking();
-            let fill_result = connection.fill(remaining, self.tls.credentials());
+            let fill_result = connection.fill(remaining_bytes, self.tls.credentials());
             if fill_result
                 .as_ref()
                 .is_ok_and(|fill_result| fill_result.end == FillStopReason::Blocked)
@@ -129,9 +130,9 @@ impl<I: Io> Server<I> {
                     break;
                 }
             };
-            remaining -= fill_result.bytes;
+            remaining_bytes -= fill_result.bytes;
             if let NodePhase::Serving(serving) = &mut self.phase {
-                serving.driver.record_arrival(self.io.now());
+                serving.driver.record_arrival_time(self.io.now());
             }
             match fill_result.end {
                 FillStopReason::Budget | FillStopReason::Blocked => {}
@@ -147,9 +148,9 @@ impl<I: Io> Server<I> {
         let is_closing =
             |connection: &Connection<I::Stream>| connection.stage == ConnectionStage::Closing;
         if self.connections.get(id).is_some_and(is_closing) {
-            remaining -= self.discard_input(id, remaining).min(remaining);
+            remaining_bytes -= self.discard_input(id, remaining_bytes).min(remaining_bytes);
         }
-        Ok(max_bytes - remaining)
+        Ok(max_bytes - remaining_bytes)
     }
 
     fn on_read_error(&mut self, id: ConnectionId, error: &io::Error) {
@@ -237,7 +238,7 @@ impl<I: Io> Server<I> {
         start: StartNumber,
         relation: PeerRelation,
     ) -> Result<Option<DecodedFrame>, ConnectionClosedError> {
-        let to = self.handshake.local_node().member;
+        let to = self.handshaker.local_node().member;
         while let Some(connection) = self.connections.get_mut(id)
             && let Some(frame) = next_frame(connection, &self.logger, self.machine_type.describe)?
         {
@@ -258,7 +259,7 @@ impl<I: Io> Server<I> {
                         continue;
                     }
                     if let MessageBody::Heartbeat { commit, levels, .. } = &message.body {
-                        self.handshake.record_matches(
+                        self.handshaker.record_progress(
                             term,
                             *commit,
                             levels,
@@ -311,7 +312,7 @@ impl<I: Io> Server<I> {
                 return Ok(true);
             };
             self.budget.count_request();
-            connection.traffic.requests += 1;
+            connection.traffic.request_count += 1;
             match frame.decode()? {
                 DecodedFrame::Request(request) => {
                     if connection.is_over_limit && is_data_request(&request.body) {

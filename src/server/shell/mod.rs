@@ -92,33 +92,31 @@ pub struct Server<I: Io> {
     listener: ListenerState,
     dialer: Dialer,
     links: PeerLinks,
-    handshake: Handshaker,
+    handshaker: Handshaker,
     tls: TlsState,
     /// When the node started shutting down.
     stopping_since: Option<Time>,
 }
 
 impl<I: Io> Server<I> {
-    /// Creates the server for node `local_id` with the opened data directory `store`. `mode`
+    /// Creates the server for node `local_id` with the opened data directory `data_dir`. `mode`
     /// determines what the node does if the directory is empty.
     pub fn new(
         mut io: I,
         config: Config,
         local_id: NodeId,
-        store: &DataDirectory,
+        data_dir: &DataDirectory,
         mode: &BootstrapMode,
     ) -> Server<I> {
-        let member = store.member();
-        let (boot, backup) = match store {
-            DataDirectory::Blank(empty_store) => {
-                (empty_store.boot, empty_store.restore_info.as_ref())
-            }
-            DataDirectory::Bootstrapped(initialized) => (initialized.initial_state.boot, None),
+        let member = data_dir.member();
+        let (boot, backup) = match data_dir {
+            DataDirectory::Blank(blank) => (blank.boot, blank.restore_info.as_ref()),
+            DataDirectory::Bootstrapped(bootstrapped) => (bootstrapped.initial_state.boot, None),
         };
         let node_config = config.node_by_id(local_id);
-        let machine_type = store.machine_type();
+        let machine_type = data_dir.machine_type();
         let join_policy = JoinPolicy::new(member, &config, mode, backup, &machine_type);
-        let handshake = Handshaker::new(LocalNode {
+        let handshaker = Handshaker::new(LocalNode {
             member,
             boot,
             start: StartNumber(io.random() as u64),
@@ -148,34 +146,34 @@ impl<I: Io> Server<I> {
             listener: ListenerState::new(),
             dialer,
             links: PeerLinks::default(),
-            handshake,
+            handshaker,
             tls: TlsState::disabled(),
             stopping_since: None,
         }
     }
 
     /// Starts dialing the other nodes, and starts serving if the directory holds a log.
-    pub fn start(&mut self, store: DataDirectory) -> Result<(), ExitReason> {
+    pub fn start(&mut self, data_dir: DataDirectory) -> Result<(), ExitReason> {
         self.now = self.io.now();
         self.dial_configured_nodes();
-        match store {
-            DataDirectory::Bootstrapped(initialized)
-                if initialized.pending_quarantine.is_some() =>
+        match data_dir {
+            DataDirectory::Bootstrapped(bootstrapped)
+                if bootstrapped.pending_quarantine.is_some() =>
             {
                 Err(ExitReason::Restart("data has yet to be quarantined".to_owned()))
             }
-            DataDirectory::Bootstrapped(initialized) => {
-                self.start_serving(*initialized, false)?;
+            DataDirectory::Bootstrapped(bootstrapped) => {
+                self.start_serving(*bootstrapped, false)?;
                 self.await_objections();
                 Ok(())
             }
-            DataDirectory::Blank(empty_store) => {
-                let member = self.handshake.local_node().member;
+            DataDirectory::Blank(blank) => {
+                let member = self.handshaker.local_node().member;
                 let bootstrapper =
                     Bootstrapper::new(member, self.join_policy.plan().clone(), self.now);
                 self.phase = NodePhase::Bootstrapping(Box::new(BootstrappingState {
                     bootstrapper,
-                    store: empty_store,
+                    directory: blank,
                 }));
                 self.record_local_feature_levels();
                 self.join_policy.apply_auto_join(&mut self.phase);
@@ -222,8 +220,9 @@ impl<I: Io> Server<I> {
     pub fn start_iteration(&mut self, poll_timeout: Option<Duration>) {
         let pause_threshold = self.settings.config().cluster.election_timeout / 2;
         let Server { clock_monitor, io, phase, logger, .. } = self;
-        self.now = clock_monitor.read(io, phase, logger, (self.now, poll_timeout), pause_threshold);
-        self.handshake.set_time(self.now);
+        self.now =
+            clock_monitor.read_clocks(io, phase, logger, (self.now, poll_timeout), pause_threshold);
+        self.handshaker.set_time(self.now);
     }
 
     /// Records that a connection may be waiting to be accepted.

@@ -42,7 +42,7 @@ impl<I: Io> Server<I> {
             lag: driver.map_or((0, Duration::ZERO), |driver| driver.apply_lag()),
             needed_memory: driver.map(|driver| driver.estimated_memory()),
             max_memory: self.settings.memory().limit,
-            pending_writes: driver.map_or(0, |driver| driver.pending_work().proposals),
+            pending_writes: driver.map_or(0, |driver| driver.pending_work().proposal_count),
             metrics: driver.map(|driver| driver.metrics()),
             certificate_expiry: validity.map(|validity| validity.expires_at()),
             auto_join_record: self.join_policy.auto_join_record(),
@@ -50,7 +50,7 @@ impl<I: Io> Server<I> {
             quarantines: driver.map_or(&[], |driver| driver.quarantines()),
             max_feature_level: self
                 .settings
-                .effective_feature_level_cap(self.handshake.local_node(), &self.phase),
+                .effective_feature_level_cap(self.handshaker.local_node(), &self.phase),
             custom_metrics,
         }
     }
@@ -129,7 +129,7 @@ impl<I: Io> Server<I> {
             write!(
                 lines,
                 "\naddress={}\n{user}requests={}\nbytes_in={}\nbytes_out={}\n",
-                connection.remote_addr, traffic.requests, traffic.bytes_in, traffic.bytes_out
+                connection.remote_addr, traffic.request_count, traffic.bytes_in, traffic.bytes_out
             )
             .expect("writing to a String cannot fail");
         }
@@ -168,26 +168,26 @@ impl<I: Io> Server<I> {
     }
 
     pub(super) fn status_before_bootstrap(&self) -> StatusReply {
-        let local_node = self.handshake.local_node();
-        let node_info = self.settings.node_info(
-            self.handshake.local_node(),
+        let local_node = self.handshaker.local_node();
+        let metadata = self.settings.node_metadata(
+            self.handshaker.local_node(),
             ClusterId(0),
             Epoch::ZERO,
             local_node.boot,
             (0, 0),
         );
         let clients = self.connections.values();
-        let clients = clients
+        let client_count = clients
             .filter(|connection| matches!(connection.stage, ConnectionStage::Client(_)))
             .count();
         StatusReply {
-            node: node_info.local_member,
-            label: node_info.label,
-            address: node_info.address,
-            version: node_info.version,
-            boot: node_info.boot,
+            node: metadata.local_member,
+            label: metadata.label,
+            address: metadata.address,
+            version: metadata.version,
+            boot: metadata.boot,
             uptime: self.now.since(Time::ZERO),
-            cluster_name: node_info.cluster_name,
+            cluster_name: metadata.cluster_name,
             cluster: None,
             epoch: Epoch::ZERO,
             role: StatusRole::Forming,
@@ -208,7 +208,7 @@ impl<I: Io> Server<I> {
             log_bytes: 0,
             segments: 0,
             writes: 0,
-            storage: node_info.storage,
+            storage: metadata.storage,
             disk_ok: true,
             sync_p99: None,
             feature_level: 0,
@@ -216,7 +216,7 @@ impl<I: Io> Server<I> {
             state_hash_index: Index::ZERO,
             keys: 0,
             state_bytes: 0,
-            clients: u32::try_from(clients).unwrap_or(u32::MAX),
+            clients: u32::try_from(client_count).unwrap_or(u32::MAX),
             configuration_index: Index::ZERO,
             configuration: Configuration::default(),
             peers: Vec::new(),

@@ -147,7 +147,7 @@ impl<I: Io> Server<I> {
         let mut status = IncumbentStatus::Absent;
         for id in connections {
             let Some(connection) = self.connections.get_mut(id) else { continue };
-            let has_responded = connection.outlived_rival == Some(newcomer);
+            let has_responded = connection.refuted_rival == Some(newcomer);
             status = status.max(if has_responded {
                 IncumbentStatus::Alive
             } else {
@@ -167,8 +167,8 @@ impl<I: Io> Server<I> {
     pub(super) fn handle_probe_reply(&mut self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(id) else { return false };
         self.deadlines.remove(TimerKind::Probe(id));
-        connection.outlived_rival = connection.probe_rival.take();
-        connection.outlived_rival.is_some()
+        connection.refuted_rival = connection.probe_rival.take();
+        connection.refuted_rival.is_some()
     }
 
     /// Rejects an empty node that was meant for another cluster.
@@ -185,8 +185,9 @@ impl<I: Io> Server<I> {
         if is_known || peer_info.cluster_name != self.settings.config().cluster.name {
             return Ok(());
         }
-        let initial = &driver.bootstrap().bootstrap().configuration;
-        let listed = [current, initial].into_iter().flat_map(|members| members.members());
+        let initial = &driver.bootstrap_entry().bootstrap().configuration;
+        let listed =
+            [current, initial].into_iter().flat_map(|configuration| configuration.members());
         let configured = self.settings.config().nodes.iter().map(|node| node.address().to_string());
         let addresses = listed.map(|info| info.address.clone()).chain(configured);
         let local_cluster = LocalClusterInfo {
@@ -241,7 +242,7 @@ impl<I: Io> Server<I> {
             return Some(MemberState::InUse);
         }
         let loss = detect_lost_state(
-            &self.handshake.known_progress(peer_info.member?),
+            &self.handshaker.known_progress(peer_info.member?),
             peer_info.term,
             peer_info.last.index,
         );
@@ -250,9 +251,9 @@ impl<I: Io> Server<I> {
         let is_regressed = tags.is_regressed || tags.state.is_none() && loss.is_some();
         let NodePhase::Serving(serving) = &mut self.phase else { return None };
         if code == HelloRejection::REGRESSED && is_regressed {
-            serving.driver.record_loss(node, &peer_info.address, DataLoss::RolledBack);
+            serving.driver.record_data_loss(node, &peer_info.address, DataLoss::RolledBack);
         }
-        Some(if serving.driver.can_spare_member(self.now, node) {
+        Some(if serving.driver.is_member_expendable(self.now, node) {
             MemberState::Replaceable
         } else {
             MemberState::Reserved
@@ -272,7 +273,7 @@ impl<I: Io> Server<I> {
         // its location.
         let location =
             format!("at {} (connected from {})", peer_info.address, connection.remote_addr.ip());
-        if let Some(reason) = serving.driver.record_claimant(self.now, node, kind, &location) {
+        if let Some(reason) = serving.driver.record_id_conflict(self.now, node, kind, &location) {
             self.logger.warn(&reason.code, &reason.message);
         }
     }

@@ -15,7 +15,7 @@ use crate::io_trait::Io;
 impl<I: Io> Server<I> {
     /// Handles a *guard* rejection, with which a member demands that this node stop because it
     /// could break an earlier promise.
-    pub(super) fn on_guard_rejection(
+    pub(super) fn on_safety_rejection(
         &mut self,
         reply: &HelloReply,
         tags: &IdentityTags,
@@ -32,7 +32,7 @@ impl<I: Io> Server<I> {
             );
         }
         let is_listed = !self.is_not_listed_yet();
-        let is_lagging = !is_listed || self.is_in_newer_configuration(*index);
+        let is_peer_lagging = !is_listed || self.is_in_newer_configuration(*index);
         let NodePhase::Serving(serving) = &mut self.phase else { return Ok(()) };
         let raft = serving.driver.raft();
         let member_state = tags.member_state.filter(|_| tags.history == Some(serving.history));
@@ -40,7 +40,7 @@ impl<I: Io> Server<I> {
             (*code == HelloRejection::REMOVED, member_state == Some(MemberState::InUse));
         let is_temporary = match *code {
             HelloRejection::REMOVED => false,
-            HelloRejection::WIPED => is_lagging,
+            HelloRejection::WIPED => is_peer_lagging,
             // The peer admits this node once it is in doubt.
             _ => !is_id_taken && tags.known_progress.is_some(),
         };
@@ -88,7 +88,7 @@ impl<I: Io> Server<I> {
     fn is_not_listed_yet(&self) -> bool {
         let NodePhase::Serving(serving) = &self.phase else { return false };
         let (_, configuration) = serving.driver.raft().configuration();
-        let local_member = self.handshake.local_node().member;
+        let local_member = self.handshaker.local_node().member;
         configuration.member(local_member).is_none() && !configuration.was_removed(local_member)
     }
 
@@ -98,6 +98,6 @@ impl<I: Io> Server<I> {
     fn is_in_newer_configuration(&self, index: Index) -> bool {
         let NodePhase::Serving(serving) = &self.phase else { return false };
         let (local_index, configuration) = serving.driver.raft().configuration();
-        local_index > index && configuration.member(self.handshake.local_node().member).is_some()
+        local_index > index && configuration.member(self.handshaker.local_node().member).is_some()
     }
 }

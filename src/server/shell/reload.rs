@@ -14,7 +14,7 @@ use crate::io_trait::Io;
 
 /// How often the warning about ignored permissions is repeated, since the option is easily
 /// forgotten.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
+const PERMISSIONS_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 impl<I: Io> Server<I> {
     /// Sets the time limit for the Lua scripts of one request.
@@ -111,7 +111,7 @@ impl<I: Io> Server<I> {
 
     /// Records this node's feature levels. Call this on every phase change.
     pub(super) fn record_local_feature_levels(&mut self) {
-        let local_node = self.handshake.local_node();
+        let local_node = self.handshaker.local_node();
         self.record_feature_levels(
             local_node.member,
             local_node.feature_level,
@@ -124,12 +124,12 @@ impl<I: Io> Server<I> {
     pub(super) fn record_feature_levels(
         &mut self,
         member: Member,
-        supported: u32,
+        supported_level: u32,
         max_level: Option<u32>,
     ) {
         if let NodePhase::Bootstrapping(state) = &mut self.phase {
-            let allowed = max_level.unwrap_or(supported);
-            state.bootstrapper.record_feature_level(member, supported.min(allowed));
+            let allowed_level = max_level.unwrap_or(supported_level);
+            state.bootstrapper.record_feature_level(member, supported_level.min(allowed_level));
         }
         self.notify_driver(DriverInput::MaxFeatureLevel { node: member.id, level: max_level });
     }
@@ -142,7 +142,7 @@ impl<I: Io> Server<I> {
     }
 
     pub(super) fn warn_of_ignored_permissions(&mut self) {
-        self.deadlines.set(TimerKind::PermissionsWarning, self.now + REMINDER_INTERVAL);
+        self.deadlines.set(TimerKind::PermissionsWarning, self.now + PERMISSIONS_WARNING_INTERVAL);
         let detail = "all clients of this node have full access, because it was started with \
              --ignore-permissions: restart it without that flag";
         self.logger.warn("permissions_ignored", detail);

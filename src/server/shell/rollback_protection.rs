@@ -40,17 +40,18 @@ impl<I: Io> Server<I> {
             return IdentityTags { address_hashes, ..IdentityTags::default() };
         };
         let can_spare = recipient
-            .is_some_and(|recipient| serving.driver.can_spare_member(self.now, recipient.id));
+            .is_some_and(|recipient| serving.driver.is_member_expendable(self.now, recipient.id));
         let state = serving.protection.local_state(serving.driver.raft());
         IdentityTags {
             history: Some(serving.history),
             lineage: Some(state.lineage.clone()),
-            known_progress: recipient
-                .map(|recipient| (recipient.incarnation, self.handshake.known_progress(recipient))),
+            known_progress: recipient.map(|recipient| {
+                (recipient.incarnation, self.handshaker.known_progress(recipient))
+            }),
             member_state: can_spare.then_some(MemberState::Replaceable),
             state: Some(PeerState { configuration: None, ..state }),
             admitted_start: recipient
-                .and_then(|recipient| self.handshake.admitted_start(recipient)),
+                .and_then(|recipient| self.handshaker.admitted_start(recipient)),
             ..IdentityTags::default()
         }
     }
@@ -97,7 +98,7 @@ impl<I: Io> Server<I> {
     ) -> Result<(), HandshakeError> {
         let Some(connection) = self.connections.get(id) else { return Ok(()) };
         let NodePhase::Serving(serving) = &mut self.phase else { return Ok(()) };
-        let (tags, local_node) = (connection.reader.identity(), self.handshake.local_node());
+        let (tags, local_node) = (connection.reader.identity(), self.handshaker.local_node());
         let reported_progress = tags
             .known_progress
             .filter(|(incarnation, _)| *incarnation == local_node.member.incarnation);
@@ -132,15 +133,16 @@ impl<I: Io> Server<I> {
         let state = tags.peer_state(peer_info);
         let ServingState { protection, driver, .. } = &mut **serving;
         if protection.is_progress_obsolete(driver.raft(), peer, &state) {
-            self.handshake.clear_contradicted_match(peer, &state);
+            self.handshaker.clear_contradicted_progress(peer, &state);
         }
         let verdict =
             protection.on_handshake(self.now, driver.raft_mut(), (peer, &state), evidence);
         if is_boot_taken {
             // Raising the boot count destroys the evidence, so the doubt must be durable first.
-            driver.persist_memo(MetadataUpdate::Provenance(protection.provenance().clone()));
-            driver
-                .persist_memo(MetadataUpdate::Boot(self.handshake.raise_boot_above(progress.boot)));
+            driver.persist_metadata(MetadataUpdate::Provenance(protection.provenance().clone()));
+            driver.persist_metadata(MetadataUpdate::Boot(
+                self.handshaker.raise_boot_above(progress.boot),
+            ));
         }
         self.apply_verdict(peer.id, verdict)
     }
@@ -164,7 +166,7 @@ impl<I: Io> Server<I> {
         let Some(connection) = self.connections.get_mut(id) else { return };
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         if serving.protection.is_progress_obsolete(serving.driver.raft(), peer, &state) {
-            self.handshake.clear_contradicted_match(peer, &state);
+            self.handshaker.clear_contradicted_progress(peer, &state);
         }
         let verdict = serving.protection.on_peer_state(serving.driver.raft_mut(), peer, &state);
         connection.peer_state = Some(Box::new(state));
@@ -243,7 +245,7 @@ impl<I: Io> Server<I> {
         let update = protection.update(self.now, driver.raft_mut());
         driver.set_rollback_reasons(protection.health_reasons(driver.raft()));
         if let Some(provenance) = update.provenance_to_persist {
-            driver.persist_memo(MetadataUpdate::Provenance(provenance));
+            driver.persist_metadata(MetadataUpdate::Provenance(provenance));
         }
         if *written_commit != protection.provenance().committed
             && !self.deadlines.contains(TimerKind::CommitWrite)
@@ -267,7 +269,7 @@ impl<I: Io> Server<I> {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let lineage = serving.protection.lineage(serving.driver.raft());
         serving.written_commit = lineage.committed();
-        serving.driver.persist_memo(MetadataUpdate::Lineage(lineage));
+        serving.driver.persist_metadata(MetadataUpdate::Lineage(lineage));
         if self.settings.config().storage.sync == SyncPolicy::Always
             && !self.deadlines.contains(TimerKind::CommitSync)
         {
@@ -277,9 +279,9 @@ impl<I: Io> Server<I> {
 
     pub(super) fn sync_commit_index(&mut self) {
         if let NodePhase::Serving(serving) = &mut self.phase {
-            serving
-                .driver
-                .persist_memo(MetadataUpdate::Provenance(serving.protection.provenance().clone()));
+            serving.driver.persist_metadata(MetadataUpdate::Provenance(
+                serving.protection.provenance().clone(),
+            ));
         }
     }
 
@@ -295,9 +297,9 @@ impl<I: Io> Server<I> {
         if let NodePhase::Serving(serving) = &mut self.phase
             && serving.pending_exit.is_none()
         {
-            quarantine
-                .into_iter()
-                .for_each(|scope| serving.driver.persist_memo(MetadataUpdate::Quarantine(scope)));
+            quarantine.into_iter().for_each(|reason| {
+                serving.driver.persist_metadata(MetadataUpdate::Quarantine(reason))
+            });
             serving.driver.raft_mut().handle(self.now, Input::Abstain(true));
             serving.pending_exit = Some(exit);
         }
@@ -305,7 +307,7 @@ impl<I: Io> Server<I> {
 
     pub(super) fn check_pending_exit(&mut self) -> Result<(), ExitReason> {
         let NodePhase::Serving(serving) = &mut self.phase else { return Ok(()) };
-        match serving.pending_exit.take_if(|_| !serving.driver.has_unwritten_memos()) {
+        match serving.pending_exit.take_if(|_| !serving.driver.has_unwritten_metadata()) {
             Some(ExitReason::Restart(_)) if self.is_stopping() => Err(ExitReason::Clean),
             Some(exit) => Err(exit),
             None => Ok(()),
@@ -323,7 +325,7 @@ impl<I: Io> Server<I> {
     /// Records the quarantined directories found in `set-aside/`.
     pub(crate) fn record_quarantines(&mut self, quarantines: Vec<Quarantine>) {
         if let NodePhase::Serving(serving) = &mut self.phase {
-            serving.driver.record_quarantines(quarantines);
+            serving.driver.set_quarantines(quarantines);
         }
     }
 }

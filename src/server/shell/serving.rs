@@ -28,11 +28,11 @@ impl<I: Io> Server<I> {
     /// Starts serving with the log and state from the data directory.
     pub(crate) fn start_serving(
         &mut self,
-        store: BootstrappedDirectory,
+        directory: BootstrappedDirectory,
         is_bootstrapper: bool,
     ) -> Result<(), ExitReason> {
-        let BootstrappedDirectory { cluster, epoch, log_bytes, segment_count, .. } = store;
-        let bootstrap = store.bootstrap.clone();
+        let BootstrappedDirectory { cluster, epoch, log_bytes, segment_count, .. } = directory;
+        let bootstrap = directory.bootstrap.clone();
         let BootstrappedDirectory {
             initial_state,
             provenance,
@@ -41,12 +41,12 @@ impl<I: Io> Server<I> {
             snapshots,
             permission_entries,
             ..
-        } = store;
+        } = directory;
         self.io
             .start_disk_threads(workers)
             .map_err(|error| ExitReason::System { resource: "to start a thread", error })?;
-        let node_info = self.settings.node_info(
-            self.handshake.local_node(),
+        let metadata = self.settings.node_metadata(
+            self.handshaker.local_node(),
             cluster,
             epoch,
             initial_state.boot,
@@ -55,7 +55,7 @@ impl<I: Io> Server<I> {
         self.start_driver(
             (initial_state, provenance),
             (machine, snapshots),
-            node_info,
+            metadata,
             bootstrap,
             is_bootstrapper,
         );
@@ -69,33 +69,33 @@ impl<I: Io> Server<I> {
         &mut self,
         (initial_state, provenance): (InitialState, Provenance),
         (machine, snapshots): (MachineState, Vec<RetainedSnapshot>),
-        node_info: NodeMetadata,
+        metadata: NodeMetadata,
         bootstrap: BootstrapEntry,
         is_bootstrapper: bool,
     ) {
-        let (cluster, epoch) = (node_info.cluster, node_info.epoch);
+        let (cluster, epoch) = (metadata.cluster, metadata.epoch);
         let history = bootstrap.history_id();
         self.logger.set_follower(initial_state.hard_state.term, self.settings.config());
         let text = format!("cluster {cluster}, entries up to {}", initial_state.last);
         self.logger.info("serving", &text);
         let seed = self.io.random() as u64;
         let raft = Raft::new(
-            self.settings.raft_config(self.handshake.local_node().member),
+            self.settings.raft_config(self.handshaker.local_node().member),
             initial_state,
             self.now,
             seed,
         );
         let limits = self.settings.limits();
         let max_batch_bytes = self.settings.config().cluster.max_batch_bytes;
-        let snapshot_rules = self.settings.snapshot_rules();
+        let snapshot_policy = self.settings.snapshot_policy();
         let setup = DriverSetup {
-            node_info,
+            metadata,
             limits,
             bootstrap,
             raft,
             machine,
             max_batch_bytes,
-            snapshot_rules,
+            snapshot_policy,
             snapshots,
         };
         self.close_unverified_clients();
@@ -106,7 +106,7 @@ impl<I: Io> Server<I> {
         if self.io.treats_data_as_large() {
             driver.treat_data_as_large();
         }
-        let local_node = self.handshake.local_node();
+        let local_node = self.handshaker.local_node();
         let serving = ServingState {
             announced_term: driver.raft().last_log_id().term,
             adopted_term: Term::ZERO,
@@ -149,7 +149,7 @@ impl<I: Io> Server<I> {
             return;
         }
         let (_, configuration) = serving.driver.raft().configuration();
-        let local_member = self.handshake.local_node().member;
+        let local_member = self.handshaker.local_node().member;
         let is_connected =
             |member| member == local_member || self.links.send_connection(member).is_some();
         let voters = || configuration.members().iter().filter(|info| info.standing.votes());
@@ -203,8 +203,8 @@ impl<I: Io> Server<I> {
                 DriverOutput::Execute(job) => self.io.submit_executor_job(job),
                 DriverOutput::SnapshotJob(job) => self.io.submit_snapshot_job(job),
                 DriverOutput::MatchIndexes { term, commit, matches } => {
-                    let (_, members) = serving.driver.raft().configuration();
-                    self.handshake.record_matches(term, commit, &matches, members);
+                    let (_, configuration) = serving.driver.raft().configuration();
+                    self.handshaker.record_progress(term, commit, &matches, configuration);
                 }
                 DriverOutput::AdminRequest { client, request_id, request } => {
                     self.handle_admin_request(client, request_id, &request);

@@ -186,13 +186,13 @@ impl<I: Io> Server<I> {
     }
 
     /// Reads and discards input from a closing connection. Returns the number of bytes discarded.
-    pub(super) fn discard_input(&mut self, id: ConnectionId, budget: usize) -> usize {
+    pub(super) fn discard_input(&mut self, id: ConnectionId, max_bytes: usize) -> usize {
         let mut scratch = [0; 16 << 10];
-        let mut discarded = 0;
+        let mut discarded_bytes = 0;
         while let Some(connection) = self.connections.get_mut(id) {
-            if discarded >= budget {
+            if discarded_bytes >= max_bytes {
                 self.connections.mark_ready(id);
-                return discarded;
+                return discarded_bytes;
             }
             match connection.stream.read(&mut scratch) {
                 Ok(0) => {
@@ -200,10 +200,10 @@ impl<I: Io> Server<I> {
                     if connection.is_flushed() {
                         self.close(id, "the other side has read the last frames");
                     }
-                    return discarded;
+                    return discarded_bytes;
                 }
                 Ok(count) => {
-                    discarded += count;
+                    discarded_bytes += count;
                     match connection.drain_budget.checked_sub(count) {
                         Some(remaining) => connection.drain_budget = remaining,
                         None => {
@@ -214,11 +214,11 @@ impl<I: Io> Server<I> {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     connection.is_readable = false;
-                    return discarded;
+                    return discarded_bytes;
                 }
                 Err(error) => self.close(id, &error.to_string()),
             }
         }
-        discarded
+        discarded_bytes
     }
 }

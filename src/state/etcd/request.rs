@@ -20,7 +20,7 @@ use super::messages::{
     CompactionRequest, Event, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use super::raw_protobuf::{find_field, raw_fields, seek_to_field};
-use crate::kv::effect::EXECUTED_RESPONSE;
+use crate::kv::effect::EXECUTED_RESPONSE_TAG;
 use crate::kv::{Expiry, KeyRange, LEASE_PREFIX, MAX_KEY_BYTES};
 
 /// The maximum size of a client request, as in etcd.
@@ -31,20 +31,20 @@ pub const MAX_REQUEST_BYTES: usize = 1536 << 10;
 pub const MAX_INLINE_REQUEST_BYTES: usize = 32 << 10;
 
 /// The field number of `txn` in a [`Request`].
-const TXN_TAG: u32 = 1;
+const REQUEST_TXN_TAG: u32 = 1;
 
 /// The maximum number of fields in an encoded [`Request`]. Six are defined; the rest is headroom
 /// for newer gates.
 const MAX_REQUEST_FIELDS: usize = 8;
 
 /// The maximum number of key ranges in a [`PollRequest`].
-pub const MAX_SPANS: usize = 256;
+pub const MAX_POLL_SPANS: usize = 256;
 
 /// The maximum size of an encoded [`PollRequest`].
 const MAX_POLL_BYTES: usize = 16 << 10;
 
 /// An encoded [`PollRequest`] has one field per key range, plus three others.
-const MAX_POLL_FIELDS: usize = MAX_SPANS + 3;
+const MAX_POLL_FIELDS: usize = MAX_POLL_SPANS + 3;
 
 /// The field numbers of `header` and `txn` in a node's response, of `responses` in a
 /// [`TxnResponse`], and of `response_range` in a `ResponseOp`.
@@ -161,7 +161,7 @@ impl Request {
             }
             // Protobuf merges repeated occurrences of a message field, so several transactions could exceed the
             // limit together. Hence a transaction is accepted only as the first field.
-            if tag == TXN_TAG && (position > 0 || !TxnLimit::MAX.allows(field)) {
+            if tag == REQUEST_TXN_TAG && (position > 0 || !TxnLimit::MAX.allows(field)) {
                 return None;
             }
         }
@@ -220,7 +220,7 @@ impl EtcdResponse {
     /// Decodes a node's response. Returns `None` if it isn't a valid response to an etcd request.
     #[must_use]
     pub fn parse(response: Bytes) -> Option<EtcdResponse> {
-        let encoded = response.strip_prefix(&[EXECUTED_RESPONSE])?;
+        let encoded = response.strip_prefix(&[EXECUTED_RESPONSE_TAG])?;
         EtcdResponse::decode(response.slice_ref(encoded)).ok()
     }
 
@@ -229,7 +229,7 @@ impl EtcdResponse {
     /// without decoding it.
     #[must_use]
     pub fn parse_range(response: Bytes) -> Option<(EtcdResponse, RangeResponsePrefix)> {
-        let encoded = response.strip_prefix(&[EXECUTED_RESPONSE])?;
+        let encoded = response.strip_prefix(&[EXECUTED_RESPONSE_TAG])?;
         let mut unread = encoded;
         if seek_to_field(&mut unread, RESPONSE_TXN_TAG).is_none() {
             // Only an error response contains no range.
@@ -238,14 +238,15 @@ impl EtcdResponse {
             return Some((error_response, RangeResponsePrefix::default()));
         }
         seek_to_field(&mut unread, RESPONSES_TAG)?;
-        let range_bytes = seek_to_field(&mut unread, RESPONSE_RANGE_TAG)?;
-        let range = unread.get(..range_bytes).unwrap_or(unread);
-        let remaining_bytes = range_bytes - range.len();
+        let range_len = seek_to_field(&mut unread, RESPONSE_RANGE_TAG)?;
+        let received = unread.get(..range_len).unwrap_or(unread);
+        let remaining_bytes = range_len - received.len();
         // Skip the response's header. It is the first field: one byte for the tag, then a length and the content.
-        let mut rest = range.get(1..)?;
-        ResponseHeader::decode_length_delimited(&mut rest).ok()?;
+        let mut after_header = received.get(1..)?;
+        ResponseHeader::decode_length_delimited(&mut after_header).ok()?;
         let header = ResponseHeader::decode(find_field(encoded, RESPONSE_HEADER_TAG)?).ok();
-        let prefix = RangeResponsePrefix { bytes: response.slice_ref(rest), remaining_bytes };
+        let prefix =
+            RangeResponsePrefix { bytes: response.slice_ref(after_header), remaining_bytes };
         Some((EtcdResponse { header, ..EtcdResponse::default() }, prefix))
     }
 
@@ -277,10 +278,10 @@ pub fn to_key_range(key: &[u8], range_end: &[u8]) -> KeyRange {
     }
 }
 
-/// The name of the session that implements `lease`.
+/// The name of the session that implements `lease_id`.
 #[must_use]
-pub fn lease_session_name(lease: i64) -> Vec<u8> {
-    [LEASE_PREFIX, format!("{lease:0LEASE_ID_DIGITS$x}").as_bytes()].concat()
+pub fn lease_session_name(lease_id: i64) -> Vec<u8> {
+    [LEASE_PREFIX, format!("{lease_id:0LEASE_ID_DIGITS$x}").as_bytes()].concat()
 }
 
 /// The id of the lease to which a key with this expiry is attached. As in etcd, 0 means no lease.
@@ -290,8 +291,8 @@ pub fn attached_lease_id(expiry: Expiry<'_>) -> i64 {
     let Some(digits) = name.strip_prefix(LEASE_PREFIX) else { return 0 };
     // Accept only the exact format of `lease_session_name`, so that no two sessions map to the same
     // lease id.
-    let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    if digits.len() != LEASE_ID_DIGITS || !digits.iter().all(is_digit) {
+    let is_hex_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    if digits.len() != LEASE_ID_DIGITS || !digits.iter().all(is_hex_digit) {
         return 0;
     }
     let digits = str::from_utf8(digits).expect("hex digits are ASCII");

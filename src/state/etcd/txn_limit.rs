@@ -26,9 +26,9 @@ impl TxnLimit {
 
     /// Creates a limit, clamped to the range that nodes support.
     #[must_use]
-    pub fn new(operations: u64) -> TxnLimit {
-        let operations = u32::try_from(operations).unwrap_or(u32::MAX);
-        TxnLimit(operations.clamp(TxnLimit::DEFAULT.0, TxnLimit::MAX.0))
+    pub fn new(max_operations: u64) -> TxnLimit {
+        let max_operations = u32::try_from(max_operations).unwrap_or(u32::MAX);
+        TxnLimit(max_operations.clamp(TxnLimit::DEFAULT.0, TxnLimit::MAX.0))
     }
 
     #[must_use]
@@ -48,22 +48,22 @@ impl TxnLimit {
     #[must_use]
     pub fn allows(self, txn: &[u8]) -> bool {
         // The field numbers of the two branches in a `TxnRequest`, and of a nested transaction in a `RequestOp`.
-        const SUCCESS: u32 = 2;
-        const FAILURE: u32 = 3;
-        const REQUEST_TXN: u32 = 4;
-        let mut transactions = vec![txn];
-        let mut submessages = 0;
-        while let Some(txn) = transactions.pop() {
+        const SUCCESS_TAG: u32 = 2;
+        const FAILURE_TAG: u32 = 3;
+        const NESTED_TXN_TAG: u32 = 4;
+        let mut pending_txns = vec![txn];
+        let mut submessage_count = 0;
+        while let Some(txn) = pending_txns.pop() {
             for (tag, field) in raw_fields(txn) {
-                submessages += 1;
-                if matches!(tag, SUCCESS | FAILURE) {
-                    let nested = raw_fields(field).filter(|(tag, _)| *tag == REQUEST_TXN);
-                    for (_, nested) in nested.take(self.max_submessages()) {
-                        submessages += 1;
-                        transactions.push(nested);
+                submessage_count += 1;
+                if matches!(tag, SUCCESS_TAG | FAILURE_TAG) {
+                    let nested_txns = raw_fields(field).filter(|(tag, _)| *tag == NESTED_TXN_TAG);
+                    for (_, nested) in nested_txns.take(self.max_submessages()) {
+                        submessage_count += 1;
+                        pending_txns.push(nested);
                     }
                 }
-                if submessages > self.max_submessages() {
+                if submessage_count > self.max_submessages() {
                     return false;
                 }
             }

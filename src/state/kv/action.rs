@@ -8,12 +8,12 @@ use super::operation::Operation;
 use super::transaction::Transaction;
 
 // Tags of encoded actions. `Action::Change` uses the tag of its operation, 1 to 6.
-const GET: u8 = 0;
-const REPLACE: u8 = 7;
-const NESTED: u8 = 8;
-const ATTEMPT: u8 = 9;
-const PUT_WITH_SESSION: u8 = 10;
-const DELETE_RANGE: u8 = 11;
+const GET_TAG: u8 = 0;
+const REPLACE_TAG: u8 = 7;
+const NESTED_TAG: u8 = 8;
+const ATTEMPT_TAG: u8 = 9;
+const PUT_WITH_SESSION_TAG: u8 = 10;
+const DELETE_RANGE_TAG: u8 = 11;
 
 /// A step of a transaction.
 ///
@@ -124,7 +124,7 @@ impl<'a> Action<'a> {
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
         match self {
             Action::Get { key } => {
-                out.put_u8(GET);
+                out.put_u8(GET_TAG);
                 out.put_long_bytes(key);
             }
             Action::Change(operation) => {
@@ -132,29 +132,29 @@ impl<'a> Action<'a> {
                 operation.encode(out);
             }
             Action::Replace { key, value } => {
-                out.put_u8(REPLACE);
+                out.put_u8(REPLACE_TAG);
                 out.put_long_bytes(key);
                 out.put_long_bytes(value);
             }
             Action::PutWithSession { key, value, session } => {
-                out.put_u8(PUT_WITH_SESSION);
+                out.put_u8(PUT_WITH_SESSION_TAG);
                 out.put_long_bytes(key);
                 out.put_short_bytes(session);
                 out.put_long_bytes(value);
             }
             Action::DeleteRange { from, to, most: limit } => {
-                out.put_u8(DELETE_RANGE);
+                out.put_u8(DELETE_RANGE_TAG);
                 out.put_long_bytes(from);
                 out.put_long_bytes(to);
                 out.put_u32_le(*limit);
             }
             Action::Attempt(operation) => {
-                out.put_u8(ATTEMPT);
+                out.put_u8(ATTEMPT_TAG);
                 out.put_u8(operation.tag());
                 operation.encode(out);
             }
             Action::Nested(transaction) => {
-                out.put_u8(NESTED);
+                out.put_u8(NESTED_TAG);
                 transaction.encode(out);
             }
         }
@@ -164,23 +164,23 @@ impl<'a> Action<'a> {
     #[inline(always)]
     pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Action<'a>, DecodeError> {
         Ok(match reader.u8("step")? {
-            GET => Action::Get { key: read_key(reader)? },
-            REPLACE => {
+            GET_TAG => Action::Get { key: read_key(reader)? },
+            REPLACE_TAG => {
                 let key = read_key(reader)?;
                 Action::Replace { key, value: reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)? }
             }
-            PUT_WITH_SESSION => {
+            PUT_WITH_SESSION_TAG => {
                 let (key, session) = (read_key(reader)?, read_session_name(reader)?);
                 let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
                 Action::PutWithSession { key, value, session }
             }
-            DELETE_RANGE => {
+            DELETE_RANGE_TAG => {
                 let from = read_key(reader)?;
                 let to = reader.long_bytes("to", MAX_KEY_BYTES + 1)?;
                 Action::DeleteRange { from, to, most: reader.u32("keys")? }
             }
-            NESTED => Action::Nested(Transaction::decode_unvalidated(reader)?),
-            ATTEMPT => {
+            NESTED_TAG => Action::Nested(Transaction::decode_unvalidated(reader)?),
+            ATTEMPT_TAG => {
                 let tag = reader.u8("operation")?;
                 Action::Attempt(read_operation(tag, reader)?)
             }

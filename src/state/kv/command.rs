@@ -15,7 +15,7 @@ use crate::machine::command::{
     Envelope, InvalidCommandError, SessionHeader, SessionId, check_size,
 };
 
-const TRANSACTION: u8 = 8;
+const TRANSACTION_TAG: u8 = 8;
 
 /// A write to the replicated state, borrowed from its encoding.
 ///
@@ -126,7 +126,7 @@ impl<'a> Command<'a> {
                 operation.encode(out);
             }
             Command::Transact { session, transaction } => {
-                out.put_u8(TRANSACTION);
+                out.put_u8(TRANSACTION_TAG);
                 SessionHeader::encode(session.as_ref(), out);
                 transaction.encode(out);
             }
@@ -155,12 +155,12 @@ impl<'a> Command<'a> {
         }
         let mut reader = ByteReader::new(bytes);
         let tag = reader.u8("operation")?;
-        if !Operation::is_valid_tag(tag) && tag != TRANSACTION {
+        if !Operation::is_valid_tag(tag) && tag != TRANSACTION_TAG {
             return Err(reader.invalid("operation", 1, u64::from(tag)));
         }
         let session = SessionHeader::decode(&mut reader)?;
         let command = match tag {
-            TRANSACTION => {
+            TRANSACTION_TAG => {
                 let transaction = Transaction::decode(&mut reader, &mut requirements)?;
                 Command::Transact { session, transaction }
             }

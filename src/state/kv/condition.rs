@@ -7,13 +7,13 @@ use raft_model::{ByteReader, DecodeError, Index, LogTime, PutBytes};
 use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_KEY_BYTES, MAX_SESSION_NAME_BYTES, read_key};
 
 // Tags of encoded comparands.
-const VALUE: u8 = 1;
-const VERSION: u8 = 2;
-const MOD_INDEX: u8 = 3;
-const NUMBER: u8 = 4;
-const STATE: u8 = 5;
-const RANGE: u8 = 6;
-const SESSION_OPENED: u8 = 7;
+const VALUE_TAG: u8 = 1;
+const VERSION_TAG: u8 = 2;
+const MOD_INDEX_TAG: u8 = 3;
+const NUMBER_TAG: u8 = 4;
+const STATE_TAG: u8 = 5;
+const RANGE_TAG: u8 = 6;
+const SESSION_OPENED_TAG: u8 = 7;
 
 /// A condition of a [`Transaction`](super::Transaction).
 ///
@@ -122,34 +122,34 @@ impl<'a> Condition<'a> {
         out.put_u8(self.sign as u8);
         match self.operand {
             Comparand::Value(value) => {
-                out.put_u8(VALUE);
+                out.put_u8(VALUE_TAG);
                 out.put_long_bytes(value);
             }
             Comparand::Version(version) => {
-                out.put_u8(VERSION);
+                out.put_u8(VERSION_TAG);
                 out.put_u64_le(version);
             }
             Comparand::ModIndex(index) => {
-                out.put_u8(MOD_INDEX);
+                out.put_u8(MOD_INDEX_TAG);
                 out.put_u64_le(index.0);
             }
             Comparand::Number(number) => {
-                out.put_u8(NUMBER);
+                out.put_u8(NUMBER_TAG);
                 out.put_i64_le(number);
             }
             Comparand::State { mod_index, expires_at } => {
-                out.put_u8(STATE);
+                out.put_u8(STATE_TAG);
                 out.put_u64_le(mod_index.0);
                 out.put_u64_le(expires_at.0);
             }
             Comparand::Range { to, keys, newest } => {
-                out.put_u8(RANGE);
+                out.put_u8(RANGE_TAG);
                 out.put_long_bytes(to);
                 out.put_u32_le(keys);
                 out.put_u64_le(newest.0);
             }
             Comparand::SessionOpened(time) => {
-                out.put_u8(SESSION_OPENED);
+                out.put_u8(SESSION_OPENED_TAG);
                 out.put_u64_le(time.0);
             }
         }
@@ -161,20 +161,20 @@ impl<'a> Condition<'a> {
         let op = CompareOp::ALL.get(usize::from(op_tag)).copied();
         let op = op.ok_or_else(|| reader.invalid("relation", 1, u64::from(op_tag)))?;
         let operand = match reader.u8("operand")? {
-            VALUE => Comparand::Value(reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?),
-            VERSION => Comparand::Version(reader.u64("version")?),
-            MOD_INDEX => Comparand::ModIndex(Index(reader.u64("modification index")?)),
-            NUMBER => Comparand::Number(reader.u64("number")?.cast_signed()),
-            STATE => Comparand::State {
+            VALUE_TAG => Comparand::Value(reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?),
+            VERSION_TAG => Comparand::Version(reader.u64("version")?),
+            MOD_INDEX_TAG => Comparand::ModIndex(Index(reader.u64("modification index")?)),
+            NUMBER_TAG => Comparand::Number(reader.u64("number")?.cast_signed()),
+            STATE_TAG => Comparand::State {
                 mod_index: Index(reader.u64("modification index")?),
                 expires_at: LogTime(reader.u64("log time")?),
             },
-            RANGE => Comparand::Range {
+            RANGE_TAG => Comparand::Range {
                 to: reader.long_bytes("to", MAX_KEY_BYTES + 1)?,
                 keys: reader.u32("keys")?,
                 newest: Index(reader.u64("modification index")?),
             },
-            SESSION_OPENED if key.len() <= usize::from(MAX_SESSION_NAME_BYTES) => {
+            SESSION_OPENED_TAG if key.len() <= usize::from(MAX_SESSION_NAME_BYTES) => {
                 Comparand::SessionOpened(LogTime(reader.u64("opening time")?))
             }
             other => return Err(reader.invalid("operand", 1, u64::from(other))),

@@ -10,10 +10,10 @@ use super::expiry::Expiry;
 use super::limits::{MAX_ENCODED_VALUE_BYTES, read_key};
 
 /// The tag of a put event with details. Other events are encoded like an [`Event`].
-const DETAILED_PUT: u8 = 4;
+const DETAILED_PUT_TAG: u8 = 4;
 
 /// Encoded in place of the expiry if the write didn't change it.
-const EXPIRY_UNCHANGED: u8 = 3;
+const EXPIRY_UNCHANGED_TAG: u8 = 3;
 
 /// Which changes a watch reports, and in which form.
 ///
@@ -121,14 +121,14 @@ impl<'a> DetailedEvent<'a> {
         else {
             return self.event.encode(out);
         };
-        out.put_u8(DETAILED_PUT);
+        out.put_u8(DETAILED_PUT_TAG);
         out.put_u64_le(self.event.index.0);
         out.put_long_bytes(self.event.key);
         out.put_u64_le(*version);
         out.put_u64_le(details.created.0);
         match details.end {
             Some(expiry) => expiry.encode(out),
-            None => out.put_u8(EXPIRY_UNCHANGED),
+            None => out.put_u8(EXPIRY_UNCHANGED_TAG),
         }
         out.put_long_bytes(value);
     }
@@ -136,8 +136,9 @@ impl<'a> DetailedEvent<'a> {
     /// The length of the encoding, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
-        let details_len =
-            self.written.map_or(0, |write| 8 + write.end.map_or(1, |expiry| expiry.encoded_len()));
+        let details_len = self
+            .written
+            .map_or(0, |details| 8 + details.end.map_or(1, |expiry| expiry.encoded_len()));
         self.event.encoded_len() + details_len
     }
 
@@ -152,7 +153,7 @@ impl<'a> DetailedEvent<'a> {
     }
 
     fn decode(reader: &mut ByteReader<'a>) -> Result<DetailedEvent<'a>, DecodeError> {
-        if reader.clone().u8("event")? != DETAILED_PUT {
+        if reader.clone().u8("event")? != DETAILED_PUT_TAG {
             let event = Event::decode(reader)?;
             return match event.kind {
                 EventKind::Put { .. } => Err(reader.invalid("event", 1, 1)),
@@ -165,7 +166,7 @@ impl<'a> DetailedEvent<'a> {
         let version = reader.u64("version")?;
         let created = Index(reader.u64("creation index")?);
         let expiry = match reader.clone().u8("expiry")? {
-            EXPIRY_UNCHANGED => {
+            EXPIRY_UNCHANGED_TAG => {
                 reader.u8("expiry")?;
                 None
             }

@@ -26,16 +26,16 @@ use crate::machine::fields::reader_after_tag;
 use crate::machine::users::extract_command;
 
 /// The tag of a Redis request (a write or a query) for a node to execute.
-pub const EXECUTE: u8 = 12;
+pub const EXECUTE_REDIS_TAG: u8 = 12;
 
 /// The tag of an etcd request for a node to execute. In a scan query, it introduces a poll for
 /// changes.
-pub const EXECUTE_ETCD: u8 = 14;
+pub const EXECUTE_ETCD_TAG: u8 = 14;
 
 /// The tag of an [`ExecutedCommand`].
 const EXECUTED: u8 = 11;
 /// The tag of the response to an executed command.
-pub const EXECUTED_RESPONSE: u8 = 20;
+pub const EXECUTED_RESPONSE_TAG: u8 = 20;
 
 // Tags of encoded effects. `KEY` is not an effect: it sets the key for the effects that follow.
 const KEY: u8 = 1;
@@ -53,7 +53,7 @@ const COMPACT: u8 = 12;
 const PATCH: u8 = 13;
 
 /// The minimum feature level for entries that contain [`Effect::Patch`].
-pub const PATCH_LEVEL: u32 = 8;
+pub const PATCH_FEATURE_LEVEL: u32 = 8;
 
 /// The maximum encoded size of an entry's effects. The rest of the command is reserved for the
 /// session and a short response.
@@ -146,15 +146,16 @@ impl<'a> ExecutedCommand<'a> {
     pub fn encode(
         session: Option<&SessionHeader<'_>>,
         response: &[u8],
-        log: &EffectLog,
+        effects: &EffectLog,
     ) -> Vec<u8> {
         // An estimate for the tag, the session and the response's length prefix.
-        const HEADER_BYTES: usize = 128;
-        let mut out = Vec::with_capacity(HEADER_BYTES + response.len() + log.bytes.len());
+        const ESTIMATED_HEADER_BYTES: usize = 128;
+        let mut out =
+            Vec::with_capacity(ESTIMATED_HEADER_BYTES + response.len() + effects.bytes.len());
         out.put_u8(EXECUTED);
         SessionHeader::encode(session, &mut out);
         out.put_long_bytes(response);
-        out.put_slice(&log.bytes);
+        out.put_slice(&effects.bytes);
         out
     }
 
@@ -163,7 +164,7 @@ impl<'a> ExecutedCommand<'a> {
         let mut reader = reader_after_tag(EXECUTED, "operation", bytes)?;
         let session = SessionHeader::decode(&mut reader)?;
         let response = reader.long_bytes("answer", MAX_ENCODED_VALUE_BYTES)?;
-        if response.first().is_some_and(|first| *first != EXECUTED_RESPONSE) {
+        if response.first().is_some_and(|tag| *tag != EXECUTED_RESPONSE_TAG) {
             return Err(reader.invalid("answer", response.len(), response[0].into()));
         }
         let effects = &bytes[reader.offset()..];
@@ -184,10 +185,10 @@ impl<'a> ExecutedCommand<'a> {
     /// Whether the effects come from an etcd request. An entry never mixes etcd and Redis effects.
     pub fn has_etcd_effects(&self) -> bool {
         // Both kinds of request may start by deleting an expired key.
-        let first =
+        let first_effect =
             self.effects().map(|(_, effect)| effect).find(|effect| *effect != Effect::Expire);
         matches!(
-            first,
+            first_effect,
             Some(Effect::JournaledPut { .. } | Effect::JournaledDelete | Effect::Compact(_))
         )
     }
@@ -209,8 +210,8 @@ pub(crate) fn put_response(
     match session {
         // The response was too large to cache, so a retry learns only that the outcome of its
         // sequence number is no longer available.
-        Some(part) if response.is_empty() => {
-            CommandRejection::NumberForgotten { lowest: part.number + 1 }.encode(out);
+        Some(header) if response.is_empty() => {
+            CommandRejection::NumberForgotten { lowest: header.number + 1 }.encode(out);
         }
         _ => out.put_slice(response),
     }

@@ -16,9 +16,9 @@ use super::response::Response;
 use super::transaction::Transaction;
 use crate::machine::users::extract_command;
 
-const PUT: u8 = 1;
-const DELETED: u8 = 2;
-const EXPIRED: u8 = 3;
+const PUT_TAG: u8 = 1;
+const DELETED_TAG: u8 = 2;
+const EXPIRED_TAG: u8 = 3;
 
 /// A change to a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -96,9 +96,9 @@ impl<'a> Event<'a> {
     /// Panics if a field is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(match self.kind {
-            EventKind::Put { .. } => PUT,
-            EventKind::Deleted => DELETED,
-            EventKind::Expired => EXPIRED,
+            EventKind::Put { .. } => PUT_TAG,
+            EventKind::Deleted => DELETED_TAG,
+            EventKind::Expired => EXPIRED_TAG,
         });
         out.put_u64_le(self.index.0);
         out.put_long_bytes(self.key);
@@ -129,18 +129,18 @@ impl<'a> Event<'a> {
     }
 
     pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Event<'a>, DecodeError> {
-        let kind = reader.u8("event")?;
-        if !(PUT..=EXPIRED).contains(&kind) {
-            return Err(reader.invalid("event", 1, u64::from(kind)));
+        let tag = reader.u8("event")?;
+        if !(PUT_TAG..=EXPIRED_TAG).contains(&tag) {
+            return Err(reader.invalid("event", 1, u64::from(tag)));
         }
         let index = Index(reader.u64("index")?);
         let key = read_key(reader)?;
-        let kind = match kind {
-            PUT => EventKind::Put {
+        let kind = match tag {
+            PUT_TAG => EventKind::Put {
                 version: reader.u64("version")?,
                 value: Cow::Borrowed(reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?),
             },
-            DELETED => EventKind::Deleted,
+            DELETED_TAG => EventKind::Deleted,
             _ => EventKind::Expired,
         };
         Ok(Event { index, key, kind })
@@ -166,7 +166,8 @@ pub(super) fn for_each_event<'a>(
     let (Command::Change { session, .. } | Command::Transact { session, .. }) = command else {
         return;
     };
-    let context = ExpiryContext { time: entry.time(), session: session.map(|part| part.id.name) };
+    let context =
+        ExpiryContext { time: entry.time(), session: session.map(|header| header.id.name) };
     let mut emit_event = |operation: &Operation<'a>, expiry, response: &Response<'_>| {
         if let Some(kind) = event_kind(operation, response) {
             visit(Event { index, key: operation.key(), kind }, expiry);

@@ -74,7 +74,7 @@ impl State {
         (session, user_command): (Option<SessionHeader<'_>>, Option<UserCommand<'_>>),
         run: impl FnOnce(&mut Store, &Context<'_>, &mut EffectLog, usize) -> (Vec<u8>, bool),
     ) -> ExecutionResult {
-        let mut log = EffectLog::default();
+        let mut effects = EffectLog::default();
         // The closure below sets these four. It isn't called if the request is a retry or its
         // session rejects it.
         let mut prepared = None;
@@ -105,13 +105,13 @@ impl State {
                     if session.is_some() { max_cacheable_bytes(context) } else { usize::MAX };
                 let mut output = Vec::new();
                 prepared = store.prepare(|store| {
-                    (output, should_yield) = run(store, context, &mut log, cache_space);
+                    (output, should_yield) = run(store, context, &mut effects, cache_space);
                     // A node that applies the entry also ends with these two calls, and must delete the same keys.
                     store.record_effects();
-                    store.drain_backlog(|| 1 + log.effect_count(), context);
+                    store.drain_backlog(|| 1 + effects.effect_count(), context);
                 });
-                is_cached =
-                    session.is_some() && can_cache_response(output.len(), log.len(), cache_space);
+                is_cached = session.is_some()
+                    && can_cache_response(output.len(), effects.len(), cache_space);
                 put_response(session.as_ref(), if is_cached { &output } else { &[] }, out);
                 response = Some(output);
             },
@@ -121,7 +121,7 @@ impl State {
         // response.
         let cached_response = response.as_deref().filter(|_| is_cached).unwrap_or_default();
         ExecutionResult {
-            command: ExecutedCommand::encode(session.as_ref(), cached_response, &log),
+            command: ExecutedCommand::encode(session.as_ref(), cached_response, &effects),
             response,
             should_yield,
             prepared,

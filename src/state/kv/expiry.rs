@@ -10,9 +10,9 @@ use super::limits::read_session_name;
 /// The maximum TTL of a key: 100 years.
 pub const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
-const PERMANENT: u8 = 0;
-const TIME: u8 = 1;
-const SESSION: u8 = 2;
+const PERMANENT_TAG: u8 = 0;
+const TIME_TAG: u8 = 1;
+const SESSION_TAG: u8 = 2;
 
 /// How long a key lives unless it is deleted earlier, as specified in a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,19 +41,19 @@ pub enum Expiry<'a> {
 impl ExpiryPolicy {
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
         match self {
-            ExpiryPolicy::Permanent => out.put_u8(PERMANENT),
+            ExpiryPolicy::Permanent => out.put_u8(PERMANENT_TAG),
             ExpiryPolicy::TimeToLive(ttl) => {
-                out.put_u8(TIME);
+                out.put_u8(TIME_TAG);
                 out.put_u64_le(u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX));
             }
-            ExpiryPolicy::Session => out.put_u8(SESSION),
+            ExpiryPolicy::Session => out.put_u8(SESSION_TAG),
         }
     }
 
     pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<ExpiryPolicy, DecodeError> {
         Ok(match reader.u8("lifetime")? {
-            PERMANENT => ExpiryPolicy::Permanent,
-            TIME => {
+            PERMANENT_TAG => ExpiryPolicy::Permanent,
+            TIME_TAG => {
                 let nanoseconds = reader.u64("time to live")?;
                 let ttl = Duration::from_nanos(nanoseconds);
                 if ttl.is_zero() || ttl > MAX_TIME_TO_LIVE {
@@ -61,7 +61,7 @@ impl ExpiryPolicy {
                 }
                 ExpiryPolicy::TimeToLive(ttl)
             }
-            SESSION => ExpiryPolicy::Session,
+            SESSION_TAG => ExpiryPolicy::Session,
             other => return Err(reader.invalid("lifetime", 1, u64::from(other))),
         })
     }
@@ -78,13 +78,13 @@ impl<'a> Expiry<'a> {
 
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
         match self {
-            Expiry::Never => out.put_u8(PERMANENT),
+            Expiry::Never => out.put_u8(PERMANENT_TAG),
             Expiry::At(time) => {
-                out.put_u8(TIME);
+                out.put_u8(TIME_TAG);
                 out.put_u64_le(time.0);
             }
             Expiry::WithSession(name) => {
-                out.put_u8(SESSION);
+                out.put_u8(SESSION_TAG);
                 out.put_short_bytes(name);
             }
         }
@@ -92,9 +92,9 @@ impl<'a> Expiry<'a> {
 
     pub(super) fn decode(reader: &mut ByteReader<'a>) -> Result<Expiry<'a>, DecodeError> {
         Ok(match reader.u8("expiry")? {
-            PERMANENT => Expiry::Never,
-            TIME => Expiry::At(LogTime(reader.u64("log time")?)),
-            SESSION => Expiry::WithSession(read_session_name(reader)?),
+            PERMANENT_TAG => Expiry::Never,
+            TIME_TAG => Expiry::At(LogTime(reader.u64("log time")?)),
+            SESSION_TAG => Expiry::WithSession(read_session_name(reader)?),
             other => return Err(reader.invalid("expiry", 1, u64::from(other))),
         })
     }

@@ -31,7 +31,7 @@ const MAX_DRAINED_PER_COMMAND: usize = 4 * MAX_REMOVED_PER_ENTRY;
 
 /// The maximum total number of hidden keys in the ranges of a transaction. Every node has to skip
 /// them within one event loop iteration.
-const MAX_HIDDEN_IN_RANGES: usize = 1 << 21;
+const MAX_HIDDEN_KEYS_IN_RANGES: usize = 1 << 21;
 
 /// Skipping this many hidden keys counts as one step of work.
 const HIDDEN_KEYS_PER_STEP: usize = 64;
@@ -55,11 +55,15 @@ impl Store {
     }
 
     /// Deletes one backlog key per step of a command, so that clients can't grow the backlog faster
-    /// than it drains. `steps` returns the command's step count, and is called only if there is a
+    /// than it drains. `step_count` returns the command's step count, and is called only if there is a
     /// backlog.
-    pub(super) fn drain_backlog(&mut self, steps: impl FnOnce() -> usize, context: &Context<'_>) {
+    pub(super) fn drain_backlog(
+        &mut self,
+        step_count: impl FnOnce() -> usize,
+        context: &Context<'_>,
+    ) {
         if self.live_view(context.common).has_hidden_keys() {
-            self.expire_oldest(steps().min(MAX_DRAINED_PER_COMMAND), context);
+            self.expire_oldest(step_count().min(MAX_DRAINED_PER_COMMAND), context);
         }
     }
 
@@ -67,7 +71,7 @@ impl Store {
     fn expire_oldest(&mut self, limit: usize, context: &Context<'_>) {
         for _ in 0..limit {
             let Some(key) = self.expiry_index.first_expired(context.time()) else { break };
-            self.expire_key(key.as_bytes(), self.expiry_kind(), context);
+            self.expire_key(key.as_bytes(), self.expiry_change_kind(), context);
         }
     }
 
@@ -94,12 +98,12 @@ impl Store {
             Command::Transact { transaction, .. } => referenced.add_transaction(transaction),
             Command::OpenSession { .. } | Command::CloseSession(_) => {}
         }
-        let hidden_count: usize =
+        let max_hidden_keys: usize =
             referenced.ranges.iter().map(|range| view.max_hidden_in_range(range)).sum();
-        if hidden_count > MAX_HIDDEN_IN_RANGES {
+        if max_hidden_keys > MAX_HIDDEN_KEYS_IN_RANGES {
             return Err(CommandRejection::TooManyKeys);
         }
-        context.count_steps(hidden_count / HIDDEN_KEYS_PER_STEP);
+        context.count_steps(max_hidden_keys / HIDDEN_KEYS_PER_STEP);
         for key in referenced.keys {
             if self.live_view(context.common).is_hidden(key) {
                 self.expire_key(key, ChangeKind::ExpiredBefore, context);

@@ -62,10 +62,10 @@ impl ExpiryIndex {
 
     fn insert(&mut self, key: &[u8], owned_expiry: OwnedExpiry) {
         let mut owned_key = Key::new(key);
-        if let Some((stored_key, old)) =
+        if let Some((stored_key, old_expiry)) =
             self.by_key.replace(&SearchKey::new(key), owned_key.clone(), owned_expiry.clone())
         {
-            self.remove_secondary_entries(key, old);
+            self.remove_secondary_entries(key, old_expiry);
             // The trees share one copy of a long key.
             owned_key = stored_key;
         }
@@ -76,13 +76,13 @@ impl ExpiryIndex {
         }
     }
 
-    fn add_to_session(&mut self, name: &Key, key: Key) {
-        if self.by_session.get(name).is_none() {
-            self.by_session.insert(name.clone(), Tree::default());
-            self.changed_sessions.push(name.clone());
+    fn add_to_session(&mut self, session: &Key, key: Key) {
+        if self.by_session.get(session).is_none() {
+            self.by_session.insert(session.clone(), Tree::default());
+            self.changed_sessions.push(session.clone());
         }
         self.by_session
-            .get_mut(name)
+            .get_mut(session)
             .expect("the session's entry exists or was just inserted")
             .insert(key, ());
     }
@@ -92,8 +92,8 @@ impl ExpiryIndex {
         if self.by_key.len() == 0 {
             return;
         }
-        if let Some(old) = self.by_key.remove(&SearchKey::new(key)) {
-            self.remove_secondary_entries(key, old);
+        if let Some(old_expiry) = self.by_key.remove(&SearchKey::new(key)) {
+            self.remove_secondary_entries(key, old_expiry);
         }
     }
 
@@ -256,7 +256,7 @@ impl ExpiryIndexBuilder {
         }
         self.by_key.push(key, owned_expiry);
         if self.pending_times.len() == SORT_BATCH_LEN {
-            self.flush_times();
+            self.flush_pending_times();
         }
     }
 
@@ -266,11 +266,11 @@ impl ExpiryIndexBuilder {
     }
 
     pub(super) fn finish(mut self) -> ExpiryIndex {
-        self.flush_times();
+        self.flush_pending_times();
         ExpiryIndex { by_key: self.by_key.finish(), ..self.index }
     }
 
-    fn flush_times(&mut self) {
+    fn flush_pending_times(&mut self) {
         // The sort is stable, so keys with the same expiry time stay in order.
         self.pending_times.sort_by_key(|(time, _)| *time);
         for time_and_key in self.pending_times.drain(..) {

@@ -13,20 +13,20 @@ use super::limits::{
 };
 
 /// The tags of the query and of each response page.
-const INSPECTION: u8 = 9;
-const RESPONSE_PAGE: u8 = 40;
+const INSPECTION_TAG: u8 = 9;
+const RESPONSE_PAGE_TAG: u8 = 40;
 
 // Flags of an encoded `RangeQuery`.
-const KEYS_ONLY: u8 = 1;
-const COUNT_ALL: u8 = 2;
+const KEYS_ONLY_FLAG: u8 = 1;
+const COUNT_ALL_FLAG: u8 = 2;
 
 /// The tags of the response parts.
-const KEY: u8 = 1;
-const KEY_AND_VALUE: u8 = 2;
-const RANGE_END: u8 = 3;
-const SESSION_KEY: u8 = 4;
-const NO_SESSION: u8 = 5;
-const SESSION: u8 = 6;
+const KEY_TAG: u8 = 1;
+const KEY_AND_VALUE_TAG: u8 = 2;
+const RANGE_END_TAG: u8 = 3;
+const SESSION_KEY_TAG: u8 = 4;
+const NO_SESSION_TAG: u8 = 5;
+const SESSION_TAG: u8 = 6;
 
 /// A query for the full state of some key ranges and sessions at one log index, with no limit on
 /// the total size. The response is paginated, like the response to a full [`Scan`](super::Scan).
@@ -155,8 +155,8 @@ impl<'a> RangeQuery<'a> {
     }
 
     fn encode(&self, out: &mut impl PutBytes) {
-        let keys_only = if self.keys_only { KEYS_ONLY } else { 0 };
-        out.put_u8(keys_only | if self.is_counted { COUNT_ALL } else { 0 });
+        let keys_only = if self.keys_only { KEYS_ONLY_FLAG } else { 0 };
+        out.put_u8(keys_only | if self.is_counted { COUNT_ALL_FLAG } else { 0 });
         out.put_long_bytes(self.from);
         out.put_long_bytes(self.to);
         out.put_u32_le(self.limit);
@@ -164,20 +164,20 @@ impl<'a> RangeQuery<'a> {
     }
 
     fn decode(reader: &mut ByteReader<'a>) -> Result<RangeQuery<'a>, DecodeError> {
-        let flags = read_bounded_u8(KEYS_ONLY | COUNT_ALL, "flags", reader)?;
+        let flags = read_bounded_u8(KEYS_ONLY_FLAG | COUNT_ALL_FLAG, "flags", reader)?;
         Ok(RangeQuery {
             from: reader.long_bytes("from", MAX_KEY_BYTES)?,
             to: reader.long_bytes("to", MAX_KEY_BYTES + 1)?,
             limit: reader.u32("limit")?,
             max_bytes: reader.u32("bytes")?,
-            keys_only: flags & KEYS_ONLY != 0,
-            is_counted: flags & COUNT_ALL != 0,
+            keys_only: flags & KEYS_ONLY_FLAG != 0,
+            is_counted: flags & COUNT_ALL_FLAG != 0,
         })
     }
 }
 
 /// The minimum encoded length of a range query.
-const MIN_RANGE_BYTES: usize = 1 + 4 * 4;
+const MIN_ENCODED_RANGE_BYTES: usize = 1 + 4 * 4;
 
 impl<'a> Inspection<'a> {
     /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
@@ -186,7 +186,7 @@ impl<'a> Inspection<'a> {
     ///
     /// Panics if a session name is longer than 255 bytes, or if another field is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u8(INSPECTION);
+        out.put_u8(INSPECTION_TAG);
         out.put_u32_le(u32::try_from(self.ranges.len()).expect("less than 2^32 ranges"));
         for range in &self.ranges {
             range.encode(out);
@@ -199,13 +199,13 @@ impl<'a> Inspection<'a> {
 
     /// Decodes the output of [`Inspection::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &'a [u8]) -> Result<Inspection<'a>, DecodeError> {
-        let mut reader = reader_after_tag(INSPECTION, "query", bytes)?;
-        let count = reader.count("ranges", MAX_KEYS, MIN_RANGE_BYTES)?;
+        let mut reader = reader_after_tag(INSPECTION_TAG, "query", bytes)?;
+        let range_count = reader.count("ranges", MAX_KEYS, MIN_ENCODED_RANGE_BYTES)?;
         let ranges =
-            (0..count).map(|_| RangeQuery::decode(&mut reader)).collect::<Result<_, _>>()?;
-        let count = reader.count("sessions", MAX_KEYS, 2)?;
+            (0..range_count).map(|_| RangeQuery::decode(&mut reader)).collect::<Result<_, _>>()?;
+        let session_count = reader.count("sessions", MAX_KEYS, 2)?;
         let sessions =
-            (0..count).map(|_| read_session_name(&mut reader)).collect::<Result<_, _>>()?;
+            (0..session_count).map(|_| read_session_name(&mut reader)).collect::<Result<_, _>>()?;
         reader.finish()?;
         Ok(Inspection { ranges, sessions })
     }
@@ -213,14 +213,14 @@ impl<'a> Inspection<'a> {
     /// Whether an encoded query is an inspection.
     #[must_use]
     pub fn matches_tag(query: &[u8]) -> bool {
-        query.first() == Some(&INSPECTION)
+        query.first() == Some(&INSPECTION_TAG)
     }
 }
 
 impl<'a> InspectedPage<'a> {
     /// Decodes the output of [`InspectedPage::encode`].
     pub fn decode(bytes: &'a [u8]) -> Result<InspectedPage<'a>, DecodeError> {
-        let mut reader = reader_after_tag(RESPONSE_PAGE, "answer", bytes)?;
+        let mut reader = reader_after_tag(RESPONSE_PAGE_TAG, "answer", bytes)?;
         let id = read_log_id(&mut reader)?;
         let log_time = LogTime(reader.u64("log time")?);
         let session_timeout = Duration::from_nanos(reader.u64("session timeout")?);
@@ -237,7 +237,7 @@ impl<'a> InspectedPage<'a> {
     ///
     /// Panics if a value is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u8(RESPONSE_PAGE);
+        out.put_u8(RESPONSE_PAGE_TAG);
         put_log_id(self.id, out);
         out.put_u64_le(self.log_time.0);
         put_timeout(Some(self.session_timeout), out);
@@ -252,17 +252,17 @@ impl<'a> InspectedPart<'a> {
         match self {
             InspectedPart::Key(key) => key.encode(out),
             InspectedPart::RangeEnd { has_more, keys } => {
-                out.put_u8(RANGE_END);
+                out.put_u8(RANGE_END_TAG);
                 out.put_bool(*has_more);
                 out.put_u64_le(*keys);
             }
             InspectedPart::SessionKey(key) => {
-                out.put_u8(SESSION_KEY);
+                out.put_u8(SESSION_KEY_TAG);
                 out.put_long_bytes(key);
             }
-            InspectedPart::Session(None) => out.put_u8(NO_SESSION),
+            InspectedPart::Session(None) => out.put_u8(NO_SESSION_TAG),
             InspectedPart::Session(Some(session)) => {
-                out.put_u8(SESSION);
+                out.put_u8(SESSION_TAG);
                 out.put_u64_le(session.opened_at.0);
                 out.put_u64_le(session.expires_at.0);
                 put_capped_timeout(Some(session.timeout), out);
@@ -272,14 +272,16 @@ impl<'a> InspectedPart<'a> {
 
     fn decode(reader: &mut ByteReader<'a>) -> Result<InspectedPart<'a>, DecodeError> {
         Ok(match reader.u8("part")? {
-            tag @ (KEY | KEY_AND_VALUE) => InspectedPart::Key(InspectedKey::decode(tag, reader)?),
-            RANGE_END => {
+            tag @ (KEY_TAG | KEY_AND_VALUE_TAG) => {
+                InspectedPart::Key(InspectedKey::decode(tag, reader)?)
+            }
+            RANGE_END_TAG => {
                 let has_more = reader.bool("has more")?;
                 InspectedPart::RangeEnd { has_more, keys: reader.u64("keys")? }
             }
-            SESSION_KEY => InspectedPart::SessionKey(read_key(reader)?),
-            NO_SESSION => InspectedPart::Session(None),
-            SESSION => {
+            SESSION_KEY_TAG => InspectedPart::SessionKey(read_key(reader)?),
+            NO_SESSION_TAG => InspectedPart::Session(None),
+            SESSION_TAG => {
                 let opened_at = LogTime(reader.u64("opening time")?);
                 let expires_at = LogTime(reader.u64("log time")?);
                 let timeout = read_timeout(reader)?;
@@ -293,7 +295,7 @@ impl<'a> InspectedPart<'a> {
 
 impl<'a> InspectedKey<'a> {
     fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u8(if self.value.is_some() { KEY_AND_VALUE } else { KEY });
+        out.put_u8(if self.value.is_some() { KEY_AND_VALUE_TAG } else { KEY_TAG });
         out.put_long_bytes(self.key);
         out.put_u64_le(self.version);
         out.put_u64_le(self.created.0);
@@ -312,7 +314,7 @@ impl<'a> InspectedKey<'a> {
         let mod_index = Index(reader.u64("modification index")?);
         let expiry = Expiry::decode(reader)?;
         let (length, value) = match tag {
-            KEY_AND_VALUE => {
+            KEY_AND_VALUE_TAG => {
                 let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
                 (value.len() as u32, Some(value))
             }

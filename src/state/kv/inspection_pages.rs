@@ -10,13 +10,13 @@ use super::item::StoredItem;
 use super::state::State;
 
 /// The maximum number of keys that one page visits without returning them.
-const MAX_SKIPPED_PER_PAGE: usize = 16_384;
+const MAX_SKIPPED_KEYS_PER_PAGE: usize = 16_384;
 
 /// Where the next page of the response to an [`Inspection`] starts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InspectionPosition {
     /// The number of ranges and sessions that are complete.
-    completed: usize,
+    completed_count: usize,
     /// Where to resume in the current range or session. All smaller keys have been returned or
     /// counted.
     next_key: Vec<u8>,
@@ -68,10 +68,10 @@ impl State {
         .encode(out);
         let mut page = PageWriter { parts_start: out.len(), max_len, skipped_keys: 0, out };
         let is_last = loop {
-            let session_index = position.completed.checked_sub(inspection.ranges.len());
+            let session_index = position.completed_count.checked_sub(inspection.ranges.len());
             let is_finished = match session_index {
                 None => {
-                    let range = &inspection.ranges[position.completed];
+                    let range = &inspection.ranges[position.completed_count];
                     self.inspect_range(range, position, &mut page)
                 }
                 Some(index) => match inspection.sessions.get(index) {
@@ -82,8 +82,8 @@ impl State {
             if !is_finished {
                 break false;
             }
-            let completed = position.completed + 1;
-            *position = InspectionPosition { completed, ..InspectionPosition::default() };
+            let completed_count = position.completed_count + 1;
+            *position = InspectionPosition { completed_count, ..InspectionPosition::default() };
         };
         InspectionProgress { is_last, counted: page.skipped_keys }
     }
@@ -113,8 +113,8 @@ impl State {
             };
             let value_bytes = if query.keys_only { 0 } else { stored.item.value.len() };
             let returned_bytes = position.returned_bytes + (key.len() + value_bytes) as u64;
-            let is_returned = position.can_return_key(query, returned_bytes);
-            let fits = if is_returned {
+            let should_return = position.can_return_key(query, returned_bytes);
+            let fits = if should_return {
                 page.try_append(&InspectedPart::Key(self.inspected_key(key, stored, query)))
             } else if query.is_counted {
                 page.try_skip_key()
@@ -125,7 +125,7 @@ impl State {
                 break false;
             }
             position.counted_keys += 1;
-            if is_returned {
+            if should_return {
                 (position.returned_keys, position.returned_bytes) =
                     (position.returned_keys + 1, returned_bytes);
             }
@@ -209,7 +209,7 @@ impl PageWriter<'_> {
     /// Accounts for a key that is visited but not returned. Returns false if the page has reached
     /// its limit.
     fn try_skip_key(&mut self) -> bool {
-        let fits = self.skipped_keys < MAX_SKIPPED_PER_PAGE;
+        let fits = self.skipped_keys < MAX_SKIPPED_KEYS_PER_PAGE;
         self.skipped_keys += usize::from(fits);
         fits
     }

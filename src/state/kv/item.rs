@@ -49,7 +49,7 @@ pub(super) struct StoredItem<'a> {
 
 /// The minimum feature level at which the state keeps a key's creation index when the key is
 /// overwritten.
-pub(super) const CREATE_INDEX_LEVEL: u32 = 5;
+pub(super) const CREATE_INDEX_FEATURE_LEVEL: u32 = 5;
 
 /// The creation index reported for a key that was overwritten before the cluster reached feature
 /// level 5. It can't be a real creation index, because the first entry bootstraps the cluster and
@@ -99,7 +99,7 @@ pub(super) fn put_value(item: Option<Item<'_>>, out: &mut impl PutBytes) {
 
 /// One of these tags precedes each item of a page, and another terminates the page.
 const PAGE_KEY: u8 = 1;
-const PAGE_ITEM: u8 = 2;
+const PAGE_KEY_AND_VALUE: u8 = 2;
 const PAGE_CURSOR: u8 = 3;
 const PAGE_LAST: u8 = 0;
 
@@ -108,7 +108,7 @@ pub(super) fn encoded_page_item_len(item: PageItem<'_>) -> usize {
 }
 
 pub(super) fn put_page_item(item: PageItem<'_>, out: &mut impl PutBytes) {
-    out.put_u8(if item.value.is_some() { PAGE_ITEM } else { PAGE_KEY });
+    out.put_u8(if item.value.is_some() { PAGE_KEY_AND_VALUE } else { PAGE_KEY });
     out.put_long_bytes(item.key);
     out.put_u64_le(item.version);
     out.put_u64_le(item.mod_index.0);
@@ -128,7 +128,7 @@ pub(super) fn put_page_end(cursor: Option<&[u8]>, out: &mut impl PutBytes) {
 }
 
 /// The maximum value size that the response encoding allows.
-const MAX_ENCODED_VALUE_BYTES: u32 = MAX_ENTRY_BYTES as u32;
+const MAX_RESPONSE_VALUE_BYTES: u32 = MAX_ENTRY_BYTES as u32;
 
 pub(super) fn read_values<'a>(
     reader: &mut ByteReader<'a>,
@@ -136,8 +136,8 @@ pub(super) fn read_values<'a>(
     let count = reader.count("values", MAX_KEYS, 1)?;
     let mut values = Vec::with_capacity(count);
     for _ in 0..count {
-        let present = reader.bool("present")?;
-        values.push(if present { Some(Item::decode(reader)?) } else { None });
+        let is_present = reader.bool("present")?;
+        values.push(if is_present { Some(Item::decode(reader)?) } else { None });
     }
     Ok(values)
 }
@@ -152,12 +152,14 @@ pub(super) fn read_page<'a>(
         match tag {
             PAGE_LAST => return Ok((items, None)),
             PAGE_CURSOR => return Ok((items, Some(read_key(reader)?))),
-            PAGE_KEY | PAGE_ITEM => {
+            PAGE_KEY | PAGE_KEY_AND_VALUE => {
                 let key = read_key(reader)?;
                 let version = reader.u64("version")?;
                 let mod_index = Index(reader.u64("modification index")?);
                 let value = match tag {
-                    PAGE_ITEM => Some(reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?),
+                    PAGE_KEY_AND_VALUE => {
+                        Some(reader.long_bytes("value", MAX_RESPONSE_VALUE_BYTES)?)
+                    }
                     _ => None,
                 };
                 items.push(PageItem { key, value, version, mod_index });
@@ -177,7 +179,7 @@ impl<'a> Item<'a> {
     fn decode(reader: &mut ByteReader<'a>) -> Result<Item<'a>, DecodeError> {
         let version = reader.u64("version")?;
         let mod_index = Index(reader.u64("modification index")?);
-        let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
+        let value = reader.long_bytes("value", MAX_RESPONSE_VALUE_BYTES)?;
         Ok(Item { value, version, mod_index })
     }
 }

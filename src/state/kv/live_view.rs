@@ -18,7 +18,7 @@ use crate::machine::state::CommonState;
 
 /// The minimum feature level at which expired keys are hidden. Below it, commands still see expired
 /// keys that haven't been deleted, so reads must return them too.
-pub(super) const HIDDEN_KEYS_LEVEL: u32 = 9;
+pub(super) const HIDDEN_KEYS_FEATURE_LEVEL: u32 = 9;
 
 /// The number of hidden keys that an iterator can skip in less than a millisecond.
 pub const HIDDEN_SKIP_LIMIT: usize = 16_384;
@@ -46,7 +46,7 @@ pub struct LiveView<'a> {
 impl Store {
     /// Returns a view of the keys that are visible as of the last entry applied to `common`.
     pub const fn live_view(&self, common: &CommonState) -> LiveView<'_> {
-        let hides_expired = common.feature_level() >= HIDDEN_KEYS_LEVEL;
+        let hides_expired = common.feature_level() >= HIDDEN_KEYS_FEATURE_LEVEL;
         // No key expires at time 0, so that time hides nothing.
         LiveView { store: self, cutoff: if hides_expired { common.log_time() } else { LogTime(0) } }
     }
@@ -65,7 +65,7 @@ impl<'a> LiveView<'a> {
     }
 
     fn has_expired(self, expiry: Expiry<'_>) -> bool {
-        matches!(expiry, Expiry::At(expiry) if expiry <= self.cutoff)
+        matches!(expiry, Expiry::At(expires_at) if expires_at <= self.cutoff)
     }
 
     pub(super) fn get(self, key: &[u8]) -> Option<Item<'a>> {
@@ -240,14 +240,14 @@ impl<'a> LiveView<'a> {
         let expiry_index = &self.store.expiry_index;
         let hidden_count = self.hidden_count();
         // The number of expiring keys inside and outside the range.
-        let inside = expiry_index.count_in_range(range);
-        let outside = expiry_index.len() as usize - inside;
-        charge(hidden_count.min(inside).min(outside))?;
+        let inside_count = expiry_index.count_in_range(range);
+        let outside_count = expiry_index.len() as usize - inside_count;
+        charge(hidden_count.min(inside_count).min(outside_count))?;
         let has_expired = |(_, expiry): &(&[u8], Expiry<'_>)| self.has_expired(*expiry);
-        Ok(if inside <= hidden_count.min(outside) {
+        Ok(if inside_count <= hidden_count.min(outside_count) {
             // Check each expiring key inside the range.
-            expiry_index.iter_from(range.start()).take(inside).filter(has_expired).count()
-        } else if outside <= hidden_count {
+            expiry_index.iter_from(range.start()).take(inside_count).filter(has_expired).count()
+        } else if outside_count <= hidden_count {
             // Check each expiring key outside the range, and subtract the hidden ones from the total.
             let above = range.end().into_iter().flat_map(|to| expiry_index.iter_from(to));
             let below = expiry_index.iter_before(Some(range.start()));

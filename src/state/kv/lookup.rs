@@ -7,13 +7,13 @@ use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_KEYS, reader_after_tag};
 use super::query::{put_keys, read_keys};
 
 /// The tags of the query and of its response.
-const LOOKUP: u8 = 7;
-const LOOKUP_RESPONSE: u8 = 38;
+const LOOKUP_TAG: u8 = 7;
+const LOOKUP_RESPONSE_TAG: u8 = 38;
 
 /// The tags of an encoded key state.
-const ABSENT: u8 = 0;
-const WITHOUT_VALUE: u8 = 1;
-const WITH_VALUE: u8 = 2;
+const ABSENT_TAG: u8 = 0;
+const WITHOUT_VALUE_TAG: u8 = 1;
+const WITH_VALUE_TAG: u8 = 2;
 
 /// A query for the version, size and expiry of each key, and optionally its value.
 ///
@@ -64,14 +64,14 @@ impl<'a> Lookup<'a> {
     ///
     /// Panics if a key is 4 GiB or larger.
     pub fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u8(LOOKUP);
+        out.put_u8(LOOKUP_TAG);
         out.put_bool(self.with_values);
         put_keys(&self.keys, out);
     }
 
     /// Decodes the output of [`Lookup::encode`]. Trailing bytes are an error.
     pub fn decode(bytes: &'a [u8]) -> Result<Lookup<'a>, DecodeError> {
-        let mut reader = reader_after_tag(LOOKUP, "query", bytes)?;
+        let mut reader = reader_after_tag(LOOKUP_TAG, "query", bytes)?;
         let with_values = reader.bool("with values")?;
         let keys = read_keys(&mut reader)?;
         reader.finish()?;
@@ -80,7 +80,7 @@ impl<'a> Lookup<'a> {
 
     /// Whether an encoded query is a lookup.
     pub(super) fn matches_tag(query: &[u8]) -> bool {
-        query.first() == Some(&LOOKUP)
+        query.first() == Some(&LOOKUP_TAG)
     }
 }
 
@@ -88,7 +88,7 @@ impl<'a> KeyState<'a> {
     /// Decodes the response to a [`Lookup`]. Returns the state of each key that it covers, in query
     /// order, with `None` for keys that don't exist.
     pub fn decode_all(response: &'a [u8]) -> Result<Vec<Option<KeyState<'a>>>, DecodeError> {
-        let mut reader = reader_after_tag(LOOKUP_RESPONSE, "answer", response)?;
+        let mut reader = reader_after_tag(LOOKUP_RESPONSE_TAG, "answer", response)?;
         let count = reader.count("keys", MAX_KEYS, 1)?;
         let mut states = Vec::with_capacity(count);
         for _ in 0..count {
@@ -104,11 +104,11 @@ impl<'a> KeyState<'a> {
     ///
     /// Panics if a value is 4 GiB or larger.
     pub fn encode_all(states: &[Option<KeyState<'_>>], out: &mut impl PutBytes) {
-        out.put_u8(LOOKUP_RESPONSE);
+        out.put_u8(LOOKUP_RESPONSE_TAG);
         out.put_u32_le(u32::try_from(states.len()).expect("there are less than 2^32 keys"));
         for state in states {
             match state {
-                None => out.put_u8(ABSENT),
+                None => out.put_u8(ABSENT_TAG),
                 Some(state) => state.encode(out),
             }
         }
@@ -122,7 +122,7 @@ impl<'a> KeyState<'a> {
     }
 
     fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u8(if self.value.is_some() { WITH_VALUE } else { WITHOUT_VALUE });
+        out.put_u8(if self.value.is_some() { WITH_VALUE_TAG } else { WITHOUT_VALUE_TAG });
         out.put_u64_le(self.version);
         out.put_u64_le(self.mod_index.0);
         self.end.encode(out);
@@ -134,17 +134,17 @@ impl<'a> KeyState<'a> {
 
     fn decode(reader: &mut ByteReader<'a>) -> Result<Option<KeyState<'a>>, DecodeError> {
         let tag = reader.u8("key")?;
-        if tag == ABSENT {
+        if tag == ABSENT_TAG {
             return Ok(None);
         }
-        if !matches!(tag, WITHOUT_VALUE | WITH_VALUE) {
+        if !matches!(tag, WITHOUT_VALUE_TAG | WITH_VALUE_TAG) {
             return Err(reader.invalid("key", 1, u64::from(tag)));
         }
         let version = reader.u64("version")?;
         let mod_index = Index(reader.u64("modification index")?);
         let expiry = Expiry::decode(reader)?;
         let (length, value) = match tag {
-            WITH_VALUE => {
+            WITH_VALUE_TAG => {
                 let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
                 (value.len() as u32, Some(value))
             }

@@ -5,8 +5,8 @@ use raft_model::{DecodeError, LogTime};
 
 use super::action::Action;
 use super::command::Command;
-use super::effect::{EXECUTED_RESPONSE, ExecutedCommand, put_response};
-use super::item::CREATE_INDEX_LEVEL;
+use super::effect::{EXECUTED_RESPONSE_TAG, ExecutedCommand, put_response};
+use super::item::CREATE_INDEX_FEATURE_LEVEL;
 use super::operation::Operation;
 use super::requirements::CommandRequirements;
 use super::response::Response;
@@ -41,7 +41,7 @@ impl NativeMachine for Store {
     }
 
     fn apply(&mut self, context: &Context<'_>, command: Self::Command<'_>, out: &mut BytesMut) {
-        self.keeps_create_index = context.common.feature_level >= CREATE_INDEX_LEVEL;
+        self.keeps_create_index = context.common.feature_level >= CREATE_INDEX_FEATURE_LEVEL;
         if let StoreCommand::Plain(command, _) = &command
             && let Err(rejection) = self.expire_referenced_keys(command, context)
         {
@@ -116,8 +116,8 @@ impl NativeMachine for Store {
     }
 
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
-        let removed = self.remove_session_keys(name);
-        context.count_steps(removed);
+        let removed_count = self.remove_session_keys(name);
+        context.count_steps(removed_count);
     }
 
     fn part_len(bytes: &[u8]) -> Result<usize, DecodeError> {
@@ -149,7 +149,7 @@ impl NativeMachine for Store {
     }
 
     fn is_always_cached(response: &[u8]) -> bool {
-        response.first() == Some(&EXECUTED_RESPONSE)
+        response.first() == Some(&EXECUTED_RESPONSE_TAG)
     }
 
     fn attaches_to_foreign_session(

@@ -5,12 +5,12 @@ use raft_model::{ByteReader, DecodeError, PutBytes};
 use super::expiry::ExpiryPolicy;
 use super::limits::{MAX_ENCODED_VALUE_BYTES, read_key};
 
-const PUT: u8 = 1;
-const DELETE: u8 = 2;
-const COMPARE_AND_SWAP: u8 = 3;
-const INCREMENT: u8 = 4;
-const PUT_WITH_EXPIRY: u8 = 5;
-const SET_EXPIRY: u8 = 6;
+const PUT_TAG: u8 = 1;
+const DELETE_TAG: u8 = 2;
+const COMPARE_AND_SWAP_TAG: u8 = 3;
+const INCREMENT_TAG: u8 = 4;
+const PUT_WITH_EXPIRY_TAG: u8 = 5;
+const SET_EXPIRY_TAG: u8 = 6;
 
 const EXPECT_ABSENT: u8 = 0;
 const EXPECT_VALUE: u8 = 1;
@@ -116,17 +116,17 @@ impl<'a> Operation<'a> {
     }
 
     pub(super) const fn is_valid_tag(tag: u8) -> bool {
-        matches!(tag, PUT..=SET_EXPIRY)
+        matches!(tag, PUT_TAG..=SET_EXPIRY_TAG)
     }
 
     pub(super) const fn tag(&self) -> u8 {
         match self {
-            Operation::Put { .. } => PUT,
-            Operation::Delete { .. } => DELETE,
-            Operation::CompareAndSwap { .. } => COMPARE_AND_SWAP,
-            Operation::Increment { .. } => INCREMENT,
-            Operation::PutFor { .. } => PUT_WITH_EXPIRY,
-            Operation::SetLifetime { .. } => SET_EXPIRY,
+            Operation::Put { .. } => PUT_TAG,
+            Operation::Delete { .. } => DELETE_TAG,
+            Operation::CompareAndSwap { .. } => COMPARE_AND_SWAP_TAG,
+            Operation::Increment { .. } => INCREMENT_TAG,
+            Operation::PutFor { .. } => PUT_WITH_EXPIRY_TAG,
+            Operation::SetLifetime { .. } => SET_EXPIRY_TAG,
         }
     }
 
@@ -165,21 +165,23 @@ impl<'a> Operation<'a> {
     ) -> Result<Operation<'a>, DecodeError> {
         let key = read_key(reader)?;
         Ok(match tag {
-            PUT => {
+            PUT_TAG => {
                 Operation::Put { key, value: reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)? }
             }
-            DELETE => Operation::Delete { key },
-            COMPARE_AND_SWAP => {
+            DELETE_TAG => Operation::Delete { key },
+            COMPARE_AND_SWAP_TAG => {
                 let expected = ExpectedState::decode(reader)?;
                 let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
                 Operation::CompareAndSwap { key, expected, value }
             }
-            PUT_WITH_EXPIRY => {
+            PUT_WITH_EXPIRY_TAG => {
                 let policy = ExpiryPolicy::decode(reader)?;
                 let value = reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?;
                 Operation::PutFor { key, value, lifetime: policy }
             }
-            SET_EXPIRY => Operation::SetLifetime { key, lifetime: ExpiryPolicy::decode(reader)? },
+            SET_EXPIRY_TAG => {
+                Operation::SetLifetime { key, lifetime: ExpiryPolicy::decode(reader)? }
+            }
             _ => Operation::Increment { key, by: reader.u64("by")?.cast_signed() },
         })
     }

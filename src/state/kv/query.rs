@@ -9,13 +9,13 @@ use crate::machine::sessions::SessionQuery;
 /// The maximum total size of the items in one response: 1 MiB. The first item may exceed it.
 pub const MAX_RESPONSE_BYTES: u32 = 1 << 20;
 
-const GET: u8 = 1;
-const SCAN: u8 = 2;
-const EXPIRY: u8 = 6;
+const GET_TAG: u8 = 1;
+const SCAN_TAG: u8 = 2;
+const EXPIRY_TAG: u8 = 6;
 
 // Flags of an encoded `Scan`.
-const KEYS_ONLY: u8 = 1;
-const BACKWARD: u8 = 2;
+const KEYS_ONLY_FLAG: u8 = 1;
+const BACKWARD_FLAG: u8 = 2;
 
 /// A read of the state at one log index, borrowed from its encoding.
 ///
@@ -133,7 +133,8 @@ impl Scan<'_> {
     }
 
     const fn flags(&self) -> u8 {
-        (if self.keys_only { KEYS_ONLY } else { 0 }) | (if self.backward { BACKWARD } else { 0 })
+        (if self.keys_only { KEYS_ONLY_FLAG } else { 0 })
+            | (if self.backward { BACKWARD_FLAG } else { 0 })
     }
 }
 
@@ -149,7 +150,7 @@ impl<'a> Query<'a> {
     /// Whether an encoded query has the tag of a [`Query::Scan`].
     #[doc(hidden)]
     pub fn is_scan(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&SCAN)
+        bytes.first() == Some(&SCAN_TAG)
     }
 
     /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
@@ -160,11 +161,11 @@ impl<'a> Query<'a> {
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
             Query::Get { keys } => {
-                out.put_u8(GET);
+                out.put_u8(GET_TAG);
                 put_keys(keys, out);
             }
             Query::Scan(scan) => {
-                out.put_u8(SCAN);
+                out.put_u8(SCAN_TAG);
                 out.put_u8(scan.flags());
                 out.put_long_bytes(scan.prefix);
                 out.put_long_bytes(scan.from);
@@ -178,7 +179,7 @@ impl<'a> Query<'a> {
                 SessionQuery::Outcome { name, seq }.encode(out)
             }
             Query::Lifetime { key } => {
-                out.put_u8(EXPIRY);
+                out.put_u8(EXPIRY_TAG);
                 out.put_long_bytes(key);
             }
         }
@@ -195,9 +196,9 @@ impl<'a> Query<'a> {
         }
         let mut reader = ByteReader::new(bytes);
         let query = match reader.u8("query")? {
-            GET => Query::Get { keys: read_keys(&mut reader)? },
-            SCAN => Query::Scan(Scan::decode(&mut reader)?),
-            EXPIRY => Query::Lifetime { key: read_key(&mut reader)? },
+            GET_TAG => Query::Get { keys: read_keys(&mut reader)? },
+            SCAN_TAG => Query::Scan(Scan::decode(&mut reader)?),
+            EXPIRY_TAG => Query::Lifetime { key: read_key(&mut reader)? },
             other => return Err(reader.invalid("query", 1, u64::from(other))),
         };
         reader.finish()?;
@@ -229,7 +230,7 @@ pub(super) fn read_keys<'a>(reader: &mut ByteReader<'a>) -> Result<Vec<&'a [u8]>
 
 impl<'a> Scan<'a> {
     fn decode(reader: &mut ByteReader<'a>) -> Result<Scan<'a>, DecodeError> {
-        let flags = read_bounded_u8(KEYS_ONLY | BACKWARD, "flags", reader)?;
+        let flags = read_bounded_u8(KEYS_ONLY_FLAG | BACKWARD_FLAG, "flags", reader)?;
         let prefix = reader.long_bytes("prefix", MAX_KEY_BYTES)?;
         let from = reader.long_bytes("from", MAX_KEY_BYTES)?;
         let to = reader.long_bytes("to", MAX_KEY_BYTES)?;
@@ -238,7 +239,7 @@ impl<'a> Scan<'a> {
             return Err(reader.invalid("limit", 4, 0));
         }
         let max_bytes = reader.u32("bytes")?;
-        let (keys_only, backward) = (flags & KEYS_ONLY != 0, flags & BACKWARD != 0);
+        let (keys_only, backward) = (flags & KEYS_ONLY_FLAG != 0, flags & BACKWARD_FLAG != 0);
         Ok(Scan { prefix, from, to, limit, max_bytes, keys_only, backward })
     }
 }

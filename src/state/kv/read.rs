@@ -12,7 +12,7 @@ use super::item::{self, Item, PageItem};
 use super::live_view::{HIDDEN_SKIP_LIMIT, LiveView};
 use super::lookup::{KeyState, Lookup};
 use super::query::{MAX_RESPONSE_BYTES, Query, Scan};
-use super::response::{PAGE, Response, VALUES};
+use super::response::{PAGE_TAG, Response, VALUES_TAG};
 
 /// Where a page of keys ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,28 +56,29 @@ impl<'a> LiveView<'a> {
     }
 
     fn handle_get(self, keys: &[&[u8]], out: &mut BytesMut) {
-        out.put_u8(VALUES);
+        out.put_u8(VALUES_TAG);
         // A placeholder for the number of values, which is known only at the end.
         let count_offset = out.len();
         out.put_u32_le(0);
-        let mut count: u32 = 0;
-        let mut bytes = 0;
+        let mut value_count: u32 = 0;
+        let mut total_bytes = 0;
         for key in keys {
             let item = self.get(key);
-            bytes += item::encoded_value_len(item);
+            total_bytes += item::encoded_value_len(item);
             // The first value is always included, so that the client makes progress.
-            if count > 0 && bytes > MAX_RESPONSE_BYTES as usize {
+            if value_count > 0 && total_bytes > MAX_RESPONSE_BYTES as usize {
                 break;
             }
             item::put_value(item, out);
-            count += 1;
+            value_count += 1;
         }
-        out[count_offset..count_offset + size_of::<u32>()].copy_from_slice(&count.to_le_bytes());
+        out[count_offset..count_offset + size_of::<u32>()]
+            .copy_from_slice(&value_count.to_le_bytes());
     }
 
     fn handle_lookup(self, lookup: &Lookup<'_>, out: &mut BytesMut) {
         let mut states = Vec::with_capacity(lookup.keys.len());
-        let mut bytes = 0;
+        let mut total_bytes = 0;
         for key in &lookup.keys {
             let state = self.get(key).map(|item| KeyState {
                 version: item.version,
@@ -86,9 +87,9 @@ impl<'a> LiveView<'a> {
                 length: item.value.len() as u32,
                 value: lookup.with_values.then_some(item.value),
             });
-            bytes += KeyState::encoded_len(state.as_ref());
+            total_bytes += KeyState::encoded_len(state.as_ref());
             // The first key is always included, so that the client makes progress.
-            if !states.is_empty() && bytes > MAX_RESPONSE_BYTES as usize {
+            if !states.is_empty() && total_bytes > MAX_RESPONSE_BYTES as usize {
                 break;
             }
             states.push(state);
@@ -100,13 +101,13 @@ impl<'a> LiveView<'a> {
     pub fn scan(
         self,
         scan: &Scan<'_>,
-        empty_page: EmptyPagePolicy,
+        empty_page_policy: EmptyPagePolicy,
         out: &mut BytesMut,
     ) -> PageEnd<'a> {
         if scan.backward {
-            put_page(scan, self.iter_before(scan.upper_bound().as_deref()), empty_page, out)
+            put_page(scan, self.iter_before(scan.upper_bound().as_deref()), empty_page_policy, out)
         } else {
-            put_page(scan, self.iter_from(scan.prefix.max(scan.from)), empty_page, out)
+            put_page(scan, self.iter_from(scan.prefix.max(scan.from)), empty_page_policy, out)
         }
     }
 
@@ -130,13 +131,13 @@ impl<'a> LiveView<'a> {
 fn put_page<'a>(
     scan: &Scan<'_>,
     items: impl Iterator<Item = (&'a [u8], Option<Item<'a>>)>,
-    empty_page: EmptyPagePolicy,
+    empty_page_policy: EmptyPagePolicy,
     out: &mut BytesMut,
 ) -> PageEnd<'a> {
-    out.put_u8(PAGE);
-    let budget = scan.max_bytes.min(MAX_RESPONSE_BYTES) as usize;
+    out.put_u8(PAGE_TAG);
+    let max_bytes = scan.max_bytes.min(MAX_RESPONSE_BYTES) as usize;
     let mut key_count = 0;
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     let mut hidden_count = 0;
     let mut last_visited = None;
     for (key, item) in items.take_while(|(key, _)| scan.covers(key)) {
@@ -146,14 +147,14 @@ fn put_page<'a>(
             version,
             mod_index,
         });
-        bytes += item.map_or(0, item::encoded_page_item_len);
+        total_bytes += item.map_or(0, item::encoded_page_item_len);
         // If the page is full, this key is left for the next one. The first key may exceed the budget, so that the
         // client makes progress.
         let is_full = match item {
-            Some(_) => key_count == scan.limit || (key_count > 0 && bytes > budget),
+            Some(_) => key_count == scan.limit || (key_count > 0 && total_bytes > max_bytes),
             None => {
                 hidden_count >= HIDDEN_SKIP_LIMIT
-                    && (key_count > 0 || empty_page == EmptyPagePolicy::Allowed)
+                    && (key_count > 0 || empty_page_policy == EmptyPagePolicy::Allowed)
             }
         };
         if is_full {

@@ -10,18 +10,18 @@ use crate::machine::command::{CLOSE_SESSION, OPEN_SESSION};
 use crate::machine::sessions::{SequenceOutcome, SessionResponse, SessionState};
 
 // The tag with which each encoded response starts.
-const REJECTED: u8 = CommandRejection::RESPONSE_TAG;
-const PUT: u8 = 1;
-const DELETED: u8 = 2;
-const SWAPPED: u8 = 3;
-const NOT_SWAPPED: u8 = 4;
-const INCREMENTED: u8 = 5;
-const EXPIRY_SET: u8 = 6;
-const FOUND: u8 = 7;
-const TRANSACTED: u8 = 8;
-pub(super) const VALUES: u8 = 32;
-pub(super) const PAGE: u8 = 33;
-const EXPIRY: u8 = 37;
+const REJECTED_TAG: u8 = CommandRejection::RESPONSE_TAG;
+const PUT_TAG: u8 = 1;
+const DELETED_TAG: u8 = 2;
+const SWAPPED_TAG: u8 = 3;
+const NOT_SWAPPED_TAG: u8 = 4;
+const INCREMENTED_TAG: u8 = 5;
+const EXPIRY_SET_TAG: u8 = 6;
+const FOUND_TAG: u8 = 7;
+const TRANSACTED_TAG: u8 = 8;
+pub(super) const VALUES_TAG: u8 = 32;
+pub(super) const PAGE_TAG: u8 = 33;
+const EXPIRY_TAG: u8 = 37;
 
 /// The response to a command or a query, borrowed from its encoding.
 ///
@@ -107,26 +107,26 @@ impl<'a> Response<'a> {
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
             Response::Refused(rejection) => rejection.encode(out),
-            Response::Put { version } => put_version(PUT, *version, out),
+            Response::Put { version } => put_tag_and_version(PUT_TAG, *version, out),
             Response::Deleted { existed } => {
-                out.put_u8(DELETED);
+                out.put_u8(DELETED_TAG);
                 out.put_bool(*existed);
             }
-            Response::Swapped { version } => put_version(SWAPPED, *version, out),
+            Response::Swapped { version } => put_tag_and_version(SWAPPED_TAG, *version, out),
             Response::NotSwapped(previous) => {
-                out.put_u8(NOT_SWAPPED);
+                out.put_u8(NOT_SWAPPED_TAG);
                 previous.encode(out);
             }
             Response::Incremented { value, version } => {
-                put_version(INCREMENTED, *version, out);
+                put_tag_and_version(INCREMENTED_TAG, *version, out);
                 out.put_i64_le(*value);
             }
             Response::LifetimeSet { existed } => {
-                out.put_u8(EXPIRY_SET);
+                out.put_u8(EXPIRY_SET_TAG);
                 out.put_bool(*existed);
             }
             Response::Found(previous) => {
-                out.put_u8(FOUND);
+                out.put_u8(FOUND_TAG);
                 previous.encode(out);
             }
             Response::Transacted { matched, answers: responses } => {
@@ -140,14 +140,14 @@ impl<'a> Response<'a> {
             Response::SessionOpened => out.put_u8(OPEN_SESSION),
             Response::SessionClosed => out.put_u8(CLOSE_SESSION),
             Response::Values(values) => {
-                out.put_u8(VALUES);
+                out.put_u8(VALUES_TAG);
                 out.put_u32_le(u32::try_from(values.len()).expect("less than 2^32 values"));
                 for value in values {
                     item::put_value(*value, out);
                 }
             }
             Response::Page { items, cursor } => {
-                out.put_u8(PAGE);
+                out.put_u8(PAGE_TAG);
                 for item in items {
                     item::put_page_item(*item, out);
                 }
@@ -157,7 +157,7 @@ impl<'a> Response<'a> {
             Response::Sessions(sessions) => SessionResponse::Sessions(sessions.clone()).encode(out),
             Response::Outcome(outcome) => SessionResponse::Outcome(*outcome).encode(out),
             Response::KeyEnd(expiry) => {
-                out.put_u8(EXPIRY);
+                out.put_u8(EXPIRY_TAG);
                 out.put_bool(expiry.is_some());
                 if let Some(expiry) = expiry {
                     expiry.encode(out);
@@ -170,15 +170,17 @@ impl<'a> Response<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<Response<'a>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let response = match reader.u8("answer")? {
-            tag @ REJECTED..=TRANSACTED => Response::decode_write_response(tag, 2, &mut reader)?,
+            tag @ REJECTED_TAG..=TRANSACTED_TAG => {
+                Response::decode_write_response(tag, 2, &mut reader)?
+            }
             OPEN_SESSION => Response::SessionOpened,
             CLOSE_SESSION => Response::SessionClosed,
-            VALUES => Response::Values(item::read_values(&mut reader)?),
-            PAGE => {
+            VALUES_TAG => Response::Values(item::read_values(&mut reader)?),
+            PAGE_TAG => {
                 let (items, cursor) = item::read_page(&mut reader)?;
                 Response::Page { items, cursor }
             }
-            EXPIRY => Response::KeyEnd(if reader.bool("present")? {
+            EXPIRY_TAG => Response::KeyEnd(if reader.bool("present")? {
                 Some(Expiry::decode(&mut reader)?)
             } else {
                 None
@@ -201,18 +203,18 @@ impl<'a> Response<'a> {
         reader: &mut ByteReader<'a>,
     ) -> Result<Response<'a>, DecodeError> {
         Ok(match tag {
-            REJECTED => Response::Refused(CommandRejection::decode(reader)?),
-            PUT => Response::Put { version: reader.u64("version")? },
-            DELETED => Response::Deleted { existed: reader.bool("existed")? },
-            SWAPPED => Response::Swapped { version: reader.u64("version")? },
-            NOT_SWAPPED => Response::NotSwapped(PreviousState::decode(reader)?),
-            INCREMENTED => {
+            REJECTED_TAG => Response::Refused(CommandRejection::decode(reader)?),
+            PUT_TAG => Response::Put { version: reader.u64("version")? },
+            DELETED_TAG => Response::Deleted { existed: reader.bool("existed")? },
+            SWAPPED_TAG => Response::Swapped { version: reader.u64("version")? },
+            NOT_SWAPPED_TAG => Response::NotSwapped(PreviousState::decode(reader)?),
+            INCREMENTED_TAG => {
                 let version = reader.u64("version")?;
                 Response::Incremented { version, value: reader.u64("value")?.cast_signed() }
             }
-            EXPIRY_SET => Response::LifetimeSet { existed: reader.bool("existed")? },
-            FOUND => Response::Found(PreviousState::decode(reader)?),
-            TRANSACTED if max_depth > 0 => {
+            EXPIRY_SET_TAG => Response::LifetimeSet { existed: reader.bool("existed")? },
+            FOUND_TAG => Response::Found(PreviousState::decode(reader)?),
+            TRANSACTED_TAG if max_depth > 0 => {
                 let matched = reader.bool("matched")?;
                 let count = read_bounded_u8(MAX_STEPS as u8, "answers", reader)?;
                 let mut responses = Vec::with_capacity(usize::from(count));
@@ -234,7 +236,7 @@ pub fn has_nested_response(response: &[u8]) -> bool {
     if !SessionResponse::is_outcome(response) {
         return false;
     }
-    let Ok(Response::Outcome(SequenceOutcome::Done { answer: response, .. })) =
+    let Ok(Response::Outcome(SequenceOutcome::Done { answer: cached, .. })) =
         Response::decode(response)
     else {
         return false;
@@ -242,7 +244,7 @@ pub fn has_nested_response(response: &[u8]) -> bool {
     let is_nested = |response: &Response<'_>| {
         matches!(response, Response::Transacted { .. } | Response::Refused(_))
     };
-    matches!(Response::decode(response), Ok(Response::Transacted { answers: responses, .. })
+    matches!(Response::decode(cached), Ok(Response::Transacted { answers: responses, .. })
         if responses.iter().any(is_nested))
 }
 
@@ -251,7 +253,7 @@ pub fn has_nested_response(response: &[u8]) -> bool {
 pub fn has_executed_response(response: &[u8]) -> bool {
     SessionResponse::is_outcome(response)
         && matches!(Response::decode(response), Ok(Response::Outcome(SequenceOutcome::Done { answer: response, .. }))
-            if response.first() == Some(&super::effect::EXECUTED_RESPONSE))
+            if response.first() == Some(&super::effect::EXECUTED_RESPONSE_TAG))
 }
 
 /// The offset of the action count in an encoded transaction response.
@@ -259,12 +261,12 @@ pub(super) const TXN_COUNT_OFFSET: usize = 2;
 
 /// Appends the header of a transaction response. The responses to its actions must follow.
 pub(super) fn put_txn_header(matched: bool, count: u8, out: &mut impl PutBytes) {
-    out.put_u8(TRANSACTED);
+    out.put_u8(TRANSACTED_TAG);
     out.put_bool(matched);
     out.put_u8(count);
 }
 
-fn put_version(tag: u8, version: u64, out: &mut impl PutBytes) {
+fn put_tag_and_version(tag: u8, version: u64, out: &mut impl PutBytes) {
     out.put_u8(tag);
     out.put_u64_le(version);
 }

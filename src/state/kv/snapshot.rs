@@ -19,7 +19,7 @@ use std::ops::Bound;
 use raft_model::{ByteReader, DecodeError, Index, PutBytes};
 
 use super::expiry::Expiry;
-use super::item::{CREATE_INDEX_LEVEL, Item, StoredItem, UNKNOWN_CREATION};
+use super::item::{CREATE_INDEX_FEATURE_LEVEL, Item, StoredItem, UNKNOWN_CREATION};
 use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_STEPS, read_key};
 use super::map::{MAPS_LEVEL, Map, MapKind, field_hash};
 use super::store::{self, Store, TypedValue};
@@ -29,12 +29,12 @@ use crate::machine::state::CommonState;
 use crate::machine::{Error, SnapshotChunks, custom};
 
 // The tag with which each part starts.
-const KEY: u8 = 4;
-const EXPIRY: u8 = 6;
+const KEY_TAG: u8 = 4;
+const EXPIRY_TAG: u8 = 6;
 /// A key that was overwritten after its creation, so that its part also contains the creation
 /// index.
-const KEY_WITH_CREATE_INDEX: u8 = 8;
-const FIELD: u8 = 10;
+const KEY_WITH_CREATE_INDEX_TAG: u8 = 8;
+const FIELD_TAG: u8 = 10;
 
 /// A chunk ends with the first key that takes it to this size, which fits in the CPU cache.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -56,7 +56,11 @@ impl<'a> StorePart<'a> {
                 let item = stored.item;
                 // This is `None` if the creation index is unknown, or equals `mod_index` because the version is 1.
                 let explicit_index = stored.explicit_create_index();
-                out.put_u8(if explicit_index.is_some() { KEY_WITH_CREATE_INDEX } else { KEY });
+                out.put_u8(if explicit_index.is_some() {
+                    KEY_WITH_CREATE_INDEX_TAG
+                } else {
+                    KEY_TAG
+                });
                 out.put_u64_le(item.version);
                 out.put_u64_le(item.mod_index.0);
                 if let Some(create_index) = explicit_index {
@@ -66,11 +70,11 @@ impl<'a> StorePart<'a> {
                 out.put_long_bytes(item.value);
             }
             StorePart::Expiry(expiry) => {
-                out.put_u8(EXPIRY);
+                out.put_u8(EXPIRY_TAG);
                 expiry.encode(out);
             }
             StorePart::Field(kind, field, value) => {
-                out.put_slice(&[FIELD, *kind as u8]);
+                out.put_slice(&[FIELD_TAG, *kind as u8]);
                 out.put_long_bytes(field);
                 out.put_long_bytes(value);
             }
@@ -82,12 +86,12 @@ impl<'a> StorePart<'a> {
     pub(super) fn decode(bytes: &'a [u8]) -> Result<(StorePart<'a>, usize), DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let part = match reader.u8("part")? {
-            KEY => {
+            KEY_TAG => {
                 let (version, mod_index) = read_version_and_mod_index(&mut reader)?;
                 let (key, value) = read_key_and_value(&mut reader)?;
                 StorePart::Key(key, StoredItem::from_item(Item { value, version, mod_index }))
             }
-            KEY_WITH_CREATE_INDEX => {
+            KEY_WITH_CREATE_INDEX_TAG => {
                 let (version, mod_index) = read_version_and_mod_index(&mut reader)?;
                 let create_index = Index(reader.u64("creation index")?);
                 // Such a key would have been written with the tag `KEY`.
@@ -100,8 +104,8 @@ impl<'a> StorePart<'a> {
                     StoredItem { item: Item { value, version, mod_index }, create_index },
                 )
             }
-            EXPIRY => StorePart::Expiry(Expiry::decode(&mut reader)?),
-            FIELD => StorePart::Field(
+            EXPIRY_TAG => StorePart::Expiry(Expiry::decode(&mut reader)?),
+            FIELD_TAG => StorePart::Field(
                 MapKind::decode(&mut reader)?,
                 reader.long_bytes("field", MAX_ENCODED_VALUE_BYTES)?,
                 reader.long_bytes("value", MAX_ENCODED_VALUE_BYTES)?,
@@ -136,7 +140,7 @@ pub(super) fn encode_chunks(mut store: Store) -> SnapshotChunks {
         // store, a write to that page must copy it, and both copies take memory.
         if let Some(cursor) = &mut cursor {
             store.records.release_before(&cursor.last_key);
-            release_fields(&mut store, cursor);
+            release_written_fields(&mut store, cursor);
         }
         let is_corrupt = cursor.is_none() && hash_sum != store.hash_sum();
         Some(if is_corrupt {
@@ -149,14 +153,14 @@ pub(super) fn encode_chunks(mut store: Store) -> SnapshotChunks {
 
 /// Releases the written fields of a partially written map, because a single map may hold most of
 /// the data.
-fn release_fields(store: &mut Store, cursor: &mut SnapshotCursor) {
-    let Some(written_count) = cursor.next_field.filter(|rank| *rank > 0) else { return };
+fn release_written_fields(store: &mut Store, cursor: &mut SnapshotCursor) {
+    let Some(written_count) = cursor.next_field_rank.filter(|rank| *rank > 0) else { return };
     store.records.update(&cursor.last_key, |mut slot| {
         let metadata = slot.record().expect("the key was just written").with_value(());
         let remaining = slot.take_value().without_fields(0..written_count);
         slot.set(metadata.with_value(remaining.as_ref()));
     });
-    cursor.next_field = Some(0);
+    cursor.next_field_rank = Some(0);
 }
 
 /// Where the next chunk starts.
@@ -165,7 +169,7 @@ struct SnapshotCursor {
     /// The last key that was written. Initially empty, which sorts before all keys.
     last_key: Vec<u8>,
     /// The rank of the next field, if `last_key` holds a partially written map.
-    next_field: Option<usize>,
+    next_field_rank: Option<usize>,
 }
 
 /// Appends the next parts to `chunk`, and adds their hashes to `hash_sum`. Returns where the next
@@ -177,18 +181,18 @@ fn put_keys(
     hash_sum: &mut u128,
 ) -> Option<SnapshotCursor> {
     if let (Some(rank), Some((TypedValue::Map(map), _))) =
-        (cursor.next_field, store.get_typed(&cursor.last_key))
+        (cursor.next_field_rank, store.get_typed(&cursor.last_key))
     {
         // The previous chunk ended inside this map.
-        let next_field = put_fields(map, rank, chunk, hash_sum);
-        return Some(SnapshotCursor { next_field, ..cursor });
+        let next_field_rank = put_fields(map, rank, chunk, hash_sum);
+        return Some(SnapshotCursor { next_field_rank, ..cursor });
     }
     let mut expiries = store.expiry_index.iter_from(&cursor.last_key).peekable();
     // Skip the expiry that the previous chunk already contains.
     expiries.next_if(|(key, _)| *key == cursor.last_key);
     let mut last_key = None;
-    let mut count = 0;
-    let mut next_field = None;
+    let mut key_count = 0;
+    let mut next_field_rank = None;
     for (key, stored, map) in store.iter_with_maps(Bound::Excluded(&cursor.last_key)) {
         StorePart::Key(key, stored).encode(chunk);
         if let Some((_, expiry)) = expiries.next_if(|(expiring_key, _)| *expiring_key == key) {
@@ -200,21 +204,23 @@ fn put_keys(
             // here, and `put_fields` adds the hash of each field. The two cancel out unless a field
             // is corrupt.
             *hash_sum = hash_sum.wrapping_sub(u128::from(map.hash_sum()) << 64);
-            next_field = put_fields(map, 0, chunk, hash_sum);
+            next_field_rank = put_fields(map, 0, chunk, hash_sum);
         }
         last_key = Some(key);
-        count += 1;
+        key_count += 1;
         if chunk.len() >= CHUNK_BYTES {
             break;
         }
     }
     // Hash the same keys in a second pass. Their values are in the CPU cache by now, which halves
     // the hashing time.
-    for (key, stored, map) in store.iter_with_maps(Bound::Excluded(&cursor.last_key)).take(count) {
+    for (key, stored, map) in
+        store.iter_with_maps(Bound::Excluded(&cursor.last_key)).take(key_count)
+    {
         *hash_sum = hash_sum.wrapping_add(store::key_hash(key, stored.item, map));
         *hash_sum = hash_sum.wrapping_add(store::create_index_hash(key, stored));
     }
-    last_key.map(|key| SnapshotCursor { last_key: key.to_vec(), next_field })
+    last_key.map(|key| SnapshotCursor { last_key: key.to_vec(), next_field_rank })
 }
 
 /// Appends the fields starting at `start_rank`. Returns the next rank if the chunk fills up first.
@@ -279,7 +285,7 @@ impl StoreRestorer {
         let level = common.feature_level;
         ensure_field(mod_index <= common.applied.index, "modification index", mod_index.0)?;
         if stored.explicit_create_index().is_some() {
-            ensure_field(level >= CREATE_INDEX_LEVEL, "feature level", level.into())?;
+            ensure_field(level >= CREATE_INDEX_FEATURE_LEVEL, "feature level", level.into())?;
             ensure_field(create_index <= mod_index, "creation index", create_index.0)?;
         }
         // The version counts the writes since the key was created. Each entry in

@@ -203,7 +203,7 @@ impl Store {
     pub(super) fn set_expiry(&mut self, key: &[u8], expiry: Expiry<'_>) {
         let previous = self.capture_previous(key);
         self.expiry_index.set(key, expiry);
-        self.record_change(key, ChangeKind::ExpiryChanged, previous);
+        self.record_non_write(key, ChangeKind::ExpiryChanged, previous);
     }
 
     /// Removes `key` and records the change as `reason`. Returns whether the key existed.
@@ -211,7 +211,7 @@ impl Store {
         let previous = self.capture_previous(key);
         let existed = self.remove_unrecorded(key);
         if existed {
-            self.record_change(key, reason, previous);
+            self.record_non_write(key, reason, previous);
         }
         existed
     }
@@ -219,7 +219,7 @@ impl Store {
     /// Removes the keys attached to a session that has ended, and returns their number.
     pub(super) fn remove_session_keys(&mut self, session: &[u8]) -> usize {
         let Some(keys) = self.expiry_index.take_session_keys(session) else { return 0 };
-        let reason = self.expiry_kind();
+        let reason = self.expiry_change_kind();
         for (key, ()) in keys.iter() {
             // One entry may remove a very large number of keys here, so look up each key only once.
             let key = key.as_bytes();
@@ -232,14 +232,14 @@ impl Store {
             } else {
                 PreviousVersion::Uncovered
             };
-            self.record_change(key, reason, previous);
+            self.record_non_write(key, reason, previous);
             record.value.discard(&mut self.garbage);
         }
         keys.len()
     }
 
     /// The kind of change for a key that expires now: before or after the entry's command.
-    pub(super) const fn expiry_kind(&self) -> ChangeKind {
+    pub(super) const fn expiry_change_kind(&self) -> ChangeKind {
         if self.has_started_command { ChangeKind::ExpiredAfter } else { ChangeKind::ExpiredBefore }
     }
 
@@ -328,7 +328,7 @@ impl StoreBuilder {
         match stored.item.value {
             // A snapshot encodes a map as a key with an empty value, followed by its fields.
             [] => self.pending_record = Some(Record::new(stored).with_value(Value::Empty)),
-            _ => self.add_last_key(Record::new(stored)),
+            _ => self.push_record(Record::new(stored)),
         }
         true
     }
@@ -345,10 +345,10 @@ impl StoreBuilder {
         if let Some((kind, root)) = self.fields.finish() {
             record.value = Value::from_root(kind, root);
         }
-        self.add_last_key(record.as_ref());
+        self.push_record(record.as_ref());
     }
 
-    fn add_last_key(&mut self, record: RecordRef<'_>) {
+    fn push_record(&mut self, record: RecordRef<'_>) {
         let key = &self.last_key;
         self.records.push(key, record);
         self.hash_sum = self.hash_sum.wrapping_add(record.hash_with_key(key));
@@ -422,17 +422,17 @@ mod tests {
         for number in 0..100 {
             store.put(&[number], &[number; 50], None, Index(u64::from(number) + 2));
         }
-        let address = |store: &Store| store.get(&[7]).unwrap().value.as_ptr();
-        let (original, old_address) = (store.clone(), address(&store));
-        let (mut cursor, mut steps) = (Key::new(b""), 0);
+        let value_address = |store: &Store| store.get(&[7]).unwrap().value.as_ptr();
+        let (original, old_address) = (store.clone(), value_address(&store));
+        let (mut cursor, mut step_count) = (Key::new(b""), 0);
         while let Some(key) = store.records.relocate_pages(cursor.as_bytes(), 10_000) {
-            (cursor, steps) = (key, steps + 1);
+            (cursor, step_count) = (key, step_count + 1);
         }
         assert_eq!(
-            steps, 4,
+            step_count, 4,
             "each step should move two pages, because short values also have a cost"
         );
-        assert_ne!(address(&store), old_address);
+        assert_ne!(value_address(&store), old_address);
         assert_eq!(
             (store.hash_sum(), store.bytes(), store.len()),
             (original.hash_sum(), original.bytes(), 100)

@@ -131,9 +131,9 @@ impl<'a> Transaction<'a> {
         requirements: &mut CommandRequirements,
         is_nested: bool,
     ) -> Result<usize, DecodeError> {
-        let conditions_offset = LIST_LENGTH_BYTES;
-        let then_offset = conditions_offset + self.conditions.len() + LIST_LENGTH_BYTES;
-        let otherwise_offset = then_offset + self.then.len() + LIST_LENGTH_BYTES;
+        let conditions_offset = LENGTH_PREFIX_BYTES;
+        let then_offset = conditions_offset + self.conditions.len() + LENGTH_PREFIX_BYTES;
+        let otherwise_offset = then_offset + self.then.len() + LENGTH_PREFIX_BYTES;
         let mut condition_count = requirements.condition_count;
         validate_list(self.conditions, "comparisons", &mut condition_count, |reader| {
             let offset = reader.offset();
@@ -192,7 +192,7 @@ fn validate_action(
 }
 
 /// The size of each list's length prefix.
-const LIST_LENGTH_BYTES: usize = 4;
+const LENGTH_PREFIX_BYTES: usize = 4;
 
 /// Checks that the items of a list are well-formed and count for at most [`MAX_STEPS`].
 /// `validate_item` returns the weight of one item, and `count` is the running total.
@@ -214,11 +214,15 @@ fn validate_list<'a>(
 fn check_count(
     field: &'static str,
     offset: usize,
-    found: usize,
-    bound: usize,
+    count: usize,
+    max_count: usize,
 ) -> Result<(), DecodeError> {
-    let (found, bound) = (found as u64, bound as u64);
-    if found > bound { Err(DecodeError::TooLarge { field, offset, found, bound }) } else { Ok(()) }
+    let (count, max_count) = (count as u64, max_count as u64);
+    if count > max_count {
+        Err(DecodeError::TooLarge { field, offset, found: count, bound: max_count })
+    } else {
+        Ok(())
+    }
 }
 
 /// Iterates over the items of a validated list.

@@ -112,7 +112,7 @@ impl Value {
 
     /// Returns a copy of the value with `bytes` written at `offset`. A value that is too short is
     /// first padded with zero bytes. A map counts as an empty value.
-    pub(super) fn patched(&self, offset: usize, bytes: &[u8]) -> Value {
+    pub(super) fn with_patch(&self, offset: usize, bytes: &[u8]) -> Value {
         let mut buffer = self.as_ref().bytes().to_vec();
         buffer.resize(buffer.len().max(offset + bytes.len()), 0);
         buffer[offset..][..bytes.len()].copy_from_slice(bytes);

@@ -58,7 +58,7 @@ impl Store {
         value_budget: &mut usize,
         out: &mut BytesMut,
     ) {
-        let (start, initial_budget) = (out.len(), *value_budget);
+        let (response_start, initial_budget) = (out.len(), *value_budget);
         // Conditions after the first false one aren't evaluated.
         let mut conditions = transaction.conditions();
         let matched = conditions.try_fold(true, |all_hold, condition| {
@@ -75,9 +75,9 @@ impl Store {
             )
         });
         match result {
-            Ok(count) => out[start + TXN_COUNT_OFFSET] = count,
+            Ok(action_count) => out[response_start + TXN_COUNT_OFFSET] = action_count,
             Err(rejection) => {
-                out.truncate(start);
+                out.truncate(response_start);
                 *value_budget = initial_budget;
                 Response::Refused(rejection).encode(out);
             }
@@ -102,8 +102,8 @@ impl Store {
                 current().map_or(Index::ZERO, |item| item.mod_index).cmp(&index)
             }
             Comparand::State { mod_index, expires_at } => {
-                let current = current().map(|item| (item.mod_index, self.expires_at(key)));
-                current.unwrap_or_default().cmp(&(mod_index, expires_at))
+                let key_state = current().map(|item| (item.mod_index, self.expires_at(key)));
+                key_state.unwrap_or_default().cmp(&(mod_index, expires_at))
             }
             Comparand::Range { to, keys: key_count, newest: max_mod_index } => {
                 self.range_stats(key, to, key_count, context).cmp(&(key_count, max_mod_index))
@@ -176,7 +176,7 @@ impl Store {
         // shares. So clone only if the branch may have to be rolled back.
         let savepoint = (requirements.may_roll_back && may_need_rollback(actions.clone()))
             .then(|| self.clone());
-        let mut count = 0;
+        let mut action_count = 0;
         for action in actions {
             let result = match action {
                 Action::Get { key } => {
@@ -236,9 +236,9 @@ impl Store {
                 }
                 return Err(rejection);
             }
-            count += 1;
+            action_count += 1;
         }
-        Ok(count)
+        Ok(action_count)
     }
 
     /// Executes an operation and appends the response to `out`. On rejection, neither the store nor
@@ -448,7 +448,7 @@ mod tests {
         let get = Action::Get { key: b"k" };
         let empty = TransactionBuilder::default();
         let nested = Action::Nested(empty.transaction().unwrap());
-        for (actions, expected) in [
+        for (actions, needs_rollback) in [
             (&[increment][..], false),
             (&[get, get, increment, put, nested], false),
             (&[put, put, nested, get], false),
@@ -456,7 +456,7 @@ mod tests {
             (&[get, put, get, attach], true),
             (&[nested, increment], true),
         ] {
-            assert_eq!(may_need_rollback(actions.iter().copied()), expected, "{actions:?}");
+            assert_eq!(may_need_rollback(actions.iter().copied()), needs_rollback, "{actions:?}");
         }
     }
 }

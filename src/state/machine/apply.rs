@@ -366,11 +366,11 @@ impl<M: NativeMachine> ReplicatedState<M> {
             Envelope::Command(session) => {
                 if let Some(session) = &session {
                     let admission = self.common.sessions.admit(session, owner, now)?;
-                    if let Admission::Retry { id: first_attempt, response } = admission {
+                    if let Admission::Retry { id: first_attempt_id, response } = admission {
                         // This is a retry: return the cached response, and don't run the command
                         // again.
                         out.extend_from_slice(&response);
-                        return Ok(first_attempt);
+                        return Ok(first_attempt_id);
                     }
                 }
                 let response_start = out.len();
@@ -387,7 +387,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
     }
 
     /// Caches a command's response in its session, for retries.
-    fn cache_response(&mut self, session: &SessionHeader<'_>, now: EntryStamp, response: &[u8]) {
+    fn cache_response(&mut self, header: &SessionHeader<'_>, now: EntryStamp, response: &[u8]) {
         let max_bytes = self.settings.max_answer_bytes;
         let is_too_long =
             response.len() as u64 > MAX_CACHED_RESPONSE_BYTES && !M::is_always_cached(response);
@@ -395,10 +395,10 @@ impl<M: NativeMachine> ReplicatedState<M> {
             // Cache a rejection in place of the response. A retry still has no effect, but the
             // client learns only that the outcome is unknown.
             let mut rejection = Vec::new();
-            CommandRejection::NumberForgotten { lowest: session.number + 1 }.encode(&mut rejection);
-            self.common.sessions.cache_response(session, now, &rejection, max_bytes);
+            CommandRejection::NumberForgotten { lowest: header.number + 1 }.encode(&mut rejection);
+            self.common.sessions.cache_response(header, now, &rejection, max_bytes);
         } else {
-            self.common.sessions.cache_response(session, now, response, max_bytes);
+            self.common.sessions.cache_response(header, now, response, max_bytes);
         }
     }
 }
@@ -453,8 +453,8 @@ impl<M: NativeMachine> ReplicatedState<M> {
         while self.steps < step_limit && self.evictable_session_count() > max_sessions {
             // The current entry's session is never evicted.
             let current_index = self.applied.index;
-            let exempt_leases = self.exempts_leases();
-            self.common.sessions.evict_one(current_index, exempt_leases);
+            let exempts_leases = self.exempts_leases();
+            self.common.sessions.evict_one(current_index, exempts_leases);
             self.notify_ended_sessions();
         }
     }

@@ -30,7 +30,7 @@ pub const FEATURE_LEVEL_SINCE: &str = "0.10.0";
 
 /// Returns the first version that supports `level`, which must be from 1 to [`FEATURE_LEVEL`].
 pub const fn min_version_for_level(level: u32) -> &'static str {
-    const VERSIONS: [&str; FEATURE_LEVEL as usize] = [
+    const VERSION_BY_LEVEL: [&str; FEATURE_LEVEL as usize] = [
         "0.1.0",
         "0.2.0",
         "0.3.0",
@@ -43,13 +43,13 @@ pub const fn min_version_for_level(level: u32) -> &'static str {
         "0.9.0",
         FEATURE_LEVEL_SINCE,
     ];
-    VERSIONS[level as usize - 1]
+    VERSION_BY_LEVEL[level as usize - 1]
 }
 
 /// The maximum length of a version string, in bytes.
 const MAX_VERSION_BYTES: u8 = 32;
 
-const TAKE_SNAPSHOT: u8 = 1;
+const TAKE_SNAPSHOT_FLAG: u8 = 1;
 
 /// The payload of a checkpoint: an entry at which each replica reports its state hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -61,15 +61,15 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// Appends the encoding to `out`: one flags byte, in which bit 0 requests a snapshot.
     pub fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u8(if self.snapshot { TAKE_SNAPSHOT } else { 0 });
+        out.put_u8(if self.snapshot { TAKE_SNAPSHOT_FLAG } else { 0 });
     }
 
     /// Decodes the output of [`Checkpoint::encode`]. Only the leader's clock offset may follow it.
     pub fn decode(payload: &[u8]) -> Result<Checkpoint, DecodeError> {
         let mut reader = ByteReader::new(payload);
-        let flags = read_bounded_u8(TAKE_SNAPSHOT, "flags", &mut reader)?;
+        let flags = read_bounded_u8(TAKE_SNAPSHOT_FLAG, "flags", &mut reader)?;
         ClockOffset::from_checkpoint(payload)?;
-        Ok(Checkpoint { snapshot: flags == TAKE_SNAPSHOT })
+        Ok(Checkpoint { snapshot: flags == TAKE_SNAPSHOT_FLAG })
     }
 }
 

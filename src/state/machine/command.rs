@@ -17,7 +17,7 @@ use raft_model::{ByteReader, DecodeError, LogTime, PutBytes};
 
 use super::custom::CUSTOM_TAG;
 use super::fields::{put_timeout, read_bounded_timeout, read_seq, read_session_name};
-use super::sessions::{level_for_timeout, max_session_timeout};
+use super::sessions::{feature_level_for_timeout, max_session_timeout};
 use super::users::read_name;
 
 /// The two values of the flags byte, which follows a command's tag.
@@ -154,7 +154,7 @@ impl<'a> Envelope<'a> {
     /// The feature level required for all nodes to decode this envelope.
     pub fn feature_level(&self) -> u32 {
         match self {
-            Envelope::Open { timeout, .. } => level_for_timeout(*timeout),
+            Envelope::Open { timeout, .. } => feature_level_for_timeout(*timeout),
             Envelope::Command(_) | Envelope::Close(_) => 0,
         }
     }

@@ -16,11 +16,11 @@ thread_local! {
 }
 
 pub(super) fn hash_chunks(chunks: SnapshotChunks) -> Result<u128, Error> {
-    let mut hash = Hash128::new();
+    let mut hasher = Hash128::new();
     for chunk in chunks {
-        hash = hash.bytes(&chunk?);
+        hasher = hasher.bytes(&chunk?);
     }
-    Ok(hash.finish())
+    Ok(hasher.finish())
 }
 
 /// Returns the state machine's hash, or the error that the default implementation stored.

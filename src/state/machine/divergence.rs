@@ -47,8 +47,8 @@ impl DivergenceDetector {
             Some(last) if last.index > report.index => {}
             _ => {
                 if reports.len() == RETAINED_CHECKPOINTS {
-                    let oldest = reports.front().map(|report| report.index);
-                    reports.remove(usize::from(oldest == pinned));
+                    let oldest_index = reports.front().map(|report| report.index);
+                    reports.remove(usize::from(oldest_index == pinned));
                 }
                 reports.push_back(report);
             }

@@ -9,7 +9,7 @@ use raft_model::read_uint_le;
 use super::tree::KeyComparator;
 
 /// Keys up to this length are stored inline in the tree node.
-const INLINE_BYTES: usize = 22;
+const MAX_INLINE_BYTES: usize = 22;
 
 /// The length of the key prefix that is compared as one integer.
 const HEAD_BYTES: usize = size_of::<u128>();
@@ -23,7 +23,7 @@ const HEAD_BYTES: usize = size_of::<u128>();
 pub enum Key {
     /// A key that is stored inline.
     #[allow(missing_docs)]
-    Inline { length: u8, bytes: [u8; INLINE_BYTES] },
+    Inline { length: u8, bytes: [u8; MAX_INLINE_BYTES] },
     /// A key on the heap, which clones share.
     Heap(Arc<[u8]>),
 }
@@ -31,10 +31,10 @@ pub enum Key {
 impl Key {
     /// Copies the bytes.
     pub fn new(key: &[u8]) -> Key {
-        if key.len() > INLINE_BYTES {
+        if key.len() > MAX_INLINE_BYTES {
             return Key::Heap(key.into());
         }
-        let mut bytes = [0; INLINE_BYTES];
+        let mut bytes = [0; MAX_INLINE_BYTES];
         bytes[..key.len()].copy_from_slice(key);
         Key::Inline { length: key.len() as u8, bytes }
     }
@@ -75,7 +75,7 @@ pub(crate) struct SearchKey<'a> {
 impl<'a> SearchKey<'a> {
     #[inline]
     pub(crate) fn new(key: &'a [u8]) -> SearchKey<'a> {
-        let (head, tail) = to_integers(&key[..key.len().min(INLINE_BYTES)]);
+        let (head, tail) = to_integers(&key[..key.len().min(MAX_INLINE_BYTES)]);
         SearchKey { bytes: key, head, tail }
     }
 }
@@ -138,16 +138,16 @@ fn compare_bytes(left: &[u8], right: &[u8]) -> Ordering {
     if !(8..=64).contains(&common_len) {
         return left.cmp(right);
     }
-    let word = |key: &[u8], offset: usize| {
+    let word_at = |key: &[u8], offset: usize| {
         u64::from_be_bytes(*key[offset..].first_chunk().expect("the offset is within both keys"))
     };
     let mut offset = 0;
-    while offset + 8 < common_len && word(left, offset) == word(right, offset) {
+    while offset + 8 < common_len && word_at(left, offset) == word_at(right, offset) {
         offset += 8;
     }
     // The last word may overlap the one before it.
     let offset = offset.min(common_len - 8);
-    word(left, offset).cmp(&word(right, offset)).then(left.len().cmp(&right.len()))
+    word_at(left, offset).cmp(&word_at(right, offset)).then(left.len().cmp(&right.len()))
 }
 
 /// Converts an inline key to two integers that sort like its zero-padded bytes.
@@ -200,20 +200,24 @@ mod tests {
     fn search_key_ordering_matches_byte_ordering() {
         let mut keys = Vec::new();
         for length in [0, 1, 2, 7, 8, 9, 15, 16, 17, 21, 22, 23, 24, 40, 64, 65] {
-            for (byte, last) in [(0, 0), (0, 1), (7, 0), (7, 9), (255, 255), (255, 0)] {
-                let mut key = vec![byte; length];
+            for (fill_byte, last_byte) in [(0, 0), (0, 1), (7, 0), (7, 9), (255, 255), (255, 0)] {
+                let mut key = vec![fill_byte; length];
                 key.pop();
-                key.push(last);
+                key.push(last_byte);
                 keys.push(key);
             }
         }
         for left in &keys {
             for right in &keys {
-                let order = SearchKey::new(right).compare_key(&Key::new(left));
-                assert_eq!(order, left.cmp(right), "{left:?} and {right:?}");
-                assert_eq!(SearchKey::new(right).is_at_least(&Key::new(left)), order.is_le());
-                assert_eq!(Key::new(left).cmp(&Key::new(right)), order, "{left:?} and {right:?}");
-                assert_eq!(super::compare_bytes(left, right), order, "{left:?} and {right:?}");
+                let ordering = SearchKey::new(right).compare_key(&Key::new(left));
+                assert_eq!(ordering, left.cmp(right), "{left:?} and {right:?}");
+                assert_eq!(SearchKey::new(right).is_at_least(&Key::new(left)), ordering.is_le());
+                assert_eq!(
+                    Key::new(left).cmp(&Key::new(right)),
+                    ordering,
+                    "{left:?} and {right:?}"
+                );
+                assert_eq!(super::compare_bytes(left, right), ordering, "{left:?} and {right:?}");
             }
         }
     }

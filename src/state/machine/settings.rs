@@ -7,17 +7,17 @@ use bytes::BufMut;
 use raft_model::DecodeError;
 
 use super::command::InvalidCommandError;
-use super::custom::split_name;
+use super::custom::split_machine_name;
 use super::fields::reader_after_tag;
 
 /// The version of the settings encoding.
 const FORMAT_VERSION: u8 = 1;
 
-const ENCODED_BYTES: usize = 21;
+const ENCODED_LEN: usize = 21;
 
 /// The lowest feature level that a bootstrap entry can record. Older versions can't decode that
 /// field.
-const FIRST_RECORDED_LEVEL: u32 = 6;
+const MIN_BOOTSTRAP_FEATURE_LEVEL: u32 = 6;
 
 pub(crate) const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -65,7 +65,7 @@ impl Settings {
     /// always 1), session timeout in nanoseconds (8), session limit (4), response cache limit (8).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(ENCODED_BYTES);
+        let mut out = Vec::with_capacity(ENCODED_LEN);
         let nanoseconds = u64::try_from(self.session_timeout.as_nanos()).unwrap_or(u64::MAX);
         out.put_u8(FORMAT_VERSION);
         out.put_u64_le(nanoseconds);
@@ -86,19 +86,19 @@ impl Settings {
         if !(1..=MAX_SESSIONS).contains(&max_sessions) {
             return Err(reader.invalid("sessions", 4, u64::from(max_sessions)));
         }
-        let max_answer_bytes = reader.u64("answer bytes")?;
-        if !(MIN_RESPONSE_CACHE_BYTES..=MAX_RESPONSE_CACHE_BYTES).contains(&max_answer_bytes) {
-            return Err(reader.invalid("answer bytes", 8, max_answer_bytes));
+        let max_cache_bytes = reader.u64("answer bytes")?;
+        if !(MIN_RESPONSE_CACHE_BYTES..=MAX_RESPONSE_CACHE_BYTES).contains(&max_cache_bytes) {
+            return Err(reader.invalid("answer bytes", 8, max_cache_bytes));
         }
         reader.finish()?;
-        Ok(Settings { session_timeout, max_sessions, max_answer_bytes })
+        Ok(Settings { session_timeout, max_sessions, max_answer_bytes: max_cache_bytes })
     }
 
     /// Appends the feature level that all initial members support to the encoded settings of a
     /// bootstrap entry, if all of them can read it there.
     #[doc(hidden)]
     pub fn append_feature_level(encoded: &mut Vec<u8>, level: u32) {
-        if level >= FIRST_RECORDED_LEVEL {
+        if level >= MIN_BOOTSTRAP_FEATURE_LEVEL {
             encoded.put_u32_le(level);
         }
     }
@@ -106,8 +106,8 @@ impl Settings {
     /// Decodes the settings of a bootstrap entry and, if recorded, the feature level that all
     /// initial members support. Skips a leading custom state machine name.
     pub fn decode_bootstrap(bytes: &[u8]) -> Result<(Settings, Option<u32>), DecodeError> {
-        let (_, bytes) = split_name(bytes)?;
-        match bytes.split_last_chunk().filter(|(settings, _)| settings.len() == ENCODED_BYTES) {
+        let (_, bytes) = split_machine_name(bytes)?;
+        match bytes.split_last_chunk().filter(|(settings, _)| settings.len() == ENCODED_LEN) {
             Some((settings, level)) => {
                 Ok((Settings::decode(settings)?, Some(u32::from_le_bytes(*level))))
             }

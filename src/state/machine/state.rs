@@ -170,11 +170,12 @@ impl CommonState {
     /// The contribution to the state hash of the three elements in a snapshot header, which every
     /// state has. The state hash is the sum of the hashes of all elements.
     pub(super) fn header_hash_sum(&self) -> u128 {
-        let settings = Hash128::element(SETTINGS_HASH_TAG).bytes(&self.settings.encode()).finish();
-        let watermark =
+        let settings_hash =
+            Hash128::element(SETTINGS_HASH_TAG).bytes(&self.settings.encode()).finish();
+        let watermark_hash =
             Hash128::element(WATERMARK_HASH_TAG).u64(self.sessions.eviction_watermark().0).finish();
-        let level = Hash128::element(FEATURE_LEVEL_HASH_TAG).u32(self.feature_level).finish();
-        settings.wrapping_add(watermark).wrapping_add(level)
+        let level_hash = Hash128::element(FEATURE_LEVEL_HASH_TAG).u32(self.feature_level).finish();
+        settings_hash.wrapping_add(watermark_hash).wrapping_add(level_hash)
     }
 
     /// The contribution of the sessions, users and settings to the state hash.

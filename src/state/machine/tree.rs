@@ -33,7 +33,7 @@ use super::prefetch::{prefetch, prefetch_start};
 const NODE_CAPACITY: usize = 15;
 
 /// A node with fewer items is merged with its sibling, or borrows items from it.
-const MIN_LEN: usize = NODE_CAPACITY / 3;
+const MIN_NODE_LEN: usize = NODE_CAPACITY / 3;
 
 /// An ordered map, as a copy-on-write B+ tree.
 #[derive(Clone, Debug)]
@@ -415,7 +415,7 @@ impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
                 }
                 if child_len == 0 {
                     branch.remove(index);
-                } else if child_len < MIN_LEN && branch.len() > 1 {
+                } else if child_len < MIN_NODE_LEN && branch.len() > 1 {
                     // The first child has no left sibling, so it is paired with the second.
                     rebalance_children(branch, index.max(1));
                 }
@@ -468,13 +468,14 @@ fn child_for<'a, K, V, Q: KeyComparator<K> + ?Sized>(
 /// mispredictions.
 #[inline(always)]
 fn partition_point<T>(items: &[T], is_left: impl Fn(&T) -> bool) -> usize {
-    let Some(last) = items.len().checked_sub(1) else { return 0 };
-    let mut left = 0;
+    let Some(last_index) = items.len().checked_sub(1) else { return 0 };
+    let mut left_count = 0;
     for bit in (0..=NODE_CAPACITY.ilog2()).rev() {
-        let probe = left | 1 << bit;
-        left = select_unpredictable(is_left(&items[last.min(probe - 1)]), probe, left);
+        let probe = left_count | 1 << bit;
+        left_count =
+            select_unpredictable(is_left(&items[last_index.min(probe - 1)]), probe, left_count);
     }
-    left.min(items.len())
+    left_count.min(items.len())
 }
 
 pub(crate) type ReverseIter<'a, K, V> = Iter<'a, K, V, true>;

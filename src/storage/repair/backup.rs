@@ -16,9 +16,9 @@ pub(super) fn back_up_segment<D: Disk>(
     name: &str,
 ) -> Result<String, StorageError> {
     let names = disk.list(&layout.log).map_err(StorageError::disk("list", &layout.log))?;
-    let mut backup_name = (1..).map(|number| DirectoryLayout::corrupt_segment_name(name, number));
-    let backup_name = backup_name
-        .find(|backup_name| !names.contains(backup_name))
+    let mut candidates = (1..).map(|number| DirectoryLayout::corrupt_segment_name(name, number));
+    let backup_name = candidates
+        .find(|candidate| !names.contains(candidate))
         .expect("an unused backup name exists");
     let (source_path, path) = (layout.log.join(name), layout.log.join(&backup_name));
     let temp_path = DirectoryLayout::temp_path(&path);

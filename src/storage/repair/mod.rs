@@ -357,13 +357,18 @@ impl<D: Disk> LogRepair<D> {
         let salvaged = salvaged.expect("a partial repair has a salvaged segment");
         let mut writer = writer.expect("flushing creates the writer");
         let (header, floor) = (salvaged.header, hard_state.record.floor);
-        let floor = if floor.ordinal == header.ordinal { floor.offset } else { 0 };
-        writer.pad_to(map.last(), floor)?;
+        let floor_offset = if floor.ordinal == header.ordinal { floor.offset } else { 0 };
+        writer.pad_to(map.last(), floor_offset)?;
         let verified = writer.finish(map.last())?;
-        let kept = salvaged.name.as_ref().map(|name| backup::back_up_segment(&disk, &layout, name));
-        let kept = kept.transpose()?;
+        let backup_name =
+            salvaged.name.as_ref().map(|name| backup::back_up_segment(&disk, &layout, name));
+        let backup_name = backup_name.transpose()?;
         verified.publish(&layout)?;
-        Ok(RepairReport { segment: header.file_name(), kept, fetched: fetched_entries })
+        Ok(RepairReport {
+            segment: header.file_name(),
+            kept: backup_name,
+            fetched: fetched_entries,
+        })
     }
 }
 
@@ -376,9 +381,9 @@ fn find_snapshot_loss<D: Disk>(
 ) -> Result<Option<Corruption>, StorageError> {
     let snapshots = snapshot::list(disk, layout, AccessMode::ReadDirect)?;
     let cluster = log_cluster(log);
-    let newest = SnapshotPreload::start(disk, layout, &snapshots, &mut make_sink)?;
+    let preload = SnapshotPreload::start(disk, layout, &snapshots, &mut make_sink)?;
     let selection =
-        snapshot::select(disk, layout, &snapshots, newest, cluster, &log.map, &mut make_sink);
+        snapshot::select(disk, layout, &snapshots, preload, cluster, &log.map, &mut make_sink);
     let result = selection.and_then(|selection| check_snapshot_coverage(layout, &selection, log));
     match result {
         Ok(()) => Ok(None),

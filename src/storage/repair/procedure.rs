@@ -64,9 +64,9 @@ pub enum RepairOutcome<D: Disk> {
 impl<D: Disk> LogRepair<D> {
     /// Attempts the repair with data from `sources`. For each source that can't help, the reason is
     /// appended to `failures`.
-    pub fn attempt<H: LogProvider>(
+    pub fn attempt<P: LogProvider>(
         mut self,
-        sources: &mut [H],
+        sources: &mut [P],
         failures: &mut Vec<String>,
     ) -> Result<RepairOutcome<D>, StorageError> {
         // Remove temporary files left by an earlier attempt or by the node itself. A partially
@@ -97,9 +97,9 @@ impl<D: Disk> LogRepair<D> {
 
     /// Fetches the lost entries from any nodes that hold them. A node can continue where another
     /// one has stopped: all nodes that hold the last lost entry have the same entries before it.
-    fn fetch_missing<H: LogProvider>(
+    fn fetch_missing<P: LogProvider>(
         &mut self,
-        sources: &mut [H],
+        sources: &mut [P],
         failures: &mut Vec<String>,
     ) -> Result<bool, StorageError> {
         for source in sources {
@@ -111,9 +111,9 @@ impl<D: Disk> LogRepair<D> {
         Ok(false)
     }
 
-    fn fetch_missing_from<H: LogProvider>(
+    fn fetch_missing_from<P: LogProvider>(
         &mut self,
-        source: &mut H,
+        source: &mut P,
     ) -> Result<Result<(), String>, StorageError> {
         let RepairNeed::Entries(mut missing) = self.next_need() else { return Ok(Ok(())) };
         if let Err(reason) = self.check_lineage(source) {
@@ -155,11 +155,11 @@ impl<D: Disk> LogRepair<D> {
     }
 
     /// Finds a leader whose term is at least the local term.
-    fn find_leader<'a, H: LogProvider>(
+    fn find_leader<'a, P: LogProvider>(
         &self,
-        sources: &'a mut [H],
+        sources: &'a mut [P],
         failures: &mut Vec<String>,
-    ) -> Option<&'a mut H> {
+    ) -> Option<&'a mut P> {
         for source in sources {
             let remote = self.check_lineage(source).and_then(|_| source.log(&[], None));
             match remote.and_then(|remote| self.check_leader(&remote)) {
@@ -171,9 +171,9 @@ impl<D: Disk> LogRepair<D> {
     }
 
     /// Replaces the whole log with the leader's.
-    fn resync_from<H: LogProvider>(
+    fn resync_from<P: LogProvider>(
         mut self,
-        leader: &mut H,
+        leader: &mut P,
     ) -> Result<Result<RepairReport, String>, StorageError> {
         if self.writer.take().is_some() {
             remove_temp_files_in(&self.disk, &self.layout.log)?;
@@ -216,8 +216,8 @@ impl<D: Disk> LogRepair<D> {
 
 /// Fetches the next batch of missing entries and its predecessor. Fails unless `source` has the
 /// entire missing range.
-fn fetch_batch<H: LogProvider>(
-    source: &mut H,
+fn fetch_batch<P: LogProvider>(
+    source: &mut P,
     missing: &MissingEntries,
 ) -> Result<(LogId, Batch), String> {
     let remote = source.log(&missing.behind, Some(missing.until))?;
@@ -232,9 +232,9 @@ fn fetch_batch<H: LogProvider>(
 
 /// Copies the leader's log at least up to `until`, its last index when it was first queried. It
 /// must remain leader in the same term until the copy is complete.
-fn copy_log<D: Disk, H: LogProvider>(
+fn copy_log<D: Disk, P: LogProvider>(
     resync: &mut Resync<D>,
-    leader: &mut H,
+    leader: &mut P,
     until: Index,
 ) -> Result<Result<(), String>, StorageError> {
     let mut empty_responses = 0;

@@ -80,12 +80,12 @@ impl<D: Disk> LogRepair<D> {
         file.drop_cache().map_err(StorageError::disk("drop the cache of", &temp_path))?;
         match SnapshotFile::open_with(&self.disk, &temp_path, AccessMode::ReadDirect)? {
             Ok(file) if file.id() == id && file.header().belongs_to(Some(self.cluster())) => {
-                if let Err(fault) = file.read(&mut |_| Ok(()))? {
-                    return Ok(Err(fault.to_string()));
+                if let Err(error) = file.read(&mut |_| Ok(()))? {
+                    return Ok(Err(error.to_string()));
                 }
             }
             Ok(_) => return Ok(Err("the leader sent another snapshot".to_owned())),
-            Err(fault) => return Ok(Err(fault.to_string())),
+            Err(error) => return Ok(Err(error.to_string())),
         }
         self.disk.rename(&temp_path, &path).map_err(StorageError::disk("rename", &temp_path))?;
         let snapshots = &self.layout.snapshots;
@@ -107,8 +107,8 @@ impl<D: Disk> LogRepair<D> {
             self.term()
         );
         let record = &self.hard_state.record;
-        let log = &self.layout.log;
-        let names = self.disk.list(log).map_err(StorageError::disk("list", log))?;
+        let log_dir = &self.layout.log;
+        let names = self.disk.list(log_dir).map_err(StorageError::disk("list", log_dir))?;
         let ordinals = names.iter().filter_map(|name| parse_segment_name(name));
         let max_ordinal = ordinals.map(|(ordinal, _)| ordinal).max().unwrap_or(0);
         let ordinal = max_ordinal.max(record.floor.ordinal) + 1;
@@ -163,19 +163,24 @@ impl<D: Disk> Resync<D> {
         let Resync { repair, mut writer, header, term, last, fetched_entries } = self;
         writer.pad_to(last, 0)?;
         let verified = writer.finish(last)?;
-        let LogRepair { disk, layout, hard_state: record, .. } = &repair;
+        let LogRepair { disk, layout, hard_state: loaded, .. } = &repair;
         let name = repair.corruption.file.file_name().and_then(|name| name.to_str());
         let is_segment = |name: &&str| parse_segment_name(name).is_some();
-        let kept = name.filter(is_segment).map(|name| backup::back_up_segment(disk, layout, name));
-        let kept = kept.transpose()?;
+        let backup_name =
+            name.filter(is_segment).map(|name| backup::back_up_segment(disk, layout, name));
+        let backup_name = backup_name.transpose()?;
         // The term of an entry must be durable before the log contains the entry.
         if term > repair.term() {
-            let mut hard_state = HardStateFile::open(disk, layout, record)?;
+            let mut hard_state = HardStateFile::open(disk, layout, loaded)?;
             hard_state.update(|record| {
                 record.hard_state = HardState { term, vote: None, ..record.hard_state }
             })?;
         }
         verified.publish(layout)?;
-        Ok(RepairReport { segment: header.file_name(), kept, fetched: fetched_entries })
+        Ok(RepairReport {
+            segment: header.file_name(),
+            kept: backup_name,
+            fetched: fetched_entries,
+        })
     }
 }

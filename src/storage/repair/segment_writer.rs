@@ -62,10 +62,10 @@ impl<D: Disk> SegmentWriter<D> {
         Ok(())
     }
 
-    /// Appends marks (empty blocks) until the segment reaches the offset `floor`, and at least one.
-    pub(super) fn pad_to(&mut self, last: LogId, floor: u64) -> Result<(), StorageError> {
+    /// Appends marks (empty blocks) until the segment reaches the offset `min_offset`, and at least one.
+    pub(super) fn pad_to(&mut self, last: LogId, min_offset: u64) -> Result<(), StorageError> {
         self.append_block(last, 0, &[])?;
-        while self.header.align_up(self.end) < floor {
+        while self.header.align_up(self.end) < min_offset {
             self.append_block(last, 0, &[])?;
         }
         Ok(())
@@ -131,7 +131,7 @@ impl<D: Disk> VerifiedSegment<D> {
     pub(super) fn publish(self, layout: &DirectoryLayout) -> Result<(), StorageError> {
         let path = layout.log.join(self.header.file_name());
         self.disk.rename(&self.path, &path).map_err(StorageError::disk("rename", &self.path))?;
-        let log = &layout.log;
-        self.disk.sync_directory(log).map_err(StorageError::disk("sync", log))
+        let log_dir = &layout.log;
+        self.disk.sync_directory(log_dir).map_err(StorageError::disk("sync", log_dir))
     }
 }

@@ -166,22 +166,22 @@ impl<D: Disk> SnapshotBuilder<D> {
             state = self.encoder.encode_chunks(source.as_mut(), &mut self.buffer);
         }
         self.flush()?;
-        let has_ended = state == SourceState::Finished;
-        if has_ended {
+        let is_finished = state == SourceState::Finished;
+        if is_finished {
             self.check_source()?;
             self.encoder.encode_footer(&mut self.buffer);
             self.flush()?;
         }
-        let unsynced = self.written_bytes - self.synced_bytes;
-        if has_ended || unsynced >= SYNC_INTERVAL_BYTES {
+        let unsynced_bytes = self.written_bytes - self.synced_bytes;
+        if is_finished || unsynced_bytes >= SYNC_INTERVAL_BYTES {
             self.file.sync().map_err(StorageError::disk_or_no_space(
                 "sync",
                 &self.temp_path,
-                unsynced,
+                unsynced_bytes,
             ))?;
             self.synced_bytes = self.written_bytes;
         }
-        Ok(has_ended)
+        Ok(is_finished)
     }
 
     /// Fails unless the source has delivered the whole, undamaged state.
@@ -215,8 +215,11 @@ impl<D: Disk> SnapshotBuilder<D> {
         match SnapshotFile::open_with(&shared.disk, path, AccessMode::ReadDirect)? {
             Ok(file) if file.header() == &self.header => Ok(file.into_reader()),
             Ok(_) => {
-                let what = "the header isn't the one that was written".to_owned();
-                Err(self.verification_error(shared, SnapshotFileError::Damaged { offset: 0, what }))
+                let reason = "the header isn't the one that was written".to_owned();
+                Err(self.verification_error(
+                    shared,
+                    SnapshotFileError::Damaged { offset: 0, what: reason },
+                ))
             }
             Err(error) => Err(self.verification_error(shared, error)),
         }

@@ -11,7 +11,7 @@ use raft_model::{
 
 use crate::page::{PAGE_BODY_OFFSET, PAGE_BYTES, PageError, PageKind, checksum, read_counter};
 
-pub(crate) const PAGE: PageKind = PageKind { magic: "RAFTSNAP", format: 1 };
+pub(crate) const PAGE_KIND: PageKind = PageKind { magic: "RAFTSNAP", format: 1 };
 
 /// The maximum header size. It is enough for any configuration and for additions in newer formats.
 const MAX_HEADER_BYTES: usize = 65_536;
@@ -73,11 +73,11 @@ impl SnapshotHeader {
         body.put_slice(&self.founding.batch().bytes());
         let length = (PAGE_BODY_OFFSET + body.len()).next_multiple_of(PAGE_BYTES);
         LittleEndian::write_u32(&mut body[..4], length as u32);
-        PAGE.encode(0, &body)
+        PAGE_KIND.encode(0, &body)
     }
 
     pub(crate) fn decode(header: &[u8]) -> Result<SnapshotHeader, PageError> {
-        let (_, body) = PAGE.decode(header)?;
+        let (_, body) = PAGE_KIND.decode(header)?;
         let mut reader = ByteReader::new(body);
         let length = reader.u32("header length")?;
         if length as usize != header.len() {

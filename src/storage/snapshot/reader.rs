@@ -53,9 +53,9 @@ impl<D: Disk> SnapshotFile<D> {
             Err(error) => return Ok(Err(error)),
         };
         let Some(layout) = SnapshotLayout::new(header_bytes, file_bytes) else {
-            let what =
+            let reason =
                 format!("the file is truncated: {file_bytes} bytes is not a valid snapshot length");
-            return Ok(Err(SnapshotFileError::Damaged { offset: file_bytes, what }));
+            return Ok(Err(SnapshotFileError::Damaged { offset: file_bytes, what: reason }));
         };
         let offset = layout.footer_offset();
         let mut footer = [0; FOOTER_BYTES];
@@ -64,7 +64,7 @@ impl<D: Disk> SnapshotFile<D> {
         }
         Ok(match SnapshotFooter::decode(&footer, &layout) {
             Ok(footer) => Ok(SnapshotFile { file, path: path.to_owned(), header, layout, footer }),
-            Err(what) => Err(SnapshotFileError::Damaged { offset, what }),
+            Err(reason) => Err(SnapshotFileError::Damaged { offset, what: reason }),
         })
     }
 
@@ -125,8 +125,8 @@ impl<D: Disk> SnapshotFile<D> {
         if let Err(error) = read_exact_at(&self.file, &self.path, range.start, buffer)? {
             return Ok(Err(error));
         }
-        if let Err(what) = self.verify_section(section, buffer) {
-            return Ok(Err(SnapshotFileError::Damaged { offset: range.start, what }));
+        if let Err(reason) = self.verify_section(section, buffer) {
+            return Ok(Err(SnapshotFileError::Damaged { offset: range.start, what: reason }));
         }
         let start = (offset - range.start) as usize;
         Ok(Ok(start..buffer.len().min(start + max_bytes)))
@@ -154,7 +154,7 @@ pub(super) fn read_header<F: DiskFile>(
     path: &Path,
     file_bytes: u64,
 ) -> SnapshotResult<(SnapshotHeader, u64)> {
-    let corrupt = |what: String| Ok(Err(SnapshotFileError::Damaged { offset: 0, what }));
+    let corrupt = |reason: String| Ok(Err(SnapshotFileError::Damaged { offset: 0, what: reason }));
     let mut header = vec![0; PAGE_BYTES];
     if file_bytes < header.len() as u64 {
         return corrupt(format!(
@@ -179,10 +179,10 @@ pub(super) fn read_header<F: DiskFile>(
         }
     }
     match SnapshotHeader::decode(&header) {
-        Ok(found) => Ok(Ok((found, header.len() as u64))),
+        Ok(decoded) => Ok(Ok((decoded, header.len() as u64))),
         Err(PageError::UnsupportedFormat { found, supported }) => {
-            let (path, what) = (path.to_owned(), "a snapshot");
-            Err(StorageError::UnsupportedFormat { path, component: what, found, supported })
+            let (path, component) = (path.to_owned(), "a snapshot");
+            Err(StorageError::UnsupportedFormat { path, component, found, supported })
         }
         Err(error) => corrupt(format!("the header is invalid: {error}")),
     }
@@ -201,8 +201,8 @@ pub(super) fn read_exact_at<F: DiskFile>(
     match file.read_at(offset, buffer) {
         Ok(()) => Ok(Ok(())),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            let what = "the file ends too early".to_owned();
-            Ok(Err(SnapshotFileError::Damaged { offset, what }))
+            let reason = "the file ends too early".to_owned();
+            Ok(Err(SnapshotFileError::Damaged { offset, what: reason }))
         }
         Err(source) => Err(StorageError::disk("read", path)(source)),
     }
@@ -236,14 +236,14 @@ impl<D: Disk> SnapshotReader<D> {
         visit: &mut dyn FnMut(&[u8]) -> Result<(), PayloadError>,
     ) -> SnapshotResult<bool> {
         let layout = self.snapshot.layout;
-        let chunks = (budget / CHUNK_BYTES as u64).max(1);
-        let target = match self.position {
+        let chunk_count = (budget / CHUNK_BYTES as u64).max(1);
+        let end = match self.position {
             0 => layout.header_bytes(),
             position if position == layout.footer_offset() => layout.file_bytes(),
-            position => (position + chunks * CHUNK_BYTES as u64).min(layout.footer_offset()),
+            position => (position + chunk_count * CHUNK_BYTES as u64).min(layout.footer_offset()),
         };
         let mut buffer = std::mem::take(&mut self.buffer);
-        buffer.resize((target - self.position) as usize, 0);
+        buffer.resize((end - self.position) as usize, 0);
         let read_result =
             read_exact_at(&self.snapshot.file, &self.snapshot.path, self.position, &mut buffer)?;
         let result = read_result.and_then(|()| self.process_sections(&buffer, visit));
@@ -259,7 +259,7 @@ impl<D: Disk> SnapshotReader<D> {
     ) -> Result<(), SnapshotFileError> {
         while !bytes.is_empty() {
             let (section, range) = self.snapshot.layout.section_at(self.position);
-            let corrupt = |what| SnapshotFileError::Damaged { offset: range.start, what };
+            let corrupt = |reason| SnapshotFileError::Damaged { offset: range.start, what: reason };
             let (section_bytes, rest) = bytes.split_at((range.end - range.start) as usize);
             match section {
                 SnapshotSection::Chunk(number) => {
@@ -273,8 +273,9 @@ impl<D: Disk> SnapshotReader<D> {
                 let computed = self.hash.clone().finish();
                 let found = LittleEndian::read_u128(&section_bytes[32..48]);
                 if found != computed {
-                    let what = format!("the footer records hash {found:032x}, not {computed:032x}");
-                    return Err(SnapshotFileError::Damaged { offset: 0, what });
+                    let reason =
+                        format!("the footer records hash {found:032x}, not {computed:032x}");
+                    return Err(SnapshotFileError::Damaged { offset: 0, what: reason });
                 }
             } else {
                 self.hash = std::mem::take(&mut self.hash).bytes(section_bytes);

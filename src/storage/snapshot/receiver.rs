@@ -17,7 +17,7 @@ use crate::page::{PAGE_BYTES, PageError, PageKind, read_counter};
 use crate::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
-pub(crate) const PAGE: PageKind = PageKind { magic: "RAFTRCPT", format: 1 };
+pub(crate) const PAGE_KIND: PageKind = PageKind { magic: "RAFTRCPT", format: 1 };
 
 const SYNC_INTERVAL_BYTES: u64 = 1 << 20;
 
@@ -39,11 +39,11 @@ impl ProgressRecord {
         body.put_u64_le(self.id.bytes);
         body.put_u128_le(self.id.hash);
         body.put_u64_le(self.synced_bytes);
-        PAGE.encode(0, &body)
+        PAGE_KIND.encode(0, &body)
     }
 
     fn decode(page: &[u8]) -> Result<ProgressRecord, PageError> {
-        let (_, body) = PAGE.decode(page)?;
+        let (_, body) = PAGE_KIND.decode(page)?;
         let mut reader = ByteReader::new(body);
         let sequence = read_counter(&mut reader, "sequence")?;
         let index = Index(read_counter(&mut reader, "last index")?);
@@ -244,10 +244,10 @@ impl<D: Disk> SnapshotReceiver<D> {
         let id = partial.id;
         let (path, progress_path) =
             (shared.layout.partial_snapshot(id.last), shared.layout.transfer_progress());
-        let segment = |path: &std::path::Path| {
+        let open_file = |path: &std::path::Path| {
             shared.disk.open(path, AccessMode::Write).map_err(StorageError::disk("open", path))
         };
-        let (data_file, progress_file) = (segment(&path)?, segment(&progress_path)?);
+        let (data_file, progress_file) = (open_file(&path)?, open_file(&progress_path)?);
         let layout = match partial.verified_bytes {
             0 => None,
             verified_bytes => read_header(&data_file, &path, verified_bytes)?

@@ -174,8 +174,8 @@ pub(crate) fn open<D: Disk>(
     Ok(file.and_then(|file| match file.header().last {
         actual if actual == last => Ok(file),
         actual => {
-            let what = format!("it is the snapshot up to {actual}");
-            Err(SnapshotFileError::Damaged { offset: 0, what })
+            let reason = format!("it is the snapshot up to {actual}");
+            Err(SnapshotFileError::Damaged { offset: 0, what: reason })
         }
     }))
 }

@@ -29,9 +29,9 @@ impl<D: Disk> SnapshotFile<D> {
             Err(error) => return Ok(vec![error]),
         };
         let Some(layout) = SnapshotLayout::new(header_bytes, file_bytes) else {
-            let what =
+            let reason =
                 format!("the file is truncated: {file_bytes} bytes is not a valid snapshot length");
-            return Ok(vec![SnapshotFileError::Damaged { offset: file_bytes, what }]);
+            return Ok(vec![SnapshotFileError::Damaged { offset: file_bytes, what: reason }]);
         };
         let (mut errors, mut hash) = (Vec::new(), Hash128::new());
         let (mut offset, mut buffer) = (0, Vec::new());
@@ -47,8 +47,8 @@ impl<D: Disk> SnapshotFile<D> {
                 // After a corrupt section, the file hash is bound to mismatch, so it isn't
                 // reported.
                 Ok(Some(footer)) if errors.is_empty() && footer.hash != hash.clone().finish() => {
-                    let what = "the hash of the file isn't the one in the footer".to_owned();
-                    errors.push(SnapshotFileError::Damaged { offset: 0, what });
+                    let reason = "the hash of the file isn't the one in the footer".to_owned();
+                    errors.push(SnapshotFileError::Damaged { offset: 0, what: reason });
                 }
                 Ok(_) => hash = hash.bytes(&buffer),
                 Err(error) => errors.push(error),
@@ -67,7 +67,7 @@ fn verify_section(
     layout: &SnapshotLayout,
     mut visit: impl FnMut(&[u8]) -> Result<(), PayloadError>,
 ) -> Result<Option<SnapshotFooter>, SnapshotFileError> {
-    let corrupt = |what| SnapshotFileError::Damaged { offset, what };
+    let corrupt = |reason| SnapshotFileError::Damaged { offset, what: reason };
     match section {
         // The header was already verified in order to locate the other sections.
         SnapshotSection::Header => Ok(None),

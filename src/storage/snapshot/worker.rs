@@ -59,10 +59,11 @@ impl<D: Disk> SnapshotWorker<D> {
     pub(crate) fn new(
         shared: Arc<SharedStorage<D>>,
         retained: Vec<SnapshotId>,
-        receiver: Option<&PartialSnapshot>,
+        partial_snapshot: Option<&PartialSnapshot>,
     ) -> Result<SnapshotWorker<D>, StorageError> {
-        let receiver =
-            receiver.map(|partial| SnapshotReceiver::resume(&shared, partial)).transpose()?;
+        let receiver = partial_snapshot
+            .map(|partial| SnapshotReceiver::resume(&shared, partial))
+            .transpose()?;
         let (builder, load, open_files, section_buffer) = (None, None, Vec::new(), Vec::new());
         Ok(SnapshotWorker { shared, retained, builder, receiver, load, open_files, section_buffer })
     }
@@ -102,7 +103,7 @@ impl<D: Disk> SnapshotWorker<D> {
             }
             Ok(BuildProgress::Saved(id)) => {
                 self.builder = None;
-                self.retain(id);
+                self.add_retained(id);
                 Ok(FileReport::SnapshotSaved { snapshot: id })
             }
             Err(error) => {
@@ -113,7 +114,7 @@ impl<D: Disk> SnapshotWorker<D> {
     }
 
     /// Adds a snapshot to the retained set, replacing any snapshot with the same last entry.
-    fn retain(&mut self, id: SnapshotId) {
+    fn add_retained(&mut self, id: SnapshotId) {
         self.retained.retain(|other| other.last != id.last);
         self.open_files.retain(|cached| cached.id.last != id.last);
         self.retained.push(id);
@@ -260,8 +261,8 @@ impl<D: Disk> SnapshotWorker<D> {
     ) -> Result<Result<SnapshotFile<D>, SnapshotFileError>, StorageError> {
         Ok(match SnapshotFile::open_with(&self.shared.disk, path, AccessMode::ReadDirect)? {
             Ok(file) if file.id() != id => {
-                let what = "the file belongs to another snapshot".to_owned();
-                Err(SnapshotFileError::Damaged { offset: 0, what })
+                let reason = "the file belongs to another snapshot".to_owned();
+                Err(SnapshotFileError::Damaged { offset: 0, what: reason })
             }
             result => result,
         })
@@ -313,7 +314,7 @@ impl<D: Disk> SnapshotWorker<D> {
         let directory = &shared.layout.snapshots;
         shared.disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
         receiver.remove_progress_file(shared)?;
-        self.retain(id);
+        self.add_retained(id);
         Ok(FileReport::ReceivedLoaded { snapshot: id, header, sink: load.sink })
     }
 
@@ -356,7 +357,7 @@ impl<D: Disk> SnapshotWorker<D> {
         // Close the files first: an open file holds on to disk space that the next snapshot may
         // need.
         self.open_files.retain(|cached| should_keep(&cached.id));
-        let mut removed = 0;
+        let mut removed_count = 0;
         while let Some(position) = self.retained.iter().rposition(|retained| !should_keep(retained))
         {
             let path = self.shared.layout.snapshot(self.retained[position].last);
@@ -364,9 +365,9 @@ impl<D: Disk> SnapshotWorker<D> {
             disk.remove(&path).map_err(StorageError::disk("remove", &path))?;
             disk.sync_directory(directory).map_err(StorageError::disk("sync", directory))?;
             self.retained.remove(position);
-            removed += 1;
+            removed_count += 1;
         }
-        Ok(FileReport::SnapshotsDropped { snapshots: removed })
+        Ok(FileReport::SnapshotsDropped { snapshots: removed_count })
     }
 }
 

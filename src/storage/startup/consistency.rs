@@ -119,8 +119,8 @@ pub(crate) fn check_snapshot_coverage(
     if base == LogId::ORIGIN && log.bootstrap.is_none() {
         return corruption("the bootstrap entry is missing".to_owned(), None);
     }
-    let snapshot = selection.loaded.as_ref().map(|loaded| loaded.id.last.index);
-    if base.index > snapshot.unwrap_or(Index(0)) {
+    let snapshot_index = selection.loaded.as_ref().map(|loaded| loaded.id.last.index);
+    if base.index > snapshot_index.unwrap_or(Index(0)) {
         let reason = format!("the log begins after {base}, and no snapshot reaches that far");
         return corruption(reason, Some(base.index));
     }

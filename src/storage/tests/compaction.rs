@@ -117,13 +117,13 @@ fn log_with_cross_segment_overwrite() -> (FaultyDisk, RecoveredStorage<FaultyDis
 fn compaction_keeps_segments_that_later_blocks_depend_on() {
     let (disk, mut node) = log_with_cross_segment_overwrite();
     let mut original = read_entries(&mut node.file_worker, 1, Index(38));
-    let mut removed = 0;
+    let mut removed_segments = 0;
     for through in 1..=37 {
         let report = node.file_worker.perform(compact_work(through)).unwrap();
         let FileReport::Compacted { segments, base, log_bytes, .. } = report else {
             panic!("{report:?}")
         };
-        removed += segments;
+        removed_segments += segments;
         let crashed_disk = disk.after_power_loss(&mut || false);
         let mut restarted = start(&crashed_disk).unwrap();
         assert_eq!(
@@ -136,7 +136,7 @@ fn compaction_keeps_segments_that_later_blocks_depend_on() {
         let remaining = read_log(&mut restarted);
         assert_eq!(remaining, original[original.len() - remaining.len()..]);
     }
-    assert!(removed >= 3, "{removed}");
+    assert!(removed_segments >= 3, "{removed_segments}");
     let base = start(&disk.after_process_exit()).unwrap().initial_state.base;
     original.drain(..base.index.0 as usize);
     assert_eq!(read_entries(&mut node.file_worker, base.index.0 + 1, Index(38)), original);
@@ -262,7 +262,7 @@ fn compact_with_power_loss(
 ) -> bool {
     let original = read_entries(&mut node.file_worker, 1, Index(38));
     disk.inject_fault(DiskFault::PowerLoss(fault_op));
-    let completed = node.file_worker.perform(compact_work(37)).is_ok();
+    let is_complete = node.file_worker.perform(compact_work(37)).is_ok();
     drop(node);
     for pattern in 0..8_u32 {
         let mut bits = pattern;
@@ -275,7 +275,7 @@ fn compact_with_power_loss(
         let remaining = read_log(&mut restarted);
         assert_eq!(remaining, original[original.len() - remaining.len()..]);
     }
-    completed
+    is_complete
 }
 
 #[test]
@@ -284,13 +284,13 @@ fn reset_is_atomic_under_crashes() {
     for fault_op in 1.. {
         let (disk, mut node) = new_node();
         disk.inject_fault(DiskFault::PowerLoss(fault_op));
-        let completed = reset_log(&mut node, base).is_ok();
+        let is_complete = reset_log(&mut node, base).is_ok();
         drop(node);
         for survives in [false, true] {
             let crashed_disk = disk.after_power_loss(&mut || survives);
             // Without the snapshot, which may not be durable yet, only the old log is valid.
             if let Ok(mut old) = start(&crashed_disk.deep_clone()) {
-                assert!(!completed);
+                assert!(!is_complete);
                 let log = read_entries(&mut old.file_worker, 1, old.initial_state.last);
                 assert_eq!(log, [bootstrap_entry(5).batch().bytes().to_vec()]);
             }
@@ -301,7 +301,7 @@ fn reset_is_atomic_under_crashes() {
                 Err(error) => panic!("operation {fault_op}: {error}"),
             }
         }
-        if completed {
+        if is_complete {
             break;
         }
     }

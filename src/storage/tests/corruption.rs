@@ -81,14 +81,14 @@ fn flip_every_byte(disk: &FaultyDisk, check: &mut dyn FnMut(&Path, usize, Recove
 fn bit_flip_after_clean_shutdown_never_changes_or_drops_entries() {
     let (disk, expected) = small_directory(true);
     assert_eq!(recover_state(&disk.deep_clone()), Ok(expected.clone()));
-    let mut rejected = 0;
+    let mut rejected_count = 0;
     flip_every_byte(&disk, &mut |path, offset, outcome| {
         assert_unchanged_or_corrupt(&outcome, &expected, path, offset);
-        rejected += usize::from(outcome.is_err());
+        rejected_count += usize::from(outcome.is_err());
     });
     // At least every flip inside an entry must be detected.
     let entry_bytes: usize = expected.1.iter().map(Vec::len).sum();
-    assert!(rejected > entry_bytes, "{rejected}");
+    assert!(rejected_count > entry_bytes, "{rejected_count}");
 }
 
 #[test]
@@ -96,17 +96,17 @@ fn only_last_unmarked_block_can_be_treated_as_torn() {
     let (disk, (hard_state, log)) = small_directory(false);
     let truncated_log = log[..9].to_vec();
     assert_eq!(recover_state(&disk.deep_clone()), Ok((hard_state, log.clone())));
-    let mut dropped = 0;
+    let mut dropped_count = 0;
     flip_every_byte(&disk, &mut |path, offset, outcome| match outcome {
         Ok((actual_hard_state, actual)) => {
             assert_eq!(actual_hard_state, hard_state);
             assert!(actual == log || actual == truncated_log, "{} byte {offset}", path.display());
-            dropped += usize::from(actual == truncated_log);
+            dropped_count += usize::from(actual == truncated_log);
         }
         Err(class) => assert_eq!(class, ErrorClass::Corrupt, "{} byte {offset}", path.display()),
     });
     let block_bytes = 64 + log[9].len();
-    assert_eq!(dropped, block_bytes, "each byte of the last block and no other");
+    assert_eq!(dropped_count, block_bytes, "each byte of the last block and no other");
 }
 
 #[test]
@@ -172,8 +172,8 @@ fn block_at_wrong_offset_is_ignored() {
     let last = disk.files_with_extension("seg").pop().unwrap();
     disk.corrupt(&last, |bytes| {
         let block = bytes[4096..5120].to_vec();
-        let free = bytes.iter().rposition(|&byte| byte != 0).unwrap().next_multiple_of(512);
-        bytes[free..free + 1024].copy_from_slice(&block);
+        let free_offset = bytes.iter().rposition(|&byte| byte != 0).unwrap().next_multiple_of(512);
+        bytes[free_offset..free_offset + 1024].copy_from_slice(&block);
     });
     assert_eq!(recover_state(&disk), Ok(expected));
 }
@@ -205,10 +205,10 @@ fn extreme_values_with_valid_checksums_do_not_panic() {
                     fix_checksum(&mut bytes[offset..offset + length], crc_offset);
                 });
                 let integrity = inspect(&mutated).verify().map(|report| report.verdict);
-                let rejected = recover_state(&mutated) == Err(ErrorClass::Corrupt);
+                let is_rejected = recover_state(&mutated) == Err(ErrorClass::Corrupt);
                 // Only recovery cross-checks different files, so compare the results for block
                 // headers only.
-                if rejected && length == 64 {
+                if is_rejected && length == 64 {
                     let context =
                         format!("{} at {offset}: field {field} = {value}", path.display());
                     assert_eq!(integrity.unwrap(), Integrity::Corrupt, "{context}");

@@ -96,9 +96,9 @@ impl ScriptRunner {
                     ..self.acknowledged.clone()
                 });
                 self.seq += 1;
-                let prev_index = self.last();
+                let prev = self.last_log_id();
                 let (seq, hard_state) = (WriteSeq(self.seq), Some(vote(term, candidate)));
-                LogWork::Write { seq, hard_state, prev: prev_index, batches: Vec::new() }
+                LogWork::Write { seq, hard_state, prev, batches: Vec::new() }
             }
             ScriptStep::Mark => LogWork::Mark,
             ScriptStep::Stop => LogWork::Stop,
@@ -137,7 +137,7 @@ impl ScriptRunner {
         LogWork::Write { seq: WriteSeq(self.seq), hard_state, prev, batches }
     }
 
-    fn last(&self) -> LogId {
+    fn last_log_id(&self) -> LogId {
         self.acknowledged.log.last().map_or(LogId::ORIGIN, |entry| entry_id(entry))
     }
 
@@ -220,7 +220,7 @@ fn check_recovered(recovered: &RecoveredStorage<FaultyDisk>, log: &[Vec<u8>]) {
     let mut runs: Vec<TermRun> = Vec::new();
     for entry in &entries {
         let (term, first) = (entry.id().term, entry.id().index);
-        if runs.last().is_none_or(|runner| runner.term != term) {
+        if runs.last().is_none_or(|run| run.term != term) {
             runs.push(TermRun { term, first });
         }
     }
@@ -301,9 +301,9 @@ fn assert_still_usable(runner: &mut ScriptRunner) {
 
 #[test]
 fn acknowledged_writes_survive_crash_at_any_operation() {
-    let operations = count_operations(&full_script());
-    assert!(operations > 150, "{operations}");
-    for fault_op in 1..=operations {
+    let operation_count = count_operations(&full_script());
+    assert!(operation_count > 150, "{operation_count}");
+    for fault_op in 1..=operation_count {
         let runner = run_until_fault(DiskFault::PowerLoss(fault_op));
         for crashed_disk in crash_outcomes(&runner.disk, 0..12) {
             recover(runner.restart_on(&crashed_disk), &format!("operation {fault_op}"));
@@ -348,7 +348,7 @@ fn crash_during_recovery_on_full_disk_loses_nothing() {
         for recovery_op in 1.. {
             let mut runner =
                 crashed.restart_on(&first_crash.with_fault(DiskFault::PowerLoss(recovery_op)));
-            let started = runner.start().is_ok();
+            let has_started = runner.start().is_ok();
             for second_crash in crash_outcomes(&runner.disk, recovery_op % 7..recovery_op % 7 + 2) {
                 let mut runner = runner.restart_on(&second_crash);
                 runner.start().unwrap_or_else(|error| panic!("{fault_op} {recovery_op}: {error}"));
@@ -356,7 +356,7 @@ fn crash_during_recovery_on_full_disk_loses_nothing() {
                 second_crash.clear_space_limit();
                 assert_still_usable(&mut runner);
             }
-            if started {
+            if has_started {
                 break;
             }
         }
@@ -394,10 +394,10 @@ fn with_unsynced_block() -> (FaultyDisk, ScriptRunner) {
 #[test]
 fn block_is_atomic_for_any_subset_of_sectors() {
     let (disk, crashed) = with_unsynced_block();
-    let sectors = disk.unsynced_count();
-    assert!((9..=11).contains(&sectors), "{sectors}");
+    let sector_count = disk.unsynced_count();
+    assert!((9..=11).contains(&sector_count), "{sector_count}");
     let mut complete_count = 0;
-    for subset in 0..1_u32 << sectors {
+    for subset in 0..1_u32 << sector_count {
         let mut remaining_bits = subset;
         let crashed_disk = disk.after_power_loss(&mut || {
             let keep = remaining_bits & 1 == 1;
@@ -484,13 +484,13 @@ fn random_step(rng: &mut TestRng, state: &ExpectedState) -> ScriptStep {
     let last = state.log.len() as u64;
     let term = state.hard_state.term.0.max(1);
     let terms: Vec<_> = state.log.iter().map(|entry| entry_id(entry).term).collect();
-    let only_elections = terms.windows(2).all(|pair| pair[0] < pair[1]);
+    let has_one_entry_per_term = terms.windows(2).all(|pair| pair[0] < pair[1]);
     match rng.next_u64() % 12 {
         0 => ScriptStep::Vote(term + 1, 1 + (rng.next_u64() % 3) as u16),
         1 => ScriptStep::Mark,
         2 | 3 => ScriptStep::CreateSpare,
         4 => ScriptStep::Start,
-        5 if only_elections => ScriptStep::Bootstrap(u128::from(10 + rng.next_u64() % 9)),
+        5 if has_one_entry_per_term => ScriptStep::Bootstrap(u128::from(10 + rng.next_u64() % 9)),
         6 if last > 1 => {
             let prev_index = 1 + rng.next_u64() % (last - 1);
             ScriptStep::Write {

@@ -47,11 +47,14 @@ fn current_epoch(node: &RecoveredStorage<FaultyDisk>) -> Epoch {
 
 /// Checks that the node recovered entirely into the old epoch or entirely into the new one, and
 /// returns that epoch.
-fn assert_consistent_epoch(node: &mut RecoveredStorage<FaultyDisk>, first_entry: bool) -> Epoch {
+fn assert_consistent_epoch(
+    node: &mut RecoveredStorage<FaultyDisk>,
+    with_first_entry: bool,
+) -> Epoch {
     let epoch = current_epoch(node);
     let entries = read_entries(&mut node.file_worker, 1, node.initial_state.last);
     let last = entry_id(entries.last().unwrap());
-    match (epoch, first_entry) {
+    match (epoch, with_first_entry) {
         (NEW_EPOCH, true) => {
             assert_eq!(last, LogId::new(NEW_TERM, LAST_ENTRY.index + 1));
             let first_entry = (last.index, configuration(NEW_ADDRESS));
@@ -104,14 +107,14 @@ fn log_is_preserved_and_continues_in_new_epoch() {
 #[test]
 fn modified_files_are_backed_up_with_plan() {
     let disk = old_epoch_disk();
-    let file_worker = ["identity", "hardstate"].map(|name| data_dir().join(name));
-    let old = file_worker.clone().map(|path| disk.device_bytes(&path));
+    let paths = ["identity", "hardstate"].map(|name| data_dir().join(name));
+    let old_bytes = paths.clone().map(|path| disk.device_bytes(&path));
     start_epoch(&disk, &epoch_plan(true)).unwrap();
     assert_eq!(start_epoch(&disk, &epoch_plan(true)).unwrap(), EpochStart::Before);
     let disk = disk.after_power_loss(&mut || false);
-    for (path, old) in file_worker.iter().zip(old) {
-        assert!(disk.device_bytes(path) != old, "{path:?}");
-        assert!(disk.device_bytes(&path.with_extension("epoch-0")) == old, "{path:?}");
+    for (path, old_bytes) in paths.iter().zip(old_bytes) {
+        assert!(disk.device_bytes(path) != old_bytes, "{path:?}");
+        assert!(disk.device_bytes(&path.with_extension("epoch-0")) == old_bytes, "{path:?}");
     }
     assert_eq!(disk.device_bytes(&data_dir().join("recovery-1.json")), PLAN_JSON);
 }

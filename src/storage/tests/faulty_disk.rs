@@ -47,9 +47,9 @@ struct DiskState {
     /// The files that the device has under each name.
     durable_names: BTreeMap<PathBuf, usize>,
     /// Unsynced directory changes, in order.
-    pending: Vec<DirectoryChange>,
+    pending_changes: Vec<DirectoryChange>,
     directories: BTreeSet<PathBuf>,
-    locked: BTreeSet<PathBuf>,
+    locked_paths: BTreeSet<PathBuf>,
     operation_count: u64,
     /// The injected fault, with the operation count at the time of injection.
     fault: Option<(u64, DiskFault)>,
@@ -71,9 +71,9 @@ struct FileState {
     cached: Vec<u8>,
     device: Vec<u8>,
     /// Sectors that were written but not synced.
-    dirty: BTreeSet<usize>,
+    dirty_sectors: BTreeSet<usize>,
     /// Whether the length was changed but not synced.
-    length_dirty: bool,
+    is_length_dirty: bool,
     /// Extra bytes that are included in the reported length until a program tries to read them.
     phantom_bytes: u64,
 }
@@ -81,14 +81,14 @@ struct FileState {
 #[derive(Clone, Debug)]
 pub(super) struct FaultyFile {
     disk: FaultyDisk,
-    file: usize,
+    file_index: usize,
     bypass_cache: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct FaultyRegion {
     disk: FaultyDisk,
-    file: usize,
+    file_index: usize,
     length: usize,
 }
 
@@ -160,7 +160,7 @@ impl FaultyDisk {
     pub(super) fn after_process_exit(&self) -> FaultyDisk {
         let disk = self.deep_clone();
         let mut state = disk.state();
-        state.locked.clear();
+        state.locked_paths.clear();
         state.fault = None;
         drop(state);
         disk
@@ -171,31 +171,31 @@ impl FaultyDisk {
     pub(super) fn after_power_loss(&self, survives: &mut dyn FnMut() -> bool) -> FaultyDisk {
         let disk = self.after_process_exit();
         let mut state = disk.state();
-        let mut lost: BTreeSet<PathBuf> = BTreeSet::new();
-        for change in std::mem::take(&mut state.pending) {
+        let mut lost_names: BTreeSet<PathBuf> = BTreeSet::new();
+        for change in std::mem::take(&mut state.pending_changes) {
             let names: Vec<PathBuf> = change
                 .remove
                 .iter()
                 .chain(change.insert.iter().map(|(name, _)| name))
                 .cloned()
                 .collect();
-            if names.iter().any(|name| lost.contains(name)) || !survives() {
-                lost.extend(names);
+            if names.iter().any(|name| lost_names.contains(name)) || !survives() {
+                lost_names.extend(names);
                 continue;
             }
             apply_change(&mut state.durable_names, &change);
         }
         state.names = state.durable_names.clone();
         for file in &mut state.files {
-            if file.length_dirty && survives() {
+            if file.is_length_dirty && survives() {
                 file.device.resize(file.cached.len(), 0);
             }
-            for sector in std::mem::take(&mut file.dirty) {
+            for sector in std::mem::take(&mut file.dirty_sectors) {
                 if survives() {
                     file.write_back(sector);
                 }
             }
-            file.length_dirty = false;
+            file.is_length_dirty = false;
             file.cached = file.device.clone();
         }
         drop(state);
@@ -205,9 +205,12 @@ impl FaultyDisk {
     /// The number of sectors and directory changes that wouldn't be safe from a power loss.
     pub(super) fn unsynced_count(&self) -> usize {
         let state = self.state();
-        let sectors: usize =
-            state.files.iter().map(|file| file.dirty.len() + usize::from(file.length_dirty)).sum();
-        sectors + state.pending.len()
+        let sectors: usize = state
+            .files
+            .iter()
+            .map(|file| file.dirty_sectors.len() + usize::from(file.is_length_dirty))
+            .sum();
+        sectors + state.pending_changes.len()
     }
 
     /// The bytes of a file on the device.
@@ -304,7 +307,7 @@ impl DiskState {
 
     fn record_change(&mut self, change: DirectoryChange) {
         apply_change(&mut self.names, &change);
-        self.pending.push(change);
+        self.pending_changes.push(change);
     }
 }
 
@@ -313,10 +316,10 @@ impl FileState {
         let end = offset + bytes.len();
         if self.cached.len() < end {
             self.cached.resize(end, 0);
-            self.length_dirty = true;
+            self.is_length_dirty = true;
         }
         self.cached[offset..end].copy_from_slice(bytes);
-        self.dirty.extend(offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES));
+        self.dirty_sectors.extend(offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES));
     }
 
     /// Copies a sector to the device, up to the file's length there.
@@ -330,20 +333,23 @@ impl FileState {
 
     /// Copies the dirty sectors between `from` and `to` to the device. If the sync fails, they are
     /// marked as clean instead.
-    fn sync(&mut self, from: usize, to: usize, fails: bool) -> io::Result<()> {
-        let sectors: Vec<usize> =
-            self.dirty.range(from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES)).copied().collect();
-        if !fails && self.length_dirty {
+    fn sync(&mut self, from: usize, to: usize, should_fail: bool) -> io::Result<()> {
+        let sectors: Vec<usize> = self
+            .dirty_sectors
+            .range(from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES))
+            .copied()
+            .collect();
+        if !should_fail && self.is_length_dirty {
             self.device.resize(self.cached.len(), 0);
         }
-        self.length_dirty = false;
+        self.is_length_dirty = false;
         for sector in sectors {
-            self.dirty.remove(&sector);
-            if !fails {
+            self.dirty_sectors.remove(&sector);
+            if !should_fail {
                 self.write_back(sector);
             }
         }
-        if fails { Err(injected_error()) } else { Ok(()) }
+        if should_fail { Err(injected_error()) } else { Ok(()) }
     }
 }
 
@@ -380,19 +386,19 @@ impl Disk for FaultyDisk {
         let bypass_cache = access == AccessMode::ReadDirect && !state.only_cached_reads;
         let disk = self.clone();
         if access != AccessMode::Create {
-            let file = *state.names.get(path).ok_or(io::ErrorKind::NotFound)?;
-            return Ok(FaultyFile { disk, file, bypass_cache });
+            let file_index = *state.names.get(path).ok_or(io::ErrorKind::NotFound)?;
+            return Ok(FaultyFile { disk, file_index, bypass_cache });
         }
         state.try_operation()?;
-        let file = state.files.len();
+        let file_index = state.files.len();
         state.files.push(FileState::default());
         let directory = path.parent().unwrap().to_owned();
         state.record_change(DirectoryChange {
             directory,
             remove: None,
-            insert: Some((path.to_owned(), file)),
+            insert: Some((path.to_owned(), file_index)),
         });
-        Ok(FaultyFile { disk, file, bypass_cache })
+        Ok(FaultyFile { disk, file_index, bypass_cache })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -424,8 +430,10 @@ impl Disk for FaultyDisk {
         let mut state = self.state();
         state.try_operation()?;
         let (synced, unsynced): (Vec<DirectoryChange>, Vec<DirectoryChange>) =
-            std::mem::take(&mut state.pending).into_iter().partition(|c| c.directory == path);
-        state.pending = unsynced;
+            std::mem::take(&mut state.pending_changes)
+                .into_iter()
+                .partition(|pending| pending.directory == path);
+        state.pending_changes = unsynced;
         for change in synced {
             apply_change(&mut state.durable_names, &change);
         }
@@ -433,14 +441,14 @@ impl Disk for FaultyDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<FaultyLock> {
-        if !self.state().locked.insert(path.to_owned()) {
+        if !self.state().locked_paths.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         Ok(FaultyLock { disk: self.clone(), path: path.to_owned() })
     }
 
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.state().locked.contains(path))
+        Ok(self.state().locked_paths.contains(path))
     }
 
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
@@ -450,7 +458,7 @@ impl Disk for FaultyDisk {
 
 impl Drop for FaultyLock {
     fn drop(&mut self) {
-        self.disk.state().locked.remove(&self.path);
+        self.disk.state().locked_paths.remove(&self.path);
     }
 }
 
@@ -495,11 +503,11 @@ pub(super) fn fault_sweep<T>(
 ) -> impl Iterator<Item = (u64, FaultyDisk, Option<StorageError>)> {
     let clean_run = initial.deep_clone();
     work(&clean_run).unwrap();
-    let operations = clean_run.operation_count() - initial.operation_count();
-    (1..=operations + 1).map(move |fault_op| {
+    let operation_count = clean_run.operation_count() - initial.operation_count();
+    (1..=operation_count + 1).map(move |fault_op| {
         let disk = initial.with_fault(fault(fault_op));
         let error = work(&disk).err();
-        assert_eq!(error.is_some(), fault_op <= operations, "operation {fault_op}: {error:?}");
+        assert_eq!(error.is_some(), fault_op <= operation_count, "operation {fault_op}: {error:?}");
         (fault_op, disk, error)
     })
 }

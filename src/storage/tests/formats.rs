@@ -9,9 +9,10 @@ const TEST_VECTORS: &str = include_str!("../../../tests/data/file-vectors.md");
 
 /// The bytes in the example with this name. Each line has an offset and bytes in hexadecimal. Lines
 /// of zeros are omitted.
-fn expected_lines(heading: &str) -> Vec<(usize, Vec<u8>)> {
-    let start =
-        TEST_VECTORS.find(&format!("<!-- golden: {heading} -->")).expect("the test vector exists");
+fn expected_lines(vector_name: &str) -> Vec<(usize, Vec<u8>)> {
+    let start = TEST_VECTORS
+        .find(&format!("<!-- golden: {vector_name} -->"))
+        .expect("the test vector exists");
     let block = TEST_VECTORS[start..].split("```").nth(1).expect("the example is fenced");
     block
         .lines()
@@ -62,10 +63,10 @@ fn on_disk_bytes_match_test_vectors() {
     let root = data_dir();
     let segment = root.join("log/0000000000000001-00000000000000000001.seg");
     let mut mismatches = String::new();
-    let mut compare = |heading: &str, path: &Path, range: Range<usize>| {
+    let mut compare = |vector_name: &str, path: &Path, range: Range<usize>| {
         let actual = nonzero_lines(&disk.device_bytes(path)[range.clone()], range.start);
-        if expected_lines(heading) != actual {
-            mismatches.push_str(&format!("[{heading}]\n{}", format_lines(&actual)));
+        if expected_lines(vector_name) != actual {
+            mismatches.push_str(&format!("[{vector_name}]\n{}", format_lines(&actual)));
         }
     };
     compare("identity", &root.join("identity"), 0..8192);
@@ -76,10 +77,10 @@ fn on_disk_bytes_match_test_vectors() {
     let snapshot_file = snapshot_path(log_id(1, 3));
     compare("snapshot head", &snapshot_file, 0..4096);
     compare("snapshot chunk and foot", &snapshot_file, 4096..snapshot_id.bytes as usize);
-    let record =
+    let progress_lines =
         nonzero_lines(&progress_file_bytes(&disk.device_bytes(&snapshot_file), snapshot_id), 0);
-    if expected_lines("receipt") != record {
-        mismatches.push_str(&format!("[receipt]\n{}", format_lines(&record)));
+    if expected_lines("receipt") != progress_lines {
+        mismatches.push_str(&format!("[receipt]\n{}", format_lines(&progress_lines)));
     }
     assert!(mismatches.is_empty(), "these bytes differ from the test vectors:\n{mismatches}");
 }

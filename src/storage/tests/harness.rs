@@ -52,12 +52,13 @@ pub(super) fn bootstrap_entry_with(cluster: u128, restored: Option<SnapshotId>) 
     BootstrapEntry::make(bootstrap, LogTime(1000))
 }
 
-/// A batch of `count` commands in `term`, with distinct payloads of `bytes` bytes each.
-pub(super) fn commands(term: u64, first: u64, count: u64, bytes: usize) -> Batch {
+/// A batch of `count` commands in `term`, with distinct payloads of `payload_bytes` bytes each.
+pub(super) fn commands(term: u64, first: u64, count: u64, payload_bytes: usize) -> Batch {
     let mut builder = BatchBuilder::default();
     for index in first..first + count {
-        let payload: Vec<u8> =
-            (0..bytes).map(|offset| (offset as u64 * 7 + index + term * 31) as u8).collect();
+        let payload: Vec<u8> = (0..payload_bytes)
+            .map(|offset| (offset as u64 * 7 + index + term * 31) as u8)
+            .collect();
         let (kind, time) = (EntryKind::COMMAND, LogTime(1000 + index));
         builder.push(EntryHeader { kind, id: log_id(term, index), time }, &payload);
     }
@@ -135,22 +136,22 @@ pub(super) fn new_node() -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
 /// A new node with one block of `count` commands in term 1 after the bootstrap entry.
 pub(super) fn node_with_commands(
     count: u64,
-    bytes: usize,
+    payload_bytes: usize,
 ) -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
     let (disk, mut node) = new_node();
-    append(&mut node.writer, log_id(0, 1), commands(1, 2, count, bytes));
+    append(&mut node.writer, log_id(0, 1), commands(1, 2, count, payload_bytes));
     (disk, node)
 }
 
 /// Like `node_with_commands`, but with several blocks of `count` commands each.
 pub(super) fn node_with_blocks(
-    blocks: u64,
+    block_count: u64,
     count: u64,
-    bytes: usize,
+    payload_bytes: usize,
 ) -> (FaultyDisk, RecoveredStorage<FaultyDisk>) {
-    let (disk, mut node) = node_with_commands(count, bytes);
-    for last in (1..blocks).map(|block| 1 + block * count) {
-        append(&mut node.writer, log_id(1, last), commands(1, last + 1, count, bytes));
+    let (disk, mut node) = node_with_commands(count, payload_bytes);
+    for last in (1..block_count).map(|block| 1 + block * count) {
+        append(&mut node.writer, log_id(1, last), commands(1, last + 1, count, payload_bytes));
     }
     (disk, node)
 }

@@ -66,12 +66,12 @@ fn read_is_retried_if_segment_is_truncated_concurrently() {
 #[test]
 fn inspection_is_read_only() {
     let disk = node_with_commands(3, 100).0.after_process_exit();
-    let operations = disk.operation_count();
+    let operation_count = disk.operation_count();
     let inspector = inspect(&disk);
     inspector.metadata().unwrap();
     inspector.verify().unwrap();
     collect_entries(&inspector, 1, 100);
-    assert_eq!(disk.operation_count(), operations);
+    assert_eq!(disk.operation_count(), operation_count);
 }
 
 #[test]
@@ -84,8 +84,8 @@ fn metadata_reports_identity_hard_state_and_floor() {
         (vote(3, 2), node.initial_state.boot, false)
     );
     assert_eq!(metadata.identity, node.identity);
-    let bootstrap_block = 64 + collect_entries(&inspect(&disk), 1, 1)[0].encoded_bytes as u64;
-    assert_eq!(metadata.floor, DurableFloor { ordinal: 1, offset: 4096 + bootstrap_block });
+    let block_bytes = 64 + collect_entries(&inspect(&disk), 1, 1)[0].encoded_bytes as u64;
+    assert_eq!(metadata.floor, DurableFloor { ordinal: 1, offset: 4096 + block_bytes });
     assert_eq!(
         (metadata.hard_state_copies, metadata.identity_copies),
         ([true, true], [true, true])

@@ -9,7 +9,7 @@ use super::*;
 fn open_real(path: &Path) -> RecoveredStorage<RealDisk> {
     match StorageDirectory::open(RealDisk, path, options(), &mut new_sink).unwrap() {
         OpenOutcome::Recovered(recovered) => *recovered,
-        OpenOutcome::Empty(unformed) => unformed.bootstrap(&bootstrap_entry(5)).unwrap(),
+        OpenOutcome::Empty(empty) => empty.bootstrap(&bootstrap_entry(5)).unwrap(),
     }
 }
 
@@ -74,7 +74,7 @@ fn concurrent_writes_are_not_reported_as_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let RecoveredStorage { mut writer, mut file_worker, .. } = open_real(dir.path());
     let path = dir.path().to_owned();
-    let done = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut prev = log_id(0, 1);
@@ -88,17 +88,17 @@ fn concurrent_writes_are_not_reported_as_corruption() {
                 }
                 prev = last;
             }
-            done.store(true, Ordering::Release);
+            is_finished.store(true, Ordering::Release);
         });
-        let mut max_seen = 0;
-        while !done.load(Ordering::Acquire) {
+        let mut max_index = 0;
+        while !is_finished.load(Ordering::Acquire) {
             let inspector = Inspector::open(RealDisk, &path).unwrap();
             assert!(inspector.is_live());
             let report = inspector.verify().unwrap();
             assert_eq!(report.verdict, Integrity::Ok, "{:?}", report.findings);
             let (_, last) = report.entries.unwrap();
-            assert!(last.0 >= max_seen, "{last} after {max_seen}");
-            max_seen = last.0;
+            assert!(last.0 >= max_index, "{last} after {max_index}");
+            max_index = last.0;
         }
     });
     let inspector = Inspector::open(RealDisk, &path).unwrap();
@@ -152,12 +152,12 @@ fn cached_bytes(path: &Path) -> u64 {
 #[test]
 #[ignore = "needs fincore"]
 fn mapped_store_caches_only_one_page() {
-    const LENGTH: usize = 16 << 20;
+    const FILE_BYTES: usize = 16 << 20;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
     let file = RealDisk.open(&path, AccessMode::Create).unwrap();
-    file.allocate(LENGTH as u64).unwrap();
-    let mut region = file.map(LENGTH).unwrap();
+    file.allocate(FILE_BYTES as u64).unwrap();
+    let mut region = file.map(FILE_BYTES).unwrap();
     region.store(5 << 20, &[7; 100]).unwrap();
     region.sync(5 << 20, 100).unwrap();
     let cached = cached_bytes(&path);
@@ -188,7 +188,7 @@ fn sigbus_prints_one_line_and_exits_with_74() {
         .env(CHILD_ENV_VAR, dir.path().join("file"))
         .output()
         .unwrap();
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!((output.status.code(), output.status.signal()), (Some(74), None), "{text}");
-    assert_eq!(text.matches("SIGBUS").count(), 1, "{text}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!((output.status.code(), output.status.signal()), (Some(74), None), "{stderr}");
+    assert_eq!(stderr.matches("SIGBUS").count(), 1, "{stderr}");
 }

@@ -203,8 +203,8 @@ fn log_from_another_cluster_is_corruption() {
     assert!(expect_corruption(&disk).what.contains("missing"));
     let (older, _) = node_with_commands(2, 100);
     let (newer, segments) = rebootstrapped_disk();
-    for name in [data_path("hardstate"), segments[0].clone()] {
-        copy_file_from(&newer, &name, &older);
+    for path in [data_path("hardstate"), segments[0].clone()] {
+        copy_file_from(&newer, &path, &older);
     }
     newer.delete_file(&segments[1]);
     let corruption = expect_corruption(&newer);
@@ -234,16 +234,16 @@ fn block_term_above_hard_state_is_corruption() {
 
 #[test]
 fn single_corrupt_hard_state_copy_is_rewritten() {
-    for copy in [0, 32_768] {
+    for copy_offset in [0, 32_768] {
         let (disk, mut node) = new_node();
         node.writer.perform(hard_state_work(vote(7, 3), log_id(0, 1))).unwrap();
         let disk = disk.after_process_exit();
-        flip_bit(&disk, &data_path("hardstate"), copy + 90);
+        flip_bit(&disk, &data_path("hardstate"), copy_offset + 90);
         let recovered = start(&disk).unwrap();
         assert_eq!(recovered.initial_state.hard_state, vote(7, 3));
         assert!(recovered.report.notes[0].contains("hard state was bad"));
         drop(recovered);
-        flip_bit(&disk, &data_path("hardstate"), 32_768 - copy + 90);
+        flip_bit(&disk, &data_path("hardstate"), 32_768 - copy_offset + 90);
         assert_eq!(start(&disk.after_process_exit()).unwrap().initial_state.hard_state, vote(7, 3));
     }
 }
@@ -251,8 +251,8 @@ fn single_corrupt_hard_state_copy_is_rewritten() {
 #[test]
 fn startup_fails_without_valid_hard_state() {
     let disk = crashed_disk();
-    for copy in [0, 32_768] {
-        flip_bit(&disk, &data_path("hardstate"), copy + 90);
+    for copy_offset in [0, 32_768] {
+        flip_bit(&disk, &data_path("hardstate"), copy_offset + 90);
     }
     assert!(expect_corruption(&disk).what.contains("term and vote are lost"));
     disk.delete_file(&data_path("hardstate"));
@@ -278,11 +278,11 @@ fn corrupt_hard_state_copy_is_rewritten_before_valid_copy() {
 fn inconsistent_last_block_with_valid_checksum_is_corruption() {
     let disk = crashed_disk();
     let segment = disk.files_with_extension("seg")[0].clone();
-    for (field, value) in [(12, 1), (12, 3), (32, 6), (48, 136)] {
+    for (field_offset, value) in [(12, 1), (12, 3), (32, 6), (48, 136)] {
         let corrupted = disk.deep_clone();
         corrupted.corrupt(&segment, |bytes| {
             let header = &mut bytes[BLOCK_OFFSETS[4]..BLOCK_OFFSETS[4] + 64];
-            header[field] = value;
+            header[field_offset] = value;
             fix_checksum(header, 8);
         });
         let corruption = expect_corruption(&corrupted);
@@ -390,16 +390,19 @@ fn newer_format_is_rejected_without_modifying_files() {
 #[test]
 fn idle_restarts_do_not_accumulate_segments() {
     let disk = crashed_disk();
-    let mut count = 0;
+    let mut segment_count = 0;
     for _ in 0..5 {
         let recovered = start(&disk).unwrap();
         assert_eq!(recovered.initial_state.last, Index(9));
         drop(recovered);
         let new_count = disk.files_with_extension("seg").len();
-        assert!(count == 0 || new_count == count, "{new_count} segments after {count}");
-        count = new_count;
+        assert!(
+            segment_count == 0 || new_count == segment_count,
+            "{new_count} segments after {segment_count}"
+        );
+        segment_count = new_count;
     }
-    assert_eq!(count, 2);
+    assert_eq!(segment_count, 2);
     let first_len = disk.device_bytes(&disk.files_with_extension("seg")[0]).len();
     assert!(first_len < 16_384, "the previous segment's unused tail is released");
 }

@@ -54,12 +54,16 @@ impl LogProvider for FakeLeader<'_> {
         "peer".to_owned()
     }
 
-    fn log(&mut self, prev: &[LogId], until: Option<LogId>) -> Result<RemoteLog, String> {
+    fn log(
+        &mut self,
+        prev_candidates: &[LogId],
+        until: Option<LogId>,
+    ) -> Result<RemoteLog, String> {
         self.remaining_responses = self.remaining_responses.checked_sub(1).ok_or("unreachable")?;
         let last = entry_id(self.log.last().unwrap());
         let has_until = until.is_none_or(|until| contains(self.log, until));
         let is_available = |id: &LogId| id.index >= self.base.index && contains(self.log, *id);
-        let prev = prev.iter().copied().find(|id| has_until && is_available(id));
+        let prev = prev_candidates.iter().copied().find(|id| has_until && is_available(id));
         // Return only a few entries per response.
         let batch = prev.and_then(|prev| {
             batches_between(self.log, prev, until.unwrap_or(last)).first().map(Batch::bytes)
@@ -112,14 +116,14 @@ fn run_repair(disk: &FaultyDisk, log: &[Vec<u8>]) -> Result<Option<[u64; 2]>, St
     let mut counts = [0, 0];
     while let Diagnosis::Damaged(mut repair) = diagnose(disk)? {
         let term = repair.term();
-        let is_known = match repair.next_need() {
+        let is_segment_repair = match repair.next_need() {
             RepairNeed::Entries(missing) => contains(log, missing.until),
             RepairNeed::Nothing => true,
             RepairNeed::Everything => false,
         };
         let mut failures = Vec::new();
         match repair.attempt(&mut [full_leader(term, log)], &mut failures)? {
-            RepairOutcome::Done(_) => counts[usize::from(!is_known)] += 1,
+            RepairOutcome::Done(_) => counts[usize::from(!is_segment_repair)] += 1,
             RepairOutcome::Waits(_) => panic!("{failures:?}"),
         }
         assert!(counts[0] + counts[1] < 10, "the repair doesn't converge");
@@ -180,13 +184,16 @@ fn adjacent_segments_with_corrupt_headers_are_rebuilt() {
     let directory = test_directory();
     let segments = directory.0.files_with_extension("seg");
     for count in 2..=segments.len() {
-        for bad in segments.windows(count) {
-            for missing in [None, bad.first(), bad.last()] {
+        for corrupt_paths in segments.windows(count) {
+            for missing in [None, corrupt_paths.first(), corrupt_paths.last()] {
                 let corrupt = |disk: &FaultyDisk| {
-                    bad.iter().for_each(|path| disk.corrupt(path, |bytes| bytes[20] ^= 1));
+                    corrupt_paths
+                        .iter()
+                        .for_each(|path| disk.corrupt(path, |bytes| bytes[20] ^= 1));
                     missing.into_iter().for_each(|path| disk.delete_file(path));
                 };
-                let context = format!("{count} from {} on, without {missing:?}", bad[0].display());
+                let context =
+                    format!("{count} from {} on, without {missing:?}", corrupt_paths[0].display());
                 assert!(corrupt_and_repair(&directory, &context, &corrupt).is_some(), "{context}");
             }
         }
@@ -229,12 +236,12 @@ fn any_zeroed_range_is_repaired() {
 fn corrupt_segment_is_backed_up_without_overwriting_earlier_backup() {
     let (disk, expected) = test_directory();
     let path = disk.files_with_extension("seg").pop().unwrap();
-    for fault_op in 1..=2 {
+    for repair_count in 1..=2 {
         disk.corrupt(&path, |bytes| bytes[4096 + 70] ^= 1);
         let corrupted = disk.device_bytes(&path);
         assert!(run_repair(&disk, &expected.1).unwrap().is_some());
         let backups = disk.files_with_extension("bad");
-        assert_eq!(backups.len(), fault_op);
+        assert_eq!(backups.len(), repair_count);
         assert!(
             backups.iter().any(|backups| disk.device_bytes(backups) == corrupted),
             "{backups:?}"
@@ -327,13 +334,13 @@ fn repair_continues_from_another_source() {
         let disk = disk.deep_clone();
         let mut repair = start_repair(&disk);
         if retry_later {
-            let attempt = repair.attempt(&mut [failing_leader(1)], &mut Vec::new()).unwrap();
-            let RepairOutcome::Waits(Some(pending)) = attempt else { panic!("{attempt:?}") };
+            let outcome = repair.attempt(&mut [failing_leader(1)], &mut Vec::new()).unwrap();
+            let RepairOutcome::Waits(Some(pending)) = outcome else { panic!("{outcome:?}") };
             repair = *pending;
         }
-        let attempt =
+        let outcome =
             repair.attempt(&mut [failing_leader(1), failing_leader(100)], &mut Vec::new()).unwrap();
-        let RepairOutcome::Done(report) = attempt else { panic!("{attempt:?}") };
+        let RepairOutcome::Done(report) = outcome else { panic!("{outcome:?}") };
         assert!(report.fetched > 2, "{report:?}");
         run_repair(&disk, &expected.1).unwrap();
         assert_recovers(&disk, &expected, "after a repair");
@@ -357,9 +364,9 @@ fn leader_of_earlier_term_is_rejected() {
     disk.delete_file(disk.files_with_extension("seg").last().unwrap());
     let repair = start_repair(&disk.deep_clone());
     let earlier_term = Term(repair.term().0 - 1);
-    let (mut failures, mut peer) = (Vec::new(), [full_leader(earlier_term, &log)]);
-    let attempt = repair.attempt(&mut peer, &mut failures).unwrap();
-    assert!(matches!(attempt, RepairOutcome::Waits(Some(_))), "{attempt:?}");
+    let (mut failures, mut leaders) = (Vec::new(), [full_leader(earlier_term, &log)]);
+    let outcome = repair.attempt(&mut leaders, &mut failures).unwrap();
+    assert!(matches!(outcome, RepairOutcome::Waits(Some(_))), "{outcome:?}");
     assert!(failures[0].contains("raft-ctl transfer-leader"), "{failures:?}");
     assert_eq!(recover_state(&disk).unwrap_err(), ErrorClass::Corrupt);
 }
@@ -371,17 +378,17 @@ fn resync_from_compacted_leader_adopts_its_snapshot_and_term() {
     let last = entry_id(&log[11]);
     let (id, _) = make_snapshot(last, 100_000);
     let term = hard_state.term.0 + 4;
-    let peer = || [compacted_leader(Term(term), &log, last, 100_000)];
+    let leaders = || [compacted_leader(Term(term), &log, last, 100_000)];
     let work = |disk: &FaultyDisk| {
         let Diagnosis::Damaged(repair) = diagnose(disk)? else {
             panic!("expected repairable corruption")
         };
-        repair.attempt(&mut peer(), &mut Vec::new())
+        repair.attempt(&mut leaders(), &mut Vec::new())
     };
     for (fault_op, disk, _) in fault_sweep(&disk, DiskFault::PowerLoss, work) {
         for crashed_disk in crash_outcomes(&disk, 0..4) {
             if let Diagnosis::Damaged(repair) = diagnose(&crashed_disk).unwrap() {
-                let retry = repair.attempt(&mut peer(), &mut Vec::new()).unwrap();
+                let retry = repair.attempt(&mut leaders(), &mut Vec::new()).unwrap();
                 assert!(matches!(retry, RepairOutcome::Done(_)), "step {fault_op}: {retry:?}");
             }
             let mut node = start_with(&crashed_disk, small_options()).unwrap();
@@ -405,9 +412,9 @@ fn diverged_node_fetches_state_from_leader() {
     assert!(matches!(start(&disk), Err(StorageError::Corrupt(_))));
     let mut repair = start_repair(&disk);
     assert_eq!(repair.next_need(), RepairNeed::Everything);
-    let mut peer = [compacted_leader(repair.term(), &log, log_id(1, 30), 500)];
-    let attempt = repair.attempt(&mut peer, &mut Vec::new()).unwrap();
-    assert!(matches!(attempt, RepairOutcome::Done(_)), "{attempt:?}");
+    let mut leaders = [compacted_leader(repair.term(), &log, log_id(1, 30), 500)];
+    let outcome = repair.attempt(&mut leaders, &mut Vec::new()).unwrap();
+    assert!(matches!(outcome, RepairOutcome::Done(_)), "{outcome:?}");
     let InitialState { base, last, snapshots, .. } = start(&disk).unwrap().initial_state;
     assert_eq!((base, last, snapshots.len()), (log_id(1, 30), Index(40), 1));
 }
@@ -421,8 +428,8 @@ fn fetched_snapshot_suffices_if_only_snapshots_were_lost() {
         remaining_responses: 2,
         ..compacted_leader(repair.term(), &log, log_id(1, 30), 500)
     };
-    let attempt = repair.attempt(&mut [leader], &mut Vec::new()).unwrap();
-    assert!(matches!(attempt, RepairOutcome::Waits(None)), "{attempt:?}");
+    let outcome = repair.attempt(&mut [leader], &mut Vec::new()).unwrap();
+    assert!(matches!(outcome, RepairOutcome::Waits(None)), "{outcome:?}");
     assert!(matches!(diagnose(&disk).unwrap(), Diagnosis::Whole));
     let mut node = start(&disk).unwrap();
     assert!(read_entries(&mut node.file_worker, 31, Index(40)) == log[30..]);

@@ -74,10 +74,10 @@ fn restored_directory_has_state_and_accepts_entries() {
 
 #[test]
 fn restored_snapshot_is_identical_on_all_nodes() {
-    let snapshot_bytes = |number: u16| {
+    let snapshot_bytes = |raw_id: u16| {
         let disk = FaultyDisk::new();
-        let (id, incarnation) = (node_id(number), Incarnation(number.into()));
-        let options = OpenOptions { node: id, incarnation, seed: number.into(), ..options() };
+        let (id, incarnation) = (node_id(raw_id), Incarnation(raw_id.into()));
+        let options = OpenOptions { node: id, incarnation, seed: raw_id.into(), ..options() };
         let empty = open_empty(&disk, options).unwrap();
         empty.restore(restore_state(), &bootstrap_entry_with(5, Some(backup_id()))).unwrap();
         disk.device_bytes(&snapshot_path(LAST_ENTRY))
@@ -111,17 +111,17 @@ fn recover_or_restore(crashed_disk: &FaultyDisk, context: &str) -> bool {
 
 #[test]
 fn restore_is_atomic_under_crashes() {
-    let (mut empty, mut restored) = (0, 0);
+    let (mut empty_count, mut restored_count) = (0, 0);
     for (fault_op, disk) in failed_runs(&FaultyDisk::new(), DiskFault::PowerLoss, restore) {
         for crashed_disk in crash_outcomes(&disk, 0..8) {
             if recover_or_restore(&crashed_disk, &format!("operation {fault_op}")) {
-                restored += 1
+                restored_count += 1
             } else {
-                empty += 1
+                empty_count += 1
             }
         }
     }
-    assert!(empty > 50 && restored > 50, "{empty} {restored}");
+    assert!(empty_count > 50 && restored_count > 50, "{empty_count} {restored_count}");
 }
 
 #[test]

@@ -125,10 +125,10 @@ fn assert_still_usable(
 ) {
     let mut last = assert_recovered(&mut node, acked);
     let built = build_snapshot(&mut node.file_worker, last, PAYLOAD_BYTES).unwrap();
-    if let Some((snapshot, received)) = node.initial_state.receiving {
-        assert!(received <= snapshot.bytes && last.index < snapshot.last.index);
+    if let Some((snapshot, received_bytes)) = node.initial_state.receiving {
+        assert!(received_bytes <= snapshot.bytes && last.index < snapshot.last.index);
         assert_eq!(
-            receive_and_load(&mut node.file_worker, snapshot.last, received).unwrap(),
+            receive_and_load(&mut node.file_worker, snapshot.last, received_bytes).unwrap(),
             snapshot
         );
         node.writer.perform(hard_state_work(hard_state_in_term(3), last)).unwrap();
@@ -161,18 +161,18 @@ fn run_until_fault(disk: &FaultyDisk, fault: DiskFault) -> (FaultyDisk, AckedSta
 /// The number of disk operations in a run without faults.
 fn count_operations(disk: &FaultyDisk) -> u64 {
     let disk = disk.deep_clone();
-    let first = disk.operation_count();
+    let initial_count = disk.operation_count();
     run_stages(start(&disk).unwrap(), &mut INITIAL_STATE.clone()).unwrap();
-    disk.operation_count() - first
+    disk.operation_count() - initial_count
 }
 
-fn assert_recovers_from_each_fault(fault: fn(u64) -> DiskFault, power_losses: u64) {
+fn assert_recovers_from_each_fault(fault: fn(u64) -> DiskFault, power_loss_count: u64) {
     let initial = initial_disk();
-    let count = count_operations(&initial);
-    assert!(count > 80, "{count}");
-    for fault_op in 1..=count {
+    let operation_count = count_operations(&initial);
+    assert!(operation_count > 80, "{operation_count}");
+    for fault_op in 1..=operation_count {
         let (disk, acked) = run_until_fault(&initial, fault(fault_op));
-        for crashed_disk in crash_outcomes(&disk, 0..power_losses) {
+        for crashed_disk in crash_outcomes(&disk, 0..power_loss_count) {
             let node = start(&crashed_disk)
                 .unwrap_or_else(|error| panic!("operation {fault_op}: {error}"));
             assert_still_usable(node, &acked, &crashed_disk);
@@ -227,13 +227,14 @@ fn recovered_transfer_contains_only_received_bytes() {
     for fault_op in (20..110).step_by(3) {
         let disk = initial.with_fault(DiskFault::PowerLoss(fault_op));
         let Ok(mut node) = start(&disk) else { continue };
-        let mut received = 0;
+        let mut received_bytes = 0;
         for chunk in file.chunks(61_440) {
-            let Ok(next_offset) = try_store_chunk(&mut node.file_worker, snapshot, received, chunk)
+            let Ok(next_offset) =
+                try_store_chunk(&mut node.file_worker, snapshot, received_bytes, chunk)
             else {
                 break;
             };
-            received = next_offset;
+            received_bytes = next_offset;
         }
         drop(node);
         for crashed_disk in crash_outcomes(&disk, fault_op..fault_op + 3) {
@@ -241,7 +242,7 @@ fn recovered_transfer_contains_only_received_bytes() {
             let Some((recovered_id, recovered_bytes)) = node.initial_state.receiving else {
                 continue;
             };
-            assert!(recovered_id == snapshot && recovered_bytes <= received + 61_440);
+            assert!(recovered_id == snapshot && recovered_bytes <= received_bytes + 61_440);
             let partial_path = snapshot_path(last).with_extension("part");
             let recovered_bytes = recovered_bytes as usize;
             assert!(

@@ -119,7 +119,7 @@ pub(super) fn encode_snapshot(header: &SnapshotHeader, payload: &[u8]) -> Vec<u8
     bytes[16..20].copy_from_slice(&length.to_le_bytes());
     fix_checksum(&mut bytes, 12);
     let chunks = payload.chunks(61_432);
-    let count = chunks.len() as u64;
+    let chunk_count = chunks.len() as u64;
     for (number, chunk) in chunks.enumerate() {
         let mut crc_input = (number as u64).to_le_bytes().to_vec();
         crc_input.put_u32_le(chunk.len() as u32);
@@ -130,7 +130,7 @@ pub(super) fn encode_snapshot(header: &SnapshotHeader, payload: &[u8]) -> Vec<u8
     }
     let hash = Hash128::new().bytes(&bytes).finish();
     let mut footer = b"RAFTFOOT".to_vec();
-    footer.put_u64_le(count);
+    footer.put_u64_le(chunk_count);
     footer.put_u64_le(payload.len() as u64);
     footer.put_u128_le(hash);
     footer.put_u128_le(0);
@@ -143,8 +143,8 @@ pub(super) fn encode_snapshot(header: &SnapshotHeader, payload: &[u8]) -> Vec<u8
 }
 
 /// The id and the file of the snapshot up to `last`, with this many bytes of payload.
-pub(super) fn make_snapshot(last: LogId, bytes: usize) -> (SnapshotId, Vec<u8>) {
-    let file = encode_snapshot(&snapshot_header(last), &payload(last, bytes));
+pub(super) fn make_snapshot(last: LogId, payload_bytes: usize) -> (SnapshotId, Vec<u8>) {
+    let file = encode_snapshot(&snapshot_header(last), &payload(last, payload_bytes));
     let hash = u128::from_le_bytes(*file[file.len() - 32..].first_chunk().unwrap());
     (SnapshotId { last, bytes: file.len() as u64, hash }, file)
 }
@@ -155,8 +155,8 @@ pub(super) fn snapshot_path(last: LogId) -> PathBuf {
 }
 
 /// Writes a snapshot up to `last` into the directory, durably.
-pub(super) fn put_snapshot<D: Disk>(disk: &D, last: LogId, bytes: usize) -> SnapshotId {
-    let (snapshot, file) = make_snapshot(last, bytes);
+pub(super) fn put_snapshot<D: Disk>(disk: &D, last: LogId, payload_bytes: usize) -> SnapshotId {
+    let (snapshot, file) = make_snapshot(last, payload_bytes);
     put_file(disk, &snapshot_path(last), &file);
     snapshot
 }
@@ -172,9 +172,9 @@ pub(super) fn put_file<D: Disk>(disk: &D, path: &Path, contents: &[u8]) {
 pub(super) fn build_snapshot<D: Disk>(
     file_worker: &mut FileWorker<D>,
     last: LogId,
-    bytes: usize,
+    payload_bytes: usize,
 ) -> Result<SnapshotId, StorageError> {
-    build_snapshot_from(file_worker, last, TestSource::new(last, bytes))
+    build_snapshot_from(file_worker, last, TestSource::new(last, payload_bytes))
 }
 
 /// Builds a snapshot up to `last` from `source` with the file worker.

@@ -166,7 +166,7 @@ fn misnamed_snapshot_is_corrupt() {
 fn snapshot_from_another_cluster_is_rejected() {
     let disk = crashed_disk();
     put_snapshot(&disk, log_id(1, 4), 100);
-    let other = SnapshotHeader {
+    let foreign_header = SnapshotHeader {
         cluster: ClusterId(6),
         founding: bootstrap_entry(6),
         ..snapshot_header(log_id(1, 7))
@@ -174,7 +174,7 @@ fn snapshot_from_another_cluster_is_rejected() {
     put_file(
         &disk,
         &snapshot_path(log_id(1, 7)),
-        &encode_snapshot(&other, &payload(log_id(1, 7), 100)),
+        &encode_snapshot(&foreign_header, &payload(log_id(1, 7), 100)),
     );
     let corruption = expect_corruption(&disk);
     assert!(corruption.what.contains("another cluster"), "{corruption}");
@@ -350,7 +350,7 @@ fn snapshots_can_be_inspected_while_node_runs() {
     let _running = start(&disk).unwrap();
     let inspector = inspect(&disk);
     assert!(inspector.is_live());
-    let operations = disk.operation_count();
+    let operation_count = disk.operation_count();
     let stored = inspector.snapshots().unwrap();
     assert_eq!(
         stored.iter().map(|stored| stored.last).collect::<Vec<_>>(),
@@ -361,7 +361,7 @@ fn snapshots_can_be_inspected_while_node_runs() {
     let find_errors =
         |last| SnapshotFile::find_errors(&disk, &snapshot_path(last), &mut |_| Ok(())).unwrap();
     assert_eq!(find_errors(log_id(1, 4)), []);
-    assert_eq!(disk.operation_count(), operations, "inspection is read-only");
+    assert_eq!(disk.operation_count(), operation_count, "inspection is read-only");
     corrupt_snapshot(&disk, log_id(1, 4));
     assert_eq!(find_errors(log_id(1, 7)), []);
     let errors = find_errors(log_id(1, 4));

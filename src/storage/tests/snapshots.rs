@@ -142,10 +142,10 @@ fn dropping_snapshot_closes_its_file() {
 
 #[test]
 fn received_snapshot_is_loaded_published_and_readable() {
-    for length in [61_440, 5000, 70] {
+    for chunk_len in [61_440, 5000, 70] {
         let (disk, mut node) = node_with_commands(8, 100);
         let (snapshot, file) = make_snapshot(log_id(1, 500), 200_000);
-        for (offset, chunk) in (0..).step_by(length).zip(file.chunks(length)) {
+        for (offset, chunk) in (0..).step_by(chunk_len).zip(file.chunks(chunk_len)) {
             let end = offset + chunk.len() as u64;
             assert_eq!(store_chunk(&mut node.file_worker, snapshot, offset, chunk), end);
             assert_eq!(
@@ -162,12 +162,12 @@ fn received_snapshot_is_loaded_published_and_readable() {
         assert_eq!((actual, actual_header), (snapshot, snapshot_header(log_id(1, 500))));
         assert!(sink_payload(sink) == payload(log_id(1, 500), 200_000));
         assert_eq!(disk.unsynced_count(), 0);
-        let names: Vec<_> = disk
+        let paths: Vec<_> = disk
             .files()
             .into_iter()
-            .filter(|p| p.parent() == snapshot_path(log_id(1, 1)).parent())
+            .filter(|path| path.parent() == snapshot_path(log_id(1, 1)).parent())
             .collect();
-        assert_eq!(names, [snapshot_path(log_id(1, 500))]);
+        assert_eq!(paths, [snapshot_path(log_id(1, 500))]);
         assert_eq!(read_chunks(&mut node.file_worker, snapshot, 61_440).len(), 6);
     }
 }
@@ -215,8 +215,9 @@ fn out_of_order_chunk_returns_next_expected_offset() {
 fn header_from_another_cluster_or_snapshot_is_rejected() {
     let (_, mut node) = node_with_commands(8, 100);
     let (snapshot, _) = make_snapshot(log_id(1, 500), 100);
-    let other = SnapshotHeader { cluster: ClusterId(6), ..snapshot_header(log_id(1, 500)) };
-    for header in [other, snapshot_header(log_id(1, 501))] {
+    let foreign_header =
+        SnapshotHeader { cluster: ClusterId(6), ..snapshot_header(log_id(1, 500)) };
+    for header in [foreign_header, snapshot_header(log_id(1, 501))] {
         let file = encode_snapshot(&header, &payload(log_id(1, 500), 100));
         assert_eq!(store_chunk(&mut node.file_worker, snapshot, 0, &file[..4096]), 0);
     }
@@ -226,25 +227,25 @@ fn header_from_another_cluster_or_snapshot_is_rejected() {
 fn transfer_resumes_from_last_complete_chunk_after_restart() {
     let (disk, mut node) = node_with_commands(8, 100);
     let (snapshot, file) = make_snapshot(log_id(1, 500), 3_000_000);
-    let received = 33 * 61_440;
-    receive_snapshot(&mut node.file_worker, snapshot, &file[..received as usize], 0, 61_440)
+    let received_bytes = 33 * 61_440;
+    receive_snapshot(&mut node.file_worker, snapshot, &file[..received_bytes as usize], 0, 61_440)
         .unwrap();
     let after_kill = start(&disk.after_process_exit()).unwrap();
-    let verified_bytes = (received - 4096) / 61_440 * 61_440 + 4096;
+    let verified_bytes = (received_bytes - 4096) / 61_440 * 61_440 + 4096;
     assert_eq!(
         after_kill.initial_state.receiving,
         Some((snapshot, verified_bytes)),
         "the page cache preserves all complete chunks"
     );
     let mut node = start(&disk.after_power_loss(&mut || false)).unwrap();
-    let (actual, durable) = node.initial_state.receiving.unwrap();
+    let (actual, durable_bytes) = node.initial_state.receiving.unwrap();
     assert_eq!(actual, snapshot);
     assert!(
-        durable <= verified_bytes && durable + (1 << 20) + 61_440 > verified_bytes,
-        "{durable} of {verified_bytes}"
+        durable_bytes <= verified_bytes && durable_bytes + (1 << 20) + 61_440 > verified_bytes,
+        "{durable_bytes} of {verified_bytes}"
     );
-    assert_eq!(store_chunk(&mut node.file_worker, snapshot, 0, &[]), durable);
-    receive_snapshot(&mut node.file_worker, snapshot, &file, durable, 61_440).unwrap();
+    assert_eq!(store_chunk(&mut node.file_worker, snapshot, 0, &[]), durable_bytes);
+    receive_snapshot(&mut node.file_worker, snapshot, &file, durable_bytes, 61_440).unwrap();
     assert!(matches!(
         load_snapshot(&mut node.file_worker, snapshot),
         FileReport::ReceivedLoaded { .. }

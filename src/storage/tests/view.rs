@@ -41,8 +41,8 @@ fn bit_flip_hides_at_most_one_entry_and_view_agrees_with_recovery() {
             for (actual, expected) in actual.iter().zip(&log) {
                 assert!(actual.as_ref().is_none_or(|actual| actual == expected), "{context}");
             }
-            let hidden = actual.iter().filter(|entry| entry.is_none()).count();
-            assert!(hidden <= view.corruptions().len(), "{context}");
+            let hidden_count = actual.iter().filter(|entry| entry.is_none()).count();
+            assert!(hidden_count <= view.corruptions().len(), "{context}");
             assert_eq!(
                 view.corruptions().len(),
                 usize::from(recover_state(&corrupted).is_err()),
@@ -129,8 +129,8 @@ fn entries_removed_during_read_are_reported_as_compacted() {
 fn corrupt_and_missing_snapshots_are_detected() {
     let (disk, _) = compacted_disk();
     let corrupt_files = || {
-        let corruption = inspect(&disk).verify_snapshots(log_id(1, 11)).unwrap();
-        corruption.iter().map(|corruption| data_dir().join(&corruption.file)).collect::<Vec<_>>()
+        let corruptions = inspect(&disk).verify_snapshots(log_id(1, 11)).unwrap();
+        corruptions.iter().map(|corruption| data_dir().join(&corruption.file)).collect::<Vec<_>>()
     };
     assert!(corrupt_files().is_empty());
     let snapshots = disk.files_with_extension("snap");

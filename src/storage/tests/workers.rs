@@ -5,9 +5,9 @@ use super::*;
 #[test]
 fn write_uses_one_block_and_one_sync() {
     let (disk, mut node) = node_with_commands(1, 100);
-    let before = disk.operation_count();
+    let operations_before = disk.operation_count();
     append(&mut node.writer, log_id(1, 2), commands(1, 3, 5, 100));
-    assert_eq!(disk.operation_count() - before, 3, "header, batch and sync");
+    assert_eq!(disk.operation_count() - operations_before, 3, "header, batch and sync");
     assert_eq!(disk.unsynced_count(), 0);
 }
 
@@ -108,11 +108,11 @@ fn recovery_omits_overwritten_configurations() {
 fn repeated_marks_do_not_grow_idle_log() {
     let (disk, mut node) = node_with_commands(1, 100);
     node.writer.perform(LogWork::Mark).unwrap();
-    let before = disk.operation_count();
+    let operations_before = disk.operation_count();
     for _ in 0..3 {
         assert_eq!(node.writer.perform(LogWork::Mark).unwrap().outcome, LogOutcome::Marked);
     }
-    assert_eq!(disk.operation_count(), before);
+    assert_eq!(disk.operation_count(), operations_before);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn reported_overhead_accounts_for_log_growth() {
         FileReport::Compacted { log_bytes, .. } => log_bytes,
         other => panic!("{other:?}"),
     };
-    let (before, mut overhead_bytes) = (log_bytes(), 0);
+    let (initial_bytes, mut overhead_bytes) = (log_bytes(), 0);
     let hard_state = Some(hard_state_in_term(1));
     let (mut prev, mut entry_bytes) = (log_id(0, 1), 0);
     for bytes in [1, 10_000, 1, 10_000, 500] {
@@ -134,7 +134,7 @@ fn reported_overhead_accounts_for_log_growth() {
         }
         prev = last;
     }
-    assert_eq!(log_bytes() - before, entry_bytes + overhead_bytes);
+    assert_eq!(log_bytes() - initial_bytes, entry_bytes + overhead_bytes);
 }
 
 #[test]
@@ -260,10 +260,10 @@ fn deferred_sync_is_durable_up_to_last_mark() {
     assert_eq!(start_with(&all_lost, deferred_sync.clone()).unwrap().initial_state.last, Index(1));
     // The first block is lost and the second isn't. There was no sync between them, so it isn't
     // corruption.
-    let mut sectors = 0;
+    let mut sector_count = 0;
     let first_block_lost = disk.after_power_loss(&mut || {
-        sectors += 1;
-        sectors > 2
+        sector_count += 1;
+        sector_count > 2
     });
     assert_eq!(
         start_with(&first_block_lost, deferred_sync.clone()).unwrap().initial_state.last,

@@ -112,9 +112,9 @@ impl<D: Disk> BlockReader<'_, D> {
         let Some(header) = self.block_header_at(self.header.align_up(end))? else {
             return Ok(Err(BlockError::NoHeader));
         };
-        let dates = &mut self.view.clock_offsets;
+        let clock_offsets = &mut self.view.clock_offsets;
         let result = read_block(&mut self.window, self.header.ordinal, header, |entry| {
-            dates.observe(entry)
+            clock_offsets.observe(entry)
         })?;
         Ok(result.map(|scanned| scanned.location))
     }
@@ -148,7 +148,7 @@ impl<D: Disk> BlockReader<'_, D> {
                 term: run.term,
                 first: run.first,
                 last: next.map_or(block.last.index, |next| next.first.previous()),
-                segment: self.view.segments.len() - 1,
+                segment_index: self.view.segments.len() - 1,
                 offset: header.entries_offset(),
                 block_end: header.end(),
             });

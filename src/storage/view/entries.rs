@@ -73,7 +73,7 @@ impl<D: Disk> LogView<D> {
         range: RangeInclusive<Index>,
         visit: &mut Visitor<'_>,
     ) -> Result<ControlFlow<()>, StorageError> {
-        match self.segment_file(&self.segments[run.segment], AccessMode::Read) {
+        match self.segment_file(&self.segments[run.segment_index], AccessMode::Read) {
             Err(error) if is_race_with_node(&error) => {
                 let (first, last) = range.into_inner();
                 Ok(visit(LogItem::Compacted { first, last }))
@@ -89,7 +89,7 @@ impl<D: Disk> LogView<D> {
         range: RangeInclusive<Index>,
         visit: &mut Visitor<'_>,
     ) -> Result<ControlFlow<()>, StorageError> {
-        let segment = &self.segments[run.segment];
+        let segment = &self.segments[run.segment_index];
         let name = segment.summary.name.as_str();
         let path = self.layout.log.join(name);
         let mut window = ReadWindow::new(file, path.clone())?.with_limit(segment.summary.end);

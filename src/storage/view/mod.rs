@@ -31,7 +31,7 @@ use super::{
 };
 
 /// The maximum number of attempts to read a log while the node keeps removing its files.
-const MAX_ATTEMPTS: usize = 100;
+const MAX_READ_ATTEMPTS: usize = 100;
 
 /// The maximum number of reads of a running node's log if each finds corruption in a different
 /// place.
@@ -154,10 +154,10 @@ impl<D: Disk> LogView<D> {
     /// overwritten entry. Earlier entries can no longer be read afterwards.
     pub fn advance(&mut self, inspector: &Inspector<D>) -> Result<Index, StorageError> {
         self.runs.clear();
-        let known_corruptions = self.corruptions.len();
+        let corruption_count = self.corruptions.len();
         self.hard_state_record = Some(inspector.hard_state_record()?);
         match self.add_new_blocks() {
-            Ok(true) if self.corruptions.len() == known_corruptions => {
+            Ok(true) if self.corruptions.len() == corruption_count => {
                 Ok(self.runs.last_unchanged.next())
             }
             Err(error) if !is_race_with_node(&error) => Err(error),
@@ -255,7 +255,7 @@ fn is_race_with_node(error: &StorageError) -> bool {
 }
 
 fn retry_on_race<T>(read: impl Fn() -> Result<T, StorageError>) -> Result<T, StorageError> {
-    for _ in 1..MAX_ATTEMPTS {
+    for _ in 1..MAX_READ_ATTEMPTS {
         match read() {
             Err(error) if is_race_with_node(&error) => {}
             result => return result,

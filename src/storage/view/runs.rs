@@ -11,7 +11,7 @@ pub(super) struct EntryRun {
     pub(super) first: Index,
     pub(super) last: Index,
     /// The segment's position in the view.
-    pub(super) segment: usize,
+    pub(super) segment_index: usize,
     /// The offset of the entry `first`, or of an earlier one in its block.
     pub(super) offset: u64,
     /// The end of that block.
@@ -74,10 +74,11 @@ impl RunIndex {
     pub(super) fn push(&mut self, run: EntryRun) {
         self.set_last(run.first.previous());
         match self.runs.last_mut() {
-            Some(last)
-                if self.is_contiguous && (last.segment, last.term) == (run.segment, run.term) =>
+            Some(last_run)
+                if self.is_contiguous
+                    && (last_run.segment_index, last_run.term) == (run.segment_index, run.term) =>
             {
-                last.last = run.last;
+                last_run.last = run.last;
             }
             _ => self.runs.push(run),
         }

@@ -35,16 +35,16 @@ impl<D: Disk> BlockReader<'_, D> {
     pub(super) fn salvage(&mut self, scan: &SegmentScan) -> Result<bool, StorageError> {
         let start = self.header.align_up(scan.end);
         let corrupt_block = self.block_header_at(start)?;
-        let next = self.next_block_header(start..scan.written_end)?;
+        let next_block = self.next_block_header(start..scan.written_end)?;
         let expected_last = match self.expected_end {
             SegmentEnd::At(last) => Some(last),
             SegmentEnd::Unknown | SegmentEnd::Open => None,
         };
-        let gap_end = next.map(|next| next.prev).or(expected_last);
+        let gap_end = next_block.map(|next_block| next_block.prev).or(expected_last);
         if let Some(corrupt_block) = corrupt_block {
             self.view.runs.set_last(corrupt_block.prev.index);
         }
-        let end = next.map_or(scan.written_end, |next| next.offset);
+        let end = next_block.map_or(scan.written_end, |next_block| next_block.offset);
         if corrupt_block.is_none_or(|corrupt_block| self.header.align_up(corrupt_block.end()) < end)
         {
             self.view.record_lost_blocks(gap_end);
@@ -53,7 +53,7 @@ impl<D: Disk> BlockReader<'_, D> {
         let last = gap_end.map(|gap_end| gap_end.index).or(block_last);
         self.report_corruption(scan, last);
 
-        let limit = next.map_or(self.window.length(), |next| next.offset);
+        let limit = next_block.map_or(self.window.length(), |next_block| next_block.offset);
         self.add_intact_entries(start + BLOCK_HEADER_BYTES as u64..end, limit, corrupt_block)?;
         self.view.runs.break_run();
         if let Some(last) = block_last.filter(|last| *last > self.view.runs.last) {
@@ -61,7 +61,7 @@ impl<D: Disk> BlockReader<'_, D> {
         }
         let summary = self.summary_mut();
         summary.end = summary.end.max(end);
-        Ok(next.is_some())
+        Ok(next_block.is_some())
     }
 
     fn report_corruption(&mut self, scan: &SegmentScan, last: Option<Index>) {
@@ -141,13 +141,13 @@ impl<D: Disk> BlockReader<'_, D> {
         };
         self.view.clock_offsets.observe(&entry);
         let term = entry.id().term;
-        let segment = self.view.segments.len() - 1;
+        let segment_index = self.view.segments.len() - 1;
         // The run ends before the next header, so the end of its block doesn't matter.
         self.add_run(EntryRun {
             term,
             first: index,
             last: index,
-            segment,
+            segment_index,
             offset,
             block_end: u64::MAX,
         });

@@ -72,13 +72,13 @@ impl<D: Disk> LogView<D> {
     /// Checks that the hard state doesn't refer to a segment after `last`.
     pub(super) fn check_last_segment(&mut self, last: Option<&SegmentFile>) {
         let Some(record) = &self.hard_state_record else { return };
-        let floor = record.floor.ordinal;
+        let floor_ordinal = record.floor.ordinal;
         match last {
-            Some(last) if floor > last.ordinal => {
-                self.add_missing_segments(last.ordinal + 1..floor + 1, None)
+            Some(last) if floor_ordinal > last.ordinal => {
+                self.add_missing_segments(last.ordinal + 1..floor_ordinal + 1, None)
             }
-            None if floor > 0 || record.identity.cluster.is_some() => {
-                self.add_missing_segments(floor..floor + 1, None);
+            None if floor_ordinal > 0 || record.identity.cluster.is_some() => {
+                self.add_missing_segments(floor_ordinal..floor_ordinal + 1, None);
             }
             _ => {}
         }
@@ -87,12 +87,12 @@ impl<D: Disk> LogView<D> {
     /// Opens the oldest segments, which a running node removes first.
     fn pin_files(&self, files: &[SegmentFile]) -> Result<Vec<Arc<D::File>>, StorageError> {
         let free_bytes = self.disk.free_bytes(&self.layout.log).unwrap_or(0);
-        let mut allowed_bytes = free_bytes / FREE_BYTES_PER_PINNED_BYTE;
+        let mut budget_bytes = free_bytes / FREE_BYTES_PER_PINNED_BYTE;
         let mut pinned = Vec::new();
         for file in files.iter().take(MAX_PINNED_FILES) {
             let file_bytes = file.header.map_or(0, |header| header.file_bytes);
-            let Some(remaining) = allowed_bytes.checked_sub(file_bytes) else { break };
-            allowed_bytes = remaining;
+            let Some(remaining) = budget_bytes.checked_sub(file_bytes) else { break };
+            budget_bytes = remaining;
             pinned.push(self.open_file(&file.name, AccessMode::Read)?);
         }
         Ok(pinned)

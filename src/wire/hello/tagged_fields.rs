@@ -87,31 +87,36 @@ pub(super) fn read_tagged_fields(
 ) -> Result<HelloTags, DecodeError> {
     let mut tags = HelloTags::default();
     fields::read_tagged_fields(reader, |tag, value| {
-        let mut value = ByteReader::new(value);
+        let mut value_reader = ByteReader::new(value);
         match tag {
-            TAG_RESTORE_SNAPSHOT => peer_info.restores = Some(SnapshotId::decode(&mut value)?),
-            TAG_MAX_MEMORY => tags.max_memory = Some(value.u64("memory")?),
-            TAG_STATE_MACHINE => {
-                tags.state_machine = Some(fields::read_short_text(&mut value, "state machine")?)
+            TAG_RESTORE_SNAPSHOT => {
+                peer_info.restores = Some(SnapshotId::decode(&mut value_reader)?)
             }
-            TAG_PRIORITY => tags.priority = value.u16("priority")?,
-            TAG_MAX_FEATURE_LEVEL => tags.max_feature_level = Some(value.u32("feature level")?),
+            TAG_MAX_MEMORY => tags.max_memory = Some(value_reader.u64("memory")?),
+            TAG_STATE_MACHINE => {
+                tags.state_machine =
+                    Some(fields::read_short_text(&mut value_reader, "state machine")?)
+            }
+            TAG_PRIORITY => tags.priority = value_reader.u16("priority")?,
+            TAG_MAX_FEATURE_LEVEL => {
+                tags.max_feature_level = Some(value_reader.u32("feature level")?)
+            }
             TAG_JOIN_REQUEST => {
-                let is_voter = value.bool("voter")?;
-                let cluster = read_optional_cluster(&mut value)?;
+                let is_voter = value_reader.bool("voter")?;
+                let cluster = read_optional_cluster(&mut value_reader)?;
                 tags.join_request = Some(JoinRequest { is_voter, cluster });
             }
             TAG_LEADER => {
-                let leader = fields::read_optional_node_id(&mut value, "leader")?;
-                let address = fields::read_short_text(&mut value, "leader address")?;
+                let leader = fields::read_optional_node_id(&mut value_reader, "leader")?;
+                let address = fields::read_short_text(&mut value_reader, "leader address")?;
                 tags.leader = leader.zip(Some(address));
             }
             TAG_OBSERVED_ADDRESSES => {
-                tags.observed_addresses = ObservedAddress::decode_list(&mut value)?
+                tags.observed_addresses = ObservedAddress::decode_list(&mut value_reader)?
             }
-            _ => return tags.identity.decode_field(tag, value),
+            _ => return tags.identity.decode_field(tag, value_reader),
         }
-        value.finish()
+        value_reader.finish()
     })?;
     Ok(tags)
 }

@@ -8,7 +8,7 @@ const TRAFFIC_KINDS: [TrafficKind; 4] =
 
 #[test]
 fn truncated_frame_waits_for_more_input_and_fails_at_eof() {
-    for (name, traffic, bytes, _) in frames() {
+    for (name, traffic, bytes, _) in sample_frames() {
         for length in 1..bytes.len() {
             let mut reader = fill_reader(FrameReader::after_handshake(traffic), &bytes[..length]);
             assert_eq!(reader.next_frame(), Ok(None), "{name} truncated at {length}");
@@ -35,7 +35,7 @@ const VARIABLE_LENGTH_FRAMES: [&str; 12] = [
 
 #[test]
 fn truncated_body_in_valid_frame_is_rejected() {
-    for (name, traffic, bytes, original) in frames() {
+    for (name, traffic, bytes, original) in sample_frames() {
         let body = &bytes[FRAME_HEADER_BYTES..];
         for length in 0..body.len() {
             match decode_frame(traffic, &build_raw_frame(bytes[8], &body[..length])) {
@@ -54,7 +54,7 @@ fn truncated_body_in_valid_frame_is_rejected() {
 
 #[test]
 fn trailing_bytes_are_rejected() {
-    for (name, traffic, bytes, _) in frames() {
+    for (name, traffic, bytes, _) in sample_frames() {
         let mut body = bytes[FRAME_HEADER_BYTES..].to_vec();
         body.push(0);
         let result = decode_frame(traffic, &build_raw_frame(bytes[8], &body));
@@ -73,7 +73,7 @@ fn single_bit_flips(bytes: &[u8]) -> impl Iterator<Item = (usize, Vec<u8>)> {
 
 #[test]
 fn every_bit_flip_in_a_frame_is_detected() {
-    for (name, traffic, bytes, _) in frames() {
+    for (name, traffic, bytes, _) in sample_frames() {
         for (bit, mut corrupted) in single_bit_flips(&bytes) {
             if bit < 32 {
                 // An inflated length field must not silently absorb the bytes that follow the
@@ -88,7 +88,7 @@ fn every_bit_flip_in_a_frame_is_detected() {
 
 #[test]
 fn every_bit_flip_and_truncation_of_a_hello_is_detected() {
-    for (name, hello) in hellos() {
+    for (name, hello) in sample_hellos() {
         let bytes = encode_to_bytes(|out| hello.encode(out));
         for (bit, mut corrupted) in single_bit_flips(&bytes) {
             corrupted.resize(MAX_HELLO_BYTES, 0);
@@ -104,7 +104,7 @@ fn every_bit_flip_and_truncation_of_a_hello_is_detected() {
 
 #[test]
 fn every_bit_flip_in_a_hello_reply_is_detected() {
-    for (name, reply) in hello_replies() {
+    for (name, reply) in sample_hello_replies() {
         let bytes = encode_to_bytes(|out| reply.encode(out));
         for (bit, mut corrupted) in single_bit_flips(&bytes) {
             corrupted.resize(MAX_HELLO_BYTES, 0);
@@ -130,7 +130,7 @@ fn assert_canonical_encoding(traffic: TrafficKind, kind: u8, body: &[u8]) {
 /// Strings from the network end up in logs and on terminals.
 #[test]
 fn control_characters_in_configurations_and_bootstrap_entries_are_rejected() {
-    for (name, traffic, bytes, decoded) in frames() {
+    for (name, traffic, bytes, decoded) in sample_frames() {
         let mut body = bytes[FRAME_HEADER_BYTES..].to_vec();
         let (text, entry_offset) = match decoded {
             DecodedFrame::Founding(_) => (&b"raft"[..], Some(0)),
@@ -144,9 +144,9 @@ fn control_characters_in_configurations_and_bootstrap_entries_are_rejected() {
         // The last occurrence, which is in the configuration.
         let offset = body.windows(text.len()).rposition(|window| window == text).unwrap();
         body[offset] = 0x1b;
-        if let Some(offset) = entry_offset {
-            let crc = crc32fast::hash(&body[offset + 8..]);
-            body[offset + 4..offset + 8].copy_from_slice(&crc.to_le_bytes());
+        if let Some(entry_start) = entry_offset {
+            let crc = crc32fast::hash(&body[entry_start + 8..]);
+            body[entry_start + 4..entry_start + 8].copy_from_slice(&crc.to_le_bytes());
         }
         let error = decode_frame(traffic, &build_raw_frame(bytes[8], &body)).unwrap_err();
         assert!(error.to_string().contains("27 is not a value"), "{name}: {error}");
@@ -180,7 +180,7 @@ proptest! {
         frame_choice in any::<prop::sample::Index>(),
         mutations in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
-        let frames = frames();
+        let frames = sample_frames();
         let (_, traffic, bytes, _) = &frames[frame_choice.index(frames.len())];
         let mut body = bytes[FRAME_HEADER_BYTES..].to_vec();
         if !body.is_empty() {

@@ -26,9 +26,9 @@ impl Read for MockSocket {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let chunk_len = self.chunk_lens.pop_front().unwrap_or(usize::MAX);
-        let count = chunk_len.min(buf.len()).min(self.bytes.len());
-        buf[..count].copy_from_slice(&self.bytes.split_to(count));
-        Ok(count)
+        let len = chunk_len.min(buf.len()).min(self.bytes.len());
+        buf[..len].copy_from_slice(&self.bytes.split_to(len));
+        Ok(len)
     }
 }
 
@@ -36,7 +36,7 @@ impl Read for MockSocket {
 fn sample_stream(traffic: TrafficKind) -> (Bytes, Vec<DecodedFrame>) {
     let mut stream = Vec::new();
     let mut expected = Vec::new();
-    for (_, frame_traffic, bytes, frame) in frames() {
+    for (_, frame_traffic, bytes, frame) in sample_frames() {
         if frame_traffic == traffic {
             stream.extend(bytes);
             expected.push(frame);
@@ -54,7 +54,7 @@ fn drain_frames(reader: &mut FrameReader) -> Vec<DecodedFrame> {
 }
 
 /// Builds a frame header with the given length and a zero checksum.
-fn header(kind: FrameKind, length: usize) -> Vec<u8> {
+fn build_header(kind: FrameKind, length: usize) -> Vec<u8> {
     [&(length as u32).to_le_bytes()[..], &[0, 0, 0, 0, kind as u8, 0]].concat()
 }
 
@@ -88,10 +88,10 @@ proptest! {
             let mut reader = FrameReader::after_handshake(traffic);
             let mut decoded = Vec::new();
             loop {
-                let fill = reader.fill(&mut socket, budget).unwrap();
-                prop_assert!(fill.bytes <= budget);
+                let fill_result = reader.fill(&mut socket, budget).unwrap();
+                prop_assert!(fill_result.bytes <= budget);
                 decoded.extend(drain_frames(&mut reader));
-                if fill.end == FillStopReason::Blocked {
+                if fill_result.end == FillStopReason::Blocked {
                     break;
                 }
             }
@@ -102,7 +102,7 @@ proptest! {
 
 #[test]
 fn frames_right_after_the_hello_are_read() {
-    let (_, hello) = hellos().remove(1);
+    let (_, hello) = sample_hellos().remove(1);
     let (requests, expected) = sample_stream(TrafficKind::Requests);
     let stream = encode_to_bytes(|out| {
         hello.encode(out);
@@ -117,7 +117,7 @@ fn frames_right_after_the_hello_are_read() {
 
 #[test]
 fn frame_offset_counts_from_the_start_of_the_connection() {
-    let (_, hello) = hellos().remove(1);
+    let (_, hello) = sample_hellos().remove(1);
     let stream = encode_to_bytes(|out| {
         hello.encode(out);
         Request { id: 1, timeout_ms: 0, body: RequestBody::Ping }.encode(out);
@@ -137,7 +137,7 @@ fn length_field_alone_allocates_no_memory() {
     for traffic in TRAFFIC_KINDS {
         for kind in FrameKind::ALL.iter().filter(|kind| traffic.allows(**kind)) {
             let (_, max_len) = kind.bounds();
-            let mut socket = MockSocket::new(header(*kind, max_len).into(), []);
+            let mut socket = MockSocket::new(build_header(*kind, max_len).into(), []);
             let mut reader = FrameReader::after_handshake(traffic);
             reader.fill(&mut socket, 1 << 20).unwrap();
             assert!(reader.next_frame().unwrap().is_none());
@@ -172,8 +172,10 @@ fn out_of_bounds_length_is_rejected_from_the_header_alone() {
         for kind in FrameKind::ALL.iter().filter(|kind| traffic.allows(**kind)) {
             let (min_len, max_len) = kind.bounds();
             for length in [0, min_len - 1, max_len + 1, u32::MAX as usize] {
-                let mut reader =
-                    fill_reader(FrameReader::after_handshake(traffic), &header(*kind, length));
+                let mut reader = fill_reader(
+                    FrameReader::after_handshake(traffic),
+                    &build_header(*kind, length),
+                );
                 let error = reader.next_frame().unwrap_err();
                 assert!(matches!(error, WireError::Length { .. }), "{kind} {length}: {error}");
             }
@@ -183,9 +185,9 @@ fn out_of_bounds_length_is_rejected_from_the_header_alone() {
 
 #[test]
 fn unexpected_frame_kind_is_rejected_by_name() {
-    let error = decode_frame(TrafficKind::Requests, &build_raw_frame(9, &[0; 8]));
+    let timeout_now_result = decode_frame(TrafficKind::Requests, &build_raw_frame(9, &[0; 8]));
     assert_eq!(
-        error.unwrap_err().to_string(),
+        timeout_now_result.unwrap_err().to_string(),
         "frame at offset 0: unexpected timeout_now, this connection only takes requests"
     );
     for traffic in TRAFFIC_KINDS {
@@ -219,8 +221,8 @@ fn bodies_share_the_buffer_they_were_read_into() {
 fn eof_inside_a_frame_reports_the_bytes_received() {
     let stream = encode_to_bytes(|out| encode_goodbye("bye", out));
     let mut reader = FrameReader::after_handshake(TrafficKind::Replies);
-    let fill = reader.fill(&mut &stream[..7], 1 << 20).unwrap();
-    assert_eq!(fill, FillResult { bytes: 7, end: FillStopReason::Closed });
+    let fill_result = reader.fill(&mut &stream[..7], 1 << 20).unwrap();
+    assert_eq!(fill_result, FillResult { bytes: 7, end: FillStopReason::Closed });
     assert!(reader.next_frame().unwrap().is_none());
     assert_eq!(
         reader.check_eof().unwrap_err().to_string(),
@@ -252,8 +254,8 @@ fn fill_stops_at_the_budget_and_reports_it() {
     let (stream, _) = write_request(10_000);
     let mut socket = MockSocket::new(stream.clone(), []);
     let mut reader = FrameReader::after_handshake(TrafficKind::Requests);
-    let fill = reader.fill(&mut socket, 6_000).unwrap();
-    assert_eq!(fill, FillResult { bytes: 6_000, end: FillStopReason::Budget });
+    let fill_result = reader.fill(&mut socket, 6_000).unwrap();
+    assert_eq!(fill_result, FillResult { bytes: 6_000, end: FillStopReason::Budget });
     assert_eq!(socket.bytes.len(), stream.len() - 6_000);
 }
 

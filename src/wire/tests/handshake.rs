@@ -50,7 +50,7 @@ fn short_foreign_input_is_detected_at_eof() {
 
 #[test]
 fn newline_conversion_is_detected_in_the_magic_bytes() {
-    let hello = encode_to_bytes(|out| hellos()[0].1.encode(out));
+    let hello = encode_to_bytes(|out| sample_hellos()[0].1.encode(out));
     let mut mangled = hello.to_vec();
     mangled.remove(5);
     let error = read_hello(&mangled).unwrap_err();
@@ -59,8 +59,8 @@ fn newline_conversion_is_detected_in_the_magic_bytes() {
 
 #[test]
 fn wrong_handshake_message_is_named_in_the_error() {
-    let hello = encode_to_bytes(|out| hellos()[0].1.encode(out));
-    let reply = encode_to_bytes(|out| hello_replies()[0].1.encode(out));
+    let hello = encode_to_bytes(|out| sample_hellos()[0].1.encode(out));
+    let reply = encode_to_bytes(|out| sample_hello_replies()[0].1.encode(out));
     assert_eq!(
         read_hello_reply(ConnectionKind::Peer, &hello).unwrap_err().to_string(),
         "received a hello instead of a hello reply"
@@ -73,13 +73,13 @@ fn wrong_handshake_message_is_named_in_the_error() {
 
 #[test]
 fn unknown_tagged_fields_are_skipped() {
-    let (_, hello) = hellos().remove(0);
+    let (_, hello) = sample_hellos().remove(0);
     let mut bytes = encode_to_bytes(|out| hello.encode(out)).to_vec();
     bytes.extend([70, 0, 3, 0, b'n', b'e', b'w', 90, 0, 0, 0]);
     fix_length_and_checksum(&mut bytes);
     assert_eq!(read_hello(&bytes), Ok(Some(hello)));
 
-    let (_, reply) = hello_replies().remove(1);
+    let (_, reply) = sample_hello_replies().remove(1);
     let mut bytes = encode_to_bytes(|out| reply.encode(out)).to_vec();
     bytes.extend([0, 1, 1, 0, 0xff]);
     fix_length_and_checksum(&mut bytes);
@@ -88,8 +88,8 @@ fn unknown_tagged_fields_are_skipped() {
 
 #[test]
 fn handshake_carries_the_memory_limit() {
-    let (_, hello) = hellos().remove(0);
-    let (_, reply) = hello_replies().remove(1);
+    let (_, hello) = sample_hellos().remove(0);
+    let (_, reply) = sample_hello_replies().remove(1);
     for limit in [None, Some(5 << 30)] {
         let bytes = encode_to_bytes(|out| hello.encode_with_max_memory(limit, out));
         let mut reader = fill_reader(FrameReader::inbound(), &bytes);
@@ -105,7 +105,7 @@ fn handshake_carries_the_memory_limit() {
 
 #[test]
 fn truncated_or_unordered_tagged_fields_are_rejected() {
-    for (tail, field) in [
+    for (tail, expected_field) in [
         (&[1, 0, 3, 0, b'n'][..], "tagged field"),
         (&[1], "tag"),
         (&[70, 0, 0, 0, 1, 0, 0, 0], "tag"),
@@ -113,17 +113,17 @@ fn truncated_or_unordered_tagged_fields_are_rejected() {
         (&[2, 0, 4, 0, 0, 0, 0, 1], "memory"),
         (&[1, 0, 3, 0, b'n', b'e', b'w'], "snapshot term"),
     ] {
-        let mut bytes = encode_to_bytes(|out| hellos()[0].1.encode(out)).to_vec();
+        let mut bytes = encode_to_bytes(|out| sample_hellos()[0].1.encode(out)).to_vec();
         bytes.extend(tail);
         fix_length_and_checksum(&mut bytes);
         let error = read_hello(&bytes).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("hello: {field} at offset")), "{error}");
+        assert!(error.starts_with(&format!("hello: {expected_field} at offset")), "{error}");
     }
 }
 
 #[test]
 fn unknown_connection_kind_and_rejection_code_are_decoded() {
-    let (_, mut hello) = hellos().remove(0);
+    let (_, mut hello) = sample_hellos().remove(0);
     hello.purpose = ConnectionKind::Unknown(77);
     hello.party.protocol = VersionRange { lowest: 5, highest: 6 };
     let bytes = encode_to_bytes(|out| hello.encode(out));
@@ -132,7 +132,7 @@ fn unknown_connection_kind_and_rejection_code_are_decoded() {
     assert_eq!(reader.traffic(), TrafficKind::Nothing);
     assert_eq!(PROTOCOL_VERSIONS.highest_common(hello.party.protocol), None);
 
-    let (_, mut reply) = hello_replies().remove(1);
+    let (_, mut reply) = sample_hello_replies().remove(1);
     let (code, text) = (HelloRejection(999), "because".to_owned());
     reply.verdict = HelloResult::Refused { code, index: Index(0), text };
     let bytes = encode_to_bytes(|out| reply.encode(out));
@@ -142,12 +142,12 @@ fn unknown_connection_kind_and_rejection_code_are_decoded() {
 
 #[test]
 fn peer_or_incarnation_without_node_id_is_rejected() {
-    let (_, mut hello) = hellos().remove(0);
+    let (_, mut hello) = sample_hellos().remove(0);
     hello.party.member = None;
     let error = read_hello(&encode_to_bytes(|out| hello.encode(out))).unwrap_err().to_string();
     assert_eq!(error, "hello: sender at offset 56: 0 is not a value of this field");
 
-    let (_, mut hello) = hellos().remove(0);
+    let (_, mut hello) = sample_hellos().remove(0);
     hello.to = Recipient { id: None, incarnation: Some(member(2).incarnation) };
     let error = read_hello(&encode_to_bytes(|out| hello.encode(out))).unwrap_err().to_string();
     assert!(error.contains("addressed incarnation"), "{error}");
@@ -166,7 +166,7 @@ fn invalid_length_is_rejected_before_the_body_arrives() {
 
 #[test]
 fn counters_above_the_limit_are_rejected() {
-    let (_, hello) = hellos().remove(0);
+    let (_, hello) = sample_hellos().remove(0);
     for mutate in [
         |peer_info: &mut PeerInfo| peer_info.boot = Boot(u64::MAX),
         |peer_info: &mut PeerInfo| peer_info.epoch = Epoch(MAX_COUNTER + 1),
@@ -182,13 +182,13 @@ fn counters_above_the_limit_are_rejected() {
 
 #[test]
 fn largest_handshake_messages_fit_the_size_limit() {
-    let (_, mut hello) = hellos().remove(0);
+    let (_, mut hello) = sample_hellos().remove(0);
     hello.party.cluster_name = "n".repeat(255);
     hello.party.address = "a".repeat(255);
     hello.authentication.proof = vec![1; 4096];
     assert_eq!(read_hello(&encode_to_bytes(|out| hello.encode(out))), Ok(Some(hello)));
 
-    let (_, mut reply) = hello_replies().remove(1);
+    let (_, mut reply) = sample_hello_replies().remove(1);
     reply.party.cluster_name = "n".repeat(255);
     reply.party.address = "a".repeat(255);
     let text = "t".repeat(MAX_TEXT_BYTES);
@@ -201,18 +201,18 @@ fn largest_handshake_messages_fit_the_size_limit() {
 
 #[test]
 fn overlong_text_is_truncated_at_a_char_boundary() {
-    let (_, mut reply) = hello_replies().remove(1);
+    let (_, mut reply) = sample_hello_replies().remove(1);
     let text = format!("x{}", "\u{e4}".repeat(2_000));
     let code = HelloRejection::WIPED;
     reply.verdict = HelloResult::Refused { code, index: Index(1), text: text.clone() };
     let decoded = read_hello_reply(ConnectionKind::Peer, &encode_to_bytes(|out| reply.encode(out)))
         .unwrap()
         .unwrap();
-    let HelloResult::Refused { text: decoded, .. } = decoded.verdict else {
+    let HelloResult::Refused { text: decoded_text, .. } = decoded.verdict else {
         panic!("expected a rejection")
     };
-    assert_eq!(decoded.len(), MAX_TEXT_BYTES - 1);
-    assert!(text.starts_with(&decoded));
+    assert_eq!(decoded_text.len(), MAX_TEXT_BYTES - 1);
+    assert!(text.starts_with(&decoded_text));
 }
 
 #[test]

@@ -8,27 +8,34 @@ fn decode_error(term: u64, body: &MessageBody) -> String {
     decode_frame(TrafficKind::Peers, &bytes).unwrap_err().to_string()
 }
 
-fn append(prev: LogId, ids: &[(u64, u64)]) -> MessageBody {
-    MessageBody::Append(AppendEntries { prev, commit: Index(0), batch: Some(batch(ids)) })
+fn append_message(prev: LogId, ids: &[(u64, u64)]) -> MessageBody {
+    MessageBody::Append(AppendEntries { prev, commit: Index(0), batch: Some(build_batch(ids)) })
 }
 
 #[test]
 fn appended_entries_must_follow_prev_log_id() {
     assert_eq!(
-        decode_error(7, &append(log_id(6, 810), &[(6, 812)])),
+        decode_error(7, &append_message(log_id(6, 810), &[(6, 812)])),
         "frame at offset 0: append: entries from 42: entry at offset 0: 812@6 doesn't follow 810@6"
     );
-    assert!(decode_error(7, &append(log_id(6, 810), &[(5, 811)])).contains("811@5 doesn't follow"));
-    assert!(decode_error(7, &append(log_id(6, 810), &[(6, 810)])).contains("doesn't follow"));
+    assert!(
+        decode_error(7, &append_message(log_id(6, 810), &[(5, 811)]))
+            .contains("811@5 doesn't follow")
+    );
+    assert!(
+        decode_error(7, &append_message(log_id(6, 810), &[(6, 810)])).contains("doesn't follow")
+    );
 }
 
 #[test]
 fn entry_term_above_sender_term_is_rejected() {
     assert_eq!(
-        decode_error(7, &append(log_id(6, 810), &[(6, 811), (8, 812)])),
+        decode_error(7, &append_message(log_id(6, 810), &[(6, 811), (8, 812)])),
         "frame at offset 0: append: entry term at offset 99: 8 is above the bound of 7"
     );
-    assert!(decode_error(7, &append(log_id(8, 810), &[(8, 811)])).contains("previous term"));
+    assert!(
+        decode_error(7, &append_message(log_id(8, 810), &[(8, 811)])).contains("previous term")
+    );
     let vote = MessageBody::Vote { last: log_id(8, 1), transfer: false };
     assert!(decode_error(7, &vote).contains("last term at offset 18: 8 is above the bound of 7"));
     let conflict = AppendEntriesReply::Conflict { rejected: Index(9), hint: log_id(8, 5) };
@@ -42,8 +49,9 @@ fn durable_index_above_match_index_is_rejected() {
     assert!(
         decode_error(7, &accepted).contains("durable index at offset 27: 6 is above the bound")
     );
-    let pledge = Duration::ZERO;
-    let reply = MessageBody::HeartbeatReply { round: Round(1), matched, durable, pledge };
+    let lease_grant = Duration::ZERO;
+    let reply =
+        MessageBody::HeartbeatReply { round: Round(1), matched, durable, pledge: lease_grant };
     assert!(decode_error(7, &reply).contains("durable index"));
 }
 
@@ -57,7 +65,7 @@ fn term_above_the_limit_is_rejected() {
 
 #[test]
 fn corrupted_entry_fails_its_own_checksum() {
-    let mut bytes = message_bytes(Term(7), &append(log_id(6, 810), &[(6, 811)])).to_vec();
+    let mut bytes = message_bytes(Term(7), &append_message(log_id(6, 810), &[(6, 811)])).to_vec();
     *bytes.last_mut().unwrap() ^= 1;
     let error = decode_frame(TrafficKind::Peers, &bytes).unwrap_err();
     assert!(matches!(error, WireError::Entries { start: 42, .. }), "{error}");
@@ -66,9 +74,9 @@ fn corrupted_entry_fails_its_own_checksum() {
 
 #[test]
 fn small_batches_do_not_pin_the_receive_buffer() {
-    for (count, is_shared) in [(1, false), (2000, false), (8000, true)] {
-        let ids: Vec<(u64, u64)> = (0..count).map(|i| (6, 811 + i)).collect();
-        let bytes = message_bytes(Term(7), &append(log_id(6, 810), &ids));
+    for (entry_count, is_shared) in [(1, false), (2000, false), (8000, true)] {
+        let ids: Vec<(u64, u64)> = (0..entry_count).map(|i| (6, 811 + i)).collect();
+        let bytes = message_bytes(Term(7), &append_message(log_id(6, 810), &ids));
         let mut reader = fill_reader(FrameReader::after_handshake(TrafficKind::Peers), &bytes);
         let frame = reader.next_frame().unwrap().unwrap();
         let buffers = [(); 2].map(|()| match frame.decode().unwrap() {
@@ -78,7 +86,7 @@ fn small_batches_do_not_pin_the_receive_buffer() {
             } => batch.bytes(),
             other => panic!("{other:?}"),
         });
-        assert_eq!(buffers[0].as_ptr() == buffers[1].as_ptr(), is_shared, "{count} entries");
+        assert_eq!(buffers[0].as_ptr() == buffers[1].as_ptr(), is_shared, "{entry_count} entries");
     }
 }
 
@@ -91,10 +99,10 @@ fn bootstrap_frame_must_hold_exactly_one_valid_bootstrap_entry() {
     };
     let bootstrap = bootstrap_entry().batch().clone();
     assert!(BootstrapEntry::new(bootstrap.clone()).is_ok());
-    assert!(bootstrap_error(&batch(&[(0, 1)]).bytes()).contains("kind at offset 10: 3"));
-    assert!(bootstrap_error(&batch(&[(0, 2)]).bytes()).contains("2@0 doesn't follow"));
-    assert!(bootstrap_error(&batch(&[(1, 1)]).bytes()).contains("1@1 doesn't follow"));
-    let two_entries = [bootstrap.bytes(), batch(&[(0, 2)]).bytes()].concat();
+    assert!(bootstrap_error(&build_batch(&[(0, 1)]).bytes()).contains("kind at offset 10: 3"));
+    assert!(bootstrap_error(&build_batch(&[(0, 2)]).bytes()).contains("2@0 doesn't follow"));
+    assert!(bootstrap_error(&build_batch(&[(1, 1)]).bytes()).contains("1@1 doesn't follow"));
+    let two_entries = [bootstrap.bytes(), build_batch(&[(0, 2)]).bytes()].concat();
     assert!(bootstrap_error(&two_entries).contains("2@0"));
 
     let mut builder = BatchBuilder::default();
@@ -109,7 +117,7 @@ fn bootstrap_frame_must_hold_exactly_one_valid_bootstrap_entry() {
 
 #[test]
 fn oversized_status_is_truncated_and_still_decodes() {
-    let mut oversized_status = status();
+    let mut oversized_status = sample_status();
     oversized_status.peers = vec![oversized_status.peers[0]; 100];
     oversized_status.waits_for = vec![oversized_status.waits_for[0].clone(); 100];
     oversized_status.reasons = vec![oversized_status.reasons[0].clone(); 100];
@@ -139,7 +147,7 @@ fn control_characters_are_replaced_on_encode_and_rejected_on_decode() {
 
 #[test]
 fn unknown_tagged_fields_in_a_status_are_skipped() {
-    let reply = Reply { id: 1, body: ReplyBody::Status(Box::new(status())) };
+    let reply = Reply { id: 1, body: ReplyBody::Status(Box::new(sample_status())) };
     let bytes = encode_to_bytes(|out| reply.encode(out));
     let mut body = bytes[FRAME_HEADER_BYTES..].to_vec();
     body.extend([7, 0, 2, 0, 1, 2]);
@@ -168,7 +176,7 @@ fn largest_entry_fits_into_its_own_frame() {
 
 #[test]
 fn append_headers_share_one_allocation() {
-    let append = split_append(log_id(1, 4), Index(0), batch(&[(1, 5)])).next().unwrap();
+    let append = split_append(log_id(1, 4), Index(0), build_batch(&[(1, 5)])).next().unwrap();
     let mut buffer = BytesMut::new();
     let mut headers = Vec::new();
     for _ in 0..90 {

@@ -5,17 +5,17 @@ use super::*;
 
 #[test]
 fn sample_messages_round_trip() {
-    for (name, traffic, bytes, expected) in frames() {
+    for (name, traffic, bytes, expected) in sample_frames() {
         assert_eq!(decode_frame(traffic, &bytes), Ok(Some(expected)), "{name}");
     }
-    for (name, hello) in hellos() {
+    for (name, hello) in sample_hellos() {
         assert_eq!(
             read_hello(&encode_to_bytes(|out| hello.encode(out))),
             Ok(Some(hello)),
             "{name}"
         );
     }
-    for (name, reply) in hello_replies() {
+    for (name, reply) in sample_hello_replies() {
         let bytes = encode_to_bytes(|out| reply.encode(out));
         assert_eq!(read_hello_reply(reply.purpose, &bytes), Ok(Some(reply)), "{name}");
     }
@@ -81,7 +81,7 @@ fn arb_append_reply(last: LogId) -> impl Strategy<Value = AppendEntriesReply> {
 fn make_append(prev: LogId, entry_count: usize) -> AppendEntries {
     let ids: Vec<(u64, u64)> =
         (1..=entry_count as u64).map(|offset| (prev.term.0, prev.index.0 + offset)).collect();
-    let batch = (entry_count > 0).then(|| batch(&ids));
+    let batch = (entry_count > 0).then(|| build_batch(&ids));
     AppendEntries { prev, commit: Index(prev.index.0 / 2), batch }
 }
 
@@ -144,7 +144,8 @@ fn arb_message() -> impl Strategy<Value = (Term, MessageBody)> {
             }),
             any::<bool>().prop_map(move |transfer| MessageBody::Vote { last, transfer }),
             any::<bool>().prop_map(|granted| MessageBody::VoteReply { granted }),
-            (0..20_usize).prop_map(move |entries| MessageBody::Append(make_append(last, entries))),
+            (0..20_usize)
+                .prop_map(move |entry_count| MessageBody::Append(make_append(last, entry_count))),
             arb_append_reply(last).prop_map(MessageBody::AppendReply),
             heartbeat.prop_map(|(round, commit, log_time, levels)| MessageBody::Heartbeat {
                 round: Round(round),
@@ -334,7 +335,7 @@ fn arb_status_reply() -> impl Strategy<Value = StatusReply> {
                 voter,
                 disk_ok,
                 leader,
-                ..status()
+                ..sample_status()
             }
         },
     )
@@ -463,7 +464,7 @@ proptest! {
 #[test]
 fn encoding_into_a_shared_buffer_leaves_earlier_frames_intact() {
     let shared_buffer = encode_to_bytes(|out| {
-        for (_, _, bytes, frame) in frames() {
+        for (_, _, bytes, frame) in sample_frames() {
             let start = out.len();
             match &frame {
                 DecodedFrame::Request(request) => request.encode(out),
@@ -474,6 +475,6 @@ fn encoding_into_a_shared_buffer_leaves_earlier_frames_intact() {
         }
     });
     let concatenated: Vec<u8> =
-        frames().iter().flat_map(|(_, _, bytes, _)| bytes.to_vec()).collect();
+        sample_frames().iter().flat_map(|(_, _, bytes, _)| bytes.to_vec()).collect();
     assert_eq!(shared_buffer[..], concatenated[..]);
 }

@@ -23,7 +23,7 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
 }
 
 /// Builds a batch of entries with the given `(term, index)` ids, each with the payload "x".
-pub(super) fn batch(ids: &[(u64, u64)]) -> Batch {
+pub(super) fn build_batch(ids: &[(u64, u64)]) -> Batch {
     let mut builder = BatchBuilder::default();
     for &(term, index) in ids {
         let id = log_id(term, index);
@@ -78,7 +78,7 @@ pub(super) fn client_peer_info() -> PeerInfo {
     }
 }
 
-pub(super) fn hellos() -> Vec<(&'static str, Hello)> {
+pub(super) fn sample_hellos() -> Vec<(&'static str, Hello)> {
     let to = Recipient { id: Some(node(2)), incarnation: Some(member(2).incarnation) };
     let credentials = Authentication { method: 1, proof: b"secret".to_vec() };
     vec![
@@ -103,7 +103,7 @@ pub(super) fn hellos() -> Vec<(&'static str, Hello)> {
     ]
 }
 
-pub(super) fn hello_replies() -> Vec<(&'static str, HelloReply)> {
+pub(super) fn sample_hello_replies() -> Vec<(&'static str, HelloReply)> {
     let reply = |to, purpose, verdict| HelloReply { party: node_peer_info(), to, purpose, verdict };
     let peer = Recipient { id: Some(node(3)), incarnation: Some(member(3).incarnation) };
     let rejected = HelloResult::Refused {
@@ -124,18 +124,22 @@ fn snapshot_id() -> SnapshotId {
 
 pub(super) fn raft_messages() -> Vec<(&'static str, MessageBody)> {
     let (matched, durable) = (Index(812), Index(810));
-    let reply = MessageBody::AppendReply;
+    let append_reply = MessageBody::AppendReply;
     let append =
         |prev, batch| MessageBody::Append(AppendEntries { prev, commit: Index(811), batch });
-    let levels = vec![
+    let peer_matches = vec![
         PeerMatch { member: member(1), matched: Index(812), boot: Boot(4) },
         PeerMatch { member: member(2), matched: Index(811), boot: Boot(2) },
     ];
     let log_time = LogTime(1_700_000_000_000_000_000);
-    let heartbeat =
-        MessageBody::Heartbeat { round: Round(31), commit: Index(811), log_time, levels };
-    let pledge = Duration::from_millis(500);
-    let question = ReadIndexId { boot: Boot(4), number: 90 };
+    let heartbeat = MessageBody::Heartbeat {
+        round: Round(31),
+        commit: Index(811),
+        log_time,
+        levels: peer_matches,
+    };
+    let lease_grant = Duration::from_millis(500);
+    let request_id = ReadIndexId { boot: Boot(4), number: 90 };
     let confirmed = Some((Index(812), log_time));
     let snapshot = snapshot_id();
     vec![
@@ -143,18 +147,21 @@ pub(super) fn raft_messages() -> Vec<(&'static str, MessageBody)> {
         ("pre_vote_reply", MessageBody::PreVoteReply { candidate_term: Term(8), granted: true }),
         ("vote", MessageBody::Vote { last: log_id(7, 812), transfer: false }),
         ("vote_reply", MessageBody::VoteReply { granted: true }),
-        ("append", append(log_id(6, 810), Some(batch(&[(6, 811), (7, 812)])))),
+        ("append", append(log_id(6, 810), Some(build_batch(&[(6, 811), (7, 812)])))),
         ("append without entries", append(log_id(7, 812), None)),
-        ("append_reply accepted", reply(AppendEntriesReply::Accepted { matched, durable })),
+        ("append_reply accepted", append_reply(AppendEntriesReply::Accepted { matched, durable })),
         (
             "append_reply conflict",
-            reply(AppendEntriesReply::Conflict { rejected: Index(810), hint: log_id(5, 799) }),
+            append_reply(AppendEntriesReply::Conflict {
+                rejected: Index(810),
+                hint: log_id(5, 799),
+            }),
         ),
-        ("append_reply busy", reply(AppendEntriesReply::Busy { matched, durable })),
+        ("append_reply busy", append_reply(AppendEntriesReply::Busy { matched, durable })),
         ("heartbeat", heartbeat),
         (
             "heartbeat_reply",
-            MessageBody::HeartbeatReply { round: Round(31), matched, durable, pledge },
+            MessageBody::HeartbeatReply { round: Round(31), matched, durable, pledge: lease_grant },
         ),
         ("timeout_now", MessageBody::TimeoutNow),
         (
@@ -179,9 +186,12 @@ pub(super) fn raft_messages() -> Vec<(&'static str, MessageBody)> {
                 receipt: SnapshotProgress::Done,
             }),
         ),
-        ("read_index", MessageBody::ReadIndex(question)),
-        ("read_index_reply", MessageBody::ReadIndexReply { question, confirmed }),
-        ("read_index_reply refused", MessageBody::ReadIndexReply { question, confirmed: None }),
+        ("read_index", MessageBody::ReadIndex(request_id)),
+        ("read_index_reply", MessageBody::ReadIndexReply { question: request_id, confirmed }),
+        (
+            "read_index_reply refused",
+            MessageBody::ReadIndexReply { question: request_id, confirmed: None },
+        ),
     ]
 }
 
@@ -238,7 +248,7 @@ pub(super) fn sample_configuration() -> Configuration {
 
 fn replies() -> Vec<(&'static str, ReplyBody)> {
     let put_response = Bytes::from_static(b"\x01\x03\0\0\0\0\0\0\0");
-    let answer = Bytes::from_static(b"\x20\x01\0\0\0\0");
+    let get_response = Bytes::from_static(b"\x20\x01\0\0\0\0");
     let page = Bytes::from_static(
         b"\x21\x01\x06\0\0\0user:1\x03\0\0\0\0\0\0\0\x2c\x03\0\0\0\0\0\0\x03\x06\0\0\0user:2",
     );
@@ -253,14 +263,17 @@ fn replies() -> Vec<(&'static str, ReplyBody)> {
         |code, leader, text: &str| ReplyBody::Refused { code, leader, text: text.into() };
     vec![
         ("reply done", ReplyBody::Done { at: log_id(7, 812), answer: put_response }),
-        ("reply answer", ReplyBody::Answer { read_index, log_time, heard_ago, answer }),
+        (
+            "reply answer",
+            ReplyBody::Answer { read_index, log_time, heard_ago, answer: get_response },
+        ),
         (
             "reply refused",
             rejection(RejectionCode::NotLeader, Some(leader), "node 2 leads in term 7"),
         ),
         ("reply refused without leader", rejection(RejectionCode::Busy, None, "busy")),
         ("reply unknown", ReplyBody::Unknown { text: "leadership was lost".to_owned() }),
-        ("reply status", ReplyBody::Status(Box::new(status()))),
+        ("reply status", ReplyBody::Status(Box::new(sample_status()))),
         ("reply transferred", ReplyBody::Transferred { leader: node(3), term: Term(8) }),
         ("reply pong", ReplyBody::Pong),
         (
@@ -277,7 +290,7 @@ fn replies() -> Vec<(&'static str, ReplyBody)> {
                 base: log_id(6, 700),
                 last: log_id(7, 812),
                 behind: Some(log_id(6, 810)),
-                entries: batch(&[(6, 811)]).bytes(),
+                entries: build_batch(&[(6, 811)]).bytes(),
             }),
         ),
         ("reply part", ReplyBody::Part { read_index, log_time, heard_ago, answer: page }),
@@ -286,7 +299,7 @@ fn replies() -> Vec<(&'static str, ReplyBody)> {
     ]
 }
 
-pub(crate) fn status() -> StatusReply {
+pub(crate) fn sample_status() -> StatusReply {
     let entry = bootstrap_entry();
     let peer = PeerReport {
         member: member(2),
@@ -354,7 +367,7 @@ pub(crate) fn status() -> StatusReply {
 
 /// Returns a sample frame of each kind, as (name, traffic kind that allows it, encoding, decoded
 /// frame).
-pub(super) fn frames() -> Vec<(&'static str, TrafficKind, Bytes, DecodedFrame)> {
+pub(super) fn sample_frames() -> Vec<(&'static str, TrafficKind, Bytes, DecodedFrame)> {
     let mut frames = Vec::new();
     let mut add = |name, traffic, frame| frames.push((name, traffic, encode_frame(&frame), frame));
     for (name, body) in raft_messages() {

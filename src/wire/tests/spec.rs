@@ -17,8 +17,8 @@ fn parse_vectors() -> BTreeMap<String, Vec<u8>> {
         let Some(name) = line.strip_prefix("```hex ") else { continue };
         let mut bytes = Vec::new();
         for line in lines.by_ref().take_while(|line| *line != "```") {
-            let digits = line.split("  ").next().unwrap();
-            for digits in digits.split(' ').filter(|digits| !digits.is_empty()) {
+            let hex = line.split("  ").next().unwrap();
+            for digits in hex.split(' ').filter(|digits| !digits.is_empty()) {
                 bytes.push(u8::from_str_radix(digits, 16).expect("two hexadecimal digits"));
             }
         }
@@ -29,14 +29,14 @@ fn parse_vectors() -> BTreeMap<String, Vec<u8>> {
 
 /// Returns the name and encoding of each message that must have a test vector.
 fn encoded_samples() -> Vec<(&'static str, Bytes)> {
-    let mut samples = vec![("entry", batch(&[(6, 811)]).bytes())];
-    for (name, hello) in hellos() {
+    let mut samples = vec![("entry", build_batch(&[(6, 811)]).bytes())];
+    for (name, hello) in sample_hellos() {
         samples.push((name, encode_to_bytes(|out| hello.encode(out))));
     }
-    for (name, reply) in hello_replies() {
+    for (name, reply) in sample_hello_replies() {
         samples.push((name, encode_to_bytes(|out| reply.encode(out))));
     }
-    samples.extend(frames().into_iter().map(|(name, _, bytes, _)| (name, bytes)));
+    samples.extend(sample_frames().into_iter().map(|(name, _, bytes, _)| (name, bytes)));
     samples
 }
 
@@ -60,7 +60,7 @@ fn encodings_match_the_test_vectors() {
 fn every_frame_kind_has_a_sample_and_is_documented() {
     let mut items = Vec::new();
     for kind in FrameKind::ALL {
-        let has_sample = frames().iter().any(|(_, _, bytes, _)| bytes[8] == *kind as u8);
+        let has_sample = sample_frames().iter().any(|(_, _, bytes, _)| bytes[8] == *kind as u8);
         assert!(has_sample, "{kind}");
         let (min_len, max_len) = kind.bounds();
         let length = if min_len == max_len {

@@ -63,10 +63,10 @@ pub fn open_storage<D: Disk>(disk: D, path: &Path, options: OpenOptions) -> Reco
 /// Returns the opened storage. An empty directory first gets the bootstrap entry of a cluster of
 /// `node_count` voters.
 pub fn ensure_bootstrapped<D: Disk>(
-    opened: Result<OpenOutcome<D>, StorageError>,
+    open_result: Result<OpenOutcome<D>, StorageError>,
     node_count: u16,
 ) -> RecoveredStorage<D> {
-    let empty_dir = match opened.expect("failed to open the data directory") {
+    let empty_dir = match open_result.expect("failed to open the data directory") {
         OpenOutcome::Empty(empty_dir) => empty_dir,
         OpenOutcome::Recovered(recovered) => return *recovered,
     };
@@ -108,7 +108,7 @@ pub fn setup<D: Disk>(
         storage: StorageKind::Synced,
         election_timeout: config.election_timeout,
         log_bytes: storage.log_bytes,
-        segments: 1,
+        segment_count: 1,
     };
     let limits = NodeLimits {
         max_value_bytes: 64 << 10,
@@ -116,16 +116,16 @@ pub fn setup<D: Disk>(
         request_timeout: Duration::from_secs(10),
         history_bytes: config.max_cache_bytes as usize,
         max_memory: None,
-        excess_memory: None,
+        over_limit_usage: None,
     };
     DriverSetup {
-        node_info: metadata,
+        metadata,
         limits,
         bootstrap: storage.bootstrap.clone(),
         raft: Raft::new(config, storage.initial_state.clone(), now, seed),
         machine: KV_STORE.empty(),
         max_batch_bytes: 4 << 20,
-        snapshot_rules: MANUAL_SNAPSHOTS,
+        snapshot_policy: MANUAL_SNAPSHOTS,
         snapshots: Vec::new(),
     }
 }

@@ -54,7 +54,7 @@ pub struct FakeNode {
 struct SharedState {
     hellos: Mutex<Vec<Hello>>,
     requests: Mutex<Vec<Request>>,
-    stop: AtomicBool,
+    is_stopped: AtomicBool,
     streams: Mutex<Vec<TcpStream>>,
 }
 
@@ -90,7 +90,7 @@ impl FakeNode {
         thread::spawn(move || {
             for socket in listener.incoming() {
                 let (socket, context) = (socket.unwrap(), Arc::clone(&context));
-                if context.0.stop.load(Ordering::SeqCst) {
+                if context.0.is_stopped.load(Ordering::SeqCst) {
                     return;
                 }
                 context.0.streams.lock().unwrap().push(socket.try_clone().unwrap());
@@ -124,7 +124,7 @@ impl FakeNode {
 
     /// Closes the listener and all connections.
     pub fn stop(&self) {
-        self.shared.stop.store(true, Ordering::SeqCst);
+        self.shared.is_stopped.store(true, Ordering::SeqCst);
         // The accepting thread checks the flag when it wakes up.
         drop(TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)));
         self.close_connections();
@@ -162,19 +162,19 @@ fn serve(
     handler: &Mutex<impl FnMut(&Request) -> Reaction>,
 ) -> io::Result<()> {
     let mut stream = BufReader::with_capacity(64 << 10, stream);
-    let (mut reader, mut deferred_replies, mut handshake_done) =
+    let (mut reader, mut deferred_replies, mut is_established) =
         (FrameReader::inbound(), BytesMut::new(), false);
     // Read only the buffered bytes, since another read might block forever.
     while let available @ 1.. = stream.fill_buf()?.len() {
         reader.fill(&mut stream, available)?;
-        if !handshake_done {
+        if !is_established {
             // Like a real node, close a connection that doesn't start with a hello.
             let Some(hello) = reader.read_hello().map_err(io::Error::other)? else { continue };
             let mut out = BytesMut::new();
             hello_reply(&hello, rejection).encode(&mut out);
             shared.hellos.lock().unwrap().push(hello);
             stream.get_mut().write_all(&out)?;
-            handshake_done = true;
+            is_established = true;
         }
         while let Some(frame) = reader.next_frame().unwrap() {
             let DecodedFrame::Request(request) = frame.decode().unwrap() else {

@@ -26,13 +26,13 @@ pub fn free_port() -> u16 {
     address.as_socket().expect("the socket has an IP address").port()
 }
 
-/// Returns a raft.ini for one in-memory voter on `port`. `nodes` is appended to `[Nodes]`, and
-/// `sections` to the file.
-pub fn config_text(port: u16, nodes: &str, sections: &str) -> String {
+/// Returns a raft.ini for one in-memory voter on `port`. `extra_nodes` is appended to `[Nodes]`, and
+/// `extra_sections` to the file.
+pub fn config_text(port: u16, extra_nodes: &str, extra_sections: &str) -> String {
     format!(
         "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
-         HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n{nodes}[Node.A]\nHost = 127.0.0.1\n\
-         Port = {port}\n{sections}"
+         HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n{extra_nodes}[Node.A]\nHost = 127.0.0.1\n\
+         Port = {port}\n{extra_sections}"
     )
 }
 
@@ -47,23 +47,32 @@ pub fn start() -> (SocketAddr, JoinHandle<ExitReason>) {
 /// Starts node 1 of the given raft.ini text.
 pub fn start_with_config(
     config_text: &str,
-    start_mode: BootstrapMode,
+    bootstrap_mode: BootstrapMode,
 ) -> (SocketAddr, JoinHandle<ExitReason>) {
     deadline::start();
     let environment: [(&str, &str); 0] = [];
-    let loaded =
+    let loaded_config =
         config::parse("raft.ini", config_text.as_bytes(), &Overrides::default(), environment)
             .expect("invalid configuration");
     let (address_tx, address_rx) = channel();
     let local_id = NodeId::new(1).expect("1 is a valid node id");
-    let node = thread::spawn(move || {
+    let node_thread = thread::spawn(move || {
         run(StartOptions {
-            bootstrap_mode: start_mode,
+            bootstrap_mode,
             on_started: Box::new(move |banner| {
                 address_tx.send(banner.listen_address).expect("the test is waiting for the address")
             }),
-            ..StartOptions::new(KV_STORE, loaded, local_id, "raft.ini".into(), Overrides::default())
+            ..StartOptions::new(
+                KV_STORE,
+                loaded_config,
+                local_id,
+                "raft.ini".into(),
+                Overrides::default(),
+            )
         })
     });
-    (address_rx.recv_timeout(Duration::from_secs(20)).expect("the node failed to start"), node)
+    (
+        address_rx.recv_timeout(Duration::from_secs(20)).expect("the node failed to start"),
+        node_thread,
+    )
 }

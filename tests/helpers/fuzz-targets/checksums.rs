@@ -144,14 +144,17 @@ pub(crate) fn snapshot_section_offsets(snapshot: &[u8]) -> Vec<usize> {
 }
 
 fn fix_snapshot(snapshot: &mut [u8]) {
-    let sections = snapshot_section_offsets(snapshot);
-    let (Some(header), Some(footer)) = (sections.first(), sections.last()) else { return };
-    if let Some(header) = snapshot.get_mut(..*header).filter(|_| sections.len() > 1) {
+    let section_offsets = snapshot_section_offsets(snapshot);
+    let (Some(header_len), Some(footer_offset)) = (section_offsets.first(), section_offsets.last())
+    else {
+        return;
+    };
+    if let Some(header) = snapshot.get_mut(..*header_len).filter(|_| section_offsets.len() > 1) {
         let bootstrap_offset = bootstrap_entry_offset(header);
         fix_entries(&mut header[bootstrap_offset..]);
         fix_page(header);
     }
-    for (chunk_index, bounds) in sections.windows(2).enumerate() {
+    for (chunk_index, bounds) in section_offsets.windows(2).enumerate() {
         let chunk = &mut snapshot[bounds[0]..bounds[1]];
         if chunk.len() > 8 {
             let length = (chunk.len() - 8) as u32;
@@ -164,10 +167,10 @@ fn fix_snapshot(snapshot: &mut [u8]) {
             chunk[4..8].copy_from_slice(&crc.to_le_bytes());
         }
     }
-    let hash = raft_model::Hash128::new().bytes(&snapshot[..*footer]).finish();
-    let chunk_count = (sections.len() - 1) as u64;
-    let payload_len = ((*footer - *header) as u64).saturating_sub(8 * chunk_count);
-    let footer = &mut snapshot[*footer..];
+    let hash = raft_model::Hash128::new().bytes(&snapshot[..*footer_offset]).finish();
+    let chunk_count = (section_offsets.len() - 1) as u64;
+    let payload_len = ((*footer_offset - *header_len) as u64).saturating_sub(8 * chunk_count);
+    let footer = &mut snapshot[*footer_offset..];
     footer[16..24].copy_from_slice(&chunk_count.to_le_bytes());
     footer[24..32].copy_from_slice(&payload_len.to_le_bytes());
     footer[32..48].copy_from_slice(&hash.to_le_bytes());

@@ -14,7 +14,7 @@ use super::assert_printable;
 use super::checksums::PAGE_BYTES;
 
 /// The path of the data directory.
-pub(crate) const ROOT: &str = "/data/1";
+pub(crate) const DATA_DIR: &str = "/data/1";
 
 /// File contents by path, relative to the data directory.
 pub(crate) type FileMap = BTreeMap<String, Vec<u8>>;
@@ -37,11 +37,11 @@ pub(crate) fn open_options() -> OpenOptions {
 pub(crate) fn disk_with_files(files: &FileMap) -> MemoryDisk {
     let disk = MemoryDisk::default();
     for subdirectory in ["", "log", "snapshots"] {
-        disk.create_directory(&Path::new(ROOT).join(subdirectory))
+        disk.create_directory(&Path::new(DATA_DIR).join(subdirectory))
             .expect("in-memory I/O can't fail");
     }
     for (name, contents) in files {
-        write_file(&disk, &Path::new(ROOT).join(name), contents);
+        write_file(&disk, &Path::new(DATA_DIR).join(name), contents);
     }
     disk
 }
@@ -56,10 +56,10 @@ pub(crate) fn read_files(disk: &MemoryDisk) -> FileMap {
     let mut files = FileMap::new();
     for subdirectory in ["", "log", "snapshots"] {
         let subdirectory = PathBuf::from(subdirectory);
-        let Ok(names) = disk.list(&Path::new(ROOT).join(&subdirectory)) else { continue };
+        let Ok(names) = disk.list(&Path::new(DATA_DIR).join(&subdirectory)) else { continue };
         for name in names {
             let name = subdirectory.join(name);
-            let Ok(file) = disk.open(&Path::new(ROOT).join(&name), AccessMode::Read) else {
+            let Ok(file) = disk.open(&Path::new(DATA_DIR).join(&name), AccessMode::Read) else {
                 continue;
             };
             let length = file.length().expect("in-memory I/O can't fail");
@@ -74,7 +74,12 @@ pub(crate) fn read_files(disk: &MemoryDisk) -> FileMap {
 
 /// Opens and recovers the data directory, as a node does at startup.
 pub(crate) fn open_storage(disk: &MemoryDisk) -> Result<OpenOutcome<MemoryDisk>, StorageError> {
-    StorageDirectory::open(disk.clone(), Path::new(ROOT), open_options(), &mut MachineSink::boxed)
+    StorageDirectory::open(
+        disk.clone(),
+        Path::new(DATA_DIR),
+        open_options(),
+        &mut MachineSink::boxed,
+    )
 }
 
 /// A snapshot sink that loads the key-value state machine.
@@ -116,16 +121,18 @@ impl SnapshotSink for MachineSink {
 /// Reads all encoded log entries in order, as the file thread does.
 pub(crate) fn read_entries(recovered: &mut RecoveredStorage<MemoryDisk>) -> Vec<Vec<u8>> {
     let mut entries = Vec::new();
-    let (mut next, last) = (recovered.initial_state.base.index + 1, recovered.initial_state.last);
-    while next <= last {
-        let work = FileWork::ReadEntries { request_id: 0, first: next, last, max_bytes: 4096 };
+    let (mut next_index, last) =
+        (recovered.initial_state.base.index + 1, recovered.initial_state.last);
+    while next_index <= last {
+        let work =
+            FileWork::ReadEntries { request_id: 0, first: next_index, last, max_bytes: 4096 };
         match recovered.file_worker.perform(work).expect("a recovered log must be readable") {
             FileReport::Entries { batch, .. } => {
-                assert_eq!(batch.first().index, next, "the log has a gap");
+                assert_eq!(batch.first().index, next_index, "the log has a gap");
                 entries.extend(batch.iter().map(|entry| entry.bytes().to_vec()));
-                next = batch.last().index + 1;
+                next_index = batch.last().index + 1;
             }
-            b => panic!("{b:?} for entry {next} of {last}"),
+            other => panic!("{other:?} for entry {next_index} of {last}"),
         }
     }
     entries
@@ -135,8 +142,8 @@ pub(crate) fn read_entries(recovered: &mut RecoveredStorage<MemoryDisk>) -> Vec<
 pub(crate) fn check_recovered(recovered: &RecoveredStorage<MemoryDisk>, log: &[Vec<u8>]) {
     let entry_id = |bytes: &Vec<u8>| raft_model::EntryRef::read(bytes).expect("verified").id();
     let ids: Vec<LogId> = log.iter().map(entry_id).collect();
-    let last = ids.last().map_or(recovered.initial_state.base.index, |id| id.index);
-    assert_eq!(recovered.initial_state.last, last);
+    let last_index = ids.last().map_or(recovered.initial_state.base.index, |id| id.index);
+    assert_eq!(recovered.initial_state.last, last_index);
     let term_at = |index: Index| {
         let run = recovered.initial_state.runs.iter().rfind(|run| run.first <= index);
         run.map(|run| run.term).expect("each entry belongs to a term run")
@@ -189,11 +196,11 @@ pub(crate) fn check_open_error(error: &StorageError, files: &FileMap) {
                 assert!(first <= last, "{error}");
             }
         }
-        StorageError::UnsupportedFormat { found: entries, supported, .. } => {
-            assert!(entries > supported, "{error}")
+        StorageError::UnsupportedFormat { found, supported, .. } => {
+            assert!(found > supported, "{error}")
         }
-        StorageError::WrongNode { found: entries, expected, .. } => assert_ne!(entries, expected),
+        StorageError::WrongNode { found, expected, .. } => assert_ne!(found, expected),
         StorageError::ForeignFile { .. } => {}
-        b => panic!("unexpected error without a disk fault: {b}"),
+        other => panic!("unexpected error without a disk fault: {other}"),
     }
 }

@@ -10,20 +10,20 @@ impl<'a> InputReader<'a> {
         self.0.is_empty()
     }
 
-    pub(crate) fn u8(&mut self) -> u8 {
+    pub(crate) fn read_u8(&mut self) -> u8 {
         let (first, rest) = self.0.split_first().unwrap_or((&0, &[]));
         self.0 = rest;
         *first
     }
 
-    pub(crate) fn u16(&mut self) -> u16 {
-        u16::from_le_bytes([self.u8(), self.u8()])
+    pub(crate) fn read_u16(&mut self) -> u16 {
+        u16::from_le_bytes([self.read_u8(), self.read_u8()])
     }
 
-    fn take(&mut self, length: usize) -> &'a [u8] {
-        let (taken, rest) = self.0.split_at(length.min(self.0.len()));
+    fn read_bytes(&mut self, length: usize) -> &'a [u8] {
+        let (bytes, rest) = self.0.split_at(length.min(self.0.len()));
         self.0 = rest;
-        taken
+        bytes
     }
 }
 
@@ -51,23 +51,23 @@ pub(crate) fn apply_edits(
         if input.is_empty() {
             return;
         }
-        let operation = input.u8();
-        let name = names[usize::from(input.u8()) % names.len()].clone();
+        let operation = input.read_u8();
+        let name = names[usize::from(input.read_u8()) % names.len()].clone();
         let Some(contents) = files.get_mut(&name) else { continue };
         let offset = pick_offset(field_offsets(&name, contents), contents.len(), input);
         match operation % 11 {
             0 => {
-                let length = usize::from(input.u8());
-                overwrite(contents, offset, input.take(length));
+                let length = usize::from(input.read_u8());
+                overwrite(contents, offset, input.read_bytes(length));
             }
             1 => {
-                let bit = input.u8();
+                let bit = input.read_u8();
                 if let Some(byte) = contents.get_mut(offset) {
                     *byte ^= 1 << (bit % 8);
                 }
             }
             2 => {
-                let length = usize::from(input.u16());
+                let length = usize::from(input.read_u16());
                 let end = offset.saturating_add(length).min(contents.len());
                 contents[offset..end].fill(0);
             }
@@ -75,18 +75,18 @@ pub(crate) fn apply_edits(
             4 => copy_bytes(files, &names, &name, offset, field_offsets, input),
             5 => drop(files.remove(&name)),
             6 => {
-                let length = usize::from(input.u16()) % MAX_GROWTH_BYTES;
+                let length = usize::from(input.read_u16()) % MAX_GROWTH_BYTES;
                 contents.splice(offset..offset, std::iter::repeat_n(0, length));
             }
             7 => rename_file(files, &names, &name, input),
             8 => {
-                let value = BOUNDARY_VALUES[usize::from(input.u8()) % BOUNDARY_VALUES.len()];
-                let width = 1 << (input.u8() % 4);
+                let value = BOUNDARY_VALUES[usize::from(input.read_u8()) % BOUNDARY_VALUES.len()];
+                let width = 1 << (input.read_u8() % 4);
                 overwrite(contents, offset, &value.to_le_bytes()[..width]);
             }
             9 => add_to_integer(contents, offset, input),
             _ => {
-                let length = usize::from(input.u16());
+                let length = usize::from(input.read_u16());
                 let end = offset.saturating_add(length).min(contents.len());
                 contents.drain(offset..end);
             }
@@ -96,9 +96,9 @@ pub(crate) fn apply_edits(
 
 /// Picks an offset near a field, or an arbitrary one.
 fn pick_offset(field_offsets: Vec<usize>, length: usize, input: &mut InputReader<'_>) -> usize {
-    let (selector, delta) = (usize::from(input.u8()), usize::from(input.u8()));
+    let (selector, delta) = (usize::from(input.read_u8()), usize::from(input.read_u8()));
     let offset = match selector {
-        255 => delta << 8 | usize::from(input.u8()),
+        255 => delta << 8 | usize::from(input.read_u8()),
         _ if field_offsets.is_empty() => delta,
         _ => field_offsets[selector % field_offsets.len()] + delta,
     };
@@ -112,7 +112,7 @@ fn overwrite(contents: &mut [u8], offset: usize, bytes: &[u8]) {
 
 /// Adds a small signed delta to the integer at `offset`.
 fn add_to_integer(contents: &mut [u8], offset: usize, input: &mut InputReader<'_>) {
-    let (delta, width) = (input.u8().cast_signed(), 1 << (input.u8() % 4));
+    let (delta, width) = (input.read_u8().cast_signed(), 1 << (input.read_u8() % 4));
     let Some(field) = contents.get_mut(offset..offset + width) else { return };
     let mut value = [0; 8];
     value[..width].copy_from_slice(field);
@@ -129,10 +129,10 @@ fn copy_bytes(
     field_offsets: FieldOffsetsFn,
     input: &mut InputReader<'_>,
 ) {
-    let from = &names[usize::from(input.u8()) % names.len()];
+    let from = &names[usize::from(input.read_u8()) % names.len()];
     let Some(source) = files.get(from) else { return };
     let start = pick_offset(field_offsets(from, source), source.len(), input);
-    let end = (start + usize::from(input.u16())).min(source.len());
+    let end = (start + usize::from(input.read_u16())).min(source.len());
     let bytes = source[start..end].to_vec();
     let contents = files.get_mut(to).expect("the caller found this file");
     let end = (offset + bytes.len()).min(contents.len());
@@ -142,19 +142,19 @@ fn copy_bytes(
 /// Gives a file another file's name, an extension with a special meaning, or a different number.
 fn rename_file(files: &mut FileMap, names: &[String], from: &str, input: &mut InputReader<'_>) {
     let (stem, extension) = from.rsplit_once('.').unwrap_or((from, ""));
-    let to = match input.u8() % 5 {
-        0 => names[usize::from(input.u8()) % names.len()].clone(),
+    let to = match input.read_u8() % 5 {
+        0 => names[usize::from(input.read_u8()) % names.len()].clone(),
         1 => format!("{stem}.tmp"),
         2 => format!("{stem}.bad"),
         3 => format!("{stem}.part"),
         _ => {
             // Changes one digit of the name.
-            let digits: Vec<usize> = (0..stem.len())
+            let digit_offsets: Vec<usize> = (0..stem.len())
                 .filter(|offset| stem.as_bytes()[*offset].is_ascii_digit())
                 .collect();
-            let Some(last) = digits.len().checked_sub(1) else { return };
-            let offset = digits[last - usize::from(input.u8()) % (last + 1)];
-            let digit = input.u8() % 10;
+            let Some(last) = digit_offsets.len().checked_sub(1) else { return };
+            let offset = digit_offsets[last - usize::from(input.read_u8()) % (last + 1)];
+            let digit = input.read_u8() % 10;
             format!("{}{digit}{}.{extension}", &stem[..offset], &stem[offset + 1..])
         }
     };

@@ -20,10 +20,10 @@ pub fn etcd_json(input: &[u8]) {
 
 fn check_body(protocol: EtcdProtocol, input: &[u8]) {
     let [request_type, chunk_size, body @ ..] = input else { return };
-    let read_unchunked = |protocol, bytes: &[u8]| {
+    let parse_unchunked = |protocol, bytes: &[u8]| {
         parse_etcd_stream(*request_type, protocol, bytes, bytes.len().max(1))
     };
-    let unchunked = read_unchunked(protocol, body);
+    let unchunked = parse_unchunked(protocol, body);
     let chunked = parse_etcd_stream(*request_type, protocol, body, 1 + usize::from(*chunk_size));
     assert_eq!(unchunked, chunked, "the result depends on chunk boundaries");
     let messages = match unchunked {
@@ -37,9 +37,9 @@ fn check_body(protocol: EtcdProtocol, input: &[u8]) {
     }
     for message in messages {
         let expected = Ok(vec![message.clone()]);
-        assert_eq!(read_unchunked(EtcdProtocol::Grpc, &message.grpc), expected);
+        assert_eq!(parse_unchunked(EtcdProtocol::Grpc, &message.grpc), expected);
         // Protobuf allows unknown enum values and deeper nesting, which the JSON parser rejects.
-        let from_json = read_unchunked(EtcdProtocol::Json, &message.json);
+        let from_json = parse_unchunked(EtcdProtocol::Json, &message.json);
         if protocol == EtcdProtocol::Json || from_json.is_ok() {
             assert_eq!(from_json, expected);
         }

@@ -4,13 +4,13 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 use raft_commands::etcd::messages::{KeyValue, PutRequest, RangeRequest, RequestOp};
 use raft_commands::etcd::{
-    self, EtcdResponse, MAX_SPANS, PollRequest, ReadLimits, ReadOutcome, Request, WriteLimits,
+    self, EtcdResponse, MAX_POLL_SPANS, PollRequest, ReadLimits, ReadOutcome, Request, WriteLimits,
 };
 use raft_commands::redis::LocalExecutor;
 use raft_model::{EntryKind, LogId};
 
 /// Low limits, so that short inputs reach them.
-const ENVIRONMENT: WriteLimits = WriteLimits {
+const WRITE_LIMITS: WriteLimits = WriteLimits {
     max_value_bytes: 256,
     max_bytes: 4096,
     max_bytes_for_locks: 8192,
@@ -22,7 +22,7 @@ pub fn etcd_node(input: &[u8]) {
     let input = Bytes::copy_from_slice(input);
     if let Some(poll) = PollRequest::parse(input.clone()) {
         // The limit counts all fields, and a poll may omit its three other fields.
-        assert!(poll.spans.len() <= MAX_SPANS + 3);
+        assert!(poll.spans.len() <= MAX_POLL_SPANS + 3);
     }
     let _ = EtcdResponse::parse(input.clone());
     let _ = EtcdResponse::parse_range(input.clone());
@@ -54,8 +54,8 @@ fn check_request(request: &Request) {
 fn execute(executor: &mut LocalExecutor, request: &Request) -> EtcdResponse {
     let mut state = executor.machine.view();
     let applied = executor.machine.applied();
-    let entry = (LogId::new(applied.term, applied.index.next()), executor.log_time);
-    let execution = etcd::execute(&mut state, entry, (None, None), request, &ENVIRONMENT);
+    let id_and_time = (LogId::new(applied.term, applied.index.next()), executor.log_time);
+    let execution = etcd::execute(&mut state, id_and_time, (None, None), request, &WRITE_LIMITS);
     let (_, stored_response) = executor.apply(EntryKind::COMMAND, &execution.command);
     assert_eq!(
         executor.machine.state_hash(),
@@ -70,10 +70,10 @@ fn read(executor: &LocalExecutor, request: &Request) -> EtcdResponse {
     let limits = ReadLimits { is_on_event_loop: false, memory_bytes: usize::MAX };
     let response = match etcd::read(&executor.machine.view(), request, limits) {
         ReadOutcome::Complete(response) => Bytes::from(response),
-        ReadOutcome::Chunked(mut parts) => {
+        ReadOutcome::Chunked(mut chunks) => {
             let mut response = BytesMut::new();
-            while parts.remaining_bytes() > 0 {
-                parts.write_next_chunk(&mut response);
+            while chunks.remaining_bytes() > 0 {
+                chunks.write_next_chunk(&mut response);
             }
             response.freeze()
         }

@@ -223,12 +223,12 @@ impl FixtureBuilder {
         }
     }
 
-    /// Captures the directory. All log blocks except the last `losable_blocks` must survive
+    /// Captures the directory. All log blocks except the last `losable_block_count` must survive
     /// recovery.
-    fn finish(self, name: &'static str, losable_blocks: usize) -> DirectoryFixture {
+    fn finish(self, name: &'static str, losable_block_count: usize) -> DirectoryFixture {
         let FixtureBuilder { disk, storage, log, written_entries, .. } = self;
         drop(storage);
-        let durable_entries = log[..log.len() - losable_blocks].iter().flat_map(Batch::iter);
+        let durable_entries = log[..log.len() - losable_block_count].iter().flat_map(Batch::iter);
         let durable_entries = durable_entries.map(|entry| entry.bytes().to_vec()).collect();
         DirectoryFixture { name, files: read_files(&disk), written_entries, durable_entries }
     }
@@ -325,18 +325,22 @@ fn directory_with_installed_snapshot() -> DirectoryFixture {
     let mut leader = FixtureBuilder::new();
     leader.append_commands(3, 50);
     leader.append_commands(2, 60);
-    let (first, log) = (leader.take_snapshot(), leader.log.clone());
-    let first_chunks = leader.read_chunks(first);
+    let (first_snapshot, log) = (leader.take_snapshot(), leader.log.clone());
+    let first_chunks = leader.read_chunks(first_snapshot);
     leader.append_commands(2, 33_000);
-    let second = leader.take_snapshot();
-    let second_chunks = leader.read_chunks(second);
+    let second_snapshot = leader.take_snapshot();
+    let second_chunks = leader.read_chunks(second_snapshot);
     let mut builder = FixtureBuilder::new();
     builder.append_commands(1, 30);
-    builder.receive_chunks(first, &first_chunks);
-    builder.perform(LogWork::Reset { seq: WriteSeq(2), hard_state: None, base: first.last });
+    builder.receive_chunks(first_snapshot, &first_chunks);
+    builder.perform(LogWork::Reset {
+        seq: WriteSeq(2),
+        hard_state: None,
+        base: first_snapshot.last,
+    });
     builder.log = log;
     builder.append_commands(2, 70);
-    builder.receive_chunks(second, &second_chunks[..second_chunks.len() - 1]);
+    builder.receive_chunks(second_snapshot, &second_chunks[..second_chunks.len() - 1]);
     builder.perform(LogWork::Stop);
     builder.finish("installed", 0)
 }

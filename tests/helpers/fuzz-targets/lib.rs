@@ -58,7 +58,7 @@ pub const TARGETS: &[FuzzTarget] = &[
 /// Asserts that a message is non-empty and safe to print: a sender must not be able to control the
 /// reader's terminal.
 fn assert_printable(message: &str) {
-    let control = message.chars().find(|&c| c.is_control() && c != '\n' && c != '\t');
-    assert_eq!(control, None, "a control character in {message:?}");
+    let control_char = message.chars().find(|&c| c.is_control() && c != '\n' && c != '\t');
+    assert_eq!(control_char, None, "a control character in {message:?}");
     assert!(!message.is_empty());
 }

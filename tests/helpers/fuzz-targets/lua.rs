@@ -28,7 +28,7 @@ const CHECK_STRUCT: &str = include_str!("lua/struct.lua");
 thread_local! {
     /// Reused across inputs, since starting an interpreter takes much longer than running most of
     /// them.
-    static STORE: RefCell<LocalExecutor> = RefCell::new({
+    static EXECUTOR: RefCell<LocalExecutor> = RefCell::new({
         let mut executor = LocalExecutor::new(Box::new(ThreadRunner::new()));
         executor.env.max_script_time = MAX_SCRIPT_TIME;
         executor
@@ -82,7 +82,7 @@ fn eval(script: &'static str, script_args: &[&[u8]]) -> Result<Reply, String> {
         calls: vec![Call::single(Database::default(), args)],
         ..Batch::default()
     };
-    let (_, response) = STORE.with_borrow_mut(|executor| executor.execute(None, &batch));
+    let (_, response) = EXECUTOR.with_borrow_mut(|executor| executor.execute(None, &batch));
     match CallOutcome::decode_all(&response).expect("invalid response").remove(0) {
         CallOutcome::Reply(Reply::Error(error)) => {
             assert!(!error.contains("interpreter"), "the interpreter exited: {error}");

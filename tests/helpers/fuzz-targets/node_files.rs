@@ -9,7 +9,7 @@ use raft_storage::{DirectoryMetadata, ErrorClass, Inspector, OpenOutcome, Storag
 
 use super::checksums::{self, PAGE_BYTES};
 use super::directory::{
-    FileMap, ROOT, check_open_error, disk_with_files, open_storage, read_files,
+    DATA_DIR, FileMap, check_open_error, disk_with_files, open_storage, read_files,
 };
 use super::edits::{self, InputReader};
 use super::fixtures::fixtures;
@@ -20,8 +20,8 @@ use super::fixtures::fixtures;
 /// valid checksum (1 byte), and edits of the two files.
 pub fn node_files(input: &[u8]) {
     let mut reader = InputReader(input);
-    let fixture = &fixtures()[usize::from(reader.u8()) % fixtures().len()];
-    let checksum_mask = reader.u8();
+    let fixture = &fixtures()[usize::from(reader.read_u8()) % fixtures().len()];
+    let checksum_mask = reader.read_u8();
     let is_metadata = |name: &str| matches!(name, "identity" | "hardstate");
     let (mut metadata_files, other_files): (FileMap, FileMap) =
         fixture.files.clone().into_iter().partition(|(name, _)| is_metadata(name));
@@ -40,7 +40,7 @@ pub fn node_files(input: &[u8]) {
     let disk = disk_with_files(&files);
     let expected = reference_parse(&files);
     let actual =
-        Inspector::open(disk.clone(), Path::new(ROOT)).and_then(|actual| actual.metadata());
+        Inspector::open(disk.clone(), Path::new(DATA_DIR)).and_then(|actual| actual.metadata());
     assert_matches_reference(&actual, &expected);
     match open_storage(&disk) {
         Err(error) => {
@@ -52,19 +52,21 @@ pub fn node_files(input: &[u8]) {
                 assert!(!files.contains_key("identity"), "startup ignored {actual:?}");
                 return;
             };
-            assert_eq!(identity.node, 1);
-            let boot = match opened {
+            assert_eq!(identity.node_id, 1);
+            let boot_count = match opened {
                 OpenOutcome::Empty(empty_dir) => empty_dir.boot().0,
                 OpenOutcome::Recovered(recovered) => {
                     let term = recovered.initial_state.hard_state.term.0;
                     let vote = recovered.initial_state.hard_state.vote.map(|vote| vote.id.number());
-                    let term_advanced = term > hard_state.term && vote.is_none();
-                    assert!(term_advanced || (term, vote) == (hard_state.term, hard_state.vote));
+                    let has_term_advanced = term > hard_state.term && vote.is_none();
+                    assert!(
+                        has_term_advanced || (term, vote) == (hard_state.term, hard_state.vote)
+                    );
                     recovered.initial_state.boot.0
                 }
             };
-            assert_eq!(boot, hard_state.boot + 1);
-            check_copies(&read_files(&disk), boot);
+            assert_eq!(boot_count, hard_state.boot_count + 1);
+            check_copies(&read_files(&disk), boot_count);
         }
     }
 }
@@ -93,7 +95,7 @@ enum ReferenceError {
 struct ParsedIdentity {
     cluster: Option<(u128, u64)>,
     incarnation: u128,
-    node: u16,
+    node_id: u16,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -101,14 +103,14 @@ struct ParsedHardState {
     /// The hard state page repeats the identity.
     identity: ParsedIdentity,
     sequence: u64,
-    boot: u64,
+    boot_count: u64,
     term: u64,
-    incarnation: u128,
+    vote_incarnation: u128,
     vote: Option<u16>,
-    pledge: u64,
+    lease_grant_ms: u64,
     durable_floor: (u64, u64),
-    clean_shutdown: bool,
-    pending_quarantine: u64,
+    is_clean_shutdown: bool,
+    rollback_status: u64,
     is_suspended: bool,
     /// The index of the fork, the election floor, and the last commit with its term.
     evidence: [u64; 6],
@@ -142,7 +144,7 @@ fn parse_copies<T>(
             continue;
         }
         let page = Page(checksummed);
-        if page.u64(8) & 0xffff > 1 {
+        if page.u64_at(8) & 0xffff > 1 {
             return PageCopies::NewerVersion;
         }
         *copy = parse(&page);
@@ -153,54 +155,54 @@ fn parse_copies<T>(
 struct Page(Vec<u8>);
 
 impl Page {
-    fn u64(&self, offset: usize) -> u64 {
+    fn u64_at(&self, offset: usize) -> u64 {
         u64::from_le_bytes(self.0[offset..offset + 8].try_into().expect("eight bytes"))
     }
 
-    fn u128(&self, offset: usize) -> u128 {
-        u128::from(self.u64(offset)) | u128::from(self.u64(offset + 8)) << 64
+    fn u128_at(&self, offset: usize) -> u128 {
+        u128::from(self.u64_at(offset)) | u128::from(self.u64_at(offset + 8)) << 64
     }
 
-    fn u16(&self, offset: usize) -> u16 {
+    fn u16_at(&self, offset: usize) -> u16 {
         u16::from_le_bytes([self.0[offset], self.0[offset + 1]])
     }
 
-    fn counter(&self, offset: usize) -> Option<u64> {
-        Some(self.u64(offset)).filter(|value| *value <= 1 << 62)
+    fn counter_at(&self, offset: usize) -> Option<u64> {
+        Some(self.u64_at(offset)).filter(|value| *value <= 1 << 62)
     }
 
     fn identity(&self) -> Option<ParsedIdentity> {
-        let is_bootstrapped = self.u16(10) & 1 != 0;
-        let cluster = is_bootstrapped.then(|| (self.u128(16), self.u64(32)));
-        let node = NodeId::new(self.u16(56))?.number();
-        Some(ParsedIdentity { cluster, incarnation: self.u128(40), node })
+        let is_bootstrapped = self.u16_at(10) & 1 != 0;
+        let cluster = is_bootstrapped.then(|| (self.u128_at(16), self.u64_at(32)));
+        let node_id = NodeId::new(self.u16_at(56))?.number();
+        Some(ParsedIdentity { cluster, incarnation: self.u128_at(40), node_id })
     }
 
     fn hard_state(&self) -> Option<ParsedHardState> {
         let is_in_range = |value: &u64| *value <= 1 << 61;
         Some(ParsedHardState {
             identity: self.identity()?,
-            sequence: self.counter(64).filter(is_in_range)?,
-            boot: self.counter(72).filter(is_in_range)?,
-            term: self.counter(80)?,
-            incarnation: self.u128(88),
-            vote: Some(self.u16(104)).filter(|node| *node != 0),
-            pledge: self.u64(104) >> 16 & 0xffff_ffff,
-            durable_floor: (self.counter(112)?, self.u64(120)),
-            clean_shutdown: self.u16(10) & 2 != 0,
-            pending_quarantine: self.u64(128),
-            is_suspended: self.u64(128) == 1 && self.u64(136) != 0,
-            evidence: std::array::from_fn(|field| self.u64(144 + 8 * field)),
+            sequence: self.counter_at(64).filter(is_in_range)?,
+            boot_count: self.counter_at(72).filter(is_in_range)?,
+            term: self.counter_at(80)?,
+            vote_incarnation: self.u128_at(88),
+            vote: Some(self.u16_at(104)).filter(|node| *node != 0),
+            lease_grant_ms: self.u64_at(104) >> 16 & 0xffff_ffff,
+            durable_floor: (self.counter_at(112)?, self.u64_at(120)),
+            is_clean_shutdown: self.u16_at(10) & 2 != 0,
+            rollback_status: self.u64_at(128),
+            is_suspended: self.u64_at(128) == 1 && self.u64_at(136) != 0,
+            evidence: std::array::from_fn(|field| self.u64_at(144 + 8 * field)),
             terms: self.terms()?,
         })
     }
 
     fn terms(&self) -> Option<BTreeMap<u64, [u64; 3]>> {
-        let count = usize::try_from(self.u64(192)).ok().filter(|count| *count <= 96)?;
+        let count = usize::try_from(self.u64_at(192)).ok().filter(|count| *count <= 96)?;
         let term_at = |offset: usize| {
-            let [term, first, previous, leader] =
-                [0, 8, 16, 24].map(|field| self.u64(offset + field));
-            (term, [first, previous.min(term), leader])
+            let [term, first_index, previous_term, leader] =
+                [0, 8, 16, 24].map(|field| self.u64_at(offset + field));
+            (term, [first_index, previous_term.min(term), leader])
         };
         Some((200..).step_by(32).take(count).map(term_at).collect())
     }
@@ -223,7 +225,8 @@ fn reference_parse(files: &FileMap) -> ReferenceResult {
         PageCopies::Parsed([Some(first), Some(second)]) => {
             // In a page without a vote, the incarnation is ignored.
             let normalize = |mut state: ParsedHardState| {
-                state.incarnation = if state.vote.is_some() { state.incarnation } else { 0 };
+                state.vote_incarnation =
+                    if state.vote.is_some() { state.vote_incarnation } else { 0 };
                 state
             };
             if first.sequence == second.sequence
@@ -246,18 +249,18 @@ fn assert_matches_reference(
     expected: &ReferenceResult,
 ) {
     match (actual, expected) {
-        (Ok(meta), Ok((identity, hard_state))) => {
-            let cluster = meta.identity.cluster.map(|(cluster, epoch)| (cluster.0, epoch.0));
+        (Ok(metadata), Ok((identity, hard_state))) => {
+            let cluster = metadata.identity.cluster.map(|(cluster, epoch)| (cluster.0, epoch.0));
             assert_eq!(cluster, identity.cluster);
-            assert_eq!(meta.identity.node.number(), identity.node);
-            assert_eq!(meta.identity.incarnation.0, identity.incarnation);
-            assert_eq!(meta.hard_state.term.0, hard_state.term);
-            let vote = meta.hard_state.vote;
+            assert_eq!(metadata.identity.node.number(), identity.node_id);
+            assert_eq!(metadata.identity.incarnation.0, identity.incarnation);
+            assert_eq!(metadata.hard_state.term.0, hard_state.term);
+            let vote = metadata.hard_state.vote;
             assert_eq!(vote.map(|vote| vote.id.number()), hard_state.vote);
-            assert!(vote.is_none_or(|vote| vote.incarnation.0 == hard_state.incarnation));
-            assert_eq!(meta.boot.0, hard_state.boot);
-            assert_eq!((meta.floor.ordinal, meta.floor.offset), hard_state.durable_floor);
-            assert_eq!(meta.clean, hard_state.clean_shutdown);
+            assert!(vote.is_none_or(|vote| vote.incarnation.0 == hard_state.vote_incarnation));
+            assert_eq!(metadata.boot.0, hard_state.boot_count);
+            assert_eq!((metadata.floor.ordinal, metadata.floor.offset), hard_state.durable_floor);
+            assert_eq!(metadata.clean, hard_state.is_clean_shutdown);
         }
         (Err(StorageError::UnsupportedFormat { .. }), Err(ReferenceError::NewerVersion)) => {}
         (
@@ -272,14 +275,14 @@ fn assert_matches_reference(
 }
 
 /// Checks that both copies in each file are valid and equal after startup.
-fn check_copies(files: &FileMap, boot: u64) {
+fn check_copies(files: &FileMap, boot_count: u64) {
     let PageCopies::Parsed([Some(first), Some(second)]) =
         parse_copies(files, "hardstate", 65_536, Page::hard_state)
     else {
         panic!("startup left an invalid copy of the hard state");
     };
     assert_eq!(first, second);
-    assert_eq!(first.boot, boot);
+    assert_eq!(first.boot_count, boot_count);
     let PageCopies::Parsed([Some(first), Some(second)]) =
         parse_copies(files, "identity", 2 * PAGE_BYTES, Page::identity)
     else {

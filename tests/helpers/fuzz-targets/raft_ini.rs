@@ -19,7 +19,7 @@ pub fn raft_ini(input: &[u8]) {
     let file = parts.next().unwrap_or_default();
     let (overrides, environment) = parse_overrides(parts);
     let parse = || config::parse("raft.ini", file, &overrides, environment.clone());
-    let text = match (parse(), parse()) {
+    let effective_text = match (parse(), parse()) {
         (Ok(loaded), Ok(reparsed)) => {
             assert_eq!(loaded.config, reparsed.config);
             check_loaded(file, &loaded);
@@ -33,13 +33,14 @@ pub fn raft_ini(input: &[u8]) {
         _ => panic!("the same file was both accepted and rejected"),
     };
     let empty_env: [(&str, &str); 0] = [];
-    let reparsed = config::parse("effective", text.as_bytes(), &Overrides::default(), empty_env)
-        .unwrap_or_else(|error| {
-            panic!("the effective configuration doesn't parse:\n{error}\n{text}")
-        });
+    let reparsed =
+        config::parse("effective", effective_text.as_bytes(), &Overrides::default(), empty_env)
+            .unwrap_or_else(|error| {
+                panic!("the effective configuration doesn't parse:\n{error}\n{effective_text}")
+            });
     let Ok(loaded) = parse() else { unreachable!("the file parsed before") };
-    assert_eq!(reparsed.config, loaded.config, "{text}");
-    assert_eq!(reparsed.gate(), loaded.gate(), "{text}");
+    assert_eq!(reparsed.config, loaded.config, "{effective_text}");
+    assert_eq!(reparsed.gate(), loaded.gate(), "{effective_text}");
     assert_eq!(reparsed.config.nodes_hash(), loaded.config.nodes_hash());
 }
 
@@ -121,9 +122,9 @@ fn check_diagnostic(file: &[u8], diagnostic: &Diagnostic) {
     assert_printable(&diagnostic.to_string());
     assert!(!diagnostic.message.contains('\n'), "multi-line message: {diagnostic}");
     let Location::Line { line, column, text, .. } = &diagnostic.place else { return };
-    let line_breaks = file.iter().filter(|byte| matches!(byte, b'\n' | b'\r')).count();
+    let line_break_count = file.iter().filter(|byte| matches!(byte, b'\n' | b'\r')).count();
     assert!(
-        (1..=line_breaks + 1).contains(&(*line as usize)),
+        (1..=line_break_count + 1).contains(&(*line as usize)),
         "{diagnostic}: there is no such line"
     );
     let char_count = text.chars().count();

@@ -17,21 +17,21 @@ const MAX_ELEMENTS_PER_BYTE: usize = 88;
 
 /// Parses a dump. The input is the dump without its checksum.
 pub fn rdb(input: &[u8]) {
-    let content = read_dump(&[input, &NO_CHECKSUM].concat());
-    for text in content.warnings.iter().chain(&content.error) {
+    let dump = read_dump(&[input, &NO_CHECKSUM].concat());
+    for text in dump.warnings.iter().chain(&dump.error) {
         assert_printable(text);
     }
     let max_elements = MAX_ELEMENTS_PER_BYTE * input.len();
     assert!(
-        content.elements.len() <= max_elements,
+        dump.elements.len() <= max_elements,
         "a declared count must not produce elements without data"
     );
-    for (kind, element) in &content.elements {
+    for (kind, element) in &dump.elements {
         assert!(is_valid_element(*kind, element), "{kind:?}: {element:?}");
     }
 
-    let corrupt = read_dump(&[input, &WRONG_CHECKSUM].concat());
-    assert!(corrupt.error.is_some() && corrupt.elements.is_empty(), "{corrupt:?}");
+    let corrupt_dump = read_dump(&[input, &WRONG_CHECKSUM].concat());
+    assert!(corrupt_dump.error.is_some() && corrupt_dump.elements.is_empty(), "{corrupt_dump:?}");
 }
 
 fn is_valid_element(kind: MapKind, element: &[Bytes]) -> bool {

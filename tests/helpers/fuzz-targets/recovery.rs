@@ -11,8 +11,8 @@ use raft_storage::{
 };
 
 use super::directory::{
-    FileMap, ROOT, check_open_error, check_recovered, disk_with_files, open_storage, read_entries,
-    read_files,
+    DATA_DIR, FileMap, check_open_error, check_recovered, disk_with_files, open_storage,
+    read_entries, read_files,
 };
 use super::edits::{self, InputReader};
 use super::fixtures::{DirectoryFixture, fixtures};
@@ -24,8 +24,8 @@ use super::{assert_printable, checksums};
 /// and edits of the files.
 pub fn recovery(input: &[u8]) {
     let mut reader = InputReader(input);
-    let fixture = &fixtures()[usize::from(reader.u8()) % fixtures().len()];
-    let fix_checksums = reader.u8() % 2 == 1;
+    let fixture = &fixtures()[usize::from(reader.read_u8()) % fixtures().len()];
+    let fix_checksums = reader.read_u8() % 2 == 1;
     let mut files = fixture.files.clone();
     edits::apply_edits(&mut files, field_offsets, &mut reader);
     if fix_checksums {
@@ -34,7 +34,7 @@ pub fn recovery(input: &[u8]) {
         }
     }
     let disk = disk_with_files(&files);
-    let verdict = verify_offline(&disk);
+    let integrity = verify_offline(&disk);
     assert_eq!(read_files(&disk), files, "verification modified the directory");
     match open_storage(&disk) {
         Err(error) => {
@@ -49,8 +49,8 @@ pub fn recovery(input: &[u8]) {
             );
         }
         Ok(OpenOutcome::Recovered(recovered)) => {
-            assert_ne!(verdict, Some(Integrity::Corrupt), "startup missed corruption");
-            let log = check_first_start(fixture, *recovered, (fix_checksums, &files));
+            assert_ne!(integrity, Some(Integrity::Corrupt), "startup missed corruption");
+            let log = check_first_recovery(fixture, *recovered, (fix_checksums, &files));
             check_restart(&disk, &log);
         }
     }
@@ -83,7 +83,7 @@ fn field_offsets(name: &str, contents: &[u8]) -> Vec<usize> {
 
 /// Verifies the directory without recovering it. Returns `None` if the directory can't be read.
 fn verify_offline(disk: &MemoryDisk) -> Option<Integrity> {
-    let inspector = Inspector::open(disk.clone(), Path::new(ROOT)).ok()?;
+    let inspector = Inspector::open(disk.clone(), Path::new(DATA_DIR)).ok()?;
     let verification = match inspector.verify() {
         Ok(verification) => verification,
         Err(error) => {
@@ -93,7 +93,7 @@ fn verify_offline(disk: &MemoryDisk) -> Option<Integrity> {
         }
     };
     let view = inspector.view().expect("the log was just verified");
-    let mut next = view.base().index.next();
+    let mut next_index = view.base().index.next();
     let result = view.read(Index(0)..=Index(u64::MAX), &mut |item| {
         let (first, last) = match item {
             LogItem::Entry(located) => (located.entry.id().index, located.entry.id().index),
@@ -102,19 +102,19 @@ fn verify_offline(disk: &MemoryDisk) -> Option<Integrity> {
             }
             other => panic!("verification didn't report {other:?}"),
         };
-        assert_eq!(first, next, "entries are skipped or repeated");
-        next = last.next();
+        assert_eq!(first, next_index, "entries are skipped or repeated");
+        next_index = last.next();
         ControlFlow::Continue(())
     });
     result.expect("a verified log must be readable");
     if let Some((first, last)) = verification.entries {
-        assert_eq!(next, last.next(), "entries are missing from {first}..{last}");
+        assert_eq!(next_index, last.next(), "entries are missing from {first}..{last}");
     }
     Some(verification.verdict)
 }
 
 /// Checks the recovered directory and appends an entry. Returns the resulting log.
-fn check_first_start(
+fn check_first_recovery(
     fixture: &DirectoryFixture,
     mut recovered: RecoveredStorage<MemoryDisk>,
     (fix_checksums, files): (bool, &FileMap),

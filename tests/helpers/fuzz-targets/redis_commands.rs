@@ -51,7 +51,7 @@ pub fn redis_commands(input: &[u8]) {
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     }
     let mut reader = InputReader(input);
-    if reader.u8() == 0 {
+    if reader.read_u8() == 0 {
         return check_decoders(&mut executor, &Bytes::copy_from_slice(reader.0));
     }
     if input.len().is_multiple_of(2) {
@@ -63,9 +63,9 @@ pub fn redis_commands(input: &[u8]) {
         if reader.0.is_empty() {
             break;
         }
-        let control_byte = reader.u8();
+        let control_byte = reader.read_u8();
         let generate_command = |_| {
-            let index = usize::from(u16::from_le_bytes([reader.u8(), reader.u8()]));
+            let index = usize::from(u16::from_le_bytes([reader.read_u8(), reader.read_u8()]));
             let (group, spec) = specs[index % specs.len()];
             if group == "hyperloglog" {
                 corrupt_hyperloglog(&mut executor, &mut reader);
@@ -98,9 +98,9 @@ fn corrupt_hyperloglog(executor: &mut LocalExecutor, reader: &mut InputReader<'_
     const DENSE_BYTES: usize = 12_304;
     let Reply::Bulk(value) = executor.call(&["GET", "hyperloglog"]) else { return };
     let mut value = value.to_vec();
-    let offset = usize::from(reader.u8()) % (value.len() + 1);
-    let byte = reader.u8();
-    match reader.u8() % 8 {
+    let offset = usize::from(reader.read_u8()) % (value.len() + 1);
+    let byte = reader.read_u8();
+    match reader.read_u8() % 8 {
         0 => value.truncate(offset),
         1 => value.insert(offset, byte),
         2 | 3 if offset < value.len() => value[offset] = byte,
@@ -123,7 +123,7 @@ fn generate_args(group: &str, spec: &CommandSpec, reader: &mut InputReader<'_>) 
     let mut args = vec![Bytes::from(spec.name)];
     let mut skipped_depth = 0;
     for token in spec.usage.split_whitespace() {
-        let (choice, index) = (reader.u8(), usize::from(reader.u8()));
+        let (choice, index) = (reader.read_u8(), usize::from(reader.read_u8()));
         let pick = |options: &'static str, separator| {
             options.split(separator).cycle().nth(index).expect("the iterator is infinite")
         };
@@ -203,10 +203,10 @@ fn assert_snapshot_round_trips(machine: &Machine) {
 
 /// The records of all pages of a typed scan.
 fn scan_records(machine: &Machine, query: Vec<u8>) -> Vec<TypedRecord> {
-    let (mut records, mut next) = (Vec::new(), Some(query));
-    while let Some(query) = next {
+    let (mut records, mut next_query) = (Vec::new(), Some(query));
+    while let Some(query) = next_query {
         let mut page = BytesMut::new();
-        next = TypedScan::decode(&query)
+        next_query = TypedScan::decode(&query)
             .expect("invalid scan query")
             .put_page(machine, 200, &mut page);
         records

@@ -11,7 +11,7 @@ use raft_storage::{
     SnapshotHeader, StorageError,
 };
 
-use super::directory::{FileMap, MachineSink, ROOT, disk_with_files, open_storage, write_file};
+use super::directory::{DATA_DIR, FileMap, MachineSink, disk_with_files, open_storage, write_file};
 use super::edits::{self, InputReader};
 use super::fixtures::{fixtures, snapshot_fixture};
 use super::{assert_printable, checksums};
@@ -22,7 +22,7 @@ use super::{assert_printable, checksums};
 /// then either a payload or edits of a snapshot file.
 pub fn snapshot_loader(input: &[u8]) {
     let mut reader = InputReader(input);
-    let (mode, chunk_selector) = (reader.u8(), reader.u8());
+    let (mode, chunk_selector) = (reader.read_u8(), reader.read_u8());
     let fix_checksums = mode & 4 != 0;
     if mode % 4 == 0 {
         return check_payload(reader.0, chunk_selector, fix_checksums);
@@ -92,8 +92,8 @@ const TRAILER_BYTES: usize = 3 * 8 + 16;
 /// Fixes the trailer field that `error` reports. Returns false if the error isn't about such a
 /// field.
 fn fix_trailer(payload: &mut [u8], error: LoadError) -> bool {
-    let Some(trailer) = payload.len().checked_sub(TRAILER_BYTES) else { return false };
-    let trailer = &mut payload[trailer..];
+    let Some(trailer_offset) = payload.len().checked_sub(TRAILER_BYTES) else { return false };
+    let trailer = &mut payload[trailer_offset..];
     match error {
         LoadError::WrongHash { found, .. } => trailer[24..].copy_from_slice(&found.to_le_bytes()),
         LoadError::WrongCount { parts, found, .. } => {
@@ -116,7 +116,7 @@ fn field_offsets(_: &str, contents: &[u8]) -> Vec<usize> {
 /// Reads a standalone snapshot file, as the tools do.
 fn check_file(contents: &[u8], may_be_valid: bool) {
     let disk = disk_with_files(&FileMap::new());
-    let path = Path::new(ROOT).join("file.snap");
+    let path = Path::new(DATA_DIR).join("file.snap");
     write_file(&disk, &path, contents);
     match read_snapshot(&disk, &path) {
         Ok(Ok((header, machine))) => {
@@ -132,7 +132,7 @@ fn check_file(contents: &[u8], may_be_valid: bool) {
             assert_eq!(reread_header, header);
             assert_eq!(reread_machine.state_hash(), machine.state_hash());
         }
-        Ok(Err(fault)) => check_fault(&fault, contents.len()),
+        Ok(Err(file_error)) => check_file_error(&file_error, contents.len()),
         Err(StorageError::UnsupportedFormat { found, supported, .. }) => assert!(found > supported),
         Err(error) => panic!("unexpected error without a disk fault: {error}"),
     }
@@ -145,18 +145,18 @@ type ReadResult =
 fn read_snapshot(disk: &MemoryDisk, path: &Path) -> ReadResult {
     let file = match SnapshotFile::open(disk, path)? {
         Ok(file) => file,
-        Err(fault) => return Ok(Err(fault)),
+        Err(file_error) => return Ok(Err(file_error)),
     };
     let header = file.header().clone();
-    let (mut payload, declared) = (Vec::new(), file.chunk_stats());
+    let (mut payload, declared_stats) = (Vec::new(), file.chunk_stats());
     let result = file.read(&mut |bytes| {
         payload.extend_from_slice(bytes);
         Ok(())
     })?;
-    if let Err(fault) = result {
-        return Ok(Err(fault));
+    if let Err(file_error) = result {
+        return Ok(Err(file_error));
     }
-    assert_eq!(payload.len() as u64, declared.1, "payload bytes are missing");
+    assert_eq!(payload.len() as u64, declared_stats.1, "payload bytes are missing");
     Ok(Ok((header, load(&payload, payload.len()).ok())))
 }
 
@@ -183,10 +183,10 @@ fn file_worker(disk: &MemoryDisk) -> FileWorker<MemoryDisk> {
     }
 }
 
-fn check_fault(fault: &SnapshotFileError, length: usize) {
-    assert_printable(&fault.to_string());
-    if let SnapshotFileError::Damaged { offset, .. } = fault {
-        assert!(*offset <= length as u64, "{fault}: the file has only {length} bytes");
+fn check_file_error(file_error: &SnapshotFileError, length: usize) {
+    assert_printable(&file_error.to_string());
+    if let SnapshotFileError::Damaged { offset, .. } = file_error {
+        assert!(*offset <= length as u64, "{file_error}: the file has only {length} bytes");
     }
 }
 
@@ -201,8 +201,8 @@ fn check_transfer(contents: Vec<u8>, chunk_selector: u8, fix_checksums: bool) {
     let bytes = Bytes::from(contents);
     let mut stored_bytes = 0;
     for _ in 0..2 + bytes.len() / chunk_size {
-        let from = (stored_bytes as usize).min(bytes.len());
-        let chunk = bytes.slice(from..(from + chunk_size).min(bytes.len()));
+        let start = (stored_bytes as usize).min(bytes.len());
+        let chunk = bytes.slice(start..(start + chunk_size).min(bytes.len()));
         stored_bytes = store_chunk(&mut worker, snapshot, stored_bytes, chunk);
     }
     assert!(stored_bytes <= snapshot.bytes, "stored more bytes than were announced");
@@ -216,9 +216,9 @@ fn check_transfer(contents: Vec<u8>, chunk_selector: u8, fix_checksums: bool) {
                 assert!(fix_checksums || bytes == original, "corruption went undetected");
                 return check_restart(&disk, worker, snapshot, &MachineSink::take_machine(sink));
             }
-            FileReport::ReceivedInvalid { reason, next_offset: stored_bytes, .. } => {
-                check_fault(&reason, snapshot.bytes as usize);
-                assert!(stored_bytes < snapshot.bytes);
+            FileReport::ReceivedInvalid { reason, next_offset, .. } => {
+                check_file_error(&reason, snapshot.bytes as usize);
+                assert!(next_offset < snapshot.bytes);
                 break;
             }
             other => panic!("{other:?}"),
@@ -239,7 +239,7 @@ fn store_chunk(
 ) -> u64 {
     let work = FileWork::StoreChunk { snapshot, offset, bytes };
     match worker.perform(work).expect("a peer's data must not cause a fatal error") {
-        FileReport::ChunkStored { next_offset: stored_bytes, .. } => stored_bytes,
+        FileReport::ChunkStored { next_offset, .. } => next_offset,
         other => panic!("{other:?}"),
     }
 }
@@ -250,7 +250,7 @@ fn announced_id(contents: &[u8], fix_checksums: bool) -> Option<SnapshotId> {
     let original = &snapshot_fixture().1;
     let source = if fix_checksums { contents } else { original };
     let disk = disk_with_files(&FileMap::new());
-    let path = Path::new(ROOT).join("file.snap");
+    let path = Path::new(DATA_DIR).join("file.snap");
     write_file(&disk, &path, source);
     SnapshotFile::open(&disk, &path).ok()?.ok().map(|file| file.id())
 }

@@ -35,9 +35,9 @@ fn credentials() -> &'static Credentials {
     CREDENTIALS.get_or_init(|| {
         let directory = TempDir::new().expect("failed to create a temporary directory");
         let path = |name: &str| directory.path().join(name);
-        let authority = TestCa::new("CA");
-        write_private_file(&path("ca.pem"), &authority.pem());
-        authority.issue("node-1.raft.raft.internal", 1).write(directory.path(), "own");
+        let ca = TestCa::new("CA");
+        write_private_file(&path("ca.pem"), &ca.pem());
+        ca.issue("node-1.raft.raft.internal", 1).write(directory.path(), "own");
         let cert_and_key = Some((path("own.pem"), path("own.key")));
         let files = TlsFiles {
             ca: path("ca.pem"),
@@ -72,16 +72,16 @@ pub fn tls_session(input: &[u8]) {
 /// Reads and writes until the session fails. It must fail, since a peer without a key can't deliver
 /// any data.
 fn run_until_error(session: &mut TlsSession, source: &mut ChunkedReader<'_>) -> TlsError {
-    let mut sent = Vec::new();
+    let mut sent_bytes = Vec::new();
     loop {
         let error = match session.read(source, &mut [0; 100]) {
             Ok(count) => panic!("read {count} bytes from an unauthenticated peer"),
             Err(error) => error,
         };
         // Only handshake messages may be sent in plaintext.
-        let _ = session.write(&mut sent, &[IoSlice::new(b"secret")]);
+        let _ = session.write(&mut sent_bytes, &[IoSlice::new(b"secret")]);
         assert!(
-            !sent.windows(6).any(|window| window == b"secret"),
+            !sent_bytes.windows(6).any(|window| window == b"secret"),
             "application data was sent in plaintext"
         );
         if error.kind() != ErrorKind::WouldBlock {

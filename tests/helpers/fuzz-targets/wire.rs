@@ -32,13 +32,13 @@ pub fn wire(input: &[u8]) {
     let mut stream = stream.to_vec();
     let mode = ReaderMode::from_byte(*mode);
     if flags & FIX_CHECKSUMS != 0 {
-        let stretch = flags & STRETCH_FIRST_FRAME != 0;
+        let should_stretch = flags & STRETCH_FIRST_FRAME != 0;
         let frames = if mode.has_handshake() {
             checksums::fix_handshake(&mut stream)
         } else {
             &mut stream[..]
         };
-        if stretch && frames.len() >= FRAME_HEADER_BYTES {
+        if should_stretch && frames.len() >= FRAME_HEADER_BYTES {
             let length = frames.len() as u32;
             frames[..4].copy_from_slice(&length.to_le_bytes());
         }
@@ -55,10 +55,10 @@ pub fn wire(input: &[u8]) {
     );
     assert_eq!(parsed, chunked, "the result depends on chunk boundaries");
     parsed.check(mode, &stream);
-    let chunked = parse_capture(io::BufReader::with_capacity(max_chunk_len, &stream[..]));
+    let chunked_capture = parse_capture(io::BufReader::with_capacity(max_chunk_len, &stream[..]));
     assert_eq!(
         parse_capture(&stream[..]),
-        chunked,
+        chunked_capture,
         "the parsed capture depends on chunk boundaries"
     );
 }
@@ -110,7 +110,7 @@ impl ReaderMode {
     fn reader(self) -> FrameReader {
         match self {
             ReaderMode::Inbound => FrameReader::inbound(),
-            ReaderMode::Outbound(purpose) => FrameReader::outbound(purpose),
+            ReaderMode::Outbound(kind) => FrameReader::outbound(kind),
             ReaderMode::Established(traffic) => FrameReader::behind_greeting(traffic),
         }
     }
@@ -165,14 +165,14 @@ impl ParsedStream {
         let mut parsed =
             ParsedStream { handshake, traffic: reader.traffic(), frames, result: Ok(()) };
         loop {
-            let filled = reader.fill(source, 1 << 20).expect("reading from memory can't fail");
+            let fill_result = reader.fill(source, 1 << 20).expect("reading from memory can't fail");
             let result = parsed.parse_buffered(mode, &mut reader);
             parsed.traffic = reader.traffic();
             if let Err(error) = result {
                 parsed.result = Err(error);
                 return parsed;
             }
-            if filled.end == FillStopReason::Closed {
+            if fill_result.end == FillStopReason::Closed {
                 parsed.result = reader.check_eof();
                 return parsed;
             }
@@ -242,11 +242,11 @@ fn check_frame(frame: &Frame, traffic: TrafficKind, bytes: &[u8]) {
     assert!(traffic.allows(kind));
     assert_eq!(frame.body(), bytes[FRAME_HEADER_BYTES..]);
     match frame.decode() {
-        Ok(incoming) => {
-            check_printable(&incoming);
-            check_payload(&incoming);
+        Ok(decoded) => {
+            check_printable(&decoded);
+            check_payload(&decoded);
             let reencoded = frame.peer_state().map_or_else(
-                || encode(&incoming),
+                || encode(&decoded),
                 |state| {
                     let mut out = BytesMut::new();
                     state.encode_frame(&mut out);
@@ -255,9 +255,9 @@ fn check_frame(frame: &Frame, traffic: TrafficKind, bytes: &[u8]) {
             );
             if kind == FrameKind::Reply && reencoded.len() < bytes.len() {
                 // The status may have tagged fields of a newer version.
-                assert!(matches!(&incoming, DecodedFrame::Reply(reply) if is_status(&reply.body)));
+                assert!(matches!(&decoded, DecodedFrame::Reply(reply) if is_status(&reply.body)));
             } else {
-                assert_eq!(reencoded, bytes, "{incoming:?} has two encodings");
+                assert_eq!(reencoded, bytes, "{decoded:?} has two encodings");
             }
         }
         Err(error) => {
@@ -276,9 +276,9 @@ fn is_status(body: &ReplyBody) -> bool {
     matches!(body, ReplyBody::Status(_))
 }
 
-fn encode(incoming: &DecodedFrame) -> Bytes {
+fn encode(frame: &DecodedFrame) -> Bytes {
     let mut out = BytesMut::new();
-    match incoming {
+    match frame {
         DecodedFrame::Message { term, body } => {
             encode_message(*term, body, &mut out);
             if let MessageBody::Append(AppendEntries { batch: Some(batch), .. }) = body {
@@ -299,10 +299,10 @@ fn encode(incoming: &DecodedFrame) -> Bytes {
 }
 
 /// Checks that strings from a peer are printable, since they end up in logs and on terminals.
-fn check_printable(incoming: &DecodedFrame) {
+fn check_printable(frame: &DecodedFrame) {
     // Printing with `{:?}` would escape them.
     let mut texts: Vec<&str> = Vec::new();
-    match incoming {
+    match frame {
         DecodedFrame::Goodbye(text) => texts.push(text),
         DecodedFrame::Follows { address, .. } => texts.push(address),
         DecodedFrame::Reply(reply) => match &reply.body {
@@ -336,9 +336,9 @@ fn check_printable(incoming: &DecodedFrame) {
 }
 
 /// Checks that the payloads of requests and replies also have exactly one encoding.
-fn check_payload(incoming: &DecodedFrame) {
+fn check_payload(frame: &DecodedFrame) {
     let mut reencoded = Vec::new();
-    match incoming {
+    match frame {
         DecodedFrame::Request(request) => match &request.body {
             RequestBody::Write(command) => {
                 let decoded = Command::decode(command);
@@ -374,21 +374,21 @@ fn check_payload(incoming: &DecodedFrame) {
             _ => {}
         },
         DecodedFrame::Reply(reply) => match &reply.body {
-            ReplyBody::Done { answer, .. }
-            | ReplyBody::Answer { answer, .. }
-            | ReplyBody::Part { answer, .. } => match Response::decode(answer) {
+            ReplyBody::Done { answer: response, .. }
+            | ReplyBody::Answer { answer: response, .. }
+            | ReplyBody::Part { answer: response, .. } => match Response::decode(response) {
                 Ok(decoded) => {
                     decoded.encode(&mut reencoded);
-                    assert_eq!(reencoded, answer[..]);
+                    assert_eq!(reencoded, response[..]);
                 }
                 Err(error) => {
-                    check_error_offset(&error, answer.len());
-                    if let Ok(states) = KeyState::decode_all(answer) {
+                    check_error_offset(&error, response.len());
+                    if let Ok(states) = KeyState::decode_all(response) {
                         KeyState::encode_all(&states, &mut reencoded);
-                        assert_eq!(reencoded, answer[..]);
-                    } else if let Ok(page) = InspectedPage::decode(answer) {
+                        assert_eq!(reencoded, response[..]);
+                    } else if let Ok(page) = InspectedPage::decode(response) {
                         page.encode(&mut reencoded);
-                        assert_eq!(reencoded, answer[..]);
+                        assert_eq!(reencoded, response[..]);
                     }
                 }
             },

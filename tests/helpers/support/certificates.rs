@@ -96,7 +96,7 @@ impl TestCa {
     /// Returns a CRL in PEM format that revokes the given serial numbers.
     pub fn revocation_list(&self, serials: &[u64]) -> String {
         let now = date_time_ymd(1970, 1, 1) + since_unix_epoch(SystemTime::now());
-        let revoked = |serial: &u64| RevokedCertParams {
+        let revocation_entry = |serial: &u64| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
             revocation_time: now,
             reason_code: None,
@@ -107,7 +107,7 @@ impl TestCa {
             next_update: now + 365 * DAY,
             crl_number: SerialNumber::from(1),
             issuing_distribution_point: None,
-            revoked_certs: serials.iter().map(revoked).collect(),
+            revoked_certs: serials.iter().map(revocation_entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let crl = params.signed_by(&self.issuer).expect("failed to sign the CRL");

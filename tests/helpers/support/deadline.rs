@@ -29,15 +29,15 @@ pub fn start() {
 pub fn start_with_timeout(timeout: Duration) {
     let spawn_watchdog = || {
         let test_name = thread::current().name().unwrap_or("(a thread of a test)").to_owned();
-        let (guard, done_rx) = channel();
+        let (guard, test_exit_rx) = channel();
         thread::spawn(move || {
-            if done_rx.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
+            if test_exit_rx.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
                 // Unlike `eprintln!`, this isn't captured.
                 let _ = writeln!(
                     io::stderr(),
                     "test {test_name} FAILED: it still runs after {timeout:?}"
                 );
-                let child_pids = descendants("self");
+                let child_pids = descendant_pids("self");
                 let _ = Command::new("sh")
                     .args(["-c", "kill -9 \"$@\"", "sh"])
                     .args(child_pids)
@@ -53,13 +53,13 @@ pub fn start_with_timeout(timeout: Duration) {
 }
 
 /// Returns the ids of all direct and indirect children of the process `pid`.
-fn descendants(pid: &str) -> Vec<String> {
+fn descendant_pids(pid: &str) -> Vec<String> {
     let mut pids = Vec::new();
     for thread in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
         let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
         for child in children.split_whitespace() {
             pids.push(child.to_owned());
-            pids.extend(descendants(child));
+            pids.extend(descendant_pids(child));
         }
     }
     pids

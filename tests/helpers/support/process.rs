@@ -66,9 +66,9 @@ impl Process {
     #[track_caller]
     pub fn freeze(&mut self) {
         self.signal(Signal::STOP);
-        let threads = format!("/proc/{}/task", self.pid().as_raw_nonzero());
+        let task_dir = format!("/proc/{}/task", self.pid().as_raw_nonzero());
         wait_for("all threads to stop", || {
-            let mut threads = std::fs::read_dir(&threads).ok()?.flatten();
+            let mut threads = std::fs::read_dir(&task_dir).ok()?.flatten();
             let all_stopped = threads.all(|thread| {
                 let status = std::fs::read_to_string(thread.path().join("status"));
                 status.is_ok_and(|status| status.contains("State:\tT"))

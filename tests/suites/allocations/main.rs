@@ -122,14 +122,15 @@ impl TestNode {
         self.allocation_counts[1] += log_allocations.count_total;
     }
 
-    /// Sends consecutive batches of `depth` puts. Returns the mean allocations per put of the
+    /// Sends consecutive batches of `batch_size` puts. Returns the mean allocations per put of the
     /// driver and of the log thread.
-    fn allocations_per_put(&mut self, depth: u64) -> [f64; 2] {
-        for puts in [WARM_UP_WRITES, MEASURED_WRITES] {
+    fn allocations_per_put(&mut self, batch_size: u64) -> [f64; 2] {
+        for put_count in [WARM_UP_WRITES, MEASURED_WRITES] {
             self.allocation_counts = [0; 2];
-            for _ in 0..puts / depth {
-                let mut inputs: Vec<DriverInput> = (0..depth).map(|_| self.next_put()).collect();
-                let target_index = self.driver.state().applied().index.0 + depth;
+            for _ in 0..put_count / batch_size {
+                let mut inputs: Vec<DriverInput> =
+                    (0..batch_size).map(|_| self.next_put()).collect();
+                let target_index = self.driver.state().applied().index.0 + batch_size;
                 while self.driver.state().applied().index.0 < target_index {
                     self.run_iteration(&mut inputs);
                 }

@@ -79,13 +79,13 @@ fn enabling_permissions_requires_an_authenticated_admin() {
     );
     assert_eq!(request_as(&mut cluster, CLIENT, leader, enable("root")), "unsupported");
     assert_eq!(request_as(&mut cluster, ALICE, leader, enable("root")), "unsupported");
-    let rejected = cluster.send_as(ALICE, leader, 0, enable("alice"));
+    let non_admin_request = cluster.send_as(ALICE, leader, 0, enable("alice"));
     assert_eq!(
-        cluster.wait_for_outcome(rejected),
+        cluster.wait_for_outcome(non_admin_request),
         "done",
         "the rejection is up to the state machine"
     );
-    let ReplyBody::Done { answer: response, .. } = &cluster.replies[&rejected].body else {
+    let ReplyBody::Done { answer: response, .. } = &cluster.replies[&non_admin_request].body else {
         panic!()
     };
     assert!(PermissionChange::decode_response(response).unwrap().is_err());
@@ -122,10 +122,10 @@ fn any_client_may_query_its_own_identity() {
             else {
                 panic!()
             };
-            let known = UserQueryResponse::decode(response).unwrap();
-            assert_eq!((known.is_enabled, known.client.as_deref()), (true, user));
+            let user_info = UserQueryResponse::decode(response).unwrap();
+            assert_eq!((user_info.is_enabled, user_info.client.as_deref()), (true, user));
             assert_eq!(cluster.node(node_id).driver.user_name(client).as_deref(), user);
-            assert_eq!(known.owners, [Some("root".to_owned()), None]);
+            assert_eq!(user_info.owners, [Some("root".to_owned()), None]);
         }
     }
 }
@@ -248,11 +248,11 @@ fn permissions_cannot_be_enabled_while_last_admin_token_is_being_removed() {
         "done"
     );
     let remove = PermissionChange::RemoveToken { user: "root", token: token("root") };
-    let removed = cluster.send_as(ROOT, leader, 0, permission_request(&remove));
+    let remove_id = cluster.send_as(ROOT, leader, 0, permission_request(&remove));
     let enable = permission_request(&PermissionChange::Enable { by: "root" });
-    let enabled = cluster.send_as(ROOT, leader, 0, enable);
-    assert_eq!(cluster.wait_for_outcome(removed), "done");
-    assert_eq!(cluster.wait_for_outcome(enabled), "not_yet");
+    let enable_id = cluster.send_as(ROOT, leader, 0, enable);
+    assert_eq!(cluster.wait_for_outcome(remove_id), "done");
+    assert_eq!(cluster.wait_for_outcome(enable_id), "not_yet");
 }
 
 #[test]

@@ -31,13 +31,13 @@ fn mass_expiry_is_spread_over_several_iterations() {
     for _ in 0..200 {
         cluster.send_put(leader, "another", "v");
     }
-    let mut previous_keys = 20_000_u64;
+    let mut previous_key_count = 20_000_u64;
     cluster.run_until("all expired keys are deleted", |cluster| {
-        let keys = cluster.node(leader).store().key_count();
-        let removed = previous_keys.saturating_sub(keys);
-        assert!(removed <= 1024, "{removed} keys deleted in one iteration");
-        previous_keys = keys;
-        keys == 1
+        let key_count = cluster.node(leader).store().key_count();
+        let deleted_count = previous_key_count.saturating_sub(key_count);
+        assert!(deleted_count <= 1024, "{deleted_count} keys deleted in one iteration");
+        previous_key_count = key_count;
+        key_count == 1
     });
 }
 

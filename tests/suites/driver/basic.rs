@@ -35,15 +35,15 @@ fn single_node_cluster_accepts_writes() {
 #[test]
 fn requests_of_one_iteration_share_one_log_write_and_read_round() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
-    let before = cluster.node(leader).driver.raft().last_log_id().index;
+    let index_before = cluster.node(leader).driver.raft().last_log_id().index;
     let puts: Vec<u64> =
         (0..100).map(|n| cluster.send_put(leader, &format!("k{n}"), "v")).collect();
     let gets: Vec<u64> = (0..100)
         .map(|n| cluster.send_get(leader, &format!("k{n}"), Consistency::Linearizable))
         .collect();
     cluster.step();
-    let last = cluster.node(leader).driver.raft().last_log_id().index;
-    assert_eq!(last.0 - before.0, 100);
+    let last_index = cluster.node(leader).driver.raft().last_log_id().index;
+    assert_eq!(last_index.0 - index_before.0, 100);
     assert_eq!(cluster.queued_write_sizes(leader), [100]);
     for put in puts {
         assert_eq!(cluster.wait_for_outcome(put), "done");
@@ -78,9 +78,9 @@ fn write_to_isolated_leader_has_unknown_outcome() {
     assert_eq!(cluster.write(new_leader, "k", "new"), "done");
     cluster.heal();
     cluster.converge();
-    let is_replaced =
+    let is_truncation =
         |event: &NodeEvent| matches!(event, NodeEvent::Raft(Event::LogTruncated { .. }));
-    assert!(cluster.node_events(leader).any(is_replaced));
+    assert!(cluster.node_events(leader).any(is_truncation));
     assert_eq!(cluster.read(leader, "k", Consistency::Stale), "new");
 }
 
@@ -136,8 +136,8 @@ fn stale_leader_serves_no_linearizable_read() {
     cluster.run_until("another leader", |cluster| cluster.leader() != Some(old_leader));
     let new_leader = cluster.wait_for_leader();
     assert_eq!(cluster.write(new_leader, "k", "new"), "done");
-    let read = cluster.read(old_leader, "k", Consistency::Linearizable);
-    assert!(["no_leader", "leadership_lost", "not_leader"].contains(&read.as_str()));
+    let outcome = cluster.read(old_leader, "k", Consistency::Linearizable);
+    assert!(["no_leader", "leadership_lost", "not_leader"].contains(&outcome.as_str()));
 }
 
 #[test]
@@ -179,8 +179,10 @@ fn killing_all_nodes_loses_no_acknowledged_write() {
 /// Returns a cluster and a follower that has just restarted and needs entries that its peers no
 /// longer hold in memory.
 fn cluster_with_returning_follower() -> (Cluster, u16) {
-    let (mut cluster, leader) =
-        Cluster::start_and_elect(ClusterSpec { recent_bytes: 8 << 10, ..ClusterSpec::default() });
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec {
+        max_cache_bytes: 8 << 10,
+        ..ClusterSpec::default()
+    });
     let lagging = leader % 3 + 1;
     cluster.kill(lagging);
     let value = "x".repeat(200);
@@ -221,9 +223,12 @@ fn leader_rejects_writes_as_busy_above_unpersisted_limit() {
     let puts: Vec<u64> =
         (0..50).map(|n| cluster.send_put(leader, &format!("k{n}"), &value)).collect();
     let outcomes: Vec<String> = puts.into_iter().map(|put| cluster.wait_for_outcome(put)).collect();
-    let acked = outcomes.iter().filter(|outcome| *outcome == "done").count();
-    let busy = outcomes.iter().filter(|outcome| *outcome == "busy").count();
-    assert!(acked >= 10 && busy >= 10 && acked + busy == 50, "{acked} done, {busy} busy");
+    let acked_count = outcomes.iter().filter(|outcome| *outcome == "done").count();
+    let busy_count = outcomes.iter().filter(|outcome| *outcome == "busy").count();
+    assert!(
+        acked_count >= 10 && busy_count >= 10 && acked_count + busy_count == 50,
+        "{acked_count} done, {busy_count} busy"
+    );
     cluster.run_ms(50);
     assert_eq!(cluster.write(leader, "later", "v"), "done");
 }
@@ -242,13 +247,13 @@ fn total_size_of_pending_queries_is_limited() {
     assert_eq!(cluster.outcome(request_ids[63]), None);
     assert_eq!(cluster.outcome(request_ids[64]).as_deref(), Some("busy"));
     assert_eq!(cluster.wait_for_outcome(request_ids[0]), "timed_out");
-    let later = send_read(&mut cluster);
+    let later_read = send_read(&mut cluster);
     cluster.step();
-    assert_eq!(cluster.outcome(later), None, "there is space again");
+    assert_eq!(cluster.outcome(later_read), None, "there is space again");
 }
 
 #[test]
-fn a_leader_with_a_stalled_disk_transfers_leadership() {
+fn leader_with_stalled_disk_transfers_leadership() {
     let (mut cluster, old_leader) = Cluster::start_and_settle(ClusterSpec::default());
     cluster.stalled_log_threads.insert(old_leader);
     let put = cluster.send_put(old_leader, "k", "v");
@@ -282,14 +287,14 @@ fn no_client_waits_beyond_its_timeout() {
     let started_at = cluster.now;
     let put = cluster.send(leader, 30, put(b"k"));
     assert_eq!(cluster.wait_for_outcome(put), "unknown");
-    let waited = cluster.now.since(started_at);
-    assert!(waited >= Duration::from_millis(30) && waited < Duration::from_millis(40));
+    let elapsed = cluster.now.since(started_at);
+    assert!(elapsed >= Duration::from_millis(30) && elapsed < Duration::from_millis(40));
 }
 
 #[test]
 fn malformed_commands_never_reach_the_log() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
-    let before = cluster.node(leader).driver.raft().last_log_id();
+    let last_id_before = cluster.node(leader).driver.raft().last_log_id();
     let garbage = RequestBody::Write(bytes::Bytes::from_static(b"\xff\xff"));
     assert_eq!(cluster.request(leader, garbage), "bad_request");
     let value = "x".repeat(65 << 10);
@@ -297,7 +302,7 @@ fn malformed_commands_never_reach_the_log() {
     let query = bytes::Bytes::from_static(b"\xff");
     let consistency = Consistency::Stale;
     assert_eq!(cluster.request(leader, RequestBody::Read { consistency, query }), "bad_request");
-    assert_eq!(cluster.node(leader).driver.raft().last_log_id(), before);
+    assert_eq!(cluster.node(leader).driver.raft().last_log_id(), last_id_before);
 }
 
 #[test]
@@ -319,9 +324,9 @@ fn diverged_leader_transfers_leadership_and_exits() {
     cluster.converge();
     // The followers report a different state hash at the leader's next checkpoint.
     let checkpoint = cluster.node(leader).driver.raft().last_log_id().index.next();
-    for other in cluster.peers(leader) {
+    for follower in cluster.peers(leader) {
         let report = CheckpointReport { index: checkpoint, hash: 4711 };
-        cluster.handle(leader, DriverInput::CheckpointReport { from: member(other), report });
+        cluster.handle(leader, DriverInput::CheckpointReport { from: member(follower), report });
     }
     cluster.run_until("the node stops", |cluster| !cluster.fatal_errors.is_empty());
     assert!(
@@ -334,14 +339,17 @@ fn diverged_leader_transfers_leadership_and_exits() {
 fn shutdown_completes_requests_transfers_leadership_and_closes_log() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     let put = cluster.send_put(leader, "k", "v");
-    let now = cluster.now;
+    let started_at = cluster.now;
     cluster.stop(leader, Duration::from_secs(5));
     assert_eq!(cluster.write(leader, "late", "v"), "stopping");
     assert_eq!(cluster.wait_for_outcome(put), "done");
-    cluster.run_until("the leader has stopped", |cluster| cluster.stopped.contains(&leader));
+    cluster.run_until("the leader has stopped", |cluster| cluster.stopped_nodes.contains(&leader));
     let new_leader = cluster.leader().expect("there is a new leader");
     assert_ne!(new_leader, leader);
-    assert!(cluster.now.since(now) < Duration::from_millis(100), "no node waited for a timeout");
+    assert!(
+        cluster.now.since(started_at) < Duration::from_millis(100),
+        "no node waited for a timeout"
+    );
 }
 
 #[test]
@@ -349,26 +357,30 @@ fn nodes_that_shut_down_together_do_not_wait_for_each_other() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     cluster.run_ms(50);
     let term = cluster.node(leader).driver.raft().term_and_leader().0;
-    let now = cluster.now;
+    let started_at = cluster.now;
     (1..=3).for_each(|node_id| cluster.stop(node_id, Duration::from_secs(600)));
     cluster.run_until("all have stopped", |cluster| {
-        for node_id in cluster.stopped.clone() {
+        for node_id in cluster.stopped_nodes.clone() {
             if cluster.nodes.contains_key(&node_id) {
                 let status = cluster.node(node_id).driver.raft().status();
                 assert_eq!(status.term, term, "no node campaigned");
                 cluster.kill(node_id);
             }
         }
-        cluster.stopped.len() == 3
+        cluster.stopped_nodes.len() == 3
     });
-    assert!(cluster.now < now + Duration::from_millis(50), "{:?}", cluster.now.since(now));
+    assert!(
+        cluster.now < started_at + Duration::from_millis(50),
+        "{:?}",
+        cluster.now.since(started_at)
+    );
 }
 
 #[test]
 fn transfer_picks_another_target_if_the_first_is_killed() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     cluster.run_ms(50);
-    let now = cluster.now;
+    let started_at = cluster.now;
     cluster.stop(leader, Duration::from_secs(5));
     cluster.handle(leader, DriverInput::Tick);
     while cluster.node(leader).driver.poll().is_some() {}
@@ -383,12 +395,13 @@ fn transfer_picks_another_target_if_the_first_is_killed() {
     let remaining_node = 6 - leader - target.id.number();
     cluster
         .run_until("the remaining node leads", |cluster| cluster.leader() == Some(remaining_node));
-    let elapsed = cluster.now.since(now);
+    let elapsed = cluster.now.since(started_at);
     assert!(
         elapsed < Duration::from_millis(100),
         "expected a transfer, not an election timeout: {elapsed:?}"
     );
-    cluster.run_until("the old leader has stopped", |cluster| cluster.stopped.contains(&leader));
+    cluster
+        .run_until("the old leader has stopped", |cluster| cluster.stopped_nodes.contains(&leader));
 }
 
 #[test]
@@ -404,17 +417,17 @@ fn leadership_goes_to_the_requested_node() {
 fn leader_outputs_match_indexes_of_all_members() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     cluster.run_ms(50);
-    let last = cluster.nodes[&leader].driver.raft().last_log_id().index;
-    let is_reported = |other: u16| {
+    let last_index = cluster.nodes[&leader].driver.raft().last_log_id().index;
+    let is_reported = |node_id: u16| {
         cluster.match_reports.iter().any(|(from, peer)| {
-            *from == leader && peer.member.id == id(other) && peer.matched == last
+            *from == leader && peer.member.id == id(node_id) && peer.matched == last_index
         })
     };
     assert!((1..=3).all(is_reported));
 }
 
 #[test]
-fn a_node_reports_its_status() {
+fn node_reports_its_status() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     cluster.run_ms(50);
     let ReplyBody::Status(status) = cluster.call(leader, RequestBody::Status) else { panic!() };
@@ -454,25 +467,25 @@ fn client_that_does_not_read_replies_gets_backpressure() {
 }
 
 #[test]
-fn a_cluster_with_failing_nodes_and_links_loses_nothing_and_converges() {
+fn random_faults_lose_no_acknowledged_write() {
     for seed in 1..=8 {
         let mut cluster =
-            Cluster::new(ClusterSpec { seed, recent_bytes: 4 << 10, ..ClusterSpec::default() });
+            Cluster::new(ClusterSpec { seed, max_cache_bytes: 4 << 10, ..ClusterSpec::default() });
         let mut rng = SmallRng::seed_from_u64(seed);
-        let mut draw = |bound: u16| rng.random_range(0..bound);
+        let mut random_below = |bound: u16| rng.random_range(0..bound);
         let mut puts = Vec::new();
         for round in 0..60 {
-            match draw(6) {
-                0 => cluster.isolate(draw(3) + 1),
+            match random_below(6) {
+                0 => cluster.isolate(random_below(3) + 1),
                 1 => {
-                    let node = draw(3) + 1;
+                    let node = random_below(3) + 1;
                     cluster.heal();
                     cluster.kill(node);
-                    cluster.run_ms(draw(50).into());
+                    cluster.run_ms(random_below(50).into());
                     cluster.start(node);
                 }
                 2 => {
-                    cluster.stalled_log_threads.insert(draw(3) + 1);
+                    cluster.stalled_log_threads.insert(random_below(3) + 1);
                 }
                 _ => {
                     cluster.heal();
@@ -484,7 +497,7 @@ fn a_cluster_with_failing_nodes_and_links_loses_nothing_and_converges() {
                     let key = format!("{round}-{index}");
                     puts.push((key.clone(), cluster.send_put(leader, &key, &key)));
                 }
-                cluster.run_ms(draw(20).into());
+                cluster.run_ms(random_below(20).into());
             }
         }
         cluster.heal();

@@ -27,7 +27,7 @@ use raft_wire::{DecodedFrame, FrameReader, Reply, StorageKind, TrafficKind};
 use self::clients::next_frame;
 pub(super) use self::driver_setup::{MANUAL_SNAPSHOTS, id, member, voter};
 
-const STEP: Duration = Duration::from_millis(1);
+const STEP_DURATION: Duration = Duration::from_millis(1);
 
 /// The client that sends requests unless a test names another one.
 pub(super) const CLIENT: ClientId = ClientId(9);
@@ -36,15 +36,15 @@ pub(super) const CLIENT: ClientId = ClientId(9);
 #[derive(Clone, Copy)]
 pub(super) struct ClusterSpec {
     pub(super) machine_type: fn() -> MachineType,
-    pub(super) nodes: u16,
+    pub(super) node_count: u16,
     pub(super) seed: u64,
     /// How many bytes of entries are kept in memory.
-    pub(super) recent_bytes: u64,
+    pub(super) max_cache_bytes: u64,
     /// The maximum size of the entries that aren't on disk yet.
     pub(super) max_unpersisted_bytes: u64,
     /// The size of a log segment.
     pub(super) segment_bytes: u64,
-    pub(super) snapshot_rules: SnapshotPolicy,
+    pub(super) snapshot_policy: SnapshotPolicy,
     pub(super) lease_reads: bool,
     /// The memory limit of each node.
     pub(super) max_memory: Option<u64>,
@@ -54,7 +54,7 @@ pub(super) struct ClusterSpec {
 
 impl ClusterSpec {
     pub(super) fn single_node() -> ClusterSpec {
-        ClusterSpec { nodes: 1, ..ClusterSpec::default() }
+        ClusterSpec { node_count: 1, ..ClusterSpec::default() }
     }
 }
 
@@ -62,12 +62,12 @@ impl Default for ClusterSpec {
     fn default() -> ClusterSpec {
         ClusterSpec {
             machine_type: || KV_STORE,
-            nodes: 3,
+            node_count: 3,
             seed: 1,
-            recent_bytes: 1 << 20,
+            max_cache_bytes: 1 << 20,
             max_unpersisted_bytes: 1 << 20,
             segment_bytes: 1 << 20,
-            snapshot_rules: MANUAL_SNAPSHOTS,
+            snapshot_policy: MANUAL_SNAPSHOTS,
             lease_reads: false,
             max_memory: None,
             storage: StorageKind::Memory,
@@ -84,7 +84,7 @@ pub(super) struct Cluster {
     /// Pairs of nodes without a connection.
     cut_links: BTreeSet<(u16, u16)>,
     /// Nodes whose process is paused. Messages to them are queued.
-    pub(super) paused: BTreeSet<u16>,
+    pub(super) paused_nodes: BTreeSet<u16>,
     /// Nodes whose log thread is stalled.
     pub(super) stalled_log_threads: BTreeSet<u16>,
     /// Nodes whose file thread is stalled.
@@ -121,7 +121,7 @@ pub(super) struct Cluster {
     /// The match indexes that each leader has reported.
     pub(super) match_reports: Vec<(u16, PeerMatch)>,
     pub(super) fatal_errors: Vec<(u16, FatalError)>,
-    pub(super) stopped: BTreeSet<u16>,
+    pub(super) stopped_nodes: BTreeSet<u16>,
 }
 
 pub(super) struct TestNode {
@@ -130,7 +130,7 @@ pub(super) struct TestNode {
     file_worker: FileWorker<MemoryDisk>,
     log_queue: VecDeque<LogWork>,
     file_queue: VecDeque<FileWork>,
-    pub(super) job: Option<Job>,
+    pub(super) executor_job: Option<Job>,
     pub(super) snapshot_job: Option<Job>,
     /// The bytes in flight from each other node, and the reader for them.
     inbound: BTreeMap<u16, (BytesMut, FrameReader)>,
@@ -146,9 +146,9 @@ impl TestNode {
 
 impl Cluster {
     pub(super) fn new(spec: ClusterSpec) -> Cluster {
-        let disks = (1..=spec.nodes).map(|node_id| (node_id, MemoryDisk::default())).collect();
+        let disks = (1..=spec.node_count).map(|node_id| (node_id, MemoryDisk::default())).collect();
         let mut cluster = Cluster { spec, disks, ..Cluster::default() };
-        for node_id in 1..=spec.nodes {
+        for node_id in 1..=spec.node_count {
             cluster.start(node_id);
         }
         cluster
@@ -172,13 +172,13 @@ impl Cluster {
 
     /// Starts a node from its disk and connects it to the running nodes.
     pub(super) fn start(&mut self, node_id: u16) {
-        let ClusterSpec { machine_type, segment_bytes, nodes, .. } = self.spec;
+        let ClusterSpec { machine_type, segment_bytes, node_count, .. } = self.spec;
         let (disk, path) = (self.disks[&node_id].clone(), Path::new("/data"));
         let options = driver_setup::open_options(node_id, segment_bytes);
-        let opened = StorageDirectory::open(disk, path, options, &mut || {
+        let open_result = StorageDirectory::open(disk, path, options, &mut || {
             SnapshotLoader::sink(&machine_type())
         });
-        let recovered = driver_setup::ensure_bootstrapped(opened, nodes);
+        let recovered = driver_setup::ensure_bootstrapped(open_result, node_count);
         let boot = recovered.initial_state.boot;
         let node = self.build_node(node_id, recovered);
         self.nodes.insert(node_id, node);
@@ -197,7 +197,7 @@ impl Cluster {
             max_inflight_messages: 64,
             max_batch_bytes: 4 << 10,
             max_unpersisted_bytes: self.spec.max_unpersisted_bytes,
-            max_cache_bytes: self.spec.recent_bytes,
+            max_cache_bytes: self.spec.max_cache_bytes,
             max_pending_reads: 100,
             keep_entries: 0,
             ..driver_setup::raft_config(node_id)
@@ -205,13 +205,13 @@ impl Cluster {
         let seed =
             self.spec.seed.wrapping_mul(31) + u64::from(node_id) + recovered.initial_state.boot.0;
         let mut setup = driver_setup::setup(&recovered, config, self.now, seed);
-        setup.node_info.storage = self.spec.storage;
+        setup.metadata.storage = self.spec.storage;
         setup.limits.max_memory = self.spec.max_memory;
         setup.max_batch_bytes = 256 << 10;
-        setup.snapshot_rules = self.spec.snapshot_rules;
-        let newest = recovered.snapshot.as_ref();
+        setup.snapshot_policy = self.spec.snapshot_policy;
+        let newest_snapshot = recovered.snapshot.as_ref();
         setup.snapshots = retained_snapshots(
-            newest,
+            newest_snapshot,
             &recovered.initial_state.snapshots,
             recovered.older_snapshot_time,
         );
@@ -224,7 +224,7 @@ impl Cluster {
             file_worker: recovered.file_worker,
             log_queue: VecDeque::new(),
             file_queue: VecDeque::new(),
-            job: None,
+            executor_job: None,
             snapshot_job: None,
             inbound: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -294,10 +294,10 @@ impl Cluster {
     /// Advances time by a millisecond: each node receives its in-flight messages and runs one event
     /// loop iteration.
     pub(super) fn step(&mut self) {
-        self.now = self.now + STEP;
+        self.now = self.now + STEP_DURATION;
         let node_ids: Vec<u16> = self.nodes.keys().copied().collect();
         for node_id in node_ids {
-            if self.paused.contains(&node_id) {
+            if self.paused_nodes.contains(&node_id) {
                 continue;
             }
             self.deliver_messages(node_id);
@@ -310,7 +310,7 @@ impl Cluster {
                 self.connect(node_id, peer_id, Boot(2));
             }
             if !self.stalled_executors.contains(&node_id)
-                && let Some(job) = self.node(node_id).job.take()
+                && let Some(job) = self.node(node_id).executor_job.take()
             {
                 self.handle(node_id, DriverInput::JobDone(job.run(&mut || Duration::ZERO)));
             }
@@ -368,7 +368,7 @@ impl Cluster {
                         DriverInput::CheckpointReport { from: member(*from), report }
                     }
                     DecodedFrame::Follows { .. } => continue,
-                    peer_id => panic!("members don't send {peer_id:?}"),
+                    other => panic!("members don't send {other:?}"),
                 };
                 driver.handle(now, input);
             }
@@ -377,18 +377,19 @@ impl Cluster {
 
     /// Does the work of the node's disk threads. Returns whether entries were read from disk.
     fn run_disk_threads(&mut self, node_id: u16) -> bool {
-        let mut has_read = false;
-        let (now, log_stalled) = (self.now, self.stalled_log_threads.contains(&node_id));
-        let files_stalled = self.stalled_file_threads.contains(&node_id);
+        let mut has_read_entries = false;
+        let (now, is_log_stalled) = (self.now, self.stalled_log_threads.contains(&node_id));
+        let is_file_thread_stalled = self.stalled_file_threads.contains(&node_id);
         let no_log_space = self.no_space_for_log.contains(&node_id);
         let no_chunk_space = self.no_space_for_chunks.contains(&node_id);
         let no_snapshot_space = self.no_space_for_snapshots.contains(&node_id);
-        let usable = self.usable_bytes.get(&node_id);
-        let space = usable.map(|bytes| DiskSpace { free_bytes: *bytes, usable_bytes: *bytes });
+        let usable_bytes = self.usable_bytes.get(&node_id);
+        let space =
+            usable_bytes.map(|bytes| DiskSpace { free_bytes: *bytes, usable_bytes: *bytes });
         let mut compacted_reads = self.compacted_reads.remove(&node_id).unwrap_or(0);
         let TestNode { driver, writer, file_worker, log_queue, file_queue, .. } =
             self.node(node_id);
-        while !log_stalled && let Some(work) = log_queue.pop_front() {
+        while !is_log_stalled && let Some(work) = log_queue.pop_front() {
             if no_log_space
                 && matches!(&work, LogWork::Write { batches, .. } if !batches.is_empty())
             {
@@ -398,7 +399,7 @@ impl Cluster {
             let report = writer.perform(work).expect("unexpected disk error");
             driver.handle(now, DriverInput::LogDone { report, elapsed: Duration::ZERO });
         }
-        while !files_stalled && let Some(work) = file_queue.pop_front() {
+        while !is_file_thread_stalled && let Some(work) = file_queue.pop_front() {
             let report = match work {
                 FileWork::StoreChunk { snapshot, offset, .. } if no_chunk_space => {
                     chunk_no_space_report(file_worker, snapshot, offset)
@@ -413,13 +414,13 @@ impl Cluster {
                 }
                 work => file_worker.perform(work).expect("unexpected disk error"),
             };
-            has_read |= matches!(report, FileReport::Entries { .. });
+            has_read_entries |= matches!(report, FileReport::Entries { .. });
             driver.handle(now, DriverInput::FileDone(report));
         }
         if compacted_reads > 0 {
             self.compacted_reads.insert(node_id, compacted_reads);
         }
-        has_read
+        has_read_entries
     }
 
     fn drain_outputs(&mut self, node_id: u16) {
@@ -441,7 +442,7 @@ impl Cluster {
                 DriverOutput::FlushPeers => {}
                 DriverOutput::Log(work) => self.node(node_id).log_queue.push_back(work),
                 DriverOutput::File(work) => self.node(node_id).file_queue.push_back(work),
-                DriverOutput::Execute(job) => self.node(node_id).job = Some(job),
+                DriverOutput::Execute(job) => self.node(node_id).executor_job = Some(job),
                 DriverOutput::SnapshotJob(job) => self.node(node_id).snapshot_job = Some(job),
                 DriverOutput::MatchIndexes { term, matches, .. } => {
                     assert_eq!(self.node(node_id).driver.raft().leadership_term(), Some(term));
@@ -457,7 +458,7 @@ impl Cluster {
                 }
                 DriverOutput::Event(event) => self.events.push((node_id, event)),
                 DriverOutput::Stopped => {
-                    self.stopped.insert(node_id);
+                    self.stopped_nodes.insert(node_id);
                 }
                 DriverOutput::Halt(error) => self.fatal_errors.push((node_id, error)),
             }
@@ -511,8 +512,8 @@ impl Cluster {
     pub(super) fn converge(&mut self) {
         self.run_until("all nodes have applied the leader's log", |cluster| {
             let Some(leader) = cluster.leader() else { return false };
-            let last = cluster.nodes[&leader].driver.raft().last_log_id();
-            cluster.nodes.values().all(|node| node.driver.state().applied() == last)
+            let last_log_id = cluster.nodes[&leader].driver.raft().last_log_id();
+            cluster.nodes.values().all(|node| node.driver.state().applied() == last_log_id)
         });
         let hashes: BTreeSet<u128> =
             self.nodes.values().map(|node| node.driver.state_hash()).collect();

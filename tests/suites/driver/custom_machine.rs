@@ -29,9 +29,9 @@ fn add_note(text: &[u8]) -> RequestBody {
     RequestBody::Write(command(0, text).into())
 }
 
-fn query(machine: &str, text: &[u8]) -> RequestBody {
+fn query(machine_name: &str, text: &[u8]) -> RequestBody {
     let mut query = Vec::new();
-    encode_query(machine, text, &mut query);
+    encode_query(machine_name, text, &mut query);
     RequestBody::Read { consistency: Consistency::Linearizable, query: Bytes::from(query) }
 }
 
@@ -116,8 +116,8 @@ fn permissions_are_keyed_by_machine_name_and_machine_sees_the_user() {
         assert_eq!(request_as(&mut cluster, ROOT, leader, change), "done");
         for (request, expected) in [add_note(b"who"), query("notes", b"")].into_iter().zip(expected)
         {
-            let request = cluster.send_as(ALICE, leader, 0, request);
-            let actual = reply_text(&mut cluster, request);
+            let request_id = cluster.send_as(ALICE, leader, 0, request);
+            let actual = reply_text(&mut cluster, request_id);
             assert!(actual.contains(expected), "{actual}");
         }
     }
@@ -134,17 +134,17 @@ fn idle_leader_appends_entry_at_machine_deadline() {
 }
 
 #[test]
-fn a_panic_stops_the_node_and_names_the_entry() {
+fn machine_panic_stops_node_and_names_the_entry() {
     let (mut cluster, leader) = notes_cluster(ClusterSpec::default());
-    let entry = cluster.node(leader).driver.raft().last_log_id();
+    let last_log_id = cluster.node(leader).driver.raft().last_log_id();
     cluster.send(leader, 0, add_note(b"panic"));
     cluster.run_until("the leader stops", |cluster| !cluster.fatal_errors.is_empty());
     let (_, FatalError::Panic(text)) = &cluster.fatal_errors[0] else {
         panic!("{:?}", cluster.fatal_errors)
     };
-    let entry = format!("entry {}@{}", entry.index.next(), entry.term);
+    let entry_text = format!("entry {}@{}", last_log_id.index.next(), last_log_id.term);
     assert!(
-        text.starts_with("a bug; the state machine panicked") && text.contains(&entry),
+        text.starts_with("a bug; the state machine panicked") && text.contains(&entry_text),
         "{text}"
     );
 }
@@ -197,13 +197,13 @@ fn leader_rejects_writes_while_machine_lags_far_behind() {
 }
 
 #[test]
-fn snapshot_received_during_batch_is_restored_afterwards_without_timeout() {
+fn snapshot_received_during_apply_is_restored_afterwards_without_timeout() {
     let (mut cluster, leader) = notes_cluster(frequent_snapshots());
     let slow_node = leader % 3 + 1;
     cluster.stalled_executors.insert(slow_node);
     call(&mut cluster, leader, add_note(b"first"));
     cluster.run_until("the follower starts the batch", |cluster| {
-        cluster.node(slow_node).job.is_some()
+        cluster.node(slow_node).executor_job.is_some()
     });
     cluster.isolate(slow_node);
     (1..300).for_each(|_| drop(call(&mut cluster, leader, add_note(&[b'n'; 1000]))));
@@ -286,8 +286,8 @@ fn slow_default_hash_is_reported_and_keeps_leadership() {
     let (mut cluster, leader) = notes_cluster(ClusterSpec::default());
     call(&mut cluster, leader, add_note(b"first"));
     cluster.stalled_executors.insert(leader);
-    cluster.run_until("a checkpoint", |cluster| cluster.node(leader).job.is_some());
-    let job = cluster.node(leader).job.take().unwrap();
+    cluster.run_until("a checkpoint", |cluster| cluster.node(leader).executor_job.is_some());
+    let job = cluster.node(leader).executor_job.take().unwrap();
     let (started_tx, started_rx) = channel();
     let (release_tx, release_rx) = channel();
     let executor = thread::spawn(move || {

@@ -7,7 +7,7 @@ use raft_wire::RequestBody;
 use super::cluster::{Cluster, ClusterSpec};
 
 #[test]
-fn a_node_with_a_full_disk_waits_instead_of_spinning() {
+fn node_with_full_disk_waits_instead_of_spinning() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
     cluster.no_space_for_log.insert(leader);
     let put = cluster.send_put(leader, "k", "v");
@@ -83,9 +83,9 @@ fn leader_stays_and_rejects_writes_while_all_disks_are_full() {
         cluster.step();
     }
     assert_eq!(cluster.leader(), Some(leader));
-    let snapshot = cluster.send(leader, 0, RequestBody::TakeSnapshot);
+    let snapshot_request = cluster.send(leader, 0, RequestBody::TakeSnapshot);
     assert_eq!(
-        cluster.wait_for_outcome(snapshot),
+        cluster.wait_for_outcome(snapshot_request),
         "disk_full",
         "there is no space for its entry either"
     );
@@ -111,5 +111,5 @@ fn node_with_full_disk_shuts_down_cleanly() {
     let follower = if leader == 1 { 2 } else { 1 };
     cluster.stop(follower, Duration::from_secs(5));
     cluster.run_ms(100);
-    assert!(cluster.stopped.contains(&follower));
+    assert!(cluster.stopped_nodes.contains(&follower));
 }

@@ -10,7 +10,7 @@ use super::cluster_with_lagging_follower;
 /// A follower lags so far behind that the leader has to read entries from its disk for it, but that
 /// disk is stalled.
 fn cluster_with_stalled_read() -> (Cluster, u16) {
-    let spec = ClusterSpec { recent_bytes: 4 << 10, ..ClusterSpec::default() };
+    let spec = ClusterSpec { max_cache_bytes: 4 << 10, ..ClusterSpec::default() };
     let (mut cluster, leader, _) = cluster_with_lagging_follower(spec);
     cluster.stalled_file_threads.insert(leader);
     cluster.heal();
@@ -34,7 +34,7 @@ fn stalled_read_is_reported_and_then_fatal() {
 }
 
 #[test]
-fn a_stalled_read_that_recovers_in_time_does_no_harm() {
+fn stalled_read_that_recovers_in_time_is_not_fatal() {
     let (mut cluster, leader) = cluster_with_stalled_read();
     cluster.run_ms(15_000);
     cluster.stalled_file_threads.remove(&leader);
@@ -44,7 +44,7 @@ fn a_stalled_read_that_recovers_in_time_does_no_harm() {
 }
 
 #[test]
-fn a_pause_of_the_process_does_not_count_as_a_stalled_disk() {
+fn process_pause_does_not_count_as_disk_stall() {
     let (mut cluster, leader) = cluster_with_stalled_read();
     cluster.stalled_log_threads.insert(leader);
     cluster.send_put(leader, "k", "v");

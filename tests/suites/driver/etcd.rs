@@ -22,7 +22,7 @@ use raft_commands::etcd::{
 };
 use raft_model::{Index, LogId};
 use raft_server::driver::ClientId;
-use raft_state::kv::effect::EXECUTE_ETCD;
+use raft_state::kv::effect::EXECUTE_ETCD_TAG;
 use raft_state::kv::{Command, PermissionChange, Role, SessionHeader, SessionId, State};
 use raft_wire::{Consistency, Reply, ReplyBody, RequestBody, StorageKind};
 
@@ -68,7 +68,7 @@ pub(super) fn txn(success: Vec<RequestOp>) -> Request {
 
 pub(super) fn request_body(request: &Request, session: Option<SessionHeader<'_>>) -> RequestBody {
     let payload = encoded(|out| {
-        out.put_u8(EXECUTE_ETCD);
+        out.put_u8(EXECUTE_ETCD_TAG);
         if !request.is_read_only() {
             SessionHeader::encode(session.as_ref(), out);
         }
@@ -81,11 +81,11 @@ pub(super) fn request_body(request: &Request, session: Option<SessionHeader<'_>>
     }
 }
 
-fn poll_request(keys: &str, from: i64, is_synced: bool) -> RequestBody {
+fn poll_request(keys: &str, from_revision: i64, is_synced: bool) -> RequestBody {
     let (key, range_end) = parse_range(keys);
     let spans = vec![KeySpan { key, range_end }];
-    let poll = PollRequest { from: from.cast_unsigned(), spans, prev_kv: true, is_synced };
-    let query = [&[EXECUTE_ETCD][..], &poll.encode_to_vec()].concat().into();
+    let poll = PollRequest { from: from_revision.cast_unsigned(), spans, prev_kv: true, is_synced };
+    let query = [&[EXECUTE_ETCD_TAG][..], &poll.encode_to_vec()].concat().into();
     RequestBody::Scan { consistency: Consistency::Lease, query }
 }
 
@@ -112,16 +112,16 @@ fn format_events(changes: &PollResponse) -> Vec<String> {
 /// A cluster, and the client and node through which a test sends etcd requests.
 pub(super) struct EtcdClient {
     pub(super) cluster: Cluster,
-    pub(super) node: u16,
+    pub(super) node_id: u16,
     pub(super) client: ClientId,
 }
 
 impl EtcdClient {
-    pub(super) fn new((mut cluster, node): (Cluster, u16)) -> EtcdClient {
+    pub(super) fn new((mut cluster, node_id): (Cluster, u16)) -> EtcdClient {
         cluster.run_until("etcd is supported", |cluster| {
-            cluster.feature_level(node) >= etcd::MIN_FEATURE_LEVEL
+            cluster.feature_level(node_id) >= etcd::MIN_FEATURE_LEVEL
         });
-        EtcdClient { cluster, node, client: CLIENT }
+        EtcdClient { cluster, node_id, client: CLIENT }
     }
 
     pub(super) fn start(spec: ClusterSpec) -> EtcdClient {
@@ -129,17 +129,17 @@ impl EtcdClient {
     }
 
     pub(super) fn send(&mut self, body: RequestBody) -> u64 {
-        self.cluster.send_as(self.client, self.node, 0, body)
+        self.cluster.send_as(self.client, self.node_id, 0, body)
     }
 
     #[track_caller]
-    fn wait_for_response(&mut self, request: u64) -> Bytes {
+    fn wait_for_response(&mut self, request_id: u64) -> Bytes {
         let is_last = |reply: &Reply| !matches!(reply.body, ReplyBody::Part { .. });
         self.cluster.run_until("a response", |cluster| {
-            cluster.received_replies(request).iter().any(is_last)
+            cluster.received_replies(request_id).iter().any(is_last)
         });
         let parts =
-            self.cluster.received_replies(request).into_iter().map(|reply| match reply.body {
+            self.cluster.received_replies(request_id).into_iter().map(|reply| match reply.body {
                 ReplyBody::Part { answer: response, .. }
                 | ReplyBody::Done { answer: response, .. }
                 | ReplyBody::Answer { answer: response, .. } => response,
@@ -150,8 +150,8 @@ impl EtcdClient {
 
     #[track_caller]
     pub(super) fn call(&mut self, request: &Request) -> Result<EtcdResponse, EtcdError> {
-        let request = self.send(request_body(request, None));
-        EtcdResponse::parse(self.wait_for_response(request))
+        let request_id = self.send(request_body(request, None));
+        EtcdResponse::parse(self.wait_for_response(request_id))
             .expect("invalid response")
             .into_result()
     }
@@ -179,8 +179,8 @@ impl EtcdClient {
             .txn
             .and_then(|mut txn| txn.responses.pop()?.response_range)
             .expect("expected a range response");
-        let keys: Vec<String> = range.kvs.iter().map(format_kv).collect();
-        Ok(format!("{} of {}", keys.join(" "), range.count))
+        let pairs: Vec<String> = range.kvs.iter().map(format_kv).collect();
+        Ok(format!("{} of {}", pairs.join(" "), range.count))
     }
 
     fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
@@ -189,20 +189,20 @@ impl EtcdClient {
     }
 
     #[track_caller]
-    fn wait_for_changes(&mut self, request: u64) -> PollResponse {
-        PollResponse::decode(self.wait_for_response(request)).expect("invalid poll response")
+    fn wait_for_changes(&mut self, request_id: u64) -> PollResponse {
+        PollResponse::decode(self.wait_for_response(request_id)).expect("invalid poll response")
     }
 
     #[track_caller]
-    fn poll(&mut self, keys: &str, from: i64) -> PollResponse {
-        let request = self.send(poll_request(keys, from, false));
-        self.wait_for_changes(request)
+    fn poll(&mut self, keys: &str, from_revision: i64) -> PollResponse {
+        let request_id = self.send(poll_request(keys, from_revision, false));
+        self.wait_for_changes(request_id)
     }
 
-    pub(super) fn grant_lease(&mut self, lease: i64, secs: u64) {
-        let opened_at = self.cluster.node(self.node).driver.state().log_time();
-        let id = SessionId { name: &lease_session_name(lease), opened_at };
-        let timeout = Some(Duration::from_secs(secs));
+    pub(super) fn grant_lease(&mut self, lease_id: i64, ttl_secs: u64) {
+        let opened_at = self.cluster.node(self.node_id).driver.state().log_time();
+        let id = SessionId { name: &lease_session_name(lease_id), opened_at };
+        let timeout = Some(Duration::from_secs(ttl_secs));
         let request = self.send(command(Command::OpenSession { id, timeout }));
         assert_eq!(self.cluster.wait_for_outcome(request), "done");
     }
@@ -211,15 +211,15 @@ impl EtcdClient {
 #[test]
 fn installed_snapshot_drops_old_revisions_but_deduplicates_transactions() {
     let mut etcd = EtcdClient::start(frequent_snapshots());
-    let (leader, lagging) = (etcd.node, etcd.node % 3 + 1);
+    let (leader, lagging) = (etcd.node_id, etcd.node_id % 3 + 1);
     let first_revision = etcd.write(vec![put("a", "1")]);
     etcd.cluster.converge();
     etcd.cluster.isolate(lagging);
     let opened_at = etcd.cluster.node(leader).driver.state().log_time();
     let session = SessionHeader { id: SessionId { name: b"s", opened_at }, number: 1, lowest: 1 };
-    let sequenced = request_body(&txn(vec![range("a", 0, 0), put("a", "2")]), Some(session));
-    let request = etcd.send(sequenced.clone());
-    let response = etcd.wait_for_response(request);
+    let sequenced_txn = request_body(&txn(vec![range("a", 0, 0), put("a", "2")]), Some(session));
+    let request_id = etcd.send(sequenced_txn.clone());
+    let response = etcd.wait_for_response(request_id);
     for _ in 0..200 {
         assert_eq!(etcd.cluster.write(leader, "filler", &"v".repeat(5000)), "done");
     }
@@ -227,11 +227,11 @@ fn installed_snapshot_drops_old_revisions_but_deduplicates_transactions() {
     etcd.cluster.converge();
     assert_eq!(install_count(&etcd.cluster, lagging), 1);
     etcd.cluster.call(leader, RequestBody::Transfer(Some(id(lagging))));
-    etcd.node = etcd.cluster.wait_for_leader();
+    etcd.node_id = etcd.cluster.wait_for_leader();
     assert_eq!(etcd.range("a", first_revision, 0), Err(COMPACTED));
     assert!(etcd.poll("a", first_revision).compact_revision > first_revision.cast_unsigned());
-    let request = etcd.send(sequenced);
-    assert_eq!(etcd.wait_for_response(request), response);
+    let request_id = etcd.send(sequenced_txn);
+    assert_eq!(etcd.wait_for_response(request_id), response);
     let snapshot_revision = etcd.cluster.applied_index(lagging).0.cast_signed();
     // The change journal still covers the keys that it covered before the snapshot.
     assert_eq!(etcd.cluster.write(lagging, "a", "3"), "done");
@@ -247,8 +247,11 @@ fn poll_waits_for_its_entry_and_reports_lease_expiry_with_previous_value() {
     );
     etcd.grant_lease(7, 2);
     let first_revision = etcd.write(vec![put_with_lease("a", "1", 7)]);
-    let idle = etcd.poll("a", first_revision + 1000);
-    assert_eq!((idle.through, idle.events.len()), (first_revision.cast_unsigned() + 999, 0));
+    let future_poll = etcd.poll("a", first_revision + 1000);
+    assert_eq!(
+        (future_poll.through, future_poll.events.len()),
+        (first_revision.cast_unsigned() + 999, 0)
+    );
     let pending_poll = etcd.send(poll_request("a..z", first_revision + 1, false));
     etcd.cluster.run_ms(50);
     assert_eq!(etcd.cluster.outcome(pending_poll), None);
@@ -267,24 +270,23 @@ fn range_in_entry_that_expires_a_lease_has_that_revision() {
     etcd.grant_lease(7, 60);
     etcd.write(vec![put_with_lease("a", "1", 7)]);
     let (unlimited, request) = (u64::MAX, txn(vec![range("a", 0, 0), put("b", "2")]));
-    let environment = WriteLimits {
+    let limits = WriteLimits {
         max_value_bytes: unlimited,
         max_bytes: unlimited,
         max_bytes_for_locks: unlimited,
         memory_bytes: usize::MAX,
     };
-    for (secs, count, revisions_before) in [(1, 1, 1), (61, 0, 0)] {
+    for (elapsed_secs, expected_count, revision_lag) in [(1, 1, 1), (61, 0, 0)] {
         let mut state = etcd.cluster.node(1).store().view();
         let id = LogId::new(state.applied().term, state.applied().index.next());
-        let entry_position = (id, state.log_time() + Duration::from_secs(secs));
-        let execution =
-            etcd::execute(&mut state, entry_position, (None, None), &request, &environment);
+        let entry_position = (id, state.log_time() + Duration::from_secs(elapsed_secs));
+        let execution = etcd::execute(&mut state, entry_position, (None, None), &request, &limits);
         let response = EtcdResponse::parse(execution.response.unwrap().into()).unwrap();
         let range_response = response.txn.unwrap().responses.remove(0).response_range.unwrap();
-        let revision = id.index.0.cast_signed() - revisions_before;
+        let revision = id.index.0.cast_signed() - revision_lag;
         assert_eq!(
             (range_response.count, range_response.header.unwrap().revision),
-            (count, revision)
+            (expected_count, revision)
         );
     }
 }
@@ -292,10 +294,11 @@ fn range_in_entry_that_expires_a_lease_has_that_revision() {
 #[test]
 fn large_poll_response_ends_at_an_entry_boundary() {
     let mut etcd =
-        EtcdClient::start(ClusterSpec { recent_bytes: 64 << 20, ..ClusterSpec::default() });
+        EtcdClient::start(ClusterSpec { max_cache_bytes: 64 << 20, ..ClusterSpec::default() });
     let large_value = "v".repeat(50_000);
-    let entry = |name| (0..100).map(|index| put(&format!("{name}{index}"), &large_value)).collect();
-    let [first_revision, second_revision] = ["a", "b"].map(|name| etcd.write(entry(name)));
+    let large_puts =
+        |name| (0..100).map(|index| put(&format!("{name}{index}"), &large_value)).collect();
+    let [first_revision, second_revision] = ["a", "b"].map(|name| etcd.write(large_puts(name)));
     let changes = etcd.poll("a..z", first_revision);
     assert_eq!((changes.events.len(), changes.through), (100, second_revision.cast_unsigned() - 1));
 }
@@ -303,20 +306,23 @@ fn large_poll_response_ends_at_an_entry_boundary() {
 #[test]
 fn entry_with_oversized_events_counts_as_compacted() {
     let mut etcd =
-        EtcdClient::start(ClusterSpec { recent_bytes: 256 << 20, ..ClusterSpec::single_node() });
+        EtcdClient::start(ClusterSpec { max_cache_bytes: 256 << 20, ..ClusterSpec::single_node() });
     let large_value = "v".repeat(60_000);
     for batch in 0..12 {
         etcd.write((0..100).map(|index| put(&format!("k{batch}/{index}"), &large_value)).collect());
     }
-    let before = etcd.write(vec![put("k", "1")]);
-    let deletion = etcd.write(vec![delete("k..l")]);
-    let changes = etcd.poll("k..l", before);
+    let put_revision = etcd.write(vec![put("k", "1")]);
+    let delete_revision = etcd.write(vec![delete("k..l")]);
+    let changes = etcd.poll("k..l", put_revision);
     assert_eq!(
         (format_events(&changes), changes.through),
-        (vec!["Put k=1".into()], before.cast_unsigned())
+        (vec!["Put k=1".into()], put_revision.cast_unsigned())
     );
-    assert_eq!(etcd.poll("k..l", deletion).compact_revision, deletion.cast_unsigned() + 1);
-    assert_eq!(format_events(&etcd.poll("k", deletion)), ["Delete k= was 1"]);
+    assert_eq!(
+        etcd.poll("k..l", delete_revision).compact_revision,
+        delete_revision.cast_unsigned() + 1
+    );
+    assert_eq!(format_events(&etcd.poll("k", delete_revision)), ["Delete k= was 1"]);
 }
 
 #[test]
@@ -326,15 +332,16 @@ fn small_but_expensive_requests_run_on_executor_in_separate_jobs() {
     etcd.write(keys.clone().map(|key| put(&key, &large_value)).collect());
     etcd.write(keys.clone().map(|key| put(&format!("{key}/"), &large_value)).collect());
     let mut state = etcd.cluster.node(1).store().view();
-    let mut sorted = range("k..l", 0, 1);
-    sorted.request_range.as_mut().unwrap().set_sort_target(SortTarget::Value);
+    let mut sorted_range = range("k..l", 0, 1);
+    sorted_range.request_range.as_mut().unwrap().set_sort_target(SortTarget::Value);
     let (key, range_end) = parse_range("k..l");
     let mut compare = Compare { key, range_end, value: bytes(&large_value), ..Compare::default() };
     compare.set_target(CompareTarget::Value);
     let txn_with = |compare| Some(TxnRequest { compare: vec![compare], ..TxnRequest::default() });
-    for request in
-        [Request::from_operation(sorted), Request { txn: txn_with(compare), ..Request::default() }]
-    {
+    for request in [
+        Request::from_operation(sorted_range),
+        Request { txn: txn_with(compare), ..Request::default() },
+    ] {
         assert!(!fits_event_loop(&state, &request));
         assert!(etcd.call(&request).is_ok());
     }
@@ -343,14 +350,14 @@ fn small_but_expensive_requests_run_on_executor_in_separate_jobs() {
     let entry_position =
         (LogId::new(state.applied().term, state.applied().index.next()), state.log_time());
     let unlimited = u64::MAX;
-    let environment = WriteLimits {
+    let limits = WriteLimits {
         max_value_bytes: unlimited,
         max_bytes: unlimited,
         max_bytes_for_locks: unlimited,
         memory_bytes: usize::MAX,
     };
     assert!(
-        etcd::execute(&mut state, entry_position, (None, None), &txn(touches), &environment)
+        etcd::execute(&mut state, entry_position, (None, None), &txn(touches), &limits)
             .should_yield
     );
 }
@@ -376,17 +383,21 @@ fn transaction_failing_after_its_first_write_has_no_effect() {
     let mut etcd = EtcdClient::start(ClusterSpec::default());
     let first_revision = etcd.write(vec![put("a", "1")]);
     etcd.compact(first_revision).unwrap();
-    let failing = [
+    let failing_operations = [
         (range("a", first_revision - 1, 0), COMPACTED),
         (put("b", &"v".repeat(2 << 20)), TOO_LARGE),
     ];
-    for (operation, error) in failing {
+    for (operation, error) in failing_operations {
         // The second request runs in the same job, on the state that the first leaves behind.
-        let failed = etcd.send(request_body(&txn(vec![put("a", "2"), operation]), None));
-        let next = etcd.call(&txn(vec![range("a", 0, 0), delete("c")])).unwrap().txn.unwrap();
-        assert_eq!(format_kv(&next.responses[0].response_range.as_ref().unwrap().kvs[0]), "a=1");
+        let failed_request = etcd.send(request_body(&txn(vec![put("a", "2"), operation]), None));
+        let next_response =
+            etcd.call(&txn(vec![range("a", 0, 0), delete("c")])).unwrap().txn.unwrap();
         assert_eq!(
-            EtcdResponse::parse(etcd.wait_for_response(failed)).unwrap().into_result(),
+            format_kv(&next_response.responses[0].response_range.as_ref().unwrap().kvs[0]),
+            "a=1"
+        );
+        assert_eq!(
+            EtcdResponse::parse(etcd.wait_for_response(failed_request)).unwrap().into_result(),
             Err(error)
         );
     }
@@ -402,19 +413,19 @@ fn only_standalone_delete_is_split_if_too_large_for_one_entry() {
         );
     }
     assert_eq!(etcd.call(&txn(vec![delete("a..z")])).unwrap_err().code, Code::ResourceExhausted);
-    let parts = [(); 2].map(|()| etcd.call(&Request::from_operation(delete("a..z"))).unwrap());
-    assert_eq!(parts.each_ref().map(|response| response.is_partial), [true, false]);
-    let deleted = |response: EtcdResponse| {
+    let responses = [(); 2].map(|()| etcd.call(&Request::from_operation(delete("a..z"))).unwrap());
+    assert_eq!(responses.each_ref().map(|response| response.is_partial), [true, false]);
+    let deleted_count = |response: EtcdResponse| {
         response.txn.unwrap().responses.remove(0).response_delete_range.unwrap().deleted
     };
-    assert_eq!(parts.map(deleted).iter().sum::<i64>(), 17 * 128);
+    assert_eq!(responses.map(deleted_count).iter().sum::<i64>(), 17 * 128);
 }
 
 #[test]
 fn full_memory_rejects_new_keys_unless_they_have_a_lease() {
     let (max_memory, storage) = (Some(28 << 20), StorageKind::Synced);
     let mut etcd = EtcdClient::start(ClusterSpec {
-        recent_bytes: 256 << 10,
+        max_cache_bytes: 256 << 10,
         storage,
         max_memory,
         ..ClusterSpec::default()
@@ -457,14 +468,17 @@ fn txn_needs_permissions_for_both_branches_and_poll_omits_unreadable_keys() {
     let request = etcd.send(request_body(&Request { compaction, ..Request::default() }, None));
     assert_eq!(etcd.cluster.wait_for_outcome(request), "unsupported");
 
-    let before = etcd.poll("a..z", first_revision);
-    assert_eq!(format_events(&before), ["Put a/k=1", "Put a/b/k=2"]);
-    assert_eq!(etcd.poll("a..z", first_revision).permissions_index, before.permissions_index);
+    let initial_poll = etcd.poll("a..z", first_revision);
+    assert_eq!(format_events(&initial_poll), ["Put a/k=1", "Put a/b/k=2"]);
+    assert_eq!(etcd.poll("a..z", first_revision).permissions_index, initial_poll.permissions_index);
     let change =
         permission_request(&PermissionChange::SetRole { name: "alice", role: Role::default() });
-    assert_eq!(access::request_as(&mut etcd.cluster, ROOT, etcd.node, change), "done");
-    let after = etcd.poll("a..z", first_revision);
-    assert!(after.events.is_empty() && after.permissions_index != before.permissions_index);
+    assert_eq!(access::request_as(&mut etcd.cluster, ROOT, etcd.node_id, change), "done");
+    let later_poll = etcd.poll("a..z", first_revision);
+    assert!(
+        later_poll.events.is_empty()
+            && later_poll.permissions_index != initial_poll.permissions_index
+    );
 }
 
 #[test]
@@ -480,9 +494,12 @@ fn gate_can_raise_operation_limit_only_up_to_node_limit() {
     assert_eq!(call(200, puts(201)), Err(TOO_MANY_OPS));
     assert_eq!(call(u32::MAX, puts(16_385)), Err(TOO_MANY_OPS));
     let deletes = (0..8191).map(|index| delete(&format!("j{index}")));
-    let mixed: Vec<_> = deletes.chain(puts(8192)).collect();
-    assert_eq!(call(16_384, [&mixed[..], &[put("j77", "")]].concat()), Err(DUPLICATE_KEY));
-    assert_eq!(call(16_384, [&mixed[..], &[put("j", "")]].concat()), Ok(16_384));
+    let mixed_operations: Vec<_> = deletes.chain(puts(8192)).collect();
+    assert_eq!(
+        call(16_384, [&mixed_operations[..], &[put("j77", "")]].concat()),
+        Err(DUPLICATE_KEY)
+    );
+    assert_eq!(call(16_384, [&mixed_operations[..], &[put("j", "")]].concat()), Ok(16_384));
 }
 
 #[test]
@@ -493,7 +510,7 @@ fn large_read_runs_on_executor_even_if_it_finds_no_key() {
     for request in [many_ops, long_keys] {
         etcd.cluster.stalled_executors.insert(1);
         let request = etcd.send(request_body(&request, None));
-        etcd.cluster.run_until("a job", |cluster| cluster.node(1).job.is_some());
+        etcd.cluster.run_until("a job", |cluster| cluster.node(1).executor_job.is_some());
         etcd.cluster.stalled_executors.clear();
         assert_eq!(
             EtcdResponse::parse(etcd.wait_for_response(request)).map(|response| response.code),
@@ -506,7 +523,7 @@ fn large_read_runs_on_executor_even_if_it_finds_no_key() {
 fn write_whose_execution_outlasts_its_timeout_still_gets_a_response() {
     const TIMEOUT_MS: u32 = 100;
     let mut etcd = EtcdClient::start(ClusterSpec::default());
-    let leader = etcd.node;
+    let leader = etcd.node_id;
     etcd.write(vec![put("k1", ""), put("k2", "")]);
     etcd.cluster.stalled_executors.insert(leader);
     let deletion = request_body(&Request::from_operation(delete("k..l")), None);
@@ -521,7 +538,7 @@ fn write_whose_execution_outlasts_its_timeout_still_gets_a_response() {
 #[test]
 fn write_sent_as_read_and_oversized_requests_are_rejected() {
     let mut etcd = EtcdClient::start(ClusterSpec::default());
-    let query = [&[EXECUTE_ETCD][..], &Request::from_operation(put("a", "1")).encode_to_vec()]
+    let query = [&[EXECUTE_ETCD_TAG][..], &Request::from_operation(put("a", "1")).encode_to_vec()]
         .concat()
         .into();
     let read = RequestBody::Read { consistency: Consistency::Stale, query };
@@ -529,9 +546,9 @@ fn write_sent_as_read_and_oversized_requests_are_rejected() {
     let oversized =
         Request::from_operation(RequestOp { request_txn: nested, ..RequestOp::default() });
     let duplicated = Request::from_operation(range("a", 0, 0)).encode_to_vec().repeat(2);
-    let query = [&[EXECUTE_ETCD][..], &duplicated].concat().into();
+    let query = [&[EXECUTE_ETCD_TAG][..], &duplicated].concat().into();
     let merged = RequestBody::Read { consistency: Consistency::Stale, query };
     for body in [read, request_body(&oversized, None), merged] {
-        assert_eq!(etcd.cluster.request(etcd.node, body), "bad_request");
+        assert_eq!(etcd.cluster.request(etcd.node_id, body), "bad_request");
     }
 }

@@ -16,7 +16,7 @@ fn full_restart_renews_every_lease_but_election_does_not() {
     // Enough leases that the leader needs several rounds to renew them.
     const LEASE_COUNT: i64 = 1500;
     let mut etcd = EtcdClient::start(ClusterSpec::default());
-    let opened_at = etcd.cluster.node(etcd.node).driver.state().log_time();
+    let opened_at = etcd.cluster.node(etcd.node_id).driver.state().log_time();
     for lease in 1..=LEASE_COUNT {
         let id = SessionId { name: &lease_session_name(lease), opened_at };
         etcd.send(command(Command::OpenSession { id, timeout: Some(Duration::from_secs(3)) }));
@@ -30,13 +30,14 @@ fn full_restart_renews_every_lease_but_election_does_not() {
         let state = cluster.node(leader).driver.state();
         let leases =
             (1..=LEASE_COUNT).map(|lease| state.session(&lease_session_name(lease)).unwrap());
-        let idle = leases.map(|lease| (state.log_time().0 - lease.active_at.0) / 1_000_000_000);
-        BTreeSet::from_iter(idle)
+        let idle_times =
+            leases.map(|lease| (state.log_time().0 - lease.active_at.0) / 1_000_000_000);
+        BTreeSet::from_iter(idle_times)
     };
-    etcd.cluster.kill(etcd.node);
+    etcd.cluster.kill(etcd.node_id);
     assert_eq!(idle_seconds(&mut etcd.cluster), [2].into());
 
-    for node in (1..=3).filter(|node| *node != etcd.node) {
+    for node in (1..=3).filter(|node| *node != etcd.node_id) {
         etcd.cluster.kill(node);
     }
     (1..=3).for_each(|node| etcd.cluster.start(node));

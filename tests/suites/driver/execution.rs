@@ -9,7 +9,7 @@ use raft_commands::redis::{
 };
 use raft_model::{Configuration, Index, LogTime};
 use raft_server::driver::ClientId;
-use raft_state::kv::effect::{EXECUTE, EffectLog};
+use raft_state::kv::effect::{EXECUTE_REDIS_TAG, EffectLog};
 use raft_state::kv::{
     Effect, Event, EventKind, ExecutedCommand, KeyRange, MAPS_LEVEL, PermissionChange, Role,
     SessionHeader, SessionId,
@@ -35,14 +35,14 @@ fn encode_batch(text: &str) -> Vec<u8> {
 }
 
 fn sequenced_write(session: Option<(LogTime, u64)>, text: &str) -> RequestBody {
-    let session_part = session.map(|(opened_at, seq)| SessionHeader {
+    let session_header = session.map(|(opened_at, seq)| SessionHeader {
         id: SessionId { name: b"s", opened_at },
         number: seq,
         lowest: 1,
     });
     RequestBody::Write(encoded(|out| {
-        out.put_u8(EXECUTE);
-        SessionHeader::encode(session_part.as_ref(), out);
+        out.put_u8(EXECUTE_REDIS_TAG);
+        SessionHeader::encode(session_header.as_ref(), out);
         out.put_slice(&encode_batch(text));
     }))
 }
@@ -56,7 +56,10 @@ pub(super) fn redis_read(text: &str) -> RequestBody {
 }
 
 fn redis_read_with(consistency: Consistency, text: &str) -> RequestBody {
-    RequestBody::Read { consistency, query: [&[EXECUTE][..], &encode_batch(text)].concat().into() }
+    RequestBody::Read {
+        consistency,
+        query: [&[EXECUTE_REDIS_TAG][..], &encode_batch(text)].concat().into(),
+    }
 }
 
 pub(super) fn redis_cluster(spec: ClusterSpec) -> (Cluster, u16) {
@@ -67,18 +70,20 @@ pub(super) fn redis_cluster(spec: ClusterSpec) -> (Cluster, u16) {
 
 /// Waits for the replies to a batch.
 #[track_caller]
-pub(super) fn wait_for_replies(cluster: &mut Cluster, request: u64) -> Vec<Reply> {
-    cluster.wait_for_reply(request);
-    let parts = cluster.received_replies(request).into_iter().map(|reply| match reply.body {
-        ReplyBody::Part { answer: response, .. }
-        | ReplyBody::Done { answer: response, .. }
-        | ReplyBody::Answer { answer: response, .. } => response,
-        other => panic!("{other:?}"),
-    });
+pub(super) fn wait_for_replies(cluster: &mut Cluster, request_id: u64) -> Vec<Reply> {
+    cluster.wait_for_reply(request_id);
+    let parts =
+        cluster.received_replies(request_id).into_iter().map(|into_reply| match into_reply.body {
+            ReplyBody::Part { answer: response, .. }
+            | ReplyBody::Done { answer: response, .. }
+            | ReplyBody::Answer { answer: response, .. } => response,
+            other => panic!("{other:?}"),
+        });
     let outcomes = CallOutcome::decode_all(&parts.collect::<Vec<_>>().concat().into());
-    let reply =
-        |outcome| if let CallOutcome::Reply(reply) = outcome { reply } else { Reply::NullArray };
-    outcomes.expect("invalid batch response").into_iter().map(reply).collect()
+    let into_reply = |outcome| {
+        if let CallOutcome::Reply(into_reply) = outcome { into_reply } else { Reply::NullArray }
+    };
+    outcomes.expect("invalid batch response").into_iter().map(into_reply).collect()
 }
 
 #[track_caller]
@@ -96,7 +101,7 @@ pub(super) fn call(cluster: &mut Cluster, node_id: u16, body: RequestBody) -> Re
 fn start_stalled_job(cluster: &mut Cluster, leader: u16, body: RequestBody) -> u64 {
     cluster.stalled_executors.insert(leader);
     let request = cluster.send(leader, 0, body);
-    cluster.run_until("a job", |cluster| cluster.node(leader).job.is_some());
+    cluster.run_until("a job", |cluster| cluster.node(leader).executor_job.is_some());
     request
 }
 
@@ -105,14 +110,14 @@ fn batch_sees_uncommitted_entries_but_is_invisible_until_committed() {
     let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     cluster.stalled_log_threads.extend(cluster.peers(leader));
     let put = cluster.send_put(leader, "k", "a");
-    let first = cluster.send(leader, 0, redis_write("APPEND k b"));
+    let append = cluster.send(leader, 0, redis_write("APPEND k b"));
     cluster.run_ms(10);
-    let second = cluster.send(leader, 0, redis_write("GET k"));
+    let get = cluster.send(leader, 0, redis_write("GET k"));
     assert_eq!(call(&mut cluster, leader, redis_read("GET k")), Reply::Null);
     cluster.run_ms(10);
-    assert_eq!([put, first, second].map(|request| cluster.outcome(request)), [None, None, None]);
+    assert_eq!([put, append, get].map(|request| cluster.outcome(request)), [None, None, None]);
     cluster.stalled_log_threads.clear();
-    assert_eq!(wait_for_replies(&mut cluster, second), [Reply::bulk("ab")]);
+    assert_eq!(wait_for_replies(&mut cluster, get), [Reply::bulk("ab")]);
 }
 
 #[test]
@@ -135,8 +140,8 @@ fn job_is_rerun_if_log_changed_meanwhile() {
     let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     cluster.stalled_executors.insert(leader);
     let requests =
-        ["APPEND k a", "APPEND k b"].map(|request| cluster.send(leader, 0, redis_write(request)));
-    cluster.run_until("a job", |cluster| cluster.node(leader).job.is_some());
+        ["APPEND k a", "APPEND k b"].map(|text| cluster.send(leader, 0, redis_write(text)));
+    cluster.run_until("a job", |cluster| cluster.node(leader).executor_job.is_some());
     let members = Configuration::new([leader, leader % 3 + 1].map(voter).into());
     cluster.call(leader, RequestBody::ChangeMembers { expected: Index(1), members });
     cluster.stalled_executors.clear();
@@ -270,7 +275,7 @@ fn no_client_can_send_effects() {
     let effects = RequestBody::Write(ExecutedCommand::encode(None, b"", &log).into());
     assert_eq!(cluster.request(leader, effects), "bad_request");
     assert_eq!(
-        cluster.request(leader, RequestBody::Write(vec![EXECUTE, 0, 1].into())),
+        cluster.request(leader, RequestBody::Write(vec![EXECUTE_REDIS_TAG, 0, 1].into())),
         "bad_request"
     );
 }
@@ -303,20 +308,21 @@ fn each_call_is_authorized_as_of_the_end_of_the_log() {
 fn full_memory_rejects_only_calls_that_add_data() {
     let (max_memory, storage) = (Some(28 << 20), StorageKind::Synced);
     let (mut cluster, leader) = redis_cluster(ClusterSpec {
-        recent_bytes: 256 << 10,
+        max_cache_bytes: 256 << 10,
         storage,
         max_memory,
         ..ClusterSpec::default()
     });
-    let (push, full) =
+    let (push, oom_error) =
         (redis_write(&format!("RPUSH q {}", "v".repeat(60_000))), Reply::Error(MEMORY_FULL.into()));
-    let pushed = (0..100).take_while(|_| call(&mut cluster, leader, push.clone()) != full).count();
-    assert!((40..60).contains(&pushed), "{pushed}");
-    assert_eq!(call(&mut cluster, leader, redis_read("LLEN q")), Reply::count(pushed));
+    let push_count =
+        (0..100).take_while(|_| call(&mut cluster, leader, push.clone()) != oom_error).count();
+    assert!((40..60).contains(&push_count), "{push_count}");
+    assert_eq!(call(&mut cluster, leader, redis_read("LLEN q")), Reply::count(push_count));
     let lock = redis_write("SET lock me NX PX 5000, GET lock");
     assert_eq!(call(&mut cluster, leader, lock), Reply::Array(vec![Reply::OK, Reply::bulk("me")]));
-    let shrinks = call(&mut cluster, leader, redis_write("LTRIM q 5 -1, RPUSH done x"));
-    assert_eq!(shrinks, Reply::Array(vec![Reply::OK, Reply::Integer(1)]));
+    let shrinking_reply = call(&mut cluster, leader, redis_write("LTRIM q 5 -1, RPUSH done x"));
+    assert_eq!(shrinking_reply, Reply::Array(vec![Reply::OK, Reply::Integer(1)]));
 }
 
 /// Repeats a command with an increasing index and a value until it is rejected, and then with ever
@@ -351,7 +357,7 @@ fn memory_and_disk_keep_tiered_reserves_for_hashes_and_locks() {
     for (memory_mib, volume_mib, error) in [(28, 1024, MEMORY_FULL), (1024, 30, VOLUME_FULL)] {
         let (max_memory, storage) = (Some(memory_mib << 20), StorageKind::Synced);
         let (mut cluster, leader) = redis_cluster(ClusterSpec {
-            recent_bytes: 256 << 10,
+            max_cache_bytes: 256 << 10,
             storage,
             max_memory,
             ..ClusterSpec::single_node()
@@ -365,30 +371,31 @@ fn memory_and_disk_keep_tiered_reserves_for_hashes_and_locks() {
         let (hash_bytes, _) = write_until_full(&mut cluster, leader, "HSET unacked");
         assert!((3_000_000..3_500_000).contains(&hash_bytes), "{hash_bytes}");
         assert_eq!(call(&mut cluster, leader, redis_write("SET lock me NX PX 5000")), Reply::OK);
-        let moved = call(&mut cluster, leader, redis_write("LMOVE jobs active LEFT LEFT"));
-        assert_eq!(moved, Reply::bulk("0"));
+        let moved_element = call(&mut cluster, leader, redis_write("LMOVE jobs active LEFT LEFT"));
+        assert_eq!(moved_element, Reply::bulk("0"));
 
         // Space freed by a deletion goes back to the reserve, even within the same batch.
-        let freeing = redis_write("DEL lock; HSET unacked more 1; HDEL unacked 0; RPUSH jobs more");
-        let request = cluster.send(leader, 0, freeing);
+        let freeing_batch =
+            redis_write("DEL lock; HSET unacked more 1; HDEL unacked 0; RPUSH jobs more");
+        let request = cluster.send(leader, 0, freeing_batch);
         let [success, oom_error] = [Reply::Integer(1), rejection];
         assert_eq!(
             wait_for_replies(&mut cluster, request),
             [success.clone(), oom_error.clone(), success, oom_error]
         );
 
-        let mut after_restarts = 0;
+        let mut bytes_after_restarts = 0;
         for restart in 0..3 {
             cluster.kill(leader);
             cluster.start(leader);
             cluster.wait_for_leader();
             cluster.run_ms(1100);
-            after_restarts +=
+            bytes_after_restarts +=
                 write_until_full(&mut cluster, leader, &format!("HSET unacked{restart}")).0;
         }
         assert!(
-            after_restarts < 3_500_000,
-            "restarts must not each grant a new reserve: {after_restarts}"
+            bytes_after_restarts < 3_500_000,
+            "restarts must not each grant a new reserve: {bytes_after_restarts}"
         );
         assert_eq!(call(&mut cluster, leader, redis_write("SET later me NX PX 5000")), Reply::OK);
     }
@@ -398,7 +405,7 @@ fn memory_and_disk_keep_tiered_reserves_for_hashes_and_locks() {
 fn recent_entries_do_not_use_up_the_reserves() {
     let (max_memory, storage) = (Some(28 << 20), StorageKind::Synced);
     let (mut cluster, leader) = redis_cluster(ClusterSpec {
-        recent_bytes: 8 << 20,
+        max_cache_bytes: 8 << 20,
         storage,
         max_memory,
         ..ClusterSpec::single_node()
@@ -441,8 +448,9 @@ fn write_waiting_for_executor_times_out() {
     cluster.stalled_executors.insert(leader);
     let large_read = redis_read(&format!("MGET{}", " k".repeat(10_000)));
     start_stalled_job(&mut cluster, leader, large_read);
-    let (late, sent_at) = (cluster.send(leader, 50, redis_write("APPEND k a")), cluster.now);
-    assert_eq!(cluster.wait_for_outcome(late), "timed_out");
+    let (queued_write, sent_at) =
+        (cluster.send(leader, 50, redis_write("APPEND k a")), cluster.now);
+    assert_eq!(cluster.wait_for_outcome(queued_write), "timed_out");
     assert!(cluster.now.since(sent_at) <= Duration::from_millis(52));
 }
 
@@ -468,11 +476,11 @@ fn no_job_starts_while_large_replies_await_commit() {
     let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
     assert_eq!(cluster.write(leader, "k", &"v".repeat(50_000)), "done");
     cluster.stalled_log_threads.extend(cluster.peers(leader));
-    let before = cluster.node(leader).driver.raft().last_log_id().index;
+    let index_before = cluster.node(leader).driver.raft().last_log_id().index;
     let requests = [(); 3]
         .map(|()| cluster.send(leader, 0, redis_write(&format!("MGET{}", " k".repeat(400)))));
     cluster.run_ms(20);
-    assert_eq!(cluster.node(leader).driver.raft().last_log_id().index, before.next());
+    assert_eq!(cluster.node(leader).driver.raft().last_log_id().index, index_before.next());
     cluster.stalled_log_threads.clear();
     assert_eq!(wait_for_replies(&mut cluster, requests[0]).len(), 1);
 }
@@ -483,8 +491,8 @@ fn stale_read_does_not_wait_for_deletion_of_expired_key() {
     call(&mut cluster, leader, redis_write("HSET h f v, PEXPIRE h 50"));
     cluster.isolate(leader);
     cluster.run_ms(100);
-    let stale = redis_read_with(Consistency::Stale, "HGET h f");
-    assert_eq!(call(&mut cluster, leader, stale), Reply::bulk("v"));
+    let stale_read = redis_read_with(Consistency::Stale, "HGET h f");
+    assert_eq!(call(&mut cluster, leader, stale_read), Reply::bulk("v"));
 }
 
 #[test]
@@ -515,13 +523,13 @@ fn reply_too_large_to_cache_does_not_share_its_entry() {
 #[test]
 fn long_job_times_out_writes_pauses_log_time_and_shows_in_health() {
     let (mut cluster, leader) = redis_cluster(ClusterSpec::default());
-    let before = cluster.node(leader).driver.raft().log_time();
+    let log_time_before = cluster.node(leader).driver.raft().log_time();
     let append = start_stalled_job(&mut cluster, leader, redis_write("APPEND k b"));
-    let queued = cluster.send(leader, 500, redis_write("APPEND k c"));
+    let queued_write = cluster.send(leader, 500, redis_write("APPEND k c"));
     cluster.run_ms(2100);
-    assert_eq!(cluster.wait_for_outcome(queued), "timed_out");
+    assert_eq!(cluster.wait_for_outcome(queued_write), "timed_out");
     let log_time_elapsed =
-        Duration::from_nanos(cluster.node(leader).driver.raft().log_time().0 - before.0);
+        Duration::from_nanos(cluster.node(leader).driver.raft().log_time().0 - log_time_before.0);
     assert!(
         log_time_elapsed <= Duration::from_millis(220),
         "two election timeouts, not {log_time_elapsed:?}"

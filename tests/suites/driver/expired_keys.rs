@@ -32,10 +32,10 @@ fn put_with_short_ttl(cluster: &mut Cluster, leader: u16, key: &str) -> LogTime 
 }
 
 /// Returns the log time of a read's response, and whether the key was visible.
-fn read_result(cluster: &Cluster, request: u64) -> (LogTime, bool) {
-    match &cluster.replies[&request].body {
+fn read_result(cluster: &Cluster, request_id: u64) -> (LogTime, bool) {
+    match &cluster.replies[&request_id].body {
         ReplyBody::Answer { log_time, .. } => {
-            (*log_time, cluster.outcome(request).as_deref() == Some("v"))
+            (*log_time, cluster.outcome(request_id).as_deref() == Some("v"))
         }
         other => panic!("not a read response: {other:?}"),
     }
@@ -81,7 +81,7 @@ fn read_triggers_deletion_of_key_that_expired_while_idle() {
             cluster.nodes[&follower].driver.raft().log_time() >= expiry
         });
         assert_eq!(cluster.read(node_id, "k", Consistency::Stale), "v", "no entry has deleted it");
-        let before = cluster.applied_index(leader);
+        let applied_before = cluster.applied_index(leader);
         let get = cluster.send_get(node_id, "k", LINEARIZABLE);
         let ttl_query = cluster.send(node_id, 0, read(&Query::Lifetime { key: b"k" }));
         cluster.run_ms(20);
@@ -90,7 +90,11 @@ fn read_triggers_deletion_of_key_that_expired_while_idle() {
             panic!("not a read response")
         };
         assert_eq!(Response::decode(response), Ok(Response::KeyEnd(None)));
-        assert_eq!(cluster.applied_index(leader), before.next(), "the deletion takes one entry");
+        assert_eq!(
+            cluster.applied_index(leader),
+            applied_before.next(),
+            "the deletion takes one entry"
+        );
     }
 }
 
@@ -109,20 +113,24 @@ fn expired_keys_are_invisible_during_mass_deletion() {
     }
     cluster.converge();
     cluster.run_ms(600);
-    let before = cluster.applied_index(leader);
+    let applied_before = cluster.applied_index(leader);
     let scan = Query::Scan(Scan::ALL);
     for n in [leader, follower] {
         let get = cluster.send_get(n, &key(2999), LINEARIZABLE);
-        let scan = cluster.send(n, 0, read(&scan));
+        let scan_id = cluster.send(n, 0, read(&scan));
         assert_eq!(cluster.wait_for_outcome(get), "absent");
-        let ReplyBody::Answer { answer: response, .. } = &cluster.wait_for_reply(scan) else {
+        let ReplyBody::Answer { answer: response, .. } = &cluster.wait_for_reply(scan_id) else {
             panic!("no page")
         };
-        let empty = Response::Page { items: Vec::new(), cursor: None };
-        assert_eq!(Response::decode(response), Ok(empty));
+        let empty_page = Response::Page { items: Vec::new(), cursor: None };
+        assert_eq!(Response::decode(response), Ok(empty_page));
     }
     cluster.run_ms(30);
-    assert_eq!(cluster.applied_index(leader).0, before.0 + 3, "an entry deletes 1,024 keys");
+    assert_eq!(
+        cluster.applied_index(leader).0,
+        applied_before.0 + 3,
+        "an entry deletes 1,024 keys"
+    );
 }
 
 /// A cluster whose log threads have stalled, so that nothing is committed, and in which the key `k`
@@ -141,19 +149,20 @@ fn stalled_cluster() -> (Cluster, u16, u16) {
 fn only_reads_of_expired_key_block_and_they_time_out() {
     let (mut cluster, leader, follower) = stalled_cluster();
     for node_id in [leader, follower] {
-        let blocked = cluster.send(node_id, 30, read(&Query::Get { keys: vec![b"k"] }));
-        let other = cluster.send_get(node_id, "other", LINEARIZABLE);
+        let blocked_read = cluster.send(node_id, 30, read(&Query::Get { keys: vec![b"k"] }));
+        let other_read = cluster.send_get(node_id, "other", LINEARIZABLE);
         cluster.run_ms(20);
-        assert_eq!(cluster.outcome(other).as_deref(), Some("v"));
-        assert_eq!(cluster.outcome(blocked), None);
+        assert_eq!(cluster.outcome(other_read).as_deref(), Some("v"));
+        assert_eq!(cluster.outcome(blocked_read), None);
         cluster.run_ms(10);
-        assert_eq!(cluster.outcome(blocked).as_deref(), Some("timed_out"));
+        assert_eq!(cluster.outcome(blocked_read).as_deref(), Some("timed_out"));
     }
-    let blocked = [leader, follower].map(|node_id| cluster.send_get(node_id, "k", LINEARIZABLE));
+    let blocked_reads =
+        [leader, follower].map(|node_id| cluster.send_get(node_id, "k", LINEARIZABLE));
     cluster.run_ms(20);
     cluster.stalled_log_threads.clear();
-    for blocked in blocked {
-        assert_eq!(cluster.wait_for_outcome(blocked), "absent");
+    for blocked_read in blocked_reads {
+        assert_eq!(cluster.wait_for_outcome(blocked_read), "absent");
     }
 }
 

@@ -17,7 +17,7 @@ fn cluster_with_heavy_entry(spec: ClusterSpec) -> (Cluster, u16) {
     let push = redis_write(&format!("RPUSH list{}", " element".repeat(ELEMENT_COUNT)));
     assert_eq!(call(&mut cluster, leader, push), Reply::count(ELEMENT_COUNT));
     for follower in cluster.peers(leader) {
-        cluster.run_until("a job", |cluster| cluster.node(follower).job.is_some());
+        cluster.run_until("a job", |cluster| cluster.node(follower).executor_job.is_some());
     }
     (cluster, leader)
 }

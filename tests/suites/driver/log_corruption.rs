@@ -13,10 +13,10 @@ use super::cluster_with_lagging_follower;
 impl Cluster {
     /// The first segment of a node's log.
     fn first_segment(&self, node_id: u16) -> PathBuf {
-        let log = Path::new("/data/log");
-        let mut names = self.disks[&node_id].list(log).expect("the log directory exists");
+        let log_dir = Path::new("/data/log");
+        let mut names = self.disks[&node_id].list(log_dir).expect("the log directory exists");
         names.retain(|name| name.ends_with(".seg"));
-        log.join(names.iter().min().expect("the log has a segment"))
+        log_dir.join(names.iter().min().expect("the log has a segment"))
     }
 
     /// Corrupts the first entries of a node's log.
@@ -38,12 +38,12 @@ impl Cluster {
 /// the leader, that follower and the third node.
 fn cluster_needing_disk_reads() -> (Cluster, u16, u16, u16) {
     let spec =
-        ClusterSpec { recent_bytes: 4 << 10, segment_bytes: 16 << 10, ..ClusterSpec::default() };
+        ClusterSpec { max_cache_bytes: 4 << 10, segment_bytes: 16 << 10, ..ClusterSpec::default() };
     let (cluster, leader, lagging) = cluster_with_lagging_follower(spec);
     (cluster, leader, lagging, 6 - leader - lagging)
 }
 
-fn has_reported_bad_read(cluster: &Cluster, node: u16) -> bool {
+fn has_reported_read_failure(cluster: &Cluster, node: u16) -> bool {
     cluster.node_events(node).any(|event| matches!(event, NodeEvent::ReadFailed(_)))
 }
 
@@ -58,7 +58,7 @@ fn leader_with_corrupt_log_sends_no_bad_entries_transfers_leadership_and_exits()
     };
     assert_eq!(*failed_node, old_leader);
     assert!(text.contains("offset") && text.contains("repairs itself"), "{text}");
-    assert!(has_reported_bad_read(&cluster, old_leader));
+    assert!(has_reported_read_failure(&cluster, old_leader));
     let new_leader = cluster.leader().expect("there is a new leader before the old one exits");
     assert_ne!(new_leader, old_leader);
     cluster.kill(old_leader);
@@ -87,7 +87,7 @@ fn leader_with_corrupt_log_exits_even_without_a_successor() {
     cluster.heal();
     cluster.kill(follower);
     cluster.run_until("the leader reports the bad read", |cluster| {
-        has_reported_bad_read(cluster, leader)
+        has_reported_read_failure(cluster, leader)
     });
     let reported_at = cluster.now;
     cluster.run_until("the leader exits", |cluster| !cluster.fatal_errors.is_empty());
@@ -128,7 +128,7 @@ fn follower_reports_corruption_found_by_log_fetch_and_keeps_running() {
         let (mut cluster, leader, lagging, follower) = cluster_needing_disk_reads();
         inject_fault(&mut cluster, follower);
         assert_log_fetch_is_empty(&mut cluster, follower);
-        assert!(has_reported_bad_read(&cluster, follower));
+        assert!(has_reported_read_failure(&cluster, follower));
         // Without this follower there would be no majority.
         cluster.kill(lagging);
         assert_eq!(cluster.write(leader, "k", "v"), "done");
@@ -154,9 +154,9 @@ fn corrupt_leader_transfers_only_once_so_leadership_settles() {
     cluster.kill(lagging);
     cluster.corrupt_log(old_leader);
     cluster.corrupt_log(new_leader);
-    for (node, other) in [(old_leader, new_leader), (new_leader, old_leader)] {
-        assert_log_fetch_is_empty(&mut cluster, node);
-        cluster.run_until("a new leader", |cluster| cluster.leader() == Some(other));
+    for (leader, successor) in [(old_leader, new_leader), (new_leader, old_leader)] {
+        assert_log_fetch_is_empty(&mut cluster, leader);
+        cluster.run_until("a new leader", |cluster| cluster.leader() == Some(successor));
         cluster.wait_for_leader();
     }
     assert_log_fetch_is_empty(&mut cluster, old_leader);

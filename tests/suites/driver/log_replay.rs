@@ -27,8 +27,8 @@ fn restart_with_stalled_replay(cluster: &mut Cluster, node: u16) {
 /// Kills the leader, and notifies the followers that its port is closed.
 fn crash_leader(cluster: &mut Cluster, leader: u16) {
     cluster.kill(leader);
-    for other in cluster.peers(leader) {
-        cluster.handle(other, DriverInput::PortClosed(id(leader)));
+    for follower in cluster.peers(leader) {
+        cluster.handle(follower, DriverInput::PortClosed(id(leader)));
     }
 }
 
@@ -88,7 +88,7 @@ fn replaying_node_that_detects_crash_late_still_elects_its_peer() {
 /// followers.
 fn crashed_with_differing_logs(positions: [usize; 2]) -> (Cluster, [u16; 2]) {
     let (mut cluster, leader) =
-        Cluster::start_and_settle(ClusterSpec { nodes: 5, ..ClusterSpec::default() });
+        Cluster::start_and_settle(ClusterSpec { node_count: 5, ..ClusterSpec::default() });
     let followers = cluster.peers(leader);
     let up_to_date = positions.map(|position| followers[position]);
     restart_with_stalled_replay(&mut cluster, up_to_date[0]);
@@ -155,9 +155,9 @@ fn if_all_nodes_replay_one_leads_until_another_has_finished() {
     let term = current_term(&cluster, leader);
     cluster.run_ms(1000);
     assert_eq!((cluster.leader(), current_term(&cluster, leader)), (Some(leader), term));
-    let finished = cluster.peers(leader)[0];
-    cluster.stalled_file_threads.remove(&finished);
-    assert_serves_soon(&mut cluster, finished);
+    let caught_up = cluster.peers(leader)[0];
+    cluster.stalled_file_threads.remove(&caught_up);
+    assert_serves_soon(&mut cluster, caught_up);
 }
 
 #[test]
@@ -177,22 +177,24 @@ fn replaying_node_gets_no_leadership_by_transfer_or_priority() {
 }
 
 #[test]
-fn a_replaying_node_is_not_ready_and_logs_its_progress() {
+fn replaying_node_is_not_ready_and_logs_its_progress() {
     let (mut cluster, leader, [replaying, _]) = cluster_with_write();
-    let entries = cluster.applied_index(leader).0;
+    let entry_count = cluster.applied_index(leader).0;
     restart_with_stalled_replay(&mut cluster, replaying);
     cluster.run_ms(4500);
-    let expected = format!("the node is replaying its log: 0 of {entries} entries are applied");
+    let expected = format!("the node is replaying its log: 0 of {entry_count} entries are applied");
     assert_eq!(cluster.node(replaying).driver.unready_reason(), Some(expected));
     let reasons = cluster.node(replaying).driver.status().reasons;
     assert!(reasons.iter().any(|reason| reason.code == "replaying"), "{reasons:?}");
-    let progress = NodeEvent::Replaying { applied: 0, entries };
+    let progress = NodeEvent::Replaying { applied: 0, entries: entry_count };
     assert_eq!(cluster.node_events(replaying).filter(|event| **event == progress).count(), 2);
     cluster.stalled_file_threads.clear();
     cluster.converge();
     assert_eq!(cluster.node(replaying).driver.unready_reason(), None);
     assert!(
-        cluster.node_events(replaying).any(|event| *event == NodeEvent::ReplayFinished { entries })
+        cluster
+            .node_events(replaying)
+            .any(|event| *event == NodeEvent::ReplayFinished { entries: entry_count })
     );
 }
 
@@ -211,14 +213,14 @@ fn replay_finishes_even_if_log_suffix_is_replaced() {
     cluster.converge();
     assert!(cluster.applied_index(leader).0 < 50);
     assert_eq!(cluster.node(old_leader).driver.unready_reason(), None);
-    let is_caught_up = |event: &&NodeEvent| matches!(event, NodeEvent::ReplayFinished { .. });
-    assert_eq!(cluster.node_events(old_leader).filter(is_caught_up).count(), 1);
+    let is_replay_finished = |event: &&NodeEvent| matches!(event, NodeEvent::ReplayFinished { .. });
+    assert_eq!(cluster.node_events(old_leader).filter(is_replay_finished).count(), 1);
 }
 
 #[test]
 fn node_is_not_ready_while_it_persistently_lacks_committed_entries() {
     let (mut cluster, leader) =
-        Cluster::start_and_settle(ClusterSpec { recent_bytes: 1000, ..ClusterSpec::default() });
+        Cluster::start_and_settle(ClusterSpec { max_cache_bytes: 1000, ..ClusterSpec::default() });
     let lagging = cluster.peers(leader)[0];
     cluster.isolate(lagging);
     for _ in 0..20 {

@@ -9,19 +9,20 @@ use super::cluster::{Cluster, ClusterSpec, id};
 
 #[test]
 fn new_leader_does_not_jump_to_later_log_time_of_earlier_term() {
-    let (mut cluster, bystander) = Cluster::start_and_settle(ClusterSpec::default());
+    let (mut cluster, first_leader) = Cluster::start_and_settle(ClusterSpec::default());
     // Only heartbeats carry this advance of log time, so the restarted nodes lose it.
     cluster.run_ms(3000);
-    cluster.isolate(bystander);
-    for restarted in (1..=3).filter(|node| *node != bystander) {
-        cluster.kill(restarted);
+    cluster.isolate(first_leader);
+    for follower in (1..=3).filter(|node| *node != first_leader) {
+        cluster.kill(follower);
     }
-    for restarted in (1..=3).filter(|node| *node != bystander) {
-        cluster.start(restarted);
+    for follower in (1..=3).filter(|node| *node != first_leader) {
+        cluster.start(follower);
     }
-    cluster.isolate(bystander);
-    cluster
-        .run_until("another leader", |cluster| cluster.leader().is_some_and(|id| id != bystander));
+    cluster.isolate(first_leader);
+    cluster.run_until("another leader", |cluster| {
+        cluster.leader().is_some_and(|id| id != first_leader)
+    });
     let restarted_leader = cluster.wait_for_leader();
     cluster.heal();
     let sent_at = cluster.now;
@@ -29,9 +30,9 @@ fn new_leader_does_not_jump_to_later_log_time_of_earlier_term() {
     let granted_at = cluster.node(restarted_leader).driver.state().log_time();
     cluster.converge();
 
-    cluster.call(restarted_leader, RequestBody::Transfer(Some(id(bystander))));
-    assert_eq!(cluster.wait_for_leader(), bystander);
-    assert_eq!(cluster.write(bystander, "later", "written"), "done");
-    let final_time = cluster.node(bystander).driver.state().log_time();
+    cluster.call(restarted_leader, RequestBody::Transfer(Some(id(first_leader))));
+    assert_eq!(cluster.wait_for_leader(), first_leader);
+    assert_eq!(cluster.write(first_leader, "later", "written"), "done");
+    let final_time = cluster.node(first_leader).driver.state().log_time();
     assert!(Duration::from_nanos(final_time.0 - granted_at.0) <= cluster.now.since(sent_at));
 }

@@ -169,10 +169,10 @@ fn machine_is_notified_once_when_session_ends() {
 #[test]
 fn undecodable_command_changes_nothing_and_error_names_its_entry() {
     let mut state = state_with_notes(&[b"one"]);
-    let before = state.state_hash();
+    let hash_before = state.state_hash();
     let error = apply(&mut state, &command(2, b"newer")).unwrap_err().to_string();
     assert!(error.contains("entry 2@1: no such word"), "{error}");
-    assert_eq!((state.state_hash(), state.applied.index.0), (before, 1));
+    assert_eq!((state.state_hash(), state.applied.index.0), (hash_before, 1));
 }
 
 #[test]
@@ -207,8 +207,8 @@ fn commit_bookmark(
     previous: &NotesState,
     stored: &mut BTreeMap<Vec<u8>, Vec<u8>>,
 ) -> usize {
-    let seal = BookmarkManifest::new(Incarnation(1), state, state.state_hash(), None);
-    let changes = state.bookmark_changes(previous, &seal);
+    let manifest = BookmarkManifest::new(Incarnation(1), state, state.state_hash(), None);
+    let changes = state.bookmark_changes(previous, &manifest);
     for (key, value) in changes.clone() {
         match value {
             Some(value) => stored.insert(key, value),
@@ -219,8 +219,8 @@ fn commit_bookmark(
 }
 
 fn resume_from_bookmark(state: &NotesState, bookmark: Bookmark) -> Option<NotesState> {
-    let seal = BookmarkManifest::from_bookmark(&bookmark)?;
-    NotesState::from_bookmark(state.machine.clone(), bookmark, &seal).ok()
+    let manifest = BookmarkManifest::from_bookmark(&bookmark)?;
+    NotesState::from_bookmark(state.machine.clone(), bookmark, &manifest).ok()
 }
 
 #[test]
@@ -228,9 +228,9 @@ fn bookmark_tracks_role_changes() {
     let mut state = empty_state();
     state.common.feature_level = PERMISSIONS_LEVEL;
     let mut stored = BTreeMap::new();
-    let added = PermissionChange::SetRole { name: "guest", role: Role::default() };
+    let add_role = PermissionChange::SetRole { name: "guest", role: Role::default() };
     for (change, is_empty) in
-        [(added, false), (PermissionChange::RemoveRole { name: "guest" }, true)]
+        [(add_role, false), (PermissionChange::RemoveRole { name: "guest" }, true)]
     {
         let previous = state.clone();
         state.common.permissions = Arc::new(state.permissions.with_change(&change).unwrap());
@@ -241,7 +241,7 @@ fn bookmark_tracks_role_changes() {
 }
 
 #[test]
-fn a_commit_writes_only_what_has_changed() {
+fn bookmark_commit_writes_only_changed_records() {
     let mut state = state_with_notes(&[&b"note"[..]; 500]);
     let mut stored = BTreeMap::new();
     commit_bookmark(&state, &empty_state(), &mut stored);
@@ -288,27 +288,27 @@ proptest::proptest! {
 
 proptest::proptest! {
     #[test]
-    fn corrupt_bookmark_is_rejected_or_yields_same_state(record: usize, at: usize, byte: u8) {
+    fn corrupt_bookmark_is_rejected_or_yields_same_state(record_index: usize, offset: usize, byte: u8) {
         let state = state_with_notes(&[b"one", b"two"]);
         let mut stored = BTreeMap::new();
         commit_bookmark(&state, &empty_state(), &mut stored);
-        let records = stored.len();
+        let record_count = stored.len();
         let mut bookmark = Vec::from_iter(stored);
-        let (_, value) = &mut bookmark[record % records];
-        let at = at % value.len();
-        value[at] = byte;
+        let (_, value) = &mut bookmark[record_index % record_count];
+        let offset = offset % value.len();
+        value[offset] = byte;
         if let Some(resumed) = resume_from_bookmark(&state, bookmark) {
             assert_eq!(snapshot_bytes(&resumed), snapshot_bytes(&state));
         }
     }
 
     #[test]
-    fn corrupt_command_or_snapshot_does_not_panic(at: usize, byte: u8) {
+    fn corrupt_command_or_snapshot_does_not_panic(offset: usize, byte: u8) {
         let mut state = state_with_notes(&[b"one"]);
         let [mut content, mut command] = [snapshot_bytes(&state), command(2, b"two")];
         for bytes in [&mut content, &mut command] {
-            let at = at % bytes.len();
-            bytes[at] = byte;
+            let offset = offset % bytes.len();
+            bytes[offset] = byte;
         }
         let _ = (load_snapshot(&content, 7), apply(&mut state, &command));
     }

@@ -21,8 +21,8 @@ const KEY_COUNT: usize = 40_000;
 fn cluster_with_expired_keys(spec: ClusterSpec, key_count: usize) -> (Cluster, u16) {
     let (mut cluster, leader) = Cluster::start_and_settle(spec);
     cluster.wait_for_upgrade(leader);
-    for first in (0..key_count).step_by(5000) {
-        let sets = (first..first + 5000).map(|index| format!("SET k{index:05} 7 PX 300"));
+    for start in (0..key_count).step_by(5000) {
+        let sets = (start..start + 5000).map(|index| format!("SET k{index:05} 7 PX 300"));
         call(&mut cluster, leader, redis_write(&Vec::from_iter(sets).join(", ")));
     }
     assert_eq!(cluster.write(leader, "z", "v"), "done");
@@ -40,12 +40,12 @@ fn stored_key_count(cluster: &Cluster, node: u16) -> usize {
 }
 
 /// Waits for a scan to finish, and returns its pages.
-fn wait_for_pages(cluster: &mut Cluster, request: u64) -> Vec<Bytes> {
+fn wait_for_pages(cluster: &mut Cluster, request_id: u64) -> Vec<Bytes> {
     let is_last = |body: &ReplyBody| !matches!(body, ReplyBody::Part { .. });
     cluster.run_until("the last page", |cluster| {
-        cluster.received_replies(request).iter().any(|reply| is_last(&reply.body))
+        cluster.received_replies(request_id).iter().any(|reply| is_last(&reply.body))
     });
-    let pages = cluster.received_replies(request).into_iter().map(|reply| match reply.body {
+    let pages = cluster.received_replies(request_id).into_iter().map(|reply| match reply.body {
         ReplyBody::Part { answer: response, .. } | ReplyBody::Answer { answer: response, .. } => {
             response
         }
@@ -64,14 +64,15 @@ fn reads_complete_long_before_expired_keys_are_deleted() {
     let (mut cluster, node) = cluster_with_expired_keys(ClusterSpec::single_node(), KEY_COUNT);
     let consistency = Consistency::Linearizable;
     let get = cluster.send_get(node, "k39999", consistency);
-    let page = cluster.send(node, 0, read(&Query::Scan(Scan { limit: 1, ..Scan::ALL })));
+    let scan_id = cluster.send(node, 0, read(&Query::Scan(Scan { limit: 1, ..Scan::ALL })));
     assert_eq!(cluster.wait_for_outcome(get), "absent");
-    assert_eq!(page_keys(&wait_for_pages(&mut cluster, page)[0]), [b"z"]);
+    assert_eq!(page_keys(&wait_for_pages(&mut cluster, scan_id)[0]), [b"z"]);
 
     let (z, no_keys) = (Reply::bulk("z"), Reply::Array(Vec::new()));
     let commands = "GET k39999, DBSIZE, KEYS *, RANDOMKEY, SCAN 0 MATCH k3999* COUNT 99";
-    let scanned = Reply::Array(vec![Reply::bulk("0"), no_keys]);
-    let expected = vec![Reply::Null, Reply::Integer(1), Reply::Array(vec![z.clone()]), z, scanned];
+    let scan_reply = Reply::Array(vec![Reply::bulk("0"), no_keys]);
+    let expected =
+        vec![Reply::Null, Reply::Integer(1), Reply::Array(vec![z.clone()]), z, scan_reply];
     assert_eq!(call(&mut cluster, node, execution::redis_read(commands)), Reply::Array(expected));
 
     let mut etcd = EtcdClient::new((cluster, node));
@@ -79,8 +80,8 @@ fn reads_complete_long_before_expired_keys_are_deleted() {
     assert_eq!(etcd.range("a..zz", 0, 1).unwrap(), "z=v of 1");
     let revision = etcd.cluster.applied_index(node).0.cast_signed();
     assert_eq!(etcd.range("a..zz", revision, 0), Err(COMPACTED));
-    let remaining = stored_key_count(&etcd.cluster, node);
-    assert!(remaining > KEY_COUNT / 2, "only {remaining} keys are left");
+    let remaining_key_count = stored_key_count(&etcd.cluster, node);
+    assert!(remaining_key_count > KEY_COUNT / 2, "only {remaining_key_count} keys are left");
     etcd.cluster.run_until("all are deleted", |cluster| stored_key_count(cluster, node) == 1);
 }
 
@@ -100,23 +101,30 @@ fn scan_over_many_hidden_keys_does_not_block_event_loop() {
     let sets = (0..5000).map(|index| format!("SET a{index} 7 EX 60"));
     call(&mut cluster, node, redis_write(&Vec::from_iter(sets).join(", ")));
     let (scan, consistency) = (Scan { from: b"k", ..Scan::ALL }, Consistency::Linearizable);
-    let typed = TypedScan { scan, detail: ScanDetail::Full, resume: ResumePosition::default() }
-        .encode()
-        .into();
-    let [stream, typed] = [encoded(|out| Query::Scan(scan).encode(out)), typed]
-        .map(|query| cluster.send(node, 0, RequestBody::Scan { consistency, query }));
-    let [stream, typed] = [stream, typed].map(|request| wait_for_pages(&mut cluster, request));
-    assert!(stream.len() > 1 && typed.len() > 1, "a page visits a limited number of keys");
-    assert_eq!(Vec::from_iter(stream.iter().flat_map(page_keys)), [b"z"]);
-    let records = typed.iter().flat_map(|page| TypedPage::decode(page).expect("a page").records);
+    let typed_query =
+        TypedScan { scan, detail: ScanDetail::Full, resume: ResumePosition::default() }
+            .encode()
+            .into();
+    let [plain_scan_id, typed_scan_id] =
+        [encoded(|out| Query::Scan(scan).encode(out)), typed_query]
+            .map(|query| cluster.send(node, 0, RequestBody::Scan { consistency, query }));
+    let [plain_pages, typed_pages] =
+        [plain_scan_id, typed_scan_id].map(|request| wait_for_pages(&mut cluster, request));
+    assert!(
+        plain_pages.len() > 1 && typed_pages.len() > 1,
+        "a page visits a limited number of keys"
+    );
+    assert_eq!(Vec::from_iter(plain_pages.iter().flat_map(page_keys)), [b"z"]);
+    let records =
+        typed_pages.iter().flat_map(|page| TypedPage::decode(page).expect("a page").records);
     assert_eq!(Vec::from_iter(records.map(|record| record.key)), ["z"]);
 
     cluster.stalled_executors.insert(node);
-    let page = cluster.send(node, 0, read(&Query::Scan(scan)));
+    let scan_id = cluster.send(node, 0, read(&Query::Scan(scan)));
     assert_eq!(cluster.read(node, "z", consistency), "v");
-    assert!(cluster.node(node).job.is_some() && cluster.outcome(page).is_none());
+    assert!(cluster.node(node).executor_job.is_some() && cluster.outcome(scan_id).is_none());
     cluster.stalled_executors.clear();
-    assert_eq!(page_keys(&wait_for_pages(&mut cluster, page)[0]), [b"z"]);
+    assert_eq!(page_keys(&wait_for_pages(&mut cluster, scan_id)[0]), [b"z"]);
 }
 
 #[test]
@@ -141,11 +149,11 @@ fn key_read_as_expired_stays_expired_for_writes_after_election() {
 
     let mut etcd = EtcdClient::new((cluster, leader));
     let response = etcd.call(&txn(vec![delete("k19000..k19997"), put("k19997", "new")])).unwrap();
-    let deleted =
+    let delete_response =
         response.txn.and_then(|mut result| result.responses.remove(0).response_delete_range);
-    assert_eq!(deleted.map(|result| result.deleted), Some(0));
+    assert_eq!(delete_response.map(|result| result.deleted), Some(0));
     let store = etcd.cluster.nodes[&leader].store();
-    assert_eq!(store.get(b"k19997").map(|result| result.version), Some(1));
+    assert_eq!(store.get(b"k19997").map(|item| item.version), Some(1));
     assert!(store.get(b"k19996").is_some(), "the keys were hidden, not deleted");
     etcd.cluster.run_until("all are deleted", |cluster| stored_key_count(cluster, leader) == 4);
     etcd.cluster.converge();
@@ -154,7 +162,7 @@ fn key_read_as_expired_stays_expired_for_writes_after_election() {
 #[test]
 fn etcd_range_waits_for_deletion_of_expired_key() {
     let mut etcd = EtcdClient::new(Cluster::start_and_settle(ClusterSpec::default()));
-    let node = etcd.node;
+    let node = etcd.node_id;
     call(&mut etcd.cluster, node, redis_write("SET k v PX 50, SET other v"));
     etcd.cluster.run_ms(60);
     assert_eq!(stored_key_count(&etcd.cluster, node), 2, "no entry has deleted it");

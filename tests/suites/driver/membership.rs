@@ -9,11 +9,11 @@ use raft_wire::{ReplyBody, RequestBody};
 use super::cluster::{Cluster, ClusterSpec, member, voter};
 use super::permissions::transaction;
 
-/// A request that makes exactly these nodes the voters. `expected` is the index of the
+/// A request that makes exactly these nodes the voters. `expected_index` is the index of the
 /// configuration to replace.
-fn set_voters(expected: u64, voters: &[u16]) -> RequestBody {
+fn set_voters(expected_index: u64, voters: &[u16]) -> RequestBody {
     let members = Configuration::new(voters.iter().map(|node_id| voter(*node_id)).collect());
-    RequestBody::ChangeMembers { expected: Index(expected), members }
+    RequestBody::ChangeMembers { expected: Index(expected_index), members }
 }
 
 fn member_ids(cluster: &Cluster, node_id: u16) -> Vec<u16> {
@@ -41,13 +41,13 @@ fn connect_peer(cluster: &mut Cluster, node_id: u16, peer: Member, address: &str
 fn member_is_removed_and_retry_returns_index_of_that_change() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     let follower = leader % 3 + 1;
-    let mut remaining = [leader, follower];
-    remaining.sort_unstable();
-    let reply = cluster.call(leader, set_voters(1, &remaining));
+    let mut remaining_voters = [leader, follower];
+    remaining_voters.sort_unstable();
+    let reply = cluster.call(leader, set_voters(1, &remaining_voters));
     let ReplyBody::Members { index } = reply else { panic!("{reply:?}") };
-    wait_for_members(&mut cluster, leader, &remaining);
+    wait_for_members(&mut cluster, leader, &remaining_voters);
     assert_eq!(
-        cluster.call(leader, set_voters(1, &remaining)),
+        cluster.call(leader, set_voters(1, &remaining_voters)),
         ReplyBody::Members { index: index.next() }
     );
     assert_eq!(cluster.write(leader, "k", "v"), "done");
@@ -56,46 +56,49 @@ fn member_is_removed_and_retry_returns_index_of_that_change() {
 #[test]
 fn invalid_membership_changes_are_rejected_with_specific_codes() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
-    for (node_id, expected, nodes, code) in [
+    for (node_id, expected_index, voters, code) in [
         (leader % 3 + 1, 1, &[1, 2][..], "not_leader"),
         (leader, 9, &[1, 2], "members_changed"),
         (leader, 1, &[], "bad_members"),
     ] {
-        assert_eq!(cluster.request(node_id, set_voters(expected, nodes)), code);
+        assert_eq!(cluster.request(node_id, set_voters(expected_index, voters)), code);
     }
-    let down = leader % 3 + 1;
-    cluster.kill(down);
-    assert_eq!(cluster.request(leader, set_voters(1, &[leader, down])), "no_live_quorum");
+    let killed_node = leader % 3 + 1;
+    cluster.kill(killed_node);
+    assert_eq!(cluster.request(leader, set_voters(1, &[leader, killed_node])), "no_live_quorum");
     assert_eq!(member_ids(&cluster, leader), [1, 2, 3]);
 }
 
 #[test]
 fn removed_leader_responds_and_is_replaced() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
-    let remaining = cluster.peers(leader);
-    assert!(matches!(cluster.call(leader, set_voters(1, &remaining)), ReplyBody::Members { .. }));
+    let remaining_voters = cluster.peers(leader);
+    assert!(matches!(
+        cluster.call(leader, set_voters(1, &remaining_voters)),
+        ReplyBody::Members { .. }
+    ));
     cluster.run_until("a new leader", |cluster| {
         let is_leader = |node_id: &u16| {
             let status = cluster.nodes[node_id].driver.raft().status();
             status.has_committed_in_term && status.membership_change.is_none()
         };
-        remaining.iter().any(is_leader)
+        remaining_voters.iter().any(is_leader)
             && cluster.nodes[&leader].driver.raft().leadership_term().is_none()
     });
-    for node_id in remaining.clone() {
-        wait_for_members(&mut cluster, node_id, &remaining);
+    for node_id in remaining_voters.clone() {
+        wait_for_members(&mut cluster, node_id, &remaining_voters);
     }
 }
 
 #[test]
-fn the_new_address_of_a_member_is_recorded() {
+fn new_member_address_is_recorded() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
-    let moved = leader % 3 + 1;
-    connect_peer(&mut cluster, leader, member(moved), "elsewhere:3111");
+    let moved_node = leader % 3 + 1;
+    connect_peer(&mut cluster, leader, member(moved_node), "elsewhere:3111");
     cluster.run_until("all nodes have the new address", |cluster| {
         cluster.nodes.values().all(|node| {
             let (_, configuration) = node.driver.raft().committed_configuration();
-            let info = configuration.member(member(moved)).expect("the node is a member");
+            let info = configuration.member(member(moved_node)).expect("the node is a member");
             info.address == "elsewhere:3111"
         })
     });
@@ -103,10 +106,10 @@ fn the_new_address_of_a_member_is_recorded() {
 }
 
 #[test]
-fn a_node_without_a_disk_replaces_its_old_incarnation_when_it_returns() {
+fn diskless_node_replaces_its_old_incarnation_on_return() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
-    let replaced = leader % 3 + 1;
-    let new_incarnation = Member { incarnation: Incarnation(77), ..member(replaced) };
+    let replaced_node = leader % 3 + 1;
+    let new_incarnation = Member { incarnation: Incarnation(77), ..member(replaced_node) };
     let target_config = |cluster: &Cluster| {
         let (_, configuration) = cluster.nodes[&leader].driver.raft().committed_configuration();
         (configuration.target_members(), configuration.is_prepared())
@@ -115,20 +118,20 @@ fn a_node_without_a_disk_replaces_its_old_incarnation_when_it_returns() {
     cluster.run_ms(1500);
     let (members, _) = target_config(&cluster);
     assert!(
-        members.contains(&voter(replaced)),
+        members.contains(&voter(replaced_node)),
         "the old incarnation is still connected: {members:?}"
     );
-    cluster.kill(replaced);
+    cluster.kill(replaced_node);
     cluster.run_until("the replacement is prepared", |cluster| {
         let (members, is_prepared) = target_config(cluster);
         is_prepared && members.iter().any(|info| info.identity() == Some(new_incarnation))
     });
     let (members, _) = target_config(&cluster);
-    assert!(!members.contains(&voter(replaced)));
+    assert!(!members.contains(&voter(replaced_node)));
 }
 
 #[test]
-fn the_feature_level_is_raised_only_when_learners_support_it_too() {
+fn feature_level_rises_only_when_learners_support_it() {
     let mut cluster = Cluster::new(ClusterSpec::default());
     cluster.kill(3);
     let leader = cluster.wait_for_leader();
@@ -152,11 +155,10 @@ fn advertised_memory_limit_applies_once_node_is_a_member() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     let (peer, boot, address) = (member(4), Boot(1), "host4:3111".to_owned());
     let (max_feature_level, max_memory) = (FEATURE_LEVEL, Some(0));
-    let connected =
-        DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory };
-    cluster.handle(leader, connected);
-    let other = leader % 3 + 1;
-    connect_peer(&mut cluster, leader, member(other), &format!("host{other}:3111"));
+    let input = DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory };
+    cluster.handle(leader, input);
+    let follower = leader % 3 + 1;
+    connect_peer(&mut cluster, leader, member(follower), &format!("host{follower}:3111"));
     assert_eq!(cluster.write(leader, "k", "v"), "done");
     let learner = MemberInfo { standing: MemberRole::Learner, ..voter(4) };
     let members = Configuration::new(vec![voter(1), voter(2), voter(3), learner]);
@@ -172,19 +174,18 @@ fn new_command_is_rejected_until_older_member_is_upgraded() {
     let follower = 3 - leader;
     let (peer, boot, address) = (member(3), Boot(1), "host3:3111".to_owned());
     let (max_feature_level, max_memory) = (2, None);
-    let connected =
-        DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory };
-    cluster.handle(leader, connected);
+    let input = DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory };
+    cluster.handle(leader, input);
     cluster.run_ms(5000);
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::Replace { key: b"stock", value: b"10" });
     assert_eq!(cluster.feature_level(leader), 2, "the highest level that all members support");
-    let last = cluster.node(leader).driver.raft().last_log_id();
+    let last_log_id = cluster.node(leader).driver.raft().last_log_id();
     assert_eq!(cluster.request(leader, transaction(&builder)), "unsupported");
     assert_eq!(cluster.request(follower, transaction(&builder)), "not_leader");
     assert_eq!(
         cluster.node(leader).driver.raft().last_log_id(),
-        last,
+        last_log_id,
         "the command must not reach the log"
     );
     cluster.handle(leader, DriverInput::PeerDisconnected(peer));
@@ -204,7 +205,7 @@ fn cluster_starts_at_feature_level_of_initial_members_even_if_one_is_down() {
     for level in [FEATURE_LEVEL - 1, FEATURE_LEVEL] {
         let mut cluster = Cluster::new(ClusterSpec::default());
         cluster.kill(3);
-        cluster.nodes.values_mut().for_each(|node| node.driver.set_initial_members_level(level));
+        cluster.nodes.values_mut().for_each(|node| node.driver.record_initial_feature_level(level));
         let leader = cluster.wait_for_leader();
         cluster.run_ms(20);
         assert_eq!(cluster.feature_level(leader), level);

@@ -18,8 +18,8 @@ const SMALL_MEMORY_LIMIT: u64 = 28 << 20;
 const VALUE_LEN: usize = 60_000;
 
 fn spec_with_memory(max_memory: u64) -> ClusterSpec {
-    let (recent_bytes, storage) = (256 << 10, StorageKind::Synced);
-    ClusterSpec { recent_bytes, storage, max_memory: Some(max_memory), ..ClusterSpec::default() }
+    let (max_cache_bytes, storage) = (256 << 10, StorageKind::Synced);
+    ClusterSpec { max_cache_bytes, storage, max_memory: Some(max_memory), ..ClusterSpec::default() }
 }
 
 /// Puts large values until one is rejected. Returns the number written, and the rejection message.
@@ -64,8 +64,8 @@ fn write_if(
 #[test]
 fn full_memory_rejects_writes_until_keys_are_deleted() {
     let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
-    let (written, rejection) = fill_memory(&mut cluster, leader);
-    assert!((45..60).contains(&written), "{written}");
+    let (written_count, rejection) = fill_memory(&mut cluster, leader);
+    assert!((45..60).contains(&written_count), "{written_count}");
     assert!(rejection.starts_with(MEMORY_FULL), "{rejection}");
     let put = cluster.send_put(leader, "long", &"v".repeat(VALUE_LEN));
     assert_eq!(cluster.wait_for_outcome(put), "disk_full", "older clients know this code");
@@ -102,8 +102,8 @@ fn lowest_member_limit_applies_even_while_that_member_is_disconnected() {
     cluster.advertised_memory.insert(small_node, SMALL_MEMORY_LIMIT);
     cluster.heal();
     cluster.isolate(small_node);
-    let (written, rejection) = fill_memory(&mut cluster, leader);
-    assert!((45..60).contains(&written), "{written}");
+    let (written_count, rejection) = fill_memory(&mut cluster, leader);
+    assert!((45..60).contains(&written_count), "{written_count}");
     assert!(rejection.contains(&format!("node {small_node} may take 28 MiB")), "{rejection}");
     assert_eq!(
         health_codes(&mut cluster, leader),
@@ -118,7 +118,7 @@ fn lowest_member_limit_applies_even_while_that_member_is_disconnected() {
 #[test]
 fn writes_are_rejected_while_a_member_process_exceeds_its_limit() {
     let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(1 << 30));
-    for excess_memory in [Some(2 << 30), None] {
+    for over_limit_usage in [Some(2 << 30), None] {
         let (max_value_bytes, request_timeout) = (64 << 10, Duration::from_secs(10));
         let (history_bytes, max_memory) = (256 << 10, Some(1 << 30));
         cluster.node(leader).driver.set_limits(NodeLimits {
@@ -127,13 +127,13 @@ fn writes_are_rejected_while_a_member_process_exceeds_its_limit() {
             request_timeout,
             history_bytes,
             max_memory,
-            excess_memory,
+            over_limit_usage,
         });
         let put = cluster.send_put(leader, "k", "v");
-        let expected = if excess_memory.is_some() { "disk_full" } else { "done" };
+        let expected = if over_limit_usage.is_some() { "disk_full" } else { "done" };
         assert_eq!(cluster.wait_for_outcome(put), expected);
         let is_full = health_codes(&mut cluster, leader) == ["memory_full"];
-        assert_eq!(is_full, excess_memory.is_some());
+        assert_eq!(is_full, over_limit_usage.is_some());
     }
     let follower = leader % 3 + 1;
     cluster.isolate(follower);
@@ -159,21 +159,21 @@ fn full_memory_allows_overwrites_of_the_same_length() {
     let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
     cluster.wait_for_upgrade(leader);
     fill_memory(&mut cluster, leader);
-    let lengths = [(VALUE_LEN, "done"), (VALUE_LEN - 1, "disk_full"), (VALUE_LEN + 1, "disk_full")];
-    for (length, expected) in lengths {
+    let cases = [(VALUE_LEN, "done"), (VALUE_LEN - 1, "disk_full"), (VALUE_LEN + 1, "disk_full")];
+    for (length, expected) in cases {
         assert_eq!(cluster.write(leader, "k000", &"w".repeat(length)), expected, "{length}");
     }
     let value = vec![b'w'; VALUE_LEN];
     for (key, expected) in [("k001", "done"), ("none", "disk_full")] {
         let (key, value) = (key.as_bytes(), &value);
         let replace = Action::Replace { key, value };
-        let replaced = write_if(&mut cluster, leader, &Condition::present(key), &replace);
-        assert_eq!(replaced, expected);
+        let outcome = write_if(&mut cluster, leader, &Condition::present(key), &replace);
+        assert_eq!(outcome, expected);
     }
 }
 
 #[test]
-fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_up() {
+fn only_locks_leases_and_counters_use_the_reserve() {
     let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
     cluster.wait_for_upgrade(leader);
     let operation = Operation::Increment { key: b"counter", by: 9 };
@@ -196,8 +196,8 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
     let open = Command::OpenSession { id, timeout: None };
     assert_eq!(cluster.request(leader, command(open)), "done");
     let (key, value) = (b"leased", b"v");
-    let leased = Action::PutWithSession { key, value, session: id.name };
-    assert_eq!(write_if(&mut cluster, leader, &Condition::absent(key), &leased), "done");
+    let put_with_lease = Action::PutWithSession { key, value, session: id.name };
+    assert_eq!(write_if(&mut cluster, leader, &Condition::absent(key), &put_with_lease), "done");
     assert!(cluster.node(leader).store().get(key).is_some());
 
     let mut lock = |key: &str, length: usize, seconds: u64| {
@@ -210,8 +210,11 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
     assert_eq!(lock("long", 5000, 10), "disk_full");
     assert_eq!(lock("lock", 10, 10), "done");
     // The reserve is (4 MiB + 28 MiB / 64) / 1.25.
-    let written = (0..1000).find(|index| lock(&format!("lock{index}"), 3900, 3600) != "done");
-    assert!(written.is_some_and(|written| (900..920).contains(&written)), "{written:?}");
+    let written_count = (0..1000).find(|index| lock(&format!("lock{index}"), 3900, 3600) != "done");
+    assert!(
+        written_count.is_some_and(|written_count| (900..920).contains(&written_count)),
+        "{written_count:?}"
+    );
     assert_eq!(lock("lock", 10, 10), "done", "an existing lock can be renewed");
 }
 
@@ -220,27 +223,33 @@ fn leases_use_memory_and_can_be_renewed_when_it_is_full() {
     let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(SMALL_MEMORY_LIMIT));
     cluster.wait_for_upgrade(leader);
     fill_memory(&mut cluster, leader);
-    let mut open = |index: u32| {
+    let mut grant_lease = |index: u32| {
         let name = format!("etcd-lease-{index}");
         let id = SessionId { name: name.as_bytes(), opened_at: LogTime(1) };
         cluster.request(leader, command(Command::OpenSession { id, timeout: None }))
     };
-    let granted = (0..6000).find(|index| open(*index) != "done");
-    assert!(granted.is_some_and(|granted| granted > 4000), "leases use the reserve: {granted:?}");
-    assert_eq!([open(6000), open(0)], ["disk_full", "done"]);
+    let granted_count = (0..6000).find(|index| grant_lease(*index) != "done");
+    assert!(
+        granted_count.is_some_and(|granted_count| granted_count > 4000),
+        "leases use the reserve: {granted_count:?}"
+    );
+    assert_eq!([grant_lease(6000), grant_lease(0)], ["disk_full", "done"]);
 }
 
 #[test]
 fn values_are_defragmented_if_process_memory_far_exceeds_estimate() {
-    let (mut cluster, _) =
-        Cluster::start_and_elect(ClusterSpec { nodes: 1, ..spec_with_memory(SMALL_MEMORY_LIMIT) });
+    let (mut cluster, _) = Cluster::start_and_elect(ClusterSpec {
+        node_count: 1,
+        ..spec_with_memory(SMALL_MEMORY_LIMIT)
+    });
     assert_eq!(cluster.write(1, "k", &"v".repeat(VALUE_LEN)), "done");
     cluster.run_ms(2000);
     let now = cluster.now;
-    let is_due = |cluster: &mut Cluster| cluster.node(1).driver.deadline() == Some(now);
-    assert!(!is_due(&mut cluster));
+    let has_immediate_deadline =
+        |cluster: &mut Cluster| cluster.node(1).driver.deadline() == Some(now);
+    assert!(!has_immediate_deadline(&mut cluster));
     cluster.node(1).driver.record_memory_usage(SMALL_MEMORY_LIMIT);
-    assert!(is_due(&mut cluster), "defragmentation starts immediately");
+    assert!(has_immediate_deadline(&mut cluster), "defragmentation starts immediately");
     cluster.run_ms(3);
     let now = cluster.now;
     assert!(cluster.node(1).driver.deadline() > Some(now), "defragmentation has finished");
@@ -270,19 +279,19 @@ fn cluster_with_stalled_snapshot() -> (Cluster, u16, u64) {
         assert_eq!(put_large(&mut cluster, leader, index), "done");
     }
     cluster.stalled_file_threads.insert(leader);
-    let snapshot = cluster.send(leader, 0, RequestBody::TakeSnapshot);
+    let snapshot_request = cluster.send(leader, 0, RequestBody::TakeSnapshot);
     cluster.run_ms(20);
-    (cluster, leader, snapshot)
+    (cluster, leader, snapshot_request)
 }
 
 #[test]
 fn values_overwritten_during_snapshot_count_twice() {
-    let (mut cluster, leader, snapshot) = cluster_with_stalled_snapshot();
-    let rejected = (0..32).find(|index| put_large(&mut cluster, leader, *index) == "busy");
-    assert!(rejected.is_some_and(|index| index > 10), "{rejected:?}");
+    let (mut cluster, leader, snapshot_request) = cluster_with_stalled_snapshot();
+    let first_rejected = (0..32).find(|index| put_large(&mut cluster, leader, *index) == "busy");
+    assert!(first_rejected.is_some_and(|index| index > 10), "{first_rejected:?}");
     delete(&mut cluster, leader, "k0");
     cluster.stalled_file_threads.clear();
-    cluster.wait_for_reply(snapshot);
+    cluster.wait_for_reply(snapshot_request);
     assert_eq!(put_large(&mut cluster, leader, 1), "done");
 }
 
@@ -299,10 +308,10 @@ fn repeated_overwrites_of_one_key_during_snapshot_are_accepted() {
 #[test]
 fn keys_that_expire_need_more_memory() {
     let (mut cluster, _) =
-        Cluster::start_and_elect(ClusterSpec { nodes: 1, ..spec_with_memory(1 << 30) });
+        Cluster::start_and_elect(ClusterSpec { node_count: 1, ..spec_with_memory(1 << 30) });
     cluster.run_ms(30);
     let one_hour = ExpiryPolicy::TimeToLive(Duration::from_secs(3600));
-    let mut needed = vec![cluster.node(1).driver.estimated_memory()];
+    let mut estimates = vec![cluster.node(1).driver.estimated_memory()];
     for (name, lifetime) in [("a", ExpiryPolicy::Permanent), ("b", one_hour)] {
         for index in 10..60 {
             let key = format!("{name}{index}");
@@ -310,10 +319,11 @@ fn keys_that_expire_need_more_memory() {
             let put = cluster.send_write(1, put);
             assert_eq!(cluster.wait_for_outcome(put), "done");
         }
-        needed.push(cluster.node(1).driver.estimated_memory());
+        estimates.push(cluster.node(1).driver.estimated_memory());
     }
-    let (permanent, expiring) = (needed[1] - needed[0], needed[2] - needed[1]);
-    assert!(expiring > permanent + 50 * 100, "{needed:?}");
+    let (permanent_bytes, expiring_bytes) =
+        (estimates[1] - estimates[0], estimates[2] - estimates[1]);
+    assert!(expiring_bytes > permanent_bytes + 50 * 100, "{estimates:?}");
 }
 
 #[test]
@@ -344,14 +354,14 @@ fn leader_whose_log_was_truncated_since_startup_accepts_writes() {
 
 #[test]
 fn node_with_full_memory_takes_no_snapshot_during_replay() {
-    let rules = SnapshotPolicy { min_log_bytes: 1_000_000, ..MANUAL_SNAPSHOTS };
+    let policy = SnapshotPolicy { min_log_bytes: 1_000_000, ..MANUAL_SNAPSHOTS };
     let (mut cluster, _) = Cluster::start_and_elect(ClusterSpec {
-        nodes: 1,
-        snapshot_rules: rules,
+        node_count: 1,
+        snapshot_policy: policy,
         ..spec_with_memory(SMALL_MEMORY_LIMIT)
     });
     cluster.no_space_for_snapshots.insert(1);
-    let (written, _) = fill_memory(&mut cluster, 1);
+    let (written_count, _) = fill_memory(&mut cluster, 1);
     cluster.kill(1);
     cluster.no_space_for_snapshots.clear();
     cluster.events.clear();
@@ -359,30 +369,34 @@ fn node_with_full_memory_takes_no_snapshot_during_replay() {
     cluster.wait_for_leader();
     let is_saved = |event: &NodeEvent| matches!(event, NodeEvent::SnapshotSaved { .. });
     cluster.run_until("a snapshot", |cluster| cluster.node_events(1).any(is_saved));
-    let caught_up = cluster
+    let replay_finished_position = cluster
         .node_events(1)
         .position(|node_event| matches!(node_event, NodeEvent::ReplayFinished { .. }));
-    assert!(caught_up < cluster.node_events(1).position(is_saved), "{:?}", cluster.events);
-    let get = cluster.send_get(1, &format!("k{:03}", written - 1), Consistency::Linearizable);
+    assert!(
+        replay_finished_position < cluster.node_events(1).position(is_saved),
+        "{:?}",
+        cluster.events
+    );
+    let get = cluster.send_get(1, &format!("k{:03}", written_count - 1), Consistency::Linearizable);
     assert_eq!(cluster.wait_for_outcome(get).len(), VALUE_LEN);
 }
 
 #[test]
-fn a_large_state_gets_its_snapshot_at_the_first_checkpoint_after_the_replay() {
+fn large_state_is_snapshotted_at_first_checkpoint_after_replay() {
     let (mut cluster, leader) = Cluster::start_and_elect(spec_with_memory(1 << 30));
     let follower = leader % 3 + 1;
     cluster.no_space_for_snapshots.insert(follower);
     cluster.call(leader, RequestBody::TakeSnapshot);
     assert_eq!(put_large(&mut cluster, leader, 0), "done");
     cluster.converge();
-    let replayed = cluster.applied_index(follower);
+    let replay_end = cluster.applied_index(follower);
     cluster.kill(follower);
     cluster.no_space_for_snapshots.clear();
     cluster.start(follower);
     cluster.node(follower).driver.treat_data_as_large();
     let snapshot_index = |cluster: &mut Cluster| cluster.node(follower).driver.status().snapshot;
     cluster.run_until("a snapshot", |cluster| snapshot_index(cluster).0 > 0);
-    assert!(snapshot_index(&mut cluster) > replayed);
+    assert!(snapshot_index(&mut cluster) > replay_end);
 }
 
 /// Returns a full cluster, and a node that needs a snapshot which doesn't fit in memory alongside
@@ -391,7 +405,7 @@ fn cluster_needing_snapshot(storage: StorageKind) -> (Cluster, u16) {
     let spec =
         ClusterSpec { segment_bytes: 64 << 10, storage, ..spec_with_memory(SMALL_MEMORY_LIMIT) };
     let (mut cluster, leader) = Cluster::start_and_elect(spec);
-    let (written, _) = fill_memory(&mut cluster, leader);
+    let (written_count, _) = fill_memory(&mut cluster, leader);
     let take_snapshot = |cluster: &mut Cluster| {
         cluster.call(leader, RequestBody::TakeSnapshot);
         cluster.run_ms(100);
@@ -399,7 +413,7 @@ fn cluster_needing_snapshot(storage: StorageKind) -> (Cluster, u16) {
     take_snapshot(&mut cluster);
     let lagging = leader % 3 + 1;
     cluster.kill(lagging);
-    for index in 0..written / 2 {
+    for index in 0..written_count / 2 {
         delete(&mut cluster, leader, &format!("k{index:03}"));
     }
     fill_memory(&mut cluster, leader);
@@ -427,15 +441,18 @@ fn snapshot_too_large_to_coexist_with_state_is_loaded_in_place() {
         assert_eq!(cluster.node(lagging).store().key_count(), 0);
         assert_eq!(cluster.read(lagging, "k000", Consistency::Stale), "no_leader");
         assert_eq!(cluster.read(lagging, "k000", Consistency::Linearizable), "no_leader");
-        let snapshots = cluster.request(lagging, RequestBody::Snapshots);
+        let outcome = cluster.request(lagging, RequestBody::Snapshots);
         assert_eq!(
-            snapshots, "no_leader",
+            outcome, "no_leader",
             "the snapshot may contain permissions that forbid the request"
         );
         let status = cluster.node(lagging).driver.status();
         assert!(status.applied < status.snapshot, "{status:?}");
-        let unready = cluster.node(lagging).driver.unready_reason();
-        assert_eq!(unready.as_deref(), Some("the node is loading a snapshot in place of its data"));
+        let unready_reason = cluster.node(lagging).driver.unready_reason();
+        assert_eq!(
+            unready_reason.as_deref(),
+            Some("the node is loading a snapshot in place of its data")
+        );
 
         cluster.stalled_file_threads.clear();
         cluster.converge();
@@ -457,7 +474,7 @@ fn node_loading_in_place_counts_toward_quorum_and_applies_entries_later() {
 }
 
 #[test]
-fn a_node_that_crashes_while_it_loads_in_place_starts_with_that_snapshot() {
+fn node_crashing_during_in_place_load_restarts_from_that_snapshot() {
     let (mut cluster, lagging) = cluster_loading_in_place(StorageKind::Synced);
     cluster.kill(lagging);
     cluster.stalled_file_threads.clear();

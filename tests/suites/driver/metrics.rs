@@ -28,14 +28,14 @@ fn requests_commits_syncs_and_round_trips_are_timed() {
         assert_eq!(counts, if node_id == leader { [5, 5, 2] } else { [0, 0, 0] });
         assert!(metrics.sync_latency.count() > 0);
         assert_eq!((metrics.leader_changes, metrics.failed_writes), (1, 0));
-        let timed_peers =
+        let timed_peer_count =
             metrics.peers.values().filter(|peer| peer.round_trips.count() > 0).count();
-        assert_eq!(timed_peers, if node_id == leader { 2 } else { 0 });
+        assert_eq!(timed_peer_count, if node_id == leader { 2 } else { 0 });
     }
 }
 
 #[test]
-fn a_leader_is_not_ready_while_its_followers_store_nothing() {
+fn leader_is_not_ready_while_followers_store_nothing() {
     let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
     cluster.run_ms(3000);
     assert_eq!(unready_reason(&mut cluster, leader), "", "a cluster without writes isn't stalled");
@@ -54,7 +54,7 @@ fn a_leader_is_not_ready_while_its_followers_store_nothing() {
 }
 
 #[test]
-fn a_node_is_ready_while_it_has_a_leader_and_keeps_up() {
+fn node_is_ready_while_it_has_a_leader_and_keeps_up() {
     let mut cluster = Cluster::new(ClusterSpec::default());
     assert_eq!(unready_reason(&mut cluster, 1), "the node knows no leader");
     let leader = cluster.wait_for_leader();
@@ -99,16 +99,16 @@ fn write_with_unknown_outcome_counts_as_failed() {
 #[test]
 fn health_warns_before_clients_have_used_up_the_file_descriptors() {
     let (mut cluster, _) = Cluster::start_and_elect(ClusterSpec::single_node());
-    let warns = |cluster: &mut Cluster| {
+    let has_warning = |cluster: &mut Cluster| {
         let reasons = cluster.node(1).driver.status().reasons;
         reasons.iter().any(|reason| reason.code == "few_descriptors")
     };
     for client in 0..9 {
-        assert!(!warns(&mut cluster), "{client} clients");
+        assert!(!has_warning(&mut cluster), "{client} clients");
         cluster.send_as(ClientId(100 + client), 1, 0, RequestBody::Ping);
         cluster.handle(1, DriverInput::DescriptorLimit(Some(10)));
     }
-    assert!(warns(&mut cluster), "9 of 10 are connected");
+    assert!(has_warning(&mut cluster), "9 of 10 are connected");
     cluster.handle(1, DriverInput::DescriptorLimit(None));
-    assert!(!warns(&mut cluster), "MaxConnections is the limit again");
+    assert!(!has_warning(&mut cluster), "MaxConnections is the limit again");
 }

@@ -72,9 +72,9 @@ fn transaction_with(
 /// The changes that create the test users, each with a role of the same name. `root` may do
 /// everything, and `alice` may read `a/` and write `a/b/`.
 pub(super) fn user_setup_changes() -> Vec<PermissionChange<'static>> {
-    let role = |permitted: &[(&[u8], AccessRight)]| {
+    let role = |grants: &[(&[u8], AccessRight)]| {
         let mut role = Role::default();
-        for (prefix, right) in permitted {
+        for (prefix, right) in grants {
             role.permit(prefix, *right);
         }
         role
@@ -284,9 +284,10 @@ fn example_requests() -> Vec<RequestBody> {
         Operation::SetLifetime { key, lifetime },
     ];
     let actions = operations.map(Action::Change);
-    let with_session = Action::PutWithSession { key, value, session: b"s" };
-    let range = Action::DeleteRange { from: key, to: b"l", most: 3 };
-    let other_actions = [Action::Get { key }, Action::Replace { key, value }, with_session, range];
+    let put_with_session = Action::PutWithSession { key, value, session: b"s" };
+    let delete_range = Action::DeleteRange { from: key, to: b"l", most: 3 };
+    let other_actions =
+        [Action::Get { key }, Action::Replace { key, value }, put_with_session, delete_range];
     let id = SessionId { name: b"s", opened_at: LogTime(5) };
     let sessions = [Command::OpenSession { id, timeout: None }, Command::CloseSession(id)];
     let queries = [
@@ -320,10 +321,10 @@ fn example_requests() -> Vec<RequestBody> {
         RequestBody::SnapshotPiece { snapshot, offset: 0 },
         RequestBody::ChangeMembers { expected: Index(1), members: Configuration::default() },
     ];
-    let levels = AdminRequest::LogLevels { set: None };
+    let get_log_levels = AdminRequest::LogLevels { set: None };
     let admin_requests = [
         AdminRequest::Events { from: 0 },
-        levels,
+        get_log_levels,
         AdminRequest::Clients,
         AdminRequest::ObservedAddresses,
         AdminRequest::AnnounceGate(Default::default()),
@@ -388,10 +389,10 @@ fn monitor_and_backup_permit_only_their_own_requests() {
     ] {
         let is_allowed =
             |user, request: &RequestBody| authorize_user(user, request, &machine).is_ok();
-        let gained = example_requests()
+        let extra_requests = example_requests()
             .into_iter()
             .filter(|example| is_allowed(user, example) && !is_allowed("nobody", example));
-        assert_eq!(gained.map(|example| doc_name(&example)).collect::<Vec<_>>(), expected);
+        assert_eq!(extra_requests.map(|example| doc_name(&example)).collect::<Vec<_>>(), expected);
     }
 }
 
@@ -402,14 +403,14 @@ fn backup_privilege_alone_gives_no_access_to_unowned_sessions() {
     apply(&mut machine, &permission_request(&PermissionChange::SetUser { name: "alice", roles }));
     let id = |name: &'static str| SessionId { name: name.as_bytes(), opened_at: LogTime(5) };
     apply(&mut machine, &command(Command::OpenSession { id: id("old"), timeout: None }));
-    let empty = TransactionBuilder::default();
-    for (name, backup_user_allowed) in
+    let empty_txn = TransactionBuilder::default();
+    for (name, is_backup_user_allowed) in
         [("old", false), ("gate-0123456789abcdef-1", false), ("new", true)]
     {
         let session = Some(SessionHeader { id: id(name), number: 1, lowest: 1 });
         for request in [
             Command::OpenSession { id: id(name), timeout: None },
-            Command::Transact { session, transaction: empty.transaction().unwrap() },
+            Command::Transact { session, transaction: empty_txn.transaction().unwrap() },
             Command::CloseSession(id(name)),
         ]
         .map(command)
@@ -417,7 +418,7 @@ fn backup_privilege_alone_gives_no_access_to_unowned_sessions() {
             let is_allowed = |user| authorize_user(user, &request, &machine).is_ok();
             assert_eq!(
                 ["saver", "reader", "alice", "root"].map(is_allowed),
-                [backup_user_allowed, true, true, true]
+                [is_backup_user_allowed, true, true, true]
             );
         }
     }
@@ -486,16 +487,16 @@ fn only_users_can_use_sessions_and_only_if_they_may_write_the_keys() {
 }
 
 #[test]
-fn a_session_that_is_named_after_a_user_belongs_to_that_user() {
+fn session_named_after_a_user_belongs_to_that_user() {
     let machine = machine_with_users();
-    let requests: [fn(&[u8]) -> RequestBody; 4] = [
+    let request_builders: [fn(&[u8]) -> RequestBody; 4] = [
         noop_in_session,
         open_session,
         |name| read(&Query::Outcome { name, number: 1 }),
         |name| read(&Query::Session { name }),
     ];
-    for request in requests {
-        let alice_request = request(b"alice/job");
+    for build_request in request_builders {
+        let alice_request = build_request(b"alice/job");
         authorize_user("alice", &alice_request, &machine).unwrap();
         authorize_user("root", &alice_request, &machine).unwrap();
         let text = "permission denied: user both may not use a session of user alice, which needs \
@@ -505,7 +506,7 @@ fn a_session_that_is_named_after_a_user_belongs_to_that_user() {
             Some(text)
         );
         for name in [&b"alice"[..], b"alice-2/job", b"/alice/job", b"a user/job", b"\xff/job"] {
-            authorize_user("both", &request(name), &machine).unwrap();
+            authorize_user("both", &build_request(name), &machine).unwrap();
         }
     }
 }
@@ -561,17 +562,18 @@ fn malformed_request_is_not_authorized_even_for_admin() {
 fn node_identity_may_only_fetch_recovery_data() {
     let machine = machine_with_users();
     let node = Requester::new(&ClientIdentity::Node, machine.permissions());
-    let permitted = example_requests()
+    let permitted_requests = example_requests()
         .into_iter()
         .filter(|example| authorize(&node, example, &machine).is_ok());
-    let mut names: Vec<&str> = permitted.map(|request| doc_name(&request)).collect();
+    let mut names: Vec<&str> = permitted_requests.map(|request| doc_name(&request)).collect();
     names.dedup();
-    let (recovery_requests, unrestricted) = (
+    let (recovery_requests, unrestricted_requests) = (
         ["repair", "snapshot ls", "snapshot save"],
         ["status", "its announcement", "--dry-run", "a gate's report of refusals", "health"],
     );
     assert_eq!(
         names,
-        [&["ping", "status", "user whoami"][..], &recovery_requests, &unrestricted].concat()
+        [&["ping", "status", "user whoami"][..], &recovery_requests, &unrestricted_requests]
+            .concat()
     );
 }

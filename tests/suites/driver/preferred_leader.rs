@@ -18,14 +18,14 @@ fn set_priority(cluster: &mut Cluster, node: u16, priority: u16) {
 /// A cluster, its leader, and a follower that has just been given the priority 5.
 fn cluster_with_preferred_follower(spec: ClusterSpec) -> (Cluster, u16, u16) {
     let (mut cluster, leader) = Cluster::start_and_settle(spec);
-    let preferred = leader % spec.nodes + 1;
+    let preferred = leader % spec.node_count + 1;
     set_priority(&mut cluster, preferred, 5);
     (cluster, leader, preferred)
 }
 
 /// Waits until `node` is the leader, and returns the elapsed whole seconds.
 #[track_caller]
-fn seconds_until_leading(cluster: &mut Cluster, node: u16) -> u64 {
+fn wait_until_leader(cluster: &mut Cluster, node: u16) -> u64 {
     let started_at = cluster.now;
     cluster.run_until("the node becomes leader", |cluster| cluster.leader() == Some(node));
     cluster.now.since(started_at).as_secs()
@@ -49,18 +49,18 @@ fn assert_keeps_leadership(
 #[test]
 fn leadership_moves_once_to_the_highest_priority_and_not_between_equal_ones() {
     let (mut cluster, leader, runner_up) = cluster_with_preferred_follower(ClusterSpec::default());
-    let (top_priority, term) =
+    let (preferred, term) =
         (6 - leader - runner_up, cluster.node(leader).driver.raft().leadership_term().unwrap());
-    set_priority(&mut cluster, top_priority, 9);
-    assert_eq!(seconds_until_leading(&mut cluster, top_priority), 1);
-    assert_eq!(cluster.node(top_priority).driver.raft().leadership_term(), Some(term.next()));
+    set_priority(&mut cluster, preferred, 9);
+    assert_eq!(wait_until_leader(&mut cluster, preferred), 1);
+    assert_eq!(cluster.node(preferred).driver.raft().leadership_term(), Some(term.next()));
     set_priority(&mut cluster, runner_up, 9);
-    assert_keeps_leadership(&mut cluster, top_priority, |_| {});
+    assert_keeps_leadership(&mut cluster, preferred, |_| {});
 }
 
 #[test]
 fn transfer_to_node_ahead_of_quorum_leaves_no_write_unknown() {
-    let spec = ClusterSpec { nodes: 5, ..ClusterSpec::default() };
+    let spec = ClusterSpec { node_count: 5, ..ClusterSpec::default() };
     let (mut cluster, leader, preferred) = cluster_with_preferred_follower(spec);
     cluster.run_ms(980);
     cluster.stalled_log_threads.extend((1..=5).filter(|node| ![leader, preferred].contains(node)));
@@ -71,7 +71,7 @@ fn transfer_to_node_ahead_of_quorum_leaves_no_write_unknown() {
     cluster.run_ms(10);
     cluster.stalled_log_threads.clear();
     assert_eq!(cluster.wait_for_outcome(write), "done");
-    assert_eq!(seconds_until_leading(&mut cluster, preferred), 0);
+    assert_eq!(wait_until_leader(&mut cluster, preferred), 0);
 }
 
 #[test]
@@ -81,11 +81,11 @@ fn node_with_flapping_connection_is_not_preferred() {
         cluster.cut_link(leader, preferred);
         cluster.heal();
     });
-    assert_eq!(seconds_until_leading(&mut cluster, preferred), 1);
+    assert_eq!(wait_until_leader(&mut cluster, preferred), 1);
 }
 
 #[test]
-fn node_with_full_disk_is_unfit_to_lead_until_it_has_space() {
+fn node_with_full_disk_is_ineligible_to_lead_until_it_has_space() {
     let (mut cluster, leader, preferred) = cluster_with_preferred_follower(ClusterSpec::default());
     cluster.no_space_for_log.insert(preferred);
     assert_keeps_leadership(&mut cluster, leader, |cluster| {
@@ -93,12 +93,12 @@ fn node_with_full_disk_is_unfit_to_lead_until_it_has_space() {
     });
     assert!(!cluster.node(preferred).driver.is_eligible_leader());
     cluster.no_space_for_log.clear();
-    seconds_until_leading(&mut cluster, preferred);
+    wait_until_leader(&mut cluster, preferred);
     assert!(cluster.node(preferred).driver.is_eligible_leader());
 }
 
 #[test]
-fn node_without_memory_or_client_slots_is_unfit_to_lead() {
+fn node_without_memory_or_client_slots_is_ineligible_to_lead() {
     let (cluster, leader) = Cluster::start_and_settle(ClusterSpec {
         max_memory: Some(1 << 20),
         ..ClusterSpec::single_node()
@@ -114,7 +114,7 @@ fn node_without_memory_or_client_slots_is_unfit_to_lead() {
 fn transfers_to_crashing_node_back_off_exponentially() {
     let (mut cluster, _, preferred) = cluster_with_preferred_follower(ClusterSpec::default());
     for expected_secs in [1, 1, 2, 4, 8] {
-        assert_eq!(seconds_until_leading(&mut cluster, preferred), expected_secs);
+        assert_eq!(wait_until_leader(&mut cluster, preferred), expected_secs);
         cluster.run_ms(20);
         cluster.kill(preferred);
         cluster.wait_for_leader();
@@ -147,14 +147,14 @@ fn failed_transfers_back_off_exponentially() {
 fn leadership_returns_after_manual_transfer_but_not_after_shutdown() {
     let (mut cluster, first_leader, preferred) =
         cluster_with_preferred_follower(ClusterSpec::default());
-    seconds_until_leading(&mut cluster, preferred);
+    wait_until_leader(&mut cluster, preferred);
     cluster.run_ms(20);
     let transfer = RequestBody::Transfer(Some(id(first_leader)));
     assert_eq!(cluster.request(preferred, transfer), format!("leader {first_leader}"));
-    assert_eq!(seconds_until_leading(&mut cluster, preferred), 1);
+    assert_eq!(wait_until_leader(&mut cluster, preferred), 1);
     cluster.run_ms(20);
     cluster.stop(preferred, Duration::from_secs(1));
-    cluster.run_until("the node has stopped", |cluster| cluster.stopped.contains(&preferred));
+    cluster.run_until("the node has stopped", |cluster| cluster.stopped_nodes.contains(&preferred));
     cluster.kill(preferred);
     let leader = cluster.wait_for_leader();
     assert_keeps_leadership(&mut cluster, leader, |_| {});

@@ -44,14 +44,14 @@ fn log_time_never_goes_back_from_the_leader_to_a_follower() {
 #[test]
 fn disconnected_follower_rejects_reads_immediately() {
     let (mut cluster, leader, follower) = start_cluster();
-    let pending = cluster.send_get(follower, "k", LINEARIZABLE);
+    let pending_read = cluster.send_get(follower, "k", LINEARIZABLE);
     cluster.step();
     cluster.cut_link(follower, leader);
-    let later = cluster.send_get(follower, "k", LINEARIZABLE);
+    let later_read = cluster.send_get(follower, "k", LINEARIZABLE);
     cluster.step();
-    assert_eq!(cluster.outcome(pending).as_deref(), Some("leadership_lost"));
-    assert_eq!(cluster.outcome(later).as_deref(), Some("not_leader"));
-    let ReplyBody::Refused { leader: Some(hint), .. } = &cluster.replies[&later].body else {
+    assert_eq!(cluster.outcome(pending_read).as_deref(), Some("leadership_lost"));
+    assert_eq!(cluster.outcome(later_read).as_deref(), Some("not_leader"));
+    let ReplyBody::Refused { leader: Some(hint), .. } = &cluster.replies[&later_read].body else {
         panic!("expected a leader hint");
     };
     assert_eq!(hint.id, id(leader));
@@ -81,13 +81,13 @@ fn lease_read_skips_quorum_round_only_if_leases_are_enabled() {
             Cluster::start_and_elect(ClusterSpec { lease_reads, ..ClusterSpec::default() });
         cluster.run_ms(30);
         assert_eq!(cluster.write(leader, "k", "v"), "done");
-        let get = cluster.send_get(leader, "k", Consistency::Lease);
-        let linearizable = cluster.send_get(leader, "k", LINEARIZABLE);
+        let lease_read = cluster.send_get(leader, "k", Consistency::Lease);
+        let linearizable_read = cluster.send_get(leader, "k", LINEARIZABLE);
         cluster.step();
-        assert_eq!(cluster.outcome(get).as_deref(), lease_reads.then_some("v"));
-        assert_eq!(cluster.outcome(linearizable), None);
-        assert_eq!(cluster.wait_for_outcome(get), "v");
-        assert_eq!(cluster.wait_for_outcome(linearizable), "v");
+        assert_eq!(cluster.outcome(lease_read).as_deref(), lease_reads.then_some("v"));
+        assert_eq!(cluster.outcome(linearizable_read), None);
+        assert_eq!(cluster.wait_for_outcome(lease_read), "v");
+        assert_eq!(cluster.wait_for_outcome(linearizable_read), "v");
     }
 }
 
@@ -129,9 +129,9 @@ fn follower_redirects_lease_reads_to_leader() {
 fn large_queries_are_spread_over_several_iterations() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
     cluster.run_ms(30);
-    let names: Vec<String> = (0..1024).map(|index| format!("nothing here {index}")).collect();
+    let keys: Vec<String> = (0..1024).map(|index| format!("nothing here {index}")).collect();
     let mut query = Vec::new();
-    Query::Get { keys: names.iter().map(String::as_bytes).collect() }.encode(&mut query);
+    Query::Get { keys: keys.iter().map(String::as_bytes).collect() }.encode(&mut query);
     let body = RequestBody::Read { consistency: Consistency::Stale, query: query.into() };
     let requests = [(); 100].map(|()| cluster.send(leader, 0, body.clone()));
     cluster.step();

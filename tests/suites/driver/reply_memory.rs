@@ -30,7 +30,7 @@ pub(super) fn exceed_memory(cluster: &mut Cluster, max_memory: u64) {
         request_timeout: Duration::from_secs(10),
         history_bytes: 1 << 20,
         max_memory: Some(max_memory),
-        excess_memory: Some(2 * max_memory),
+        over_limit_usage: Some(2 * max_memory),
     });
     cluster.run_ms(1);
 }
@@ -60,9 +60,11 @@ fn call_exceeding_reply_budget_is_rejected_without_effect() {
 
 #[test]
 fn large_reply_is_streamed_from_a_consistent_state() {
-    const COUNT: usize = 200;
+    const ELEMENT_COUNT: usize = 200;
     let value = "v".repeat(VALUE_BYTES);
-    for line in [format!("MGET{}", " k".repeat(COUNT)), format!("SRANDMEMBER s -{COUNT}")] {
+    for line in
+        [format!("MGET{}", " k".repeat(ELEMENT_COUNT)), format!("SRANDMEMBER s -{ELEMENT_COUNT}")]
+    {
         let mut cluster = low_memory_cluster();
         call(&mut cluster, 1, redis_write(&format!("SADD s {value}")));
         let reader = ClientId(1);
@@ -73,7 +75,7 @@ fn large_reply_is_streamed_from_a_consistent_state() {
         cluster.run_ms(50);
         assert!(cluster.unread_bytes() < 1 << 20, "{}", cluster.unread_bytes());
         cluster.resume_client(reader);
-        let expected = Reply::Array(vec![Reply::bulk(value.clone()); COUNT]);
+        let expected = Reply::Array(vec![Reply::bulk(value.clone()); ELEMENT_COUNT]);
         assert!(wait_for_replies(&mut cluster, request) == [expected]);
     }
 }
@@ -97,10 +99,10 @@ fn reply_with_many_tiny_elements_is_spread_over_iterations() {
 fn streamed_reply_does_not_delay_that_of_another_client() {
     let mut cluster = low_memory_cluster();
     call(&mut cluster, 1, redis_write("SADD s m"));
-    let large = cluster.send_as(ClientId(1), 1, 0, redis_read("SRANDMEMBER s -1000000"));
-    let smaller = cluster.send_as(ClientId(2), 1, 0, redis_read("SRANDMEMBER s -100000"));
-    cluster.wait_for_reply(smaller);
-    assert!(!cluster.replies.contains_key(&large));
+    let large_request = cluster.send_as(ClientId(1), 1, 0, redis_read("SRANDMEMBER s -1000000"));
+    let smaller_request = cluster.send_as(ClientId(2), 1, 0, redis_read("SRANDMEMBER s -100000"));
+    cluster.wait_for_reply(smaller_request);
+    assert!(!cluster.replies.contains_key(&large_request));
 }
 
 #[test]
@@ -188,7 +190,7 @@ fn stalled_clients_share_one_budget_and_small_reads_continue() {
 }
 
 /// The request ids in each suspect notification that the client has received.
-fn suspect_notifications(cluster: &Cluster) -> Vec<Vec<u64>> {
+fn slow_request_notifications(cluster: &Cluster) -> Vec<Vec<u64>> {
     let decode_ids = |payload: &[u8]| -> Vec<u64> {
         payload.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
     };
@@ -214,14 +216,14 @@ fn subscribed_client_is_notified_when_its_job_is_slow_and_when_it_ends() {
         request
     };
     run_job(&mut cluster, 550);
-    assert!(suspect_notifications(&cluster).is_empty(), "the client hasn't subscribed yet");
+    assert!(slow_request_notifications(&cluster).is_empty(), "the client hasn't subscribed yet");
 
     let request = Request { id: SLOW_REQUESTS_PING_ID, timeout_ms: 0, body: RequestBody::Ping };
     cluster.handle(node, DriverInput::Request { client: CLIENT, request });
     cluster.wait_for_reply(SLOW_REQUESTS_PING_ID);
     cluster.replies.remove(&SLOW_REQUESTS_PING_ID);
     run_job(&mut cluster, 150);
-    assert!(suspect_notifications(&cluster).is_empty(), "the job was short");
+    assert!(slow_request_notifications(&cluster).is_empty(), "the job was short");
     let slow_request = run_job(&mut cluster, 550);
-    assert_eq!(suspect_notifications(&cluster), [vec![slow_request], vec![]]);
+    assert_eq!(slow_request_notifications(&cluster), [vec![slow_request], vec![]]);
 }

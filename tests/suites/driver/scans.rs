@@ -36,9 +36,9 @@ fn scan_request(scan: &Scan<'_>) -> RequestBody {
 }
 
 /// The keys and the read indexes of all replies so far, and whether the last reply has arrived.
-fn scan_progress(cluster: &Cluster, request: u64) -> (Vec<String>, Vec<Index>, bool) {
-    let (mut keys, mut indexes, mut is_complete) = (Vec::new(), Vec::new(), false);
-    for reply in cluster.received_replies(request) {
+fn scan_progress(cluster: &Cluster, request_id: u64) -> (Vec<String>, Vec<Index>, bool) {
+    let (mut keys, mut read_indexes, mut is_complete) = (Vec::new(), Vec::new(), false);
+    for reply in cluster.received_replies(request_id) {
         assert!(!is_complete, "a reply after the last one");
         let (read_index, response) = match &reply.body {
             ReplyBody::Part { read_index, answer: response, .. } => (read_index, response),
@@ -52,50 +52,50 @@ fn scan_progress(cluster: &Cluster, request: u64) -> (Vec<String>, Vec<Index>, b
             panic!("no page")
         };
         keys.extend(items.iter().map(|item| String::from_utf8_lossy(item.key).into_owned()));
-        indexes.push(*read_index);
+        read_indexes.push(*read_index);
     }
-    (keys, indexes, is_complete)
+    (keys, read_indexes, is_complete)
 }
 
 #[test]
 fn all_pages_come_from_one_index_despite_concurrent_writes() {
     let mut cluster = cluster_with_keys(2000);
-    let scan = cluster.send(1, 0, scan_request(&Scan::ALL));
-    let mut written = 0;
+    let scan_id = cluster.send(1, 0, scan_request(&Scan::ALL));
+    let mut round = 0;
     cluster.run_until("the last page", |cluster| {
         // Keys before and after the position of the scan.
-        cluster.send_put(1, &format!("a{written}"), "new");
-        cluster.send_put(1, &format!("z{written}"), "new");
-        written += 1;
-        scan_progress(cluster, scan).2
+        cluster.send_put(1, &format!("a{round}"), "new");
+        cluster.send_put(1, &format!("z{round}"), "new");
+        round += 1;
+        scan_progress(cluster, scan_id).2
     });
-    let (keys, indexes, _) = scan_progress(&cluster, scan);
+    let (keys, read_indexes, _) = scan_progress(&cluster, scan_id);
     assert_eq!(keys.len(), 2000);
     assert!(keys.iter().all(|key| key.starts_with('k')) && keys.is_sorted());
-    assert!(indexes.len() > 4, "{} replies", indexes.len());
-    assert!(indexes.iter().all(|index| *index == indexes[0]));
+    assert!(read_indexes.len() > 4, "{} replies", read_indexes.len());
+    assert!(read_indexes.iter().all(|index| *index == read_indexes[0]));
 }
 
 #[test]
-fn a_scan_that_fits_into_one_page_has_one_reply() {
+fn single_page_scan_has_one_reply() {
     let mut cluster = cluster_with_keys(20);
     let scan = Scan { prefix: b"k0000", limit: 5, ..Scan::ALL };
-    let scan = cluster.send(1, 0, scan_request(&scan));
-    cluster.run_until("the page", |cluster| scan_progress(cluster, scan).2);
-    let (keys, indexes, _) = scan_progress(&cluster, scan);
-    assert_eq!((keys.len(), indexes.len()), (5, 1));
+    let scan_id = cluster.send(1, 0, scan_request(&scan));
+    cluster.run_until("the page", |cluster| scan_progress(cluster, scan_id).2);
+    let (keys, read_indexes, _) = scan_progress(&cluster, scan_id);
+    assert_eq!((keys.len(), read_indexes.len()), (5, 1));
 }
 
 #[test]
-fn the_limit_of_a_scan_counts_for_all_pages_together() {
+fn scan_limit_applies_across_pages() {
     let mut cluster = cluster_with_keys(1000);
     let scan = Scan { limit: 700, max_bytes: 50_000, ..Scan::ALL };
-    let scan = cluster.send(1, 0, scan_request(&scan));
-    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan).2);
-    let (keys, indexes, _) = scan_progress(&cluster, scan);
+    let scan_id = cluster.send(1, 0, scan_request(&scan));
+    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan_id).2);
+    let (keys, read_indexes, _) = scan_progress(&cluster, scan_id);
     assert_eq!(keys.len(), 700);
-    assert!(indexes.len() >= 14, "{} replies", indexes.len());
-    let ReplyBody::Answer { answer: response, .. } = cluster.wait_for_reply(scan) else {
+    assert!(read_indexes.len() >= 14, "{} replies", read_indexes.len());
+    let ReplyBody::Answer { answer: response, .. } = cluster.wait_for_reply(scan_id) else {
         panic!("no last page")
     };
     let Ok(Response::Page { cursor, .. }) = Response::decode(&response) else { panic!("no page") };
@@ -106,7 +106,7 @@ fn the_limit_of_a_scan_counts_for_all_pages_together() {
 fn no_pages_are_produced_for_a_client_that_does_not_read_them() {
     let mut cluster = cluster_with_keys(3000);
     cluster.stalled_clients.insert(SLOW_CLIENT);
-    let scan = cluster.send_as(SLOW_CLIENT, 1, 0, scan_request(&Scan::ALL));
+    let scan_id = cluster.send_as(SLOW_CLIENT, 1, 0, scan_request(&Scan::ALL));
     cluster.run_ms(200);
     assert!(
         cluster.unread_bytes() < 600 << 10,
@@ -115,34 +115,34 @@ fn no_pages_are_produced_for_a_client_that_does_not_read_them() {
     );
     assert_eq!(cluster.write(1, "other", "value"), "done", "other clients aren't blocked");
     cluster.resume_client(SLOW_CLIENT);
-    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan).2);
-    assert_eq!(scan_progress(&cluster, scan).0.len(), 3000);
+    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan_id).2);
+    assert_eq!(scan_progress(&cluster, scan_id).0.len(), 3000);
 }
 
 #[test]
 fn expired_scan_reports_the_key_to_resume_from() {
     let mut cluster = cluster_with_keys(1000);
     cluster.stalled_clients.insert(CLIENT);
-    let scan = cluster.send(1, 0, scan_request(&Scan::ALL));
+    let scan_id = cluster.send(1, 0, scan_request(&Scan::ALL));
     cluster.run_ms(20);
     cluster.now = cluster.now + Duration::from_secs(61);
     cluster.step();
     cluster.resume_client(CLIENT);
     cluster.step();
-    let replies = cluster.received_replies(scan);
+    let replies = cluster.received_replies(scan_id);
     let Some(ReplyBody::Refused { code, text, .. }) = replies.last().map(|reply| &reply.body)
     else {
         panic!("the scan didn't expire")
     };
     assert_eq!(*code, RejectionCode::ScanExpired);
-    let pages = replies[..replies.len() - 1].iter().map(|reply| match &reply.body {
+    let page_lens = replies[..replies.len() - 1].iter().map(|reply| match &reply.body {
         ReplyBody::Part { answer: response, .. } => match Response::decode(response) {
             Ok(Response::Page { items, cursor: Some(_) }) => items.len(),
             other => panic!("{other:?}"),
         },
         other => panic!("{other:?}"),
     });
-    let resume_key = format!("\"k{:05}\"", pages.sum::<usize>());
+    let resume_key = format!("\"k{:05}\"", page_lens.sum::<usize>());
     assert!(text.contains(&resume_key), "{text} lacks {resume_key}");
 }
 
@@ -150,16 +150,18 @@ fn expired_scan_reports_the_key_to_resume_from() {
 fn scans_per_client_are_limited() {
     let mut cluster = cluster_with_keys(1000);
     cluster.stalled_clients.insert(CLIENT);
-    let scans: Vec<u64> = (0..9).map(|_| cluster.send(1, 0, scan_request(&SMALL_PAGES))).collect();
+    let scan_ids: Vec<u64> =
+        (0..9).map(|_| cluster.send(1, 0, scan_request(&SMALL_PAGES))).collect();
     cluster.run_ms(5);
     cluster.resume_client(CLIENT);
     cluster.run_until("all scans finish", |cluster| {
-        scans.iter().all(|scan| cluster.replies.contains_key(scan))
+        scan_ids.iter().all(|scan_id| cluster.replies.contains_key(scan_id))
     });
-    let is_rejected = |scan: &&u64| matches!(cluster.replies[scan].body, ReplyBody::Refused { .. });
-    let rejected: Vec<&u64> = scans.iter().filter(is_rejected).collect();
-    assert_eq!(rejected, [&scans[8]]);
-    assert_eq!(cluster.outcome(scans[8]).as_deref(), Some("busy"));
+    let is_rejected =
+        |scan_id: &&u64| matches!(cluster.replies[scan_id].body, ReplyBody::Refused { .. });
+    let rejected: Vec<&u64> = scan_ids.iter().filter(is_rejected).collect();
+    assert_eq!(rejected, [&scan_ids[8]]);
+    assert_eq!(cluster.outcome(scan_ids[8]).as_deref(), Some("busy"));
 }
 
 #[test]
@@ -176,7 +178,7 @@ fn inspection_reads_all_ranges_at_one_index_despite_concurrent_writes() {
         let replies = cluster.received_replies(request_id);
         replies.last().is_some_and(|reply| matches!(reply.body, ReplyBody::Answer { .. }))
     });
-    let (mut keys, mut ids) = (Vec::new(), Vec::new());
+    let (mut keys, mut log_ids) = (Vec::new(), Vec::new());
     for reply in cluster.received_replies(request_id) {
         let (ReplyBody::Part { answer: response, read_index, .. }
         | ReplyBody::Answer { answer: response, read_index, .. }) = &reply.body
@@ -185,13 +187,13 @@ fn inspection_reads_all_ranges_at_one_index_despite_concurrent_writes() {
         };
         let page = InspectedPage::decode(response).unwrap();
         assert_eq!(page.id.index, *read_index);
-        ids.push(page.id);
+        log_ids.push(page.id);
         keys.extend(page.parts.iter().filter_map(|part| match part {
             InspectedPart::Key(key) => Some((key.key.to_vec(), key.mod_index)),
             _ => None,
         }));
     }
-    assert!(ids.len() > 3 && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
+    assert!(log_ids.len() > 3 && log_ids.iter().all(|id| *id == log_ids[0]), "{log_ids:?}");
     assert_eq!(keys.len(), 1010);
     assert_eq!(keys[500..510], keys[1000..]);
 }
@@ -210,12 +212,12 @@ fn scan_request_with_other_query_is_rejected() {
 fn shutdown_aborts_scans_with_stopping() {
     let mut cluster = cluster_with_keys(1000);
     cluster.stalled_clients.insert(CLIENT);
-    let scan = cluster.send(1, 0, scan_request(&Scan::ALL));
+    let scan_id = cluster.send(1, 0, scan_request(&Scan::ALL));
     cluster.run_ms(5);
     cluster.stop(1, Duration::from_secs(1));
     cluster.resume_client(CLIENT);
     cluster.step();
-    assert_eq!(cluster.outcome(scan).as_deref(), Some("stopping"));
+    assert_eq!(cluster.outcome(scan_id).as_deref(), Some("stopping"));
 }
 
 #[test]
@@ -231,7 +233,7 @@ fn disconnect_frees_scan_slots_for_other_clients() {
     cluster.run_ms(50);
     assert_eq!(cluster.request(1, scan_request(&Scan::ALL)), "busy");
     cluster.disconnect_client(1, clients[3]);
-    let scan = cluster.send(1, 0, scan_request(&Scan::ALL));
-    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan).2);
-    assert_eq!(scan_progress(&cluster, scan).0.len(), 600);
+    let scan_id = cluster.send(1, 0, scan_request(&Scan::ALL));
+    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan_id).2);
+    assert_eq!(scan_progress(&cluster, scan_id).0.len(), 600);
 }

@@ -43,14 +43,14 @@ fn second_user_to_open_same_session_name_is_rejected() {
     let (mut cluster, leader) = start_cluster();
     let watch_id = cluster.send_as(ROOT, leader, 0, watch(&KeyRange::all()));
     cluster.run_ms(5);
-    let first = cluster.send_as(ALICE, leader, 0, put_in_session(b"job", 1, b"first"));
+    let first_put = cluster.send_as(ALICE, leader, 0, put_in_session(b"job", 1, b"first"));
     assert!(is_foreign_session_error(&call_as(
         &mut cluster,
         READ_WRITE_USER,
         leader,
         put_in_session(b"job", 1, b"second")
     )));
-    assert_eq!(cluster.wait_for_outcome(first), "done");
+    assert_eq!(cluster.wait_for_outcome(first_put), "done");
     assert_eq!(
         request_as(&mut cluster, ALICE, leader, put_in_session(b"job", 2, b"third")),
         "done"
@@ -67,20 +67,20 @@ fn admin_may_only_read_and_close_session_of_another_user() {
     assert_eq!(request_as(&mut cluster, ALICE, leader, put_in_session(b"job", 1, b"v")), "done");
     let open = command(Command::OpenSession { id: session_id(b"job"), timeout: None });
     let close = command(Command::CloseSession(session_id(b"job")));
-    let outcome = read(&Query::Outcome { name: b"job", number: 1 });
-    for (request, [user_allowed, admin_allowed]) in [
+    let outcome_query = read(&Query::Outcome { name: b"job", number: 1 });
+    for (request, [is_user_allowed, is_admin_allowed]) in [
         (put_in_session(b"job", 2, b"v"), [false, false]),
         (open, [false, false]),
         (read(&Query::Session { name: b"job" }), [true, true]),
-        (outcome, [false, true]),
+        (outcome_query, [false, true]),
         (close, [false, true]),
     ] {
-        for (client, allowed) in [(READ_WRITE_USER, user_allowed), (ROOT, admin_allowed)] {
+        for (client, is_allowed) in [(READ_WRITE_USER, is_user_allowed), (ROOT, is_admin_allowed)] {
             let reply = call_as(&mut cluster, client, leader, request.clone());
-            let succeeded = matches!(reply, ReplyBody::Done { .. } | ReplyBody::Answer { .. });
+            let is_success = matches!(reply, ReplyBody::Done { .. } | ReplyBody::Answer { .. });
             assert_eq!(
-                (succeeded, is_foreign_session_error(&reply)),
-                (allowed, !allowed),
+                (is_success, is_foreign_session_error(&reply)),
+                (is_allowed, !is_allowed),
                 "{request:?}: {reply:?}"
             );
         }
@@ -94,7 +94,7 @@ fn restarted_leader_enforces_session_ownership() {
     // first.
     let mut cluster = Cluster::new(ClusterSpec::default());
     cluster.kill(3);
-    cluster.nodes.values_mut().for_each(|node| node.driver.set_initial_members_level(5));
+    cluster.nodes.values_mut().for_each(|node| node.driver.record_initial_feature_level(5));
     let leader = cluster.wait_for_leader();
     cluster.run_ms(20);
     authenticate_clients(&mut cluster);

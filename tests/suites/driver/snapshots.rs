@@ -14,11 +14,11 @@ use super::cluster::{Cluster, ClusterSpec, MANUAL_SNAPSHOTS, member};
 
 /// Settings with frequent snapshots, small segments and few entries in memory.
 pub(super) fn frequent_snapshots() -> ClusterSpec {
-    let snapshot_rules = SnapshotPolicy { min_log_bytes: 10_000, ..MANUAL_SNAPSHOTS };
+    let snapshot_policy = SnapshotPolicy { min_log_bytes: 10_000, ..MANUAL_SNAPSHOTS };
     ClusterSpec {
-        recent_bytes: 4 << 10,
+        max_cache_bytes: 4 << 10,
         segment_bytes: 16 << 10,
-        snapshot_rules,
+        snapshot_policy,
         ..ClusterSpec::default()
     }
 }
@@ -93,10 +93,10 @@ fn requested_snapshot_is_identical_on_all_nodes() {
 }
 
 #[test]
-fn a_snapshot_that_is_due_is_taken_once() {
-    let rules = SnapshotPolicy { min_log_bytes: 15_000, ..MANUAL_SNAPSHOTS };
+fn crossing_log_threshold_triggers_one_snapshot() {
+    let policy = SnapshotPolicy { min_log_bytes: 15_000, ..MANUAL_SNAPSHOTS };
     let (mut cluster, leader) =
-        Cluster::start_and_elect(ClusterSpec { snapshot_rules: rules, ..ClusterSpec::default() });
+        Cluster::start_and_elect(ClusterSpec { snapshot_policy: policy, ..ClusterSpec::default() });
     put_many(&mut cluster, leader, 20, 400);
     cluster.run_ms(20);
     assert_eq!(retained_snapshots(&mut cluster, leader).len(), 1);
@@ -126,21 +126,21 @@ fn requested_snapshot_includes_writes_acknowledged_by_previous_leader() {
     cluster.run_ms(5);
     cluster.stalled_log_threads.clear();
     assert_eq!(cluster.wait_for_outcome(put), "done");
-    let ReplyBody::Done { at, .. } = cluster.replies[&put].body else {
+    let ReplyBody::Done { at: write_id, .. } = cluster.replies[&put].body else {
         panic!("expected an acknowledgement")
     };
     cluster.kill(old_leader);
     cluster.run_until("another leader", |cluster| cluster.leader().is_some());
     let new_leader = cluster.leader().unwrap();
     assert!(
-        cluster.applied_index(new_leader) < at.index,
+        cluster.applied_index(new_leader) < write_id.index,
         "the new leader doesn't know the commit index yet"
     );
-    assert!(request_snapshot(&mut cluster, new_leader).last.index > at.index);
+    assert!(request_snapshot(&mut cluster, new_leader).last.index > write_id.index);
 }
 
 #[test]
-fn a_snapshot_requested_during_a_failed_leadership_transfer_is_taken() {
+fn snapshot_requested_during_failed_leadership_transfer_is_taken() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     cluster.converge();
     // A node that is shutting down doesn't take over leadership.
@@ -177,9 +177,9 @@ fn snapshot_rejected_for_lack_of_space_is_taken_later() {
 
 #[test]
 fn log_overhead_of_small_writes_counts_toward_snapshot_threshold() {
-    let rules = SnapshotPolicy { min_log_bytes: 15_000, ..MANUAL_SNAPSHOTS };
+    let policy = SnapshotPolicy { min_log_bytes: 15_000, ..MANUAL_SNAPSHOTS };
     let (mut cluster, leader) =
-        Cluster::start_and_elect(ClusterSpec { snapshot_rules: rules, ..ClusterSpec::default() });
+        Cluster::start_and_elect(ClusterSpec { snapshot_policy: policy, ..ClusterSpec::default() });
     // Each write takes a sector of its own.
     put_many(&mut cluster, leader, 40, 1);
     cluster.run_ms(20);
@@ -187,7 +187,7 @@ fn log_overhead_of_small_writes_counts_toward_snapshot_threshold() {
 }
 
 #[test]
-fn a_follower_does_not_take_snapshots_on_request() {
+fn follower_rejects_snapshot_requests() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
     assert_eq!(cluster.request(leader % 3 + 1, RequestBody::TakeSnapshot), "not_leader");
 }
@@ -208,8 +208,8 @@ fn snapshot_downloaded_in_chunks_matches_the_hash_in_its_id() {
         file.extend_from_slice(&bytes);
     }
     // The footer contains the hash and isn't hashed itself.
-    let hashed = &file[..file.len() - 64];
-    assert_eq!(Hash128::new().bytes(hashed).finish(), snapshot.hash);
+    let hashed_bytes = &file[..file.len() - 64];
+    assert_eq!(Hash128::new().bytes(hashed_bytes).finish(), snapshot.hash);
     let unknown_snapshot = SnapshotId { hash: 0, ..snapshot };
     let request = cluster.send(
         leader,
@@ -242,7 +242,7 @@ fn snapshots_compact_the_log_and_nodes_restart_from_them() {
 }
 
 #[test]
-fn a_member_that_needs_removed_entries_gets_a_snapshot() {
+fn member_that_needs_compacted_entries_gets_a_snapshot() {
     let mut cluster = Cluster::new(frequent_snapshots());
     let (leader, lagging) = isolate_follower_and_write(&mut cluster, 300, 400);
     cluster.run_ms(50);
@@ -270,11 +270,11 @@ fn a_member_that_needs_removed_entries_gets_a_snapshot() {
 }
 
 #[test]
-fn a_member_that_lags_100_000_entries_in_hundreds_of_segments_gets_them_all() {
+fn member_catches_up_on_100_000_entries_in_hundreds_of_segments() {
     for (min_log_bytes, expected_installs) in [(u64::MAX, 0), (100_000, 1)] {
-        let rules = SnapshotPolicy { min_log_bytes, ..MANUAL_SNAPSHOTS };
+        let policy = SnapshotPolicy { min_log_bytes, ..MANUAL_SNAPSHOTS };
         let mut cluster =
-            Cluster::new(ClusterSpec { snapshot_rules: rules, ..frequent_snapshots() });
+            Cluster::new(ClusterSpec { snapshot_policy: policy, ..frequent_snapshots() });
         let (leader, lagging) = isolate_follower_and_write(&mut cluster, 1, 10);
         for round in 0..500 {
             let puts: Vec<_> = (0..200)
@@ -294,56 +294,56 @@ fn a_member_that_lags_100_000_entries_in_hundreds_of_segments_gets_them_all() {
 }
 
 #[test]
-fn a_disputed_snapshot_is_not_sent_until_a_majority_has_its_state() {
+fn disputed_snapshot_is_withheld_from_peers_until_majority_agrees() {
     let mut cluster = Cluster::new(frequent_snapshots());
     let (leader, lagging) = isolate_follower_and_write(&mut cluster, 300, 400);
     let index = request_snapshot(&mut cluster, leader).last.index;
     cluster.run_ms(50);
-    let (reported, hash) = checkpoint_hash(&mut cluster, leader);
-    assert_eq!(reported, index);
-    let report = |cluster: &mut Cluster, hash| {
+    let (checkpoint_index, hash) = checkpoint_hash(&mut cluster, leader);
+    assert_eq!(checkpoint_index, index);
+    let report_hash = |cluster: &mut Cluster, hash| {
         let (from, report) = (member(6 - leader - lagging), CheckpointReport { index, hash });
         cluster.handle(leader, DriverInput::CheckpointReport { from, report });
     };
-    report(&mut cluster, hash ^ 1);
+    report_hash(&mut cluster, hash ^ 1);
     cluster.heal();
     cluster.run_ms(1000);
     assert_eq!((cluster.leader(), install_count(&cluster, lagging)), (Some(leader), 0));
-    report(&mut cluster, hash);
+    report_hash(&mut cluster, hash);
     cluster.converge();
     assert_eq!(install_count(&cluster, lagging), 1);
 }
 
 #[test]
-fn a_client_gets_no_disputed_snapshot_until_a_majority_has_its_state() {
+fn disputed_snapshot_is_withheld_from_clients_until_majority_agrees() {
     let mut cluster = Cluster::new(frequent_snapshots());
     let (leader, lagging) = isolate_follower_and_write(&mut cluster, 10, 400);
     let snapshot = request_snapshot(&mut cluster, leader);
     cluster.run_ms(50);
     let (index, hash) = checkpoint_hash(&mut cluster, leader);
-    let read = |cluster: &mut Cluster, hash| {
+    let report_hash_and_download = |cluster: &mut Cluster, hash| {
         let (from, report) = (member(6 - leader - lagging), CheckpointReport { index, hash });
         cluster.handle(leader, DriverInput::CheckpointReport { from, report });
         cluster.call(leader, RequestBody::SnapshotPiece { snapshot, offset: 0 })
     };
-    let rejection = read(&mut cluster, hash ^ 1);
+    let rejection = report_hash_and_download(&mut cluster, hash ^ 1);
     assert!(
         matches!(rejection, ReplyBody::Refused { code: RejectionCode::NotYet, .. }),
         "{rejection:?}"
     );
-    assert!(matches!(read(&mut cluster, hash), ReplyBody::Piece(_)));
+    assert!(matches!(report_hash_and_download(&mut cluster, hash), ReplyBody::Piece(_)));
 }
 
 #[test]
-fn an_interrupted_snapshot_transfer_continues_where_it_stopped() {
-    let rules = SnapshotPolicy { min_log_bytes: 400_000, ..MANUAL_SNAPSHOTS };
-    let mut cluster = Cluster::new(ClusterSpec { snapshot_rules: rules, ..frequent_snapshots() });
+fn interrupted_snapshot_transfer_resumes() {
+    let policy = SnapshotPolicy { min_log_bytes: 400_000, ..MANUAL_SNAPSHOTS };
+    let mut cluster = Cluster::new(ClusterSpec { snapshot_policy: policy, ..frequent_snapshots() });
     let (leader, lagging) = isolate_follower_and_write(&mut cluster, 100, 10_000);
     request_snapshot(&mut cluster, leader);
     request_snapshot(&mut cluster, leader);
     cluster.run_ms(50);
     assert!(first_index(&mut cluster, leader) > Index(2));
-    let mut progress = 0;
+    let mut previous_bytes = 0;
     for _ in 0..10 {
         cluster.heal();
         cluster.wait_for_leader();
@@ -356,10 +356,10 @@ fn an_interrupted_snapshot_transfer_continues_where_it_stopped() {
                 _ => None,
             });
         assert!(
-            received_bytes.unwrap_or(0) >= progress,
+            received_bytes.unwrap_or(0) >= previous_bytes,
             "the transfer restarted from the beginning"
         );
-        progress = received_bytes.unwrap_or(0);
+        previous_bytes = received_bytes.unwrap_or(0);
         if install_count(&cluster, lagging) > 0 {
             break;
         }
@@ -373,9 +373,9 @@ fn an_interrupted_snapshot_transfer_continues_where_it_stopped() {
 }
 
 #[test]
-fn a_partly_received_snapshot_is_deleted_when_the_entries_arrive_first() {
+fn partial_snapshot_is_deleted_when_entries_arrive_first() {
     let mut cluster =
-        Cluster::new(ClusterSpec { snapshot_rules: MANUAL_SNAPSHOTS, ..frequent_snapshots() });
+        Cluster::new(ClusterSpec { snapshot_policy: MANUAL_SNAPSHOTS, ..frequent_snapshots() });
     let (leader, lagging) = isolate_follower_and_write(&mut cluster, 100, 10_000);
     // The third node takes no snapshots, so it keeps its whole log.
     cluster.no_space_for_snapshots.insert(6 - leader - lagging);
@@ -402,7 +402,7 @@ fn a_partly_received_snapshot_is_deleted_when_the_entries_arrive_first() {
 }
 
 #[test]
-fn a_new_leader_continues_the_snapshot_transfer_of_the_old_one() {
+fn snapshot_transfer_survives_leader_change() {
     let mut cluster = Cluster::new(frequent_snapshots());
     let (leader, _) = isolate_follower_and_write(&mut cluster, 100, 10_000);
     cluster.run_ms(50);
@@ -417,7 +417,7 @@ fn a_new_leader_continues_the_snapshot_transfer_of_the_old_one() {
 }
 
 #[test]
-fn a_snapshot_transfer_continues_when_the_disk_has_space_again() {
+fn snapshot_transfer_resumes_when_disk_has_space_again() {
     let mut cluster = Cluster::new(frequent_snapshots());
     let (leader, lagging) = isolate_follower_and_write(&mut cluster, 100, 10_000);
     cluster.run_ms(50);
@@ -449,6 +449,6 @@ fn member_receiving_snapshot_redirects_reads_to_leader() {
     let is_redirected =
         matches!(reply, ReplyBody::Refused { code: RejectionCode::NotLeader, leader: Some(_), .. });
     assert!(is_redirected, "{reply:?}");
-    let stale = cluster.send_get(lagging, "key", Consistency::Stale);
-    assert!(matches!(cluster.wait_for_reply(stale), ReplyBody::Answer { .. }));
+    let stale_read = cluster.send_get(lagging, "key", Consistency::Stale);
+    assert!(matches!(cluster.wait_for_reply(stale_read), ReplyBody::Answer { .. }));
 }

@@ -39,25 +39,25 @@ fn messages_queued_during_pause_do_not_reset_staleness() {
     };
     for is_leader in [true, false] {
         let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
-        let paused = if is_leader { leader } else { leader % 3 + 1 };
-        cluster.paused.insert(paused);
+        let paused_node = if is_leader { leader } else { leader % 3 + 1 };
+        cluster.paused_nodes.insert(paused_node);
         cluster.run_ms(1000);
         // When the node resumes, all messages queued for it are at least ten seconds old.
-        cluster.paused.extend(cluster.peers(paused));
+        cluster.paused_nodes.extend(cluster.peers(paused_node));
         cluster.run_ms(10_000);
-        cluster.paused.remove(&paused);
+        cluster.paused_nodes.remove(&paused_node);
         for _ in 0..10 {
-            let staleness = staleness(&mut cluster, paused);
+            let staleness = staleness(&mut cluster, paused_node);
             assert!(
                 staleness >= Duration::from_secs(10),
                 "{staleness:?}, as the leader: {is_leader}"
             );
             cluster.run_ms(50);
         }
-        cluster.paused.clear();
+        cluster.paused_nodes.clear();
         cluster.run_ms(2000);
         assert!(
-            staleness(&mut cluster, paused) < Duration::from_millis(50),
+            staleness(&mut cluster, paused_node) < Duration::from_millis(50),
             "the node has a leader again"
         );
     }

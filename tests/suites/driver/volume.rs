@@ -15,8 +15,8 @@ const AUTO_LOG_RATIO: u64 = 0;
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 60_000;
 
-fn on_disk_spec(nodes: u16) -> ClusterSpec {
-    ClusterSpec { nodes, storage: StorageKind::Synced, ..ClusterSpec::default() }
+fn on_disk_spec(node_count: u16) -> ClusterSpec {
+    ClusterSpec { node_count, storage: StorageKind::Synced, ..ClusterSpec::default() }
 }
 
 fn log_bytes(cluster: &mut Cluster, node_id: u16) -> u64 {
@@ -84,10 +84,10 @@ fn full_volume_rejects_new_keys_but_accepts_overwrites_and_deletes() {
 
 #[test]
 fn writes_are_throttled_for_slow_snapshot_but_not_for_stalled_one() {
-    let snapshot_rules =
+    let snapshot_policy =
         SnapshotPolicy { min_log_bytes: MIB, log_ratio: AUTO_LOG_RATIO, ..MANUAL_SNAPSHOTS };
     let (mut cluster, leader) =
-        Cluster::start_and_elect(ClusterSpec { snapshot_rules, ..ClusterSpec::single_node() });
+        Cluster::start_and_elect(ClusterSpec { snapshot_policy, ..ClusterSpec::single_node() });
     let value = "v".repeat(VALUE_BYTES);
     for key in 0..140 {
         assert_eq!(cluster.write(leader, &format!("k{key}"), &value), "done");
@@ -100,15 +100,16 @@ fn writes_are_throttled_for_slow_snapshot_but_not_for_stalled_one() {
     cluster.send(leader, 0, RequestBody::TakeSnapshot);
     cluster.run_ms(6);
     cluster.stalled_file_threads.insert(leader);
-    let throttled = (0..70).find_map(|_| {
+    let throttled_put = (0..70).find_map(|_| {
         let put = cluster.send_put(leader, "k0", &value);
         cluster.run_ms(3);
         cluster.outcome(put).is_none().then_some(put)
     });
-    let throttled = throttled.expect("a write is throttled before the log reaches its limit");
+    let throttled_put =
+        throttled_put.expect("a write is throttled before the log reaches its limit");
     cluster.run_ms(50);
-    assert_eq!(cluster.outcome(throttled), None);
-    assert_eq!(cluster.wait_for_outcome(throttled), "done");
+    assert_eq!(cluster.outcome(throttled_put), None);
+    assert_eq!(cluster.wait_for_outcome(throttled_put), "done");
 }
 
 #[test]
@@ -127,7 +128,7 @@ fn leader_with_too_small_volume_transfers_leadership() {
 }
 
 #[test]
-fn node_with_full_volume_is_unfit_and_gives_up_leadership_at_once() {
+fn node_with_full_volume_is_ineligible_and_gives_up_leadership_at_once() {
     let (mut cluster, leader) = Cluster::start_and_elect(on_disk_spec(3));
     let small_node = leader % 3 + 1;
     let value = "v".repeat(VALUE_BYTES);
@@ -165,9 +166,9 @@ fn leases_are_granted_even_far_above_the_volume_limit() {
 #[test]
 fn snapshot_is_retained_while_client_downloads_it() {
     // An unbounded log would leave no space for another snapshot.
-    let snapshot_rules = SnapshotPolicy { min_log_bytes: 64 * MIB, ..MANUAL_SNAPSHOTS };
+    let snapshot_policy = SnapshotPolicy { min_log_bytes: 64 * MIB, ..MANUAL_SNAPSHOTS };
     let (mut cluster, leader) =
-        Cluster::start_and_elect(ClusterSpec { snapshot_rules, ..ClusterSpec::single_node() });
+        Cluster::start_and_elect(ClusterSpec { snapshot_policy, ..ClusterSpec::single_node() });
     let value = "v".repeat(VALUE_BYTES);
     for key in 0..40 {
         assert_eq!(cluster.write(leader, &format!("k{key}"), &value), "done");

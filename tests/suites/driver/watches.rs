@@ -43,9 +43,9 @@ fn start_watch_as(
     cluster.send_as(client, node_id, 0, body)
 }
 
-fn watch_progress(cluster: &Cluster, request: u64) -> WatchProgress {
+fn watch_progress(cluster: &Cluster, request_id: u64) -> WatchProgress {
     let mut progress = WatchProgress::default();
-    for reply in cluster.received_replies(request) {
+    for reply in cluster.received_replies(request_id) {
         let ReplyBody::Events { through, events } = reply.body else {
             progress.final_reply = Some(reply.body);
             break;
@@ -57,7 +57,7 @@ fn watch_progress(cluster: &Cluster, request: u64) -> WatchProgress {
         );
         for Event { index, key, kind } in Event::decode_all(&events).expect("invalid events") {
             assert!(
-                progress.events.last().is_none_or(|(last, ..)| *last <= index.0),
+                progress.events.last().is_none_or(|(last_index, ..)| *last_index <= index.0),
                 "out of order"
             );
             assert!(index > progress.through, "{index} was received already");
@@ -122,7 +122,7 @@ fn watch_reports_exactly_the_changes_to_its_keys() {
 }
 
 #[test]
-fn a_watch_from_the_past_gets_past_changes_first_and_then_new_ones() {
+fn historical_watch_gets_past_changes_then_new_ones() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
     put_many(&mut cluster, leader, 1000, 10);
     let historical_watch = start_watch(&mut cluster, leader, Some(1), &KeyRange::key(b"k7"));
@@ -138,7 +138,7 @@ fn a_watch_from_the_past_gets_past_changes_first_and_then_new_ones() {
 }
 
 #[test]
-fn a_watch_that_is_ahead_of_the_node_waits() {
+fn watch_from_future_index_waits() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
     cluster.run_ms(1500);
     let applied = cluster.applied_index(leader).0;
@@ -322,13 +322,13 @@ fn historical_watches_catch_up_over_several_iterations() {
             );
         }
     }
-    let mut iterations = 0;
+    let mut iteration_count = 0;
     cluster.run_until("all watches have caught up", |cluster| {
-        iterations += 1;
+        iteration_count += 1;
         let now = cluster.now;
         cluster.node(leader).driver.deadline().is_none_or(|deadline| deadline > now)
     });
-    assert!(iterations > 10, "{iterations} iterations for 1.6 million comparisons");
+    assert!(iteration_count > 10, "{iteration_count} iterations for 1.6 million comparisons");
 }
 
 #[test]
@@ -355,8 +355,8 @@ fn watches_per_client_are_limited() {
 /// A client that resumes its watch at one node after another.
 struct ResumingWatcher {
     keys: KeyRange,
-    node: u16,
-    request: u64,
+    node_id: u16,
+    request_id: u64,
     /// The index up to which earlier watches have delivered all changes.
     through: u64,
     /// The changes that earlier watches have delivered.
@@ -364,25 +364,25 @@ struct ResumingWatcher {
 }
 
 impl ResumingWatcher {
-    fn new(cluster: &mut Cluster, node: u16, keys: KeyRange) -> ResumingWatcher {
-        let request = start_watch_as(cluster, OTHER_CLIENT, node, (Some(1), &keys));
-        ResumingWatcher { keys, node, request, through: 0, events: Vec::new() }
+    fn new(cluster: &mut Cluster, node_id: u16, keys: KeyRange) -> ResumingWatcher {
+        let request_id = start_watch_as(cluster, OTHER_CLIENT, node_id, (Some(1), &keys));
+        ResumingWatcher { keys, node_id, request_id, through: 0, events: Vec::new() }
     }
 
-    /// Records what the current watch has received, and resumes at `node`.
-    fn resume_at(&mut self, cluster: &mut Cluster, node: u16) {
-        let progress = watch_progress(cluster, self.request);
+    /// Records what the current watch has received, and resumes at `node_id`.
+    fn resume_at(&mut self, cluster: &mut Cluster, node_id: u16) {
+        let progress = watch_progress(cluster, self.request_id);
         // The events of a partly delivered entry will be sent again.
         let complete_events =
             progress.events.into_iter().filter(|event| event.0 <= progress.through.0);
         self.events.extend(complete_events);
         self.through = self.through.max(progress.through.0);
-        if cluster.nodes.contains_key(&self.node) {
-            cluster.disconnect_client(self.node, OTHER_CLIENT);
+        if cluster.nodes.contains_key(&self.node_id) {
+            cluster.disconnect_client(self.node_id, OTHER_CLIENT);
         }
-        self.node = node;
-        self.request =
-            start_watch_as(cluster, OTHER_CLIENT, node, (Some(self.through + 1), &self.keys));
+        self.node_id = node_id;
+        self.request_id =
+            start_watch_as(cluster, OTHER_CLIENT, node_id, (Some(self.through + 1), &self.keys));
     }
 }
 
@@ -391,10 +391,10 @@ impl ResumingWatcher {
 fn replay_events(events: &[KeyChange]) -> BTreeMap<&str, (u64, &str, u64)> {
     let mut keys: BTreeMap<&str, (u64, &str, u64)> = BTreeMap::new();
     for (index, key, put) in events {
-        let previous = keys.get(key.as_str()).map_or(0, |previous| previous.0);
+        let previous_version = keys.get(key.as_str()).map_or(0, |previous| previous.0);
         match put {
             Some((version, value)) => {
-                assert_eq!(*version, previous + 1, "{key} at {index}");
+                assert_eq!(*version, previous_version + 1, "{key} at {index}");
                 keys.insert(key, (*version, value, *index));
             }
             None => {
@@ -444,7 +444,11 @@ fn watch_resumed_across_leader_failures_has_no_gaps_or_duplicates() {
         cluster.run_ms(1100);
         let state = cluster.nodes[&1].store().view();
         for mut watcher in watchers {
-            assert_eq!(watch_progress(&cluster, watcher.request).final_reply, None, "seed {seed}");
+            assert_eq!(
+                watch_progress(&cluster, watcher.request_id).final_reply,
+                None,
+                "seed {seed}"
+            );
             watcher.resume_at(&mut cluster, 1);
             let replayed = replay_events(&watcher.events);
             let expected = state.range(watcher.keys.start()).map_while(|(key, item)| {
@@ -482,10 +486,11 @@ fn detailed_watch_reports_creation_index_of_keys_deleted_since() {
             }
             other => panic!("{other:?}"),
         });
-        let created =
+        let creation_index =
             |detailed: &DetailedEvent<'_>| detailed.written.map(|written| written.created.0);
-        received =
-            events.map(|detailed| (detailed.event.kind.clone(), created(&detailed))).collect();
+        received = events
+            .map(|detailed| (detailed.event.kind.clone(), creation_index(&detailed)))
+            .collect();
         received.len() == 4
     });
     let put = |version, value: &'static [u8]| EventKind::Put { version, value: value.into() };

@@ -37,7 +37,7 @@ async fn slow_commands_and_a_slow_query_cause_no_election() {
 }
 
 #[test]
-fn a_panic_in_a_query_stops_only_the_node() {
+fn panic_in_query_stops_only_the_node() {
     let hosts = TestHosts::new(1);
     let (nodes, _) = hosts.start_all();
     read_counter(&hosts, 1);

@@ -128,7 +128,7 @@ fn start_single_node<M: StateMachine>() -> (Node<M>, TempDir) {
     (node, directory)
 }
 
-fn assert_stops_with_its_error<M: StateMachine>() {
+fn assert_stops_with_snapshot_error<M: StateMachine>() {
     let (node, _directory) = start_single_node::<M>();
     let mut client = node.client();
     while !node.has_stopped() {
@@ -146,12 +146,12 @@ fn assert_stops_with_its_error<M: StateMachine>() {
 
 #[test]
 fn snapshot_error_is_returned_to_the_program() {
-    assert_stops_with_its_error::<FailingSnapshotMachine<true>>();
+    assert_stops_with_snapshot_error::<FailingSnapshotMachine<true>>();
 }
 
 #[test]
 fn default_hash_error_is_returned_without_panic() {
-    assert_stops_with_its_error::<FailingSnapshotMachine<false>>();
+    assert_stops_with_snapshot_error::<FailingSnapshotMachine<false>>();
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn calling_default_hash_directly_panics_on_error() {
 }
 
 #[tokio::test]
-async fn a_task_waits_for_the_shutdown() {
+async fn async_task_can_wait_for_shutdown() {
     let (node, _directory) = start_single_node::<FailingSnapshotMachine<true>>();
     let (outcome, ()) = tokio::join!(node.stopped(), async { node.begin_shutdown() });
     outcome.unwrap();
@@ -189,18 +189,18 @@ fn start_last_node(addresses: &[String]) -> (Node<FailingSnapshotMachine<true>>,
 
 /// Retries a request that may time out on a busy host.
 fn eventually<T>(mut call: impl FnMut() -> Result<T, ClientError>) -> T {
-    const RETRIES: usize = 10;
-    let result = (0..RETRIES).find_map(|_| call().ok());
+    const MAX_RETRIES: usize = 10;
+    let result = (0..MAX_RETRIES).find_map(|_| call().ok());
     result.unwrap_or_else(|| call().expect("the request failed after all retries"))
 }
 
 #[test]
 fn programmatic_settings_ignore_the_environment() {
-    const VARIABLE: &str = "RAFT_CLUSTER_ELECTIONTIMEOUT";
-    if env::var_os(VARIABLE).is_none() {
+    const ENV_VAR: &str = "RAFT_CLUSTER_ELECTIONTIMEOUT";
+    if env::var_os(ENV_VAR).is_none() {
         let mut child = Command::new(env::current_exe().unwrap());
         child.args(["--exact", thread::current().name().unwrap()]);
-        let output = child.env(VARIABLE, "wrong").output().unwrap();
+        let output = child.env(ENV_VAR, "wrong").output().unwrap();
         return assert!(
             String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
             "{output:?}"
@@ -224,35 +224,38 @@ fn invalid_programmatic_settings_are_rejected() {
 }
 
 #[test]
-fn a_program_adds_a_member_and_removes_the_leader() {
+fn program_adds_member_and_removes_leader() {
     let addresses = [free_address(), free_address()];
-    let (first, _first_directory) = start_last_node(&addresses[..1]);
-    let (second, _second_directory) = start_last_node(&addresses);
-    let mut client = second.client();
+    let (first_node, _first_directory) = start_last_node(&addresses[..1]);
+    let (second_node, _second_directory) = start_last_node(&addresses);
+    let mut client = second_node.client();
     let endpoint = Endpoint::parse(&addresses[1]).unwrap();
     // Adding and removing a member are idempotent.
     for _ in 0..2 {
         eventually(|| client.add_member(&endpoint));
-        let members = eventually(|| client.status()).configuration;
-        assert_eq!(members.members().iter().filter(|member| member.standing.votes()).count(), 2);
+        let configuration = eventually(|| client.status()).configuration;
+        assert_eq!(
+            configuration.members().iter().filter(|member| member.standing.votes()).count(),
+            2
+        );
     }
 
     let other_addresses = [addresses[0].clone(), free_address()];
-    let (duplicate, _duplicate_directory) = start_last_node(&other_addresses);
+    let (duplicate_node, _duplicate_directory) = start_last_node(&other_addresses);
     let rejection = client.add_member(&Endpoint::parse(&other_addresses[1]).unwrap()).unwrap_err();
     assert!(matches!(rejection, ClientError::Refused(_)), "{rejection}");
-    drop(duplicate);
+    drop(duplicate_node);
 
     for _ in 0..2 {
-        eventually(|| client.remove_member(first.id()));
+        eventually(|| client.remove_member(first_node.id()));
         assert_eq!(eventually(|| client.status()).configuration.members().len(), 1);
     }
-    assert!(matches!(client.remove_member(second.id()), Err(ClientError::Refused(_))));
-    second.shut_down().unwrap();
+    assert!(matches!(client.remove_member(second_node.id()), Err(ClientError::Refused(_))));
+    second_node.shut_down().unwrap();
 }
 
 #[tokio::test]
-async fn a_node_has_an_async_client_and_metrics_without_an_http_port() {
+async fn node_has_async_client_and_metrics_without_http_port() {
     let (node, _directory) = start_single_node::<FailingSnapshotMachine<true>>();
     assert!(node.metrics().unwrap().contains("raft_up{node=\"1\"} 1"));
     eventually(|| node.client().query_bytes("brittle", b""));

@@ -12,7 +12,7 @@ use crate::counter::Counter;
 use crate::{TestHosts, eventually, increment, read_counter, session_client};
 
 #[test]
-fn after_a_restart_of_all_nodes_no_command_is_applied_again() {
+fn full_restart_reapplies_no_command() {
     let hosts = TestHosts::new(3);
     let (nodes, _) = hosts.start_all();
     let mut client = session_client(&nodes[0]);
@@ -44,7 +44,7 @@ fn stopped_node_at_two() -> TestHosts {
 }
 
 #[test]
-fn a_state_that_does_not_match_its_bookmark_is_rebuilt() {
+fn state_that_does_not_match_its_bookmark_is_rebuilt() {
     let hosts = stopped_node_at_two();
     let mut counter = hosts.open_counter(1);
     counter.value += 1;
@@ -115,10 +115,10 @@ fn startup_reads_neither_snapshot_nor_outlined_segments() {
     };
     let node = start().unwrap();
     let mut client = session_client(&node);
-    let mut count = 0;
+    let mut command_count = 0;
     while list_files("outlines").len() < 2 {
         client.propose_bytes("counter", &[b'0'; 500_000]).unwrap();
-        count += 1;
+        command_count += 1;
     }
     eventually(|| client.take_snapshot());
     node.shut_down().unwrap();
@@ -130,7 +130,7 @@ fn startup_reads_neither_snapshot_nor_outlined_segments() {
         fs::write(path, bytes).unwrap();
     }
     let node = start().unwrap();
-    assert_eq!(read_counter(&hosts, 1), count);
+    assert_eq!(read_counter(&hosts, 1), command_count);
     assert_eq!(list_files("snapshots")[0].extension().unwrap(), "snap");
     node.shut_down().unwrap();
 
@@ -154,7 +154,7 @@ fn machine_starts_empty_each_time_with_in_memory_log() {
 }
 
 #[test]
-fn a_machine_that_outgrows_its_volume_gets_no_more_data() {
+fn machine_that_outgrows_its_volume_gets_no_more_commands() {
     let hosts = TestHosts::new(1);
     let mut counter = hosts.open_counter(1);
     counter.step = 1 << 50;
@@ -169,14 +169,14 @@ fn a_machine_that_outgrows_its_volume_gets_no_more_data() {
 }
 
 /// Stands in for a file that `Default` opens.
-static OLD_FILE: AtomicU64 = AtomicU64::new(0);
+static PERSISTED_VALUE: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 struct StaleDefaultMachine(u64);
 
 impl Default for StaleDefaultMachine {
     fn default() -> StaleDefaultMachine {
-        StaleDefaultMachine(OLD_FILE.load(Ordering::SeqCst))
+        StaleDefaultMachine(PERSISTED_VALUE.load(Ordering::SeqCst))
     }
 }
 
@@ -189,7 +189,7 @@ impl SerdeMachine for StaleDefaultMachine {
 
     fn apply(&mut self, _: &Context<'_>, (): ()) {
         self.0 += 1;
-        OLD_FILE.store(self.0, Ordering::SeqCst);
+        PERSISTED_VALUE.store(self.0, Ordering::SeqCst);
     }
 
     fn query(&self, _: &Context<'_>, (): ()) {}
@@ -203,11 +203,11 @@ fn machine_that_reopens_old_state_without_bookmark_is_rejected() {
     node.shut_down().unwrap();
     let error = Node::<StaleDefaultMachine>::start(hosts.options(1)).err().unwrap();
     assert!(error.text.contains("would get the commands of the log twice"), "{error}");
-    assert_eq!((error.code, OLD_FILE.load(Ordering::SeqCst)), (78, 1));
+    assert_eq!((error.code, PERSISTED_VALUE.load(Ordering::SeqCst)), (78, 1));
 }
 
 #[test]
-fn the_simulator_finds_a_machine_that_writes_outside_its_commit() {
+fn simulator_detects_machine_that_writes_outside_its_commit() {
     let run = |seed, saves_early| {
         let open = move |directory: &_| {
             let mut counter = Counter::open(directory)?;

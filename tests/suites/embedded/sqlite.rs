@@ -51,9 +51,9 @@ fn check_total_balance(sqlite: &Sqlite) -> Result<(), String> {
 
 #[test]
 fn transfers_survive_crashes_that_lose_unsynced_writes() {
-    let seeds = std::env::var("SQLITE_SEEDS").map_or(4, |count| count.parse().unwrap());
+    let seed_count = std::env::var("SQLITE_SEEDS").map_or(4, |count| count.parse().unwrap());
     let run = |seed| simulate_with(seed, Sqlite::open, workload, check_total_balance).unwrap();
-    let runs: Vec<Summary> = (1..=seeds).map(run).collect();
+    let runs: Vec<Summary> = (1..=seed_count).map(run).collect();
     let total = |count: fn(&Summary) -> u64| runs.iter().map(count).sum::<u64>();
     assert!(total(|run| run.commands) > 300 && total(|run| run.queries) > 50, "{runs:?}");
     assert!(total(|run| run.lossy_crashes) > 2 && total(|run| run.resumes) > 2, "{runs:?}");
@@ -105,7 +105,7 @@ fn nondeterministic_or_batch_ending_statements_are_rejected() {
 }
 
 #[test]
-fn a_database_survives_restarts_and_the_loss_of_its_files() {
+fn database_survives_restarts_and_loss_of_its_files() {
     let hosts = TestHosts::new(1);
     let directory = hosts.data_dir(1).join("machine");
     let start = || Node::start_with(hosts.options(1), Sqlite::open(&directory).unwrap()).unwrap();
@@ -163,7 +163,7 @@ fn open_reader(directory: &TempDir) -> Connection {
 }
 
 #[test]
-fn the_hash_depends_on_the_data_and_not_on_the_commands() {
+fn hash_depends_on_data_not_on_commands() {
     let hash = |statements: &[&str]| {
         let (mut sqlite, _directory) =
             create_database(&[&["CREATE TABLE t (a)"], statements].concat());
@@ -197,8 +197,8 @@ fn checksum_tracks_every_kind_of_statement() {
 fn tampered_row_fails_snapshots_and_changes_hash_after_write() {
     let (mut intact, _intact_directory) = create_database(&ACCOUNTS_SETUP);
     let (mut corrupt, directory) = create_database(&ACCOUNTS_SETUP);
-    let external = Connection::open(directory.path().join("db.sqlite")).unwrap();
-    external.execute_batch("UPDATE accounts SET balance = 900").unwrap();
+    let external_connection = Connection::open(directory.path().join("db.sqlite")).unwrap();
+    external_connection.execute_batch("UPDATE accounts SET balance = 900").unwrap();
     for statement in ["CREATE TABLE t (a)", "UPDATE accounts SET balance = balance + 1"] {
         assert!(execute(&mut intact, statement) && execute(&mut corrupt, statement));
         let error = corrupt.snapshot().unwrap().next().unwrap().unwrap_err();

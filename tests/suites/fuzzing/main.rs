@@ -26,8 +26,8 @@ fn env_number(name: &str) -> Option<u64> {
 }
 
 fn selected_targets() -> Vec<FuzzTarget> {
-    let Ok(selected) = env::var("FUZZ_TARGET") else { return TARGETS.to_vec() };
-    let target = TARGETS.iter().find(|(name, _)| *name == selected);
+    let Ok(selected_name) = env::var("FUZZ_TARGET") else { return TARGETS.to_vec() };
+    let target = TARGETS.iter().find(|(name, _)| *name == selected_name);
     vec![*target.expect("FUZZ_TARGET is the name of a target")]
 }
 

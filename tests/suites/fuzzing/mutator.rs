@@ -36,13 +36,13 @@ impl<'a> Mutator<'a> {
 
     fn mutate(&mut self, input: &mut Vec<u8>) {
         let offset = self.rng.random_range(0..=input.len());
-        let remaining = input.len() - offset;
+        let remaining_len = input.len() - offset;
         match self.rng.random_range(0..8) {
-            0 if remaining > 0 => input[offset] ^= 1 << self.rng.random_range(0..8),
-            1 if remaining > 0 => input[offset] = self.rng.random(),
+            0 if remaining_len > 0 => input[offset] ^= 1 << self.rng.random_range(0..8),
+            1 if remaining_len > 0 => input[offset] = self.rng.random(),
             2 => self.write_boundary_value(&mut input[offset..]),
             3 => {
-                let length = self.rng.random_range(0..=remaining.min(64));
+                let length = self.rng.random_range(0..=remaining_len.min(64));
                 input.drain(offset..offset + length);
             }
             4 => {
@@ -51,18 +51,21 @@ impl<'a> Mutator<'a> {
                 input.splice(offset..offset, bytes);
             }
             5 => {
-                let length = self.rng.random_range(0..=remaining.min(256));
+                let length = self.rng.random_range(0..=remaining_len.min(256));
                 let copy = input[offset..offset + length].to_vec();
                 let to = self.rng.random_range(0..=input.len());
                 input.splice(to..to, copy);
             }
             6 => input.truncate(offset),
             _ => {
-                let other = self.pick_input();
-                let from = self.rng.random_range(0..=other.len());
-                let length = self.rng.random_range(0..=other.len() - from);
-                let removed = if self.rng.random() { remaining } else { 0 };
-                input.splice(offset..offset + removed, other[from..from + length].iter().copied());
+                let other_input = self.pick_input();
+                let from = self.rng.random_range(0..=other_input.len());
+                let length = self.rng.random_range(0..=other_input.len() - from);
+                let removed_len = if self.rng.random() { remaining_len } else { 0 };
+                input.splice(
+                    offset..offset + removed_len,
+                    other_input[from..from + length].iter().copied(),
+                );
             }
         }
     }

@@ -13,8 +13,8 @@ use raft_wire::{RequestBody, VersionRange};
 fn second_process_on_same_directory_is_rejected() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::default());
     let port = cluster.allocate_port().to_string();
-    let mut second = cluster.spawn_node(1, &["--port", &port]);
-    second.expect_exit(75, &["another process uses this directory"]);
+    let mut second_process = cluster.spawn_node(1, &["--port", &port]);
+    second_process.expect_exit(75, &["another process uses this directory"]);
     cluster.client().put_until_acked("greeting", "hello");
     assert!(cluster.is_running(1));
 }
@@ -89,10 +89,10 @@ fn node_running_on_copied_directory_is_detected() {
     copy_directory(&cluster.data_directory(3), &copy_dir);
     cluster.start_node(3);
     cluster.wait_for_convergence();
-    let (port, data) = (cluster.allocate_port().to_string(), copy_dir.display().to_string());
-    let mut second = cluster.spawn_node(3, &["--port", &port, "--data", &data]);
+    let (port, data_dir) = (cluster.allocate_port().to_string(), copy_dir.display().to_string());
+    let mut second_process = cluster.spawn_node(3, &["--port", &port, "--data", &data_dir]);
     // A copy that is as new as the original is reported as a clone, any other as an older copy.
-    second.expect_exit(6, &["copy of its directory"]);
+    second_process.expect_exit(6, &["copy of its directory"]);
     client.put_until_acked("greeting", "hello again");
     assert!(cluster.is_running(3), "the original should keep running");
     cluster.wait_for_convergence();
@@ -118,11 +118,11 @@ fn foreign_protocol_closes_only_its_own_connection() {
     let mut client = cluster.client();
     client.put_until_acked("greeting", "hello");
     let garbage: Vec<u8> = (0..100_000_u32).map(|n| n.wrapping_mul(2_654_435_761) as u8).collect();
-    let http = b"GET / HTTP/1.1\r\nHost: raft\r\n\r\n";
-    let tls = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
+    let http_request = b"GET / HTTP/1.1\r\nHost: raft\r\n\r\n";
+    let tls_client_hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
     // A valid magic byte, then a length that would take all memory.
     let huge_frame = [&[0xf7][..], &[0xff; 64]].concat();
-    for bytes in [&garbage[..], http, tls, &huge_frame, &[0; 4096]] {
+    for bytes in [&garbage[..], http_request, tls_client_hello, &huge_frame, &[0; 4096]] {
         for id in cluster.ids() {
             send_raw(&cluster, id, bytes);
         }

@@ -49,19 +49,20 @@ async fn async_client_supports_the_blocking_clients_operations() {
 async fn concurrent_writes_apply_once_despite_cancellation_and_leader_kills() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     let client = client_with_session(&cluster).await;
-    let (completed, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let (completed_count, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let mut tasks = JoinSet::new();
-    for task in 0..16 {
-        let (client, completed, stop) = (client.clone(), Arc::clone(&completed), Arc::clone(&stop));
+    for task_id in 0..16 {
+        let (client, completed_count, stop) =
+            (client.clone(), Arc::clone(&completed_count), Arc::clone(&stop));
         tasks.spawn(async move {
             let mut cancelled_keys = Vec::new();
             while !stop.load(Ordering::Relaxed) {
-                let key = format!("{task}:{}", cancelled_keys.len());
+                let key = format!("{task_id}:{}", cancelled_keys.len());
                 let increment = client.increment(key.as_bytes(), 1);
                 let _ = tokio::time::timeout(Duration::from_millis(1), increment).await;
                 cancelled_keys.push(key);
                 let sum = client
-                    .increment(&[task], 1)
+                    .increment(&[task_id], 1)
                     .await
                     .expect("the increment should succeed")
                     .answer;
@@ -70,14 +71,14 @@ async fn concurrent_writes_apply_once_despite_cancellation_and_leader_kills() {
                     cancelled_keys.len() as i64,
                     "an increment was lost or applied twice"
                 );
-                completed.fetch_add(1, Ordering::Relaxed);
+                completed_count.fetch_add(1, Ordering::Relaxed);
             }
             cancelled_keys
         });
     }
     let killer = thread::spawn(move || {
         for remaining_kills in (0..3).rev() {
-            wait_for_more_successes(&completed, 100);
+            wait_for_more_successes(&completed_count, 100);
             if remaining_kills > 0 {
                 let leader = cluster.wait_for_leader();
                 cluster.node(leader).kill();
@@ -89,13 +90,13 @@ async fn concurrent_writes_apply_once_despite_cancellation_and_leader_kills() {
     });
     let cancelled_keys = tasks.join_all().await.concat();
     let _cluster = killer.join().unwrap();
-    let mut applied = 0;
+    let mut applied_count = 0;
     for keys in cancelled_keys.chunks(100) {
         let keys: Vec<&[u8]> = keys.iter().map(String::as_bytes).collect();
         for value in client.get(&keys).await.unwrap().answer.into_iter().flatten() {
             assert_eq!(value.value, b"1");
-            applied += 1;
+            applied_count += 1;
         }
     }
-    assert!(applied > 0);
+    assert!(applied_count > 0);
 }

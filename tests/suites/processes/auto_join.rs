@@ -11,7 +11,9 @@ use raft_wire::StatusRole;
 
 use crate::identity::wait_for_health;
 use crate::load::Load;
-use crate::members::{change_members, member_infos, node_identity, start_joining_node, voters};
+use crate::members::{
+    change_members, member_infos, start_joining_node, voter_ids, wait_for_identity,
+};
 
 pub(crate) const AUTO_JOIN: ClusterSpec =
     ClusterSpec { extra_settings: "AutoJoin = True", ..ClusterSpec::DEFAULT };
@@ -44,20 +46,20 @@ pub(crate) fn wait_for_pending_reason(cluster: &Cluster, id: u16, reason: &str) 
 }
 
 /// Starts a cluster and waits until every node knows that it is a voter.
-pub(crate) fn bootstrap_cluster(shape: &ClusterSpec) -> Cluster {
-    let cluster = Cluster::start_and_elect(shape);
-    (1..=shape.nodes).for_each(|id| wait_for_role(&cluster, id, MemberRole::Voter));
+pub(crate) fn bootstrap_cluster(spec: &ClusterSpec) -> Cluster {
+    let cluster = Cluster::start_and_elect(spec);
+    (1..=spec.node_count).for_each(|id| wait_for_role(&cluster, id, MemberRole::Voter));
     cluster
 }
 
 #[test]
 fn two_wiped_nodes_of_five_rejoin_under_load() {
-    let mut cluster = bootstrap_cluster(&ClusterSpec { nodes: 5, ..AUTO_JOIN });
+    let mut cluster = bootstrap_cluster(&ClusterSpec { node_count: 5, ..AUTO_JOIN });
     let load = Load::start_and_warm_up(&cluster);
-    let wiped = [cluster.wait_for_leader(), cluster.wait_for_followers()[0]];
-    wiped.into_iter().for_each(|id| kill_and_wipe(&mut cluster, id));
+    let wiped_ids = [cluster.wait_for_leader(), cluster.wait_for_followers()[0]];
+    wiped_ids.into_iter().for_each(|id| kill_and_wipe(&mut cluster, id));
     cluster.start_all();
-    for id in wiped {
+    for id in wiped_ids {
         wait_for_role(&cluster, id, MemberRole::Voter);
         cluster.node(id).wait_for_outputs(&["auto_joined", "has joined", "volume is mounted"]);
     }
@@ -70,7 +72,7 @@ fn two_wiped_nodes_of_five_rejoin_under_load() {
 
 #[test]
 fn new_nodes_get_configured_role_and_wiped_nodes_keep_previous_role() {
-    let mut cluster = bootstrap_cluster(&ClusterSpec { spares: 2, ..AUTO_JOIN });
+    let mut cluster = bootstrap_cluster(&ClusterSpec { spare_count: 2, ..AUTO_JOIN });
     cluster.start_node(4);
     cluster.start_node_with(5, &["--set", "Node.E.Role=learner"]);
     wait_for_role(&cluster, 4, MemberRole::Voter);
@@ -85,17 +87,17 @@ fn new_nodes_get_configured_role_and_wiped_nodes_keep_previous_role() {
     assert_eq!(cluster.node(4).wait(), 6);
     cluster.start_node(4);
     cluster.node(4).expect_exit(6, &["was removed"]);
-    assert_eq!(voters(&cluster), [1, 2, 3]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3]);
 }
 
 #[test]
 fn two_wiped_nodes_of_three_wait_until_one_directory_is_restored() {
     let mut cluster = bootstrap_cluster(&AUTO_JOIN);
     cluster.client().put_until_acked("kept", "yes");
-    let unmounted = cluster.directory().join("unmounted");
+    let unmounted_dir = cluster.directory().join("unmounted");
     cluster.node(3).kill();
     cluster.node(2).kill();
-    fs::rename(cluster.data_directory(2), &unmounted).unwrap();
+    fs::rename(cluster.data_directory(2), &unmounted_dir).unwrap();
     kill_and_wipe(&mut cluster, 1);
 
     cluster.start_node_with(1, &["--form"]);
@@ -112,7 +114,7 @@ fn two_wiped_nodes_of_three_wait_until_one_directory_is_restored() {
     wait_for_pending_reason(&cluster, 1, "this node isn't the leader");
 
     kill_and_wipe(&mut cluster, 2);
-    fs::rename(&unmounted, cluster.data_directory(2)).unwrap();
+    fs::rename(&unmounted_dir, cluster.data_directory(2)).unwrap();
     cluster.start_node(2);
     wait_for_role(&cluster, 1, MemberRole::Voter);
     assert_eq!(cluster.client().get("kept").as_deref(), Some("yes"));
@@ -127,8 +129,8 @@ fn second_process_with_same_id_does_not_replace_running_member() {
     let members = member_infos(&cluster);
     let follower = cluster.wait_for_followers()[0];
     let port = cluster.allocate_port().to_string();
-    let mut second = cluster.spawn_node(follower, &["--data", "second", "--port", &port]);
-    second.wait_for_output("may still be running");
+    let mut second_process = cluster.spawn_node(follower, &["--data", "second", "--port", &port]);
+    second_process.wait_for_output("may still be running");
     wait_for_health(&cluster, &["second_claimant", &format!(":{port} "), "an empty directory"]);
     assert!(!cluster.try_ctl("health").stdout.contains("data_lost"));
     assert_eq!(member_infos(&cluster), members);
@@ -136,7 +138,8 @@ fn second_process_with_same_id_does_not_replace_running_member() {
 
 #[test]
 fn auto_join_requires_consent_of_node_and_cluster() {
-    let mut cluster = bootstrap_cluster(&ClusterSpec { spares: 2, nodes: 1, ..AUTO_JOIN });
+    let mut cluster =
+        bootstrap_cluster(&ClusterSpec { spare_count: 2, node_count: 1, ..AUTO_JOIN });
     cluster.start_node_with(2, &["--set", "Cluster.AutoJoin=False"]);
     cluster.node(2).expect_exit(6, &["members add"]);
     cluster.start_node_with(2, &["--set", &format!("Cluster.ClusterId={:032x}", 7)]);
@@ -184,20 +187,20 @@ fn auto_join_with_tls_requires_the_nodes_own_certificate() {
 fn replacement_is_aborted_if_lost_directory_returns_first() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     let members = member_infos(&cluster);
-    let unmounted = cluster.directory().join("unmounted");
+    let unmounted_dir = cluster.directory().join("unmounted");
     cluster.node(3).kill();
-    fs::rename(cluster.data_directory(3), &unmounted).unwrap();
+    fs::rename(cluster.data_directory(3), &unmounted_dir).unwrap();
     // This successor never catches up, because it waits for another cluster.
     cluster.start_node_with(3, &["--join", "--set", &format!("Cluster.ClusterId={:032x}", 7)]);
-    let successor = node_identity(&cluster, 3);
-    let command = cluster.start_ctl("members replace 3");
+    let replacement = wait_for_identity(&cluster, 3);
+    let replace_process = cluster.start_ctl("members replace 3");
     wait_until("the replacement to start", || {
-        member_infos(&cluster).iter().any(|info| info.identity() == Some(successor))
+        member_infos(&cluster).iter().any(|info| info.identity() == Some(replacement))
     });
-    drop(command);
+    drop(replace_process);
 
     kill_and_wipe(&mut cluster, 3);
-    fs::rename(&unmounted, cluster.data_directory(3)).unwrap();
+    fs::rename(&unmounted_dir, cluster.data_directory(3)).unwrap();
     cluster.start_node(3);
     wait_until("the replacement to be aborted", || member_infos(&cluster) == members);
     assert_healthy(&cluster);
@@ -221,12 +224,12 @@ fn without_auto_join_wiped_node_prints_advice_and_health_reports_data_loss() {
 #[test]
 fn new_node_finds_leader_despite_outdated_address() {
     let mut cluster = bootstrap_cluster(&ClusterSpec {
-        spares: 1,
+        spare_count: 1,
         extra_settings: AUTO_JOIN.extra_settings,
         ..ClusterSpec::STABLE_LEADER
     });
-    let leader = node_label(cluster.wait_for_leader());
-    let outdated = format!("Node.{leader}.Port={}", cluster.allocate_port());
-    cluster.start_node_with(4, &["--set", &outdated]);
+    let leader_label = node_label(cluster.wait_for_leader());
+    let outdated_port = format!("Node.{leader_label}.Port={}", cluster.allocate_port());
+    cluster.start_node_with(4, &["--set", &outdated_port]);
     wait_for_role(&cluster, 4, MemberRole::Voter);
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 /// The only key of a benchmark with `--keys 1`.
 const KEY: &[u8] = b"bench:0000000000";
 
-fn bench_command(args: &str) -> String {
+fn bench_command_line(args: &str) -> String {
     format!("bench {args} --clients 2 --depth 4 --no-limits")
 }
 
@@ -22,7 +22,7 @@ fn parse_report(output: &str) -> Value {
 }
 
 fn run_bench(cluster: &Cluster, args: &str) -> Value {
-    parse_report(&cluster.ctl(&(bench_command(args) + " --json")))
+    parse_report(&cluster.ctl(&(bench_command_line(args) + " --json")))
 }
 
 #[track_caller]
@@ -32,7 +32,7 @@ fn assert_has_fields(report: &Value, expected: &Value) {
     }
 }
 
-fn column(list: &Value, name: &str) -> Vec<Value> {
+fn field_values(list: &Value, name: &str) -> Vec<Value> {
     list.as_array().expect("a JSON array").iter().map(|item| item[name].clone()).collect()
 }
 
@@ -44,13 +44,14 @@ fn write_count(cluster: &Cluster) -> u64 {
 
 /// Waits for far more writes than are in flight at a time.
 fn wait_for_writes(cluster: &Cluster) {
-    let before = write_count(cluster);
-    wait_until("the benchmark to write", || write_count(cluster) > before + 100);
+    let writes_before = write_count(cluster);
+    wait_until("the benchmark to write", || write_count(cluster) > writes_before + 100);
 }
 
 /// Starts a benchmark that writes [`KEY`] until it is interrupted.
 fn start_bench(cluster: &Cluster, args: &str) -> Process {
-    let args = bench_command(args) + " --keys 1 --warm-up 0 --seconds 3600 --timeout 1h --json";
+    let args =
+        bench_command_line(args) + " --keys 1 --warm-up 0 --seconds 3600 --timeout 1h --json";
     let mut command = isolated_command(Path::new("env"));
     command.arg("--default-signal").arg(binary_path("raft-ctl"));
     command.arg("--config").arg(cluster.config_path()).args(args.split(' '));
@@ -77,13 +78,13 @@ fn latency_count(cluster: &Cluster) -> u64 {
 fn bench_sends_exactly_the_requested_number_of_requests() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     for workload in ["put", "put --threads 2", "put --rate 2000 --threads 2", "txn --session"] {
-        let before = write_count(&cluster);
+        let writes_before = write_count(&cluster);
         let args = format!("{workload} --keys 1 --requests 2501 --per-second --histogram all.hgrm");
         let report = run_bench(&cluster, &args);
         assert_has_fields(&report, &json!({"ops": 2501, "errors": 0, "unsent": 0}));
-        let ops_per_second = column(&report["per_second"], "ops");
+        let ops_per_second = field_values(&report["per_second"], "ops");
         assert_eq!(ops_per_second.iter().filter_map(Value::as_u64).sum::<u64>(), 2501);
-        assert_eq!(write_count(&cluster) - before, 2501, "{workload}");
+        assert_eq!(write_count(&cluster) - writes_before, 2501, "{workload}");
         assert_eq!(latency_count(&cluster), 2501);
     }
     assert_eq!(run_bench(&cluster, "put --requests 7 --warm-up 1")["ops"], 7);
@@ -104,7 +105,7 @@ fn report_mentions_down_node_and_disabled_lease_reads() {
     let follower = cluster.wait_for_followers()[0];
     cluster.node(follower).kill();
     let args = "get --keys 10 --requests 100 --consistency lease";
-    let text = cluster.ctl(&bench_command(args));
+    let text = cluster.ctl(&bench_command_line(args));
     let down_message = format!("node {follower} was down");
     assert_contains(
         &text,
@@ -118,7 +119,7 @@ fn report_mentions_down_node_and_disabled_lease_reads() {
         extra_settings: "LeaseReads = True",
         ..ClusterSpec::SINGLE_NODE
     });
-    assert_contains(&lease_cluster.ctl(&bench_command(args)), &["keys, lease reads"]);
+    assert_contains(&lease_cluster.ctl(&bench_command_line(args)), &["keys, lease reads"]);
 }
 
 #[test]
@@ -165,11 +166,12 @@ fn txn_scan_and_watch_workloads_report_expected_counts() {
 #[test]
 fn rate_search_without_result_exits_with_1() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-    let search = bench_command("put --max-p99 1us --rate 20 --seconds 3 --warm-up 0 --json");
-    let search = &parse_report(&cluster.try_ctl(&search).expect_code(1))["search"];
+    let command_line =
+        bench_command_line("put --max-p99 1us --rate 20 --seconds 3 --warm-up 0 --json");
+    let search = &parse_report(&cluster.try_ctl(&command_line).expect_code(1))["search"];
     assert_eq!(search["rate"], Value::Null);
-    assert_eq!(column(&search["steps"], "rate"), [20.0, 10.0]);
-    assert_eq!(column(&search["steps"], "verdict"), ["too_slow"; 2]);
+    assert_eq!(field_values(&search["steps"], "rate"), [20.0, 10.0]);
+    assert_eq!(field_values(&search["steps"], "verdict"), ["too_slow"; 2]);
 }
 
 #[test]
@@ -179,12 +181,12 @@ fn bench_clean_deletes_only_benchmark_keys() {
     for key in user_keys {
         cluster.client().put_until_acked(key, "mine");
     }
-    let text = cluster.ctl(&bench_command("get --keys 3000 --requests 1"));
+    let text = cluster.ctl(&bench_command_line("get --keys 3000 --requests 1"));
     assert_contains(
         &text,
         &[&format!("`raft-ctl -c {} bench clean`", cluster.config_path().display())],
     );
-    cluster.ctl(&bench_command("get --keys 3 --key-size 4096 --requests 1"));
+    cluster.ctl(&bench_command_line("get --keys 3 --key-size 4096 --requests 1"));
     assert_contains(&cluster.ctl("bench clean --dry-run"), &["would delete 3,003 keys"]);
     assert_has_fields(
         &parse_report(&cluster.ctl("bench clean --json")),

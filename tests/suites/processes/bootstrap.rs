@@ -9,11 +9,11 @@ use rustix::process::Signal;
 
 #[test]
 fn one_or_three_nodes_bootstrap_and_serve_requests() {
-    for shape in [ClusterSpec::DEFAULT, ClusterSpec::SINGLE_NODE] {
-        let cluster = Cluster::start(&shape);
+    for spec in [ClusterSpec::DEFAULT, ClusterSpec::SINGLE_NODE] {
+        let cluster = Cluster::start(&spec);
         let mut client = cluster.client();
         client.put_until_acked("greeting", "hello");
-        assert_eq!(client.get("greeting").as_deref(), Some("hello"), "{} nodes", shape.nodes);
+        assert_eq!(client.get("greeting").as_deref(), Some("hello"), "{} nodes", spec.node_count);
         assert_eq!(client.get("nothing"), None);
     }
 }
@@ -60,9 +60,9 @@ fn data_survives_restart_of_all_nodes() {
 
 #[test]
 fn in_memory_nodes_bootstrap_and_log_their_storage_class() {
-    let shape =
+    let spec =
         ClusterSpec { extra_settings: "StorageClass = InMemoryStorage", ..ClusterSpec::default() };
-    let mut cluster = Cluster::start(&shape);
+    let mut cluster = Cluster::start(&spec);
     let mut client = cluster.client();
     client.put_until_acked("greeting", "hello");
     assert_eq!(client.get("greeting").as_deref(), Some("hello"));
@@ -87,8 +87,9 @@ fn clean_bootstrap_and_shutdown_log_no_errors() {
 
 #[test]
 fn form_flag_is_rejected_with_fixed_cluster_id() {
-    let line = "ClusterId = 0123456789abcdef0123456789abcdef";
-    let mut cluster = Cluster::new(&ClusterSpec { extra_settings: line, ..ClusterSpec::default() });
+    let setting = "ClusterId = 0123456789abcdef0123456789abcdef";
+    let mut cluster =
+        Cluster::new(&ClusterSpec { extra_settings: setting, ..ClusterSpec::default() });
     cluster.start_node_with(1, &["--form"]);
     cluster.node(1).expect_exit(78, &["Remove ClusterId"]);
     cluster.start_all();
@@ -110,8 +111,8 @@ pub(crate) fn wait_for_feature_level(cluster: &Cluster, level: u32) {
 /// Starts nodes 1 and 2 with these flags. They bootstrap a cluster with node 3, which is lost at
 /// that moment, and are both restarted.
 pub(crate) fn bootstrap_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
-    let fake_node = FakePeer::new(cluster.address(3), init_third_node(cluster));
-    let offer_thread = thread::spawn(|| fake_node.wait_for_offer());
+    let fake_peer = FakePeer::new(cluster.address(3), init_third_node(cluster));
+    let offer_thread = thread::spawn(|| fake_peer.wait_for_offer());
     cluster.start_node_with(1, flags);
     // The fake node serves one connection at a time, which must be that of the bootstrapping node.
     wait_for("node 1 to connect to node 3", || {
@@ -141,10 +142,10 @@ fn init_third_node(cluster: &mut Cluster) -> Member {
 }
 
 /// Makes node `id` bootstrap a cluster and offer it to node 3, which never responds.
-fn bootstrap_alone(cluster: &mut Cluster, id: u16, third: Member) {
-    let fake_node = FakePeer::new(cluster.address(3), third);
+fn bootstrap_alone(cluster: &mut Cluster, id: u16, third_member: Member) {
+    let fake_peer = FakePeer::new(cluster.address(3), third_member);
     cluster.start_node_with(id, &["--form"]);
-    let offer = fake_node.wait_for_offer();
+    let offer = fake_peer.wait_for_offer();
     assert_eq!(offer.bootstrap().founder.number(), id);
     cluster.node(id).kill();
 }
@@ -152,9 +153,9 @@ fn bootstrap_alone(cluster: &mut Cluster, id: u16, third: Member) {
 #[test]
 fn one_of_two_concurrent_bootstraps_yields_despite_crash() {
     let mut cluster = Cluster::new(&ClusterSpec::default());
-    let third = init_third_node(&mut cluster);
-    bootstrap_alone(&mut cluster, 1, third);
-    bootstrap_alone(&mut cluster, 2, third);
+    let third_member = init_third_node(&mut cluster);
+    bootstrap_alone(&mut cluster, 1, third_member);
+    bootstrap_alone(&mut cluster, 2, third_member);
     cluster.start_node(1);
     cluster.start_node(2);
     cluster.node(2).wait_for_output("founding_given_up_for");
@@ -170,11 +171,11 @@ fn one_of_two_concurrent_bootstraps_yields_despite_crash() {
 #[test]
 fn leader_follows_its_voter_to_competing_bootstrap() {
     let mut cluster = Cluster::new(&ClusterSpec::default());
-    let third = init_third_node(&mut cluster);
-    bootstrap_alone(&mut cluster, 1, third);
-    let fake_node = FakePeer::new(cluster.address(3), third);
+    let third_member = init_third_node(&mut cluster);
+    bootstrap_alone(&mut cluster, 1, third_member);
+    let fake_peer = FakePeer::new(cluster.address(3), third_member);
     cluster.start_node_with(2, &["--form"]);
-    let connection = fake_node.join_and_vote();
+    let connection = fake_peer.join_and_vote();
     wait_for("node 2 to write its first entry as the leader", || {
         cluster.status(2).filter(|status| status.durable.0 == 2)
     });
@@ -229,17 +230,18 @@ fn renumbered_node_reports_where_its_data_is() {
     fs::create_dir(&disk).expect("failed to create the directory");
     fs::rename(cluster.data_directory(1), disk.join("1")).expect("failed to move the directory");
     let (host, _) = cluster.address(2);
-    let mut swapped = cluster.config();
+    let mut swapped_config = cluster.config();
     for (from, to) in [
         ("Node1 = A", "Node1 = B".to_owned()),
         ("Node2 = B", "Node2 = A".to_owned()),
         (&format!("[Node.B]\nHost = {host}"), "[Node.B]\nHost = 127.0.0.1".to_owned()),
         (&cluster.directory().join("data").display().to_string(), disk.display().to_string()),
     ] {
-        assert!(swapped.contains(from), "{from}");
-        swapped = swapped.replacen(from, &to, 1);
+        assert!(swapped_config.contains(from), "{from}");
+        swapped_config = swapped_config.replacen(from, &to, 1);
     }
-    fs::write(cluster.directory().join("swapped.ini"), &swapped).expect("failed to write the file");
+    fs::write(cluster.directory().join("swapped.ini"), &swapped_config)
+        .expect("failed to write the file");
     cluster.start_node_with_config(2, "swapped.ini", &[]);
     assert_eq!(cluster.node(2).wait(), 6);
     let output = cluster.node(2).output();
@@ -253,8 +255,9 @@ fn renumbered_node_reports_where_its_data_is() {
     assert!(output.contains("node 3 rejected this node: node 2 is"), "{output}");
     assert!(output.contains(&format!(". But {hint}")), "{output}");
     // Follow the advice in the message.
-    let corrected = swapped.replace("Node1 = B", "Node1 = A").replace("Node2 = A", "Node2 = B");
-    fs::write(cluster.directory().join("corrected.ini"), corrected)
+    let corrected_config =
+        swapped_config.replace("Node1 = B", "Node1 = A").replace("Node2 = A", "Node2 = B");
+    fs::write(cluster.directory().join("corrected.ini"), corrected_config)
         .expect("failed to write the file");
     cluster.start_node_with_config(1, "corrected.ini", &[]);
     cluster.client().put_until_acked("greeting", "hello again");

@@ -12,7 +12,7 @@ use raft_test_cluster::harness::{
 
 /// A key of each type as `export` prints it, without version and index. The stream has a pending entry that
 /// was deleted, and a consumer that was never active.
-pub(crate) const ALL_TYPES: &str = concat!(
+pub(crate) const ALL_TYPES_EXPORT: &str = concat!(
     r#"{"key":"empty","value":""}
 {"key":"hash","type":"hash","length":1,"elements":[["name",{"b64":"/w=="}]],"offset":0,"more":false}
 {"key":"list","type":"list","length":3,"elements":["b","","\u001b[2J"],"offset":0,"more":false}
@@ -52,7 +52,7 @@ pub(crate) fn export(cluster: &Cluster) -> String {
 
 /// Returns the export lines of a list of `thousands * 1000` numbers, each padded to `width` digits.
 fn list_export(key: &str, thousands: usize, width: usize) -> String {
-    let line = |line| {
+    let format_line = |line| {
         let (length, offset, more) = (thousands * 1000, line * 1000, line + 1 < thousands);
         let elements: Vec<_> =
             (offset..offset + 1000).map(|number| format!("{number:0width$}")).collect();
@@ -62,14 +62,14 @@ fn list_export(key: &str, thousands: usize, width: usize) -> String {
              \"offset\":{offset},\"more\":{more}}}\n"
         )
     };
-    (0..thousands).map(line).collect()
+    (0..thousands).map(format_line).collect()
 }
 
 #[test]
 fn all_types_round_trip_through_repeated_imports() {
     let cluster = start_single_node();
     cluster.ctl("put list replaced");
-    let lines = list_export("a", 30, 0) + ALL_TYPES;
+    let lines = list_export("a", 30, 0) + ALL_TYPES_EXPORT;
     for _ in 0..2 {
         import(&cluster, &lines).expect_code(0);
         assert_eq!(export(&cluster), lines);
@@ -81,21 +81,24 @@ fn all_types_round_trip_through_repeated_imports() {
 #[test]
 fn commands_that_print_keys_include_their_types() {
     let cluster = start_single_node();
-    import(&cluster, &(list_export("a", 2, 20) + ALL_TYPES)).expect_code(0);
+    import(&cluster, &(list_export("a", 2, 20) + ALL_TYPES_EXPORT)).expect_code(0);
     assert_eq!(cluster.ctl("get list"), "(list, 3 elements)\n\"b\"\n\"\"\n\"\\u{1b}[2J\"\n");
     assert_eq!(cluster.ctl("get stream"), "(stream, 1 entry)\n\"7-0\" \"job\" \"mail\"\n");
     assert_eq!(cluster.ctl("get empty hash"), "\"empty\" = \"\"\n\"hash\" = (hash, 1 field)\n");
     assert!(
         cluster.ctl("get a").ends_with("999\"\n... 1,000 more; `raft-ctl export` prints all\n")
     );
-    let set = r#""value":null,"type":"set","length":1,"elements":["ann"],"version":1,"#;
-    assert_contains(&cluster.ctl("get set --json"), &[set]);
+    let set_json = r#""value":null,"type":"set","length":1,"elements":["ann"],"version":1,"#;
+    assert_contains(&cluster.ctl("get set --json"), &[set_json]);
     assert_eq!(cluster.try_ctl("get set --raw").expect_code(2), "");
 
     let expected_scan = "\"set\" = (set, 1 member)\n\"stream\" = (stream, 1 entry)\n";
     assert_eq!(cluster.ctl("scan s --limit 2"), expected_scan);
-    let zset = r#"{"key":"zset","type":"zset","length":3,"version":1,"#;
-    assert_contains(&cluster.ctl("scan --from string --limit 2 --json"), &[zset, "\"keys\":2,"]);
+    let zset_json = r#"{"key":"zset","type":"zset","length":3,"version":1,"#;
+    assert_contains(
+        &cluster.ctl("scan --from string --limit 2 --json"),
+        &[zset_json, "\"keys\":2,"],
+    );
     let used_bytes = number_after(&cluster.ctl("du a --json"), "\"bytes\":");
     assert!((40_000..80_000).contains(&used_bytes), "{used_bytes}");
 
@@ -147,8 +150,8 @@ fn import_rejects_incomplete_or_malformed_collections() {
             "Invalid stream ID",
         ),
     ] {
-        let ran = import(&cluster, &lines.join("\n"));
-        assert!(ran.code == 2 && ran.stderr.contains(reason), "{reason}: {ran:?}");
+        let output = import(&cluster, &lines.join("\n"));
+        assert!(output.code == 2 && output.stderr.contains(reason), "{reason}: {output:?}");
     }
     import(&cluster, r#"{"key":"a","type":"list","elements":[]}"#).expect_code(0);
     assert_eq!(cluster.ctl("scan"), "\"b\" = \"\"\n");

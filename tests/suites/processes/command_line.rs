@@ -5,24 +5,24 @@ use raft_test_cluster::harness::{
 };
 
 /// Runs `raft` in the directory of a cluster.
-fn run_in(cluster: &Cluster, line: &str) -> ProcessOutput {
+fn run_raft(cluster: &Cluster, line: &str) -> ProcessOutput {
     run(raft_command().current_dir(cluster.directory()).args(line.split(' ')))
 }
 
 #[test]
 fn invalid_command_line_exits_with_2() {
     for flags in [&["--all", "-n", "1"][..], &["--no-such-flag"], &[], &["-n"]] {
-        let ran = run(raft_command().args(flags));
-        assert!(ran.code == 2 && ran.stderr.contains("--help"), "{flags:?}: {ran:?}");
+        let output = run(raft_command().args(flags));
+        assert!(output.code == 2 && output.stderr.contains("--help"), "{flags:?}: {output:?}");
     }
 }
 
 #[test]
 fn python_projects_runtime_flag_is_rejected_with_hint() {
     for flags in ["-n 1 -r ThreadedRuntime", "-r AsyncRuntime", "--runtime=AsyncRuntime -n 1"] {
-        let ran = run(raft_command().args(flags.split(' ')));
-        assert_contains(&ran.stderr, &["only one runtime, so leave the flag out"]);
-        ran.expect_code(2);
+        let output = run(raft_command().args(flags.split(' ')));
+        assert_contains(&output.stderr, &["only one runtime, so leave the flag out"]);
+        output.expect_code(2);
     }
     assert!(!run(raft_command().arg("-x")).stderr.contains("runtime"));
 }
@@ -40,14 +40,17 @@ fn help_explains_every_flag_in_usage_line() {
 #[test]
 fn printed_effective_configuration_round_trips() {
     let cluster = Cluster::new(&ClusterSpec::default());
-    let printed =
-        run_in(&cluster, "-c raft.ini --check-config --set Cluster.PreVote=False").expect_code(0);
-    let values = |text: &str| -> Vec<String> {
+    let printed_config =
+        run_raft(&cluster, "-c raft.ini --check-config --set Cluster.PreVote=False").expect_code(0);
+    let non_comment_lines = |text: &str| -> Vec<String> {
         text.lines().filter(|line| !line.starts_with(';')).map(str::to_owned).collect()
     };
-    assert!(printed.contains("PreVote = False"), "{printed}");
-    cluster.write_config(&printed);
-    assert_eq!(values(&printed), values(&run_in(&cluster, "-c raft.ini --check-config").stdout));
+    assert!(printed_config.contains("PreVote = False"), "{printed_config}");
+    cluster.write_config(&printed_config);
+    assert_eq!(
+        non_comment_lines(&printed_config),
+        non_comment_lines(&run_raft(&cluster, "-c raft.ini --check-config").stdout)
+    );
 }
 
 #[test]
@@ -67,7 +70,8 @@ fn all_config_errors_are_reported_at_once_and_nothing_starts() {
                  [Node.A]\nHost = 127.0.0.1\nPort = 99999\n";
     cluster.write_config(invalid_config);
     for flags in ["--check-config", "-n 1", "--all"] {
-        let ProcessOutput { code, stderr, .. } = run_in(&cluster, &format!("-c raft.ini {flags}"));
+        let ProcessOutput { code, stderr, .. } =
+            run_raft(&cluster, &format!("-c raft.ini {flags}"));
         assert_eq!(code, 78, "{flags}");
         assert!(stderr.contains("raft.ini:8:8: error: Port = 99999"), "{stderr}");
         assert!(stderr.contains("did you mean \"HeartbeatInterval\"?"), "{stderr}");
@@ -80,16 +84,16 @@ fn all_config_errors_are_reported_at_once_and_nothing_starts() {
 #[test]
 fn unknown_node_error_lists_configured_nodes() {
     let cluster = Cluster::new(&ClusterSpec::default());
-    let ran = run_in(&cluster, "-c raft.ini -n Z");
-    assert_eq!(ran.code, 78);
-    assert_contains(&ran.stderr, &["there is no node \"Z\"; the nodes are 1 (A), 2 (B), 3 (C)"]);
+    let output = run_raft(&cluster, "-c raft.ini -n Z");
+    assert_eq!(output.code, 78);
+    assert_contains(&output.stderr, &["there is no node \"Z\"; the nodes are 1 (A), 2 (B), 3 (C)"]);
 }
 
 #[test]
 fn unreadable_config_error_includes_path() {
-    let ran = run(raft_command().args(["-c", "/no/such/raft.ini", "--all"]));
-    assert_eq!(ran.code, 78);
-    assert_contains(&ran.stderr, &["/no/such/raft.ini: error: can't be read: No such file"]);
+    let output = run(raft_command().args(["-c", "/no/such/raft.ini", "--all"]));
+    assert_eq!(output.code, 78);
+    assert_contains(&output.stderr, &["/no/such/raft.ini: error: can't be read: No such file"]);
 }
 
 #[test]

@@ -56,7 +56,7 @@ struct ObservedTransaction {
 
 /// Builds a transaction that moves money between two accounts if the balance suffices, and reads a
 /// third account.
-fn payment(seed: u32) -> TransactionBuilder {
+fn build_payment(seed: u32) -> TransactionBuilder {
     let account = |shift: u32| ACCOUNTS[(seed.wrapping_mul(2_654_435_761) >> shift) as usize % 4];
     let (from, to, third) = (account(8), account(16), account(24));
     let amount = i64::from(seed % 7);
@@ -133,18 +133,20 @@ fn transactions_are_strictly_serializable_across_leader_failures() {
     for key in ACCOUNTS {
         deposits.push((client.put(key, b"100").expect("the write should succeed").id.index, key));
     }
-    let (stop, count) = (Arc::new(AtomicBool::default()), Arc::new(AtomicU64::default()));
+    let (stop, transaction_count) =
+        (Arc::new(AtomicBool::default()), Arc::new(AtomicU64::default()));
     let clients: Vec<_> = (0..4_u32)
         .map(|client_id| {
-            let (options, stop, count) =
-                (cluster.retrying_options(), Arc::clone(&stop), Arc::clone(&count));
+            let (options, stop, transaction_count) =
+                (cluster.retrying_options(), Arc::clone(&stop), Arc::clone(&transaction_count));
             thread::spawn(move || {
                 let mut client = Client::new(options);
                 let name = format!("payer-{client_id}");
                 client.open_session(name.as_bytes()).expect("failed to open the session");
                 let mut observed = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    let request = payment(count.fetch_add(1, Ordering::Relaxed) as u32);
+                    let request =
+                        build_payment(transaction_count.fetch_add(1, Ordering::Relaxed) as u32);
                     let transaction =
                         request.transaction().expect("the transaction should be valid");
                     let called_at = Instant::now();
@@ -163,7 +165,7 @@ fn transactions_are_strictly_serializable_across_leader_failures() {
             })
         })
         .collect();
-    disrupt_leaders(&mut cluster, 6, || wait_for_more_successes(&count, 50));
+    disrupt_leaders(&mut cluster, 6, || wait_for_more_successes(&transaction_count, 50));
     stop.store(true, Ordering::Relaxed);
     let mut observed: Vec<ObservedTransaction> = clients
         .into_iter()
@@ -247,8 +249,8 @@ fn start_lossy_proxy(target: (std::net::IpAddr, u16)) -> Address {
 
 #[test]
 fn increments_apply_exactly_once_when_responses_are_lost() {
-    const CLIENTS: i64 = 4;
-    const INCREMENTS: i64 = 100;
+    const CLIENT_COUNT: i64 = 4;
+    const INCREMENTS_PER_CLIENT: i64 = 100;
     // The clients know only one node, so it must remain the leader.
     let cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
@@ -257,15 +259,15 @@ fn increments_apply_exactly_once_when_responses_are_lost() {
     // Pin the clients to the proxy, even if the node redirects them, so that they all lose
     // responses.
     let options = Options { fixed: true, ..Options::new(vec![endpoint]) };
-    let clients: Vec<_> = (0..CLIENTS)
-        .map(|number| {
+    let clients: Vec<_> = (0..CLIENT_COUNT)
+        .map(|client_id| {
             let options = Options { timeout: WAIT_TIMEOUT, ..options.clone() };
             thread::spawn(move || {
                 let mut client = Client::new(options);
                 client
-                    .open_session(format!("{number}").as_bytes())
+                    .open_session(format!("{client_id}").as_bytes())
                     .expect("failed to open the session");
-                for _ in 0..INCREMENTS {
+                for _ in 0..INCREMENTS_PER_CLIENT {
                     client.increment(b"all", 1).expect("the increment should succeed");
                 }
             })
@@ -280,7 +282,7 @@ fn increments_apply_exactly_once_when_responses_are_lost() {
         .expect("the increment should succeed")
         .answer
         .value;
-    assert_eq!(sum, CLIENTS * INCREMENTS);
+    assert_eq!(sum, CLIENT_COUNT * INCREMENTS_PER_CLIENT);
 }
 
 #[test]
@@ -327,10 +329,10 @@ fn kept_alive_session_survives_pause_of_leader_and_of_all_nodes() {
 #[test]
 fn lock_is_exclusive_and_fencing_tokens_increase_across_leader_failures() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
-    let rounds = Arc::new(AtomicU32::default());
+    let acquisitions = Arc::new(AtomicU32::default());
     let holders: Vec<_> = (0..3)
         .map(|_| {
-            let (options, rounds) = (cluster.retrying_options(), Arc::clone(&rounds));
+            let (options, acquisitions) = (cluster.retrying_options(), Arc::clone(&acquisitions));
             thread::spawn(move || {
                 let mut tokens = Vec::new();
                 for _ in 0..10 {
@@ -352,7 +354,7 @@ fn lock_is_exclusive_and_fencing_tokens_increase_across_leader_failures() {
                         client.put(b"count", next.as_bytes()).expect("the write should succeed");
                     }
                     tokens.push((lock.token(), count));
-                    rounds.fetch_add(1, Ordering::Relaxed);
+                    acquisitions.fetch_add(1, Ordering::Relaxed);
                     lock.release().expect("failed to release the lock");
                 }
                 tokens
@@ -360,13 +362,13 @@ fn lock_is_exclusive_and_fencing_tokens_increase_across_leader_failures() {
         })
         .collect();
     disrupt_leaders(&mut cluster, 2, || {
-        let goal = (rounds.load(Ordering::Relaxed) + 5).min(30);
-        wait_until("more lock acquisitions", || rounds.load(Ordering::Relaxed) >= goal);
+        let target = (acquisitions.load(Ordering::Relaxed) + 5).min(30);
+        wait_until("more lock acquisitions", || acquisitions.load(Ordering::Relaxed) >= target);
     });
     let tokens =
         holders.into_iter().flat_map(|holder| holder.join().expect("the client thread panicked"));
-    let counts: BTreeMap<u64, u32> = tokens.collect();
-    assert_eq!(counts.into_values().collect::<Vec<_>>(), (0..30).collect::<Vec<_>>());
+    let counts_by_token: BTreeMap<u64, u32> = tokens.collect();
+    assert_eq!(counts_by_token.into_values().collect::<Vec<_>>(), (0..30).collect::<Vec<_>>());
 }
 
 #[test]
@@ -420,25 +422,27 @@ fn queue_key_blocks_lock_only_while_its_session_is_open() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     // Every version writes keys of this form, and respects them.
     let (key, session) = (b"lock/lock-00000000000000aa", b"lock-00000000000000aa");
-    let mut first = cluster.retrying_client();
-    first.open_session(session).expect("failed to open the session");
-    first.put_with_expiry(key, b"", ExpiryPolicy::Session).expect("the write should succeed");
-    let second = Lock::enqueue(cluster.retrying_options(), b"lock", b"", Duration::from_secs(3));
-    let mut second = second.expect("failed to queue for the lock");
-    assert!(!second.acquire(Duration::ZERO).expect("the lock request should succeed"));
+    let mut holder = cluster.retrying_client();
+    holder.open_session(session).expect("failed to open the session");
+    holder.put_with_expiry(key, b"", ExpiryPolicy::Session).expect("the write should succeed");
+    let contender = Lock::enqueue(cluster.retrying_options(), b"lock", b"", Duration::from_secs(3));
+    let mut contender = contender.expect("failed to queue for the lock");
+    assert!(!contender.acquire(Duration::ZERO).expect("the lock request should succeed"));
     // Make the key outlive its session.
-    first.set_expiry(key, ExpiryPolicy::Permanent).expect("failed to change the expiry");
-    assert!(!second.acquire(Duration::from_millis(100)).expect("the lock request should succeed"));
-    first.close_session().expect("failed to close the session");
-    assert!(second.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
+    holder.set_expiry(key, ExpiryPolicy::Permanent).expect("failed to change the expiry");
+    assert!(
+        !contender.acquire(Duration::from_millis(100)).expect("the lock request should succeed")
+    );
+    holder.close_session().expect("failed to close the session");
+    assert!(contender.acquire(WAIT_TIMEOUT).expect("the lock request should succeed"));
 }
 
-/// Deletes the last key in the queue of the lock `job`, once the queue has `count` keys.
-fn delete_last_waiter(client: &mut Client, count: usize) {
-    let queue = Scan { prefix: b"job/", ..Scan::ALL };
+/// Deletes the last key in the queue of the lock `job`, once the queue has `queue_len` keys.
+fn delete_last_queue_key(client: &mut Client, queue_len: usize) {
+    let queue_scan = Scan { prefix: b"job/", ..Scan::ALL };
     let keys = wait_for("the queue", || {
-        let records = client.scan(&queue).expect("the scan should succeed").answer.records;
-        (records.len() == count).then_some(records)
+        let records = client.scan(&queue_scan).expect("the scan should succeed").answer.records;
+        (records.len() == queue_len).then_some(records)
     });
     let last =
         keys.iter().max_by_key(|record| record.mod_index).expect("the queue should not be empty");
@@ -459,11 +463,11 @@ fn locked_command_is_terminated_when_lock_key_is_deleted() {
         let mut holder = start(&[args, &["--ttl", "1h"]].concat());
         holder.wait_for_output("runs");
         let mut waiter = start(&["lock", "job", "--ttl", "3s"]);
-        delete_last_waiter(&mut client, 2);
+        delete_last_queue_key(&mut client, 2);
         let lost_message = "the place in the queue for the lock was lost";
         waiter.expect_exit(5, &[lost_message, "the command wasn't run"]);
         assert!(!waiter.output().contains("session"));
-        delete_last_waiter(&mut client, 1);
+        delete_last_queue_key(&mut client, 1);
         holder.expect_exit(5, &["told", "the lock was lost"]);
     }
 }

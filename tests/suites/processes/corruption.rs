@@ -82,10 +82,11 @@ fn bit_flip_is_fatal_with_no_repair_and_repaired_by_default() {
     let corrupt_bytes = fs::read(&segment).expect("failed to read the file");
 
     cluster.start_node_with(2, &["--no-repair"]);
-    let name = segment.file_name().expect("the path should have a file name").to_string_lossy();
+    let file_name =
+        segment.file_name().expect("the path should have a file name").to_string_lossy();
     cluster
         .node(2)
-        .expect_exit(65, &[&name, "offset 0x1", "Nothing was changed", "raft-ctl log verify"]);
+        .expect_exit(65, &[&file_name, "offset 0x1", "Nothing was changed", "raft-ctl log verify"]);
     assert!(
         fs::read(&segment).expect("failed to read the file") == corrupt_bytes,
         "the file was changed"
@@ -116,16 +117,19 @@ fn stopped_node_is_repaired_manually_with_plan_and_apply() {
     assert_eq!(verify_output.matches("\"kind\":\"corrupt\"").count(), 2, "{verify_output}");
     let plan_json = cluster.ctl("repair plan --json data/2");
     assert!(plan_json.contains("\"possible\":true"), "{plan_json}");
-    let hash = json_string_field(&plan_json, "hash").expect("the plan should have a hash");
+    let plan_hash = json_string_field(&plan_json, "hash").expect("the plan should have a hash");
     let plan_text = cluster.ctl("repair plan data/2");
-    assert!(plan_text.contains(&format!("raft-ctl repair apply --plan {hash}")), "{plan_text}");
+    assert!(
+        plan_text.contains(&format!("raft-ctl repair apply --plan {plan_hash}")),
+        "{plan_text}"
+    );
     cluster.try_ctl("repair apply --plan 0123456789abcdef data/2").expect_code(6);
-    cluster.ctl(&format!("repair apply --dry-run --plan {hash} data/2"));
+    cluster.ctl(&format!("repair apply --dry-run --plan {plan_hash} data/2"));
     assert!(
         data_files(&cluster, 2, "log", "bad").is_empty(),
         "nothing should have been repaired yet"
     );
-    let apply_output = cluster.ctl(&format!("repair apply --plan {hash} data/2"));
+    let apply_output = cluster.ctl(&format!("repair apply --plan {plan_hash} data/2"));
     assert_eq!(apply_output.matches("repaired").count(), 2, "{apply_output}");
     assert_eq!(data_files(&cluster, 2, "log", "bad").len(), 2);
     cluster.ctl("log verify data/2");
@@ -191,26 +195,26 @@ fn two_nodes_corrupt_at_different_places_are_repaired_from_third() {
 #[test]
 fn leader_that_reads_corrupt_entry_transfers_leadership_and_repairs_on_restart() {
     let (election_timeout, extra_settings) = ("2s", "RecentBytes = 1MiB");
-    let mut extra_settings =
+    let mut cluster =
         Cluster::start(&ClusterSpec { election_timeout, extra_settings, ..ClusterSpec::default() });
-    extra_settings.wait_for_convergence();
-    extra_settings.node(3).shut_down();
-    write_keys(&extra_settings, "one");
+    cluster.wait_for_convergence();
+    cluster.node(3).shut_down();
+    write_keys(&cluster, "one");
     // Write enough that the leader must read the older entries from disk.
-    let mut client = extra_settings.client();
+    let mut client = cluster.client();
     for number in 0..40 {
         client.put_until_acked(&format!("long-{number}"), &"v".repeat(100_000));
     }
-    make_leader(&extra_settings, 1);
-    let segment = data_files(&extra_settings, 1, "log", "seg")[0].clone();
+    make_leader(&cluster, 1);
+    let segment = data_files(&cluster, 1, "log", "seg")[0].clone();
     flip_file_bit(&segment, find_in_file(&segment, "one-17"));
-    extra_settings.start_node(3);
-    extra_settings.node(1).expect_exit(65, &["bad_read", " transfer ", "raft-ctl log verify"]);
-    write_keys(&extra_settings, "two");
-    extra_settings.start_node(1);
-    assert_node_2_in_quorum(&mut extra_settings);
-    extra_settings.node(1).wait_for_output("log_repaired");
-    assert_written(&extra_settings, &["one", "two"]);
+    cluster.start_node(3);
+    cluster.node(1).expect_exit(65, &["bad_read", " transfer ", "raft-ctl log verify"]);
+    write_keys(&cluster, "two");
+    cluster.start_node(1);
+    assert_node_2_in_quorum(&mut cluster);
+    cluster.node(1).wait_for_output("log_repaired");
+    assert_written(&cluster, &["one", "two"]);
 }
 
 #[test]

@@ -28,22 +28,25 @@ use crate::corruption::corrupt_first_segment;
 use crate::members::node_address;
 
 /// Runs a command. Returns whether it succeeded, and its combined output.
-fn run(command: &mut Command, args: &str) -> (bool, String) {
+fn run_with_args(command: &mut Command, args: &str) -> (bool, String) {
     let output = command.args(args.split(' ')).output().expect("failed to run the program");
-    let printed = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
+    let combined = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8_lossy(&combined).into_owned())
 }
 
 fn run_ledger(cluster: &Cluster, args: &str) -> (bool, String) {
     let mut ledger = isolated_command(&example_path("ledger"));
-    run(ledger.current_dir(cluster.directory()).env("RAFT_CONFIG", cluster.config_path()), args)
+    run_with_args(
+        ledger.current_dir(cluster.directory()).env("RAFT_CONFIG", cluster.config_path()),
+        args,
+    )
 }
 
 /// Retries a `raft-ctl` command until it succeeds, and returns its output.
 #[track_caller]
 pub(crate) fn retry_ctl(cluster: &Cluster, args: &str) -> String {
     wait_for(args, || {
-        let (succeeded, text) = run(&mut raft_ctl(cluster), args);
+        let (succeeded, text) = run_with_args(&mut raft_ctl(cluster), args);
         succeeded.then_some(text)
     })
 }
@@ -54,7 +57,7 @@ pub(crate) fn retry_ctl(cluster: &Cluster, args: &str) -> String {
 /// replace the last entry of the old segment. That segment can then be removed only together with
 /// the new one, which takes another restart.
 #[track_caller]
-pub(crate) fn compact_short_logs(cluster: &mut Cluster) {
+pub(crate) fn restart_and_compact_logs(cluster: &mut Cluster) {
     for id in 1..=3 {
         cluster.node(id).kill();
         cluster.start_node(id);
@@ -72,8 +75,8 @@ pub(crate) fn compact_short_logs(cluster: &mut Cluster) {
 }
 
 /// A cluster whose nodes will run the ledger.
-fn ledger_cluster(shape: &ClusterSpec) -> Cluster {
-    let mut cluster = Cluster::new(shape);
+fn ledger_cluster(spec: &ClusterSpec) -> Cluster {
+    let mut cluster = Cluster::new(spec);
     cluster.node_binary = example_path("ledger");
     cluster
 }
@@ -100,7 +103,7 @@ fn wait_for_account(cluster: &Cluster, id: u16, account: &str) -> u64 {
 }
 
 /// Set in the process that [`rerun_current_test`] starts.
-const SUBPROCESS_ENV: &str = "RUNS_ONE_TEST_AGAIN";
+const SUBPROCESS_ENV_VAR: &str = "RUNS_ONE_TEST_AGAIN";
 
 /// Returns a command that runs the current test in a separate process.
 fn rerun_current_test() -> Command {
@@ -109,7 +112,7 @@ fn rerun_current_test() -> Command {
     command
         .arg("--exact")
         .arg(std::thread::current().name().expect("a test thread should have a name"))
-        .env(SUBPROCESS_ENV, "1");
+        .env(SUBPROCESS_ENV_VAR, "1");
     command
 }
 
@@ -125,18 +128,19 @@ fn ledger_survives_failover_and_works_with_raft_ctl() {
     client.open_session(b"test").unwrap();
     assert_eq!(client.propose::<Ledger>(&open_command("ann")).unwrap().answer, Ok(()));
     open_account(&cluster, "bob");
-    let overdraw = || run_ledger(&cluster, "transfer bob ann 101").1.contains("not enough money");
-    wait_for("the ledger to reject the overdraft", || overdraw().then_some(()));
+    let is_overdraft_rejected =
+        || run_ledger(&cluster, "transfer bob ann 101").1.contains("not enough money");
+    wait_for("the ledger to reject the overdraft", || is_overdraft_rejected().then_some(()));
 
     cluster.wait_for_convergence();
     assert_healthy(&cluster);
-    let file = cluster.directory().join("ledger.snap").display().to_string();
+    let snapshot_path = cluster.directory().join("ledger.snap").display().to_string();
     let data_dir = cluster.data_directory(1).display().to_string();
     for (args, expected) in [
         ("status", "LEADER"),
         ("members ls", "voter"),
-        (&format!("snapshot save --trigger {file}"), "verified"),
-        (&format!("snapshot verify {file}"), "  ok"),
+        (&format!("snapshot save --trigger {snapshot_path}"), "verified"),
+        (&format!("snapshot verify {snapshot_path}"), "  ok"),
         ("hash", "equal at entry"),
         (
             &format!("log dump {data_dir}"),
@@ -148,7 +152,7 @@ fn ledger_survives_failover_and_works_with_raft_ctl() {
         assert!(text.contains(expected), "{args}: {text}");
     }
     for args in ["put k v", "get k", "scan", "watch k"] {
-        let (succeeded, text) = run(&mut raft_ctl(&cluster), args);
+        let (succeeded, text) = run_with_args(&mut raft_ctl(&cluster), args);
         let mentions_ledger =
             text.contains("runs the state machine \"ledger\", not the key-value store");
         assert!(!succeeded && mentions_ledger && !text.contains("newer version"), "{args}: {text}");
@@ -169,9 +173,10 @@ fn ledger_survives_failover_and_works_with_raft_ctl() {
     cluster.start_node(leader);
     cluster.wait_for_convergence();
 
-    let mut restored = ledger_cluster(&ClusterSpec { nodes: 1, ..ClusterSpec::default() });
-    restored.start_node_with(1, &["--restore", &file]);
-    assert_eq!(balances(&restored), "ann 100\nbob 100\n");
+    let mut restored_cluster =
+        ledger_cluster(&ClusterSpec { node_count: 1, ..ClusterSpec::default() });
+    restored_cluster.start_node_with(1, &["--restore", &snapshot_path]);
+    assert_eq!(balances(&restored_cluster), "ann 100\nbob 100\n");
 }
 
 #[test]
@@ -210,7 +215,7 @@ fn ledger_supports_tls_and_users() {
 
 #[test]
 fn ledger_repairs_log_and_sends_snapshot_to_new_member() {
-    let mut cluster = ledger_cluster(&ClusterSpec { spares: 1, ..ClusterSpec::default() });
+    let mut cluster = ledger_cluster(&ClusterSpec { spare_count: 1, ..ClusterSpec::default() });
     cluster.append_config(NO_LOG_RETENTION);
     cluster.start_all();
     open_account(&cluster, "ann");
@@ -219,7 +224,7 @@ fn ledger_repairs_log_and_sends_snapshot_to_new_member() {
     cluster.start_node(2);
     cluster.node(2).wait_for_output("log_repaired");
 
-    compact_short_logs(&mut cluster);
+    restart_and_compact_logs(&mut cluster);
     cluster.start_node_with(4, &["--join"]);
     retry_ctl(&cluster, &format!("members add {}", node_address(&cluster, 4)));
     cluster.node(4).wait_for_output("snapshot_installed");
@@ -261,8 +266,8 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
     // This test needs its own process, because the logger is global. Also, a child that another
     // test forks holds a node's lock and port until its `exec`, which would prevent an immediate
     // restart.
-    if env::var_os(SUBPROCESS_ENV).is_none() {
-        let (succeeded, text) = run(&mut rerun_current_test(), "--nocapture");
+    if env::var_os(SUBPROCESS_ENV_VAR).is_none() {
+        let (succeeded, text) = run_with_args(&mut rerun_current_test(), "--nocapture");
         return assert!(succeeded && text.contains(" 1 passed"), "{text}");
     }
     let silent_logger = env_logger::Builder::new().filter_level(log::LevelFilter::Off).build();
@@ -270,7 +275,7 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
     log::set_max_level(log::LevelFilter::Debug);
     let cluster = Cluster::new(&ClusterSpec::default());
     let (leader_tx, leader_rx) = channel();
-    let start = |id: u16| {
+    let start_node = |id: u16| {
         let (mut options, leader_tx) =
             (embedded::Options::new(cluster.config_path(), id.to_string()), leader_tx.clone());
         options.on_leadership = Box::new(move |is_leader, _| {
@@ -281,8 +286,8 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
         Node::<Ledger>::start(options).unwrap()
     };
     // A node that can't bootstrap alone must still release its directory on shutdown.
-    start(1).shut_down().unwrap();
-    let mut nodes: Vec<_> = cluster.ids().map(start).collect();
+    start_node(1).shut_down().unwrap();
+    let mut nodes: Vec<_> = cluster.ids().map(start_node).collect();
     let first_leader = leader_rx.recv_timeout(WAIT_TIMEOUT).unwrap();
     let mut client = nodes[0].client();
     wait_for("a session", || client.open_session(b"test").ok());
@@ -296,7 +301,7 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
     nodes.remove(usize::from(first_leader) - 1).shut_down().unwrap();
     while leader_rx.recv_timeout(WAIT_TIMEOUT).unwrap() == first_leader {}
     nodes.into_iter().for_each(|node| node.shut_down().unwrap());
-    let nodes: Vec<_> = cluster.ids().map(start).collect();
+    let nodes: Vec<_> = cluster.ids().map(start_node).collect();
     let balances = wait_for("a response", || nodes[0].client().query::<Ledger>(&()).ok()).answer;
     assert_eq!(balances["ann"], 100);
     // Each node keeps its own events, including those of earlier runs.
@@ -310,34 +315,34 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
 
 /// The ledger's next version, written as docs/embedding.md recommends.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct NewLedger {
+struct LedgerV2 {
     accounts: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     closed: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
-enum NewCommand {
+enum CommandV2 {
     Open { account: String, balance: u64 },
     Close { account: String },
 }
 
-impl SerdeMachine for NewLedger {
+impl SerdeMachine for LedgerV2 {
     const NAME: &'static str = "ledger";
-    type Command = NewCommand;
+    type Command = CommandV2;
     type Reply = Result<(), String>;
     type Query = ();
-    type Answer = NewLedger;
+    type Answer = LedgerV2;
 
-    fn apply(&mut self, _: &Context<'_>, command: NewCommand) -> Result<(), String> {
+    fn apply(&mut self, _: &Context<'_>, command: CommandV2) -> Result<(), String> {
         match command {
-            NewCommand::Open { account, balance } => drop(self.accounts.insert(account, balance)),
-            NewCommand::Close { account } => self.closed.push(account),
+            CommandV2::Open { account, balance } => drop(self.accounts.insert(account, balance)),
+            CommandV2::Close { account } => self.closed.push(account),
         }
         Ok(())
     }
 
-    fn query(&self, _: &Context<'_>, (): ()) -> NewLedger {
+    fn query(&self, _: &Context<'_>, (): ()) -> LedgerV2 {
         self.clone()
     }
 }
@@ -348,18 +353,18 @@ fn rolling_upgrade_adds_command_and_old_node_exits_without_data_loss() {
     cluster.start_all();
     let mut client = cluster.retrying_client();
     client.open_session(b"test").unwrap();
-    let close = NewCommand::Close { account: "ann".into() };
-    let error = client.propose::<NewLedger>(&close).unwrap_err();
+    let close = CommandV2::Close { account: "ann".into() };
+    let error = client.propose::<LedgerV2>(&close).unwrap_err();
     let is_unknown = error.to_string().contains("unknown variant `Close`");
     assert!(matches!(error, ClientError::Refused(_)) && is_unknown, "{error}");
-    let upgrade = |cluster: &Cluster, id: &str| {
-        Node::<NewLedger>::start(embedded::Options::new(cluster.config_path(), id)).unwrap()
+    let start_upgraded_node = |cluster: &Cluster, id: &str| {
+        Node::<LedgerV2>::start(embedded::Options::new(cluster.config_path(), id)).unwrap()
     };
     let mut nodes = Vec::new();
     cluster.wait_for_convergence();
     for (id, account) in [(1, "ann"), (2, "bob")] {
         cluster.node(id).kill();
-        nodes.push(upgrade(&cluster, &id.to_string()));
+        nodes.push(start_upgraded_node(&cluster, &id.to_string()));
         assert_eq!(client.propose::<Ledger>(&open_command(account)).unwrap().answer, Ok(()));
         retry_ctl(&cluster, "snapshot trigger");
         cluster.wait_for_convergence();
@@ -368,15 +373,15 @@ fn rolling_upgrade_adds_command_and_old_node_exits_without_data_loss() {
     // Propose the new command too early, while node 3 still runs the old version.
     wait_for("an upgraded leader to accept the command", || {
         make_leader(&cluster, 1);
-        client.propose::<NewLedger>(&close).ok()
+        client.propose::<LedgerV2>(&close).ok()
     });
     assert_eq!(cluster.node(3).wait(), 78);
     cluster.node(3).wait_for_output("unknown variant `Close`");
-    nodes.push(upgrade(&cluster, "3"));
+    nodes.push(start_upgraded_node(&cluster, "3"));
     retry_ctl(&cluster, "snapshot trigger");
     cluster.wait_for_convergence();
     let mut stale_client = cluster.stale_client_for([3]);
-    let state = wait_for("a response", || stale_client.query::<NewLedger>(&()).ok()).answer;
+    let state = wait_for("a response", || stale_client.query::<LedgerV2>(&()).ok()).answer;
     assert!(state.accounts.keys().eq(["ann", "bob"]) && state.closed[0] == "ann");
     nodes.into_iter().for_each(|node| node.shut_down().unwrap());
 }
@@ -410,12 +415,13 @@ fn state_machine_panic_stops_embedded_node_and_ends_leadership() {
     for (is_query, expected) in
         [(false, "panicked while it applied entry"), (true, "panicked while trying to")]
     {
-        let cluster = Cluster::new(&ClusterSpec { nodes: 1, ..ClusterSpec::default() });
-        let (mut options, (tx, leadership)) =
+        let cluster = Cluster::new(&ClusterSpec { node_count: 1, ..ClusterSpec::default() });
+        let (mut options, (leadership_tx, leadership_rx)) =
             (embedded::Options::new(cluster.config_path(), "1"), channel());
-        options.on_leadership = Box::new(move |leadership, _| tx.send(leadership).unwrap_or(()));
+        options.on_leadership =
+            Box::new(move |is_leader, _| leadership_tx.send(is_leader).unwrap_or(()));
         let node = Node::<PanickingMachine>::start(options).unwrap();
-        while !leadership.recv_timeout(WAIT_TIMEOUT).unwrap() {}
+        while !leadership_rx.recv_timeout(WAIT_TIMEOUT).unwrap() {}
         let timeout = Duration::from_millis(500);
         let mut client = Client::new(Options { timeout, ..cluster.client_options([1]) });
         wait_for("the node to stop", || {
@@ -428,18 +434,18 @@ fn state_machine_panic_stops_embedded_node_and_ends_leadership() {
         });
         let error = node.shut_down().unwrap_err();
         assert!(error.text.contains(expected), "{error}");
-        assert_eq!(leadership.try_iter().last(), Some(false));
+        assert_eq!(leadership_rx.try_iter().last(), Some(false));
     }
 }
 
 #[test]
 fn panic_in_apply_aborts_process_and_reports_entry() {
-    if env::var_os(SUBPROCESS_ENV).is_some() {
+    if env::var_os(SUBPROCESS_ENV_VAR).is_some() {
         let args = ["faulty", "-n", "1"].map(Into::into);
         let code = raft_node::cli::run_as(MachineType::of::<PanickingMachine>(), args);
         panic!("the node exited without aborting: {code:?}");
     }
-    let cluster = Cluster::new(&ClusterSpec { nodes: 1, ..ClusterSpec::default() });
+    let cluster = Cluster::new(&ClusterSpec { node_count: 1, ..ClusterSpec::default() });
     // The test binary doubles as the node program.
     let mut command = rerun_current_test();
     command.current_dir(cluster.directory());
@@ -451,9 +457,9 @@ fn panic_in_apply_aborts_process_and_reports_entry() {
     ));
     assert_eq!(node.wait(), 134);
     let output = node.output();
-    let (_, reported) = output.split_once("panicked while it applied entry ").expect(&output);
-    let reported: u64 = reported.split('@').next().unwrap().parse().unwrap();
-    assert!(reported > last_index.0 && output.contains("a bug"), "{output}");
+    let (_, reported_index) = output.split_once("panicked while it applied entry ").expect(&output);
+    let reported_index: u64 = reported_index.split('@').next().unwrap().parse().unwrap();
+    assert!(reported_index > last_index.0 && output.contains("a bug"), "{output}");
 }
 
 #[test]
@@ -468,12 +474,12 @@ fn ledger_archive_is_replayed_by_ledger_program() {
         archive.wait_until_caught_up(&cluster);
     }
     drop(archiver);
-    let before = balances(&cluster);
+    let expected_balances = balances(&cluster);
     assert!(archive.run(&cluster, "verify --json").expect_code(2).contains("--program"));
-    let program = format!("--program {}", example_path("ledger").display());
-    let report = archive.run(&cluster, &format!("verify --json {program}")).expect_code(0);
+    let program_flag = format!("--program {}", example_path("ledger").display());
+    let report = archive.run(&cluster, &format!("verify --json {program_flag}")).expect_code(0);
     assert!(!report.contains("\"matched_hashes\":0"), "{report}");
-    archive.run(&cluster, &format!("restore ledger.snap {program}")).expect_code(0);
+    archive.run(&cluster, &format!("restore ledger.snap {program_flag}")).expect_code(0);
     restore_cluster(&mut cluster, "ledger.snap");
-    assert_eq!(balances(&cluster), before);
+    assert_eq!(balances(&cluster), expected_balances);
 }

@@ -6,32 +6,32 @@ use rustix::process::Signal;
 use crate::load::Load;
 
 /// The default number of simulated power losses. Set `RAFT_POWER_CUTS=50` for more.
-const POWER_LOSSES: u32 = 3;
+const DEFAULT_POWER_LOSS_COUNT: u32 = 3;
 
 /// Gives each node its own file system.
-fn mount_images(cluster: &Cluster, mebibytes: u64) -> Vec<TestVolume> {
-    cluster.ids().map(|id| TestVolume::mount(&cluster.data_directory(id), mebibytes)).collect()
+fn mount_volumes(cluster: &Cluster, size_mib: u64) -> Vec<TestVolume> {
+    cluster.ids().map(|id| TestVolume::mount(&cluster.data_directory(id), size_mib)).collect()
 }
 
 #[test]
 #[ignore = "needs root"]
 fn acknowledged_writes_survive_power_loss_on_all_nodes() {
     let mut cluster = Cluster::new(&ClusterSpec::default());
-    let images = mount_images(&cluster, 160);
+    let volumes = mount_volumes(&cluster, 160);
     let rounds = std::env::var("RAFT_POWER_CUTS").ok().and_then(|rounds| rounds.parse().ok());
     cluster.start_all();
     cluster.wait_for_leader();
     let load = Load::start(&cluster, 4);
-    for round in 0..rounds.unwrap_or(POWER_LOSSES) {
+    for round in 0..rounds.unwrap_or(DEFAULT_POWER_LOSS_COUNT) {
         load.wait_for_writes(40 + 17 * u64::from(round % 7));
-        TestVolume::simulate_power_loss(&images);
+        TestVolume::simulate_power_loss(&volumes);
         for id in cluster.ids() {
             // A node that has nothing to write doesn't notice the power loss.
             if cluster.is_running(id) {
                 cluster.node(id).kill();
             }
         }
-        images.iter().for_each(TestVolume::remount);
+        volumes.iter().for_each(TestVolume::remount);
         cluster.start_all();
     }
     load.wait_for_writes(20);
@@ -43,10 +43,10 @@ fn acknowledged_writes_survive_power_loss_on_all_nodes() {
 #[test]
 #[ignore = "needs root"]
 fn leader_on_full_ext4_transfers_leadership_and_resumes_with_free_space() {
-    let (mut cluster, image) = Cluster::start_on_volume(&ClusterSpec::DEFAULT, TestVolume::mount);
+    let (mut cluster, volume) = Cluster::start_on_volume(&ClusterSpec::DEFAULT, TestVolume::mount);
     let mut client = cluster.client();
     client.put_until_acked("greeting", "hello");
-    cluster.fill_volume(&image);
+    cluster.fill_volume(&volume);
     for number in 0..10 {
         client.put_until_acked(&format!("key-{number}"), "small");
     }
@@ -63,7 +63,7 @@ fn leader_on_full_ext4_transfers_leadership_and_resumes_with_free_space() {
         });
     }
     client.put_until_acked("greeting", "hello to two");
-    image.release_space();
+    volume.release_space();
     cluster.node(1).wait_for_output("disk_has_room");
     cluster.wait_for_convergence();
     client.put_until_acked("greeting", "hello again");
@@ -73,17 +73,17 @@ fn leader_on_full_ext4_transfers_leadership_and_resumes_with_free_space() {
 #[test]
 #[ignore = "needs root"]
 fn disk_stall_deposes_leader_but_is_harmless_on_follower() {
-    let (mut cluster, image) = Cluster::start_on_volume(&ClusterSpec::DEFAULT, TestVolume::mount);
+    let (mut cluster, volume) = Cluster::start_on_volume(&ClusterSpec::DEFAULT, TestVolume::mount);
     let load = Load::start(&cluster, 2);
     for is_leader in [true, false] {
         make_leader(&cluster, if is_leader { 1 } else { 2 });
         load.wait_for_writes(10);
-        image.freeze();
+        volume.freeze();
         if is_leader {
             cluster.wait_for_successor(1);
         }
         load.wait_for_writes(20);
-        image.thaw();
+        volume.thaw();
         load.wait_for_writes(10);
         assert!(cluster.is_running(1), "the node should continue without a restart");
     }
@@ -95,13 +95,13 @@ fn disk_stall_deposes_leader_but_is_harmless_on_follower() {
 #[test]
 #[ignore = "needs root"]
 fn long_disk_stall_exits_with_dedicated_code() {
-    let (mut cluster, image) = Cluster::start_on_volume(&ClusterSpec::DEFAULT, TestVolume::mount);
+    let (mut cluster, volume) = Cluster::start_on_volume(&ClusterSpec::DEFAULT, TestVolume::mount);
     make_leader(&cluster, 2);
     let load = Load::start_and_warm_up(&cluster);
-    image.freeze();
+    volume.freeze();
     cluster.node(1).wait_for_output("the disk has not finished an operation");
     // The process can't exit while one of its threads is blocked on the disk.
-    image.thaw();
+    volume.thaw();
     assert_eq!(cluster.node(1).wait(), 76);
     cluster.start_node(1);
     cluster.wait_for_convergence();

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, isolated_command, repo_path, run};
 
-const PAGE: &str = include_str!("../../../docs/embedding.md");
+const EMBEDDING_GUIDE: &str = include_str!("../../../docs/embedding.md");
 
 /// Runs before the page's commands. It gives the crate this project's dependency versions, which
 /// are available offline, and a target directory that outlives the test. The nodes are killed when
 /// the shell exits.
-const PRELUDE: &str = r#"
+const SHELL_PRELUDE: &str = r#"
 cargo() {
   "$CARGO" --offline "$@"
   if [ "$1" = new ]; then
@@ -25,7 +25,7 @@ trap 'kill -9 $(jobs -p) || true; wait; tail node-*.log >&2' EXIT
 #[test]
 #[ignore = "needs cc"]
 fn embedding_guide_builds_three_node_cluster_from_empty_crate() {
-    let commands = PAGE.split("```").find_map(|part| part.strip_prefix("sh\n")).unwrap();
+    let commands = EMBEDDING_GUIDE.split("```").find_map(|part| part.strip_prefix("sh\n")).unwrap();
     // Each test has its own IP address, on which the page's ports are free.
     let (host, _) = Cluster::new(&ClusterSpec::SINGLE_NODE).address(1);
     assert!(commands.contains("Host = 127.0.0.1"));
@@ -35,7 +35,7 @@ fn embedding_guide_builds_three_node_cluster_from_empty_crate() {
     symlink(repo_path(""), directory.path().join("raft")).unwrap();
 
     let mut shell = isolated_command(Path::new("bash"));
-    shell.args(["-ec", &format!("{PRELUDE}{commands}")]).current_dir(&directory);
+    shell.args(["-ec", &format!("{SHELL_PRELUDE}{commands}")]).current_dir(&directory);
     shell.env("CARGO", env!("CARGO"));
     shell.env("CARGO_TARGET_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("empty-crate"));
     shell.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0");

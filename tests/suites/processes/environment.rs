@@ -14,21 +14,21 @@ fn nodes_gate_and_ctl_run_without_config_file() {
     let cluster = Cluster::new(&ClusterSpec::default());
     fs::remove_file(cluster.config_path()).expect("failed to remove the file");
     let (host, _) = cluster.address(1);
-    let entry = |id| format!("raft-{id}={host}:{}", cluster.address(id).1);
-    let node_list = Vec::from_iter(cluster.ids().map(entry)).join(",");
+    let format_node = |id| format!("raft-{id}={host}:{}", cluster.address(id).1);
+    let node_list = Vec::from_iter(cluster.ids().map(format_node)).join(",");
     let with_env = |mut command: Command, line: &str| {
         command.current_dir(cluster.directory()).args(line.split(' '));
         command.env("RAFT_NODES", &node_list).env("RAFT_CLUSTER_NAME", "test");
         command
     };
-    let start = |id: u16| -> Process {
-        let http = format!("{host}:{}", cluster.allocate_port());
-        let line = format!("-n raft-{id} --data data/{id} --listen {host} --http {http}");
+    let start_node = |id: u16| -> Process {
+        let http_addr = format!("{host}:{}", cluster.allocate_port());
+        let line = format!("-n raft-{id} --data data/{id} --listen {host} --http {http_addr}");
         let node = cluster.launch(with_env(raft_command(), &line), "node");
-        wait_for("the node to listen for HTTP", || TcpStream::connect(&http).ok());
+        wait_for("the node to listen for HTTP", || TcpStream::connect(&http_addr).ok());
         node
     };
-    let mut nodes: Vec<Process> = cluster.ids().map(start).collect();
+    let mut nodes: Vec<Process> = cluster.ids().map(start_node).collect();
     cluster.wait_for_leader();
     run(&mut with_env(
         isolated_command(&binary_path("raft-ctl")),
@@ -36,13 +36,13 @@ fn nodes_gate_and_ctl_run_without_config_file() {
     ))
     .expect_code(0);
 
-    let address = format!("{host}:{}", cluster.allocate_port());
-    let line = format!("--redis {address} --etcd off --timeout 60s");
+    let redis_addr = format!("{host}:{}", cluster.allocate_port());
+    let line = format!("--redis {redis_addr} --etcd off --timeout 60s");
     let mut gate =
         cluster.launch(with_env(isolated_command(&binary_path("raft-gate")), &line), "gate");
     gate.wait_for_output(" serving ");
     let mut client =
-        redis::Client::open(format!("redis://{address}")).expect("the URL should be valid");
+        redis::Client::open(format!("redis://{redis_addr}")).expect("the URL should be valid");
     let value: String =
         redis::cmd("GET").arg("greeting").query(&mut client).expect("the command should succeed");
     assert_eq!(value, "hello");

@@ -11,9 +11,9 @@ use rustix::process::Signal;
 /// Returns the output of `raft-ctl events` with `args`.
 #[track_caller]
 fn run_events(cluster: &Cluster, args: &str) -> String {
-    let ran = cluster.try_ctl(&format!("events {args}"));
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran.combined()
+    let output = cluster.try_ctl(&format!("events {args}"));
+    assert_eq!(output.code, 0, "{output:?}");
+    output.combined()
 }
 
 /// Counts the JSON lines that record `event` for `node` and contain `text`.
@@ -30,9 +30,9 @@ fn killed_leaders_events_survive_and_are_merged_with_other_nodes() {
     cluster.client().put_until_acked("key", "value");
     let leader_role = "\"role\":\"leader\"";
     // A busy disk may delay events, and the kill loses any that aren't in the file yet.
-    let file = cluster.data_directory(old_leader).join("events.jsonl");
+    let events_path = cluster.data_directory(old_leader).join("events.jsonl");
     wait_for("the election event to be written", || {
-        fs::read_to_string(&file).ok().filter(|events| events.contains(leader_role))
+        fs::read_to_string(&events_path).ok().filter(|events| events.contains(leader_role))
     });
     cluster.node(old_leader).kill();
     let new_leader = cluster.wait_for_leader();
@@ -40,16 +40,16 @@ fn killed_leaders_events_survive_and_are_merged_with_other_nodes() {
     assert!(run_events(&cluster, "--level info").contains(&missing_message));
     let output = run_events(&cluster, &format!("--json data/{old_leader}"));
     assert!(!output.contains(&missing_message), "{output}");
-    let elections = count_events(&output, old_leader, "role", leader_role);
+    let election_count = count_events(&output, old_leader, "role", leader_role);
     assert!(
-        elections > 0 && count_events(&output, new_leader, "role", leader_role) > 0,
+        election_count > 0 && count_events(&output, new_leader, "role", leader_role) > 0,
         "{output}"
     );
 
     cluster.start_node(old_leader);
     cluster.wait_until_all_respond();
     let output = run_events(&cluster, "--json --level debug");
-    assert_eq!(count_events(&output, old_leader, "role", leader_role), elections, "{output}");
+    assert_eq!(count_events(&output, old_leader, "role", leader_role), election_count, "{output}");
     assert_eq!(count_events(&output, old_leader, "node_started", "\"boot\":"), 2, "{output}");
     // The restarted node and its directory have the same events, and each is printed only once.
     let merged = run_events(&cluster, &format!("--json --level debug data/{old_leader}"));
@@ -77,9 +77,9 @@ fn events_follow_continues_across_node_restart() {
     let output = tail.output();
     let mut lines: Vec<&str> = output.lines().collect();
     lines.sort_unstable();
-    let total = lines.len();
+    let line_count = lines.len();
     lines.dedup();
-    assert_eq!(lines.len(), total, "{output}");
+    assert_eq!(lines.len(), line_count, "{output}");
 }
 
 #[test]
@@ -88,17 +88,19 @@ fn unresponsive_node_does_not_delay_events_of_other_nodes() {
     let leader = cluster.wait_for_leader();
     // The timeout is longer than any wait in this test.
     let tail = cluster.start_ctl("events --follow --json --timeout 1h");
-    let roles = |output: &str, node| count_events(output, node, "role", "");
-    let elections = |output: &str| output.matches("won the vote").count();
+    let count_role_changes = |output: &str, node| count_events(output, node, "role", "");
+    let count_elections = |output: &str| output.matches("won the vote").count();
     wait_until("the leader's election", || {
         count_events(&tail.output(), leader, "leader_ready", "") > 0
     });
-    let before = tail.output();
+    let earlier_output = tail.output();
     cluster.node(leader).signal(Signal::STOP);
-    wait_until("the next election", || elections(&tail.output()) > elections(&before));
+    wait_until("the next election", || {
+        count_elections(&tail.output()) > count_elections(&earlier_output)
+    });
     cluster.node(leader).signal(Signal::CONT);
     wait_until("the events of the node that was stopped", || {
-        roles(&tail.output(), leader) > roles(&before, leader)
+        count_role_changes(&tail.output(), leader) > count_role_changes(&earlier_output, leader)
     });
 }
 
@@ -138,8 +140,8 @@ fn many_pipelined_event_requests_use_bounded_memory() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     cluster.node(1).kill();
     let line = format!("{{\"text\":\"{}\"}}\n", "x".repeat(1000));
-    let file = cluster.data_directory(1).join("events.jsonl");
-    fs::write(file, line.repeat(500)).expect("failed to write the file");
+    let events_path = cluster.data_directory(1).join("events.jsonl");
+    fs::write(events_path, line.repeat(500)).expect("failed to write the file");
     cluster.start_node(1);
     cluster.wait_for_leader();
     let mut query = BytesMut::new();
@@ -149,14 +151,15 @@ fn many_pipelined_event_requests_use_bounded_memory() {
     raw::read_hello_reply(&mut stream).expect("the node should accept the client");
     stream.write_all(&raw::repeat_request(1000, &body)).expect("failed to send the request");
     let mut reader = FrameReader::after_handshake(TrafficKind::Replies);
-    let (mut replies, mut bytes) = (0, 0);
+    let (mut reply_count, mut received_bytes) = (0, 0);
     wait_for("all replies", || {
-        bytes += reader.fill(&mut stream, 1 << 20).expect("failed to read more replies").bytes;
+        received_bytes +=
+            reader.fill(&mut stream, 1 << 20).expect("failed to read more replies").bytes;
         while reader.next_frame().expect("the frame should be valid").is_some() {
-            replies += 1;
+            reply_count += 1;
         }
-        (replies == 1000).then_some(())
+        (reply_count == 1000).then_some(())
     });
     // A full page of events is 256 KiB, so 1,000 full pages would be 250 MiB.
-    assert!((200_000..100 << 20).contains(&bytes), "{bytes}");
+    assert!((200_000..100 << 20).contains(&received_bytes), "{received_bytes}");
 }

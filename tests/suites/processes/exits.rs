@@ -23,12 +23,13 @@ fn node_with_corrupt_log_exits_and_reports_file_and_offset() {
         client.put_until_acked("next", &number.to_string());
     }
     cluster.node(1).shut_down();
-    let path = data_files(&cluster, 1, "log", "seg").remove(0);
-    flip_file_bit(&path, find_in_file(&path, "what is damaged later"));
+    let segment = data_files(&cluster, 1, "log", "seg").remove(0);
+    flip_file_bit(&segment, find_in_file(&segment, "what is damaged later"));
 
     cluster.start_node(1);
-    let name = path.file_name().expect("the path should have a file name").to_string_lossy();
-    cluster.node(1).expect_exit(65, &[&name, "offset"]);
+    let file_name =
+        segment.file_name().expect("the path should have a file name").to_string_lossy();
+    cluster.node(1).expect_exit(65, &[&file_name, "offset"]);
     assert_contains(&cluster.try_ctl("log verify data/1").expect_code(7), &["BAD", "offset 0x"]);
 }
 
@@ -87,9 +88,9 @@ fn count_transfers(cluster: &mut Cluster, leader: u16) -> usize {
 
 /// Shuts the leader down, and checks that it transfers leadership before it exits.
 fn assert_graceful_shutdown(cluster: &mut Cluster, leader: u16) {
-    let before = count_transfers(cluster, leader);
+    let transfers_before = count_transfers(cluster, leader);
     cluster.node(leader).shut_down();
-    wait_until("a leadership transfer", || count_transfers(cluster, leader) > before);
+    wait_until("a leadership transfer", || count_transfers(cluster, leader) > transfers_before);
 }
 
 #[test]

@@ -15,15 +15,15 @@ use rustix::process::Signal;
 
 use crate::load::Load;
 use crate::members::change_members;
-use crate::membership_failover::TappedCluster;
+use crate::membership_failover::ProxiedCluster;
 
 /// Waits until the headline of some incident in the output of `explain` contains `cause`. Returns
 /// the whole output.
 #[track_caller]
-fn wait_for_cause(cluster: &Cluster, directories: &[PathBuf], cause: &str) -> String {
+fn wait_for_cause(cluster: &Cluster, data_dirs: &[PathBuf], cause: &str) -> String {
     wait_for(&format!("this cause: {cause}"), || {
         let text =
-            run(raft_ctl(cluster).args(["explain", "--all", "--since", "1h"]).args(directories))
+            run(raft_ctl(cluster).args(["explain", "--all", "--since", "1h"]).args(data_dirs))
                 .stdout;
         let has_cause = text.lines().any(|line| !line.starts_with(' ') && line.contains(cause));
         has_cause.then_some(text)
@@ -107,23 +107,23 @@ fn explains_slow_disk_with_sync_duration() {
 #[test]
 #[ignore = "needs root"]
 fn explains_full_disk_of_leader() {
-    let (mut cluster, disk) =
+    let (mut cluster, volume) =
         Cluster::start_on_volume(&ClusterSpec::STABLE_LEADER, TestVolume::mount_tmpfs);
     make_leader(&cluster, 1);
-    cluster.fill_volume(&disk);
+    cluster.fill_volume(&volume);
     wait_for_cause(&cluster, &[], "the disk of node 1, the leader, has been full since ");
-    disk.release_space();
+    volume.release_space();
     wait_for_cause(&cluster, &[], "the disk of node 1, the leader, was full from ");
     cluster.node(1).kill();
 }
 
 #[test]
 fn explains_one_way_partition_with_direction() {
-    let tapped = TappedCluster::start(ClusterSpec::DEFAULT);
-    let leader = tapped.cluster.wait_for_leader();
-    tapped.taps.set_drop_rule(Some(DropRule::From(leader)));
+    let proxied = ProxiedCluster::start(ClusterSpec::DEFAULT);
+    let leader = proxied.cluster.wait_for_leader();
+    proxied.faults.set_drop_rule(Some(DropRule::From(leader)));
     let cause = format!("the network lost what node {leader}, the leader, sent to node");
-    let text = wait_for_cause(&tapped.cluster, &[], &cause);
+    let text = wait_for_cause(&proxied.cluster, &[], &cause);
     assert!(text.contains("the other direction worked"), "{text}");
 }
 
@@ -283,9 +283,9 @@ fn clock_jump_is_reported_without_affecting_diagnosis() {
     make_leader(&cluster, 1);
     fs::write(cluster.directory().join("ahead"), "").expect("failed to write the file");
     // The kill loses any events that the node hasn't written yet.
-    let events = cluster.data_directory(1).join("events.jsonl");
+    let events_path = cluster.data_directory(1).join("events.jsonl");
     wait_for("the clock_set event to be written", || {
-        fs::read_to_string(&events).ok().filter(|text| text.contains("clock_set"))
+        fs::read_to_string(&events_path).ok().filter(|text| text.contains("clock_set"))
     });
     cluster.node(1).kill();
     cluster.wait_for_successor(1);

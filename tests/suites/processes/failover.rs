@@ -36,7 +36,7 @@ fn kill_leader(cluster: &mut Cluster) {
 #[test]
 fn five_nodes_fail_over_immediately_twice() {
     let mut cluster =
-        start_with_debug_log(Cluster::new(&ClusterSpec { nodes: 5, ..LONG_ELECTION_TIMEOUT }));
+        start_with_debug_log(Cluster::new(&ClusterSpec { node_count: 5, ..LONG_ELECTION_TIMEOUT }));
     cluster.client().put_until_acked("key", "value");
     kill_leader(&mut cluster);
     kill_leader(&mut cluster);

@@ -31,8 +31,8 @@ fn check_read_from_lagging_node(freshness: Freshness) -> CheckReport {
 }
 
 fn put(recorder: &Recorder, client: &mut Client, value: &[u8]) {
-    let put = Operation::Put { key: KEY, value };
-    wait_until("the put to succeed", || recorder.write(client, 1, put));
+    let operation = Operation::Put { key: KEY, value };
+    wait_until("the put to succeed", || recorder.write(client, 1, operation));
 }
 
 #[test]

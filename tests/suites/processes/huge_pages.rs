@@ -14,8 +14,9 @@ const TRACE_SCRIPT: &str = "mount --bind size /sys/kernel/mm/transparent_hugepag
 fn oversized_huge_pages_are_turned_off_before_the_first_allocation() {
     let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
     for program in [cluster.node_binary.clone(), binary_path("raft-gate")] {
-        for (mebibytes, is_oversized) in [(2, false), (32, true), (512, true)] {
-            fs::write(cluster.directory().join("size"), format!("{}\n", mebibytes << 20)).unwrap();
+        for (page_size_mib, is_oversized) in [(2, false), (32, true), (512, true)] {
+            fs::write(cluster.directory().join("size"), format!("{}\n", page_size_mib << 20))
+                .unwrap();
             let mut command = Command::new("unshare");
             command.args(["--mount", "sh", "-c", TRACE_SCRIPT]).arg(&program);
             let syscalls = run(command.current_dir(cluster.directory())).expect_code(0);

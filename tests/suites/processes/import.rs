@@ -46,15 +46,15 @@ fn import_survives_two_leader_kills_and_round_trips() {
         .stderr(file);
     let mut import = import.spawn().expect("failed to start the process");
     let mut input = import.stdin.take().expect("the stream should be piped");
-    for (batch, lines) in records.lines.chunks(1000).enumerate() {
+    for (batch_index, lines) in records.lines.chunks(1000).enumerate() {
         for line in lines {
             input.write_all(line.as_bytes()).expect("failed to write to the import");
         }
-        if batch < 2 {
+        if batch_index < 2 {
             // Kill the leader when part of this batch has arrived and the rest is in flight.
-            let goal = batch * 1000 + 100;
+            let min_key_count = batch_index * 1000 + 100;
             let mut client = cluster.client();
-            wait_until("records to arrive", || client.scan().len() >= goal);
+            wait_until("records to arrive", || client.scan().len() >= min_key_count);
             let leader = cluster.wait_for_leader();
             cluster.node(leader).kill();
             cluster.start_node(leader);
@@ -96,9 +96,12 @@ fn suggested_commands_convert_consul_and_etcd_exports() {
                 break;
             }
             assert!(attempt < 2 && code == 2, "{export}: {stderr}");
-            let advice = stderr.split('`').nth(1).expect("the error should suggest a command");
+            let suggested_command =
+                stderr.split('`').nth(1).expect("the error should suggest a command");
             let mut shell = Command::new("sh");
-            shell.args(["-c", advice]).stdin(File::open(&file).expect("failed to open the file"));
+            shell
+                .args(["-c", suggested_command])
+                .stdin(File::open(&file).expect("failed to open the file"));
             std::fs::write(&file, run(&mut shell).expect_code(0))
                 .expect("failed to write the file");
         }

@@ -64,15 +64,15 @@ fn status_watch_survives_loss_of_nodes_and_quorum() {
 #[test]
 fn log_level_can_be_changed_at_runtime() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-    let initial = cluster.ctl("log-level --json");
-    assert!(!initial.contains("wire=debug"), "{initial}");
+    let initial_levels = cluster.ctl("log-level --json");
+    assert!(!initial_levels.contains("wire=debug"), "{initial_levels}");
     assert!(!cluster.node(1).output().contains(" client_gone "));
-    let changed = cluster.ctl("log-level wire=debug --json");
-    assert!(changed.contains(",wire=debug\""), "{changed}");
+    let changed_levels = cluster.ctl("log-level wire=debug --json");
+    assert!(changed_levels.contains(",wire=debug\""), "{changed_levels}");
     cluster.client().put_until_acked("key", "value");
     cluster.node(1).wait_for_output(" client_gone ");
-    assert_eq!(cluster.ctl("log-level --json"), changed);
-    assert_eq!(cluster.ctl("log-level --reset --json"), initial);
+    assert_eq!(cluster.ctl("log-level --json"), changed_levels);
+    assert_eq!(cluster.ctl("log-level --reset --json"), initial_levels);
 }
 
 #[test]
@@ -80,12 +80,12 @@ fn node_lists_its_busiest_clients() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     // A new leader may briefly reject writes, and each retry would count as a request.
     cluster.retrying_client().put(b"key", b"").expect("the write should succeed");
-    let mut busy = cluster.retrying_client();
+    let mut busy_client = cluster.retrying_client();
     for _ in 0..50 {
-        busy.put(b"key", &[b'v'; 1000]).expect("the write should succeed");
+        busy_client.put(b"key", &[b'v'; 1000]).expect("the write should succeed");
     }
-    let mut idle = cluster.retrying_client();
-    idle.ping().expect("the node should respond");
+    let mut idle_client = cluster.retrying_client();
+    idle_client.ping().expect("the node should respond");
     let mut admin = cluster.retrying_client();
     // The requesting client isn't listed. Earlier clients are, until the node sees them disconnect.
     let text = wait_for("two clients to be listed", || {
@@ -94,13 +94,13 @@ fn node_lists_its_busiest_clients() {
         let text = String::from_utf8(response.to_vec()).expect("valid UTF-8");
         (text.matches("\n\n").count() == 2).then_some(text)
     });
-    let groups: Vec<&str> = text.split("\n\n").collect();
-    assert!(groups[0].contains("process_resident_memory_bytes="), "{text}");
-    assert!(groups[0].contains("\nwrites=51"), "{text}");
-    assert!((50..55).contains(&number_after(groups[1], "\nrequests=")), "{text}");
-    assert!((50_000..60_000).contains(&number_after(groups[1], "\nbytes_in=")), "{text}");
-    assert!(number_after(groups[1], "\nbytes_out=") > 1000, "{text}");
-    assert!(number_after(groups[2], "\nrequests=") < 5, "{text}");
+    let sections: Vec<&str> = text.split("\n\n").collect();
+    assert!(sections[0].contains("process_resident_memory_bytes="), "{text}");
+    assert!(sections[0].contains("\nwrites=51"), "{text}");
+    assert!((50..55).contains(&number_after(sections[1], "\nrequests=")), "{text}");
+    assert!((50_000..60_000).contains(&number_after(sections[1], "\nbytes_in=")), "{text}");
+    assert!(number_after(sections[1], "\nbytes_out=") > 1000, "{text}");
+    assert!(number_after(sections[2], "\nrequests=") < 5, "{text}");
 }
 
 #[test]

@@ -26,16 +26,16 @@ fn history_and_get_at_work_after_failover() {
     assert_eq!(cluster.try_ctl("history nothing").expect_code(1), "");
 
     assert_eq!(cluster.ctl(&format!("get k --at {ann} --raw")), "ann");
-    let both = cluster.ctl(&format!("get k other --at {ben}"));
-    assert_eq!(both, "\"k\" = \"ben\"\n\"other\" = \"1\"\n");
+    let both_values = cluster.ctl(&format!("get k other --at {ben}"));
+    assert_eq!(both_values, "\"k\" = \"ben\"\n\"other\" = \"1\"\n");
     let json = format!(r#""value":"ben","version":2,"mod_index":{ben},"read_index":{between}}}"#);
     assert_contains(&cluster.ctl(&format!("get k --at {between} --json")), &[&json]);
     for index in [before, deleted] {
         let json = cluster.try_ctl(&format!("get k --at {index} --json")).expect_code(1);
         assert_contains(&json, &["\"value\":null"]);
     }
-    let future = cluster.try_ctl("get k --at 1000000 --json").expect_code(1);
-    assert_contains(&future, &["\"code\":\"not_found\""]);
+    let future_error = cluster.try_ctl("get k --at 1000000 --json").expect_code(1);
+    assert_contains(&future_error, &["\"code\":\"not_found\""]);
 }
 
 #[tokio::test]
@@ -47,29 +47,39 @@ async fn evicted_value_is_reported_as_unknown() {
     let client = AsyncClient::new(cluster.retrying_options());
     let cold_index = client.put(b"cold", b"old").await.unwrap().id.index;
     // The values are so large that fetching the retained ones takes several polls.
-    let mut written = Vec::new();
+    let mut write_indexes = Vec::new();
     for number in 0..32 {
-        written.push(client.put(b"hot", &vec![number; 256 << 10]).await.unwrap().id.index);
+        write_indexes.push(client.put(b"hot", &vec![number; 256 << 10]).await.unwrap().id.index);
     }
     let history = client.history(b"hot").await.unwrap().answer;
-    let indexes: Vec<Index> = history.changes.iter().map(|change| change.index).collect();
-    assert!((8..=16).contains(&indexes.len()) && written.ends_with(&indexes), "{indexes:?}");
-    assert_eq!(history.known_since, indexes[0]);
+    let retained_indexes: Vec<Index> = history.changes.iter().map(|change| change.index).collect();
+    assert!(
+        (8..=16).contains(&retained_indexes.len()) && write_indexes.ends_with(&retained_indexes),
+        "{retained_indexes:?}"
+    );
+    assert_eq!(history.known_since, retained_indexes[0]);
 
-    let mut blocking = cluster.retrying_client();
-    for (index, number) in written.iter().copied().zip(0..) {
+    let mut blocking_client = cluster.retrying_client();
+    for (index, number) in write_indexes.iter().copied().zip(0..) {
         let (value, version) = (vec![number; 256 << 10], u64::from(number) + 1);
-        let expected = if indexes.contains(&index) {
+        let expected = if retained_indexes.contains(&index) {
             ValueAt::Known(Some(Value { value, version, mod_index: index }))
         } else {
-            ValueAt::KnownSince(indexes[0])
+            ValueAt::KnownSince(retained_indexes[0])
         };
-        assert!(blocking.get_at(b"hot", index).unwrap().answer == expected, "entry {index}");
+        assert!(blocking_client.get_at(b"hot", index).unwrap().answer == expected, "entry {index}");
     }
-    let old = Value { value: b"old".into(), version: 1, mod_index: cold_index };
-    assert_eq!(client.get_at(b"cold", written[0]).await.unwrap().answer, ValueAt::Known(Some(old)));
-    let error = cluster.try_ctl(&format!("get hot --at {} --json", written[0])).expect_code(1);
-    assert_contains(&error, &["changes_gone", &format!("only from entry {} on", indexes[0])]);
+    let old_value = Value { value: b"old".into(), version: 1, mod_index: cold_index };
+    assert_eq!(
+        client.get_at(b"cold", write_indexes[0]).await.unwrap().answer,
+        ValueAt::Known(Some(old_value))
+    );
+    let error =
+        cluster.try_ctl(&format!("get hot --at {} --json", write_indexes[0])).expect_code(1);
+    assert_contains(
+        &error,
+        &["changes_gone", &format!("only from entry {} on", retained_indexes[0])],
+    );
 }
 
 #[test]

@@ -10,17 +10,17 @@ use rustix::process::{Signal, kill_process};
 use crate::load::Load;
 
 /// How many writes each round of a test waits for, before and after it disturbs the cluster.
-const WRITES: u64 = 200;
+const WRITES_PER_PHASE: u64 = 200;
 
 #[test]
 fn acknowledged_writes_survive_leader_kills_under_load() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start(&cluster, 4);
     for _ in 0..3 {
-        load.wait_for_writes(WRITES);
+        load.wait_for_writes(WRITES_PER_PHASE);
         let leader = cluster.wait_for_leader();
         cluster.node(leader).kill();
-        load.wait_for_writes(WRITES);
+        load.wait_for_writes(WRITES_PER_PHASE);
         cluster.start_node(leader);
         cluster.wait_until_all_respond();
     }
@@ -32,10 +32,10 @@ fn acknowledged_writes_survive_leader_kills_under_load() {
 fn acknowledged_writes_survive_killing_all_nodes() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start(&cluster, 4);
-    load.wait_for_writes(WRITES);
+    load.wait_for_writes(WRITES_PER_PHASE);
     cluster.stop_all(Signal::KILL);
     cluster.start_all();
-    load.wait_for_writes(WRITES);
+    load.wait_for_writes(WRITES_PER_PHASE);
     load.stop_and_check(&cluster);
 }
 
@@ -67,9 +67,9 @@ fn paused_leader_is_replaced_and_follows_after_resuming() {
 fn leader_transfers_leadership_on_graceful_shutdown() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start(&cluster, 2);
-    load.wait_for_writes(WRITES);
+    load.wait_for_writes(WRITES_PER_PHASE);
     shut_down_leader(&mut cluster, &[Signal::TERM]);
-    load.wait_for_writes(WRITES);
+    load.wait_for_writes(WRITES_PER_PHASE);
     load.stop_and_check(&cluster);
 }
 
@@ -136,16 +136,16 @@ fn second_signal_exits_immediately() {
     // Without its followers, the leader can neither transfer leadership nor respond to pending
     // requests until it steps down.
     let (election_timeout, extra_settings) = ("10s", "ShutdownTimeout = 10m");
-    let mut extra_settings =
+    let mut cluster =
         Cluster::start(&ClusterSpec { election_timeout, extra_settings, ..ClusterSpec::default() });
-    let leader = extra_settings.wait_for_leader();
-    for id in extra_settings.ids().filter(|id| *id != leader) {
-        extra_settings.node(id).signal(Signal::STOP);
+    let leader = cluster.wait_for_leader();
+    for id in cluster.ids().filter(|id| *id != leader) {
+        cluster.node(id).signal(Signal::STOP);
     }
-    extra_settings.node(leader).signal(Signal::TERM);
-    extra_settings.node(leader).wait_for_output("stop");
-    extra_settings.node(leader).signal_until_exit(Signal::TERM);
-    assert_eq!(extra_settings.node(leader).wait(), 143);
+    cluster.node(leader).signal(Signal::TERM);
+    cluster.node(leader).wait_for_output("stop");
+    cluster.node(leader).signal_until_exit(Signal::TERM);
+    assert_eq!(cluster.node(leader).wait(), 143);
 }
 
 #[test]

@@ -45,12 +45,12 @@ fn idle_connections_do_not_lock_out_members_or_clients() {
     let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
     let leader = cluster.wait_for_leader();
     let address = cluster.address(leader);
-    let mut idle: Vec<TcpStream> = Vec::new();
+    let mut idle_streams: Vec<TcpStream> = Vec::new();
     let flood = Flood::start(move || {
-        idle.extend(TcpStream::connect(address));
-        if idle.len() >= 400 {
+        idle_streams.extend(TcpStream::connect(address));
+        if idle_streams.len() >= 400 {
             // The node has probably closed the oldest connection.
-            let mut oldest = idle.remove(0);
+            let mut oldest = idle_streams.remove(0);
             let _ = oldest.set_read_timeout(Some(Duration::from_millis(10)));
             let _ = oldest.read(&mut [0]);
         }
@@ -70,11 +70,11 @@ fn idle_connections_do_not_lock_out_members_or_clients() {
 #[test]
 fn burst_of_clients_is_accepted() {
     let mut cluster = Cluster::start(&ClusterSpec::STABLE_LEADER);
-    let node = if cluster.wait_for_leader() == 1 { 2 } else { 1 };
-    cluster.node(node).signal(Signal::STOP);
+    let follower = if cluster.wait_for_leader() == 1 { 2 } else { 1 };
+    cluster.node(follower).signal(Signal::STOP);
     let mut clients: Vec<TcpStream> =
-        (0..150).map(|_| raw::connect_with_hello(&cluster, node)).collect();
-    cluster.node(node).signal(Signal::CONT);
+        (0..150).map(|_| raw::connect_with_hello(&cluster, follower)).collect();
+    cluster.node(follower).signal(Signal::CONT);
     for client in &mut clients {
         raw::read_hello_reply(client).expect("the node should accept the client");
     }
@@ -88,9 +88,9 @@ fn node_raises_file_descriptor_limit_to_hard_limit() {
     let limits = fs::read_to_string(format!("/proc/{}/limits", cluster.node(1).pid()));
     let limits = limits.expect("the process should be running");
     let line = limits.lines().find(|line| line.starts_with("Max open files"));
-    let mut numbers =
+    let mut soft_and_hard =
         line.expect("the limits should include open files").split_whitespace().skip(3);
-    assert_eq!(numbers.next(), numbers.next(), "{limits}");
+    assert_eq!(soft_and_hard.next(), soft_and_hard.next(), "{limits}");
 }
 
 #[test]
@@ -154,12 +154,12 @@ fn flooding_clients_do_not_starve_members_or_other_clients() {
             .set_write_timeout(Some(Duration::from_millis(5)))
             .expect("failed to set the timeout");
         stream.set_read_timeout(Some(Duration::from_millis(1))).expect("failed to set the timeout");
-        let (pings, mut sent) = (pings.clone(), 0);
+        let (pings, mut sent_bytes) = (pings.clone(), 0);
         let mut replies = vec![0; 64 << 10];
         Flood::start(move || {
-            sent = match stream.write(&pings[sent..]) {
-                Ok(count) => (sent + count) % pings.len(),
-                Err(_) => sent,
+            sent_bytes = match stream.write(&pings[sent_bytes..]) {
+                Ok(count) => (sent_bytes + count) % pings.len(),
+                Err(_) => sent_bytes,
             };
             let _ = stream.read(&mut replies);
         })
@@ -225,24 +225,24 @@ fn backpressure_applies_to_stalled_client_before_bootstrap() {
     let requests = raw::repeat_request(20_000, &RequestBody::Status);
     let mut stream = raw::connect_with_hello(&cluster, 1);
     stream.set_write_timeout(Some(Duration::from_millis(20))).expect("failed to set the timeout");
-    let mut sent = 0;
+    let mut sent_bytes = 0;
     wait_for("the stalled client to be disconnected", || {
-        match stream.write(&requests[sent % requests.len()..]) {
-            Ok(count) => sent += count,
+        match stream.write(&requests[sent_bytes % requests.len()..]) {
+            Ok(count) => sent_bytes += count,
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(_) => return Some(()),
         }
-        (sent > 1 << 30).then_some(())
+        (sent_bytes > 1 << 30).then_some(())
     });
     // The client can send no more than fits into the socket buffers.
-    assert!(sent < 10 << 20, "the node accepted {sent} bytes");
+    assert!(sent_bytes < 10 << 20, "the node accepted {sent_bytes} bytes");
     // A client that reads its replies gets all of them.
     let mut stream = raw::connect_with_hello(&cluster, 1);
     stream.write_all(&requests).expect("the requests should fit in the socket buffers");
     let mut replies = vec![0; 1 << 20];
-    let mut received = 0;
+    let mut received_bytes = 0;
     wait_until("the replies", || {
-        received += stream.read(&mut replies).expect("failed to read more replies");
-        received > 20_000 * 100
+        received_bytes += stream.read(&mut replies).expect("failed to read more replies");
+        received_bytes > 20_000 * 100
     });
 }

@@ -22,22 +22,22 @@ pub(crate) struct Load {
 struct SharedState {
     recorder: Recorder,
     /// The number of acknowledged writes.
-    acknowledged: AtomicU64,
+    acked_writes: AtomicU64,
     stop: AtomicBool,
 }
 
 /// The prefix of all keys of a load.
-const PREFIX: &[u8] = b"load/";
+const KEY_PREFIX: &[u8] = b"load/";
 
 /// The numbers of keys that hold text and counters.
-const TEXT_KEYS: u32 = 6;
-const COUNTER_KEYS: u32 = 2;
+const TEXT_KEY_COUNT: u32 = 6;
+const COUNTER_KEY_COUNT: u32 = 2;
 
 impl Load {
-    pub(crate) fn start(cluster: &Cluster, clients: u32) -> Load {
+    pub(crate) fn start(cluster: &Cluster, client_count: u32) -> Load {
         let shared = Arc::new(SharedState {
             recorder: Recorder::new(),
-            acknowledged: AtomicU64::default(),
+            acked_writes: AtomicU64::default(),
             stop: AtomicBool::default(),
         });
         let spawn_client = |id| {
@@ -46,7 +46,7 @@ impl Load {
                 (cluster.library_client(), cluster.stale_client_for(cluster.ids()));
             thread::spawn(move || LoadClient { id, client, stale_client, shared }.run())
         };
-        let clients = (1..=clients).map(spawn_client).collect();
+        let clients = (1..=client_count).map(spawn_client).collect();
         Load { shared, clients }
     }
 
@@ -61,7 +61,7 @@ impl Load {
     /// Waits until `count` more writes are acknowledged.
     #[track_caller]
     pub(crate) fn wait_for_writes(&self, count: u64) {
-        wait_for_more_successes(&self.shared.acknowledged, count);
+        wait_for_more_successes(&self.shared.acked_writes, count);
     }
 
     /// Stops the load, reads the final contents of `cluster`, and checks that a correct store could
@@ -73,7 +73,7 @@ impl Load {
             client.join().expect("the client thread panicked");
         }
         let recorder = &self.shared.recorder;
-        let report = recorder.check(&mut cluster.library_client(), PREFIX);
+        let report = recorder.check(&mut cluster.library_client(), KEY_PREFIX);
         assert!(report.is_legal(), "history of {} calls:\n{report}", recorder.call_count());
     }
 }
@@ -100,38 +100,43 @@ impl LoadClient {
             let _ = self.client.open_session(name.as_bytes());
         }
         let mut rng = SmallRng::seed_from_u64(self.id.into());
-        let mut count = 0;
+        let mut request_count = 0;
         while !self.shared.stop.load(Ordering::Relaxed) {
-            count += 1;
-            self.send_random_request(count, &mut rng);
+            request_count += 1;
+            self.send_random_request(request_count, &mut rng);
         }
     }
 
-    fn send_random_request(&mut self, count: u64, rng: &mut SmallRng) {
-        let mut pick = |bound: u32| rng.random_range(0..bound);
-        let text_key = [PREFIX, format!("text {}", pick(TEXT_KEYS)).as_bytes()].concat();
-        let counter_key = [PREFIX, format!("counter {}", pick(COUNTER_KEYS)).as_bytes()].concat();
-        let value = format!("{}/{count}", self.id);
+    fn send_random_request(&mut self, request_number: u64, rng: &mut SmallRng) {
+        let mut random_below = |bound: u32| rng.random_range(0..bound);
+        let text_key =
+            [KEY_PREFIX, format!("text {}", random_below(TEXT_KEY_COUNT)).as_bytes()].concat();
+        let counter_key =
+            [KEY_PREFIX, format!("counter {}", random_below(COUNTER_KEY_COUNT)).as_bytes()]
+                .concat();
+        let value = format!("{}/{request_number}", self.id);
         let (key, value) = (text_key.as_slice(), value.as_bytes());
         let recorder = &self.shared.recorder;
-        let operation = match pick(100) {
+        let operation = match random_below(100) {
             0..25 => Operation::Put { key, value },
-            25..50 => Operation::Increment { key: &counter_key, by: i64::from(1 + pick(9)) },
+            25..50 => {
+                Operation::Increment { key: &counter_key, by: i64::from(1 + random_below(9)) }
+            }
             50..55 => Operation::Delete { key },
             55..60 => Operation::CompareAndSwap { key, expected: ExpectedState::Absent, value },
             60..65 => {
-                let expected = ExpectedState::Version(u64::from(1 + pick(4)));
+                let expected = ExpectedState::Version(u64::from(1 + random_below(4)));
                 Operation::CompareAndSwap { key, expected, value }
             }
             65..90 => return recorder.get(&mut self.client, self.id, &[key, &counter_key]),
             90..95 => {
-                let scan = Scan { prefix: PREFIX, limit: 3, ..Scan::ALL };
+                let scan = Scan { prefix: KEY_PREFIX, limit: 3, ..Scan::ALL };
                 return recorder.scan(&mut self.client, self.id, scan);
             }
             _ => return recorder.get(&mut self.stale_client, self.id, &[key, &counter_key]),
         };
         if recorder.write(&mut self.client, self.id, operation) {
-            self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
+            self.shared.acked_writes.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

@@ -51,8 +51,8 @@ fn stat_and_dump_warn_of_missing_users_and_dates() {
     });
     cluster.ctl("put key value");
     for command in ["dump", "stat", "stat --json"] {
-        let ran = cluster.try_ctl(&format!("-n 1 log {command} --user ann --since 1h"));
-        assert_contains(&ran.stderr, &["no entry names a user", "some entries have no date"]);
+        let output = cluster.try_ctl(&format!("-n 1 log {command} --user ann --since 1h"));
+        assert_contains(&output.stderr, &["no entry names a user", "some entries have no date"]);
     }
 }
 
@@ -60,9 +60,9 @@ fn stat_and_dump_warn_of_missing_users_and_dates() {
 fn unix_seconds_in_place_of_an_index_get_a_hint() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     for command in ["dump --from", "dump --to", "stat --from"] {
-        let ran = cluster.try_ctl(&format!("-n 1 log {command} 1798576012"));
-        assert_contains(&ran.stderr, &["beyond the end", "2026-12-29T20:26:52", "@1798576012"]);
-        ran.expect_code(0);
+        let output = cluster.try_ctl(&format!("-n 1 log {command} 1798576012"));
+        assert_contains(&output.stderr, &["beyond the end", "2026-12-29T20:26:52", "@1798576012"]);
+        output.expect_code(0);
     }
 }
 
@@ -75,9 +75,9 @@ fn time_options_accept_common_timestamp_formats() {
         ("-n 1 log tail --since", "needle"),
         ("events --json --since", "leader"),
     ] {
-        let output = |time: &str| run(cluster.ctl_command(command).arg(time)).expect_code(0);
-        assert_contains(&output("2020-12-29 20:26:52 UTC"), &[expected]);
-        assert!(!output("@4102444800").contains(expected), "{command}");
+        let run_with_time = |time: &str| run(cluster.ctl_command(command).arg(time)).expect_code(0);
+        assert_contains(&run_with_time("2020-12-29 20:26:52 UTC"), &[expected]);
+        assert!(!run_with_time("@4102444800").contains(expected), "{command}");
     }
     cluster.ctl("explain --since @1600000000");
 }

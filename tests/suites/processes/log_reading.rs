@@ -24,8 +24,8 @@ fn parse_indexes(lines: &str) -> Vec<u64> {
     parse_json_lines(lines).iter().filter_map(|object| object["index"].as_u64()).collect()
 }
 
-fn put(cluster: &Cluster, key_and_value: &str) -> u64 {
-    number_after(&cluster.ctl(&format!("put {key_and_value} --json")), "\"index\":")
+fn put(cluster: &Cluster, args: &str) -> u64 {
+    number_after(&cluster.ctl(&format!("put {args} --json")), "\"index\":")
 }
 
 /// Returns the type and data of each entry in a listing, without the session.
@@ -44,7 +44,7 @@ fn list_entries(cluster: &Cluster, line: &str) -> Vec<String> {
 }
 
 /// Writes and takes snapshots until the node has removed all segments that it has now.
-fn compact(cluster: &Cluster) {
+fn compact_log(cluster: &Cluster) {
     let newest = data_files(cluster, 1, "log", "seg").pop().expect("there should be a segment");
     let value = "x".repeat(1 << 19);
     let mut client = cluster.client();
@@ -58,45 +58,53 @@ fn compact(cluster: &Cluster) {
 #[test]
 fn log_commands_report_corruption_and_continue_reading() {
     let mut cluster = start_single_node();
-    let written: Vec<u64> =
+    let write_indexes: Vec<u64> =
         (0..20).map(|number| put(&cluster, &format!("k{number} value-{number}-"))).collect();
     cluster.node(1).shut_down();
     copy_directory(&cluster.data_directory(1), &cluster.directory().join("good"));
-    let mut intact = parse_indexes(&cluster.ctl("log dump good --json"));
+    let mut intact_indexes = parse_indexes(&cluster.ctl("log dump good --json"));
     let segment = data_files(&cluster, 1, "log", "seg").remove(0);
     flip_file_bit(&segment, find_in_file(&segment, "value-4-"));
-    let (damaged, later) = (written[4], written[15]);
-    intact.retain(|index| *index != damaged);
+    let (corrupt_index, later_index) = (write_indexes[4], write_indexes[15]);
+    intact_indexes.retain(|index| *index != corrupt_index);
 
     let data_dir = cluster.data_directory(1).display().to_string();
-    let run = |line: &str| {
-        let ran = cluster.try_ctl(&format!("log {}", line.replace("DIR", &data_dir)));
-        assert_contains(&ran.stderr, &["is damaged", "checksum", &damaged.to_string()]);
-        ran.expect_code(7)
+    let run_log = |line: &str| {
+        let output = cluster.try_ctl(&format!("log {}", line.replace("DIR", &data_dir)));
+        assert_contains(&output.stderr, &["is damaged", "checksum", &corrupt_index.to_string()]);
+        output.expect_code(7)
     };
-    assert!(!run("diff good DIR").contains("equal"));
-    assert_eq!(parse_json_lines(&run("diff DIR good --json"))[0]["agree"], Value::Null);
-    assert_eq!(parse_indexes(&run("dump DIR --json")), intact);
-    assert_eq!(parse_indexes(&run(&format!("dump {} --json", segment.display()))), intact);
-    assert_eq!(parse_indexes(&run("tail DIR --json")), intact[intact.len() - 10..]);
+    assert!(!run_log("diff good DIR").contains("equal"));
+    assert_eq!(parse_json_lines(&run_log("diff DIR good --json"))[0]["agree"], Value::Null);
+    assert_eq!(parse_indexes(&run_log("dump DIR --json")), intact_indexes);
     assert_eq!(
-        parse_indexes(&run(&format!("dump DIR --from {later} --to {later} --json"))),
-        [later]
+        parse_indexes(&run_log(&format!("dump {} --json", segment.display()))),
+        intact_indexes
     );
-    assert_contains(&run("dump DIR"), &[&format!("\n# entry {damaged}: damaged\n")]);
-    assert_contains(&run(&format!("show DIR --full {later}")), &["value-15-"]);
-    assert_eq!(run(&format!("show DIR {damaged}")), "");
     assert_eq!(
-        parse_json_lines(&run("ls DIR --json"))[0]["segments"][0]["last"].as_u64(),
-        intact.last().copied()
+        parse_indexes(&run_log("tail DIR --json")),
+        intact_indexes[intact_indexes.len() - 10..]
     );
-    let [stat] = &parse_json_lines(&run("stat DIR --json"))[..] else {
+    assert_eq!(
+        parse_indexes(&run_log(&format!(
+            "dump DIR --from {later_index} --to {later_index} --json"
+        ))),
+        [later_index]
+    );
+    assert_contains(&run_log("dump DIR"), &[&format!("\n# entry {corrupt_index}: damaged\n")]);
+    assert_contains(&run_log(&format!("show DIR --full {later_index}")), &["value-15-"]);
+    assert_eq!(run_log(&format!("show DIR {corrupt_index}")), "");
+    assert_eq!(
+        parse_json_lines(&run_log("ls DIR --json"))[0]["segments"][0]["last"].as_u64(),
+        intact_indexes.last().copied()
+    );
+    let [stat] = &parse_json_lines(&run_log("stat DIR --json"))[..] else {
         panic!("expected one JSON object")
     };
     assert_eq!(stat["types"]["put"]["entries"], 19);
     assert_eq!(stat["error"]["code"], "corrupt");
 
-    let earlier_entry = cluster.try_ctl(&format!("-n 1 log show {}", written[0]));
+    let earlier_entry = cluster.try_ctl(&format!("-n 1 log show {}", write_indexes[0]));
     assert_contains(&earlier_entry.stderr, &["warning: ", "is damaged"]);
     assert_contains(&earlier_entry.expect_code(0), &["value-0-"]);
 }
@@ -141,18 +149,18 @@ fn log_readers_survive_compaction_and_restart() {
         client.put_until_acked("filler", &value);
         data_files(&cluster, 1, "log", "seg").len() > 2
     });
-    let last = put(&cluster, "mark before");
+    let last_index = put(&cluster, "mark before");
     let mut tail = cluster.start_ctl("-n 1 log tail -f --key mark");
     tail.wait_for_output("before");
 
     // The dump blocks once the pipe is full, as it would under a pager.
-    let mut dump = cluster.ctl_command(&format!("-n 1 log dump --json --to {last}"));
+    let mut dump = cluster.ctl_command(&format!("-n 1 log dump --json --to {last_index}"));
     let mut dump = dump.stdout(Stdio::piped()).spawn().expect("failed to start the process");
     let mut lines = BufReader::new(dump.stdout.take().expect("the stream should be piped")).lines();
     let mut next_index = || Some(number_after(&lines.next()?.ok()?, "\"index\":"));
     assert_eq!(next_index(), Some(1));
-    compact(&cluster);
-    assert!(std::iter::from_fn(next_index).eq(2..=last));
+    compact_log(&cluster);
+    assert!(std::iter::from_fn(next_index).eq(2..=last_index));
     assert!(dump.wait().expect("failed to wait for the process").success());
 
     put(&cluster, "mark between");
@@ -195,13 +203,13 @@ fn dates_are_accurate_after_outage_and_compaction() {
     cluster.node(1).shut_down();
     thread::sleep(OUTAGE); // pauses a process
     cluster.start_node(1);
-    let restart = humantime::format_rfc3339_millis(put_and_check_date(&cluster, "late"));
+    let restart_time = humantime::format_rfc3339_millis(put_and_check_date(&cluster, "late"));
     assert_eq!(
-        list_entries(&cluster, &format!("dump --type put --from {restart}")),
+        list_entries(&cluster, &format!("dump --type put --from {restart_time}")),
         [r#"put "late" = "v""#]
     );
     assert_eq!(
-        list_entries(&cluster, &format!("dump --type put --to {restart}")),
+        list_entries(&cluster, &format!("dump --type put --to {restart_time}")),
         [r#"put "early" = "v""#]
     );
     assert_eq!(list_entries(&cluster, "dump --type put --since 1h").len(), 2);
@@ -212,7 +220,7 @@ fn dates_are_accurate_after_outage_and_compaction() {
     let archived =
         parse_json_lines(&archive.run(&cluster, "log --key early --json").expect_code(0));
     assert_eq!(archived[0]["time"], logged[0]["date"]);
-    compact(&cluster);
+    compact_log(&cluster);
     put_and_check_date(&cluster, "compacted");
 }
 
@@ -228,9 +236,9 @@ fn missing_dates_are_reported_at_old_feature_level() {
         &cluster.try_ctl("-n 1 log dump --key k").combined(),
         &["Z~ ", "~ marks log time"],
     );
-    let ran = cluster.try_ctl("-n 1 log dump --since 1h --type put,clock --json");
-    assert_contains(&ran.stderr, &["some entries have no date"]);
-    let [entry] = &parse_json_lines(&ran.stdout)[..] else { panic!("{ran:?}") };
+    let output = cluster.try_ctl("-n 1 log dump --since 1h --type put,clock --json");
+    assert_contains(&output.stderr, &["some entries have no date"]);
+    let [entry] = &parse_json_lines(&output.stdout)[..] else { panic!("{output:?}") };
     assert_eq!(entry["date"], Value::Null);
 }
 
@@ -243,22 +251,22 @@ fn failed_writes_and_expiries_appear_in_log_and_archive() {
     put(&cluster, "k text");
     cluster.try_ctl("cas k other new").expect_code(1);
     cluster.try_ctl("incr k").expect_code(2);
-    let first = put(&cluster, "k 1 --client-id job --seq 1");
+    let put_index = put(&cluster, "k 1 --client-id job --seq 1");
     put(&cluster, "k 1 --client-id job --seq 1");
     cluster.ctl("snapshot trigger");
-    let last = number_after(&cluster.ctl("incr k --json"), "\"index\":");
+    let incr_index = number_after(&cluster.ctl("incr k --json"), "\"index\":");
     put(&cluster, "other v");
     cluster.ctl("ttl k 10ms");
     wait_until("the expiry", || cluster.try_ctl("get k").code == 1);
     archive.wait_until_caught_up(&cluster);
 
-    let repeated = format!(r#"put REPEATS {first}: "k" = "1""#);
+    let duplicate_put = format!(r#"put REPEATS {put_index}: "k" = "1""#);
     let as_logged = [
         r#"put "k" = "text""#,
         r#"cas? "k" "other" -> "new""#,
         r#"incr? "k" +1"#,
         r#"put "k" = "1""#,
-        &repeated,
+        &duplicate_put,
         r#"incr? "k" +1"#,
         r#"ttl? "k" 10ms"#,
     ];
@@ -267,7 +275,7 @@ fn failed_writes_and_expiries_appear_in_log_and_archive() {
         r#"cas UNCHANGED: "k" "other" -> "new""#,
         r#"incr REFUSED (not_a_number): "k" +1"#,
         r#"put "k" = "1""#,
-        &repeated,
+        &duplicate_put,
         r#"incr "k" +1 = 2"#,
         r#"ttl "k" 10ms"#,
         r#"expired "k""#,
@@ -275,7 +283,7 @@ fn failed_writes_and_expiries_appear_in_log_and_archive() {
     for (options, expected) in [
         ("--key k", &as_logged[..]),
         ("--key k --replay", &replayed),
-        (&format!("--key k --replay --from {last}"), &replayed[5..]),
+        (&format!("--key k --replay --from {incr_index}"), &replayed[5..]),
         ("--type expired --replay", &replayed[7..]),
     ] {
         assert_eq!(list_entries(&cluster, &format!("dump {options}")), expected);

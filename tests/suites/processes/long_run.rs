@@ -11,26 +11,26 @@ const OPTIONAL_BOUNDS: [&str; 3] = ["longest wait", "start until", "its growth"]
 #[test]
 #[ignore = "needs python3"]
 fn long_run_restarts_each_node_three_times_and_plots_results() {
-    let gate = binary_path("raft-gate");
+    let gate_binary = binary_path("raft-gate");
     let directory = tempfile::tempdir().unwrap();
     let plot = directory.path().join("plot.svg");
     let mut command = Command::new("python3");
     command.arg(repo_path("tools/compare/long_run.py"));
     command.args(["--gib", "0.005", "--minutes", "0.1", "--no-limit"]);
-    command.arg("--programs").arg(gate.parent().unwrap());
+    command.arg("--programs").arg(gate_binary.parent().unwrap());
     command.arg("--directory").arg(directory.path());
     command.arg("--plot").arg(&plot);
-    let ran = run(&mut command);
-    let output = ran.combined();
+    let result = run(&mut command);
+    let output = result.combined();
 
     assert_contains(&output, &["start until ready"]);
     assert_eq!(number_after(&output, "failed requests"), 0, "{output}");
-    let missed: Vec<&str> = output.lines().filter(|line| line.ends_with("MISSED")).collect();
-    for line in &missed {
+    let missed_bounds: Vec<&str> = output.lines().filter(|line| line.ends_with("MISSED")).collect();
+    for line in &missed_bounds {
         assert!(OPTIONAL_BOUNDS.iter().any(|bound| line.starts_with(bound)), "{output}");
     }
-    assert_eq!(ran.code, i32::from(!missed.is_empty()), "{output}");
-    assert_eq!(ran.stderr, "");
+    assert_eq!(result.code, i32::from(!missed_bounds.is_empty()), "{output}");
+    assert_eq!(result.stderr, "");
     for node in 1..=3 {
         assert_eq!(output.matches(&format!("node {node} restarted")).count(), 3, "{output}");
     }

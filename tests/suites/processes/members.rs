@@ -11,7 +11,7 @@ use raft_test_cluster::harness::{
 
 use crate::load::Load;
 
-pub(crate) const WITH_SPARES: ClusterSpec = ClusterSpec { spares: 2, ..ClusterSpec::DEFAULT };
+pub(crate) const WITH_SPARES: ClusterSpec = ClusterSpec { spare_count: 2, ..ClusterSpec::DEFAULT };
 
 /// Runs `raft-ctl members` with these arguments.
 fn try_change_members(cluster: &Cluster, args: &[&str]) -> ProcessOutput {
@@ -27,7 +27,7 @@ pub(crate) fn change_members(cluster: &Cluster, args: &[&str]) -> String {
 /// Starts a node that waits to be added. Returns its identity.
 pub(crate) fn start_joining_node(cluster: &mut Cluster, id: u16) -> Member {
     cluster.start_node_with(id, &["--join"]);
-    node_identity(cluster, id)
+    wait_for_identity(cluster, id)
 }
 
 pub(crate) fn node_address(cluster: &Cluster, id: u16) -> String {
@@ -40,14 +40,14 @@ pub(crate) fn member_infos(cluster: &Cluster) -> Vec<MemberInfo> {
     cluster.wait_for_leader_status().configuration.members().to_vec()
 }
 
-pub(crate) fn voters(cluster: &Cluster) -> Vec<u16> {
+pub(crate) fn voter_ids(cluster: &Cluster) -> Vec<u16> {
     let voters =
         member_infos(cluster).into_iter().filter(|member| member.standing == MemberRole::Voter);
     voters.map(|member| member.id.number()).collect()
 }
 
 /// Returns the identity of a node, once it responds.
-pub(crate) fn node_identity(cluster: &Cluster, id: u16) -> Member {
+pub(crate) fn wait_for_identity(cluster: &Cluster, id: u16) -> Member {
     cluster.wait_for_status(id).node
 }
 
@@ -73,7 +73,7 @@ fn cluster_grows_from_three_to_five_under_load() {
         change_members(&cluster, &["add", &node_address(&cluster, id)]);
         load.wait_for_writes(50);
     }
-    assert_eq!(voters(&cluster), [1, 2, 3, 4, 5]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3, 4, 5]);
     // Five nodes survive the loss of any two.
     let leader = cluster.wait_for_leader();
     let follower = if leader == 1 { 2 } else { 1 };
@@ -87,7 +87,7 @@ fn cluster_grows_from_three_to_five_under_load() {
 
 #[test]
 fn node_joins_through_single_seed_address() {
-    let mut cluster = Cluster::start_and_elect(&ClusterSpec { spares: 1, ..WITH_SPARES });
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec { spare_count: 1, ..WITH_SPARES });
     let config_file = cluster.write_single_node_config(4);
     let seed = node_address(&cluster, 2);
     cluster.start_node_with_config(4, &config_file, &["--join", &seed]);
@@ -99,16 +99,16 @@ fn node_joins_through_single_seed_address() {
         (status.configuration.members().len() == 4).then_some(())
     });
     change_members(&cluster, &["promote", "4"]);
-    assert_eq!(voters(&cluster), [1, 2, 3, 4]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3, 4]);
     change_members(&cluster, &["demote", "4"]);
-    assert_eq!(voters(&cluster), [1, 2, 3]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3]);
     change_members(&cluster, &["rm", "4"]);
     assert_eq!(member_infos(&cluster).len(), 3);
 }
 
 #[test]
 fn non_member_waits_with_join_flag_and_exits_without_it() {
-    let mut cluster = Cluster::start_and_elect(&ClusterSpec { spares: 1, ..WITH_SPARES });
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec { spare_count: 1, ..WITH_SPARES });
     cluster.start_node(4);
     let hint = format!("members add {}", node_address(&cluster, 4));
     cluster.node(4).expect_exit(6, &[&hint]);
@@ -131,16 +131,16 @@ fn repeated_add_fails_while_node_is_down_and_completes_after_restart() {
     assert_ne!(retry.code, 0);
     assert_contains(&retry.stderr, &[&format!("node 4 was added at {address} before")]);
     cluster.start_node(4);
-    node_identity(&cluster, 4);
+    wait_for_identity(&cluster, 4);
     change_members(&cluster, &["add", &address]);
-    assert_eq!(voters(&cluster), [1, 2, 3, 4]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3, 4]);
 }
 
 #[test]
 fn lost_host_is_replaced_under_load() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start_and_warm_up(&cluster);
-    let old_member = node_identity(&cluster, 3);
+    let old_member = wait_for_identity(&cluster, 3);
     cluster.node(3).kill();
     let old_dir = cluster.directory().join("old");
     fs::rename(cluster.data_directory(3), &old_dir).expect("failed to move the directory");
@@ -190,14 +190,14 @@ fn node_restarted_at_new_address_is_rediscovered() {
 
 /// Returns a cluster of nodes 2, 3 and 4, led by node 4. Node 3 is down and doesn't know node 4.
 fn reconfigure_while_node_3_is_down() -> Cluster {
-    let mut cluster = Cluster::start_and_elect(&ClusterSpec { spares: 1, ..WITH_SPARES });
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec { spare_count: 1, ..WITH_SPARES });
     // A node that hasn't joined a cluster yet would dial all nodes anyway.
     wait_for("node 3 to know a leader", || cluster.status(3)?.leader);
     cluster.node(3).kill();
     start_joining_node(&mut cluster, 4);
     change_members(&cluster, &["add", &node_address(&cluster, 4)]);
     change_members(&cluster, &["rm", "1"]);
-    assert_eq!(voters(&cluster), [2, 3, 4]);
+    assert_eq!(voter_ids(&cluster), [2, 3, 4]);
     make_leader(&cluster, 4);
     cluster
 }
@@ -236,7 +236,7 @@ fn removed_leader_completes_change_and_transfers_leadership() {
     let remaining: Vec<u16> = [1, 2, 3].into_iter().filter(|id| *id != leader).collect();
     cluster.wait_for_successor(leader);
     load.wait_for_writes(50);
-    assert_eq!(voters(&cluster), remaining);
+    assert_eq!(voter_ids(&cluster), remaining);
     load.stop_and_check(&cluster);
     // The removed node is notified, and the cluster is healthy although raft.ini still lists it.
     assert_eq!(cluster.node(leader).wait(), 6);
@@ -251,7 +251,7 @@ fn removed_leader_completes_change_and_transfers_leadership() {
 
 #[test]
 fn all_members_are_replaced_in_one_change() {
-    let mut cluster = Cluster::start(&ClusterSpec { nodes: 1, spares: 3, ..WITH_SPARES });
+    let mut cluster = Cluster::start(&ClusterSpec { node_count: 1, spare_count: 3, ..WITH_SPARES });
     let load = Load::start_and_warm_up(&cluster);
     let addresses: Vec<String> = [2, 3, 4].map(|id| node_address(&cluster, id)).to_vec();
     for id in [2, 3, 4] {
@@ -261,7 +261,7 @@ fn all_members_are_replaced_in_one_change() {
     change_members(&cluster, &args);
     assert_eq!(cluster.node(1).wait(), 6, "the node should exit as removed");
     load.wait_for_writes(50);
-    assert_eq!(voters(&cluster), [2, 3, 4]);
+    assert_eq!(voter_ids(&cluster), [2, 3, 4]);
     load.stop_and_check(&cluster);
 }
 
@@ -275,7 +275,7 @@ fn membership_change_survives_leader_kill() {
     cluster.node(leader).kill();
     // Repeating the command waits for the change.
     change_members(&cluster, &["add", &node_address(&cluster, 4)]);
-    assert_eq!(voters(&cluster), [1, 2, 3, 4]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3, 4]);
     load.wait_for_writes(50);
     load.stop_and_check(&cluster);
 }
@@ -283,7 +283,7 @@ fn membership_change_survives_leader_kill() {
 #[test]
 fn concurrent_membership_changes_succeed_after_retry() {
     let mut cluster =
-        Cluster::start_and_elect(&ClusterSpec { spares: 2, ..ClusterSpec::STABLE_LEADER });
+        Cluster::start_and_elect(&ClusterSpec { spare_count: 2, ..ClusterSpec::STABLE_LEADER });
     let load = Load::start(&cluster, 2);
     for id in [4, 5] {
         start_joining_node(&mut cluster, id);
@@ -295,12 +295,12 @@ fn concurrent_membership_changes_succeed_after_retry() {
         };
         [add(4), add(5)].map(|thread| thread.join().expect("the client thread panicked"))
     });
-    assert!(results.iter().all(|ran| [0, 4, 6].contains(&ran.code)), "{results:?}");
+    assert!(results.iter().all(|output| [0, 4, 6].contains(&output.code)), "{results:?}");
     // Retry any change that was rejected.
     for id in [4, 5] {
         change_members(&cluster, &["add", &node_address(&cluster, id)]);
     }
-    assert_eq!(voters(&cluster), [1, 2, 3, 4, 5]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3, 4, 5]);
     load.stop_and_check(&cluster);
 }
 
@@ -313,11 +313,12 @@ fn change_without_reachable_majority_is_rejected_with_counts() {
     let (leader, dead) = (leader.to_string(), dead.to_string());
     let rejection = wait_for("the leader to notice", || {
         change_members(&cluster, &["set", &leader, &dead, "--dry-run"]);
-        Some(try_change_members(&cluster, &["set", &leader, &dead])).filter(|ran| ran.code == 6)
+        Some(try_change_members(&cluster, &["set", &leader, &dead]))
+            .filter(|output| output.code == 6)
     });
     let expected = "only 1 of the 2 future voters can be reached, and 2 are needed";
     assert_contains(&rejection.stderr, &[expected]);
-    assert_eq!(voters(&cluster), [1, 2, 3]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3]);
 }
 
 #[test]
@@ -330,27 +331,27 @@ fn dry_run_previews_change_without_applying_it() {
         change_members(&cluster, &["rm", &node_address(&cluster, 3), "--dry-run", "--json"]);
     assert_eq!(by_address, by_id, "an address and an id should select the same member");
     for (target, code, expected) in [("2", 0, "node 2"), ("9", 2, "node 9 isn't a member")] {
-        let ran = cluster.try_ctl(&format!("transfer-leader {target} --dry-run"));
-        assert!(ran.code == code && ran.combined().contains(expected), "{ran:?}");
+        let output = cluster.try_ctl(&format!("transfer-leader {target} --dry-run"));
+        assert!(output.code == code && output.combined().contains(expected), "{output:?}");
     }
-    assert_eq!(voters(&cluster), [1, 2, 3]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3]);
 }
 
 #[test]
 fn restarted_in_memory_node_rejoins_as_new_member() {
-    let shape =
+    let spec =
         ClusterSpec { extra_settings: "StorageClass = InMemoryStorage", ..ClusterSpec::default() };
-    let mut cluster = Cluster::start(&shape);
+    let mut cluster = Cluster::start(&spec);
     let load = Load::start_and_warm_up(&cluster);
     for id in [1, 2, 3] {
-        let before = node_identity(&cluster, id);
+        let old_member = wait_for_identity(&cluster, id);
         cluster.node(id).kill();
         cluster.start_node(id);
-        let after = node_identity(&cluster, id);
-        assert_ne!(before, after);
+        let new_member = wait_for_identity(&cluster, id);
+        assert_ne!(old_member, new_member);
         wait_for("the node to become a voter again", || {
             let members = member_infos(&cluster);
-            let member = members.iter().find(|member| member.identity() == Some(after))?;
+            let member = members.iter().find(|member| member.identity() == Some(new_member))?;
             (members.len() == 3 && member.standing == MemberRole::Voter).then_some(())
         });
         load.wait_for_writes(50);

@@ -37,31 +37,31 @@ enum ExpectedOutcome {
 }
 
 /// A cluster whose members talk to each other through taps.
-pub(crate) struct TappedCluster {
-    pub(crate) taps: FaultInjector,
+pub(crate) struct ProxiedCluster {
+    pub(crate) faults: FaultInjector,
     /// For each node, the tap on its advertised address, and the setting that makes the node itself
     /// listen on another port.
     nodes: BTreeMap<u16, (FaultProxy, String)>,
     pub(crate) cluster: Cluster,
 }
 
-impl TappedCluster {
-    pub(crate) fn start(shape: ClusterSpec) -> TappedCluster {
-        let cluster = Cluster::new(&ClusterSpec { spares: 1, ..shape });
-        let taps = FaultInjector::default();
-        let tap = |id| {
+impl ProxiedCluster {
+    pub(crate) fn start(spec: ClusterSpec) -> ProxiedCluster {
+        let cluster = Cluster::new(&ClusterSpec { spare_count: 1, ..spec });
+        let faults = FaultInjector::default();
+        let start_proxy = |id| {
             let (host, port) = cluster.address(id);
             let backend_port = cluster.allocate_port();
             let listen = format!("Node.{}.Listen={host}:{backend_port}", node_label(id));
-            (id, (taps.start_proxy((host, port), (host, backend_port)), listen))
+            (id, (faults.start_proxy((host, port), (host, backend_port)), listen))
         };
-        let tapped = cluster.ids().map(tap).collect();
-        let mut tapped = TappedCluster { taps, nodes: tapped, cluster };
-        for id in 1..=shape.nodes {
-            tapped.start_node(id, &[]);
+        let proxies = cluster.ids().map(start_proxy).collect();
+        let mut proxied = ProxiedCluster { faults, nodes: proxies, cluster };
+        for id in 1..=spec.node_count {
+            proxied.start_node(id, &[]);
         }
-        tapped.cluster.wait_for_leader();
-        tapped
+        proxied.cluster.wait_for_leader();
+        proxied
     }
 
     pub(crate) fn start_node(&mut self, id: u16, flags: &[&str]) {
@@ -103,17 +103,17 @@ impl TappedCluster {
 impl MembershipOp {
     /// Prepares the change. Returns the arguments for `raft-ctl`, and the voters after the
     /// change.
-    fn prepare(self, tapped: &mut TappedCluster) -> (String, Vec<u16>) {
-        let leader = tapped.cluster.wait_for_leader();
-        let new_node = tapped.cluster.ids().last().expect("there is a spare node");
+    fn prepare(self, proxied: &mut ProxiedCluster) -> (String, Vec<u16>) {
+        let leader = proxied.cluster.wait_for_leader();
+        let new_node = proxied.cluster.ids().last().expect("there is a spare node");
         let member_ids = 1..new_node;
         let follower =
             member_ids.clone().rfind(|id| *id != leader).expect("there should be a follower");
         match self {
             MembershipOp::Add => {
-                tapped.start_node(new_node, &["--join"]);
-                tapped.cluster.wait_for_status(new_node);
-                let (host, port) = tapped.cluster.address(new_node);
+                proxied.start_node(new_node, &["--join"]);
+                proxied.cluster.wait_for_status(new_node);
+                let (host, port) = proxied.cluster.address(new_node);
                 (format!("members add {host}:{port}"), (1..=new_node).collect())
             }
             MembershipOp::Remove => {
@@ -121,11 +121,11 @@ impl MembershipOp {
                 (format!("members rm {follower}"), remaining.collect())
             }
             MembershipOp::Replace => {
-                tapped.cluster.node(follower).kill();
-                let data_dir = tapped.cluster.data_directory(follower);
+                proxied.cluster.node(follower).kill();
+                let data_dir = proxied.cluster.data_directory(follower);
                 fs::remove_dir_all(data_dir).expect("failed to remove the directory");
-                tapped.start_node(follower, &["--join"]);
-                tapped.cluster.wait_for_status(follower);
+                proxied.start_node(follower, &["--join"]);
+                proxied.cluster.wait_for_status(follower);
                 (format!("members replace {follower}"), member_ids.collect())
             }
         }
@@ -134,64 +134,67 @@ impl MembershipOp {
 
 /// Runs `op` on three nodes, and kills the leader once it has appended the withheld entry, which no
 /// other node has.
-fn kill_leader_during(op: MembershipOp, withheld: DropRule, outcome: ExpectedOutcome) {
-    kill_leader_in_cluster_of(3, op, withheld, outcome);
+fn kill_leader_during(op: MembershipOp, drop_rule: DropRule, outcome: ExpectedOutcome) {
+    kill_leader_in_cluster_of(3, op, drop_rule, outcome);
 }
 
 fn kill_leader_in_cluster_of(
-    nodes: u16,
+    node_count: u16,
     op: MembershipOp,
-    withheld: DropRule,
+    drop_rule: DropRule,
     outcome: ExpectedOutcome,
 ) {
     // The long election timeout lets the test kill the leader before the followers time out.
-    let mut tapped =
-        TappedCluster::start(ClusterSpec { nodes, election_timeout: "2s", ..ClusterSpec::DEFAULT });
-    let load = Load::start_and_warm_up(&tapped.cluster);
-    let (args, voters) = op.prepare(&mut tapped);
-    let initial_members = tapped.committed_members();
-    tapped.taps.set_drop_rule(Some(withheld));
-    let operator = tapped.cluster.start_ctl(&format!("{args} --no-wait"));
-    let leader = wait_for("an entry to be withheld", || tapped.taps.dropped_sender());
+    let mut proxied = ProxiedCluster::start(ClusterSpec {
+        node_count,
+        election_timeout: "2s",
+        ..ClusterSpec::DEFAULT
+    });
+    let load = Load::start_and_warm_up(&proxied.cluster);
+    let (args, voters) = op.prepare(&mut proxied);
+    let initial_members = proxied.committed_members();
+    proxied.faults.set_drop_rule(Some(drop_rule));
+    let ctl_process = proxied.cluster.start_ctl(&format!("{args} --no-wait"));
+    let leader = wait_for("an entry to be withheld", || proxied.faults.dropped_sender());
     // Stop `raft-ctl`, which would otherwise retry at the next leader.
-    drop(operator);
-    if matches!(withheld, DropRule::EntriesFor(_)) {
+    drop(ctl_process);
+    if matches!(drop_rule, DropRule::EntriesFor(_)) {
         wait_for("the change to be prepared", || {
             let leader =
-                tapped.leader_status().filter(|leader| leader.configuration.is_prepared())?;
+                proxied.leader_status().filter(|leader| leader.configuration.is_prepared())?;
             (leader.commit >= leader.configuration_index).then_some(())
         });
     }
     if (op, outcome) == (MembershipOp::Replace, ExpectedOutcome::NeverStarted) {
         let replacement =
             voters.iter().copied().rfind(|id| *id != leader).expect("there should be a follower");
-        tapped.cluster.node(replacement).wait_for_output(" serving ");
+        proxied.cluster.node(replacement).wait_for_output(" serving ");
     }
-    tapped.cluster.node(leader).kill();
-    tapped.taps.set_drop_rule(None);
+    proxied.cluster.node(leader).kill();
+    proxied.faults.set_drop_rule(None);
     match outcome {
         ExpectedOutcome::NeverStarted => {
-            assert_eq!(tapped.committed_members(), initial_members, "{op:?} {withheld:?}");
-            tapped.start_node(leader, &[]);
-            retry_change(&tapped, &args);
+            assert_eq!(proxied.committed_members(), initial_members, "{op:?} {drop_rule:?}");
+            proxied.start_node(leader, &[]);
+            retry_change(&proxied, &args);
         }
         ExpectedOutcome::Completes => {
-            tapped.wait_for_voters(&voters);
+            proxied.wait_for_voters(&voters);
             load.wait_for_writes(30);
-            tapped.start_node(leader, &[]);
+            proxied.start_node(leader, &[]);
         }
-        ExpectedOutcome::CompletesAfterRestart => tapped.start_node(leader, &[]),
+        ExpectedOutcome::CompletesAfterRestart => proxied.start_node(leader, &[]),
     }
-    tapped.wait_for_voters(&voters);
+    proxied.wait_for_voters(&voters);
     load.wait_for_writes(30);
-    load.stop_and_check(&tapped.cluster);
+    load.stop_and_check(&proxied.cluster);
     // A retry reports that the change is done.
-    retry_change(&tapped, &args);
+    retry_change(&proxied, &args);
 }
 
-fn retry_change(tapped: &TappedCluster, args: &str) {
+fn retry_change(proxied: &ProxiedCluster, args: &str) {
     let line = format!("{args} --timeout 10s");
-    wait_until("the change to be done", || tapped.cluster.try_ctl(&line).code == 0);
+    wait_until("the change to be done", || proxied.cluster.try_ctl(&line).code == 0);
 }
 
 #[test]
@@ -240,7 +243,11 @@ fn replacement_admitted_only_by_dead_leader_waits_for_other_members() {
 
 #[test]
 fn replace_completes_if_leader_dies_at_any_step() {
-    for withheld in [DropRule::PreparedConfig, DropRule::JointConfig, DropRule::FinalConfig] {
-        kill_leader_during(MembershipOp::Replace, withheld, ExpectedOutcome::CompletesAfterRestart);
+    for drop_rule in [DropRule::PreparedConfig, DropRule::JointConfig, DropRule::FinalConfig] {
+        kill_leader_during(
+            MembershipOp::Replace,
+            drop_rule,
+            ExpectedOutcome::CompletesAfterRestart,
+        );
     }
 }

@@ -9,8 +9,8 @@ use rustix::process::Signal;
 
 use crate::load::Load;
 use crate::members::{
-    WITH_SPARES, change_members, member_infos, node_address, node_identity, start_joining_node,
-    voters,
+    WITH_SPARES, change_members, member_infos, node_address, start_joining_node, voter_ids,
+    wait_for_identity,
 };
 
 /// Returns the ids of the followers in ascending order.
@@ -22,14 +22,14 @@ fn followers(cluster: &Cluster) -> [u16; 2] {
 
 #[test]
 fn all_nodes_removed_in_one_change_are_notified() {
-    let mut cluster = Cluster::start(&ClusterSpec { spares: 3, ..WITH_SPARES });
+    let mut cluster = Cluster::start(&ClusterSpec { spare_count: 3, ..WITH_SPARES });
     let load = Load::start_and_warm_up(&cluster);
     let addresses = [4, 5, 6].map(|id| {
         start_joining_node(&mut cluster, id);
         node_address(&cluster, id)
     });
     change_members(&cluster, &["set", &addresses[0], &addresses[1], &addresses[2]]);
-    assert_eq!(voters(&cluster), [4, 5, 6]);
+    assert_eq!(voter_ids(&cluster), [4, 5, 6]);
     for id in [1, 2, 3] {
         assert_eq!(cluster.node(id).wait(), 6);
     }
@@ -41,20 +41,20 @@ fn all_nodes_removed_in_one_change_are_notified() {
 fn rolled_back_directory_is_detected_and_node_catches_up() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start_and_warm_up(&cluster);
-    let [_, node] = followers(&cluster);
-    cluster.node(node).shut_down();
-    let (data_dir, backup) = (cluster.data_directory(node), cluster.directory().join("backup"));
+    let [_, follower] = followers(&cluster);
+    cluster.node(follower).shut_down();
+    let (data_dir, backup) = (cluster.data_directory(follower), cluster.directory().join("backup"));
     copy_directory(&data_dir, &backup);
     for _ in 0..2 {
-        cluster.start_node(node);
-        node_identity(&cluster, node);
+        cluster.start_node(follower);
+        wait_for_identity(&cluster, follower);
         load.wait_for_writes(50);
-        cluster.node(node).kill();
+        cluster.node(follower).kill();
     }
     fs::remove_dir_all(&data_dir).expect("failed to remove the directory");
     fs::rename(&backup, &data_dir).expect("failed to move the directory");
-    cluster.start_node(node);
-    cluster.node(node).wait_for_outputs(&[
+    cluster.start_node(follower);
+    cluster.node(follower).wait_for_outputs(&[
         "regressed",
         "An older copy of its directory was put back",
         "vote_restored",
@@ -66,7 +66,7 @@ fn rolled_back_directory_is_detected_and_node_catches_up() {
 
 #[test]
 fn paused_follower_does_not_block_changes_and_learns_of_its_removal() {
-    let mut cluster = Cluster::start(&ClusterSpec { spares: 1, ..WITH_SPARES });
+    let mut cluster = Cluster::start(&ClusterSpec { spare_count: 1, ..WITH_SPARES });
     let load = Load::start_and_warm_up(&cluster);
     start_joining_node(&mut cluster, 4);
     let [active, paused] = followers(&cluster);
@@ -77,10 +77,10 @@ fn paused_follower_does_not_block_changes_and_learns_of_its_removal() {
     load.wait_for_writes(50);
     cluster.node(paused).signal(Signal::CONT);
     assert_eq!(cluster.node(paused).wait(), 6);
-    let voter_ids = voters(&cluster);
+    let final_voters = voter_ids(&cluster);
     assert!(
-        voter_ids.len() == 3 && voter_ids.contains(&active) && voter_ids.contains(&4),
-        "{voter_ids:?}"
+        final_voters.len() == 3 && final_voters.contains(&active) && final_voters.contains(&4),
+        "{final_voters:?}"
     );
     load.wait_for_writes(50);
     load.stop_and_check(&cluster);
@@ -88,7 +88,7 @@ fn paused_follower_does_not_block_changes_and_learns_of_its_removal() {
 
 #[test]
 fn change_completes_while_its_leader_is_paused() {
-    let mut cluster = Cluster::start(&ClusterSpec { spares: 1, ..WITH_SPARES });
+    let mut cluster = Cluster::start(&ClusterSpec { spare_count: 1, ..WITH_SPARES });
     let load = Load::start_and_warm_up(&cluster);
     start_joining_node(&mut cluster, 4);
     let leader = cluster.wait_for_leader();
@@ -104,14 +104,14 @@ fn change_completes_while_its_leader_is_paused() {
     load.wait_for_writes(50);
     cluster.node(leader).signal(Signal::CONT);
     load.wait_for_writes(50);
-    assert_eq!(voters(&cluster), [1, 2, 3, 4]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3, 4]);
     load.stop_and_check(&cluster);
     cluster.wait_for_convergence();
 }
 
 #[test]
 fn node_removed_while_joining_exits_and_can_rejoin_empty() {
-    let mut cluster = Cluster::start(&ClusterSpec { spares: 1, ..WITH_SPARES });
+    let mut cluster = Cluster::start(&ClusterSpec { spare_count: 1, ..WITH_SPARES });
     let load = Load::start_and_warm_up(&cluster);
     let joiner = start_joining_node(&mut cluster, 4);
     let is_member = |cluster: &Cluster| {
@@ -122,7 +122,7 @@ fn node_removed_while_joining_exits_and_can_rejoin_empty() {
     assert!(is_member(&cluster));
     change_members(&cluster, &["rm", "4"]);
     assert!(!is_member(&cluster));
-    assert_eq!(voters(&cluster), [1, 2, 3]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3]);
     cluster.node(4).signal(Signal::CONT);
     assert_eq!(cluster.node(4).wait(), 6);
     // Repeating the command changes nothing.
@@ -130,7 +130,7 @@ fn node_removed_while_joining_exits_and_can_rejoin_empty() {
     fs::remove_dir_all(cluster.data_directory(4)).expect("failed to remove the directory");
     start_joining_node(&mut cluster, 4);
     change_members(&cluster, &["add", &node_address(&cluster, 4)]);
-    assert_eq!(voters(&cluster), [1, 2, 3, 4]);
+    assert_eq!(voter_ids(&cluster), [1, 2, 3, 4]);
     load.stop_and_check(&cluster);
 }
 
@@ -138,13 +138,14 @@ fn node_removed_while_joining_exits_and_can_rejoin_empty() {
 fn node_lost_again_while_joining_is_replaced_again() {
     let mut cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start_and_warm_up(&cluster);
-    let [_, lost] = followers(&cluster);
-    let id_arg = lost.to_string();
+    let [_, lost_id] = followers(&cluster);
+    let id_arg = lost_id.to_string();
     let mut replacement = None;
     for flags in [&["--no-wait"][..], &[]] {
-        cluster.node(lost).kill();
-        fs::remove_dir_all(cluster.data_directory(lost)).expect("failed to remove the directory");
-        replacement = Some(start_joining_node(&mut cluster, lost));
+        cluster.node(lost_id).kill();
+        fs::remove_dir_all(cluster.data_directory(lost_id))
+            .expect("failed to remove the directory");
+        replacement = Some(start_joining_node(&mut cluster, lost_id));
         change_members(&cluster, &[&["replace", &id_arg], flags].concat());
     }
     let identities: Vec<_> = member_infos(&cluster).iter().map(MemberInfo::identity).collect();

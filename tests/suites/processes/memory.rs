@@ -37,9 +37,9 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
     let mut extra_writes = 0;
     wait_until("the data to reach the memory limit again", || {
         extra_writes += 1;
-        let is_refused =
+        let is_rejected =
             client.put(&format!("more-{extra_writes}"), &value) == WriteOutcome::Rejected;
-        is_refused && cluster.try_ctl("health --json").stdout.contains("\"code\":\"memory_")
+        is_rejected && cluster.try_ctl("health --json").stdout.contains("\"code\":\"memory_")
     });
     let gate = Gate::start(&cluster);
     let mut redis = gate.connect();
@@ -74,30 +74,30 @@ fn consumer_can_drain_stream_at_memory_limit() {
     let gate = Gate::start(&cluster);
     let mut redis = gate.connect();
     redis_query::<()>(&mut redis, "XGROUP CREATE jobs workers 0 MKSTREAM").unwrap();
-    let mut added = 0;
+    let mut added_jobs = 0;
     // Smaller jobs fill the memory that the larger ones have left.
-    for bytes in [100_000, 1000, 10] {
-        let add = format!("XADD jobs * job {}", "v".repeat(bytes));
+    for job_bytes in [100_000, 1000, 10] {
+        let xadd = format!("XADD jobs * job {}", "v".repeat(job_bytes));
         let error = loop {
-            match redis_query::<String>(&mut redis, &add) {
-                Ok(_) => added += 1,
+            match redis_query::<String>(&mut redis, &xadd) {
+                Ok(_) => added_jobs += 1,
                 Err(error) => break error,
             }
-            assert!(added < 10_000, "the memory limit was never reached");
+            assert!(added_jobs < 10_000, "the memory limit was never reached");
         };
         assert_eq!(error.code(), Some("OOM"), "{error}");
     }
-    let mut finished = 0;
-    let read = "XREADGROUP GROUP workers worker COUNT 30 STREAMS jobs >";
+    let mut finished_jobs = 0;
+    let xreadgroup = "XREADGROUP GROUP workers worker COUNT 30 STREAMS jobs >";
     while let Some([(_, entries)]) =
-        redis_query::<Option<[(String, Entries); 1]>>(&mut redis, read).unwrap()
+        redis_query::<Option<[(String, Entries); 1]>>(&mut redis, xreadgroup).unwrap()
     {
         let ids: Vec<String> = entries.into_iter().map(|(id, _)| id).collect();
         redis_query::<()>(&mut redis, &format!("XACK jobs workers {}", ids.join(" "))).unwrap();
-        finished +=
+        finished_jobs +=
             redis_query::<usize>(&mut redis, &format!("XDEL jobs {}", ids.join(" "))).unwrap();
     }
-    assert_eq!(finished, added);
+    assert_eq!(finished_jobs, added_jobs);
 }
 
 #[test]

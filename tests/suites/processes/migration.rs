@@ -9,7 +9,7 @@ use raft_test_cluster::harness::{
 };
 use rustix::process::Signal;
 
-use crate::collections::{self, ALL_TYPES};
+use crate::collections::{self, ALL_TYPES_EXPORT};
 
 /// Makes a CA, and one certificate for etcd and its client. `$1` is etcd's address.
 const CERTIFICATE_SCRIPT: &str = r#"
@@ -43,12 +43,12 @@ impl EtcdServer<'_> {
     }
 
     fn start(&mut self) {
-        let (url, peer) =
+        let (url, peer_url) =
             (self.url(), format!("http://{}:{}", self.cluster.address(1).0, self.peer_port));
         let mut line = format!(
             "--name=e --listen-client-urls={url} --advertise-client-urls={url} \
-             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
-             --initial-cluster=e={peer} --bcrypt-cost=4"
+             --listen-peer-urls={peer_url} --initial-advertise-peer-urls={peer_url} \
+             --initial-cluster=e={peer_url} --bcrypt-cost=4"
         );
         if self.has_tls {
             line += " --cert-file=etcd.pem --key-file=etcd.key --trusted-ca-file=ca.pem --client-cert-auth";
@@ -75,9 +75,9 @@ impl EtcdServer<'_> {
     }
 
     /// Puts a key with a new lease, and returns the lease id.
-    fn put_leased(&self, key: &str, seconds: u32) -> String {
-        let granted = self.ctl(&format!("lease grant {seconds}"));
-        let lease = granted.split(' ').nth(1).expect("the output should have the lease id");
+    fn put_leased(&self, key: &str, ttl_secs: u32) -> String {
+        let grant_output = self.ctl(&format!("lease grant {ttl_secs}"));
+        let lease = grant_output.split(' ').nth(1).expect("the output should have the lease id");
         self.ctl(&format!("put {key} leased --lease={lease}"));
         lease.to_owned()
     }
@@ -119,15 +119,15 @@ fn import_from_etcd_server_or_file_keeps_leases() {
     for write in ["put app/1 other", "del app/2", "ttl app/3 1h"] {
         cluster.ctl(write);
     }
-    let ran = cluster.try_ctl(&format!("{import} --compare"));
+    let output = cluster.try_ctl(&format!("{import} --compare"));
     let differences =
         ["3 keys differ", "1\": its value", "2\": the cluster lacks", "3\": its time to live"];
-    assert_contains(&ran.stderr, &differences);
-    assert_eq!(ran.code, 1);
+    assert_contains(&output.stderr, &differences);
+    assert_eq!(output.code, 1);
 
     write_file(&cluster, "keys.json", &etcd.ctl("get  --prefix -w json"));
-    let ran = cluster.try_ctl("import keys.json");
-    assert!(ran.code == 6 && ran.stderr.contains("unsupported: \"lock\""), "{ran:?}");
+    let output = cluster.try_ctl("import keys.json");
+    assert!(output.code == 6 && output.stderr.contains("unsupported: \"lock\""), "{output:?}");
     assert_eq!(cluster.ctl("get app/1"), "other\n");
     cluster.ctl("import keys.json --lease-ttl 1h");
     assert_eq!(cluster.ctl("get app/1"), "value-1\n");
@@ -140,7 +140,7 @@ fn import_follows_etcd_across_restart_until_cutover() {
     let cluster = collections::start_single_node();
     let mut etcd = EtcdServer::new(&cluster, false);
     etcd.ctl("put app/old 1");
-    let revoked = etcd.put_leased("app/revoked", 9000);
+    let revoked_lease = etcd.put_leased("app/revoked", 9000);
     cluster.ctl("put app/stale 1");
     cluster.ctl("put other 1");
     let follow = format!("import --from etcd://{} --prefix app/ --follow", etcd.address);
@@ -150,13 +150,13 @@ fn import_follows_etcd_across_restart_until_cutover() {
     etcd.ctl("del app/old");
     etcd.process.take().expect("the process should be running").kill();
     etcd.start();
-    etcd.ctl(&format!("lease revoke {revoked}"));
+    etcd.ctl(&format!("lease revoke {revoked_lease}"));
     etcd.put_leased("app/new", 900);
     etcd.ctl("put ignored 1");
     wait_until("the switch to be safe", || {
         let output = import.output();
-        let last = output.lines().last().unwrap_or_default();
-        last.starts_with("safe to switch") && cluster.client().get("app/new").is_some()
+        let last_line = output.lines().last().unwrap_or_default();
+        last_line.starts_with("safe to switch") && cluster.client().get("app/new").is_some()
     });
     // The import may not have seen this write yet when it is stopped.
     etcd.ctl("put app/last 1");
@@ -189,9 +189,12 @@ fn import_from_etcd_supports_tls_and_never_prints_password() {
         ("root:s3cr%40t@", tls, 0),
         ("root@", &format!("{tls} --from-password-file password"), 0),
     ] {
-        let ran =
+        let output =
             cluster.try_ctl(&format!("import --from etcds://{login}{} {options}", etcd.address));
-        assert!(ran.code == code && !ran.combined().contains("s3cr"), "{login} {options}: {ran:?}");
+        assert!(
+            output.code == code && !output.combined().contains("s3cr"),
+            "{login} {options}: {output:?}"
+        );
     }
     assert_eq!(cluster.ctl("get a"), "1\n");
 }
@@ -211,9 +214,9 @@ fn import_writes_nothing_until_unsupported_items_are_accepted() {
         entry(&"k".repeat(5000), 0, ""),
     ];
     write_file(&cluster, "consul.json", &format!("[\n{}\n]\n", entries.join(",\n")));
-    let ran = cluster.try_ctl("import consul.json");
-    assert_contains(&ran.stderr, &["flags (42)", "MaxValueSize", "5000 bytes", "3 items"]);
-    assert_eq!((ran.code, &*cluster.ctl("scan")), (6, ""));
+    let output = cluster.try_ctl("import consul.json");
+    assert_contains(&output.stderr, &["flags (42)", "MaxValueSize", "5000 bytes", "3 items"]);
+    assert_eq!((output.code, &*cluster.ctl("scan")), (6, ""));
     let summary = cluster.ctl("import consul.json --skip-unsupported --json");
     assert_contains(&summary, &["\"unsupported\":3,", "\"imported\":2,", "\"compared\":2,"]);
     write_file(&cluster, "failed.json", "");
@@ -255,9 +258,9 @@ fn truncated_input_is_neither_partly_imported_nor_reported_equal() {
 fn import_continues_when_stdout_is_closed() {
     let cluster = collections::start_single_node();
     write_file(&cluster, "keys", r#"{"key":"a","value":"1"}"#);
-    let (_, closed) = std::io::pipe().unwrap();
-    let ran = run(cluster.ctl_command("import keys --replace").stdout(closed));
-    assert!(ran.code == 0 && ran.stderr.contains("no difference"), "{ran:?}");
+    let (_, closed_pipe) = std::io::pipe().unwrap();
+    let output = run(cluster.ctl_command("import keys --replace").stdout(closed_pipe));
+    assert!(output.code == 0 && output.stderr.contains("no difference"), "{output:?}");
     assert_eq!(cluster.ctl("get a"), "1\n");
 }
 
@@ -266,7 +269,7 @@ fn ttls_survive_export_and_import() {
     let cluster = collections::start_single_node();
     let extra_lines = r#"{"key":"gone","value":"","expires_at_ms":1}
 {"key":"string","value":"the later line counts"}"#;
-    write_file(&cluster, "all", &format!("{ALL_TYPES}{extra_lines}"));
+    write_file(&cluster, "all", &format!("{ALL_TYPES_EXPORT}{extra_lines}"));
     assert_contains(&cluster.ctl("import --from all"), &["without 1 expired", "no difference"]);
     cluster.ctl("ttl list 2h");
     cluster.ctl("ttl string 4h");
@@ -309,8 +312,8 @@ fn dry_run_checks_permission_for_each_key() {
     write_file(&cluster, "own", permitted);
     write_file(&cluster, "mixed", &format!("{permitted}{{\"key\":\"bottle\",\"value\":\"\"}}"));
     for options in ["--dry-run", "--dry-run --from", "--from"] {
-        let ran = cluster.try_ctl(&format!("import --token-file bot {options} mixed"));
-        assert!(ran.code == 6 && ran.stderr.contains("write \"bottle\""), "{ran:?}");
+        let output = cluster.try_ctl(&format!("import --token-file bot {options} mixed"));
+        assert!(output.code == 6 && output.stderr.contains("write \"bottle\""), "{output:?}");
         assert_eq!(cluster.ctl("scan --token-file root"), "");
         cluster.ctl(&format!("import --token-file bot {options} own"));
     }

@@ -18,13 +18,13 @@ struct MonitoredCluster {
 }
 
 impl MonitoredCluster {
-    fn start(nodes: u16) -> MonitoredCluster {
+    fn start(node_count: u16) -> MonitoredCluster {
         // The leader must be stable, because the tests compare its metrics with the requests sent.
-        MonitoredCluster::start_with(&ClusterSpec { nodes, ..ClusterSpec::STABLE_LEADER })
+        MonitoredCluster::start_with(&ClusterSpec { node_count, ..ClusterSpec::STABLE_LEADER })
     }
 
-    fn start_with(shape: &ClusterSpec) -> MonitoredCluster {
-        let cluster = Cluster::new(shape);
+    fn start_with(spec: &ClusterSpec) -> MonitoredCluster {
+        let cluster = Cluster::new(spec);
         let http_ports: Vec<u16> = cluster.ids().map(|_| cluster.allocate_port()).collect();
         let mut monitored = MonitoredCluster { http_ports, cluster };
         monitored.cluster.ids().for_each(|id| monitored.start_node(id));
@@ -69,8 +69,8 @@ impl MonitoredCluster {
 /// The value of a sample on a page of metrics.
 #[track_caller]
 fn sample_value(page: &str, sample: &str) -> f64 {
-    let found = page.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' '));
-    found.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {sample}\n{page}"))
+    let text = page.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' '));
+    text.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {sample}\n{page}"))
 }
 
 #[test]
@@ -150,29 +150,30 @@ fn http_metrics_are_superset_of_ctl_metrics() {
     // New samples may appear at any time, so fetch the HTTP page second.
     let ctl_metrics = monitored.cluster.ctl(&format!("-n {leader} metrics"));
     let page = monitored.get_ok(leader, "/metrics");
-    let mut compared = 0;
+    let mut sample_count = 0;
     for line in ctl_metrics.lines().filter(|line| !line.starts_with("raft_problem")) {
         let sample = line.rsplit_once(' ').expect("a value").0;
         assert!(page.lines().any(|other| other.starts_with(sample)), "{line}\n{page}");
-        compared += usize::from(!line.starts_with('#'));
+        sample_count += usize::from(!line.starts_with('#'));
     }
-    assert!(compared > 20, "{ctl_metrics}");
+    assert!(sample_count > 20, "{ctl_metrics}");
     assert_eq!(sample_value(&page, &format!("raft_keys{{node=\"{leader}\"}}")), 20.0);
 
     let node_label = format!("node=\"{leader}\"");
-    let writes = format!("raft_request_duration_seconds_count{{kind=\"write\",{node_label}}}");
-    assert!(sample_value(&page, &writes) >= 20.0);
+    let write_metric =
+        format!("raft_request_duration_seconds_count{{kind=\"write\",{node_label}}}");
+    assert!(sample_value(&page, &write_metric) >= 20.0);
     assert!(
         sample_value(&page, &format!("raft_commit_duration_seconds_count{{{node_label}}}")) >= 20.0
     );
     assert!(sample_value(&page, &format!("raft_sync_duration_seconds_sum{{{node_label}}}")) > 0.0);
     assert!(sample_value(&page, &format!("process_resident_memory_bytes{{{node_label}}}")) > 1e6);
     let other = leader % 3 + 1;
-    let round_trips =
+    let round_trip_metric =
         format!("raft_heartbeat_round_trip_seconds_count{{{node_label},to=\"{other}\"}}");
     // While clients write, a node may need no heartbeats.
     wait_until("a heartbeat", || {
-        sample_value(&monitored.get_ok(leader, "/metrics"), &round_trips) > 0.0
+        sample_value(&monitored.get_ok(leader, "/metrics"), &round_trip_metric) > 0.0
     });
 
     let page = monitored.get_ok(leader, "/metrics?names=etcd");
@@ -226,10 +227,10 @@ fn rules_and_dashboard_use_only_exported_metrics() {
 
 #[test]
 fn auto_joined_node_exports_metric_and_is_ready_only_as_voter() {
-    const SAMPLE: &str = "raft_auto_join_timestamp_seconds{kind=";
+    const SAMPLE_PREFIX: &str = "raft_auto_join_timestamp_seconds{kind=";
     let mut monitored = MonitoredCluster::start_with(&AUTO_JOIN);
     monitored.cluster.ids().for_each(|id| monitored.wait_until_ready(id));
-    assert!(monitored.get_ok(3, "/metrics").contains(&format!("{SAMPLE}\"formed\"")));
+    assert!(monitored.get_ok(3, "/metrics").contains(&format!("{SAMPLE_PREFIX}\"formed\"")));
 
     kill_and_wipe(&mut monitored.cluster, 3);
     monitored.start_node(3);
@@ -237,12 +238,12 @@ fn auto_joined_node_exports_metric_and_is_ready_only_as_voter() {
     // A rollout may now stop the next node.
     monitored.cluster.node(1).kill();
     monitored.cluster.client().put_until_acked("with", "node 3");
-    assert!(monitored.get_ok(3, "/metrics").contains(&format!("{SAMPLE}\"joined\"")));
+    assert!(monitored.get_ok(3, "/metrics").contains(&format!("{SAMPLE_PREFIX}\"joined\"")));
 
     monitored.cluster.node(3).kill();
     monitored.start_node(3);
     monitored.wait_until_ready(3);
-    assert!(!monitored.get_ok(3, "/metrics").contains(SAMPLE));
+    assert!(!monitored.get_ok(3, "/metrics").contains(SAMPLE_PREFIX));
 }
 
 #[test]
@@ -252,10 +253,15 @@ fn max_feature_level_and_quarantined_directories_have_metrics() {
         ..ClusterSpec::SINGLE_NODE
     });
     monitored.wait_until_ready(1);
-    let read = |sample| sample_value(&monitored.get_ok(1, "/metrics"), sample);
-    let entries = r#"raft_set_aside_folders{kind="entries",node="1"}"#;
-    assert_eq!([read(r#"raft_max_feature_level{node="1"}"#), read(entries)], [7.0, 0.0]);
+    let read_metric = |sample| sample_value(&monitored.get_ok(1, "/metrics"), sample);
+    let quarantine_metric = r#"raft_set_aside_folders{kind="entries",node="1"}"#;
+    assert_eq!(
+        [read_metric(r#"raft_max_feature_level{node="1"}"#), read_metric(quarantine_metric)],
+        [7.0, 0.0]
+    );
     let directory = monitored.cluster.data_directory(1).join("set-aside/entries-from-5-boot-1");
     std::fs::create_dir_all(directory).unwrap();
-    wait_for("the directory to be counted", || (read(entries) == 1.0).then_some(()));
+    wait_for("the directory to be counted", || {
+        (read_metric(quarantine_metric) == 1.0).then_some(())
+    });
 }

@@ -34,9 +34,9 @@ fn put(client: &mut raw::Client, key: &str) -> ReplyBody {
 /// Runs a `raft-ctl` command that must be denied, and returns its output.
 #[track_caller]
 fn assert_denied(cluster: &Cluster, line: &str) -> String {
-    let ran = cluster.try_ctl(line);
-    assert_eq!(ran.code, 6, "{line}: {ran:?}");
-    ran.combined()
+    let output = cluster.try_ctl(line);
+    assert_eq!(output.code, 6, "{line}: {output:?}");
+    output.combined()
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn enabled_permissions_require_token_and_role() {
     cluster.ctl("user add ann --role root");
     cluster.ctl("user add bot --role billing");
     let ann_token = cluster.ctl("user token ann").trim_end().to_owned();
-    let bot = cluster.ctl("user token bot").trim_end().to_owned();
+    let bot_token = cluster.ctl("user token bot").trim_end().to_owned();
     let rejection = assert_denied(&cluster, "user enable ann");
     assert!(rejection.contains("the client hasn't shown that it is user ann"), "{rejection}");
     cluster.ctl("put key by-everybody");
@@ -64,7 +64,7 @@ fn enabled_permissions_require_token_and_role() {
     let rejection = format!("{:?}", put(&mut connect(&cluster, "guessed"), "billing/1"));
     assert!(rejection.contains("no user has this token"), "{rejection}");
 
-    let mut bot = connect(&cluster, &bot);
+    let mut bot = connect(&cluster, &bot_token);
     assert!(matches!(put(&mut bot, "billing/1"), ReplyBody::Done { .. }));
     let rejection = put(&mut bot, "key");
     let ReplyBody::Refused { code: RejectionCode::Unsupported, text, .. } = &rejection else {

@@ -44,7 +44,7 @@ fn exit_code_as(cluster: &Cluster, user: &str, line: &str) -> i32 {
 }
 
 /// The events as a user with `monitor` sees them.
-fn events(cluster: &Cluster) -> String {
+fn fetch_events(cluster: &Cluster) -> String {
     cluster.ctl("--token-file dashboard.token events --json --level debug")
 }
 
@@ -52,7 +52,7 @@ fn events(cluster: &Cluster) -> String {
 #[track_caller]
 fn wait_for_event(cluster: &Cluster, parts: &[&str]) -> String {
     let is_match = |line: &&str| parts.iter().all(|part| line.contains(part));
-    wait_for(&parts.join(" "), || events(cluster).lines().find(is_match).map(str::to_owned))
+    wait_for(&parts.join(" "), || fetch_events(cluster).lines().find(is_match).map(str::to_owned))
 }
 
 #[test]
@@ -79,12 +79,12 @@ fn monitoring_and_backup_need_no_admin_privilege() {
     fs::remove_file(directory.join("tls/client.key")).expect("failed to remove the file");
     let mut backup = Command::new("sh");
     backup.args(["-c", &script, "raft-backup"]).arg(directory);
-    let ran = backup.env("PATH", format!("{}:/usr/bin:/bin", bin_dir.display())).output();
-    assert!(ran.as_ref().is_ok_and(|item| item.status.success()), "{ran:?}");
+    let result = backup.env("PATH", format!("{}:/usr/bin:/bin", bin_dir.display())).output();
+    assert!(result.as_ref().is_ok_and(|output| output.status.success()), "{result:?}");
     let paths = fs::read_dir(directory)
         .expect("failed to read the directory")
         .flatten()
-        .map(|item| item.path());
+        .map(|entry| entry.path());
     assert_eq!(paths.filter(|item| item.extension().is_some_and(|item| item == "snap")).count(), 1);
 }
 
@@ -92,8 +92,8 @@ fn monitoring_and_backup_need_no_admin_privilege() {
 fn old_client_lists_roles_without_new_privileges() {
     let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
     cluster.ctl("role set dashboard --monitor");
-    for (level, is_visible) in [(8, false), (9, true)] {
-        let hello = raw::client_hello_with(|hello| hello.party.features.highest = level);
+    for (feature_level, is_visible) in [(8, false), (9, true)] {
+        let hello = raw::client_hello_with(|hello| hello.party.features.highest = feature_level);
         let mut client = raw::Client::connect(&cluster, 1, &hello);
         let query = Permissions::query().into();
         client.send(RequestBody::Read { consistency: Consistency::Linearizable, query });
@@ -157,9 +157,9 @@ fn dry_run_checks_permissions_and_changes_nothing() {
 fn audit_events_have_user_and_address_but_no_keys_or_tokens() {
     let cluster = start_cluster();
     assert_eq!(exit_code_as(&cluster, "bot", "put secret v"), 6);
-    let denied =
+    let denial_event =
         wait_for_event(&cluster, &[r#""event":"request_denied","user":"bot","address":"127."#]);
-    assert_contains(&denied, &[r#""reason":"user bot may not write (hidden)","count":1"#]);
+    assert_contains(&denial_event, &[r#""reason":"user bot may not write (hidden)","count":1"#]);
     fs::write(cluster.directory().join("wrong.token"), "guessed").unwrap();
     // The client retries until its timeout, since the token might be new.
     let _client = cluster.start_ctl("--token-file wrong.token get secret");
@@ -169,10 +169,10 @@ fn audit_events_have_user_and_address_but_no_keys_or_tokens() {
     cluster.try_ctl("user add nobody --role missing");
     let by_admin = r#""event":"permissions_changed","user":"admin","address":"127."#;
     wait_for_event(&cluster, &[by_admin, r#""change":"role_set bot: read 1 prefix""#]);
-    let event_log = events(&cluster);
+    let event_log = fetch_events(&cluster);
     assert_eq!(event_log.matches("permissions_changed").count(), 13, "{event_log}");
-    for hidden in ["secret", "guessed", &read_token(&cluster, "bot")] {
-        assert!(!event_log.contains(hidden), "{hidden}: {event_log}");
+    for secret in ["secret", "guessed", &read_token(&cluster, "bot")] {
+        assert!(!event_log.contains(secret), "{secret}: {event_log}");
     }
 }
 
@@ -184,7 +184,7 @@ fn reading_all_data_is_audited_with_user_and_address() {
     assert_eq!(exit_code_as(&cluster, "bot", "snapshot save denied.snapshot"), 6);
     assert_eq!(exit_code_as(&cluster, "bot", "scan bot/"), 0);
     cluster.ctl("du");
-    let event_log = events(&cluster);
+    let event_log = fetch_events(&cluster);
     assert!(!event_log.contains("_read\""), "{event_log}");
 
     cluster.ctl("snapshot trigger");
@@ -192,7 +192,7 @@ fn reading_all_data_is_audited_with_user_and_address() {
         assert_eq!(exit_code_as(&cluster, "backup", &format!("snapshot save {file}")), 0);
     }
     let snapshot_event = r#""event":"snapshot_read","user":"backup","address":"127."#;
-    assert_eq!(events(&cluster).matches(snapshot_event).count(), 2);
+    assert_eq!(fetch_events(&cluster).matches(snapshot_event).count(), 2);
     cluster.ctl("export");
     wait_for_event(&cluster, &[r#""event":"all_keys_read","user":"admin","address":"127."#]);
     let _watch = cluster.start_ctl("watch");
@@ -251,10 +251,15 @@ fn gate_reports_rejections_to_nodes_with_client_address() {
         (gate.etcd_port, format!("POST /v3/{path} HTTP/1.1\r\n{head}\r\n\r\n{body}"), 1)
     };
     let script = format!("AUTH {bot_token}\r\nEVAL \"redis.pcall('get','secret')\" 0\r\n");
-    for ((port, request, lines), expected, name, user) in [
-        ((gate.port, format!("AUTH {bot_token} swapped\r\n"), 1), "WRONGPASS", "login_failed", "-"),
-        ((gate.port, "GET secret\r\n".to_owned(), 1), "NOAUTH", "request_denied", "-"),
-        ((gate.port, script, 2), "NOPERM", "request_denied", "bot"),
+    for ((port, request, line_count), expected, event_name, user) in [
+        (
+            (gate.redis_port, format!("AUTH {bot_token} swapped\r\n"), 1),
+            "WRONGPASS",
+            "login_failed",
+            "-",
+        ),
+        ((gate.redis_port, "GET secret\r\n".to_owned(), 1), "NOAUTH", "request_denied", "-"),
+        ((gate.redis_port, script, 2), "NOPERM", "request_denied", "bot"),
         (
             post("auth/authenticate", "", r#"{"name":"ann","password":"x"}"#),
             "400",
@@ -263,20 +268,21 @@ fn gate_reports_rejections_to_nodes_with_client_address() {
         ),
         (post("kv/range", &bot_token, r#"{"key":"c2VjcmV0"}"#), "403", "request_denied", "bot"),
     ] {
-        let (address, response) = exchange(&gate, port, &request, lines);
+        let (address, response) = exchange(&gate, port, &request, line_count);
         assert_contains(&response, &[expected]);
-        let fields = format!(r#""event":"{name}","user":"{user}",{address},"via":"dashboard@127."#);
+        let fields =
+            format!(r#""event":"{event_name}","user":"{user}",{address},"via":"dashboard@127."#);
         wait_for_event(&cluster, &[&fields]);
     }
 
-    exchange(&gate, gate.port, &"AUTH eve wrong\r\n".repeat(50), 50);
+    exchange(&gate, gate.redis_port, &"AUTH eve wrong\r\n".repeat(50), 50);
     gate.process.shut_down();
     let log = gate.process.output();
     let counts = log.lines().filter(|line| line.contains("login_failed user=eve"));
     let counts: Vec<u32> =
         counts.filter_map(|entry| entry.rsplit_once("count=")?.1.parse().ok()).collect();
     assert!(counts.len() < 50 && counts.iter().sum::<u32>() == 50, "{log}");
-    let event_log = events(&cluster);
+    let event_log = fetch_events(&cluster);
     assert!(
         !(log + &event_log).contains(&bot_token) && !event_log.contains("secret"),
         "{event_log}"
@@ -301,9 +307,12 @@ fn removed_user_counts_as_failed_login_but_script_error_does_not() {
     let mut gate = Gate::start_with(&cluster, &["--token-file", "dashboard.token"]);
     let login = format!("AUTH {}\r\n", read_token(&cluster, "bot"));
     let script = "EVAL \"return redis.error_reply('NOAUTH x')\" 0\r\n";
-    assert_contains(&exchange(&gate, gate.port, &(login.clone() + script), 2).1, &["NOAUTH x"]);
+    assert_contains(
+        &exchange(&gate, gate.redis_port, &(login.clone() + script), 2).1,
+        &["NOAUTH x"],
+    );
 
-    let stream = TcpStream::connect((gate.host, gate.port)).unwrap();
+    let stream = TcpStream::connect((gate.host, gate.redis_port)).unwrap();
     let mut replies = BufReader::new(&stream).lines();
     let mut call = |request: &str| {
         (&stream).write_all(request.as_bytes()).unwrap();

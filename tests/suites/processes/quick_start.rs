@@ -52,28 +52,28 @@ impl Checkout {
 /// A checkout with its own network namespace, in which the README's ports are free.
 struct FreshHost {
     /// The process that keeps the namespace alive.
-    network: Process,
+    namespace_holder: Process,
     checkout: Checkout,
 }
 
 impl FreshHost {
     fn new() -> FreshHost {
-        let (gate, checkout) = (binary_path("raft-gate"), Checkout::new());
+        let (gate_binary, checkout) = (binary_path("raft-gate"), Checkout::new());
         // The programs under test stand in for a release build.
-        let bin_dir = gate.parent().expect("the path should have a parent").display();
+        let bin_dir = gate_binary.parent().expect("the path should have a parent").display();
         let build = format!("[ \"$1\" = build ] && ln -sfn '{bin_dir}' target/release");
         checkout.write_script("bin/cargo", &build);
         let mut unshare = Command::new("unshare");
         unshare.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec sleep infinity"]);
-        let mut network = Process::start(unshare, "unshare", checkout.path("network.log"));
-        network.wait_for_output("up\n");
-        FreshHost { network, checkout }
+        let mut namespace_holder = Process::start(unshare, "unshare", checkout.path("network.log"));
+        namespace_holder.wait_for_output("up\n");
+        FreshHost { namespace_holder, checkout }
     }
 
     /// Runs `commands` in the checkout. As in a terminal, they get their own process group.
     fn spawn_shell(&self, name: &str, commands: &str) -> Process {
         let mut shell = isolated_command(Path::new("nsenter"));
-        shell.args(["--net", "--target", &self.network.pid().to_string()]);
+        shell.args(["--net", "--target", &self.namespace_holder.pid().to_string()]);
         shell.args(["setsid", "env", "--default-signal", "bash", "-ec", commands]);
         let path = env::var("PATH").expect("PATH should be set");
         shell.env("PATH", format!("{}:{path}", self.checkout.path("bin").display()));
@@ -83,7 +83,7 @@ impl FreshHost {
 
     /// Runs `commands`, which must all succeed, and returns their output.
     #[track_caller]
-    fn output(&self, commands: &str) -> String {
+    fn run_commands(&self, commands: &str) -> String {
         let mut terminal = self.spawn_shell("other", commands);
         assert_eq!(terminal.wait(), 0, "{commands}");
         terminal.output()
@@ -99,8 +99,8 @@ impl FreshHost {
         (cluster, next_commands.join("\n"))
     }
 
-    fn listeners(&self) -> String {
-        self.output("ss -Hltn")
+    fn listening_sockets(&self) -> String {
+        self.run_commands("ss -Hltn")
     }
 }
 
@@ -120,45 +120,46 @@ fn press_ctrl_c(terminal: &mut Process) {
 fn readme_and_tutorial_work_on_one_host() {
     let host = FreshHost::new();
     let (mut cluster, next_commands) = host.start_cluster();
-    let output = host.output(&format!("cd /\n{next_commands}"));
+    let output = host.run_commands(&format!("cd /\n{next_commands}"));
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
 
-    let ["tools/run\n", usage, "cargo test\n", redis] = shell_blocks(README)[..] else {
+    let ["tools/run\n", usage_block, "cargo test\n", redis_block] = shell_blocks(README)[..] else {
         panic!("the README's commands have changed: {:?}", shell_blocks(README))
     };
     // Five debug builds that run alongside other tests can't handle the full load.
-    let usage = usage.replace("bench put", "bench put --clients 2 --depth 2");
-    let output = host.output(&(usage + redis));
+    let usage_block = usage_block.replace("bench put", "bench put --clients 2 --depth 2");
+    let output = host.run_commands(&(usage_block + redis_block));
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 2, "{output}");
     assert_contains(&output, &[r#"put   "greeting" = "hello""#, "put  5 nodes", "  throughput "]);
 
     let (tutorial, _) =
         TUTORIAL.split_once("## Three hosts").expect("the tutorial should have the heading");
-    let ["tools/run\n", first, kill, stop] = shell_blocks(tutorial)[..] else {
+    let ["tools/run\n", first_block, kill_block, stop_block] = shell_blocks(tutorial)[..] else {
         panic!("the tutorial's commands have changed: {:?}", shell_blocks(tutorial))
     };
     // A reader looks at the result before typing the next command.
     let wait_for_restart = "until raft-ctl wait --applied 1 > /dev/null; do :; done\n";
-    let output = host.output(&[first, kill, wait_for_restart, stop].concat());
+    let output =
+        host.run_commands(&[first_block, kill_block, wait_for_restart, stop_block].concat());
     assert_eq!(output.lines().filter(|line| *line == "hello").count(), 1, "{output}");
     cluster.wait_for_output("4 nodes are up");
     press_ctrl_c(&mut cluster);
-    assert_eq!(host.listeners(), "");
+    assert_eq!(host.listening_sockets(), "");
 
     let (mut cluster, _) = host.start_cluster();
-    assert_eq!(host.output("redis-cli -p 6390 get greeting"), "hello\n");
+    assert_eq!(host.run_commands("redis-cli -p 6390 get greeting"), "hello\n");
     cluster.kill();
-    wait_until("the nodes and the gate to exit", || host.listeners().is_empty());
+    wait_until("the nodes and the gate to exit", || host.listening_sockets().is_empty());
 }
 
 #[test]
 #[ignore = "needs root, python3, redis-cli and etcdctl"]
 fn tutorial_works_on_three_hosts() {
-    let gate = binary_path("raft-gate");
+    let gate_binary = binary_path("raft-gate");
     let mut script = isolated_command(Path::new("python3"));
     script.arg(repo_path("tests/suites/processes/tutorial.py"));
-    let ran = run(script.arg(gate.parent().expect("the path should have a parent")));
-    assert_eq!(ran.code, 0, "{}", ran.combined());
+    let output = run(script.arg(gate_binary.parent().expect("the path should have a parent")));
+    assert_eq!(output.code, 0, "{}", output.combined());
 }
 
 #[test]
@@ -168,21 +169,21 @@ fn run_script_avoids_gate_port_in_use_and_does_not_start_nodes_twice() {
     let mut redis = host.spawn_shell("redis", "exec redis-server --port 6390 --save ''");
     redis.wait_for_output("Ready to accept connections");
     let (mut cluster, next_commands) = host.start_cluster();
-    assert!(host.output(&next_commands).ends_with("\nhello\n"), "{next_commands}");
+    assert!(host.run_commands(&next_commands).ends_with("\nhello\n"), "{next_commands}");
 
-    let mut second = host.spawn_shell("second", "exec tools/run");
-    assert_eq!(second.wait(), 75);
-    let output = second.output();
+    let mut second_run = host.spawn_shell("second", "exec tools/run");
+    assert_eq!(second_run.wait(), 75);
+    let output = second_run.output();
     assert!(output.contains("the nodes run already") && !output.contains("is ready"), "{output}");
-    assert!(host.output(&next_commands).ends_with("\nhello\n"), "{next_commands}");
+    assert!(host.run_commands(&next_commands).ends_with("\nhello\n"), "{next_commands}");
     press_ctrl_c(&mut cluster);
 }
 
 #[test]
 fn hung_test_fails_with_its_name_and_leaks_no_process() {
     /// Set in the process that hangs.
-    const CHILD_ENV: &str = "RAFT_TEST_HANGS";
-    if env::var_os(CHILD_ENV).is_some() {
+    const CHILD_ENV_VAR: &str = "RAFT_TEST_HANGS";
+    if env::var_os(CHILD_ENV_VAR).is_some() {
         let sleep = Command::new("sleep").arg("infinity").spawn();
         deadline::start_with_timeout(Duration::from_millis(1));
         let _ = sleep.expect("failed to start the process").wait();
@@ -194,7 +195,8 @@ fn hung_test_fails_with_its_name_and_leaks_no_process() {
     let name = std::thread::current().name().expect("a test thread should have a name").to_owned();
     let mut test = isolated_command(&env::current_exe().expect("failed to locate the test binary"));
     // The pipes close only after `sleep` has exited too.
-    let ProcessOutput { code, stderr, .. } = run(test.args(["--exact", &name]).env(CHILD_ENV, "1"));
+    let ProcessOutput { code, stderr, .. } =
+        run(test.args(["--exact", &name]).env(CHILD_ENV_VAR, "1"));
     assert_eq!(code, 101, "{stderr}");
     assert!(stderr.contains(&format!("test {name} FAILED: it still runs")), "{stderr}");
 }

@@ -9,8 +9,8 @@ use rustix::process::Signal;
 
 /// How many clusters run at the same time, each for `ROUNDS` rounds. Most of the time they wait for
 /// elections.
-const CLUSTERS: usize = 5;
-const ROUNDS: usize = 100;
+const CLUSTER_COUNT: usize = 5;
+const ROUNDS_PER_CLUSTER: usize = 100;
 
 /// Sends a lease read and a linearizable read of the key `round`, without waiting. Returns the id
 /// of the second request.
@@ -23,7 +23,7 @@ fn send_reads(client: &mut raw::Client) -> u64 {
 }
 
 /// The leader of the latest term.
-fn current_leader(cluster: &Cluster) -> u16 {
+fn wait_for_latest_leader(cluster: &Cluster) -> u16 {
     wait_for("a leader", || {
         let statuses = cluster.ids().filter_map(|id| cluster.status(id));
         let latest =
@@ -36,33 +36,33 @@ fn current_leader(cluster: &Cluster) -> u16 {
 #[ignore = "needs tools/test"]
 fn deposed_leader_never_serves_stale_read_after_pause() {
     thread::scope(|scope| {
-        for _ in 0..CLUSTERS {
+        for _ in 0..CLUSTER_COUNT {
             scope.spawn(pause_and_replace_leaders);
         }
     });
 }
 
 fn pause_and_replace_leaders() {
-    let shape = ClusterSpec { extra_settings: "LeaseReads = True", ..ClusterSpec::default() };
-    let mut cluster = Cluster::new(&shape);
+    let spec = ClusterSpec { extra_settings: "LeaseReads = True", ..ClusterSpec::default() };
+    let mut cluster = Cluster::new(&spec);
     let fast_timers =
         ["--set", "Cluster.HeartbeatInterval=5ms", "--set", "Cluster.ElectionTimeout=25ms"];
     for id in cluster.ids() {
         cluster.start_node_with(id, &fast_timers);
     }
-    current_leader(&cluster);
+    wait_for_latest_leader(&cluster);
     let connect = |id| raw::Client::connect(&cluster, id, &raw::client_hello());
     let mut readers: Vec<_> = cluster.ids().map(connect).collect();
     let client_without = |id| cluster.client_for(cluster.ids().filter(|other| *other != id));
     let mut writers: Vec<_> = cluster.ids().map(client_without).collect();
-    for round in 0..ROUNDS {
-        let old_leader = current_leader(&cluster);
-        let (reader, writers) =
+    for round in 0..ROUNDS_PER_CLUSTER {
+        let old_leader = wait_for_latest_leader(&cluster);
+        let (reader, writer) =
             (&mut readers[usize::from(old_leader) - 1], &mut writers[usize::from(old_leader) - 1]);
         // Some reads are sent before the leader is paused, others when there is a new one.
         let last_early_id = send_reads(reader);
         cluster.node(old_leader).signal(Signal::STOP);
-        writers.put_until_acked("round", &round.to_string());
+        writer.put_until_acked("round", &round.to_string());
         send_reads(reader);
         cluster.node(old_leader).signal(Signal::CONT);
         for _ in 0..4 {

@@ -52,7 +52,7 @@ impl Recorder {
             Operation::CompareAndSwap { key, expected, value } => self.record_write_result(
                 call,
                 client.compare_and_swap(key, expected, value),
-                swap_response,
+                to_swap_response,
             ),
             Operation::Increment { key, by: delta } => self.record_write_result(
                 call,
@@ -92,7 +92,7 @@ impl Recorder {
     pub(crate) fn scan(&self, client: &mut Client, client_id: u32, scan: Scan<'_>) {
         let call =
             self.record_call(client_id, Request::Scan { scan, freshness: freshness(client) });
-        self.record_read_result(call, client.scan(&scan), page_response);
+        self.record_read_result(call, client.scan(&scan), to_page_response);
     }
 
     /// Records everything that is stored under `prefix` once all clients are done, and checks the
@@ -102,7 +102,7 @@ impl Recorder {
             client.scan(&Scan { prefix, ..Scan::ALL }).ok()
         });
         assert!(response.answer.cursor.is_none(), "all keys should fit on one page");
-        let Response::Page { items, .. } = page_response(&response.answer) else {
+        let Response::Page { items, .. } = to_page_response(&response.answer) else {
             unreachable!("expected a page")
         };
         let items = items.iter().map(|item| {
@@ -127,8 +127,8 @@ impl Recorder {
     ) -> bool {
         let (mut history, now_us) = (self.history(), self.now_us());
         match result {
-            Ok(written) => {
-                history.record_write(call, now_us, written.id, &to_response(&written.answer));
+            Ok(response) => {
+                history.record_write(call, now_us, response.id, &to_response(&response.answer));
                 return true;
             }
             Err(ClientError::Refused(rejection)) => {
@@ -187,7 +187,7 @@ fn to_item(value: &Value) -> Item<'_> {
     Item { value, version: *version, mod_index: *mod_index }
 }
 
-fn swap_response(swap: &SwapResult) -> Response<'_> {
+fn to_swap_response(swap: &SwapResult) -> Response<'_> {
     Response::NotSwapped(match swap {
         SwapResult::Swapped { version } => return Response::Swapped { version: *version },
         SwapResult::Absent => PreviousState::Absent,
@@ -198,7 +198,7 @@ fn swap_response(swap: &SwapResult) -> Response<'_> {
     })
 }
 
-fn page_response(page: &Page) -> Response<'_> {
+fn to_page_response(page: &Page) -> Response<'_> {
     let items = page.records.iter().map(|record| PageItem {
         key: &record.key,
         value: record.value.as_deref(),

@@ -12,7 +12,7 @@ use raft_wire::StatusReply;
 
 use crate::snapshots::{KEY_COUNT, compact_logs, put_many};
 
-const FIVE_NODES: ClusterSpec = ClusterSpec { nodes: 5, ..ClusterSpec::DEFAULT };
+const FIVE_NODES: ClusterSpec = ClusterSpec { node_count: 5, ..ClusterSpec::DEFAULT };
 
 /// Returns the paths and contents of all files under `directory`.
 fn read_all_files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
@@ -75,28 +75,28 @@ fn two_survivors_of_five_recover_with_their_data() {
     let error = cluster.try_ctl("recover plan --json data/1 data/2").expect_code(6);
     assert!(error.contains("\"code\":\"in_use\""), "{error}");
     cluster.node(1).shut_down();
-    let before = [1, 2].map(|id| read_all_files(&cluster.data_directory(id)));
+    let files_before = [1, 2].map(|id| read_all_files(&cluster.data_directory(id)));
     let plan_text = cluster.ctl("recover plan data/1 data/2");
     let plan = cluster.ctl("recover plan --json data/1 data/2");
-    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
+    let plan_hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     assert_contains(
         &plan_text,
-        &[hash, "epoch 1 ends, epoch 2 begins", "given up for good", "lost"],
+        &[plan_hash, "epoch 1 ends, epoch 2 begins", "given up for good", "lost"],
     );
     assert_contains(&plan, &["\"base\":1,", "\"may_lose\":true", "\"epoch\":2,"]);
     let error = cluster.try_ctl("recover apply --plan 0123 data/1 data/2 --json").expect_code(6);
     assert!(error.contains("\"code\":\"plan_changed\""), "{error}");
-    let apply = format!("recover apply --plan {hash} data/1 data/2");
-    cluster.ctl(&format!("{apply} --dry-run"));
+    let apply_command = format!("recover apply --plan {plan_hash} data/1 data/2");
+    cluster.ctl(&format!("{apply_command} --dry-run"));
     assert!(
-        [1, 2].map(|id| read_all_files(&cluster.data_directory(id))) == before,
+        [1, 2].map(|id| read_all_files(&cluster.data_directory(id))) == files_before,
         "the data directories were modified"
     );
 
-    let apply_output = cluster.ctl(&apply);
+    let apply_output = cluster.ctl(&apply_command);
     assert!(apply_output.contains("start raft on nodes 1 and 2"), "{apply_output}");
     // Applying the plan is idempotent.
-    let retry_output = cluster.ctl(&apply);
+    let retry_output = cluster.ctl(&apply_command);
     assert!(retry_output.contains("was begun before"), "{retry_output}");
     cluster.start_node(1);
     cluster.start_node(2);
@@ -172,11 +172,11 @@ fn separate_hosts_recover_from_shared_plan_and_lagging_node_gets_snapshot() {
     }
     // The plan is created on one host.
     let plan = cluster.ctl("recover plan node-1.json node-2.json --save plan.json --json");
-    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
+    let plan_hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     // The plan is applied on each host.
     for id in [1, 2] {
         let apply_output =
-            cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/{id}"));
+            cluster.ctl(&format!("recover apply --plan {plan_hash} --from plan.json data/{id}"));
         assert!(apply_output.contains("the same command with --from, on node"), "{apply_output}");
     }
     cluster.start_node(1);
@@ -219,13 +219,13 @@ fn survivor_without_applied_plan_exits_and_rejoins_once_it_is_applied() {
     cluster.node(1).kill();
     cluster.node(2).kill();
     let plan = cluster.ctl("recover plan data/1 data/2 --save plan.json --json");
-    let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
-    cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/1"));
+    let plan_hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
+    cluster.ctl(&format!("recover apply --plan {plan_hash} --from plan.json data/1"));
     cluster.start_node(1);
     cluster.start_node(2);
     cluster.node(2).expect_exit(6, &["run `raft-ctl recover apply`"]);
     // Node 2 has run since the plan was created, but still has the same entries.
-    cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/2"));
+    cluster.ctl(&format!("recover apply --plan {plan_hash} --from plan.json data/2"));
     cluster.start_node(2);
     cluster.client().put_until_acked("greeting", "hello again");
     wait_until_converged(&cluster, &[1, 2]);

@@ -7,20 +7,20 @@ use rustix::process::Signal;
 fn reload_applies_limits_and_reports_changes_that_need_restart() {
     let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
     let mut client = cluster.client();
-    let value = "v".repeat(2000);
-    client.put_until_acked("key", &value);
+    let large_value = "v".repeat(2000);
+    client.put_until_acked("key", &large_value);
     cluster.append_config("[Client]\nMaxValueSize = 1KiB");
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("reloaded detail=\"the new limits for clients");
     assert!(!cluster.node(1).output().contains("other changes need a restart"));
-    assert_eq!(client.put("key", &value), WriteOutcome::Rejected);
+    assert_eq!(client.put("key", &large_value), WriteOutcome::Rejected);
     client.put_until_acked("key", "short");
 
     cluster.replace_in_config("ElectionTimeout = 500ms", "ElectionTimeout = 900ms");
     cluster.replace_in_config("MaxValueSize = 1KiB", "MaxValueSize = 4KiB");
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("other changes need a restart");
-    client.put_until_acked("key", &value);
+    client.put_until_acked("key", &large_value);
 }
 
 #[test]
@@ -43,12 +43,12 @@ fn invalid_config_is_reported_and_old_settings_are_kept() {
     let valid_config = cluster.config();
     cluster.replace_in_config("MaxValueSize = 1KiB", "MaxValueSize = 4KiB\nMaxConections = 1");
     cluster.node(1).signal(Signal::HUP);
-    let kept_message = "the previous settings stay in force";
+    let fallback_message = "the previous settings stay in force";
     cluster.node(1).wait_for_outputs(&[
         "not_reloaded",
         "MaxConections",
         "MaxConnections",
-        kept_message,
+        fallback_message,
     ]);
     assert!(!cluster.node(1).output().contains("nothing was started"));
 
@@ -56,9 +56,9 @@ fn invalid_config_is_reported_and_old_settings_are_kept() {
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("raft.ini has no node 1 any more");
 
-    let value = "v".repeat(2000);
+    let large_value = "v".repeat(2000);
     assert_eq!(
-        client.put("key", &value),
+        client.put("key", &large_value),
         WriteOutcome::Rejected,
         "the old limit should still apply"
     );

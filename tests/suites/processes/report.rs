@@ -33,7 +33,7 @@ fn check_report(cluster: &Cluster, line: &str, expected: &[&str], secrets: &[Str
 }
 
 /// The lines of all private keys of the cluster.
-fn private_keys(cluster: &Cluster) -> Vec<String> {
+fn private_key_lines(cluster: &Cluster) -> Vec<String> {
     let read = |name| fs::read_to_string(cluster.directory().join(format!("tls/{name}.key")));
     let keys = ["ca", "node-1", "client"].map(|name| read(name).expect("failed to read the file"));
     keys.concat().lines().filter(|line| line.len() > 20).map(str::to_owned).collect()
@@ -42,7 +42,7 @@ fn private_keys(cluster: &Cluster) -> Vec<String> {
 #[test]
 fn no_key_value_token_or_private_key_reaches_the_report() {
     let mut cluster = Cluster::with_tls(&ClusterSpec::SINGLE_NODE, "require");
-    let mut secrets = private_keys(&cluster);
+    let mut secrets = private_key_lines(&cluster);
     cluster.start_all();
     cluster.ctl("put planted/key planted-value --client-id planted-session --seq 1");
     cluster.ctl("role set root --admin");
@@ -109,32 +109,32 @@ fn assert_not_leaked(secret: &str, command: &mut Command) -> String {
 
 #[test]
 fn secret_given_as_path_appears_in_neither_report_nor_errors() {
-    const VARIABLES: &str = "TLS_KEY TLS_CERTIFICATE TLS_CA TLS_REVOKED TLS_DIRECTORY GATE_KEY \
+    const ENV_VAR_SUFFIXES: &str = "TLS_KEY TLS_CERTIFICATE TLS_CA TLS_REVOKED TLS_DIRECTORY GATE_KEY \
         GATE_CERTIFICATE GATE_CLIENTCA CLUSTER_DATADIRECTORY CA CERT CERT_KEY TOKEN_FILE TIMEOUT";
     let cluster = Cluster::with_tls(&ClusterSpec::SINGLE_NODE, "require");
     let pem = fs::read_to_string(cluster.directory().join("tls/node-1.key")).unwrap();
-    let body: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    let pem_body: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
     let token = "5e".repeat(32);
-    let report = || cluster.ctl_command("report");
-    for secret in [&pem, &pem.replace('\n', " "), &body, &token] {
-        for variable in VARIABLES.split(' ') {
-            assert_not_leaked(secret, report().env(format!("RAFT_{variable}"), secret));
+    let report_command = || cluster.ctl_command("report");
+    for secret in [&pem, &pem.replace('\n', " "), &pem_body, &token] {
+        for suffix in ENV_VAR_SUFFIXES.split(' ') {
+            assert_not_leaked(secret, report_command().env(format!("RAFT_{suffix}"), secret));
         }
-        assert_not_leaked(secret, report().args(["--cert-key", secret]));
-        assert_not_leaked(secret, report().arg(secret));
+        assert_not_leaked(secret, report_command().args(["--cert-key", secret]));
+        assert_not_leaked(secret, report_command().arg(secret));
     }
-    let output = assert_not_leaked(&pem, report().env("RAFT_TLS_KEY", &pem));
+    let output = assert_not_leaked(&pem, report_command().env("RAFT_TLS_KEY", &pem));
     assert_contains(&output, &["environment RAFT_TLS_KEY: error", "--check-config"]);
     cluster.append_config(&format!("Key = {pem}"));
-    assert_not_leaked(&pem, &mut report());
+    assert_not_leaked(&pem, &mut report_command());
 }
 
 #[test]
 fn secret_quoted_in_node_event_is_redacted() {
     let mut cluster = Cluster::with_tls(&ClusterSpec::SINGLE_NODE, "require");
-    let secret = private_keys(&cluster).swap_remove(1);
-    let data = cluster.directory().join(format!("key {secret}"));
-    cluster.start_node_with(1, &["--data", data.to_str().unwrap()]);
+    let secret = private_key_lines(&cluster).swap_remove(1);
+    let data_dir = cluster.directory().join(format!("key {secret}"));
+    cluster.start_node_with(1, &["--data", data_dir.to_str().unwrap()]);
     wait_until("an event with the path", || {
         cluster.try_ctl("events").stdout.contains(&secret[..16])
     });

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
 /// A pattern match that backtracks for years inside a single call of a C function.
-const BACKTRACKING: &str = "string.find(('a'):rep(1e5), '.-.-.-.-b')";
+const BACKTRACKING_SCRIPT: &str = "string.find(('a'):rep(1e5), '.-.-.-.-b')";
 
 /// A client that runs scripts on the leader, and the leader's process id.
 struct ScriptClient {
@@ -49,11 +49,11 @@ impl ScriptClient {
         self.client.send(RequestBody::Write([&[12, 0], &batch[..]].concat().into()));
     }
 
-    fn reply(&mut self) -> Reply {
-        self.replies().remove(0)
+    fn read_reply(&mut self) -> Reply {
+        self.read_replies().remove(0)
     }
 
-    fn replies(&mut self) -> Vec<Reply> {
+    fn read_replies(&mut self) -> Vec<Reply> {
         let body = self.client.read_reply().body;
         let ReplyBody::Done { answer: response, .. } = &body else { panic!("{body:?}") };
         let reply = |outcome| match outcome {
@@ -71,7 +71,7 @@ impl ScriptClient {
     /// id.
     fn assert_healthy(&mut self) -> Pid {
         self.send("return redis.call('get', 'a')");
-        assert_eq!(self.reply(), Reply::bulk("100"));
+        assert_eq!(self.read_reply(), Reply::bulk("100"));
         interpreter_pid(self.node_pid)
     }
 
@@ -81,7 +81,7 @@ impl ScriptClient {
         let interpreter = self.assert_healthy();
         let cpu_ticks = || stat_fields(interpreter)?.get(11)?.parse::<u64>().ok();
         let before = cpu_ticks();
-        self.send(&format!("redis.call('del', 'a') {BACKTRACKING}"));
+        self.send(&format!("redis.call('del', 'a') {BACKTRACKING_SCRIPT}"));
         wait_until("the script to use CPU time", || {
             cpu_ticks().is_none_or(|now| Some(now) > before.map(|start| start + 2))
         });
@@ -89,7 +89,7 @@ impl ScriptClient {
     }
 
     fn assert_failed(&mut self, expected: &str) -> String {
-        let reply = self.reply();
+        let reply = self.read_reply();
         let Reply::Error(text) = &reply else { panic!("{reply:?}") };
         assert_contains(text, &[expected, "nothing was done"]);
         self.assert_healthy();
@@ -97,8 +97,9 @@ impl ScriptClient {
     }
 }
 
-pub(crate) fn interpreter_pid(node: Pid) -> Pid {
-    let threads = fs::read_dir(format!("/proc/{node}/task")).expect("failed to read the directory");
+pub(crate) fn interpreter_pid(node_pid: Pid) -> Pid {
+    let threads =
+        fs::read_dir(format!("/proc/{node_pid}/task")).expect("failed to read the directory");
     let read_children = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children"));
     let children: String = threads.flatten().flat_map(read_children).collect();
     let only_child = children.trim().parse().ok().and_then(Pid::from_raw);
@@ -123,15 +124,15 @@ fn stat_fields(pid: Pid) -> Option<Vec<String>> {
 
 #[test]
 fn no_script_crashes_node_or_causes_election() {
-    let shape = ClusterSpec {
+    let spec = ClusterSpec {
         extra_settings: "[Client]\nMaxScriptTime = 200ms",
         ..ClusterSpec::STABLE_LEADER
     };
-    let mut cluster = Cluster::start(&shape);
+    let mut cluster = Cluster::start(&spec);
     let mut scripts = ScriptClient::connect(&mut cluster);
     let term = cluster.wait_for_leader_status().term;
     let cases = [
-        (BACKTRACKING, "aborted after 200ms"),
+        (BACKTRACKING_SCRIPT, "aborted after 200ms"),
         ("while true do end", "aborted after"),
         ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", "interpreter has failed (signal"),
     ];
@@ -152,10 +153,10 @@ fn no_script_crashes_node_or_causes_election() {
     scripts.send("return 1");
     scripts.assert_failed("aborted after 2s");
     // Killing an idle interpreter doesn't fail the next script.
-    let idle = scripts.assert_healthy();
-    kill_process(idle, Signal::KILL).unwrap();
-    wait_until("the interpreter to exit", || stat_fields(idle).is_none());
-    assert_ne!(scripts.assert_healthy(), idle);
+    let idle_pid = scripts.assert_healthy();
+    kill_process(idle_pid, Signal::KILL).unwrap();
+    wait_until("the interpreter to exit", || stat_fields(idle_pid).is_none());
+    assert_ne!(scripts.assert_healthy(), idle_pid);
     assert_eq!(cluster.wait_for_leader_status().term, term);
 }
 
@@ -168,7 +169,7 @@ fn interpreter_crash_fails_only_one_script_of_batch() {
     let (mut remaining, mut replies) = (&["", "", "", "crash", ""][..], Vec::new());
     while !remaining.is_empty() {
         scripts.send_calls(text, remaining);
-        let batch_replies = scripts.replies();
+        let batch_replies = scripts.read_replies();
         remaining = &remaining[batch_replies.len()..];
         replies.extend(batch_replies);
     }
@@ -196,11 +197,11 @@ fn interpreter_is_sandboxed_and_ignores_shutdown_signals() {
     );
     // The interpreter gets the file descriptors that the node inherited, but no file that the node
     // opened.
-    let shared =
+    let shared_files =
         &(&open_files(interpreter) & &open_files(scripts.node_pid)) - &open_files(getpid());
-    let shared: Vec<_> = shared.iter().filter(|path| !path.ends_with("null")).collect();
+    let shared_files: Vec<_> = shared_files.iter().filter(|path| !path.ends_with("null")).collect();
     let is_pipe = |path: &&PathBuf| path.to_string_lossy().starts_with("pipe:");
-    assert!(shared.len() == 2 && shared.iter().all(is_pipe), "{shared:?}");
+    assert!(shared_files.len() == 2 && shared_files.iter().all(is_pipe), "{shared_files:?}");
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
         kill_process(interpreter, signal).unwrap();
         assert_eq!(scripts.assert_healthy(), interpreter);
@@ -208,7 +209,7 @@ fn interpreter_is_sandboxed_and_ignores_shutdown_signals() {
     // The kernel's limit lets Lua use all of its memory repeatedly.
     for _ in 0..20 {
         scripts.send("local s = ('x'):rep(1e6) s = s..s..s..s..s s = s..s..s return #(s .. 'x')");
-        let reply = scripts.reply();
+        let reply = scripts.read_reply();
         assert!(
             reply == Reply::Integer(15_000_001) || format!("{reply:?}").contains("aborted after"),
             "{reply:?}"
@@ -237,26 +238,27 @@ fn executor_has_process_cpu_affinity_after_script() {
 
 #[test]
 fn script_commands_need_no_context_switch_with_second_cpu() {
-    const COMMANDS: i64 = 2000;
+    const COMMAND_COUNT: i64 = 2000;
     let mut cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
     let mut scripts = ScriptClient::connect(&mut cluster);
     let interpreter = scripts.assert_healthy();
-    let switches = || -> i64 {
+    let context_switches = || -> i64 {
         let status = read_proc_file(interpreter, "status");
         let counts = status.lines().filter_map(|line| line.split_once("ctxt_switches:\t"));
         counts.map(|(_, count)| count.parse::<i64>().unwrap()).sum()
     };
     let has_second_cpu = std::thread::available_parallelism().unwrap().get() > 1;
     let text = format!(
-        "for i = 1, {COMMANDS} do redis.call('incr', 'n') end return 0 + redis.call('getdel', 'n')"
+        "for i = 1, {COMMAND_COUNT} do redis.call('incr', 'n') end return 0 + \
+         redis.call('getdel', 'n')"
     );
     wait_until("the node to try a second CPU", || {
-        let before = switches();
+        let before = context_switches();
         scripts.send(&text);
-        assert_eq!(scripts.reply(), Reply::Integer(COMMANDS));
+        assert_eq!(scripts.read_reply(), Reply::Integer(COMMAND_COUNT));
         // If the interpreter shares the executor's CPU, each command needs a context switch.
-        let has_spun = switches() - before < COMMANDS;
-        has_spun == has_second_cpu
+        let avoided_switches = context_switches() - before < COMMAND_COUNT;
+        avoided_switches == has_second_cpu
     });
 }
 

@@ -26,13 +26,13 @@ pub(crate) fn put_many(pipeline: &mut Pipeline, count: usize, value_bytes: usize
         let key = format!("key-{}", number % KEY_COUNT);
         let put = Operation::Put { key: key.as_bytes(), value: &value };
         while pipeline.submit(&put).is_none() {
-            receive(pipeline).expect("a full pipeline should have a pending write");
+            receive_ack(pipeline).expect("a full pipeline should have a pending write");
         }
     }
-    while receive(pipeline).is_some() {}
+    while receive_ack(pipeline).is_some() {}
 }
 
-fn receive(pipeline: &mut Pipeline) -> Option<()> {
+fn receive_ack(pipeline: &mut Pipeline) -> Option<()> {
     let response = wait_for("the response to a write", || pipeline.receive().ok());
     response.map(|(_, result)| {
         result.expect("the write should succeed");
@@ -111,14 +111,18 @@ fn snapshots_at_same_index_are_identical_on_all_nodes() {
     let index = take_snapshot(&cluster);
     let snapshots = cluster.ids().map(|id| data_files(&cluster, id, "snapshots", "snap"));
     let snapshots: Vec<Vec<PathBuf>> = snapshots.collect();
-    let first = &snapshots[0][0];
-    let bytes = fs::read(first).expect("failed to read the file");
-    assert!(bytes.len() > 100 * KEY_COUNT, "the snapshot has only {} bytes", bytes.len());
+    let first_snapshot = &snapshots[0][0];
+    let expected_bytes = fs::read(first_snapshot).expect("failed to read the file");
+    assert!(
+        expected_bytes.len() > 100 * KEY_COUNT,
+        "the snapshot has only {} bytes",
+        expected_bytes.len()
+    );
     for node_snapshots in &snapshots {
         assert_eq!(node_snapshots.len(), 1);
-        assert_eq!(file_name(&node_snapshots[0]), file_name(first));
+        assert_eq!(file_name(&node_snapshots[0]), file_name(first_snapshot));
         assert!(
-            fs::read(&node_snapshots[0]).expect("failed to read the file") == bytes,
+            fs::read(&node_snapshots[0]).expect("failed to read the file") == expected_bytes,
             "the snapshots differ"
         );
     }
@@ -175,7 +179,7 @@ fn snapshot_transfer_resumes_after_receiver_is_killed() {
     cluster.wait_for_convergence();
     cluster.node(offline).kill();
     let mut pipeline = cluster.pipeline("loader");
-    let partial = wait_for("the node to be killed in the middle of the transfer", || {
+    let partial_file = wait_for("the node to be killed in the middle of the transfer", || {
         let last_index = cluster.wait_for_status(leader).last;
         for _ in 0..2 {
             put_many(&mut pipeline, KEY_COUNT, 40_000);
@@ -185,16 +189,17 @@ fn snapshot_transfer_resumes_after_receiver_is_killed() {
         wait_until_compacted(&mut cluster, last_index);
         cluster.start_node(offline);
         // If the transfer completes before this thread runs again, the outer loop retries.
-        let partial = wait_for("a partial snapshot file", || {
-            let is_large = |partial: &PathBuf| {
-                fs::metadata(partial).is_ok_and(|metadata| metadata.len() > 2 << 20)
+        let partial_file = wait_for("a partial snapshot file", || {
+            let is_large = |partial_file: &PathBuf| {
+                fs::metadata(partial_file).is_ok_and(|metadata| metadata.len() > 2 << 20)
             };
-            let partial = data_files(&cluster, offline, "snapshots", "part").pop().filter(is_large);
+            let partial_file =
+                data_files(&cluster, offline, "snapshots", "part").pop().filter(is_large);
             let is_installed = cluster.node(offline).output().contains("snapshot_installed");
-            (partial.is_some() || is_installed).then_some(partial)
+            (partial_file.is_some() || is_installed).then_some(partial_file)
         });
         cluster.node(offline).kill();
-        partial.filter(|partial| partial.exists())
+        partial_file.filter(|partial_file| partial_file.exists())
     });
     cluster.start_node(offline);
     cluster.node(offline).wait_for_output("snapshot_installed");
@@ -202,7 +207,7 @@ fn snapshot_transfer_resumes_after_receiver_is_killed() {
     let output = cluster.node(offline).output();
     assert!(output.contains("what=\"goes on\""), "{output}");
     assert!(!output.contains("what=begins"), "{output}");
-    assert!(!partial.exists());
+    assert!(!partial_file.exists());
 }
 
 #[test]
@@ -223,10 +228,10 @@ fn node_falls_back_to_older_snapshot_if_newest_is_corrupt() {
     let corrupt_bytes = fs::read(newest).expect("failed to read the file");
 
     cluster.start_node_with(2, &["--no-repair"]);
-    let verify = format!("`raft-ctl snapshot verify {}`", newest.display());
+    let verify_hint = format!("`raft-ctl snapshot verify {}`", newest.display());
     cluster
         .node(2)
-        .expect_exit(65, &[&file_name(newest), "offset 0x", "Nothing was changed", &verify]);
+        .expect_exit(65, &[&file_name(newest), "offset 0x", "Nothing was changed", &verify_hint]);
     assert!(
         fs::read(newest).expect("failed to read the file") == corrupt_bytes,
         "the file was changed"
@@ -248,14 +253,14 @@ fn backup_under_load_verifies_and_bit_flip_is_detected() {
     let cluster = Cluster::start(&ClusterSpec::default());
     let load = Load::start_and_warm_up(&cluster);
     let file = cluster.directory().join("backup.snap");
-    let saved = cluster.ctl("snapshot save --trigger --json backup.snap");
+    let save_output = cluster.ctl("snapshot save --trigger --json backup.snap");
     load.wait_for_writes(100);
-    let verified = cluster.ctl("snapshot verify --json backup.snap");
+    let verify_output = cluster.ctl("snapshot verify --json backup.snap");
     assert_contains(
-        &verified,
+        &verify_output,
         &[
             "\"verdict\":\"ok\"",
-            json_string_field(&saved, "hash").expect("the output should have a hash"),
+            json_string_field(&save_output, "hash").expect("the output should have a hash"),
         ],
     );
     flip_middle_bit(&file);

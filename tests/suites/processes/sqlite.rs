@@ -12,23 +12,23 @@ use rusqlite::Connection;
 use crate::archive::{Archive, restore_cluster};
 use crate::coordination::example_path;
 use crate::corruption::corrupt_first_segment;
-use crate::custom_machine::{compact_short_logs, retry_ctl};
+use crate::custom_machine::{restart_and_compact_logs, retry_ctl};
 use crate::members::node_address;
 
 const RESUME_MESSAGE: &str = "the state machine resumes after entry";
 
-fn sqlite_cluster(shape: &ClusterSpec) -> Cluster {
-    let mut cluster = Cluster::new(shape);
+fn sqlite_cluster(spec: &ClusterSpec) -> Cluster {
+    let mut cluster = Cluster::new(spec);
     cluster.node_binary = example_path("sqlite");
     cluster
 }
 
 /// Repeats a statement with the example's client until it succeeds, and returns the rows.
 #[track_caller]
-fn sql(cluster: &Cluster, verb: &str, statement: &str) -> String {
+fn run_sql(cluster: &Cluster, subcommand: &str, statement: &str) -> String {
     wait_for(statement, || {
         let mut client = isolated_command(&example_path("sqlite"));
-        client.current_dir(cluster.directory()).args([verb, statement]);
+        client.current_dir(cluster.directory()).args([subcommand, statement]);
         let output = client.output().expect("failed to run the program");
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     })
@@ -36,21 +36,21 @@ fn sql(cluster: &Cluster, verb: &str, statement: &str) -> String {
 
 #[track_caller]
 fn insert(cluster: &Cluster, number: u64) {
-    sql(cluster, "execute", "CREATE TABLE IF NOT EXISTS t (n INTEGER PRIMARY KEY)");
-    sql(cluster, "execute", &format!("REPLACE INTO t VALUES ({number})"));
+    run_sql(cluster, "execute", "CREATE TABLE IF NOT EXISTS t (n INTEGER PRIMARY KEY)");
+    run_sql(cluster, "execute", &format!("REPLACE INTO t VALUES ({number})"));
 }
 
 #[track_caller]
-fn assert_resumes_with(cluster: &mut Cluster, rows: &str) {
+fn assert_resumes_with(cluster: &mut Cluster, expected_rows: &str) {
     cluster.node(1).kill();
     cluster.start_node(1);
     cluster.node(1).wait_for_output(RESUME_MESSAGE);
-    assert_eq!(sql(cluster, "query", "SELECT * FROM t"), rows);
+    assert_eq!(run_sql(cluster, "query", "SELECT * FROM t"), expected_rows);
 }
 
 #[test]
 fn database_survives_corrupt_log_new_member_and_lost_majority() {
-    let mut cluster = sqlite_cluster(&ClusterSpec { spares: 1, ..ClusterSpec::default() });
+    let mut cluster = sqlite_cluster(&ClusterSpec { spare_count: 1, ..ClusterSpec::default() });
     cluster.append_config(NO_LOG_RETENTION);
     cluster.start_all();
     insert(&cluster, 1);
@@ -59,7 +59,7 @@ fn database_survives_corrupt_log_new_member_and_lost_majority() {
     cluster.start_node(2);
     cluster.node(2).wait_for_output("log_repaired");
 
-    compact_short_logs(&mut cluster);
+    restart_and_compact_logs(&mut cluster);
     cluster.start_node_with(4, &["--join"]);
     retry_ctl(&cluster, &format!("members add {}", node_address(&cluster, 4)));
     cluster.node(4).wait_for_output("snapshot_installed");
@@ -79,7 +79,7 @@ fn database_survives_corrupt_log_new_member_and_lost_majority() {
     insert(&cluster, 3);
     cluster.node(4).kill();
     cluster.start_node(4);
-    assert_eq!(sql(&cluster, "query", "SELECT * FROM t"), "[[1],[2],[3]]");
+    assert_eq!(run_sql(&cluster, "query", "SELECT * FROM t"), "[[1],[2],[3]]");
 }
 
 #[test]
@@ -94,9 +94,9 @@ fn database_is_restored_from_archive_and_resumes() {
         archive.wait_until_caught_up(&cluster);
     }
     drop(archiver);
-    let program = format!("--program {}", example_path("sqlite").display());
-    archive.run(&cluster, &format!("verify {program}")).expect_code(0);
-    archive.run(&cluster, &format!("restore db.snap {program}")).expect_code(0);
+    let program_flag = format!("--program {}", example_path("sqlite").display());
+    archive.run(&cluster, &format!("verify {program_flag}")).expect_code(0);
+    archive.run(&cluster, &format!("restore db.snap {program_flag}")).expect_code(0);
     restore_cluster(&mut cluster, "db.snap");
     insert(&cluster, 3);
     assert_resumes_with(&mut cluster, "[[1],[2],[3]]");
@@ -106,17 +106,17 @@ fn database_is_restored_from_archive_and_resumes() {
 fn explain_reports_slow_query() {
     let mut cluster = sqlite_cluster(&ClusterSpec::SINGLE_NODE);
     cluster.start_all();
-    let mut rows = 100_000_u64;
+    let mut row_count = 100_000_u64;
     wait_for("a query that is slow enough", || {
-        rows = (2 * rows).min(5_000_000);
-        let numbers = format!("SELECT 1 UNION ALL SELECT n + 1 FROM t LIMIT {rows}");
-        sql(&cluster, "query", &format!("WITH t(n) AS ({numbers}) SELECT sum(n) FROM t"));
+        row_count = (2 * row_count).min(5_000_000);
+        let numbers = format!("SELECT 1 UNION ALL SELECT n + 1 FROM t LIMIT {row_count}");
+        run_sql(&cluster, "query", &format!("WITH t(n) AS ({numbers}) SELECT sum(n) FROM t"));
         retry_ctl(&cluster, "explain").contains("its state machine's `query`").then_some(())
     });
 }
 
 #[test]
-fn database_with_first_bookmark_and_outline_format_resumes() {
+fn database_in_first_on_disk_format_resumes() {
     let mut cluster = sqlite_cluster(&ClusterSpec::SINGLE_NODE);
     let tarball = repo_path("tests/data/versions/bookmark-1.tar.gz");
     run(Command::new("tar").arg("-xf").arg(tarball).current_dir(cluster.directory()))
@@ -134,11 +134,11 @@ fn open_database(cluster: &Cluster, id: u16) -> Connection {
 
 #[test]
 fn snapshots_with_different_bytes_agree_unless_states_diverge() {
-    let mut cluster = sqlite_cluster(&ClusterSpec { nodes: 2, ..ClusterSpec::STABLE_LEADER });
+    let mut cluster = sqlite_cluster(&ClusterSpec { node_count: 2, ..ClusterSpec::STABLE_LEADER });
     cluster.start_all();
     insert(&cluster, 1);
     // The table is large enough that writing the snapshot takes several steps.
-    sql(&cluster, "execute", "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(2500000)");
+    run_sql(&cluster, "execute", "CREATE TABLE IF NOT EXISTS large AS SELECT zeroblob(2500000)");
     cluster.ctl("snapshot save --trigger first.snap");
     wait_until("both snapshots", || cluster.ctl("snapshot ls --json").contains(r#""agree":true"#));
     let read_snapshot = |id| fs::read(&data_files(&cluster, id, "snapshots", "snap")[0]).unwrap();
@@ -149,7 +149,7 @@ fn snapshots_with_different_bytes_agree_unless_states_diverge() {
     assert!(saved == read_snapshot(cluster.wait_for_leader()));
 
     open_database(&cluster, 2).execute_batch("UPDATE t SET n = 900").unwrap();
-    sql(&cluster, "execute", "DELETE FROM t");
+    run_sql(&cluster, "execute", "DELETE FROM t");
     wait_until("the divergence to be detected", || {
         cluster.try_ctl("snapshot ls").combined().contains("DIFFERENT")
     });
@@ -174,5 +174,5 @@ fn database_is_closed_on_shutdown_and_rejected_if_modified_externally() {
         .expect_exit(65, &["don't match their checksum", "Move that directory"]);
     fs::rename(machine_dir, cluster.directory().join("damaged")).unwrap();
     cluster.start_node(1);
-    assert_eq!(sql(&cluster, "query", "SELECT * FROM t"), "[[100],[200]]");
+    assert_eq!(run_sql(&cluster, "query", "SELECT * FROM t"), "[[100],[200]]");
 }

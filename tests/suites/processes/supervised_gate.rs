@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal};
 
 use crate::gate::redis_query;
 use crate::identity::{restore_image, take_image};
-use crate::supervisor::{kill, last_started_pid, node_pid, wait_until_exited};
+use crate::supervisor::{last_started_pid, node_pid, send_signal, wait_until_exited};
 use crate::systemd::{JOURNAL_WRAPPER, MockSystemd};
 
 /// A cluster that doesn't run yet, and an address for its gate.
@@ -24,8 +24,8 @@ struct GateHost {
 }
 
 impl GateHost {
-    fn new(shape: &ClusterSpec) -> GateHost {
-        let cluster = Cluster::new(shape);
+    fn new(spec: &ClusterSpec) -> GateHost {
+        let cluster = Cluster::new(spec);
         let redis_addr = SocketAddr::new(cluster.address(1).0, cluster.allocate_port());
         GateHost { cluster, redis_addr }
     }
@@ -60,11 +60,12 @@ fn gate_pid(supervisor: &Process) -> Pid {
 }
 
 /// The children of a process, including zombies.
-fn children(pid: Pid) -> Vec<Pid> {
-    let parent = format!("\nPPid:\t{pid}\n");
+fn child_pids(pid: Pid) -> Vec<Pid> {
+    let ppid_line = format!("\nPPid:\t{pid}\n");
     let processes = fs::read_dir("/proc").expect("failed to read the directory").flatten();
     let children = processes.filter(|process| {
-        fs::read_to_string(process.path().join("status")).is_ok_and(|text| text.contains(&parent))
+        fs::read_to_string(process.path().join("status"))
+            .is_ok_and(|text| text.contains(&ppid_line))
     });
     children.filter_map(|child| Pid::from_raw(child.file_name().to_str()?.parse().ok()?)).collect()
 }
@@ -75,16 +76,16 @@ fn single_mode_ignores_config_file_and_persists_data() {
     host.cluster.write_config("this is no configuration");
     let (ip, port) = host.cluster.address(1);
     let flags = format!("--single --host {ip} --port {port}");
-    let mut first = host.start(raft_command(), &flags);
-    first.wait_for_output(&format!("1 node is up, A leads; try: raft-ctl -e {ip}:{port} put "));
+    let mut first_run = host.start(raft_command(), &flags);
+    first_run.wait_for_output(&format!("1 node is up, A leads; try: raft-ctl -e {ip}:{port} put "));
     assert_eq!(host.query("SET greeting hello").unwrap(), "OK");
-    first.shut_down();
+    first_run.shut_down();
 
     let directory = host.cluster.directory();
     fs::rename(directory.join("datasets/single/1"), directory.join("moved")).unwrap();
-    let mut second = host.start(raft_command(), &format!("{flags} --data moved"));
+    let mut second_run = host.start(raft_command(), &format!("{flags} --data moved"));
     host.wait_for_reply("GET greeting", "hello");
-    second.shut_down();
+    second_run.shut_down();
 }
 
 #[test]
@@ -93,7 +94,7 @@ fn gate_of_all_nodes_survives_node_kill_and_logs_json() {
     let mut supervisor = host.start(raft_command(), "--all --gate --log-format json");
     host.wait_for_reply("SET greeting hello", "OK");
     let first_pid = number_after(&supervisor.output(), "\"process\":");
-    kill(Pid::from_raw(first_pid as i32).expect("a process id"), Signal::KILL);
+    send_signal(Pid::from_raw(first_pid as i32).expect("a process id"), Signal::KILL);
     supervisor.wait_for_output("\"left\":2");
     host.wait_for_reply("GET greeting", "hello");
     supervisor.shut_down();
@@ -123,7 +124,7 @@ fn failing_gate_is_restarted_while_node_keeps_running() {
     let mut supervisor = host.start_serving(raft_command());
     let config = host.cluster.config();
     host.cluster.append_config("Wrong = 1");
-    kill(gate_pid(&supervisor), Signal::KILL);
+    send_signal(gate_pid(&supervisor), Signal::KILL);
     supervisor.wait_for_output("gate_ended how=\"exit 78");
     host.cluster.write_config(&config);
     host.wait_for_reply("GET greeting", "hello");
@@ -137,8 +138,8 @@ fn gate_uses_its_nodes_cluster_while_other_hosts_run_an_empty_one() {
     assert_gate_follows_its_node(&ClusterSpec { extra_settings, ..ClusterSpec::DEFAULT });
 }
 
-fn assert_gate_follows_its_node(shape: &ClusterSpec) {
-    let mut host = GateHost::new(shape);
+fn assert_gate_follows_its_node(spec: &ClusterSpec) {
+    let mut host = GateHost::new(spec);
     host.cluster.start_all();
     host.cluster.client().put_until_acked("owner", "payments");
     host.cluster.wait_for_convergence();
@@ -238,7 +239,7 @@ fn hung_gate_is_killed_and_node_still_shuts_down() {
     let host = GateHost::new(&ClusterSpec::SINGLE_NODE);
     let mut supervisor = host.start(raft_command(), "-n 1 --gate --set Gate.Timeout=100ms");
     supervisor.wait_for_output("serving redis=");
-    kill(gate_pid(&supervisor), Signal::STOP);
+    send_signal(gate_pid(&supervisor), Signal::STOP);
     supervisor.signal(Signal::TERM);
     supervisor.expect_exit(128 + 9, &["gate_killed", "label=A how=\"exit 0"]);
 }
@@ -259,11 +260,11 @@ fn supervisor_notifies_systemd_and_restarts_hung_gate() {
     systemd.wait_for("WATCHDOG=1\n");
 
     // Neither the gate nor the supervisor feeds the watchdog for a node that hangs.
-    kill(node_pid(&supervisor, 1), Signal::STOP);
+    send_signal(node_pid(&supervisor, 1), Signal::STOP);
     wait_until("the watchdog to starve", || systemd.is_silent_for(Duration::from_secs(3)));
-    kill(node_pid(&supervisor, 1), Signal::CONT);
+    send_signal(node_pid(&supervisor, 1), Signal::CONT);
 
-    kill(gate_pid(&supervisor), Signal::STOP);
+    send_signal(gate_pid(&supervisor), Signal::STOP);
     supervisor.wait_for_output("gate_killed reason=\"it didn't feed the watchdog\"");
     host.wait_for_reply("SET greeting hello", "OK");
     supervisor.signal(Signal::TERM);
@@ -277,14 +278,14 @@ fn supervisor_as_pid_1_reaps_orphans_and_stops_on_signal() {
     let host = GateHost::new(&ClusterSpec::SINGLE_NODE);
     let mut container =
         host.start_serving(wrapped_raft_command(&["unshare", "--pid", "--kill-child"]));
-    let init = children(container.pid())[0];
-    let supervised = children(init);
+    let init_pid = child_pids(container.pid())[0];
+    let supervised_pids = child_pids(init_pid);
     let mut nsenter = Command::new("nsenter");
-    nsenter.args(["--pid", "--target", &init.to_string()]);
+    nsenter.args(["--pid", "--target", &init_pid.to_string()]);
     run(nsenter.args(["sh", "-c", "sleep infinity >/dev/null 2>&1 &"])).expect_code(0);
-    let orphan = children(init).into_iter().find(|child| !supervised.contains(child));
-    kill(orphan.expect("PID 1 should inherit the orphan"), Signal::KILL);
-    wait_until("the orphan to be reaped", || children(init) == supervised);
-    kill(init, Signal::TERM);
+    let orphan = child_pids(init_pid).into_iter().find(|child| !supervised_pids.contains(child));
+    send_signal(orphan.expect("PID 1 should inherit the orphan"), Signal::KILL);
+    wait_until("the orphan to be reaped", || child_pids(init_pid) == supervised_pids);
+    send_signal(init_pid, Signal::TERM);
     container.expect_exit(0, &["gate_ended how=\"exit 0", "label=A how=\"exit 0"]);
 }

@@ -44,7 +44,7 @@ pub(crate) fn wait_until_exited(pids: &[Pid]) {
     wait_until("all processes to exit", || pids.iter().all(|pid| has_exited(*pid)));
 }
 
-pub(crate) fn kill(pid: Pid, signal: Signal) {
+pub(crate) fn send_signal(pid: Pid, signal: Signal) {
     kill_process(pid, signal).expect("failed to send the signal");
 }
 
@@ -77,16 +77,16 @@ fn disk_usage(path: &Path) -> u64 {
 
 #[test]
 fn first_start_has_concise_output_and_uses_little_disk_space() {
-    let cluster = Cluster::new(&ClusterSpec { nodes: 5, ..ClusterSpec::STABLE_LEADER });
+    let cluster = Cluster::new(&ClusterSpec { node_count: 5, ..ClusterSpec::STABLE_LEADER });
     // Use the segment size of the raft.ini that comes with the project.
     let mut supervisor = cluster.supervise(raft_command(), &["--set", "Storage.SegmentSize=64MiB"]);
     supervisor.wait_for_output(" leads; try: raft-ctl put greeting hello\n");
     cluster.ctl("put greeting hello");
     let output = supervisor.output();
-    let is_load_warning = |line: &str| {
+    let is_busy_host_warning = |line: &str| {
         ["slow_sync", "disk_waits", "was_away"].iter().any(|event| line.contains(event))
     };
-    let lines: Vec<&str> = output.lines().filter(|line| !is_load_warning(line)).collect();
+    let lines: Vec<&str> = output.lines().filter(|line| !is_busy_host_warning(line)).collect();
     assert!(lines.len() <= 20, "{output}");
     assert!(
         lines.last().expect("the output should not be empty").starts_with("5 nodes are up, "),
@@ -99,10 +99,11 @@ fn first_start_has_concise_output_and_uses_little_disk_space() {
     assert!(used_bytes < 200_000_000, "{used_bytes} bytes");
 
     let leader = cluster.wait_for_leader();
-    kill(node_pid(&supervisor, leader), Signal::KILL);
-    let new_leader = node_label(cluster.wait_for_leader());
-    supervisor
-        .wait_for_output(&format!("4 nodes are up, {new_leader} leads; to start node {leader}"));
+    send_signal(node_pid(&supervisor, leader), Signal::KILL);
+    let new_leader_label = node_label(cluster.wait_for_leader());
+    supervisor.wait_for_output(&format!(
+        "4 nodes are up, {new_leader_label} leads; to start node {leader}"
+    ));
     supervisor.shut_down();
 }
 
@@ -132,7 +133,7 @@ fn second_supervisor_reports_running_nodes_and_leaves_them_alone() {
 fn killed_node_is_reported_and_others_keep_running() {
     let cluster = Cluster::new(&ClusterSpec::default());
     let mut supervisor = start_supervisor(&cluster, &[]);
-    kill(node_pid(&supervisor, 2), Signal::KILL);
+    send_signal(node_pid(&supervisor, 2), Signal::KILL);
     supervisor.wait_for_output("ended node=2 label=B how=\"killed by signal 9\" left=2");
     cluster.wait_for_leader();
     supervisor.shut_down();
@@ -143,7 +144,7 @@ fn second_signal_kills_paused_node() {
     let cluster = Cluster::new(&ClusterSpec::default());
     let mut supervisor = start_supervisor(&cluster, &["--set", "Cluster.ShutdownTimeout=10m"]);
     let pids: Vec<Pid> = cluster.ids().map(|id| node_pid(&supervisor, id)).collect();
-    kill(node_pid(&supervisor, 3), Signal::STOP);
+    send_signal(node_pid(&supervisor, 3), Signal::STOP);
     supervisor.signal(Signal::INT);
     supervisor.wait_for_output("left=1");
     supervisor.signal_until_exit(Signal::INT);

@@ -13,8 +13,8 @@ fn start_with_sync_fault(cluster: &mut Cluster, id: u16, fault: &str) {
     let inject = format!("inject=fsync,fdatasync,msync:{fault}");
     let strace =
         "strace -D -f -qq -ttt -s 999 -o trace -e trace=fsync,fdatasync,msync,writev,exit_group -e";
-    let program: Vec<&str> = strace.split(' ').chain([&inject[..]]).collect();
-    cluster.start_node_with_wrapper(id, &program);
+    let wrapper: Vec<&str> = strace.split(' ').chain([&inject[..]]).collect();
+    cluster.start_node_with_wrapper(id, &wrapper);
 }
 
 #[test]
@@ -24,16 +24,16 @@ fn any_failed_sync_is_fatal_and_loses_no_data() {
     cluster.wait_for_leader();
     let load = Load::start(&cluster, 2);
     load.wait_for_writes(20);
-    for nth in (1..=12).chain([15, 20, 30, 45, 70]) {
+    for failing_sync in (1..=12).chain([15, 20, 30, 45, 70]) {
         if cluster.is_running(2) {
             cluster.node(2).signal(Signal::TERM);
             cluster.node(2).wait();
         }
         // Only this one sync fails. The kernel reports success for later ones.
-        start_with_sync_fault(&mut cluster, 2, &format!("error=EIO:when={nth}"));
-        assert_eq!(cluster.node(2).wait(), 74, "sync {nth}");
+        start_with_sync_fault(&mut cluster, 2, &format!("error=EIO:when={failing_sync}"));
+        assert_eq!(cluster.node(2).wait(), 74, "sync {failing_sync}");
         let output = cluster.node(2).output();
-        assert!(output.contains("the disk failed"), "sync {nth}: {output}");
+        assert!(output.contains("the disk failed"), "sync {failing_sync}: {output}");
         cluster.start_node(2);
         load.wait_for_writes(5);
     }
@@ -58,20 +58,20 @@ fn failed_sync_logs_one_error_and_node_exits_without_further_replies() {
     // Waiting for an election or for a clean shutdown would exceed the time that the test allows.
     let election_timeout = "10s";
     let mut cluster =
-        Cluster::new(&ClusterSpec { nodes: 1, election_timeout, ..ClusterSpec::default() });
+        Cluster::new(&ClusterSpec { node_count: 1, election_timeout, ..ClusterSpec::default() });
     start_with_sync_fault(&mut cluster, 1, "error=EIO:when=40");
     cluster.wait_for_leader();
     let mut client = cluster.client();
-    let mut acknowledged = 0;
-    while client.put(&format!("key-{acknowledged}"), "value") == WriteOutcome::Acknowledged {
-        acknowledged += 1;
+    let mut acked_writes = 0;
+    while client.put(&format!("key-{acked_writes}"), "value") == WriteOutcome::Acknowledged {
+        acked_writes += 1;
     }
     assert_eq!(cluster.node(1).wait(), 74);
     let output = cluster.node(1).output();
     let errors: Vec<&str> = output.lines().filter(|line| line.contains("error")).collect();
     let [error] = errors[..] else { panic!("expected one error line: {errors:#?}") };
-    let log = cluster.data_directory(1).join("log").display().to_string();
-    for part in [&log[..], ".seg: Input/output error", "repair or replace the disk"] {
+    let log_dir = cluster.data_directory(1).join("log").display().to_string();
+    for part in [&log_dir[..], ".seg: Input/output error", "repair or replace the disk"] {
         assert!(error.contains(part), "{part}: {error}");
     }
     let trace = wait_for("the trace to be complete", || {
@@ -90,13 +90,16 @@ fn failed_sync_logs_one_error_and_node_exits_without_further_replies() {
         .lines()
         .rfind(|line| line.contains(EXIT_SYSCALL))
         .expect("the trace should have the exit");
-    let elapsed = parse_timestamp(exit_line) - parse_timestamp(fault_line);
-    assert!(elapsed < 5.0, "the exit took {elapsed} s; it takes milliseconds on an idle host");
+    let elapsed_secs = parse_timestamp(exit_line) - parse_timestamp(fault_line);
+    assert!(
+        elapsed_secs < 5.0,
+        "the exit took {elapsed_secs} s; it takes milliseconds on an idle host"
+    );
 
     cluster.start_node(1);
     let stored = cluster.client().scan();
     assert!(
-        (0..acknowledged).all(|number| stored.contains_key(&format!("key-{number}"))),
+        (0..acked_writes).all(|number| stored.contains_key(&format!("key-{number}"))),
         "{stored:?}"
     );
 }
@@ -104,15 +107,15 @@ fn failed_sync_logs_one_error_and_node_exits_without_further_replies() {
 #[test]
 #[ignore = "needs strace"]
 fn slow_sync_is_logged_with_duration() {
-    let mut cluster = Cluster::new(&ClusterSpec { nodes: 1, ..ClusterSpec::default() });
+    let mut cluster = Cluster::new(&ClusterSpec { node_count: 1, ..ClusterSpec::default() });
     start_with_sync_fault(&mut cluster, 1, "delay_exit=300000:when=20+");
     let mut client = cluster.client();
     wait_for("a line about a slow sync", || {
         client.put_until_acked("key", "value");
         let output = cluster.node(1).output();
-        let mut times =
+        let mut slow_syncs =
             output.lines().filter_map(|line| line.split_once(" slow_sync took_seconds="));
-        times.find_map(|(_, rest)| {
+        slow_syncs.find_map(|(_, rest)| {
             let seconds: f64 = rest.split(' ').next()?.parse().ok()?;
             (seconds >= 0.3).then_some(())
         })

@@ -58,7 +58,7 @@ impl MockSystemd {
 #[test]
 fn service_is_ready_before_bootstrap_and_reports_status() {
     let systemd = MockSystemd::new();
-    let mut cluster = Cluster::new(&ClusterSpec { nodes: 2, ..ClusterSpec::default() });
+    let mut cluster = Cluster::new(&ClusterSpec { node_count: 2, ..ClusterSpec::default() });
     cluster.start_node_with_wrapper(1, &systemd.wrapper_command().each_ref().map(String::as_str));
     let received = systemd.wait_for("READY=1\n");
     assert_eq!(received, "STATUS=reading its data\nREADY=1\n");
@@ -106,8 +106,11 @@ pub(crate) const JOURNAL_WRAPPER: &str =
 #[test]
 fn journal_lines_start_with_priority() {
     let storage = "StorageClass = InMemoryStorage";
-    let mut cluster =
-        Cluster::new(&ClusterSpec { nodes: 1, extra_settings: storage, ..ClusterSpec::default() });
+    let mut cluster = Cluster::new(&ClusterSpec {
+        node_count: 1,
+        extra_settings: storage,
+        ..ClusterSpec::default()
+    });
     cluster.start_node_with_wrapper(1, &["/bin/sh", "-c", JOURNAL_WRAPPER]);
     cluster.node(1).wait_for_output(" leader ");
     cluster.append_config("Wrong = 1");

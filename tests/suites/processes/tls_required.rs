@@ -27,10 +27,11 @@ fn tls_init_provides_certificates_for_nodes_and_all_clients() {
     assert_eq!(value, 2);
 
     let environment: [(&str, &str); 0] = [];
-    let loaded = config::load(&cluster.config_path(), &Overrides::default(), environment);
-    let loaded = loaded.expect("the configuration should be valid");
-    let auth =
-        ClientAuthFiles::default().load(Some(loaded.tls())).expect("failed to load the TLS files");
+    let loaded_config = config::load(&cluster.config_path(), &Overrides::default(), environment);
+    let loaded_config = loaded_config.expect("the configuration should be valid");
+    let auth = ClientAuthFiles::default()
+        .load(Some(loaded_config.tls()))
+        .expect("failed to load the TLS files");
     let setup = cluster.retrying_options().with_auth(&auth);
     let mut watch =
         Watch::open_with(setup.clone(), KeyRange::all(), None).expect("failed to open the watch");
@@ -45,7 +46,7 @@ fn tls_init_provides_certificates_for_nodes_and_all_clients() {
 #[test]
 fn join_and_log_repair_work_over_tls() {
     let mut cluster =
-        Cluster::with_tls(&ClusterSpec { spares: 1, ..ClusterSpec::DEFAULT }, "require");
+        Cluster::with_tls(&ClusterSpec { spare_count: 1, ..ClusterSpec::DEFAULT }, "require");
     cluster.ctl("tls issue node-4");
     cluster.start_all();
     wait_until("the cluster to serve", || cluster.try_ctl("put key one").code == 0);

@@ -7,11 +7,12 @@ use raft_test_cluster::harness::{assert_contains, binary_path, isolated_command,
 #[test]
 #[ignore = "needs Chromium and Playwright"]
 fn web_ui_works_in_chromium() {
-    let ctl = binary_path("raft-ctl");
-    let mut node = isolated_command(Path::new("node"));
-    node.current_dir(repo_path(""));
-    node.args(["--test-reporter=tap", "tools/raft-ctl/tests/ui/page.test.js"]);
-    let report = run(node.env("PROGRAMS", ctl.parent().expect("the path should have a parent")))
-        .expect_code(0);
+    let ctl_binary = binary_path("raft-ctl");
+    let mut nodejs = isolated_command(Path::new("node"));
+    nodejs.current_dir(repo_path(""));
+    nodejs.args(["--test-reporter=tap", "tools/raft-ctl/tests/ui/page.test.js"]);
+    let report =
+        run(nodejs.env("PROGRAMS", ctl_binary.parent().expect("the path should have a parent")))
+            .expect_code(0);
     assert_contains(&report, &["# pass 7\n", "# fail 0\n"]);
 }

@@ -30,24 +30,24 @@ fn version_dirs() -> Vec<PathBuf> {
 }
 
 /// Creates a single-node cluster from the data directory fixture `name`, without starting the node.
-fn cluster_from_fixture(version: &Path, name: &str) -> Cluster {
+fn cluster_from_fixture(version_dir: &Path, name: &str) -> Cluster {
     let cluster = empty_cluster();
-    let data = cluster.data_directory(1);
-    let parent = data.parent().expect("the path should have a parent");
+    let data_dir = cluster.data_directory(1);
+    let parent = data_dir.parent().expect("the path should have a parent");
     fs::create_dir_all(parent).expect("failed to create the directory");
-    let archive = version.join(format!("{name}.tar.gz"));
-    run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(parent)).expect_code(0);
+    let tarball = version_dir.join(format!("{name}.tar.gz"));
+    run(Command::new("tar").arg("-xzf").arg(tarball).arg("-C").arg(parent)).expect_code(0);
     cluster
 }
 
 fn empty_cluster() -> Cluster {
-    Cluster::new(&ClusterSpec { nodes: 1, name: "versions", ..ClusterSpec::default() })
+    Cluster::new(&ClusterSpec { node_count: 1, name: "versions", ..ClusterSpec::default() })
 }
 
 /// The commands of a listing and what the earlier version printed for each.
-fn read_listing(version: &Path, name: &str) -> BTreeMap<String, String> {
-    let text =
-        fs::read_to_string(version.join(format!("{name}.txt"))).expect("failed to read the file");
+fn read_transcript(version_dir: &Path, name: &str) -> BTreeMap<String, String> {
+    let text = fs::read_to_string(version_dir.join(format!("{name}.txt")))
+        .expect("failed to read the file");
     let blocks =
         text.strip_prefix("$ ").expect("the listing should start with a command").split("\n$ ");
     let parts = blocks.map(|block| block.split_once('\n').unwrap_or((block, "")));
@@ -56,15 +56,15 @@ fn read_listing(version: &Path, name: &str) -> BTreeMap<String, String> {
 
 /// Returns what the current version prints for `command`.
 fn ctl_output(cluster: &Cluster, command: &str) -> String {
-    let ran = cluster.try_ctl(command);
-    assert!(!ran.stdout.is_empty(), "raft-ctl {command}: {ran:?}");
-    ran.stdout.trim_end().to_owned()
+    let output = cluster.try_ctl(command);
+    assert!(!output.stdout.is_empty(), "raft-ctl {command}: {output:?}");
+    output.stdout.trim_end().to_owned()
 }
 
 /// Masks the JSON fields that depend on time, and removes those that later versions added.
 fn normalize_json(json: &str) -> String {
-    let added = ["\"ignored_by\":[],", "\"backup\":false,", "\"monitor\":false,"];
-    let mut text = added.iter().fold(json.to_owned(), |text, field| text.replace(field, ""));
+    let added_fields = ["\"ignored_by\":[],", "\"backup\":false,", "\"monitor\":false,"];
+    let mut text = added_fields.iter().fold(json.to_owned(), |text, field| text.replace(field, ""));
     for name in ["\"read_index\":", "\"idle_seconds\":", "\"ttl_seconds\":"] {
         let mut parts = text.split(name).map(str::to_owned);
         let first = parts.next().expect("split yields at least one item");
@@ -79,18 +79,18 @@ fn normalize_json(json: &str) -> String {
 }
 
 #[track_caller]
-fn assert_matches_listing(cluster: &Cluster, listing: &BTreeMap<String, String>) {
-    for (command, recorded) in listing.iter().filter(|(command, _)| *command != "state") {
+fn assert_matches_transcript(cluster: &Cluster, transcript: &BTreeMap<String, String>) {
+    for (command, recorded) in transcript.iter().filter(|(command, _)| *command != "state") {
         let actual = ctl_output(cluster, command);
         assert_eq!(normalize_json(&actual), normalize_json(recorded), "raft-ctl {command}");
     }
 }
 
-/// Applies the stored entries up to `last`, and returns the hash of the state.
-fn replay(data_dir: &Path, last: Index) -> u128 {
+/// Applies the stored entries up to `last_index`, and returns the hash of the state.
+fn replay_state_hash(data_dir: &Path, last_index: Index) -> u128 {
     let log = Inspector::open(RealDisk, data_dir).expect("failed to open the data directory");
     let (mut machine, mut response, mut bytes) = (Machine::new(), BytesMut::new(), BytesMut::new());
-    log.for_each_entry(Index(1), last, &mut |entry| {
+    log.for_each_entry(Index(1), last_index, &mut |entry| {
         bytes.clear();
         entry.header.encode(&entry.payload, &mut bytes);
         let entry = EntryRef::read(&bytes).expect("the encoded entry should decode");
@@ -98,37 +98,38 @@ fn replay(data_dir: &Path, last: Index) -> u128 {
         true
     })
     .expect("the log should be intact");
-    assert_eq!(machine.applied().index, last);
+    assert_eq!(machine.applied().index, last_index);
     machine.state_hash()
 }
 
 #[test]
 fn replaying_old_log_gives_recorded_state_hash() {
-    for version in version_dirs() {
+    for version_dir in version_dirs() {
         for name in ["stopped", "killed"] {
-            let cluster = cluster_from_fixture(&version, name);
-            let state = &read_listing(&version, name)["state"];
-            let (index, hash) = state.split_once(' ').expect("an index and a hash");
-            let last = Index(index.parse().expect("a number"));
-            let replayed = format!("{:032x}", replay(&cluster.data_directory(1), last));
-            assert_eq!(replayed, hash, "{} {name}", version.display());
+            let cluster = cluster_from_fixture(&version_dir, name);
+            let state = &read_transcript(&version_dir, name)["state"];
+            let (index, recorded_hash) = state.split_once(' ').expect("an index and a hash");
+            let last_index = Index(index.parse().expect("a number"));
+            let replayed_hash =
+                format!("{:032x}", replay_state_hash(&cluster.data_directory(1), last_index));
+            assert_eq!(replayed_hash, recorded_hash, "{} {name}", version_dir.display());
         }
     }
 }
 
 #[test]
 fn node_reads_all_data_stored_by_earlier_versions() {
-    for version in version_dirs() {
+    for version_dir in version_dirs() {
         for name in ["stopped", "killed"] {
-            let mut cluster = cluster_from_fixture(&version, name);
+            let mut cluster = cluster_from_fixture(&version_dir, name);
             cluster.start_node(1);
             cluster.wait_for_leader();
-            let listing = read_listing(&version, name);
-            assert_matches_listing(&cluster, &listing);
+            let transcript = read_transcript(&version_dir, name);
+            assert_matches_transcript(&cluster, &transcript);
             // A request that the earlier version executed only gets its cached response.
             let retry = "--client-id job --seq 2 incr counted 5 --json";
             let response = ctl_output(&cluster, retry);
-            let outcome = &listing["outcome --client-id job --seq 2 --json"];
+            let outcome = &transcript["outcome --client-id job --seq 2 --json"];
             let field = |text: &str, name: &str| {
                 let (_, rest) = text.split_once(name).expect("the JSON should have the field");
                 rest.split([',', '}']).next().expect("split yields at least one item").to_owned()
@@ -136,29 +137,29 @@ fn node_reads_all_data_stored_by_earlier_versions() {
             for name in ["\"index\":", "\"term\":", "\"version\":", "\"value\":"] {
                 assert_eq!(field(&response, name), field(outcome, name), "{response} {outcome}");
             }
-            assert_matches_listing(&cluster, &listing);
+            assert_matches_transcript(&cluster, &transcript);
         }
     }
 }
 
 #[test]
 fn backups_of_earlier_versions_can_be_restored() {
-    for version in version_dirs() {
+    for version_dir in version_dirs() {
         let mut cluster = empty_cluster();
-        let file = version.join("backup.snap").display().to_string();
-        let listing = read_listing(&version, "backup");
+        let file = version_dir.join("backup.snap").display().to_string();
+        let transcript = read_transcript(&version_dir, "backup");
         let verified = ctl_output(&cluster, &format!("snapshot verify {file} --json"));
-        let recorded = &listing["snapshot verify backup.snap --json"];
+        let recorded = &transcript["snapshot verify backup.snap --json"];
         assert_eq!(verified.replace(&file, "backup.snap"), *recorded);
         cluster.start_node_with(1, &["--restore", &file]);
         cluster.wait_for_leader();
-        assert_eq!(ctl_output(&cluster, "export"), listing["export"]);
+        assert_eq!(ctl_output(&cluster, "export"), transcript["export"]);
     }
 }
 
 /// Reads a node's next message, which is either the hello reply or a frame. Both headers contain
 /// the length.
-fn receive(stream: &mut TcpStream, is_hello_reply: bool) -> Vec<u8> {
+fn read_message(stream: &mut TcpStream, is_hello_reply: bool) -> Vec<u8> {
     let mut bytes = vec![0; if is_hello_reply { 12 } else { 4 }];
     stream.read_exact(&mut bytes).expect("failed to read the response");
     let length = bytes.last_chunk().expect("there are 4 bytes");
@@ -244,37 +245,38 @@ fn with_renewed_leases(recorded: &[u8], received: &[u8]) -> Option<Bytes> {
 
 #[test]
 fn recorded_requests_get_the_same_replies() {
-    for version in version_dirs() {
-        let mut cluster = cluster_from_fixture(&version, "stopped");
+    for version_dir in version_dirs() {
+        let mut cluster = cluster_from_fixture(&version_dir, "stopped");
         cluster.start_node(1);
         cluster.wait_for_leader();
-        let text = fs::read_to_string(version.join("wire.txt")).expect("failed to read the file");
+        let text =
+            fs::read_to_string(version_dir.join("wire.txt")).expect("failed to read the file");
         let mut connections: Vec<(TcpStream, bool)> = Vec::new();
         let mut command = "";
         for line in text.lines() {
-            let mut words = line.split(' ');
-            let (first, direction) = (words.next().expect("a word"), words.next());
-            if first == "$" {
+            let mut fields = line.split(' ');
+            let (first_field, direction) = (fields.next().expect("a word"), fields.next());
+            if first_field == "$" {
                 command = line;
                 continue;
             }
-            if first == "connect" {
+            if first_field == "connect" {
                 connections.push((raw::connect(&cluster, 1), true));
                 continue;
             }
-            let digits = words.next().expect("the bytes of a message").as_bytes();
+            let digits = fields.next().expect("the bytes of a message").as_bytes();
             let bytes: Vec<u8> = digits
                 .chunks(2)
                 .map(|pair| std::str::from_utf8(pair).expect("valid UTF-8"))
                 .map(|pair| u8::from_str_radix(pair, 16).expect("hex digits"))
                 .collect();
-            let connection_index: usize = first.parse().expect("the number of a connection");
+            let connection_index: usize = first_field.parse().expect("the number of a connection");
             let (stream, is_hello_reply) = &mut connections[connection_index];
             if direction == Some(">") {
                 stream.write_all(&bytes).expect("failed to send the request");
                 continue;
             }
-            let received = receive(stream, *is_hello_reply);
+            let received = read_message(stream, *is_hello_reply);
             if std::mem::replace(is_hello_reply, false) {
                 let protocol = |bytes| match decode_hello_reply(bytes).verdict {
                     HelloResult::Accepted { protocol, .. } => protocol,

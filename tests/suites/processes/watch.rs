@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use crate::load::Load;
 
 /// The prefix of all keys of a load.
-const PREFIX: &[u8] = b"load/";
+const LOAD_KEY_PREFIX: &[u8] = b"load/";
 
 /// The state as reconstructed from a watch: the version, value and modification index of each key.
 type WatchedState = BTreeMap<Vec<u8>, (u64, Vec<u8>, Index)>;
@@ -39,15 +39,15 @@ fn apply_event(state: &mut WatchedState, event: KeyEvent) {
     }
 }
 
-/// Watches the keys of a load from the first entry on. `until` is the last entry, once it is known.
-fn spawn_watcher(cluster: &Cluster, until: &Arc<AtomicU64>) -> JoinHandle<WatchedState> {
-    let (options, until) = (cluster.client_options(cluster.ids()), Arc::clone(until));
+/// Watches the keys of a load from the first entry on. `last_index` is the last entry, once it is known.
+fn spawn_watcher(cluster: &Cluster, last_index: &Arc<AtomicU64>) -> JoinHandle<WatchedState> {
+    let (options, last_index) = (cluster.client_options(cluster.ids()), Arc::clone(last_index));
     thread::spawn(move || {
-        let keys = KeyRange::prefix(PREFIX);
+        let keys = KeyRange::prefix(LOAD_KEY_PREFIX);
         let mut watch =
             wait_for("a watch", || Watch::open(options.clone(), keys.clone(), Some(Index(1))).ok());
         let mut state = WatchedState::new();
-        while watch.next_index().0 <= until.load(Ordering::Relaxed) {
+        while watch.next_index().0 <= last_index.load(Ordering::Relaxed) {
             match watch.next(Duration::from_millis(200)) {
                 Ok(batch) => {
                     let events = batch.into_iter().flat_map(|batch| batch.events);
@@ -83,8 +83,8 @@ fn non_blocking_watch_poll_sees_changes_whichever_node_fails() {
 #[test]
 fn watches_have_no_gaps_or_duplicates_across_twenty_leader_changes() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::default());
-    let until = Arc::new(AtomicU64::new(u64::MAX));
-    let watchers: Vec<_> = (0..3).map(|_| spawn_watcher(&cluster, &until)).collect();
+    let last_index = Arc::new(AtomicU64::new(u64::MAX));
+    let watchers: Vec<_> = (0..3).map(|_| spawn_watcher(&cluster, &last_index)).collect();
     let load = Load::start(&cluster, 4);
     for round in 0..20 {
         load.wait_for_writes(30);
@@ -99,10 +99,10 @@ fn watches_have_no_gaps_or_duplicates_across_twenty_leader_changes() {
         }
     }
     load.stop_and_check(&cluster);
-    let scan = Scan { prefix: PREFIX, ..Scan::ALL };
-    let stored = wait_for("a scan", || cluster.library_client().scan(&scan).ok());
-    until.store(stored.read_index.0, Ordering::Relaxed);
-    let expected: WatchedState = stored
+    let scan = Scan { prefix: LOAD_KEY_PREFIX, ..Scan::ALL };
+    let final_scan = wait_for("a scan", || cluster.library_client().scan(&scan).ok());
+    last_index.store(final_scan.read_index.0, Ordering::Relaxed);
+    let expected: WatchedState = final_scan
         .answer
         .records
         .into_iter()
@@ -118,9 +118,12 @@ fn watches_have_no_gaps_or_duplicates_across_twenty_leader_changes() {
 
 #[test]
 fn slow_watcher_is_cancelled_with_restart_index_and_blocks_no_writer() {
-    let shape =
-        ClusterSpec { nodes: 1, extra_settings: "RecentBytes = 1MiB", ..ClusterSpec::default() };
-    let cluster = Cluster::start(&shape);
+    let spec = ClusterSpec {
+        node_count: 1,
+        extra_settings: "RecentBytes = 1MiB",
+        ..ClusterSpec::default()
+    };
+    let cluster = Cluster::start(&spec);
     let leader = cluster.wait_for_leader();
     let mut slow_client = raw::Client::connect(&cluster, leader, &raw::client_hello());
     let mut keys = BytesMut::new();

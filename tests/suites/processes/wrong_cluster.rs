@@ -15,7 +15,7 @@ use raft_wire::HelloRejection;
 use crate::gate::etcd::EtcdClient;
 use crate::gate::{Gate, redis_query};
 
-const SHORT_TIMEOUT: [&str; 2] = ["--timeout", "1s"];
+const SHORT_TIMEOUT_ARGS: [&str; 2] = ["--timeout", "1s"];
 
 const CLUSTER_ID: &str = "00112233445566778899aabbccddeeff";
 
@@ -35,7 +35,7 @@ fn start_payments_cluster() -> Cluster {
 #[test]
 fn gate_stays_pinned_to_its_first_cluster() {
     let mut cluster = start_payments_cluster();
-    let mut gate = Gate::start_with(&cluster, &SHORT_TIMEOUT);
+    let mut gate = Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS);
     let mut redis = gate.connect();
     wait_until("a write", || redis_query::<()>(&mut redis, "SET owner payments").is_ok());
 
@@ -91,7 +91,7 @@ fn configured_cluster_id_keeps_ctl_and_gate_off_other_cluster() {
     cluster.replace_in_config("[Cluster]", &format!("[Cluster]\nClusterId = {CLUSTER_ID}"));
     let error = cluster.try_ctl("put stray 1 --json --timeout 1s");
     assert_contains(&error.stdout, &[r#""code":"wrong_cluster""#, CLUSTER_ID]);
-    let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT);
+    let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS);
     let error = redis_query::<()>(&mut gate.connect(), "SET stray 1").unwrap_err().to_string();
     assert_contains(&error, &[CLUSTER_ID]);
     cluster.write_config(&original_config);

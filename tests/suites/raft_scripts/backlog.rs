@@ -112,15 +112,17 @@ fn deferred_campaign_starts_when_backlog_clears() {
 
 #[test]
 fn backlogged_node_defers_only_to_candidate_it_can_vote_for() {
-    for (last, role) in [(COMMIT_INDEX, RoleKind::Follower), (Index(19), RoleKind::PreCandidate)] {
+    for (candidate_last_index, expected_role) in
+        [(COMMIT_INDEX, RoleKind::Follower), (Index(19), RoleKind::PreCandidate)]
+    {
         let mut follower = BackloggedFollower::new();
         follower.elapse_election_timeout();
         follower.receive(MessageBody::PreVote {
             candidate_term: Term(2),
-            last: LogId::new(Term(1), last),
+            last: LogId::new(Term(1), candidate_last_index),
         });
         follower.handle(Input::Tick);
-        assert_eq!(follower.role(), role);
+        assert_eq!(follower.role(), expected_role);
     }
 }
 
@@ -177,12 +179,12 @@ impl BackloggedLeader {
 
     /// Advances time by one heartbeat interval, and returns the current leadership transfer target.
     fn tick_heartbeat(&mut self) -> Option<Member> {
-        let last = self.raft().last_log_id().index;
+        let last_index = self.raft().last_log_id().index;
         for from in [2, 3] {
             let reply = MessageBody::HeartbeatReply {
                 round: Round(1),
-                matched: last,
-                durable: last,
+                matched: last_index,
+                durable: last_index,
                 pledge: Duration::ZERO,
             };
             self.receive(from, reply);

@@ -17,7 +17,7 @@ use raft_sim::script::{
 use super::invariants::InvariantChecker;
 
 /// The number of steps in a run before the faults stop.
-const STEPS: usize = 3000;
+const STEPS_PER_RUN: usize = 3000;
 
 /// The seeded random number generator of a run.
 pub(super) struct TestRng(SplitMix64);
@@ -56,8 +56,8 @@ struct FaultRates {
 }
 
 impl FaultRates {
-    fn new(rng: &mut TestRng, nodes: u16) -> FaultRates {
-        let has_long_outage = nodes > 2 && rng.one_in(2);
+    fn new(rng: &mut TestRng, node_count: u16) -> FaultRates {
+        let has_long_outage = node_count > 2 && rng.one_in(2);
         // If a node is to fall behind, the run has few other faults. Otherwise the log wouldn't
         // grow enough for a snapshot.
         let mut pick_rate = |values: &[u64]| {
@@ -85,7 +85,7 @@ struct FuzzCluster {
     hosts: Vec<ScriptHost>,
     /// The index of the node that is in its long outage.
     offline_node: Option<usize>,
-    network: Vec<Message>,
+    in_flight: Vec<Message>,
     cut_links: BTreeSet<(Member, Member)>,
     checker: InvariantChecker,
     next_token: u64,
@@ -112,12 +112,12 @@ impl FuzzCluster {
         let configuration = Configuration::new(members.collect());
         let base = if rng.one_in(4) { LogId::new(Term(2), Index(7)) } else { LogId::ORIGIN };
         let (pre_vote, check_quorum) = (rng.one_in(2), !rng.one_in(4));
-        let leases = rng.one_in(2);
-        let spares = if rng.one_in(2) { rng.below(4) as u16 } else { 0 };
-        let hosts = (1..=member_count + spares).map(|id| {
+        let use_leases = rng.one_in(2);
+        let spare_count = if rng.one_in(2) { rng.below(4) as u16 } else { 0 };
+        let hosts = (1..=member_count + spare_count).map(|id| {
             let mut config = test_config(member(id));
             (config.pre_vote, config.check_quorum) = (pre_vote, check_quorum);
-            config.lease_reads = leases;
+            config.lease_reads = use_leases;
             config.max_batch_bytes = 200;
             config.max_inflight_bytes = rng.pick(&[100, 500, 1 << 20]);
             config.max_inflight_messages = rng.pick(&[1, 3, 16]);
@@ -143,14 +143,14 @@ impl FuzzCluster {
             faults,
             hosts,
             offline_node: None,
-            network: Vec::new(),
+            in_flight: Vec::new(),
             cut_links: BTreeSet::new(),
             checker: InvariantChecker { base, ..InvariantChecker::default() },
             next_token: 0,
             last_incarnation: 100,
         };
         for node in 0..cluster.hosts.len() {
-            cluster.start(node);
+            cluster.start_node(node);
         }
         cluster
     }
@@ -160,10 +160,10 @@ impl FuzzCluster {
         RequestToken(self.next_token)
     }
 
-    fn start(&mut self, node: usize) {
+    fn start_node(&mut self, node: usize) {
         let seed = self.rng.below(u64::MAX);
         self.hosts[node].start(seed);
-        self.drain(node);
+        self.drain_and_check_outputs(node);
         let peer = self.hosts[node].local_member();
         let boot = self.hosts[node].disk.boot;
         for other in 0..self.hosts.len() {
@@ -174,17 +174,17 @@ impl FuzzCluster {
     fn handle_input(&mut self, node: usize, input: Input) {
         if self.hosts[node].raft.is_some() {
             self.hosts[node].handle(input);
-            self.drain(node);
+            self.drain_and_check_outputs(node);
         }
     }
 
-    fn drain(&mut self, node: usize) {
+    fn drain_and_check_outputs(&mut self, node: usize) {
         let disks: BTreeMap<Member, ScriptDisk> =
             self.hosts.iter().map(|host| (host.local_member(), host.disk.clone())).collect();
         let checker = &mut self.checker;
         self.hosts[node].drain_outputs(|host, output| checker.check_output(host, &disks, output));
         let host = &mut self.hosts[node];
-        self.network.extend(host.outbox.drain(..));
+        self.in_flight.extend(host.outbox.drain(..));
         let status = host.raft().status();
         if status.role == RoleKind::Leader {
             self.checker.check_leader(host, status.term);
@@ -199,7 +199,7 @@ impl FuzzCluster {
         }
         if self.hosts[node].raft.is_none() {
             if self.rng.one_in(10) && self.offline_node != Some(node) {
-                self.start(node);
+                self.start_node(node);
             }
             return;
         }
@@ -211,32 +211,32 @@ impl FuzzCluster {
             16 if self.rng.one_in(2) => self.hosts[node].read_log(),
             16 => self.change_membership(node),
             17 if self.rng.one_in(self.faults.crash_one_in / 10) => self.crash(node),
-            18 if self.rng.one_in(self.faults.partition_one_in / 10) => self.change_links(),
-            19 if self.rng.one_in(8) => self.change_backlog(node),
+            18 if self.rng.one_in(self.faults.partition_one_in / 10) => self.cut_or_heal_links(),
+            19 if self.rng.one_in(8) => self.randomize_backlog(node),
             19 => self.inject_rare_input(node),
             20..=24 => self.step_file_io(node),
             25 if self.rng.one_in(self.faults.snapshot_one_in) => self.take_snapshot(node),
             _ => {}
         }
         if self.hosts[node].raft.is_some() {
-            self.drain(node);
+            self.drain_and_check_outputs(node);
         }
     }
 
     fn deliver_message(&mut self) {
-        if self.network.is_empty() {
+        if self.in_flight.is_empty() {
             return;
         }
         // Messages mostly arrive in order, and sometimes in any order.
         let position =
-            if self.rng.one_in(3) { self.rng.below(self.network.len() as u64) } else { 0 };
+            if self.rng.one_in(3) { self.rng.below(self.in_flight.len() as u64) } else { 0 };
         let message = if self.rng.one_in(self.faults.duplicate_one_in) {
-            self.network[position as usize].clone()
+            self.in_flight[position as usize].clone()
         } else {
-            self.network.remove(position as usize)
+            self.in_flight.remove(position as usize)
         };
-        let lost = self.rng.one_in(self.faults.loss_one_in);
-        if lost || self.cut_links.contains(&(message.from, message.to)) {
+        let is_lost = self.rng.one_in(self.faults.loss_one_in);
+        if is_lost || self.cut_links.contains(&(message.from, message.to)) {
             return;
         }
         if let Some(to) = self.hosts.iter().position(|host| host.local_member() == message.to) {
@@ -245,9 +245,9 @@ impl FuzzCluster {
     }
 
     fn step_disk(&mut self, node: usize) {
-        let pending_writes = self.hosts[node].pending_writes.len() as u64;
-        if pending_writes > 0 && self.rng.one_in(self.faults.sync_one_in) {
-            let count = 1 + self.rng.below(pending_writes);
+        let pending_count = self.hosts[node].pending_writes.len() as u64;
+        if pending_count > 0 && self.rng.one_in(self.faults.sync_one_in) {
+            let count = 1 + self.rng.below(pending_count);
             self.hosts[node].persist(count as usize);
         }
     }
@@ -291,7 +291,7 @@ impl FuzzCluster {
             host.now = host.now + elapsed;
             if host.raft.is_some() && self.rng.one_in(2) {
                 host.handle(Input::Tick);
-                self.drain(node);
+                self.drain_and_check_outputs(node);
             }
         }
     }
@@ -335,8 +335,8 @@ impl FuzzCluster {
         let keeps_next_hard_state = self.rng.one_in(2);
         self.hosts[node].crash(surviving_writes, keeps_next_hard_state);
         if let Some(partial) = &mut self.hosts[node].disk.partial_snapshot {
-            let kept_len = self.rng.below(partial.bytes.len() as u64 + 1);
-            partial.bytes.truncate(kept_len as usize);
+            let surviving_len = self.rng.below(partial.bytes.len() as u64 + 1);
+            partial.bytes.truncate(surviving_len as usize);
         }
         let peer = self.hosts[node].local_member();
         for other in 0..self.hosts.len() {
@@ -388,7 +388,7 @@ impl FuzzCluster {
             let config = Config { local_member, ..self.hosts[node].config.clone() };
             self.hosts[node] = ScriptHost::new(config, ScriptDisk::default());
             self.hosts[node].now = now;
-            self.start(node);
+            self.start_node(node);
         }
     }
 
@@ -401,7 +401,7 @@ impl FuzzCluster {
         }
     }
 
-    fn change_links(&mut self) {
+    fn cut_or_heal_links(&mut self) {
         if self.rng.one_in(2) {
             self.cut_links.clear();
             return;
@@ -414,7 +414,7 @@ impl FuzzCluster {
         }
     }
 
-    fn change_backlog(&mut self, node: usize) {
+    fn randomize_backlog(&mut self, node: usize) {
         if let Some(raft) = &mut self.hosts[node].raft {
             raft.set_apply_backlog(self.rng.one_in(3));
         }
@@ -475,21 +475,21 @@ impl FuzzCluster {
         self.cut_links.clear();
         for node in 0..self.hosts.len() {
             if self.hosts[node].raft.is_none() {
-                self.start(node);
+                self.start_node(node);
             }
         }
         for raft in self.hosts.iter_mut().filter_map(|host| host.raft.as_mut()) {
             raft.set_apply_backlog(false);
         }
         let target_commit = self.checker.highest_commit.0 + 1;
-        let mut reads = Vec::new();
+        let mut read_tokens = Vec::new();
         for _ in 0..3000 {
             for node in 0..self.hosts.len() {
                 self.hosts[node].advance(Duration::from_millis(7));
                 self.hosts[node].complete_io();
-                self.drain(node);
+                self.drain_and_check_outputs(node);
             }
-            for message in std::mem::take(&mut self.network) {
+            for message in std::mem::take(&mut self.in_flight) {
                 if let Some(to) =
                     self.hosts.iter().position(|host| host.local_member() == message.to)
                 {
@@ -505,14 +505,14 @@ impl FuzzCluster {
                 let is_member = |host: &&ScriptHost| {
                     status.configuration.1.member(host.local_member()).is_some()
                 };
-                let settled = self.hosts.iter().filter(is_member).all(|host| {
+                let is_settled = self.hosts.iter().filter(is_member).all(|host| {
                     let commit = host.raft().status().commit_index;
                     commit.0 >= target_commit && commit == host.last_index()
                 });
-                if settled && status.is_voter && status.membership_change.is_none() {
-                    if reads.is_empty() {
-                        reads = self.read_on_all_nodes();
-                    } else if reads
+                if is_settled && status.is_voter && status.membership_change.is_none() {
+                    if read_tokens.is_empty() {
+                        read_tokens = self.read_on_all_nodes();
+                    } else if read_tokens
                         .iter()
                         .all(|read| !self.checker.pending_reads.contains_key(read))
                     {
@@ -522,7 +522,7 @@ impl FuzzCluster {
                 if self.hosts[leader].last_index().0 < target_commit {
                     let token = self.new_token();
                     self.hosts[leader].propose(token, b"healed".to_vec());
-                    self.drain(leader);
+                    self.drain_and_check_outputs(leader);
                 }
             }
         }
@@ -546,9 +546,9 @@ fn run_seed(seed: u64) -> InvariantChecker {
     // If a check fails, this is the last line of the output.
     println!("FUZZ_SEED={seed}");
     let mut cluster = FuzzCluster::new(seed);
-    for step in 0..STEPS {
+    for step in 0..STEPS_PER_RUN {
         if cluster.faults.has_long_outage {
-            cluster.update_long_outage(step * 10 / STEPS);
+            cluster.update_long_outage(step * 10 / STEPS_PER_RUN);
         }
         cluster.step();
         if step % 64 == 0 {
@@ -562,7 +562,7 @@ fn run_seed(seed: u64) -> InvariantChecker {
 }
 
 #[test]
-fn a_second_snapshot_may_arrive_before_the_log_is_reset_for_the_first() {
+fn second_snapshot_may_arrive_before_log_is_reset_for_first() {
     run_seed(28_103_122_440_050);
 }
 
@@ -571,11 +571,14 @@ fn clusters_stay_safe_under_random_faults_and_recover() {
     let env_seed = std::env::var("FUZZ_SEED")
         .ok()
         .map(|seed| seed.parse().expect("FUZZ_SEED must be a number"));
-    let default_runs = if env_seed.is_some() { 1 } else { 120 };
-    let runs = std::env::var("FUZZ_RUNS");
-    let runs = runs.map_or(default_runs, |runs| runs.parse().expect("FUZZ_RUNS must be a number"));
+    let default_run_count = if env_seed.is_some() { 1 } else { 120 };
+    let run_count = std::env::var("FUZZ_RUNS");
+    let run_count = run_count.map_or(default_run_count, |run_count| {
+        run_count.parse().expect("FUZZ_RUNS must be a number")
+    });
     let first_seed = env_seed.unwrap_or(1);
-    let checkers: Vec<InvariantChecker> = (first_seed..first_seed + runs).map(run_seed).collect();
+    let checkers: Vec<InvariantChecker> =
+        (first_seed..first_seed + run_count).map(run_seed).collect();
     if env_seed.is_some() {
         return;
     }

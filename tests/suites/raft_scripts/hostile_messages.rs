@@ -124,25 +124,27 @@ impl MessageGenerator<'_> {
 
     fn chunk(&mut self) -> InstallSnapshot {
         let snapshot = self.snapshot();
-        let receiving = self.host.raft().status().incoming_snapshot;
-        let received =
-            receiving.filter(|(known, _)| *known == snapshot).map_or(0, |(_, received)| received);
-        let offset = if self.rng.one_in(8) { self.number_near(received) } else { received };
+        let incoming = self.host.raft().status().incoming_snapshot;
+        let received_bytes = incoming
+            .filter(|(known, _)| *known == snapshot)
+            .map_or(0, |(_, received_bytes)| received_bytes);
+        let offset =
+            if self.rng.one_in(8) { self.number_near(received_bytes) } else { received_bytes };
         let remaining = snapshot.bytes.saturating_sub(offset).min(60);
-        let bytes = match self.rng.below(4) {
+        let chunk_len = match self.rng.below(4) {
             0 => 0,
             1 => self.rng.below(60),
             _ => remaining,
         };
-        InstallSnapshot { snapshot, offset, bytes: vec![7; bytes as usize].into() }
+        InstallSnapshot { snapshot, offset, bytes: vec![7; chunk_len as usize].into() }
     }
 
     fn chunk_reply(&mut self) -> InstallSnapshotReply {
-        let receipt = match self.rng.below(8) {
+        let progress = match self.rng.below(8) {
             0 => SnapshotProgress::Done,
             _ => SnapshotProgress::Has(self.number_near(50)),
         };
-        InstallSnapshotReply { snapshot: self.snapshot(), receipt }
+        InstallSnapshotReply { snapshot: self.snapshot(), receipt: progress }
     }
 
     fn read_index_id(&mut self) -> ReadIndexId {
@@ -173,8 +175,8 @@ impl MessageGenerator<'_> {
             }
             7 => {
                 let (matched, durable) = (self.index(), self.index());
-                let pledge = Duration::from_nanos(self.number_near(1000));
-                MessageBody::HeartbeatReply { round, matched, durable, pledge }
+                let lease_grant = Duration::from_nanos(self.number_near(1000));
+                MessageBody::HeartbeatReply { round, matched, durable, pledge: lease_grant }
             }
             8..=9 => MessageBody::Piece(self.chunk()),
             10..=11 => MessageBody::PieceReply(self.chunk_reply()),
@@ -243,7 +245,7 @@ fn random_step(rng: &mut TestRng, host: &mut ScriptHost, token: RequestToken) {
 #[test]
 fn arbitrary_messages_never_cause_a_panic() {
     let mut role_counts = [0_usize; 4];
-    let mut installed = 0;
+    let mut install_count = 0;
     for seed in 0..150 {
         let mut rng = TestRng::new(seed);
         let disk = if rng.one_in(2) { disk_with_snapshot() } else { bootstrapped_disk(&voters(3)) };
@@ -259,7 +261,7 @@ fn arbitrary_messages_never_cause_a_panic() {
             random_step(&mut rng, &mut host, RequestToken(step));
             if rng.one_in(2) {
                 host.drain_outputs(|_, output| {
-                    installed += usize::from(matches!(output, Output::RestoreSnapshot { .. }));
+                    install_count += usize::from(matches!(output, Output::RestoreSnapshot { .. }));
                 });
                 host.outbox.clear();
             }
@@ -273,7 +275,7 @@ fn arbitrary_messages_never_cause_a_panic() {
             "{role:?} was reached too rarely: {role_counts:?}"
         );
     }
-    assert!(installed > 5, "only {installed} installs");
+    assert!(install_count > 5, "only {install_count} installs");
 }
 
 fn disk_with_snapshot() -> ScriptDisk {
@@ -306,7 +308,7 @@ fn leader_with_snapshot(seed: u64) -> ScriptHost {
 
 #[test]
 fn arbitrary_snapshot_replies_neither_panic_nor_stop_transfers() {
-    let (mut sent, mut lost) = (0, 0);
+    let (mut sent_chunks, mut lost_snapshots) = (0, 0);
     for seed in 0..100 {
         let mut rng = TestRng::new(seed);
         let mut host = leader_with_snapshot(seed);
@@ -330,13 +332,17 @@ fn arbitrary_snapshot_replies_neither_panic_nor_stop_transfers() {
                 _ => host.read_chunk(rng.one_in(15)),
             }
             host.drain_outputs(|_, output| {
-                sent += usize::from(matches!(output, Output::SendChunk { .. }));
-                lost += usize::from(matches!(output, Output::Event(Event::SnapshotLost(_))));
+                sent_chunks += usize::from(matches!(output, Output::SendChunk { .. }));
+                lost_snapshots +=
+                    usize::from(matches!(output, Output::Event(Event::SnapshotLost(_))));
             });
             host.outbox.clear();
         }
     }
-    assert!(sent > 100 && lost > 5, "{sent} chunks were sent, {lost} snapshots lost");
+    assert!(
+        sent_chunks > 100 && lost_snapshots > 5,
+        "{sent_chunks} chunks were sent, {lost_snapshots} snapshots lost"
+    );
 }
 
 #[test]
@@ -367,7 +373,7 @@ fn four_chunks_may_be_unsynced_regardless_of_entry_limit() {
     let mut host = ScriptHost::new(config, bootstrapped_disk(&voters(3)));
     host.start(1);
     let snapshot = SnapshotId { last: LogId::new(Term(2), Index(7)), bytes: 1 << 20, hash: 0 };
-    let mut accepted = 0;
+    let mut stored_chunks = 0;
     for i in 0..10 {
         let offset = i * MAX_CHUNK_BYTES as u64;
         let body = MessageBody::Piece(InstallSnapshot {
@@ -378,8 +384,8 @@ fn four_chunks_may_be_unsynced_regardless_of_entry_limit() {
         let message = Message { from: member(2), to: member(1), term: Term(2), body };
         host.handle(Input::Message(message));
         host.drain_outputs(|_, output| {
-            accepted += usize::from(matches!(output, Output::StoreChunk { .. }))
+            stored_chunks += usize::from(matches!(output, Output::StoreChunk { .. }))
         });
     }
-    assert_eq!(accepted, 4);
+    assert_eq!(stored_chunks, 4);
 }

@@ -105,12 +105,15 @@ impl InvariantChecker {
                 );
             }
             Output::LeadershipTransferred(_) => self.record_coverage("transfers", true),
-            Output::Proposed { token, configuration: Some(next), .. } => {
-                self.record_coverage("joint configurations", next.is_joint());
-                self.record_coverage("changes that waited", token.is_none() && next.is_joint());
-                let leader_leaves =
-                    next.member(local_member).is_none_or(|member| !member.standing.votes());
-                self.record_coverage("leaders removed", token.is_none() && leader_leaves);
+            Output::Proposed { token, configuration: Some(new_config), .. } => {
+                self.record_coverage("joint configurations", new_config.is_joint());
+                self.record_coverage(
+                    "changes that waited",
+                    token.is_none() && new_config.is_joint(),
+                );
+                let is_leader_leaving =
+                    new_config.member(local_member).is_none_or(|member| !member.standing.votes());
+                self.record_coverage("leaders removed", token.is_none() && is_leader_leaving);
             }
             Output::ReadLog { .. } => self.record_coverage("reads from disk", true),
             Output::Event(Event::LogTruncated { .. }) => {
@@ -119,7 +122,9 @@ impl InvariantChecker {
             Output::Event(Event::ConfigurationChanged { .. }) => {
                 self.record_coverage("configuration changes", true)
             }
-            Output::RestoreSnapshot { resets_log, .. } => self.check_install(host, *resets_log),
+            Output::RestoreSnapshot { resets_log, .. } => {
+                self.check_snapshot_install(host, *resets_log)
+            }
             Output::Compact { .. } => self.record_coverage("logs compacted", true),
             Output::Event(Event::SendingSnapshot { status, .. }) => {
                 self.record_coverage("snapshots sent", *status == "is complete");
@@ -129,8 +134,9 @@ impl InvariantChecker {
                 assert!(!status.contains("contradicts"), "{local_member}: {status}");
             }
             Output::Event(Event::MessageDropped { reason, .. }) => {
-                let suspicious = ["contradicts", "second leader", "malformed", "claims", "absurd"];
-                let is_suspicious = suspicious.iter().any(|word| reason.contains(word));
+                let suspicious_words =
+                    ["contradicts", "second leader", "malformed", "claims", "absurd"];
+                let is_suspicious = suspicious_words.iter().any(|word| reason.contains(word));
                 assert!(!is_suspicious, "{local_member} dropped a message: {reason}");
             }
             _ => {}
@@ -139,9 +145,12 @@ impl InvariantChecker {
 
     /// Checks that an installed snapshot matches the committed entries, and that the log is reset
     /// exactly if it lacks the snapshot's last entry.
-    fn check_install(&mut self, host: &ScriptHost, resets_log: bool) {
-        let snapshot =
-            host.file_work.loaded.as_ref().expect("a snapshot is loaded before it is installed");
+    fn check_snapshot_install(&mut self, host: &ScriptHost, resets_log: bool) {
+        let snapshot = host
+            .file_work
+            .loaded_snapshot
+            .as_ref()
+            .expect("a snapshot is loaded before it is installed");
         let applied = &snapshot.state_machine.applied;
         assert_eq!(self.committed.get(..applied.len()), Some(&applied[..]));
         let local_entry = host.entry(snapshot.id.last.index).map(|entry| entry.header.id);

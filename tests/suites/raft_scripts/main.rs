@@ -31,31 +31,31 @@ fn script_paths() -> Vec<PathBuf> {
 
 #[test]
 fn every_script_matches_its_golden_output() {
-    let rewrite = std::env::var_os("UPDATE_GOLDEN").is_some();
+    let should_update = std::env::var_os("UPDATE_GOLDEN").is_some();
     let mut failures = Vec::new();
     let scripts = script_paths();
     assert!(scripts.len() > 20, "the scripts weren't found");
     for path in scripts {
         let name = path.file_name().expect("a file").to_string_lossy().into_owned();
         let golden = std::fs::read_to_string(&path).expect("a script is readable");
-        let result = script::run(&golden);
-        if result == golden {
+        let actual = script::run(&golden);
+        if actual == golden {
             continue;
         }
-        if rewrite {
-            std::fs::write(&path, result).expect("a script can be written");
+        if should_update {
+            std::fs::write(&path, actual).expect("a script can be written");
         } else {
-            failures.push(format!("{name}:\n{}", first_difference(&golden, &result)));
+            failures.push(format!("{name}:\n{}", first_difference(&golden, &actual)));
         }
     }
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
-fn first_difference(golden: &str, result: &str) -> String {
-    let mut lines = golden.lines().zip(result.lines()).zip(1..);
-    match lines.find(|((golden, result), _)| golden != result) {
-        Some(((golden, result), line_number)) => {
-            format!("line {line_number}\n  golden: {golden}\n  result: {result}")
+fn first_difference(golden: &str, actual: &str) -> String {
+    let mut lines = golden.lines().zip(actual.lines()).zip(1..);
+    match lines.find(|((golden, actual), _)| golden != actual) {
+        Some(((golden, actual), line_number)) => {
+            format!("line {line_number}\n  golden: {golden}\n  result: {actual}")
         }
         None => "the outputs differ in length".to_owned(),
     }

@@ -9,7 +9,7 @@ use raft_consensus::{Input, RequestToken, RoleKind};
 use raft_model::Member;
 use raft_sim::script::{ScriptHost, bootstrapped_disk, member, test_config, voters};
 
-const STEP: Duration = Duration::from_millis(10);
+const STEP_DURATION: Duration = Duration::from_millis(10);
 
 struct TestCluster {
     hosts: Vec<ScriptHost>,
@@ -30,20 +30,20 @@ impl TestCluster {
 
     /// Runs the cluster for `duration`, proposing an entry to each leader in every step.
     fn run_for(&mut self, duration: Duration) {
-        for _ in 0..duration.as_millis() / STEP.as_millis() {
-            let mut sent = Vec::new();
+        for _ in 0..duration.as_millis() / STEP_DURATION.as_millis() {
+            let mut messages = Vec::new();
             for host in &mut self.hosts {
                 if host.raft().status().role == RoleKind::Leader {
                     self.next_token += 1;
                     host.propose(RequestToken(self.next_token), b"entry".to_vec());
                 }
-                host.advance(STEP);
+                host.advance(STEP_DURATION);
                 host.persist(usize::MAX);
                 host.read_log();
                 host.drain_outputs(|_, _| {});
-                sent.extend(host.outbox.drain(..));
+                messages.extend(host.outbox.drain(..));
             }
-            for message in sent {
+            for message in messages {
                 if !self.cut_links.contains(&(message.from, message.to)) {
                     let to = usize::from(message.to.id.number()) - 1;
                     self.hosts[to].handle(Input::Message(message));
@@ -80,11 +80,11 @@ fn any_connected_pair_keeps_committing_with_stable_terms() {
         });
         // Long enough for the old leader to step down, and for several elections.
         cluster.run_for(Duration::from_millis(1500));
-        let (commit, term) = (cluster.max_commit(), cluster.max_term());
+        let (commit_before, term_before) = (cluster.max_commit(), cluster.max_term());
         cluster.run_for(Duration::from_millis(1500));
-        let committed = cluster.max_commit() - commit;
-        assert_eq!(committed > 0, can_commit, "links {mask:06b}: {committed} committed");
-        let term_increase = cluster.max_term() - term;
+        let new_commits = cluster.max_commit() - commit_before;
+        assert_eq!(new_commits > 0, can_commit, "links {mask:06b}: {new_commits} committed");
+        let term_increase = cluster.max_term() - term_before;
         assert!(term_increase <= 1, "links {mask:06b}: the term rose by {term_increase}");
         cluster.cut_links.clear();
         cluster.run_for(Duration::from_millis(800));

@@ -4,7 +4,7 @@ use raft_sim::script;
 
 /// Script commands that leave node 3 behind the leader's compacted log and start a snapshot
 /// transfer to it.
-const SETUP: &[&str] = &[
+const SETUP_COMMANDS: &[&str] = &[
     "cluster 3 inflight=160",
     "quietly campaign 1",
     "quietly stabilize",
@@ -25,7 +25,7 @@ const SETUP: &[&str] = &[
 ];
 
 /// One chunk of 40 bytes arrives, and two more are lost with the connection.
-const INTERRUPTION: &[&str] = &[
+const INTERRUPTION_COMMANDS: &[&str] = &[
     "read-piece 1",
     "read-piece 1",
     "read-piece 1",
@@ -42,30 +42,32 @@ const INTERRUPTION: &[&str] = &[
 /// Runs `SETUP`, repeats `commands` ten times, and lets the transfer finish. Returns the script's
 /// output.
 fn run_with_ten_interruptions(commands: &[&str]) -> String {
-    script::run(&[SETUP, &commands.repeat(10), &["stabilize", "status 3"]].concat().join("\n\n"))
+    script::run(
+        &[SETUP_COMMANDS, &commands.repeat(10), &["stabilize", "status 3"]].concat().join("\n\n"),
+    )
 }
 
 #[test]
 fn transfer_interrupted_ten_times_stores_each_byte_once() {
-    let output = run_with_ten_interruptions(INTERRUPTION);
+    let output = run_with_ten_interruptions(INTERRUPTION_COMMANDS);
     for attempt in 1..=10 {
-        let resumed = format!("to 3 goes on, {} bytes there", attempt * 40);
-        assert_eq!(output.matches(&resumed).count(), 1, "{resumed}\n{output}");
+        let resume_message = format!("to 3 goes on, {} bytes there", attempt * 40);
+        assert_eq!(output.matches(&resume_message).count(), 1, "{resume_message}\n{output}");
     }
-    let mut stored = 0;
+    let mut stored_bytes = 0;
     for line in output.lines().filter_map(|line| line.strip_prefix("  3: store ")) {
         let (offset, length) = line.split(' ').next().unwrap().split_once('+').unwrap();
-        assert_eq!(offset.parse::<u64>().unwrap(), stored, "{output}");
-        stored += length.parse::<u64>().unwrap();
+        assert_eq!(offset.parse::<u64>().unwrap(), stored_bytes, "{output}");
+        stored_bytes += length.parse::<u64>().unwrap();
     }
-    assert!(output.contains(&format!("installed 4@1 ({stored} bytes)")), "{output}");
+    assert!(output.contains(&format!("installed 4@1 ({stored_bytes} bytes)")), "{output}");
     assert!(output.contains("3: follower t1 vote=1 leader=1 last=4@1 durable=4"), "{output}");
 }
 
 #[test]
 fn transfer_resumes_after_each_of_ten_receiver_restarts() {
     let restart = "crash 3\n\nquietly drop 3->1\n\nstart 3";
-    let output = run_with_ten_interruptions(&[&INTERRUPTION
+    let output = run_with_ten_interruptions(&[&INTERRUPTION_COMMANDS
         .join("\n\n")
         .replace("disconnect 1 3", restart)]);
     assert_eq!(output.matches("receiving 4@1").count(), 10, "{output}");

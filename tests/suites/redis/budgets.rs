@@ -8,15 +8,16 @@ use raft_commands::redis::{
 use raft_model::{LogId, Term};
 
 use crate::differential::{RedisHarness, new_store};
-use crate::formats::store_at_level_7;
+use crate::formats::store_at_feature_level_7;
 use crate::keys::{error_text, run_command};
 
-const TOO_MANY_CHANGES: &str = "ERR the command makes too many changes; nothing was done";
+const TOO_MANY_CHANGES_ERROR: &str = "ERR the command makes too many changes; nothing was done";
 
-/// Runs a transaction that repeats `commands` the given number of `times`.
-fn run_transaction(store: &mut LocalExecutor, commands: &[&str], times: usize) -> Reply {
+/// Runs a transaction that repeats `commands` the given number of `repeat_count`.
+fn run_transaction(store: &mut LocalExecutor, commands: &[&str], repeat_count: usize) -> Reply {
     let to_args = |command: &&str| command.split(' ').map(|arg| arg.to_owned().into()).collect();
-    let commands = commands.iter().cycle().take(commands.len() * times).map(to_args).collect();
+    let commands =
+        commands.iter().cycle().take(commands.len() * repeat_count).map(to_args).collect();
     let call =
         Call { is_transaction: true, commands, ..Call::single(Database::default(), Vec::new()) };
     let (_, response) = store.execute(None, &Batch { calls: vec![call], ..Batch::default() });
@@ -33,7 +34,7 @@ fn field_overwrite_is_charged_for_the_old_length() {
     let mut store = new_store();
     store.call(&["HSET", "a", "f", &"v".repeat(1 << 20)]);
     let reply = run_transaction(&mut store, &["COPY a b REPLACE", "HSET b f x"], 300);
-    assert_eq!(error_text(&reply), TOO_MANY_CHANGES);
+    assert_eq!(error_text(&reply), TOO_MANY_CHANGES_ERROR);
 }
 
 #[test]
@@ -43,7 +44,7 @@ fn copy_of_large_collection_is_charged_for_copy_on_write_path() {
         .for_each(|field| drop(run_command(&mut store, &format!("HSET a field-{field} value"))));
     assert_eq!(
         error_text(&run_transaction(&mut store, &["COPY a b REPLACE"], 3000)),
-        TOO_MANY_CHANGES
+        TOO_MANY_CHANGES_ERROR
     );
 }
 
@@ -90,8 +91,8 @@ fn count_full_value_entries(store: &mut LocalExecutor, line: &'static str) -> us
 }
 
 #[test]
-fn small_string_update_is_usually_logged_as_patch_since_level_8() {
-    let (mut store, mut level_7_store) = (new_store(), store_at_level_7());
+fn small_string_update_is_usually_logged_as_patch_since_feature_level_8() {
+    let (mut store, mut level_7_store) = (new_store(), store_at_feature_level_7());
     for line in ["APPEND k a", "SETRANGE k 5 a", "SETBIT k 99999 1", "BITFIELD k SET u9 77 1"] {
         assert!((1..30).contains(&count_full_value_entries(&mut store, line)), "{line}");
         assert_eq!(count_full_value_entries(&mut level_7_store, line), 640, "{line}");
@@ -106,13 +107,13 @@ fn small_dense_hyperloglog_update_is_usually_logged_as_patches() {
     let calls =
         vec![Call::single(Database::default(), ["PFADD", "k", "a", "b"].map(Into::into).to_vec())];
     let position = (LogId::new(Term(1), store.machine.applied().index.next()), store.log_time);
-    let is_long = |seed: &u64| {
+    let logs_full_value = |seed: &u64| {
         let batch = Batch { seed: *seed, calls: calls.clone(), ..Batch::default() };
         let request = BatchRequest { session: None, user: None, batch: &batch };
         let execution = execute(&mut store.machine.view(), position, &request, &store.env, None);
         execution.command.len() > 300
     };
-    assert!((1..30).contains(&(0..640).filter(is_long).count()));
+    assert!((1..30).contains(&(0..640).filter(logs_full_value).count()));
 }
 
 #[test]
@@ -163,9 +164,9 @@ const CONSUMER_COMMANDS: [&str; 9] = [
 /// Sets the memory limits so that the store is full, except for `consumer_reserve` bytes that only
 /// queue consumers may use.
 pub(crate) fn exhaust_memory(store: &mut LocalExecutor, consumer_reserve: u64) {
-    let Reply::Array(totals) = run_command(store, "RAFT.KEYSPACE") else { panic!() };
-    let Reply::Integer(size) = totals[0] else { panic!() };
-    let max_bytes_for_consumers = size.cast_unsigned() + consumer_reserve;
+    let Reply::Array(stats) = run_command(store, "RAFT.KEYSPACE") else { panic!() };
+    let Reply::Integer(used_bytes) = stats[0] else { panic!() };
+    let max_bytes_for_consumers = used_bytes.cast_unsigned() + consumer_reserve;
     store.env.size_limits = StoreSizeLimits {
         max_bytes: 0,
         max_bytes_for_records: 0,
@@ -212,9 +213,9 @@ fn producers_cannot_use_reserve_for_worker_records() {
     let mut store = new_store();
     run_transaction(&mut store, &["RPUSH jobs a b", "SET text short", "HSET job state new"], 1);
     exhaust_memory(&mut store, 2000);
-    let spare = &mut store.env.size_limits;
-    spare.max_bytes_for_records = spare.max_bytes_for_consumers;
-    spare.max_bytes_for_locks = spare.max_bytes_for_consumers;
+    let limits = &mut store.env.size_limits;
+    limits.max_bytes_for_records = limits.max_bytes_for_consumers;
+    limits.max_bytes_for_locks = limits.max_bytes_for_consumers;
     let long_value = "v".repeat(200);
     for producer in [
         &["LPUSH jobs c"][..],
@@ -279,8 +280,8 @@ fn removals_exceeding_entry_size_are_merged_where_safe() {
     for line in ["RPUSH popped a b c", "HSET copied a 1 b 2", "HSET rewritten a 1 b 2 c 3"] {
         run_command(&mut store, line);
     }
-    let removed = members.iter().filter(|member| !member.ends_with("500"));
-    let removal = format!("ZREM z {}", removed.cloned().collect::<Vec<_>>().join(" "));
+    let removed_members = members.iter().filter(|member| !member.ends_with("500"));
+    let removal = format!("ZREM z {}", removed_members.cloned().collect::<Vec<_>>().join(" "));
     let other_commands = "HDEL copied a, COPY copied copy, HDEL copied b, HDEL rewritten a b, \
         HSET rewritten a 4, LPOP popped, RPOP popped, LPOP popped";
     let commands: Vec<&str> = other_commands.split(", ").chain([removal.as_str()]).collect();
@@ -304,7 +305,7 @@ fn removals_that_cannot_be_merged_are_still_limited() {
 }
 
 #[test]
-fn repeated_writes_of_a_long_value_fit_into_an_entry_with_their_notifications() {
+fn repeated_long_writes_fit_in_one_entry_with_notifications() {
     let mut store = new_store();
     store.call(&["RAFT.NOTIFICATIONS", "K$"]);
     let set = vec!["SET".into(), "k".into(), vec![b'v'; 100_000].into()];
@@ -314,7 +315,7 @@ fn repeated_writes_of_a_long_value_fit_into_an_entry_with_their_notifications() 
 }
 
 #[test]
-fn notifications_do_not_lower_the_number_of_keys_that_a_call_may_delete() {
+fn notifications_do_not_lower_deletion_limit() {
     let mut store = new_store();
     let keys: Vec<String> = (0..60_000).map(|i| i.to_string()).collect();
     for chunk in keys.chunks(1000) {

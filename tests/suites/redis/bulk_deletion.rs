@@ -25,7 +25,7 @@ fn full_store() -> (LocalExecutor, Vec<String>) {
 }
 
 #[test]
-fn a_client_lists_all_keys_and_deletes_them_with_one_command() {
+fn client_lists_all_keys_and_deletes_them_with_one_command() {
     let (mut store, names) = full_store();
     assert!(bulk_strings(&run_command(&mut store, "KEYS cache:*")) == names);
     assert_eq!(
@@ -35,7 +35,7 @@ fn a_client_lists_all_keys_and_deletes_them_with_one_command() {
 }
 
 #[test]
-fn a_script_lists_deletes_and_returns_all_keys() {
+fn script_lists_deletes_and_returns_all_keys() {
     let (mut store, names) = full_store();
     let script = "local names = redis.call('keys', 'cache:*')
         for first = 1, #names, 5000 do
@@ -82,12 +82,13 @@ fn deletion_omits_notifications_instead_of_failing() {
 }
 
 #[test]
-fn a_queue_is_emptied_although_its_notifications_fill_the_rest_of_the_entry() {
+fn queue_is_emptied_even_if_notifications_fill_the_entry() {
     // With the shorter queue, the entry overflows only when the removals are counted, at the end.
-    for jobs in [800, 2000] {
+    for job_count in [800, 2000] {
         let mut store = store_with_lua();
-        let for_each_job =
-            |calls: &str| format!("local key = ('q'):rep(4000) for job = 1, {jobs} do {calls} end");
+        let for_each_job = |calls: &str| {
+            format!("local key = ('q'):rep(4000) for job = 1, {job_count} do {calls} end")
+        };
         eval(&mut store, &for_each_job("redis.call('sadd', key, job .. key)"));
         run_command(&mut store, "RAFT.NOTIFICATIONS KEA");
         // The write keeps the removals from being merged.
@@ -98,7 +99,7 @@ fn a_queue_is_emptied_although_its_notifications_fill_the_rest_of_the_entry() {
 }
 
 #[test]
-fn notifications_are_also_omitted_if_the_entry_overflows_while_a_collection_is_stored() {
+fn notifications_are_omitted_if_entry_overflows_while_storing_collection() {
     let (mut store, names) = store_with_notifications();
     run_command(&mut store, &format!("SADD source {}", names[..500].join(" ")));
     let script = "redis.call('del', unpack(redis.call('keys', '0*'), 1, 600))

@@ -89,7 +89,7 @@ fn new_leader_resumes_scan_or_restarts_it_if_next_key_is_gone() {
 }
 
 #[test]
-fn a_cursor_does_not_reveal_a_key_that_the_user_may_not_read() {
+fn cursor_does_not_reveal_unreadable_key() {
     let mut store = populated_store("'set', name, 1");
     let cursor = cursor_after(&mut store, 250);
     let mut role = Role::default();
@@ -107,14 +107,14 @@ fn scan_with_page_limit(
     mut after_page: impl FnMut(&mut LocalExecutor, &[String]),
 ) -> BTreeSet<String> {
     let mut cursor = "0".to_owned();
-    let mut found = BTreeSet::new();
+    let mut scanned_names = BTreeSet::new();
     for _ in 0..max_pages {
         let mut page = bulk_strings(&run_command(store, &command.replace("CURSOR", &cursor)));
         cursor = page.remove(0);
         after_page(store, &page);
-        found.extend(page);
+        scanned_names.extend(page);
         if cursor == "0" {
-            return found;
+            return scanned_names;
         }
     }
     panic!("{command} didn't finish within {max_pages} pages");
@@ -138,14 +138,14 @@ fn scans_terminate_while_ascending_names_replace_the_oldest() {
         for job in 0..1000 {
             run_command(&mut store, &job_command(add, job));
         }
-        let mut oldest = 0..;
-        let found = scan_with_page_limit(&mut store, scan, 120, |store, _| {
-            for job in oldest.by_ref().take(12) {
+        let mut oldest_jobs = 0..;
+        let scanned_names = scan_with_page_limit(&mut store, scan, 120, |store, _| {
+            for job in oldest_jobs.by_ref().take(12) {
                 run_command(store, &job_command(add, job + 1000));
                 run_command(store, &job_command(remove, job));
             }
         });
-        assert!(permanent_names.iter().all(|name| found.contains(*name)), "{scan}");
+        assert!(permanent_names.iter().all(|name| scanned_names.contains(*name)), "{scan}");
     }
 }
 
@@ -158,12 +158,13 @@ fn scan_terminates_while_each_key_is_renamed_ahead_of_it() {
         for name in &names {
             store.call(&["SET", name, "1"]);
         }
-        let found = scan_with_page_limit(&mut store, "SCAN CURSOR", max_pages, |store, page| {
-            for name in page {
-                assert_eq!(run_command(store, &format!("RENAME {name} v2:{name}")), Reply::OK);
-            }
-        });
-        assert!(found.is_superset(&names));
+        let scanned_names =
+            scan_with_page_limit(&mut store, "SCAN CURSOR", max_pages, |store, page| {
+                for name in page {
+                    assert_eq!(run_command(store, &format!("RENAME {name} v2:{name}")), Reply::OK);
+                }
+            });
+        assert!(scanned_names.is_superset(&names));
     }
 }
 
@@ -186,15 +187,15 @@ fn run_for_each_job(store: &mut LocalExecutor, command: &str, jobs: std::ops::Ra
 }
 
 #[test]
-fn an_abandoned_scan_of_more_keys_does_not_prolong_a_later_one() {
+fn abandoned_scan_of_more_keys_does_not_prolong_later_scan() {
     let mut store = store_with_lua();
     run_for_each_job(&mut store, "SET @ 1", 0..5000);
     run_command(&mut store, "SCAN 0");
     run_for_each_job(&mut store, "DEL @", 100..5000);
-    let mut next = 100;
+    let mut next_job = 100;
     scan_with_page_limit(&mut store, "SCAN CURSOR", 11, |store, _| {
-        run_for_each_job(store, "SET @ 1", next..next + 12);
-        next += 12;
+        run_for_each_job(store, "SET @ 1", next_job..next_job + 12);
+        next_job += 12;
     });
 }
 

@@ -82,13 +82,13 @@ impl CommandGenerator {
 /// The store under test, and the `redis-server` process that serves as its reference.
 pub(crate) struct RedisHarness {
     pub(crate) store: LocalExecutor,
-    pub(crate) version: RespVersion,
+    pub(crate) resp_version: RespVersion,
     redis: BufReader<UnixStream>,
     /// A second connection to Redis, subscribed to all keyspace notifications.
     subscriber: BufReader<UnixStream>,
     /// The commands of the current round, for failure messages.
-    history: Vec<String>,
-    child: Child,
+    command_log: Vec<String>,
+    redis_process: Child,
     _directory: TempDir,
 }
 
@@ -104,7 +104,7 @@ impl RedisHarness {
         let socket = directory.path().join("socket");
         let mut command = Command::new("redis-server");
         command.args(["--port", "0", "--save", "", "--unixsocket"]).arg(&socket);
-        let child = command
+        let redis_process = command
             .stdout(Stdio::null())
             .spawn()
             .expect("tools/setup/install-test-tools installs redis-server");
@@ -123,33 +123,34 @@ impl RedisHarness {
         RespValue::read(&mut subscriber);
         RedisHarness {
             store: new_store(),
-            version: RespVersion::Resp2,
+            resp_version: RespVersion::Resp2,
             redis,
             subscriber,
-            history: Vec::new(),
-            child,
+            command_log: Vec::new(),
+            redis_process,
             _directory: directory,
         }
     }
 
-    /// Calls `step` `steps` times in each of `rounds` rounds. Each round starts with no keys.
+    /// Calls `step` `steps_per_round` times in each of `round_count` rounds. Each round starts with no keys.
     /// Rounds alternate between RESP2 and RESP3, and every third round has notifications disabled.
     pub(crate) fn run_rounds(
         &mut self,
-        rounds: u64,
-        steps: usize,
+        round_count: u64,
+        steps_per_round: usize,
         step: impl Fn(&mut RedisHarness, &mut CommandGenerator),
     ) {
-        for round in 0..rounds {
-            self.version = if round % 2 == 0 { RespVersion::Resp2 } else { RespVersion::Resp3 };
-            self.call_redis(&["HELLO", &(self.version as u8).to_string()]);
+        for round in 0..round_count {
+            self.resp_version =
+                if round % 2 == 0 { RespVersion::Resp2 } else { RespVersion::Resp3 };
+            self.call_redis(&["HELLO", &(self.resp_version as u8).to_string()]);
             self.call_redis(&["FLUSHALL"]);
-            (self.store, self.history) = (new_store(), Vec::new());
+            (self.store, self.command_log) = (new_store(), Vec::new());
             let event_flags = if round % 3 == 2 { "" } else { "AKEn" };
             self.call_redis(&["CONFIG", "SET", "notify-keyspace-events", event_flags]);
             self.store.call(&["RAFT.NOTIFICATIONS", event_flags]);
             let mut generator = CommandGenerator(StdRng::seed_from_u64(round));
-            (0..steps).for_each(|_| step(self, &mut generator));
+            (0..steps_per_round).for_each(|_| step(self, &mut generator));
         }
     }
 
@@ -163,8 +164,8 @@ impl RedisHarness {
 
     pub(crate) fn call_store<W: AsRef<str>>(&mut self, args: &[W]) -> RespValue {
         let (args, mut out) = (args.iter().map(W::as_ref).collect::<Vec<_>>(), BytesMut::new());
-        self.history.push(args.join(" "));
-        self.store.call(&args).encode(self.version, &mut out);
+        self.command_log.push(args.join(" "));
+        self.store.call(&args).encode(self.resp_version, &mut out);
         RespValue::read(&mut &out[..])
     }
 
@@ -189,8 +190,8 @@ impl RedisHarness {
             actual,
             expected,
             "replies differ (left: ours, right: Redis); {:?} after {}",
-            self.version,
-            self.history.join("; ")
+            self.resp_version,
+            self.command_log.join("; ")
         );
         if events_may_differ(args) {
             return;
@@ -201,7 +202,7 @@ impl RedisHarness {
             actual,
             expected,
             "events differ (left: ours, right: Redis); after {}",
-            self.history.join("; ")
+            self.command_log.join("; ")
         );
     }
 
@@ -245,7 +246,7 @@ fn events_may_differ<W: AsRef<str>>(args: &[W]) -> bool {
 impl Drop for RedisHarness {
     fn drop(&mut self) {
         // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.redis_process.kill();
+        let _ = self.redis_process.wait();
     }
 }

@@ -15,7 +15,7 @@ use raft_state::kv::{
 
 const STATE_VECTORS: &str = include_str!("../../data/state-vectors.md");
 
-fn hex(digits: &str) -> Bytes {
+fn decode_hex(digits: &str) -> Bytes {
     let pairs = digits.split_whitespace().flat_map(|word| word.as_bytes().chunks(2));
     let parse_byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
     pairs.map(parse_byte).collect::<Option<_>>().expect("invalid hex digits")
@@ -25,16 +25,16 @@ fn vector(name: &str) -> Bytes {
     let block =
         STATE_VECTORS.lines().skip_while(|line| line.strip_prefix("```hex ") != Some(name)).skip(1);
     let lines = block.take_while(|line| *line != "```").filter_map(|line| line.split(' ').next());
-    let bytes = hex(&lines.collect::<String>());
+    let bytes = decode_hex(&lines.collect::<String>());
     assert!(!bytes.is_empty(), "no vector named {name}");
     bytes
 }
 
-pub(crate) fn store_at_level_7() -> LocalExecutor {
-    let (mut store, mut level) = (LocalExecutor::new(Box::new(())), Vec::new());
+pub(crate) fn store_at_feature_level_7() -> LocalExecutor {
+    let (mut store, mut payload) = (LocalExecutor::new(Box::new(())), Vec::new());
     store.machine = Machine::new();
-    FeatureLevel { level: 7, version: "0.6.0" }.encode(&mut level);
-    store.apply(EntryKind::FEATURE_LEVEL, &level);
+    FeatureLevel { level: 7, version: "0.6.0" }.encode(&mut payload);
+    store.apply(EntryKind::FEATURE_LEVEL, &payload);
     store
 }
 
@@ -46,7 +46,7 @@ fn batch_entry_and_snapshot_match_their_vectors() {
     let batch = Batch { wall_clock_ms: 1_700_000_000_000, seed: 7, calls, ..Batch::default() };
     assert_eq!(batch.encode(), vector("batch"));
 
-    let mut store = store_at_level_7();
+    let mut store = store_at_feature_level_7();
     let id = SessionId { name: b"c", opened_at: LogTime(1) };
     let session = Some(SessionHeader { id, number: 1, lowest: 1 });
     let (request, log_id) =
@@ -56,17 +56,18 @@ fn batch_entry_and_snapshot_match_their_vectors() {
     assert_eq!(execution.command, vector("executed"));
 
     store.apply(EntryKind::COMMAND, &execution.command);
-    let (mut image, mut content) = (store.machine.image(), BytesMut::new());
-    while image.next_chunk(&mut content, 4096) {}
-    assert_eq!(content[content.len() - vector("map").len()..], vector("map"));
+    let (mut image, mut snapshot_bytes) = (store.machine.image(), BytesMut::new());
+    while image.next_chunk(&mut snapshot_bytes, 4096) {}
+    assert_eq!(snapshot_bytes[snapshot_bytes.len() - vector("map").len()..], vector("map"));
 }
 
 #[test]
 fn effect_encoding_is_stable() {
-    let bytes =
-        hex("0b00 00000000  01 010000006b  02 0100000076  03  04  0500  06 05 0100000066 00000000
+    let bytes = decode_hex(
+        "0b00 00000000  01 010000006b  02 0100000076  03  04  0500  06 05 0100000066 00000000
          07 0100000061 00000000  07 0100000061 010000007a  08 0100000073  09 0100000063 010000006d
-         0d 02000000 0100000070");
+         0d 02000000 0100000070",
+    );
     let expected: [(&[u8], _); 10] = [
         (b"k", Effect::Put(b"v")),
         (b"k", Effect::Delete),
@@ -102,9 +103,9 @@ fn outcome_encoding_is_stable() {
     ] {
         let mut encoded = Vec::new();
         reply.write(&mut encoded);
-        assert_eq!(encoded, hex(digits), "{reply:?}");
+        assert_eq!(encoded, decode_hex(digits), "{reply:?}");
         assert_eq!(
-            CallOutcome::decode_all(&hex(&format!("14 {digits}"))),
+            CallOutcome::decode_all(&decode_hex(&format!("14 {digits}"))),
             Ok(vec![CallOutcome::Reply(reply)])
         );
     }
@@ -115,7 +116,7 @@ fn outcome_encoding_is_stable() {
         timeout,
         retry_command: Vec::new(),
     };
-    let bytes = hex("14 57 02 01000000 010000006b 0500000000000000 00000000");
+    let bytes = decode_hex("14 57 02 01000000 010000006b 0500000000000000 00000000");
     assert_eq!(CallOutcome::decode_all(&bytes), Ok(vec![CallOutcome::Wait(wait)]));
 }
 
@@ -124,7 +125,7 @@ fn typed_scan_encoding_is_stable_and_only_unchanged_keys_resume() {
     let mut store = LocalExecutor::new(Box::new(()));
     store.call(&["RPUSH", "l", "a", "b"]);
     store.call(&["SET", "s", "v"]);
-    let page = |mod_index| {
+    let encode_query_and_page = |mod_index| {
         let resume = ResumePosition { key: b"l".to_vec(), mod_index: Index(mod_index), offset: 1 };
         let (scan, mut page) =
             (TypedScan { scan: Scan::ALL, detail: ScanDetail::Full, resume }, BytesMut::new());
@@ -136,11 +137,15 @@ fn typed_scan_encoding_is_stable_and_only_unchanged_keys_resume() {
     };
     let query = "10 02 010000006c 0200000000000000 0100000000000000
                  02 00 00000000 00000000 00000000 ffffffff 00001000";
-    assert_eq!(page(2).0, hex(query));
-    let list =
+    assert_eq!(encode_query_and_page(2).0, decode_hex(query));
+    let list_header =
         "29 04 010000006c 0100000000000000 0200000000000000 02 0200000000000000 0000000000000000";
     let rest = "01000000 0100000062  02 0100000073 0100000000000000 0300000000000000 0100000076 00";
-    assert_eq!(page(2).1, hex(&format!("{list} 0100000000000000 00 01000000 {rest}")));
-    let restarted = format!("{list} 0000000000000000 00 02000000 01000000 0100000061 {rest}");
-    assert_eq!(page(1).1, hex(&restarted));
+    assert_eq!(
+        encode_query_and_page(2).1,
+        decode_hex(&format!("{list_header} 0100000000000000 00 01000000 {rest}"))
+    );
+    let restarted_page =
+        format!("{list_header} 0000000000000000 00 02000000 01000000 0100000061 {rest}");
+    assert_eq!(encode_query_and_page(1).1, decode_hex(&restarted_page));
 }

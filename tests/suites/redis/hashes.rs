@@ -38,7 +38,7 @@ fn random_commands_match_redis() {
         });
         let full_read = generator.expand("HKEYS,$key|HVALS,$key|HRANDFIELD,$key,99", &placeholders);
         harness.assert_same_by(&full_read, |reply| reply.sorted(1));
-        let width = if harness.version == RespVersion::Resp2 { 2 } else { 1 };
+        let width = if harness.resp_version == RespVersion::Resp2 { 2 } else { 1 };
         let pair_read = generator.expand("HRANDFIELD $key 0|99 WITHVALUES", &placeholders);
         harness.assert_same_by(&pair_read, |reply| reply.sorted(width));
     });
@@ -64,14 +64,14 @@ fn hscan_returns_each_stable_field_once() {
         run_command(&mut store, &format!("HSET a {}", pairs.join(" "))),
         Reply::Integer(3000)
     );
-    let (mut found, pages) =
+    let (mut fields, page_count) =
         scan_all(&mut store, "HSCAN a CURSOR COUNT 50 NOVALUES", |store, page| {
             run_command(store, &format!("HSET a new{page} v"));
             run_command(store, &format!("HDEL a new{}", page / 2));
         });
-    found.retain(|name| name.starts_with("old"));
-    assert_eq!((found.len(), BTreeSet::from_iter(&found).len()), (3000, 3000));
-    assert!((60..=62).contains(&pages), "{pages}");
+    fields.retain(|name| name.starts_with("old"));
+    assert_eq!((fields.len(), BTreeSet::from_iter(&fields).len()), (3000, 3000));
+    assert!((60..=62).contains(&page_count), "{page_count}");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn hash_and_set_storage_format_is_stable() {
 }
 
 #[test]
-fn a_small_hash_takes_little_memory() {
+fn small_hash_takes_little_memory() {
     let mut store = new_store();
     run_command(&mut store, "HSET user:1 name Ada city London year 1815");
     let bytes = run_command(&mut store, "MEMORY USAGE user:1 SAMPLES 0");

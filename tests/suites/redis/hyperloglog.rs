@@ -27,7 +27,7 @@ fn assert_same_count(harness: &mut RedisHarness, key: &str) {
     harness.assert_same(&["DEL", "copy"]);
 }
 
-fn set(store: &mut LocalExecutor, key: &str, value: &[u8]) {
+fn set_raw_value(store: &mut LocalExecutor, key: &str, value: &[u8]) {
     assert_eq!(store.call(&[&b"SET"[..], key.as_bytes(), value]), Reply::OK);
 }
 
@@ -55,7 +55,7 @@ fn random_commands_match_redis_in_replies_and_bytes() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn a_value_becomes_dense_at_the_same_element_as_in_redis() {
+fn value_becomes_dense_at_same_element_as_in_redis() {
     RedisHarness::start().run_rounds(2, 2000, |harness, generator| {
         harness.assert_same(&random_pfadd("a", 1, generator));
         harness.assert_same(&["STRLEN", "a"]);
@@ -64,9 +64,10 @@ fn a_value_becomes_dense_at_the_same_element_as_in_redis() {
 
 /// `RedisHarness` exchanges only text, so these scripts transfer a value as one decimal number per
 /// byte.
-const GET_BYTES: &str = "return (redis.call('GET', KEYS[1]):gsub('.', \
+const GET_BYTES_SCRIPT: &str = "return (redis.call('GET', KEYS[1]):gsub('.', \
     function(byte) return byte:byte() .. ' ' end))";
-const SET_BYTES: &str = "return redis.call('SET', KEYS[1], (ARGV[1]:gsub('(%d+) ', string.char)))";
+const SET_BYTES_SCRIPT: &str =
+    "return redis.call('SET', KEYS[1], (ARGV[1]:gsub('(%d+) ', string.char)))";
 
 #[test]
 #[ignore = "needs redis-server"]
@@ -76,12 +77,13 @@ fn values_are_interchangeable_with_redis() {
         harness.call_redis(&random_pfadd("a", count, generator));
         // The value arrives with a cached count.
         harness.call_redis(&["PFCOUNT", "a"]);
-        let RespValue::Scalar('$', text) = harness.call_redis(&["EVAL", GET_BYTES, "1", "a"])
+        let RespValue::Scalar('$', text) =
+            harness.call_redis(&["EVAL", GET_BYTES_SCRIPT, "1", "a"])
         else {
             panic!()
         };
         let value: Vec<u8> = text.split_whitespace().map(|byte| byte.parse().unwrap()).collect();
-        set(&mut harness.store, "a", &value);
+        set_raw_value(&mut harness.store, "a", &value);
         harness.assert_same(&["PFCOUNT", "a"]);
         harness.assert_same(&random_pfadd("a", 2, generator));
         harness.assert_same(&["GET", "a"]);
@@ -89,7 +91,7 @@ fn values_are_interchangeable_with_redis() {
         harness.call_store(&random_pfadd("a", count, generator));
         let Reply::Bulk(value) = run_command(&mut harness.store, "GET a") else { panic!() };
         let numbers: Vec<String> = value.iter().map(|byte| format!("{byte} ")).collect();
-        harness.call_redis(&["EVAL", SET_BYTES, "1", "a", &numbers.concat()]);
+        harness.call_redis(&["EVAL", SET_BYTES_SCRIPT, "1", "a", &numbers.concat()]);
         harness.assert_same(&["GET", "a"]);
         harness.assert_same(&["PFCOUNT", "a"]);
     });
@@ -107,7 +109,7 @@ fn corrupt_value_causes_error_and_is_not_modified() {
     ];
     let mut store = new_store();
     for (value, expected_error) in cases {
-        set(&mut store, "a", value);
+        set_raw_value(&mut store, "a", value);
         for command in ["PFADD a x", "PFCOUNT a", "PFCOUNT b a", "PFMERGE a", "PFMERGE b a"] {
             assert_eq!(
                 error_text(&run_command(&mut store, command)),
@@ -121,13 +123,13 @@ fn corrupt_value_causes_error_and_is_not_modified() {
 }
 
 #[test]
-fn a_cached_count_is_used_until_the_value_changes() {
+fn cached_count_is_used_until_value_changes() {
     let mut store = new_store();
-    set(&mut store, "a", b"HYLL\x01\0\0\0\x09\0\0\0\0\0\0\0\x7f\xff");
+    set_raw_value(&mut store, "a", b"HYLL\x01\0\0\0\x09\0\0\0\0\0\0\0\x7f\xff");
     let steps =
         [("PFADD a", 0), ("PFCOUNT a", 9), ("PFCOUNT a a", 0), ("PFADD a x", 1), ("PFCOUNT a", 1)];
-    for (command, reply) in steps {
-        assert_eq!(run_command(&mut store, command), Reply::Integer(reply), "{command}");
+    for (command, expected) in steps {
+        assert_eq!(run_command(&mut store, command), Reply::Integer(expected), "{command}");
     }
 }
 

@@ -66,14 +66,14 @@ fn invalid_key_behaves_like_absent_key() {
 #[test]
 fn creating_invalid_key_has_no_effect_even_if_script_catches_error() {
     let mut store = populated_store();
-    let names = ["''", "('k'):rep(4097)", "'\\2551/text'"];
+    let lua_key_exprs = ["''", "('k'):rep(4097)", "'\\2551/text'"];
     let errors = ["a key has 1 to", "a key has 1 to", "can't begin with the byte 0xff"];
-    for (name, expected) in names.into_iter().zip(errors) {
+    for (key_expr, expected) in lua_key_exprs.into_iter().zip(errors) {
         for command in CREATING_COMMANDS.split("; ") {
-            let args = format!("'{}'", command.replace(' ', "', '")).replace("'@'", name);
+            let args = format!("'{}'", command.replace(' ', "', '")).replace("'@'", key_expr);
             let reply = eval(&mut store, &format!("return {{redis.pcall({args})}}"));
-            let Reply::Array(caught) = reply else { panic!("{args}: {reply:?}") };
-            assert!(error_text(&caught[0]).contains(expected), "{args}: {caught:?}");
+            let Reply::Array(caught_errors) = reply else { panic!("{args}: {reply:?}") };
+            assert!(error_text(&caught_errors[0]).contains(expected), "{args}: {caught_errors:?}");
             assert_eq!(store.published, [], "{args}");
         }
     }

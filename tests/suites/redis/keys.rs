@@ -35,15 +35,15 @@ pub(crate) fn scan_all(
     command: &str,
     after_page: impl Fn(&mut LocalExecutor, usize),
 ) -> (Vec<String>, usize) {
-    let (mut cursor, mut found, mut pages) = ("0".to_owned(), Vec::new(), 0);
-    while pages == 0 || cursor != "0" {
+    let (mut cursor, mut names, mut page_count) = ("0".to_owned(), Vec::new(), 0);
+    while page_count == 0 || cursor != "0" {
         let mut page = bulk_strings(&run_command(store, &command.replace("CURSOR", &cursor)));
         cursor = page.remove(0);
-        found.extend(page);
-        pages += 1;
-        after_page(store, pages);
+        names.extend(page);
+        page_count += 1;
+        after_page(store, page_count);
     }
-    (found, pages)
+    (names, page_count)
 }
 
 fn run_transaction(store: &mut LocalExecutor, commands: &[&str]) -> Vec<Reply> {
@@ -149,7 +149,7 @@ fn keys_of_any_type_expire_and_keep_ttl_across_rename_and_copy() {
 }
 
 #[test]
-fn a_scan_lists_each_key_once_and_in_order() {
+fn scan_lists_each_key_once_and_in_order() {
     let mut store = new_store();
     insert_keys(&mut store, 250);
     run_transaction(&mut store, &["SADD set 1", "SELECT 1", "SET key:other 1"]);
@@ -214,15 +214,15 @@ fn command_needs_read_permission_only_for_keys_it_depends_on() {
     let mut role = Role::default();
     role.permit(b"w/", AccessRight::Write).permit(b"r/", AccessRight::Read);
     store.env.roles = Some(vec![Arc::new(role)]);
-    let allowed = "SET w/a 1 EX 9;MSET w/a 1;SETEX w/a 9 1;EXPIRE w/a 5;DEL w/a;DELEX w/a;\
+    let allowed_commands = "SET w/a 1 EX 9;MSET w/a 1;SETEX w/a 9 1;EXPIRE w/a 5;DEL w/a;DELEX w/a;\
                    KEYS r/*;SCAN 0 MATCH r/l*;SORT_RO r/list ALPHA;RAFT.KEYSPACE";
-    for command in allowed.split(';') {
+    for command in allowed_commands.split(';') {
         assert!(!matches!(run_command(&mut store, command), Reply::Error(_)), "{command}");
     }
-    let denied = "SET w/a 1 NX;SET w/a 1 GET;INCR w/a;EXPIRE w/a 5 NX;SADD w/s 1;RAFT.TOKEN w/a;\
+    let denied_commands = "SET w/a 1 NX;SET w/a 1 GET;INCR w/a;EXPIRE w/a 5 NX;SADD w/s 1;RAFT.TOKEN w/a;\
                   EXPIRE r/a 5;DEL r/a;KEYS *;KEYS r*;SCAN 0;DBSIZE;RANDOMKEY;FLUSHALL;\
                   RAFT.FLUSH db 0;COPY secret w/a REPLACE;SORT_RO r/list ALPHA GET *";
-    for command in denied.split(';') {
+    for command in denied_commands.split(';') {
         assert_eq!(
             run_command(&mut store, command),
             Reply::Error(NOT_PERMITTED.into()),

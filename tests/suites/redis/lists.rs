@@ -118,9 +118,9 @@ fn long_lists_match_redis() {
 #[test]
 fn list_update_does_not_move_other_elements() {
     let mut store = new_store();
-    let pushed =
+    let expected_changes =
         [set_field(b"\x80", b"c"), set_field(b"\x81\x01", b"e"), set_field(b"\x81\x02", b"f")];
-    assert_eq!(logged_changes(&mut store, "RPUSH a c e f"), pushed);
+    assert_eq!(logged_changes(&mut store, "RPUSH a c e f"), expected_changes);
     assert_eq!(logged_changes(&mut store, "LPUSH a b"), [set_field(b"\x7f", b"b")]);
     assert_eq!(logged_changes(&mut store, "LINSERT a AFTER c e"), [set_field(b"\x80\x80", b"e")]);
     assert_eq!(logged_changes(&mut store, "LSET a 1 C"), [set_field(b"\x80", b"C")]);
@@ -149,10 +149,10 @@ fn repeated_insertion_at_same_spot_keeps_positions_short() {
     let expected = (32..3000).step_by(2).chain((33..3000).step_by(2).rev());
     let expected = expected.map(|number: i32| Reply::bulk(number.to_string())).collect();
     assert_eq!(run_command(&mut store, "LRANGE a 0 -1"), Reply::Array(expected));
-    let longest = changes.iter().map(|(position, _)| position.len()).max().unwrap();
+    let max_position_len = changes.iter().map(|(position, _)| position.len()).max().unwrap();
     assert!(
-        longest <= 40 && changes.len() < 20 * 3000,
-        "{longest} bytes, {} changes",
+        max_position_len <= 40 && changes.len() < 20 * 3000,
+        "{max_position_len} bytes, {} changes",
         changes.len()
     );
     assert_eq!(run_command(&mut store, "TTL a"), Reply::Integer(100));

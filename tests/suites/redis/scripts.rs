@@ -63,11 +63,11 @@ fn script_replies_match_redis() {
     let (mut harness, mut differences) = (RedisHarness::start(), Vec::new());
     harness.store = store_with_lua();
     for version in [RespVersion::Resp2, RespVersion::Resp3] {
-        harness.version = version;
+        harness.resp_version = version;
         harness.call_redis(&["HELLO", &(version as u8).to_string()]);
         for script in cases::SCRIPTS {
-            let clear = ["DEL", "k", "n", "f", "h", "l", "s", "x", "z"];
-            harness.assert_same_by(&clear, |_| RespValue::Scalar('+', String::new()));
+            let clear_command = ["DEL", "k", "n", "f", "h", "l", "s", "x", "z"];
+            harness.assert_same_by(&clear_command, |_| RespValue::Scalar('+', String::new()));
             harness.assert_same(&["SET", "text", "some text"]);
             let mut actual = BytesMut::new();
             execute(
@@ -102,9 +102,9 @@ fn digest_refers_to_source_sent_in_same_batch() {
         assert_error(&eval_under_same_digest("return 3 +"), "Error compiling script");
     }
     // After this script, the Lua state is recreated with an empty script cache.
-    let large = "local s = ('x'):rep(4e6) return #(s .. s .. s .. s .. s)";
+    let large_script = "local s = ('x'):rep(4e6) return #(s .. s .. s .. s .. s)";
     for _ in 0..2 {
-        assert_eq!(eval_under_same_digest(large), Reply::Integer(20_000_000));
+        assert_eq!(eval_under_same_digest(large_script), Reply::Integer(20_000_000));
     }
     assert_error(&store.call(&["EVALSHA", "a", "0"]), "NOSCRIPT No matching script");
 }
@@ -139,22 +139,27 @@ fn scripts_behave_the_same_batched_and_alone() {
         // After this script, the Lua state is recreated with an empty script cache.
         "redis.call('incr', 'n') local s = ('x'):rep(4e6) return #(s .. s .. s .. s .. s)",
     ];
-    let (mut batched_store, mut unbatched_store, mut combined) =
+    let (mut batched_store, mut unbatched_store, mut combined_batch) =
         (store_with_lua(), store_with_lua(), Batch::default());
-    for pair in 0..sources.len().pow(2) {
-        for source in [sources[0], sources[pair / sources.len()], sources[pair % sources.len()]] {
-            let single = build_batch(&[&["EVALSHA", source, "0", &pair.to_string()]]);
-            combined.scripts.extend(single.scripts);
-            combined.calls.extend(single.calls);
+    for pair_index in 0..sources.len().pow(2) {
+        for source in
+            [sources[0], sources[pair_index / sources.len()], sources[pair_index % sources.len()]]
+        {
+            let single_batch = build_batch(&[&["EVALSHA", source, "0", &pair_index.to_string()]]);
+            combined_batch.scripts.extend(single_batch.scripts);
+            combined_batch.calls.extend(single_batch.calls);
         }
     }
-    while !combined.calls.is_empty() {
-        for outcome in CallOutcome::decode_all(&batched_store.execute(None, &combined).1).unwrap() {
-            let single = Batch { calls: vec![combined.calls.remove(0)], ..combined.clone() };
+    while !combined_batch.calls.is_empty() {
+        for outcome in
+            CallOutcome::decode_all(&batched_store.execute(None, &combined_batch).1).unwrap()
+        {
+            let single_batch =
+                Batch { calls: vec![combined_batch.calls.remove(0)], ..combined_batch.clone() };
             assert!(
-                outcome == CallOutcome::Reply(execute(&mut unbatched_store, &single)),
+                outcome == CallOutcome::Reply(execute(&mut unbatched_store, &single_batch)),
                 "{:?}",
-                single.calls
+                single_batch.calls
             );
         }
     }
@@ -221,9 +226,10 @@ fn read_only_script_cannot_write() {
 
 #[test]
 fn numkeys_is_validated() {
-    for (count, expected) in [("-1", "negative"), ("2", "greater than"), ("x", "not an integer")] {
+    for (numkeys, expected) in [("-1", "negative"), ("2", "greater than"), ("x", "not an integer")]
+    {
         assert_error(
-            &execute(&mut store_with_lua(), &build_batch(&[&["EVALSHA", "", count, "a"]])),
+            &execute(&mut store_with_lua(), &build_batch(&[&["EVALSHA", "", numkeys, "a"]])),
             expected,
         );
     }
@@ -246,7 +252,7 @@ fn select_lasts_until_the_script_ends() {
 }
 
 #[test]
-fn gate_commands_are_not_allowed_in_scripts() {
+fn server_commands_are_not_allowed_in_scripts() {
     let mut store = store_with_lua();
     let commands = [
         "'CLIENT', 'id'",

@@ -24,9 +24,11 @@ fn compare_random_commands(harness: &mut RedisHarness, generator: &mut CommandGe
     ];
     let template = generator.pick(&templates);
     harness.assert_same(&generator.expand(template, &placeholders));
-    let unordered = "SMEMBERS,$key|SINTER,$key,$key|SUNION,$key,$key|SDIFF,$key,$key,$key|\
+    let unordered_template = "SMEMBERS,$key|SINTER,$key,$key|SUNION,$key,$key|SDIFF,$key,$key,$key|\
                      SRANDMEMBER,$key,9999|SPOP,c,9999";
-    harness.assert_same_by(&generator.expand(unordered, &placeholders), |reply| reply.sorted(1));
+    harness.assert_same_by(&generator.expand(unordered_template, &placeholders), |reply| {
+        reply.sorted(1)
+    });
 }
 
 #[test]
@@ -62,14 +64,14 @@ fn small_set_is_returned_in_sorted_order() {
 fn srandmember_and_spop_can_return_every_member() {
     let mut store = new_store();
     run_command(&mut store, "SADD a 0 1 2 3 4 5 6 7 8 9");
-    let repeated = bulk_strings(&run_command(&mut store, "SRANDMEMBER a -500"));
-    assert_eq!((repeated.len(), BTreeSet::from_iter(repeated).len()), (500, 10));
+    let samples = bulk_strings(&run_command(&mut store, "SRANDMEMBER a -500"));
+    assert_eq!((samples.len(), BTreeSet::from_iter(samples).len()), (500, 10));
     assert_eq!(
         BTreeSet::from_iter(bulk_strings(&run_command(&mut store, "SRANDMEMBER a 9"))).len(),
         9
     );
-    let too_many = run_command(&mut store, "SRANDMEMBER a -9223372036854775807");
-    assert_eq!(error_text(&too_many), "ERR the command takes too many steps; nothing was done");
+    let reply = run_command(&mut store, "SRANDMEMBER a -9223372036854775807");
+    assert_eq!(error_text(&reply), "ERR the command takes too many steps; nothing was done");
     let pops = ["SPOP a 4", "SPOP a", "SPOP a 4", "SPOP a"];
     let mut popped = pops.map(|command| bulk_strings(&run_command(&mut store, command))).concat();
     popped.sort();

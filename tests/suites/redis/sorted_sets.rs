@@ -121,17 +121,20 @@ fn large_sorted_sets_match_redis() {
 #[test]
 fn each_member_is_stored_by_its_name_and_by_its_score() {
     let mut store = new_store();
-    let (name, zero) = (b"m\x93\xb2\xf0p", b"\x80\0\0\0\0\0\0\0");
+    let (by_member, zero) = (b"m\x93\xb2\xf0p", b"\x80\0\0\0\0\0\0\0");
     let by_score = |score: &[u8]| [b"s", score, b"p"].concat();
     assert_eq!(
         logged_changes(&mut store, "ZADD a -0 p"),
-        [set_field(name, zero), set_field(&by_score(zero), b"")]
+        [set_field(by_member, zero), set_field(&by_score(zero), b"")]
     );
     assert_eq!(logged_changes(&mut store, "ZADD a 0 p"), []);
     let minus_two = b"\x3f\xff\xff\xff\xff\xff\xff\xff";
-    let moved =
-        [(by_score(zero), None), set_field(name, minus_two), set_field(&by_score(minus_two), b"")];
-    assert_eq!(logged_changes(&mut store, "ZADD a -2 p"), moved);
+    let expected_changes = [
+        (by_score(zero), None),
+        set_field(by_member, minus_two),
+        set_field(&by_score(minus_two), b""),
+    ];
+    assert_eq!(logged_changes(&mut store, "ZADD a -2 p"), expected_changes);
 }
 
 #[test]
@@ -143,8 +146,8 @@ fn scores_keep_every_bit_and_both_zeros_are_equal() {
     assert_eq!(run_command(&mut store, "ZRANGE a 0 -1"), Reply::Array(names));
     assert_eq!(run_command(&mut store, "ZCOUNT a (-5e-324 -0"), Reply::Integer(3));
     assert_eq!(run_command(&mut store, "ZLEXCOUNT a (p [s"), Reply::Integer(3));
-    let ranked = vec![Reply::Integer(5), Reply::Double(0.1 + 0.2)];
-    assert_eq!(run_command(&mut store, "ZRANK a t WITHSCORE"), Reply::Array(ranked));
+    let rank_and_score = vec![Reply::Integer(5), Reply::Double(0.1 + 0.2)];
+    assert_eq!(run_command(&mut store, "ZRANK a t WITHSCORE"), Reply::Array(rank_and_score));
     assert_eq!(run_command(&mut store, "ZREVRANK a u WITHSCORE"), Reply::NullArray);
     run_command(&mut store, "ZPOPMIN a 5");
     run_command(&mut store, "ZADD a 9 t");
@@ -156,19 +159,19 @@ fn zscan_and_zrandmember_return_members_with_scores() {
     let mut store = new_store();
     let pairs: String = (0..300).map(|number| format!(" {number} {number}")).collect();
     run_command(&mut store, &format!("ZADD a{pairs}"));
-    let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
-    while seen.is_empty() || cursor != "0" {
+    let (mut cursor, mut scanned_members) = ("0".to_owned(), Vec::new());
+    while scanned_members.is_empty() || cursor != "0" {
         let Reply::Array(page) = run_command(&mut store, &format!("ZSCAN a {cursor}")) else {
             panic!()
         };
-        let [Reply::Bulk(next), Reply::Array(items)] = &page[..] else { panic!("{page:?}") };
+        let [Reply::Bulk(next_cursor), Reply::Array(items)] = &page[..] else { panic!("{page:?}") };
         assert!(items.len() < 100 && items.chunks(2).all(|pair| pair[0] == pair[1]));
-        seen.extend(items.iter().step_by(2).map(|member| format!("{member:?}")));
-        cursor = String::from_utf8(next.to_vec()).unwrap();
+        scanned_members.extend(items.iter().step_by(2).map(|member| format!("{member:?}")));
+        cursor = String::from_utf8(next_cursor.to_vec()).unwrap();
     }
-    assert_eq!((seen.len(), BTreeSet::from_iter(&seen).len()), (300, 300));
+    assert_eq!((scanned_members.len(), BTreeSet::from_iter(&scanned_members).len()), (300, 300));
 
-    for (count, length, distinct) in
+    for (count, expected_len, distinct_range) in
         [(50, 50, 50..=50), (999, 300, 300..=300), (-400, 400, 99..=299)]
     {
         let line = format!("ZRANDMEMBER a {count} WITHSCORES");
@@ -179,7 +182,7 @@ fn zscan_and_zrandmember_return_members_with_scores() {
             assert_eq!(*member, Reply::bulk(score.to_string()));
             names.insert(score.to_string());
         }
-        assert!(pairs.len() == length && distinct.contains(&names.len()), "{line}");
+        assert!(pairs.len() == expected_len && distinct_range.contains(&names.len()), "{line}");
     }
     let expected_error = Reply::error("the command takes too many steps; nothing was done");
     assert_eq!(run_command(&mut store, "ZRANDMEMBER a -9999999999"), expected_error);

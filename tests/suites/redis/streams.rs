@@ -70,9 +70,10 @@ fn mask_volatile_fields(reply: RespValue) -> RespValue {
         }
         RespValue::Aggregate(kind, mut items) => {
             for i in 1..items.len() {
-                let is_time = items[i - 1] == RespValue::Scalar('$', "inactive".to_owned())
+                let is_inactive_time = items[i - 1]
+                    == RespValue::Scalar('$', "inactive".to_owned())
                     && items[i] != RespValue::Scalar(':', "-1".to_owned());
-                if is_time || is_masked(&items[i - 1]) {
+                if is_inactive_time || is_masked(&items[i - 1]) {
                     items[i] = RespValue::Scalar(':', "masked".to_owned());
                 }
             }
@@ -143,14 +144,20 @@ fn random_commands_match_redis() {
         }
         let template = generator.pick(&templates);
         let command = generator.expand(template, PLACEHOLDERS);
-        let consumer = match &command[0][..] {
+        let consumer_args = match &command[0][..] {
             "XCLAIM" | "XAUTOCLAIM" => Some((&command[1..2], &command[2..4])),
             "XREADGROUP" => Some((&command[4..], &command[2..4])),
             _ => None,
         };
-        if let Some((keys, consumer)) = consumer.filter(|_| is_redis_7_0) {
+        if let Some((keys, group_and_consumer)) = consumer_args.filter(|_| is_redis_7_0) {
             for key in keys.iter().filter(|key| ["s", "t", "absent"].contains(&key.as_str())) {
-                harness.assert_same(&["XGROUP", "CREATECONSUMER", key, &consumer[0], &consumer[1]]);
+                harness.assert_same(&[
+                    "XGROUP",
+                    "CREATECONSUMER",
+                    key,
+                    &group_and_consumer[0],
+                    &group_and_consumer[1],
+                ]);
             }
         }
         harness.assert_same_by(&command, mask_volatile_fields);
@@ -195,9 +202,11 @@ fn long_streams_are_trimmed_and_claimed_as_in_redis() {
 #[test]
 fn ids_follow_the_clock_and_never_decrease() {
     let mut store = new_store();
-    for (wall, id) in [(0, "0-1"), (50, "50-0"), (50, "50-1"), (20, "50-2"), (51, "51-0")] {
-        store.wall_clock_ms = wall;
-        assert_eq!(run_and_format(&mut store, "XADD s MAXLEN 0 * f v"), id);
+    for (wall_clock_ms, expected_id) in
+        [(0, "0-1"), (50, "50-0"), (50, "50-1"), (20, "50-2"), (51, "51-0")]
+    {
+        store.wall_clock_ms = wall_clock_ms;
+        assert_eq!(run_and_format(&mut store, "XADD s MAXLEN 0 * f v"), expected_id);
     }
     run_and_format(&mut store, &format!("XSETID s 60-{}", u64::MAX));
     assert!(run_and_format(&mut store, "XADD s 60-* f v").contains("equal or smaller"));
@@ -224,33 +233,34 @@ fn blocked_reader_waits_for_entries_after_last_seen_id() {
 }
 
 #[test]
-fn a_consumer_that_is_woken_spuriously_changes_nothing() {
+fn spurious_wakeup_of_consumer_changes_nothing() {
     let mut store = new_store();
     let state_hash = |store: &LocalExecutor| store.machine.state_hash();
     let line = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
     run_and_format(&mut store, "XGROUP CREATE s g $ MKSTREAM");
-    let (retry, before) = (expect_blocked(&mut store, line).retry_command, state_hash(&store));
+    let (retry_command, hash_before) =
+        (expect_blocked(&mut store, line).retry_command, state_hash(&store));
     store.advance_time(Duration::from_secs(9));
     expect_blocked(&mut store, line);
     store.advance_time(Duration::from_secs(60));
-    assert!(matches!(store.run_command(&retry), CallOutcome::Wait(_)));
-    assert_eq!(state_hash(&store), before);
+    assert!(matches!(store.run_command(&retry_command), CallOutcome::Wait(_)));
+    assert_eq!(state_hash(&store), hash_before);
     let consumers = |store: &mut LocalExecutor| run_and_format(store, "XINFO CONSUMERS s g");
     assert_eq!(consumers(&mut store), "[[name:c pending:0 idle:69000 inactive:-1]]");
     expect_blocked(&mut store, line);
     assert_eq!(consumers(&mut store), "[[name:c pending:0 idle:0 inactive:-1]]");
 
     run_and_format(&mut store, "XADD s 1 f v");
-    assert_eq!(format_reply(&store.call(&retry)), "[s:[[1-0 [f v]]]]");
+    assert_eq!(format_reply(&store.call(&retry_command)), "[s:[[1-0 [f v]]]]");
     run_and_format(&mut store, "XGROUP DESTROY s g");
     assert!(
-        format_reply(&store.call(&retry))
+        format_reply(&store.call(&retry_command))
             .starts_with("NOGROUP No such key 's' or consumer group 'g'")
     );
 }
 
 #[test]
-fn an_entry_is_claimed_once_it_has_been_idle_long_enough() {
+fn entry_is_claimed_once_idle_long_enough() {
     let mut store = new_store();
     for line in ["XGROUP CREATE s g 0 MKSTREAM", "XADD s 1 f v", "XREADGROUP GROUP g c STREAMS s >"]
     {
@@ -276,14 +286,14 @@ fn backlog_is_delivered_and_trimmed_in_batches() {
     let mut store = new_store();
     (0..10_250).for_each(|_| drop(run_and_format(&mut store, "XADD s * f v")));
     run_and_format(&mut store, "XGROUP CREATE s g 0");
-    for (read, lag) in [(10_000, 250), (10_250, 0)] {
+    for (entries_read, lag) in [(10_000, 250), (10_250, 0)] {
         store.call(&split_args("XREADGROUP GROUP g c STREAMS s >"));
         let groups = run_and_format(&mut store, "XINFO GROUPS s");
-        assert!(groups.contains(&format!(" pending:{read} ")), "{groups}");
-        assert!(groups.ends_with(&format!(" entries-read:{read} lag:{lag}]]")), "{groups}");
+        assert!(groups.contains(&format!(" pending:{entries_read} ")), "{groups}");
+        assert!(groups.ends_with(&format!(" entries-read:{entries_read} lag:{lag}]]")), "{groups}");
     }
-    for trimmed in ["10000", "200", "0"] {
-        assert_eq!(run_and_format(&mut store, "XTRIM s MAXLEN ~ 1"), trimmed);
+    for trimmed_count in ["10000", "200", "0"] {
+        assert_eq!(run_and_format(&mut store, "XTRIM s MAXLEN ~ 1"), trimmed_count);
     }
 }
 

@@ -142,7 +142,7 @@ fn commands_exceeding_size_or_step_limits_are_rejected() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn patches_of_long_values_match_redis() {
+fn partial_updates_of_long_values_match_redis() {
     let placeholders = [("at", "0|3|299|300|700|5001"), ("bit", "0|9|2399|2400|9001|50003")];
     let templates = [
         "SETRANGE k $at a|bcd",

@@ -33,7 +33,7 @@ fn all_data_type_commands_of_announced_version_are_implemented() {
             COMMANDS_BY_VERSION.iter().filter(|(version, _)| compare(version, &[major, minor]));
         lists.flat_map(|(_, names)| names.split_whitespace()).map(str::to_owned).collect()
     };
-    let mut required = commands_where(PartialOrd::le);
+    let mut required_commands = commands_where(PartialOrd::le);
     // The installed Redis may be newer than the announced version.
     let newer_commands = commands_where(PartialOrd::gt);
     let mut harness = RedisHarness::start();
@@ -46,10 +46,10 @@ fn all_data_type_commands_of_announced_version_are_implemented() {
                 panic!("expected a command name, got {name:?}")
             };
             let command = name.split('|').next().unwrap().to_owned();
-            required.extend((!newer_commands.contains(&command)).then_some(command));
+            required_commands.extend((!newer_commands.contains(&command)).then_some(command));
         }
     }
-    assert!(required.len() > 100, "{required:?}");
-    required.retain(|name| find_command(name.as_bytes()).is_none());
-    assert_eq!(required, [""; 0]);
+    assert!(required_commands.len() > 100, "{required_commands:?}");
+    required_commands.retain(|name| find_command(name.as_bytes()).is_none());
+    assert_eq!(required_commands, [""; 0]);
 }

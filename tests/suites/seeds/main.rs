@@ -9,12 +9,12 @@ use std::time::Duration;
 use raft_sim::simulation::{Fault, RunReport, Scenario, ScenarioOverrides, marker_names, run};
 
 /// Returns the options for a run that is short enough for the regular tests.
-fn short_run_options() -> ScenarioOverrides {
+fn short_run_overrides() -> ScenarioOverrides {
     ScenarioOverrides { duration: Some(Duration::from_secs(4)), ..ScenarioOverrides::default() }
 }
 
 fn run_short(seed: u64) -> RunReport {
-    let scenario = Scenario::generate(seed, &short_run_options());
+    let scenario = Scenario::generate(seed, &short_run_overrides());
     catch_unwind(AssertUnwindSafe(|| run(&scenario, false))).unwrap_or_else(|_| {
         panic!("replay it with: raft-sim replay --seed {seed} --time 4000ms");
     })
@@ -39,22 +39,26 @@ fn fixed_seeds_have_no_violations() {
 fn same_seed_produces_same_run() {
     for seed in 100..106 {
         let (first, second) = (run_short(seed), run_short(seed));
-        assert_eq!((first.hash, first.steps), (second.hash, second.steps), "seed {seed}");
+        assert_eq!(
+            (first.trace_hash, first.steps),
+            (second.trace_hash, second.steps),
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
 fn different_seeds_produce_different_runs() {
-    assert_ne!(run_short(200).hash, run_short(201).hash);
+    assert_ne!(run_short(200).trace_hash, run_short(201).trace_hash);
 }
 
 #[test]
 fn fault_free_runs_serve_clients_and_commit_entries() {
-    let options = ScenarioOverrides { faults: Some(Vec::new()), ..short_run_options() };
+    let overrides = ScenarioOverrides { faults: Some(Vec::new()), ..short_run_overrides() };
     for seed in 300..304 {
-        let report = run(&Scenario::generate(seed, &options), false);
+        let report = run(&Scenario::generate(seed, &overrides), false);
         assert!(report.violation.is_none(), "{:?}", report.violation);
-        assert!(report.response_count > 20 && report.commits > 10, "{report:?}");
+        assert!(report.response_count > 20 && report.commit_count > 10, "{report:?}");
     }
 }
 
@@ -62,9 +66,9 @@ fn fault_free_runs_serve_clients_and_commit_entries() {
 fn archive_reported_as_healthy_can_be_restored() {
     /// Seeds in which the backup target is full for longer than the retention period.
     const FULL_TARGET_SEEDS: [u64; 3] = [243, 289, 350];
-    let options =
+    let overrides =
         ScenarioOverrides { faults: Some(vec![Fault::Archives]), ..ScenarioOverrides::default() };
-    let run_seed = |seed| run(&Scenario::generate(seed, &options), false);
+    let run_seed = |seed| run(&Scenario::generate(seed, &overrides), false);
     let reports = Vec::from_iter((0..10).chain(FULL_TARGET_SEEDS).map(run_seed));
     for RunReport { seed, violation, .. } in &reports {
         assert_eq!(*violation, None, "raft-sim replay --seed {seed} --faults archives");
@@ -75,8 +79,8 @@ fn archive_reported_as_healthy_can_be_restored() {
         assert!(reports.iter().any(|report| report.markers.contains_key(marker)), "{marker}");
     }
     assert_eq!(
-        run_seed(0).hash,
-        reports[0].hash,
+        run_seed(0).trace_hash,
+        reports[0].trace_hash,
         "the archiver's threads should be scheduled deterministically"
     );
 }

@@ -18,7 +18,7 @@ const SEED_POOL_SIZE: u64 = 10_000;
 struct PinnedCase<'a> {
     line: &'a str,
     seed: u64,
-    options: ScenarioOverrides,
+    overrides: ScenarioOverrides,
     markers: Vec<&'a str>,
 }
 
@@ -26,21 +26,21 @@ impl<'a> PinnedCase<'a> {
     fn parse(line: &'a str) -> Option<PinnedCase<'a>> {
         let (scenario, markers) = line.split_once(": ")?;
         let [seed, seconds, faults] = Vec::from_iter(scenario.split(' '))[..] else { return None };
-        let time = Duration::from_secs(seconds.parse().ok()?);
+        let duration = Duration::from_secs(seconds.parse().ok()?);
         let faults = parse_faults(faults)?;
-        let options = ScenarioOverrides {
+        let overrides = ScenarioOverrides {
             faults: Some(faults),
-            duration: Some(time),
+            duration: Some(duration),
             ..ScenarioOverrides::default()
         };
         let find_marker = |name| marker_names().find(|marker| *marker == name);
         let markers = markers.split("; ").map(find_marker).collect::<Option<_>>()?;
-        Some(PinnedCase { line, seed: seed.parse().ok()?, options, markers })
+        Some(PinnedCase { line, seed: seed.parse().ok()?, overrides, markers })
     }
 
     /// Simulates `seed` and returns whether the run reaches all markers. Panics on a violation.
-    fn is_reached_by(&self, seed: u64) -> bool {
-        let report = run(&Scenario::generate(seed, &self.options), false);
+    fn reaches_markers(&self, seed: u64) -> bool {
+        let report = run(&Scenario::generate(seed, &self.overrides), false);
         assert_eq!(report.violation, None, "{}", self.line_with_seed(seed));
         self.markers.iter().all(|marker| report.markers.contains_key(marker))
     }
@@ -54,10 +54,10 @@ impl<'a> PinnedCase<'a> {
     fn repin(&self) -> bool {
         let mut seeds = Vec::from_iter(0..SEED_POOL_SIZE);
         seeds.sort_by_cached_key(|seed| {
-            Reverse(Scenario::generate(*seed, &self.options).faults.len())
+            Reverse(Scenario::generate(*seed, &self.overrides).faults.len())
         });
         let mut candidates = seeds.into_iter().take(MAX_CANDIDATES);
-        let Some(seed) = candidates.find(|seed| self.is_reached_by(*seed)) else { return false };
+        let Some(seed) = candidates.find(|seed| self.reaches_markers(*seed)) else { return false };
         let text = fs::read_to_string(CASES_PATH).expect("failed to read cases.txt");
         fs::write(CASES_PATH, text.replace(self.line, &self.line_with_seed(seed)))
             .expect("failed to write cases.txt");
@@ -81,24 +81,24 @@ fn pinned_seeds_reach_their_markers_without_violations() {
     let parse = |line| {
         PinnedCase::parse(line).unwrap_or_else(|| panic!("invalid field or unknown marker: {line}"))
     };
-    let mut missed: Vec<PinnedCase<'_>> = thread::scope(|scope| {
+    let mut stale_cases: Vec<PinnedCase<'_>> = thread::scope(|scope| {
         let cases = lines.map(parse);
         let runs =
-            cases.map(|case| scope.spawn(|| (!case.is_reached_by(case.seed)).then_some(case)));
+            cases.map(|case| scope.spawn(|| (!case.reaches_markers(case.seed)).then_some(case)));
         Vec::from_iter(runs).into_iter().filter_map(|run| run.join().unwrap()).collect()
     });
     if env::var_os("UPDATE_GOLDEN").is_some() {
-        missed.retain(|case| !case.repin());
+        stale_cases.retain(|case| !case.repin());
     }
-    let missed = Vec::from_iter(missed.iter().map(|case| case.line));
+    let stale_cases = Vec::from_iter(stale_cases.iter().map(|case| case.line));
     assert!(
-        missed.is_empty(),
-        "these cases miss a marker; UPDATE_GOLDEN=1 searches for new seeds: {missed:#?}"
+        stale_cases.is_empty(),
+        "these cases miss a marker; UPDATE_GOLDEN=1 searches for new seeds: {stale_cases:#?}"
     );
 }
 
 #[test]
-fn case_is_not_reached_without_its_fault() {
+fn marker_is_not_reached_without_its_fault() {
     let case = PinnedCase::parse("3 1 delays: founds a cluster; has a full disk").unwrap();
-    assert!(!case.is_reached_by(case.seed));
+    assert!(!case.reaches_markers(case.seed));
 }

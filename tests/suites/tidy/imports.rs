@@ -22,7 +22,8 @@ const CRATE_PREFIX: &str = "raft_";
 /// path leads into the project, it extends an import that is already listed.
 pub(crate) fn find_imports(file: &str, text: &str) -> Vec<Import> {
     let tokens = text.parse().unwrap_or_else(|error| panic!("{file} isn't Rust: {error}"));
-    let mut collector = ImportCollector { module: file_module_path(file), imports: Vec::new() };
+    let mut collector =
+        ImportCollector { module_path: file_module_path(file), imports: Vec::new() };
     collector.scan_tokens(tokens);
     collector.imports
 }
@@ -48,7 +49,7 @@ pub(crate) fn file_module_path(file: &str) -> Vec<String> {
 
 struct ImportCollector {
     /// The path of the module being scanned.
-    module: Vec<String>,
+    module_path: Vec<String>,
     imports: Vec<Import>,
 }
 
@@ -61,9 +62,9 @@ impl ImportCollector {
             rest = match rest {
                 [] => return,
                 [Ident(keyword), Ident(name), Group(body), tail @ ..] if keyword == "mod" => {
-                    self.module.push(name.to_string());
+                    self.module_path.push(name.to_string());
                     self.scan_tokens(body.stream());
-                    self.module.pop();
+                    self.module_path.pop();
                     tail
                 }
                 // A visibility such as `pub(in crate::driver)` isn't an import.
@@ -112,7 +113,7 @@ impl ImportCollector {
 
     fn record_import(&mut self, line: usize, segments: &[String]) {
         let mut path = match segments.first().map(String::as_str) {
-            Some("crate" | "self" | "super") => self.module.clone(),
+            Some("crate" | "self" | "super") => self.module_path.clone(),
             Some(name) if name.starts_with(CRATE_PREFIX) => Vec::new(),
             _ => return,
         };

@@ -71,11 +71,11 @@ impl SourceFile {
     /// `path` is relative to the root of the repository.
     fn new(path: &str, text: &str) -> SourceFile {
         let parts: Vec<&str> = path.split('/').collect();
-        let module = match parts[..] {
-            ["src" | "tools", module, ..] => module.trim_end_matches(".rs"),
+        let crate_dir = match parts[..] {
+            ["src" | "tools", crate_dir, ..] => crate_dir.trim_end_matches(".rs"),
             _ => panic!("{path} is not under src/ or tools/"),
         };
-        SourceFile { path: path.to_owned(), crate_dir: module.to_owned(), text: text.to_owned() }
+        SourceFile { path: path.to_owned(), crate_dir: crate_dir.to_owned(), text: text.to_owned() }
     }
 
     /// Returns the file's imports, excluding those in test code.
@@ -123,17 +123,17 @@ fn collect_rust_files(dir: &Path, paths: &mut Vec<PathBuf>) {
 
 /// The numbered lines of a file, without the items that are compiled only for tests.
 fn non_test_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let mut is_test = false;
-    text.lines().enumerate().filter_map(move |(line_number, line)| {
+    let mut in_test_item = false;
+    text.lines().enumerate().filter_map(move |(index, line)| {
         if line.starts_with("#[cfg(test)]") {
-            is_test = true;
+            in_test_item = true;
             return None;
         }
-        let was_test = is_test;
+        let was_in_test_item = in_test_item;
         // A top-level item ends with an unindented brace, or with a semicolon on its first line.
-        let is_end = line == "}" || !line.starts_with([' ', '#', '/']) && line.ends_with(';');
-        is_test &= !is_end;
-        (!was_test).then_some((line_number + 1, line))
+        let is_item_end = line == "}" || !line.starts_with([' ', '#', '/']) && line.ends_with(';');
+        in_test_item &= !is_item_end;
+        (!was_in_test_item).then_some((index + 1, line))
     })
 }
 
@@ -254,7 +254,7 @@ fn top_level_driver_files_are_limited() {
 
 #[test]
 fn upward_import_is_detected_in_any_syntax() {
-    for (file, text, count) in [
+    for (file, text, violation_count) in [
         ("src/server/driver/iteration.rs", "use crate::shell;", 1),
         ("src/server/driver/iteration.rs", "use crate::{memory, shell::Server};", 1),
         ("src/server/driver/iteration.rs", "use super::super::shell::Server;", 1),
@@ -271,7 +271,7 @@ fn upward_import_is_detected_in_any_syntax() {
         ("src/server/driver/iteration.rs", "pub(in crate::shell) struct Log;", 0),
         ("src/server/lib.rs", "pub use self::shell::Server;", 0),
     ] {
-        assert_eq!(upward_imports(&SourceFile::new(file, text)).len(), count, "{text}");
+        assert_eq!(upward_imports(&SourceFile::new(file, text)).len(), violation_count, "{text}");
     }
 }
 
@@ -279,18 +279,21 @@ fn upward_import_is_detected_in_any_syntax() {
 fn files_and_functions_are_not_too_long() {
     let mut violations = Vec::new();
     for source in load_sources() {
-        let count = non_test_lines(&source.text).count();
-        if count > MAX_FILE_LINES {
-            violations.push(format!("{}: {count} lines before its tests", source.path));
+        let line_count = non_test_lines(&source.text).count();
+        if line_count > MAX_FILE_LINES {
+            violations.push(format!("{}: {line_count} lines before its tests", source.path));
         }
-        let mut start: Option<(usize, usize)> = None;
+        let mut function_start: Option<(usize, usize)> = None;
         for (line_number, line) in code_lines(&source.text) {
             let indent = line.len() - line.trim_start().len();
             let trimmed = line.trim_start();
             let starts_function = trimmed.starts_with("fn ") || trimmed.contains(" fn ");
-            if starts_function && (line.ends_with('{') || line.ends_with('(')) && start.is_none() {
-                start = Some((line_number, indent));
-            } else if let Some((first_line, start_indent)) = start
+            if starts_function
+                && (line.ends_with('{') || line.ends_with('('))
+                && function_start.is_none()
+            {
+                function_start = Some((line_number, indent));
+            } else if let Some((first_line, start_indent)) = function_start
                 && indent == start_indent
                 && trimmed.starts_with('}')
             {
@@ -299,7 +302,7 @@ fn files_and_functions_are_not_too_long() {
                     violations
                         .push(format!("{}:{first_line}: function has {length} lines", source.path));
                 }
-                start = None;
+                function_start = None;
             }
         }
     }
@@ -307,7 +310,7 @@ fn files_and_functions_are_not_too_long() {
 }
 
 #[test]
-fn the_core_uses_no_clock_randomness_file_socket_or_thread() {
+fn core_uses_no_clock_randomness_io_or_threads() {
     let mut violations = Vec::new();
     for source in load_sources().into_iter().filter(|source| source.crate_dir == "consensus") {
         for (line_number, line) in code_lines(&source.text) {
@@ -416,17 +419,17 @@ fn functions_linked_from_architecture_doc_exist() {
     let docs = repo_root().join("docs");
     let page = fs::read_to_string(docs.join("architecture.md"))
         .expect("failed to read docs/architecture.md");
-    let mut checked = 0;
+    let mut link_count = 0;
     for link in page.split("[`").skip(1) {
         let (name, rest) = link.split_once('`').expect("unclosed backtick");
         let Some((_, function)) = name.split_once("::") else { continue };
         let file = rest.split(['(', ')']).nth(1).expect("the link has a target");
         let text = fs::read_to_string(docs.join(file)).expect(file);
         assert!(text.contains(&format!("fn {function}(")), "{file} has no {name}");
-        checked += 1;
+        link_count += 1;
     }
     assert!(
-        checked > 20,
+        link_count > 20,
         "too few function links found; the write and read paths should have them"
     );
 }

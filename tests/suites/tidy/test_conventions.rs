@@ -49,7 +49,7 @@ fn parse_prerequisites(line: &str) -> Vec<&str> {
 }
 
 #[test]
-fn the_readme_and_ci_have_the_same_test_command() {
+fn readme_and_ci_use_same_test_command() {
     for text in [read_file("README.md"), read_file(".ci/run")] {
         assert!(text.lines().any(|line| line == "cargo test"), "{text}");
     }
@@ -74,7 +74,7 @@ fn every_suite_and_benchmark_is_listed_in_a_manifest() {
 }
 
 #[test]
-fn the_library_of_every_release_is_compiled() {
+fn library_api_of_every_release_is_compiled() {
     let source = read_file("tests/suites/library/lib.rs");
     for dir in fs::read_dir(repo_root().join("tests/data/versions")).unwrap() {
         let name = dir.unwrap().file_name().into_string().unwrap();
@@ -112,7 +112,7 @@ fn tests_declare_their_prerequisites_and_never_skip_themselves() {
 fn ignored_tests_are_selectable_and_have_known_prerequisites() {
     let table = read_file("tools/setup/test-needs");
     let rows = table.lines().filter_map(|line| line.split_once(" | "));
-    let known: BTreeSet<&str> = rows
+    let known_prerequisites: BTreeSet<&str> = rows
         .map(|(prerequisite, _)| prerequisite.trim_end())
         .chain(["tools/test", "--full"])
         .collect();
@@ -120,7 +120,8 @@ fn ignored_tests_are_selectable_and_have_known_prerequisites() {
     let mut tests = Vec::new();
     for (file, text) in &files {
         let pairs = text.lines().zip(text.lines().skip(1));
-        for (line, next) in pairs.filter(|(line, _)| line.trim_start().starts_with("#[ignore")) {
+        for (line, next_line) in pairs.filter(|(line, _)| line.trim_start().starts_with("#[ignore"))
+        {
             let prerequisites = parse_prerequisites(line);
             assert!(
                 !prerequisites.is_empty(),
@@ -128,18 +129,20 @@ fn ignored_tests_are_selectable_and_have_known_prerequisites() {
             );
             for prerequisite in &prerequisites {
                 assert!(
-                    known.contains(prerequisite),
+                    known_prerequisites.contains(prerequisite),
                     "{file}: tools/setup/test-needs lacks {prerequisite}"
                 );
             }
-            let name = next.strip_prefix("fn ").and_then(|rest| rest.split('(').next());
+            let name = next_line.strip_prefix("fn ").and_then(|rest| rest.split('(').next());
             let name = name.unwrap_or_else(|| panic!("{file}: `fn` must follow {line}"));
             tests.push((name, prerequisites));
         }
     }
     for (name, prerequisites) in &tests {
-        for (other, other_prerequisites) in tests.iter().filter(|(other, _)| other.contains(name)) {
-            assert_eq!(prerequisites, other_prerequisites, "{name} also selects {other}");
+        for (other_name, other_prerequisites) in
+            tests.iter().filter(|(other_name, _)| other_name.contains(name))
+        {
+            assert_eq!(prerequisites, other_prerequisites, "{name} also selects {other_name}");
         }
     }
 }

@@ -31,9 +31,9 @@ impl MockCheckout {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         // Another test may spawn a process concurrently. If that process inherited the open file,
         // executing the file would fail with "text file busy". So only a child process opens it.
-        let mut write = Command::new("sh");
-        write.args(["-c", "printf %s \"$0\" >\"$1\"", text]).arg(&path);
-        assert!(write.status().unwrap().success());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "printf %s \"$0\" >\"$1\"", text]).arg(&path);
+        assert!(shell.status().unwrap().success());
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 

@@ -7,7 +7,7 @@ const COMPARE_SCRIPT: &str = "tools/compare/instructions.py";
 const RELEASE_SCRIPT: &str = "tools/packaging/release";
 
 /// The exit code of the mock package build. It shows that the release script passed its checks.
-const BUILD_STARTED: i32 = 42;
+const EXIT_BUILD_STARTED: i32 = 42;
 
 /// A mock `cargo` that "builds" `raft` by copying the file `cost`, and prints the profile override
 /// that it is given.
@@ -25,7 +25,7 @@ def cost(load, build): return int((build / "raft").read_text()) if load == "hset
 def count(load, new, old): return {"programs": [9999, cost(load, new)], "baseline": [cost(load, old)]}
 "#;
 
-const PROFILE: &str =
+const RELEASE_PROFILE: &str =
     "[profile.release]\nopt-level = 2\n[profile.release.package]\nlog.opt-level = 3\n";
 
 /// Returns a checkout whose head commit has `cost`. It follows two releases, of which the later one
@@ -38,8 +38,10 @@ fn checkout_with_cost(cost: &str) -> MockCheckout {
     checkout.write("bin/cargo", MOCK_CARGO);
     checkout.write("tools/compare/instruction_counts.py", MOCK_COUNTS);
     checkout.write("tools/checks/soak", "#!/bin/sh\n");
-    checkout
-        .write("tools/packaging/build-for-packages", &format!("#!/bin/sh\nexit {BUILD_STARTED}"));
+    checkout.write(
+        "tools/packaging/build-for-packages",
+        &format!("#!/bin/sh\nexit {EXIT_BUILD_STARTED}"),
+    );
     checkout.run_expecting("git init --quiet", 0);
     let releases = ["2000", "1000"].map(|released_cost| {
         checkout.write("cost", released_cost);
@@ -47,7 +49,7 @@ fn checkout_with_cost(cost: &str) -> MockCheckout {
         checkout.run_expecting("git rev-parse HEAD", 0).trim().to_owned()
     });
     checkout.write("tests/helpers/cluster/harness/releases.rs", &format!("{releases:?}"));
-    checkout.write("Cargo.toml", &format!("[package]\n{PROFILE}[profile.dist]\n"));
+    checkout.write("Cargo.toml", &format!("[package]\n{RELEASE_PROFILE}[profile.dist]\n"));
     checkout.write("cost", cost);
     checkout.commit();
     checkout
@@ -65,8 +67,8 @@ fn release_requires_comparison_of_its_commit() {
     assert_release_blocked(&checkout);
     let output = checkout.run_expecting(COMPARE_SCRIPT, 0);
     assert_contains(&output, "| hset | 1,020 | 1,000 |");
-    assert_contains(&output, PROFILE);
-    checkout.run_expecting(RELEASE_SCRIPT, BUILD_STARTED);
+    assert_contains(&output, RELEASE_PROFILE);
+    checkout.run_expecting(RELEASE_SCRIPT, EXIT_BUILD_STARTED);
 
     checkout.write("edit.rs", "");
     assert_release_blocked(&checkout);
@@ -80,7 +82,7 @@ fn regression_in_one_workload_blocks_release() {
     let checkout = checkout_with_cost("1050");
     assert_contains(&checkout.run_expecting(COMPARE_SCRIPT, 1), "a regression in hset\n");
     assert_release_blocked(&checkout);
-    checkout.run_expecting(&format!("{RELEASE_SCRIPT} --no-soak"), BUILD_STARTED);
+    checkout.run_expecting(&format!("{RELEASE_SCRIPT} --no-soak"), EXIT_BUILD_STARTED);
 }
 
 #[test]

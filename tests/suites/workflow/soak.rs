@@ -27,9 +27,9 @@ fuzz*) echo 'Done 77 runs in 601 second(s)' >&2 ;;
 esac
 "#;
 
-const PASSED: i32 = 0;
-const FAILED: i32 = 1;
-const INCOMPLETE: i32 = 2;
+const EXIT_PASSED: i32 = 0;
+const EXIT_FAILED: i32 = 1;
+const EXIT_INCOMPLETE: i32 = 2;
 
 fn soak_checkout() -> MockCheckout {
     let checkout =
@@ -84,21 +84,22 @@ fn interrupt(mut soak: Child) {
 #[ignore = "needs python3 and git"]
 fn soak_runs_each_job_once_per_commit_with_fresh_seeds() {
     let checkout = soak_checkout();
-    let summary = checkout.run_expecting("tools/checks/soak", PASSED);
-    for (kind, passed) in [("seeds", 20), ("scope", 3), ("tests", 6), ("fuzz", 1), ("bug", 2)] {
-        assert_contains(&summary, &format!("\n{kind:7} {passed:7}       0        0 "));
+    let summary = checkout.run_expecting("tools/checks/soak", EXIT_PASSED);
+    for (kind, passed_count) in [("seeds", 20), ("scope", 3), ("tests", 6), ("fuzz", 1), ("bug", 2)]
+    {
+        assert_contains(&summary, &format!("\n{kind:7} {passed_count:7}       0        0 "));
     }
     let first_seeds = BTreeSet::from_iter(swept_seeds(&take_calls(&checkout, "sweep")));
     assert_eq!(first_seeds.len(), 5000);
 
-    checkout.run_expecting("tools/checks/soak", PASSED);
+    checkout.run_expecting("tools/checks/soak", EXIT_PASSED);
     assert_eq!(take_calls(&checkout, ""), [""; 0]);
 
     checkout.commit();
-    checkout.run_expecting("tools/checks/soak seeds-0000", PASSED);
+    checkout.run_expecting("tools/checks/soak seeds-0000", EXIT_PASSED);
     let next_seeds = swept_seeds(&take_calls(&checkout, "sweep"));
     assert!(!first_seeds.contains(&next_seeds[0]));
-    checkout.run_expecting("tools/checks/soak --check", INCOMPLETE);
+    checkout.run_expecting("tools/checks/soak --check", EXIT_INCOMPLETE);
 }
 
 #[test]
@@ -106,23 +107,23 @@ fn soak_runs_each_job_once_per_commit_with_fresh_seeds() {
 fn interrupted_soak_kills_its_job_and_resumes_from_it() {
     let checkout = soak_checkout();
     let command = "tools/checks/soak --jobs=1 seeds-0000 seeds-0250 seeds-0500";
-    checkout.run_expecting("tools/checks/soak seeds-0000", PASSED);
+    checkout.run_expecting("tools/checks/soak seeds-0000", EXIT_PASSED);
     checkout.run_expecting("mkfifo target/pipe", 0);
     override_mock(&checkout, "sweep*", "exec cat target/pipe");
     let soak = checkout.command(command).stdout(Stdio::null()).spawn().unwrap();
     // Opening the FIFO blocks until the job is running.
     let mut pipe = fs::File::options().write(true).open(checkout.path("target/pipe")).unwrap();
-    assert_contains(&checkout.run_expecting(command, INCOMPLETE), "another soak is running");
+    assert_contains(&checkout.run_expecting(command, EXIT_INCOMPLETE), "another soak is running");
 
     interrupt(soak);
     assert!(pipe.write_all(b"?").is_err(), "the job is still running");
-    let before = take_calls(&checkout, "sweep");
+    let first_sweeps = take_calls(&checkout, "sweep");
 
     checkout.write("target/instead", "");
-    checkout.run_expecting(command, PASSED);
-    let after = take_calls(&checkout, "sweep");
-    assert_eq!((before.len(), after.len()), (2, 2));
-    assert_eq!(before[1], after[0]);
+    checkout.run_expecting(command, EXIT_PASSED);
+    let resumed_sweeps = take_calls(&checkout, "sweep");
+    assert_eq!((first_sweeps.len(), resumed_sweeps.len()), (2, 2));
+    assert_eq!(first_sweeps[1], resumed_sweeps[0]);
 }
 
 #[test]
@@ -140,7 +141,7 @@ fn interrupt_kills_all_parallel_jobs_without_recording_results() {
     for mut pipe in pipes {
         assert!(pipe.write_all(b"?").is_err(), "a job is still running");
     }
-    checkout.run_expecting("tools/checks/soak --check", INCOMPLETE);
+    checkout.run_expecting("tools/checks/soak --check", EXIT_INCOMPLETE);
 }
 
 #[test]
@@ -170,13 +171,16 @@ fn surviving_mutant_or_violation_fails_soak_permanently() {
         override_mock(&checkout, pattern, &format!("echo {output}; exit 1"));
         let failure = format!("FAILED {job}: {message}\n");
         assert_contains(
-            &checkout.run_expecting(&format!("tools/checks/soak {job}"), FAILED),
+            &checkout.run_expecting(&format!("tools/checks/soak {job}"), EXIT_FAILED),
             &failure,
         );
     }
     checkout.write("target/instead", "");
-    assert_eq!(checkout.run_expecting("tools/checks/soak", FAILED).matches("\nFAILED ").count(), 8);
-    checkout.run_expecting("tools/checks/soak --check", FAILED);
+    assert_eq!(
+        checkout.run_expecting("tools/checks/soak", EXIT_FAILED).matches("\nFAILED ").count(),
+        8
+    );
+    checkout.run_expecting("tools/checks/soak --check", EXIT_FAILED);
 }
 
 #[test]
@@ -193,12 +197,12 @@ fn job_that_could_not_run_has_no_result_and_is_retried() {
     ] {
         let line = format!("tools/checks/soak {job}");
         override_mock(&checkout, pattern, action);
-        assert_contains(&checkout.run_expecting(&line, INCOMPLETE), "NO RESULT");
+        assert_contains(&checkout.run_expecting(&line, EXIT_INCOMPLETE), "NO RESULT");
         checkout.write("target/instead", "");
-        checkout.run_expecting(&line, PASSED);
+        checkout.run_expecting(&line, EXIT_PASSED);
     }
     assert_contains(
-        &checkout.run_expecting("tools/checks/soak fuzz-wrie", INCOMPLETE),
+        &checkout.run_expecting("tools/checks/soak fuzz-wrie", EXIT_INCOMPLETE),
         "no piece has a name",
     );
 }
@@ -207,8 +211,8 @@ fn job_that_could_not_run_has_no_result_and_is_retried() {
 #[ignore = "needs python3 and git"]
 fn resumed_soak_remembers_its_fuzzing_duration() {
     let checkout = soak_checkout();
-    checkout.run_expecting("tools/checks/soak --fuzz-seconds=7 seeds-0000", PASSED);
-    checkout.run_expecting("tools/checks/soak fuzz-wire", PASSED);
+    checkout.run_expecting("tools/checks/soak --fuzz-seconds=7 seeds-0000", EXIT_PASSED);
+    checkout.run_expecting("tools/checks/soak fuzz-wire", EXIT_PASSED);
     assert_contains(&take_calls(&checkout, "fuzz")[0], " -max_total_time=7 ");
 }
 
@@ -226,33 +230,36 @@ fn jobs_do_not_inherit_test_filter_variables() {
 fn nothing_is_recorded_for_sources_that_differ_from_the_commit() {
     let checkout = soak_checkout();
     override_mock(&checkout, "sweep*", "touch edit.rs");
-    assert_contains(&checkout.run_expecting("tools/checks/soak seeds-0000", INCOMPLETE), "edit.rs");
+    assert_contains(
+        &checkout.run_expecting("tools/checks/soak seeds-0000", EXIT_INCOMPLETE),
+        "edit.rs",
+    );
     fs::remove_file(checkout.path("edit.rs")).unwrap();
-    checkout.run_expecting("tools/checks/soak --check seeds-0000", INCOMPLETE);
+    checkout.run_expecting("tools/checks/soak --check seeds-0000", EXIT_INCOMPLETE);
 }
 
 #[test]
 #[ignore = "needs python3 and git"]
 fn release_requires_complete_soak_of_its_commit() {
     /// The exit code of the mock package build. It shows that the release script passed its checks.
-    const BUILD_STARTED: i32 = 42;
+    const EXIT_BUILD_STARTED: i32 = 42;
     let checkout = soak_checkout();
     let assert_blocked =
         |line| assert_contains(&checkout.run_expecting(line, 1), "soak hasn't passed");
     assert_blocked("tools/packaging/release");
     assert_eq!(
-        checkout.run_expecting("tools/packaging/release debug", BUILD_STARTED),
+        checkout.run_expecting("tools/packaging/release debug", EXIT_BUILD_STARTED),
         "builds debug\n"
     );
     assert_eq!(
-        checkout.run_expecting("tools/packaging/release --no-soak release", BUILD_STARTED),
+        checkout.run_expecting("tools/packaging/release --no-soak release", EXIT_BUILD_STARTED),
         "builds release\n"
     );
-    checkout.run_expecting("tools/checks/soak bug-*", PASSED);
+    checkout.run_expecting("tools/checks/soak bug-*", EXIT_PASSED);
     assert_blocked("tools/packaging/release release");
 
-    checkout.run_expecting("tools/checks/soak", PASSED);
-    checkout.run_expecting("tools/packaging/release", BUILD_STARTED);
+    checkout.run_expecting("tools/checks/soak", EXIT_PASSED);
+    checkout.run_expecting("tools/packaging/release", EXIT_BUILD_STARTED);
     checkout.write("edit.rs", "");
     assert_blocked("tools/packaging/release");
     checkout.commit();

@@ -5,10 +5,10 @@ use std::{env, fs};
 
 use crate::checkout::{MockCheckout, assert_contains};
 
-const PASSED: i32 = 0;
-const FAILED: i32 = 1;
-const INCOMPLETE: i32 = 2;
-const USAGE: i32 = 64;
+const EXIT_PASSED: i32 = 0;
+const EXIT_FAILED: i32 = 1;
+const EXIT_INCOMPLETE: i32 = 2;
+const EXIT_USAGE: i32 = 64;
 
 /// The ignored tests in the mock checkout, with their prerequisites.
 const IGNORED_TESTS: [(&str, &str); 4] = [
@@ -36,8 +36,8 @@ fn checkout_without(missing: &[&str]) -> MockCheckout {
     for name in ["bash", "cp", "dirname", "grep", "mkdir", "sed", "sort"] {
         let path = env::var("PATH").unwrap();
         let mut candidates = env::split_paths(&path).map(|dir| dir.join(name));
-        let real = candidates.find(|file| file.exists()).unwrap();
-        symlink(real, checkout.path("bin").join(name)).unwrap();
+        let real_program = candidates.find(|file| file.exists()).unwrap();
+        symlink(real_program, checkout.path("bin").join(name)).unwrap();
     }
     write_mock(
         &checkout,
@@ -73,23 +73,23 @@ fn run_tool(checkout: &MockCheckout, line: &str, code: i32) -> String {
 fn runs_cargo_test_then_simulator_and_ignored_tests() {
     let checkout = checkout_without(&[]);
     let cargo = "cargo test --locked --no-fail-fast";
-    let added = format!(
+    let added_stages = format!(
         "{cargo} --package raft-sim\n{cargo} --workspace --tests -- --ignored mounts parses traces\n\n\
          --full would add 1 tests.\nPASSED\n"
     );
-    assert_eq!(run_tool(&checkout, "test", PASSED), format!("{cargo}\n{added}"));
-    assert_eq!(run_tool(&checkout, "test --only-added", PASSED), added);
-    let full = run_tool(&checkout, "test --full", PASSED);
-    assert_contains(&full, "full cargo test");
-    assert_contains(&full, "mounts parses takes_long traces\n\nPASSED");
-    assert_contains(&run_tool(&checkout, "test --ful", USAGE), "usage");
+    assert_eq!(run_tool(&checkout, "test", EXIT_PASSED), format!("{cargo}\n{added_stages}"));
+    assert_eq!(run_tool(&checkout, "test --only-added", EXIT_PASSED), added_stages);
+    let full_output = run_tool(&checkout, "test --full", EXIT_PASSED);
+    assert_contains(&full_output, "full cargo test");
+    assert_contains(&full_output, "mounts parses takes_long traces\n\nPASSED");
+    assert_contains(&run_tool(&checkout, "test --ful", EXIT_USAGE), "usage");
 }
 
 #[test]
 fn missing_prerequisites_are_listed_but_not_installed() {
     let checkout = checkout_without(&["strace"]);
     write_mock(&checkout, "bin/id", "echo 1000");
-    let output = run_tool(&checkout, "test", INCOMPLETE);
+    let output = run_tool(&checkout, "test", EXIT_INCOMPLETE);
     assert_contains(&output, "--ignored parses\n");
     assert_contains(&output, "NOT RUN:\n  mounts: needs root\n  traces: needs strace\n");
     assert_contains(&output, "  strace: apt strace\nINCOMPLETE");
@@ -102,7 +102,7 @@ fn any_failing_stage_fails_the_run_and_skipped_tests_are_still_listed() {
     write_mock(&checkout, "bin/id", "echo 1000");
     for stage_pattern in ["*fail-fast", "*raft-sim", "*parses", "*mounts"] {
         write_mock(&checkout, "bin/cargo", &format!("case $* in {stage_pattern}) exit 101; esac"));
-        assert_contains(&run_tool(&checkout, "test --sudo", FAILED), "traces: needs strace");
+        assert_contains(&run_tool(&checkout, "test --sudo", EXIT_FAILED), "traces: needs strace");
     }
 }
 
@@ -110,7 +110,7 @@ fn any_failing_stage_fails_the_run_and_skipped_tests_are_still_listed() {
 fn sudo_is_used_only_for_installation_and_root_tests() {
     let checkout = checkout_without(&["strace"]);
     write_mock(&checkout, "bin/id", "echo 1000");
-    let output = run_tool(&checkout, "test --install --sudo", PASSED);
+    let output = run_tool(&checkout, "test --install --sudo", EXIT_PASSED);
     assert_contains(&output, "--tests -- --ignored parses traces\n");
     let root_command = output.lines().find(|line| line.ends_with("-- --ignored mounts")).unwrap();
     assert_contains(root_command, "sudo");
@@ -121,12 +121,12 @@ fn sudo_is_used_only_for_installation_and_root_tests() {
 #[test]
 fn kube_apiserver_is_installed_once_and_without_conda_the_other_tests_run() {
     let checkout = checkout_without(&["kube-apiserver"]);
-    let output = run_tool(&checkout, "test --install", INCOMPLETE);
+    let output = run_tool(&checkout, "test --install", EXIT_INCOMPLETE);
     assert_contains(&output, "micromamba, conda or mamba is needed");
     assert_contains(&output, "--ignored mounts parses\n");
 
     write_mock(&checkout, "bin/conda", "exit 1");
-    let output = run_tool(&checkout, "setup/install-test-tools", FAILED);
+    let output = run_tool(&checkout, "setup/install-test-tools", EXIT_FAILED);
     assert_contains(&output, "still missing, from conda: kubernetes-server");
 
     write_mock(
@@ -134,32 +134,32 @@ fn kube_apiserver_is_installed_once_and_without_conda_the_other_tests_run() {
         "bin/micromamba",
         "mkdir -p \"$5/bin\" && cp bin/jq \"$5/bin/kube-apiserver\"",
     );
-    run_tool(&checkout, "test --install", PASSED);
+    run_tool(&checkout, "test --install", EXIT_PASSED);
     write_mock(&checkout, "bin/micromamba", "exit 1");
-    assert_eq!(run_tool(&checkout, "setup/install-test-tools", PASSED), "");
+    assert_eq!(run_tool(&checkout, "setup/install-test-tools", EXIT_PASSED), "");
 }
 
 #[test]
-fn no_new_service_starts_or_stays_enabled_even_if_the_installation_fails() {
+fn failed_installation_leaves_no_new_service_started_or_enabled() {
     let checkout = MockCheckout::with_scripts(&["tools/setup/apt-install"]);
-    let wants = "etc/systemd/system/multi-user.target.wants";
-    checkout.run_expecting(&format!("mkdir -p {wants} etc/rc2.d usr/sbin"), 0);
-    checkout.run_expecting(&format!("ln -s unit {wants}/ssh.service"), 0);
-    let install = format!(
+    let wants_dir = "etc/systemd/system/multi-user.target.wants";
+    checkout.run_expecting(&format!("mkdir -p {wants_dir} etc/rc2.d usr/sbin"), 0);
+    checkout.run_expecting(&format!("ln -s unit {wants_dir}/ssh.service"), 0);
+    let apt_get_script = format!(
         "[ $1 = install ] || exit 0
          usr/sbin/policy-rc.d; echo policy $?
-         ln -s unit {wants}/etcd.service
+         ln -s unit {wants_dir}/etcd.service
          ln -s unit etc/systemd/system/etcd2.service
          ln -s script etc/rc2.d/S01etcd
          exit 100"
     );
-    write_mock(&checkout, "bin/apt-get", &install);
+    write_mock(&checkout, "bin/apt-get", &apt_get_script);
     assert_eq!(
         checkout.run_expecting("DPKG_ROOT=. tools/setup/apt-install etcd-server", 100),
         "policy 101\n"
     );
     let remaining_files = checkout.run_expecting("find etc/rc2.d etc/systemd usr ! -type d", 0);
-    assert_eq!(remaining_files, format!("etc/rc2.d/K01etcd\n{wants}/ssh.service\n"));
+    assert_eq!(remaining_files, format!("etc/rc2.d/K01etcd\n{wants_dir}/ssh.service\n"));
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn test_thread_count_scales_with_cpu_count() {
 }
 
 #[test]
-fn the_runner_uses_sudo_only_on_request() {
+fn runner_uses_sudo_only_on_request() {
     let checkout = MockCheckout::with_scripts(&[".cargo/runner"]);
     write_mock(&checkout, "bin/sudo", "echo sudo; shift; exec \"$@\"");
     assert_eq!(checkout.run_expecting(".cargo/runner echo test", 0), "test\n");

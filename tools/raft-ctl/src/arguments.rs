@@ -78,12 +78,12 @@ fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
             let message = "--client-id and --seq must be given together";
             return Err(with_env.error(ErrorKind::MissingRequiredArgument, message));
         }
-        let is_empty = |option: &Arg| {
+        let is_empty_paired_var = |option: &Arg| {
             PAIRED_OPTIONS.contains(&option.get_id().as_str())
                 && option.get_env().and_then(env::var_os).is_some_and(|value| value.is_empty())
         };
         if PAIRED_OPTIONS.iter().any(|id| env_option_ids.contains(*id))
-            && with_env.get_arguments().any(is_empty)
+            && with_env.get_arguments().any(is_empty_paired_var)
         {
             // A script has lost its client id or sequence number. Without it, a retried write would
             // take effect twice.
@@ -133,7 +133,7 @@ fn overridden_options(mut command: &Command, mut cli_matches: &ArgMatches) -> BT
         cli_matches.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine)
     };
     let mut overridden: Vec<&Arg> = command.get_arguments().filter(is_on_command_line).collect();
-    let excludes = |current: &Arg, other: &Arg| {
+    let conflicts_with = |current: &Arg, other: &Arg| {
         command
             .get_arg_conflicts_with(current)
             .iter()
@@ -141,11 +141,12 @@ fn overridden_options(mut command: &Command, mut cli_matches: &ArgMatches) -> BT
     };
     let mut index = 0;
     while let Some(current) = overridden.get(index).copied() {
-        let excluded = command.get_arguments().filter(|other| {
-            (excludes(current, other) || excludes(other, current)) && !overridden.contains(other)
+        let conflicting = command.get_arguments().filter(|other| {
+            (conflicts_with(current, other) || conflicts_with(other, current))
+                && !overridden.contains(other)
         });
-        let excluded: Vec<&Arg> = excluded.collect();
-        overridden.extend(excluded);
+        let conflicting: Vec<&Arg> = conflicting.collect();
+        overridden.extend(conflicting);
         index += 1;
     }
     overridden.into_iter().map(|option| option.get_id().to_string()).collect()

@@ -63,28 +63,31 @@ fn now() -> Time {
 pub(crate) fn record_denial(kind: AuditKind, user: &str, address: &str, reason: &str) {
     let actor =
         AuditActor { user: user.to_owned(), address: address.to_owned(), via: String::new() };
-    let mut audit = lock_audit_log();
-    audit.totals[kind as usize] += 1;
+    let mut audit_log = lock_audit_log();
+    audit_log.totals[kind as usize] += 1;
     let record = AuditRecord { kind, actor, reason: reason.to_owned(), count: 1 };
-    if let Some(record) = audit.throttle.admit(now(), record) {
-        audit.log(record);
+    if let Some(record) = audit_log.throttle.admit(now(), record) {
+        audit_log.log(record);
     }
 }
 
 /// Records a login with a wrong password. If that password is another user's token, `owner` is that user.
-pub(crate) fn record_wrong_password(name: &[u8], address: &str, owner: Option<&str>) {
+pub(crate) fn record_wrong_password(user_name: &[u8], address: &str, owner: Option<&str>) {
     // A client may send its token as the name by mistake. A token is too long for a valid name, so this
     // keeps it out of the log.
-    let name = str::from_utf8(name).ok().filter(|name| is_valid_name(name)).unwrap_or_default();
+    let user_name = str::from_utf8(user_name)
+        .ok()
+        .filter(|user_name| is_valid_name(user_name))
+        .unwrap_or_default();
     let reason = if owner.is_some() { TOKEN_USER_MISMATCH } else { UNKNOWN_TOKEN };
-    record_denial(AuditKind::Login, name, address, reason);
+    record_denial(AuditKind::Login, user_name, address, reason);
 }
 
 /// Logs a summary of the throttled records, if one is due.
 pub(crate) fn log_summary_if_due() {
-    let mut audit = lock_audit_log();
-    if audit.throttle.deadline().is_some_and(|deadline| deadline <= now()) {
-        audit.log_summary();
+    let mut audit_log = lock_audit_log();
+    if audit_log.throttle.deadline().is_some_and(|deadline| deadline <= now()) {
+        audit_log.log_summary();
     }
 }
 
@@ -103,9 +106,17 @@ pub(crate) fn report_to_node(client: &mut Client) {
 }
 
 pub(crate) fn metrics() -> Vec<Metric> {
-    let [requests, logins] = lock_audit_log().totals;
+    let [denied_requests, failed_logins] = lock_audit_log().totals;
     vec![
-        ("denied_requests_total", "Requests that were denied for lack of a permission.", requests),
-        ("failed_logins_total", "Tokens, passwords and certificates that were rejected.", logins),
+        (
+            "denied_requests_total",
+            "Requests that were denied for lack of a permission.",
+            denied_requests,
+        ),
+        (
+            "failed_logins_total",
+            "Tokens, passwords and certificates that were rejected.",
+            failed_logins,
+        ),
     ]
 }

@@ -114,9 +114,9 @@ fn min_quorum_size(configuration: &Configuration) -> usize {
     let count_voters = |is_voter: fn(MemberRole) -> bool| {
         configuration.members().iter().filter(|member| is_voter(member.standing)).count()
     };
-    let voters = count_voters(MemberRole::votes_in_outgoing)
+    let voter_count = count_voters(MemberRole::votes_in_outgoing)
         .min(count_voters(MemberRole::votes_in_incoming));
-    voters / 2 + 1
+    voter_count / 2 + 1
 }
 
 /// Whether a cluster at level 0 is stuck there rather than just new. Before version 0.5, an absent

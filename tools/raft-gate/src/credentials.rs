@@ -20,7 +20,7 @@ use crate::exit::ExitReason;
 use crate::metrics::Metric;
 
 /// How often the certificates are checked for expiry.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The credentials of this process. They are global because both the Redis and the etcd metrics
 /// report their expiry.
@@ -41,7 +41,7 @@ impl SighupReceiver {
     /// Installs the handler for SIGHUP, which would otherwise terminate the process.
     pub(crate) fn install() -> io::Result<SighupReceiver> {
         let (receiver, sender) = UnixStream::pair()?;
-        receiver.set_read_timeout(Some(CHECK_INTERVAL))?;
+        receiver.set_read_timeout(Some(EXPIRY_CHECK_INTERVAL))?;
         signal_hook::low_level::pipe::register(SIGHUP, sender)?;
         Ok(SighupReceiver(receiver))
     }
@@ -84,13 +84,14 @@ impl GateCredentials {
         let credentials = CREDENTIALS.get_or_init(|| self);
         let run = move || {
             // The warnings of the last check. Each is logged only when it first appears.
-            let mut logged = Vec::new();
+            let mut logged_warnings = Vec::new();
             loop {
                 let warnings = credentials.expiry_warnings();
-                for detail in warnings.iter().filter(|warning| !logged.contains(*warning)) {
+                for detail in warnings.iter().filter(|warning| !logged_warnings.contains(*warning))
+                {
                     warn!(detail; "certificate_ends");
                 }
-                logged = warnings;
+                logged_warnings = warnings;
                 // The read times out when the next check is due. Several signals cause one reload.
                 let has_signal = sighup.0.read(&mut [0; 64]).is_ok();
                 if has_signal {
@@ -117,12 +118,12 @@ impl GateCredentials {
     /// loading.
     fn reload(&self, config: Option<&ConfigFile>) {
         let needs_restart = config.map_or(Ok(false), |config| config.reload_node_names(&self.auth));
-        let access_error = self.auth.reload().err().map(|error| error.to_string());
+        let auth_error = self.auth.reload().err().map(|error| error.to_string());
         let certificate_error =
             self.certificate.as_ref().and_then(|certificate| certificate.reload().err());
         let errors = [
             needs_restart.clone().err(),
-            access_error,
+            auth_error,
             certificate_error.map(|error| error.to_string()),
         ];
         if errors.iter().all(Option::is_none) {
@@ -141,7 +142,7 @@ impl GateCredentials {
 /// Returns metrics about the expiry of the gate's certificates. There are none without TLS.
 pub(crate) fn certificate_metrics() -> Vec<Metric> {
     let Some(credentials) = CREDENTIALS.get() else { return Vec::new() };
-    let names = [
+    let descriptors = [
         (
             "client_certificate_end_timestamp_seconds",
             "When the certificate for the cluster, or one of its CAs, expires, in seconds since \
@@ -153,7 +154,7 @@ pub(crate) fn certificate_metrics() -> Vec<Metric> {
              1970.",
         ),
     ];
-    let expiry_metrics = names.into_iter().zip(credentials.validity_periods()).filter_map(
+    let expiry_metrics = descriptors.into_iter().zip(credentials.validity_periods()).filter_map(
         |((name, help), validity)| {
             let expiry = validity?.expires_at().duration_since(UNIX_EPOCH).ok()?;
             Some((name, help, expiry.as_secs()))

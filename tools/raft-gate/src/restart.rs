@@ -64,14 +64,14 @@ impl RestartHandle {
     pub(crate) fn retain_sockets(&mut self, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
         let mut next_fd = 0;
         while let Some(socket) = sockets.get(self.sockets.len()) {
-            let copy = fcntl_dupfd_cloexec(socket, next_fd)?;
-            if copy.as_raw_fd() == next_fd {
-                self.sockets.push(copy);
+            let duplicate = fcntl_dupfd_cloexec(socket, next_fd)?;
+            if duplicate.as_raw_fd() == next_fd {
+                self.sockets.push(duplicate);
                 next_fd += 1;
             } else {
                 // That descriptor is in use, so the sequence starts over at the next free one.
                 self.sockets.clear();
-                next_fd = copy.as_raw_fd();
+                next_fd = duplicate.as_raw_fd();
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ use raft_wire::ReplyBody;
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook_mio::v1_0::Signals;
 
-pub(crate) use self::listener::{BACKLOG, Listener};
+pub(crate) use self::listener::{LISTEN_BACKLOG, Listener};
 use self::poller::Poller;
 use self::shutdown::SHUTDOWN_CHECK_INTERVAL;
 use crate::cluster::{ANNOUNCE_INTERVAL, ClusterInfo, RosterUpdate, spawn_announcer};
@@ -41,9 +41,9 @@ use crate::redis::upstream::{
 };
 use crate::restart::RestartHandle;
 
-const SIGNALS: Token = Token(0);
-const WAKER: Token = Token(1);
-const LISTENER: Token = Token(2);
+const SIGNAL_TOKEN: Token = Token(0);
+const WAKER_TOKEN: Token = Token(1);
+const LISTENER_TOKEN: Token = Token(2);
 /// The upstream connections have consecutive tokens starting here, followed by the tokens of the
 /// clients.
 const FIRST_UPSTREAM_TOKEN: usize = 8;
@@ -57,7 +57,7 @@ const MAX_READ_BYTES: usize = 64 << 10;
 const CLIENT_TIME_BUDGET: Duration = Duration::from_millis(5);
 
 /// How often all clients are checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client that reads no reply for `timeout * STUCK_TIMEOUT_FACTOR` is disconnected.
 const STUCK_TIMEOUT_FACTOR: u32 = 10;
@@ -68,7 +68,7 @@ const STUCK_TIMEOUT_FACTOR: u32 = 10;
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Accept errors and handshake errors are each logged at most once per interval.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 const MEMORY_LIMIT_REASON: &str =
     "all clients together take too much memory, and this one the most";
@@ -80,7 +80,7 @@ pub(crate) struct Server {
     service_manager: ServiceManager,
     listeners: Vec<Listener>,
     /// When all clients are checked next.
-    next_check: Time,
+    next_check_at: Time,
     /// Whether there may be connections to accept.
     has_pending_accepts: bool,
     max_clients: usize,
@@ -130,22 +130,23 @@ impl Server {
         let poller = Poller::new()?;
         let registry = poller.main.registry();
         for listener in &listeners {
-            listener.register(registry, LISTENER)?;
+            listener.register(registry, LISTENER_TOKEN)?;
         }
-        registry.register(&mut signals, SIGNALS, Interest::READABLE)?;
-        let dialer = Dialer::new(Waker::new(registry, WAKER)?);
+        registry.register(&mut signals, SIGNAL_TOKEN, Interest::READABLE)?;
+        let dialer = Dialer::new(Waker::new(registry, WAKER_TOKEN)?);
         let handshake =
             HandshakeOptions::new(options.cluster.as_deref(), StartNumber(rand::random()));
         let announcement = settings.sentinel.announcement.clone();
-        let roster_rx =
-            announcement.map(|local| spawn_announcer(local, options, auth)).transpose()?;
+        let roster_rx = announcement
+            .map(|local_gate| spawn_announcer(local_gate, options, auth))
+            .transpose()?;
         let now = now();
         Ok(Server {
             poller,
             signals,
             service_manager: ServiceManager::from_env(),
             listeners,
-            next_check: now.time,
+            next_check_at: now.time,
             has_pending_accepts: false,
             max_clients,
             accept_error_logged_at: None,
@@ -211,31 +212,31 @@ impl Server {
         if self.has_pending_accepts || !self.ready_slots.is_empty() || !self.gate.woken.is_empty() {
             return Duration::ZERO;
         }
-        let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
+        let upstream_deadlines = self.upstreams.iter().filter_map(Upstream::deadline);
         let now = now().time;
-        let next_roster = self.roster_rx.as_ref().map(|_| now + ANNOUNCE_INTERVAL);
+        let roster_deadline = self.roster_rx.as_ref().map(|_| now + ANNOUNCE_INTERVAL);
         let other_deadlines = [
             self.gate.next_deadline(),
             self.links.deadline(&self.gate),
             self.stop_deadline(),
-            next_roster,
+            roster_deadline,
         ]
         .into_iter()
         .flatten();
-        upstreams.chain(other_deadlines).fold(self.next_check, Time::min).since(now)
+        upstream_deadlines.chain(other_deadlines).fold(self.next_check_at, Time::min).since(now)
     }
 
     fn handle_event(&mut self, event: &Event, now: ClockReading) -> Result<(), ExitReason> {
         match event.token() {
-            SIGNALS => self.handle_signals(now)?,
-            LISTENER => self.has_pending_accepts = true,
-            WAKER => {
+            SIGNAL_TOKEN => self.handle_signals(now)?,
+            LISTENER_TOKEN => self.has_pending_accepts = true,
+            WAKER_TOKEN => {
                 while let Some(dial_result) = self.dialer.poll_result() {
-                    let upstream = dial_result.upstream;
-                    if upstream >= FIRST_LINK_TOKEN {
+                    let index = dial_result.upstream;
+                    if index >= FIRST_LINK_TOKEN {
                         self.links.on_dial_result(dial_result, self.poller.main.registry());
                     } else {
-                        self.with_upstream(upstream, now, |upstream, io| {
+                        self.with_upstream(index, now, |upstream, io| {
                             upstream.on_dial_result(dial_result, io)
                         });
                     }
@@ -287,8 +288,8 @@ impl Server {
             _ => 0,
         };
         // The response counts twice, because the replies are copied from it.
-        let bytes = 2 * response_bytes + self.upstreams.partial_bytes();
-        while let Some(victim) = self.gate.client_to_evict(bytes) {
+        let upstream_bytes = 2 * response_bytes + self.upstreams.partial_response_bytes();
+        while let Some(victim) = self.gate.client_to_evict(upstream_bytes) {
             self.evict_client(victim, MEMORY_LIMIT_REASON);
         }
         let Some((work, result)) = completed else { return };
@@ -351,7 +352,7 @@ impl Server {
                 client.is_closing = true;
                 // There is no time left for a long pipeline, and every command that is started
                 // needs its reply.
-                if client.input.buffered() > MAX_READ_BYTES {
+                if client.input.buffered_len() > MAX_READ_BYTES {
                     client.input = RequestReader::default();
                 }
             }
@@ -415,11 +416,11 @@ impl Server {
     fn handle_timeouts(&mut self, now: ClockReading) {
         self.gate.update_cluster_info(&self.cluster);
         self.gate.handle_timeouts(now);
-        if self.next_check <= now.time {
+        if self.next_check_at <= now.time {
             // No event signals that a client is silent or that the etcd threads have finished, so
             // both are polled.
-            self.next_check =
-                now.time + self.stopping_since.map_or(CHECK_INTERVAL, |_| SHUTDOWN_CHECK_INTERVAL);
+            self.next_check_at = now.time
+                + self.stopping_since.map_or(CLIENT_CHECK_INTERVAL, |_| SHUTDOWN_CHECK_INTERVAL);
             self.has_pending_accepts = true;
             self.check_clients(now.time);
             self.gate.fail_over_sentinel_clients();
@@ -434,8 +435,8 @@ impl Server {
     }
 
     fn check_clients(&mut self, now: Time) {
-        let stuck_after = self.gate.timeout() * STUCK_TIMEOUT_FACTOR;
-        let is_stuck = |since| now.since(since) >= stuck_after;
+        let stuck_timeout = self.gate.timeout() * STUCK_TIMEOUT_FACTOR;
+        let is_stuck = |since| now.since(since) >= stuck_timeout;
         for slot in 0..self.sockets.len() {
             let Some(socket) = &self.sockets[slot] else { continue };
             if socket.blocked_since.is_some_and(is_stuck) {
@@ -475,8 +476,8 @@ impl Server {
 
     /// Writes the replies, and closes the connections that are finished.
     fn write_clients(&mut self, now: ClockReading) {
-        let mut served = std::mem::take(&mut self.served_slots);
-        for slot in served.drain(..) {
+        let mut served_slots = std::mem::take(&mut self.served_slots);
+        for slot in served_slots.drain(..) {
             let Some(Some(socket)) = self.sockets.get_mut(slot) else { continue };
             // A client retries a pipeline that the shutdown cuts off. So its replies are held back:
             // without them it starts no other pipeline, and its silence shows where the current one
@@ -484,25 +485,26 @@ impl Server {
             let is_output_held =
                 self.stopping_since.is_some() && self.gate.may_be_in_pipeline(slot, now.time);
             let client = &mut self.gate.clients[slot];
-            let written =
+            let write_result =
                 if is_output_held { Ok(0) } else { socket.write(&mut client.output, now.time) };
-            let count = match written {
-                Ok(count) => count,
+            let written_bytes = match write_result {
+                Ok(written_bytes) => written_bytes,
                 Err(error) => {
                     self.close_client(slot, Some(&error));
                     continue;
                 }
             };
-            self.gate.counters.output_bytes += count as u64;
+            self.gate.counters.output_bytes += written_bytes as u64;
             let has_output =
                 is_output_held || !client.output.is_empty() || socket.blocked_since.is_some();
             client.socket_bytes = socket.memory_bytes();
             if !has_output && !socket.is_readable {
                 client.on_caught_up();
             }
-            let has_sent_all =
+            let is_input_drained =
                 !socket.is_readable && client.input.is_empty() && !socket.is_in_handshake();
-            let should_close = client.is_closing || (self.stopping_since.is_some() && has_sent_all);
+            let should_close =
+                client.is_closing || (self.stopping_since.is_some() && is_input_drained);
             if should_close && client.is_drained() && !has_output {
                 self.close_client(slot, None);
                 continue;
@@ -514,7 +516,7 @@ impl Server {
             }
             self.enforce_memory_limits(slot);
         }
-        self.served_slots = served;
+        self.served_slots = served_slots;
     }
 
     /// Closes a client's connection. `error` is the I/O error that caused this, if any.
@@ -522,9 +524,10 @@ impl Server {
         if let Some(socket) = self.sockets[slot].take() {
             let handshake_error = error.and_then(|error| socket.handshake_error(error));
             let now = now().time;
-            let was_logged =
-                self.handshake_error_logged_at.is_some_and(|last| now.since(last) < LOG_INTERVAL);
-            if let Some(reason) = handshake_error.filter(|_| !was_logged) {
+            let is_throttled = self
+                .handshake_error_logged_at
+                .is_some_and(|logged_at| now.since(logged_at) < ERROR_LOG_INTERVAL);
+            if let Some(reason) = handshake_error.filter(|_| !is_throttled) {
                 self.handshake_error_logged_at = Some(now);
                 let client = self.gate.clients[slot].address.as_str();
                 log::warn!(client, reason; "handshake_failed");
@@ -543,8 +546,8 @@ impl Server {
 /// Reads the clocks. As on the nodes, the clock for deadlines keeps running while the host is
 /// suspended.
 fn now() -> ClockReading {
-    let boot = clock_gettime(ClockId::Boottime);
-    let time = Time::ZERO + Duration::new(boot.tv_sec as u64, boot.tv_nsec as u32);
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    ClockReading { time, unix_millis: wall.as_millis() as i64 }
+    let since_boot = clock_gettime(ClockId::Boottime);
+    let time = Time::ZERO + Duration::new(since_boot.tv_sec as u64, since_boot.tv_nsec as u32);
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    ClockReading { time, unix_millis: since_epoch.as_millis() as i64 }
 }

@@ -20,7 +20,7 @@ fn sim_command(args: &[&str]) -> Command {
     command
 }
 
-fn run(args: &[&str]) -> Output {
+fn run_sim(args: &[&str]) -> Output {
     sim_command(args).output().unwrap()
 }
 
@@ -64,7 +64,7 @@ fn invalid_scope_is_rejected() {
 /// Asserts that each argument list is rejected with exit code 2 and the expected message.
 fn assert_usage_errors(cases: &[(&[&str], &str)]) {
     for &(args, expected) in cases {
-        let output = run(args);
+        let output = run_sim(args);
         assert_eq!(output.status.code(), Some(2), "{args:?}");
         assert!(utf8(&output.stderr).contains(expected), "{args:?}: {}", utf8(&output.stderr));
         assert!(output.stdout.is_empty(), "{args:?}");
@@ -73,17 +73,17 @@ fn assert_usage_errors(cases: &[(&[&str], &str)]) {
 
 #[test]
 fn run_without_violation_exits_with_zero() {
-    let output = run(&with_short_run(&["run", "--seed", "1"]));
+    let output = run_sim(&with_short_run(&["run", "--seed", "1"]));
     assert_eq!(output.status.code(), Some(0), "{}", utf8(&output.stdout));
     assert!(utf8(&output.stdout).ends_with("nothing was found\n"), "{}", utf8(&output.stdout));
-    let output = run(&with_short_run(&["run", "--seed", "1", "--json"]));
+    let output = run_sim(&with_short_run(&["run", "--seed", "1", "--json"]));
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(report["finding"].is_null() && report["undecided"].as_array().unwrap().is_empty());
 }
 
 #[test]
 fn seed_from_another_version_runs_with_warning() {
-    let output = run(&with_short_run(&["run", "--seed", "1@another"]));
+    let output = run_sim(&with_short_run(&["run", "--seed", "1@another"]));
     assert_eq!(output.status.code(), Some(0));
     assert!(utf8(&output.stderr).contains("was printed by version another"));
 }
@@ -103,7 +103,7 @@ fn replay_exits_silently_on_broken_pipe() {
 
 #[test]
 fn sweep_reports_seed_count_and_undecided_checks() {
-    let output = run(&with_short_run(&["sweep", "--seeds", "0..4", "--jobs", "2", "--json"]));
+    let output = run_sim(&with_short_run(&["sweep", "--seeds", "0..4", "--jobs", "2", "--json"]));
     assert_eq!(output.status.code(), Some(0), "{}", utf8(&output.stdout));
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["seeds"], 4);
@@ -140,7 +140,7 @@ fn seed_produces_same_trace_in_optimized_build() {
         optimized.args(["run", "--quiet", "--profile=sim", "--package=raft-sim", "--"]);
         optimized.args(args);
         assert_eq!(
-            parse_trace(run(&args)),
+            parse_trace(run_sim(&args)),
             parse_trace(optimized.output().unwrap()),
             "seed {seed}"
         );
@@ -170,10 +170,10 @@ fn interrupted_sweep_prints_partial_report() {
 
 #[test]
 fn shrink_does_nothing_without_violation() {
-    let output = run(&with_short_run(&["shrink", "--seed", "1"]));
+    let output = run_sim(&with_short_run(&["shrink", "--seed", "1"]));
     assert_eq!(output.status.code(), Some(0));
     assert!(utf8(&output.stdout).ends_with("nothing was found\n"));
-    let output = run(&with_short_run(&["shrink", "--seed", "1", "--json"]));
+    let output = run_sim(&with_short_run(&["shrink", "--seed", "1", "--json"]));
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(report["finding"].is_null() && report["seed"] == 1);
 }
@@ -181,14 +181,14 @@ fn shrink_does_nothing_without_violation() {
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "`explore` panics in an optimized build")]
 fn explore_stops_at_state_limit() {
-    let output = run(&["explore", "entries", "--states", "50", "--json"]);
+    let output = run_sim(&["explore", "entries", "--states", "50", "--json"]);
     assert_eq!(output.status.code(), Some(0), "{}", utf8(&output.stderr));
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let scope = &report["scopes"][0];
     assert_eq!((&scope["scope"], &scope["visited"]), (&"entries".into(), &50.into()));
     assert_eq!(scope["is_complete"], false);
     assert!(scope["finding"].is_null());
-    let output = run(&["explore", "--list"]);
+    let output = run_sim(&["explore", "--list"]);
     assert!(utf8(&output.stdout).lines().any(|line| line.starts_with("entries  ")));
 }
 
@@ -196,7 +196,7 @@ fn explore_stops_at_state_limit() {
 fn script_prints_each_command_with_its_output() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), "cluster 1\n\nquietly campaign 1\n\nstatus 1\n").unwrap();
-    let output = run(&["script", file.path().to_str().unwrap()]);
+    let output = run_sim(&["script", file.path().to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(0));
     let stdout = utf8(&output.stdout);
     assert!(stdout.starts_with("cluster 1\n----\nok\n\n"), "{stdout}");

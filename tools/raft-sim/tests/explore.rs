@@ -13,21 +13,21 @@ const UNLIMITED: ExploreOptions<'_> =
 
 #[test]
 fn two_elections_and_one_entry_are_safe_in_every_interleaving() {
-    let scope = Scope { entries: 1, ..Scope::two_elections() };
+    let scope = Scope { max_entries: 1, ..Scope::two_elections() };
     let report = explore(&scope, &UNLIMITED).unwrap();
     assert!(report.is_complete());
     // Fewer states would mean that some transitions are no longer explored.
-    assert!(report.states > 100_000, "{report:?}");
+    assert!(report.reached_states > 100_000, "{report:?}");
 }
 
 #[test]
 fn first_states_of_every_scope_have_no_violation() {
-    for preset in predefined_scopes() {
-        let limits = ExploreOptions { max_states: 1_000, ..UNLIMITED };
-        let report = explore(&preset.scope, &limits).unwrap_or_else(|violation| {
-            panic!("{}: {}\n{}", preset.name, violation.message, violation.script);
+    for named in predefined_scopes() {
+        let options = ExploreOptions { max_states: 1_000, ..UNLIMITED };
+        let report = explore(&named.scope, &options).unwrap_or_else(|counterexample| {
+            panic!("{}: {}\n{}", named.name, counterexample.message, counterexample.script);
         });
-        assert!(report.visited == 1_000, "{}: {report:?}", preset.name);
+        assert!(report.visited_states == 1_000, "{}: {report:?}", named.name);
     }
 }
 
@@ -46,7 +46,7 @@ const LOST_DISK_SCRIPT: &[&str] = &[
 
 #[test]
 fn violation_includes_shortest_reproducing_script() {
-    let scope = Scope { elections: 1, ..Scope::with_setup(&LOST_DISK_SCRIPT.join("\n\n")) };
+    let scope = Scope { max_elections: 1, ..Scope::with_setup(&LOST_DISK_SCRIPT.join("\n\n")) };
     let Counterexample { message, script } = explore(&scope, &UNLIMITED).unwrap_err();
     assert_eq!(message, "node 3 leads term 2 without an entry that was committed before");
     assert_eq!(script::run(&script), script, "the script reproduces its own output");
@@ -65,7 +65,8 @@ fn violation_includes_shortest_reproducing_script() {
 #[test]
 fn scope_without_events_has_one_state() {
     let scope = Scope::with_setup("cluster 3");
-    let expected = ExploreReport { states: 1, visited: 1, ..ExploreReport::default() };
+    let expected =
+        ExploreReport { reached_states: 1, visited_states: 1, ..ExploreReport::default() };
     let report = explore(&scope, &UNLIMITED).unwrap();
-    assert_eq!(ExploreReport { node_states: 0, core_runs: 0, ..report }, expected);
+    assert_eq!(ExploreReport { node_state_count: 0, core_runs: 0, ..report }, expected);
 }

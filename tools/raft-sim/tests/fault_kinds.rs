@@ -17,7 +17,7 @@ fn assert_reaches_markers(faults: &[Fault], optional_faults: &[Fault], expected:
         duration,
         ..ScenarioOverrides::default()
     };
-    let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut marker_counts: BTreeMap<&str, u64> = BTreeMap::new();
     // With three required faults, only one seed in ten enables them all.
     for seed in 0..3000 {
         let scenario = Scenario::generate(seed, &overrides);
@@ -27,13 +27,13 @@ fn assert_reaches_markers(faults: &[Fault], optional_faults: &[Fault], expected:
         let report = run(&scenario, false);
         assert!(report.violation.is_none(), "seed {seed}: {scenario}: {:?}", report.violation);
         for (name, count) in report.markers {
-            *reached.entry(name).or_default() += count;
+            *marker_counts.entry(name).or_default() += count;
         }
-        if expected.iter().all(|name| reached.contains_key(name)) {
+        if expected.iter().all(|name| marker_counts.contains_key(name)) {
             return;
         }
     }
-    panic!("{faults:?}: not all of {expected:?} were reached: {reached:?}");
+    panic!("{faults:?}: not all of {expected:?} were reached: {marker_counts:?}");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn rolling_upgrade_raises_feature_level() {
 }
 
 #[test]
-fn batches_execute_once_across_leader_changes() {
+fn redis_batches_execute_once_across_leader_changes() {
     let expected = [
         "ends a job after its leadership",
         "ends a job when it leads again",
@@ -164,7 +164,7 @@ fn etcd_history_is_readable_across_restarts_and_snapshots() {
 }
 
 #[test]
-fn batches_are_rejected_until_all_nodes_are_upgraded() {
+fn redis_batches_are_rejected_until_all_nodes_are_upgraded() {
     let expected =
         ["refuses a batch below its feature level", "answers a batch that is sent again"];
     assert_reaches_markers(&[Fault::Executions, Fault::Upgrades], &[], &expected);
@@ -232,7 +232,11 @@ fn run_with_gates_and_dispatchers_is_deterministic() {
     for scenario in scenarios.filter(|scenario| scenario.faults.len() == faults.len()).take(2) {
         let first = run(&scenario, false);
         let second = run(&scenario, false);
-        assert_eq!((first.hash, first.steps), (second.hash, second.steps), "{scenario}");
+        assert_eq!(
+            (first.trace_hash, first.steps),
+            (second.trace_hash, second.steps),
+            "{scenario}"
+        );
     }
 }
 

@@ -29,11 +29,15 @@ fn check_total_balance(ledger: &Ledger) -> Result<(), String> {
 
 #[test]
 fn total_balance_is_preserved_across_crashes_partitions_and_snapshots() {
-    let runs = [2, 3, 4].map(|seed| simulate(seed, random_request, check_total_balance).unwrap());
-    let total = |count: fn(&Summary) -> u64| runs.iter().map(count).sum::<u64>();
-    assert!(total(|run| run.commands) > 300 && total(|run| run.queries) > 50, "{runs:?}");
-    assert!(total(|run| run.crashes) > 2 && total(|run| run.partitions) > 2, "{runs:?}");
-    assert!(total(|run| run.snapshots) > 2 && total(|run| run.installed_snapshots) > 2, "{runs:?}");
+    let summaries =
+        [2, 3, 4].map(|seed| simulate(seed, random_request, check_total_balance).unwrap());
+    let total = |count: fn(&Summary) -> u64| summaries.iter().map(count).sum::<u64>();
+    assert!(total(|run| run.commands) > 300 && total(|run| run.queries) > 50, "{summaries:?}");
+    assert!(total(|run| run.crashes) > 2 && total(|run| run.partitions) > 2, "{summaries:?}");
+    assert!(
+        total(|run| run.snapshots) > 2 && total(|run| run.installed_snapshots) > 2,
+        "{summaries:?}"
+    );
 }
 
 const CREATES_MONEY: u8 = 0;

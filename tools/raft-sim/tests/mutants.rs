@@ -102,7 +102,7 @@ fn required_markers_refer_to_existing_mutants_and_markers() {
 
 #[test]
 #[ignore = "needs git"]
-fn detection_without_required_marker_is_an_error() {
+fn kill_without_required_marker_is_an_error() {
     let (full_name, marker) = required_markers().next().unwrap();
     let repo = TestRepo::new();
     let mutant = repo.add_mutant(full_name, "false", "seed >= 3");
@@ -118,8 +118,12 @@ fn every_catalogue_entry_has_mutant_or_exemption() {
     let mut exempt_ids = listed_ids("pending.md");
     exempt_ids.extend(listed_ids("unfit.md"));
     for id in catalogue_ids() {
-        let count = exempt_ids.iter().filter(|exempt_id| **exempt_id == id).count();
-        assert_eq!(count + usize::from(covered_ids.contains(&id)), 1, "catalogue entry {id}");
+        let exemption_count = exempt_ids.iter().filter(|exempt_id| **exempt_id == id).count();
+        assert_eq!(
+            exemption_count + usize::from(covered_ids.contains(&id)),
+            1,
+            "catalogue entry {id}"
+        );
     }
 }
 
@@ -149,7 +153,7 @@ fn main() {
 }
 "##;
 
-const LIMITS: MutantLimits = MutantLimits { seeds: 20, jobs: 1 };
+const LIMITS: MutantLimits = MutantLimits { max_seeds: 20, jobs: 1 };
 
 /// A git repository with a tiny simulator, which the real compiler builds.
 struct TestRepo {
@@ -163,7 +167,7 @@ impl TestRepo {
         let repo =
             TestRepo { root: tempfile::tempdir().unwrap(), work_dir: tempfile::tempdir().unwrap() };
         repo.git(&["init", "--quiet"]);
-        repo.add("src/model/lib.rs", FAKE_SIMULATOR);
+        repo.add_file("src/model/lib.rs", FAKE_SIMULATOR);
         repo
     }
 
@@ -177,29 +181,29 @@ impl TestRepo {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn write(&self, name: &str, text: &str) {
+    fn write_file(&self, name: &str, text: &str) {
         let path = self.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 
-    fn add(&self, name: &str, text: &str) {
-        self.write(name, text);
+    fn add_file(&self, name: &str, text: &str) {
+        self.write_file(name, text);
         self.git(&["add", name]);
     }
 
     /// Adds a mutant that replaces `old` with `new` in the fake simulator.
     fn add_mutant(&self, name: &str, old: &str, new: &str) -> Mutant {
-        self.write("src/model/lib.rs", &FAKE_SIMULATOR.replace(old, new));
+        self.write_file("src/model/lib.rs", &FAKE_SIMULATOR.replace(old, new));
         let diff = self.git(&["diff-files", "--patch"]);
-        self.write("src/model/lib.rs", FAKE_SIMULATOR);
+        self.write_file("src/model/lib.rs", FAKE_SIMULATOR);
         self.add_patch(name, &diff)
     }
 
     fn add_patch(&self, name: &str, diff: &str) -> Mutant {
         let (catalogue_id, _) = name.split_once('-').unwrap();
         let patch = format!("Row: {catalogue_id}\nBreaks: it.\nLoses: all.\n\n{diff}");
-        self.write(&format!("{PATCH_DIRECTORY}/{name}.patch"), &patch);
+        self.write_file(&format!("{PATCH_DIRECTORY}/{name}.patch"), &patch);
         self.load_mutant(name)
     }
 
@@ -230,8 +234,8 @@ impl TestRepo {
     }
 }
 
-fn found_at_seed(seed: u64, seeds_tried: u64) -> MutantResult {
-    MutantResult::Found { seed, seeds_tried, violation: "a finding".to_owned() }
+fn killed_at_seed(seed: u64, seeds_tried: u64) -> MutantResult {
+    MutantResult::Killed { seed, seeds_tried, violation: "a finding".to_owned() }
 }
 
 #[test]
@@ -243,9 +247,9 @@ fn mutants_share_one_build_and_are_enabled_individually() {
     let with_function =
         "is_twelve(seed)\n}\n\nconst fn is_twelve(seed: u64) -> bool {\n    seed == 12";
     let adds_function = repo.add_mutant("C3-adding", "false", with_function);
-    assert_eq!(repo.evaluate(&early), found_at_seed(3, 4));
-    assert_eq!(repo.evaluate(&late), found_at_seed(9, 10));
-    assert_eq!(repo.evaluate(&adds_function), found_at_seed(12, 13));
+    assert_eq!(repo.evaluate(&early), killed_at_seed(3, 4));
+    assert_eq!(repo.evaluate(&late), killed_at_seed(9, 10));
+    assert_eq!(repo.evaluate(&adds_function), killed_at_seed(12, 13));
     assert_eq!(repo.build_count(), 1);
     assert_eq!(repo.git(&["diff-files", "--patch"]), "", "the source tree is unchanged");
 }
@@ -257,13 +261,13 @@ fn seed_that_also_fails_without_mutant_is_ignored() {
     repo.add_mutant("C1-hidden", "false", "seed == 5").record_seed(5).unwrap();
     assert_eq!(
         repo.evaluate(&repo.load_mutant("C1-hidden")),
-        MutantResult::NotFound { seeds_tried: 20 }
+        MutantResult::Survived { seeds_tried: 20 }
     );
 }
 
 #[test]
 #[ignore = "needs git"]
-fn crash_or_timeout_does_not_count_as_detection() {
+fn crash_or_timeout_does_not_kill_mutant() {
     let repo = TestRepo::new();
     let mutant = repo.add_mutant("C1-fatal", "false", "seed == DIES");
     let error = repo.harness().unwrap().evaluate(&mutant, LIMITS).unwrap_err().to_string();
@@ -276,9 +280,9 @@ fn recorded_seed_is_tried_first_and_verified() {
     let repo = TestRepo::new();
     let mutant = repo.add_mutant("C1-fault", "false", "seed >= 3");
     mutant.record_seed(17).unwrap();
-    assert_eq!(repo.evaluate(&repo.load_mutant("C1-fault")), found_at_seed(17, 1));
+    assert_eq!(repo.evaluate(&repo.load_mutant("C1-fault")), killed_at_seed(17, 1));
     mutant.record_seed(2).unwrap();
-    assert_eq!(repo.evaluate(&repo.load_mutant("C1-fault")), found_at_seed(3, 4));
+    assert_eq!(repo.evaluate(&repo.load_mutant("C1-fault")), killed_at_seed(3, 4));
 }
 
 #[test]
@@ -304,8 +308,8 @@ fn scope_counts_only_if_it_passes_without_mutant() {
     let evaluate_in =
         |scope: &str| repo.evaluate(&Mutant { scope: Some(scope.to_owned()), ..mutant.clone() });
     let [scope, violation] = ["two", "it"].map(str::to_owned);
-    assert_eq!(evaluate_in("two"), MutantResult::FoundInScope { scope, violation });
-    assert_eq!(evaluate_in("broken"), MutantResult::NotFound { seeds_tried: 20 });
+    assert_eq!(evaluate_in("two"), MutantResult::KilledInScope { scope, violation });
+    assert_eq!(evaluate_in("broken"), MutantResult::Survived { seeds_tried: 20 });
 }
 
 #[test]
@@ -317,13 +321,13 @@ fn inapplicable_mutant_is_reported_without_affecting_others() {
     let constant = repo.add_mutant("C3-constant", "= 5", "= 1");
     let signature = repo.add_mutant("C4-signature", "seed: u64", "_: u64");
     let syntax_error = repo.add_mutant("C5-no-rust", "false", "{");
-    assert_eq!(repo.evaluate(&valid), found_at_seed(3, 4));
+    assert_eq!(repo.evaluate(&valid), killed_at_seed(3, 4));
     assert!(
         matches!(repo.evaluate(&outdated), MutantResult::NotApplied(reason) if reason.contains("lib.rs"))
     );
     for mutant in [constant, signature, syntax_error] {
         assert!(
-            matches!(repo.evaluate(&mutant), MutantResult::NotBuilt(reason) if reason.contains("lib.rs"))
+            matches!(repo.evaluate(&mutant), MutantResult::NotSwitchable(reason) if reason.contains("lib.rs"))
         );
         assert!(matches!(
             repo.harness().unwrap().explore(&mutant).unwrap(),
@@ -338,9 +342,9 @@ fn result_is_cached_until_sources_patch_or_limits_change() {
     let repo = TestRepo::new();
     let mutant = repo.add_mutant("C1-fault", "false", "true");
     let path = repo.path().join("judged.jsonl");
-    let open_cache = |tag: &str| ResultCache::open(path.clone(), tag.to_owned()).unwrap();
-    let limits = |seeds| MutantLimits { seeds, jobs: 1 };
-    let result = found_at_seed(3, 4);
+    let open_cache = |hash: &str| ResultCache::open(path.clone(), hash.to_owned()).unwrap();
+    let limits = |max_seeds| MutantLimits { max_seeds, jobs: 1 };
+    let result = killed_at_seed(3, 4);
     let report = MutantReport { mutant: mutant.clone(), result, elapsed: Duration::from_secs(5) };
     assert_eq!(open_cache("one").get(&mutant, limits(20)).unwrap(), None);
     open_cache("one").insert(&report).unwrap();
@@ -360,15 +364,16 @@ fn result_is_cached_until_sources_patch_or_limits_change() {
 fn work_tree_sync_removes_deleted_files_and_skips_unchanged_files() {
     let repo = TestRepo::new();
     repo.add_mutant("C1-fault", "false", "true");
-    repo.add("directory/file", "");
+    repo.add_file("directory/file", "");
     repo.harness().unwrap();
-    let copy = repo.work_dir.path().join("tree");
-    let modified = || fs::metadata(copy.join("src/model/lib.rs")).unwrap().modified().unwrap();
-    let before = modified();
+    let tree_copy = repo.work_dir.path().join("tree");
+    let modified_at =
+        || fs::metadata(tree_copy.join("src/model/lib.rs")).unwrap().modified().unwrap();
+    let before = modified_at();
     repo.git(&["rm", "--force", "directory/file"]);
     repo.harness().unwrap();
-    assert!(!copy.join("directory/file").exists());
-    assert_eq!(modified(), before);
+    assert!(!tree_copy.join("directory/file").exists());
+    assert_eq!(modified_at(), before);
 }
 
 #[test]
@@ -377,7 +382,7 @@ fn changed_patch_is_never_evaluated_with_stale_build() {
     let repo = TestRepo::new();
     assert_eq!(
         repo.evaluate(&repo.add_mutant("C1-fault", "false", "seed >= 3")),
-        found_at_seed(3, 4)
+        killed_at_seed(3, 4)
     );
     repo.add_mutant("C1-fault", "false", "no_such_name");
     for _ in 0..2 {
@@ -385,7 +390,7 @@ fn changed_patch_is_never_evaluated_with_stale_build() {
     }
     assert_eq!(
         repo.evaluate(&repo.add_mutant("C1-fault", "false", "seed >= 4")),
-        found_at_seed(4, 5)
+        killed_at_seed(4, 5)
     );
 }
 
@@ -403,8 +408,8 @@ fn refresh_follows_code_moved_within_gate() {
     let repo = TestRepo::new();
     let root = repo.path();
     let mutant = repo.add_patch("C1-fault", &skip_sync_diff("tools/raft-gate/src/a.rs"));
-    repo.add("src/b.rs", VOTE_SOURCE);
-    repo.add("tools/raft-gate/src/b.rs", VOTE_SOURCE);
+    repo.add_file("src/b.rs", VOTE_SOURCE);
+    repo.add_file("tools/raft-gate/src/b.rs", VOTE_SOURCE);
     assert_eq!(refresh(root, &mutant).unwrap(), RefreshResult::Rewritten);
     let patch = fs::read_to_string(&mutant.path).unwrap();
     assert!(patch.contains("+++ b/tools/raft-gate/src/b.rs\n"), "{patch}");
@@ -416,9 +421,9 @@ fn refresh_patch(source: &str, extra_files: &[(&str, &str)]) -> (RefreshResult, 
     let repo = TestRepo::new();
     let root = repo.path();
     let mutant = repo.add_patch("C1-fault", &skip_sync_diff("src/a.rs"));
-    repo.add("src/a.rs", source);
+    repo.add_file("src/a.rs", source);
     for (name, text) in extra_files {
-        repo.add(name, text);
+        repo.add_file(name, text);
     }
     let result = refresh(root, &mutant).unwrap();
     if result != RefreshResult::Conflict("src/a.rs: sync();".to_owned()) {

@@ -58,8 +58,8 @@ fn load_error_names_the_file_and_the_fix() {
         "{duplicate_crl}"
     );
     let no_ca = load_error(|dir, authority| {
-        let node = authority.issue(NODE1_NAME, 2).certificate;
-        write_private_file(&dir.join("ca.pem"), &format!("{}{node}", authority.pem()));
+        let node_cert = authority.issue(NODE1_NAME, 2).certificate;
+        write_private_file(&dir.join("ca.pem"), &format!("{}{node_cert}", authority.pem()));
     });
     assert!(no_ca.starts_with("ca.pem: a certificate in it isn't a CA certificate"), "{no_ca}");
     let client_only =
@@ -98,15 +98,15 @@ fn concatenated_pem_files_are_read_completely() {
     let path = directory.path().join("joined.pem");
     let [first, second] = ["A", "B"].map(TestCa::new);
     for (bom, line_ending) in [("", "\n"), ("\u{feff}", "\n"), ("", ""), ("\u{feff}", "")] {
-        let join = |parts: [String; 2]| {
+        let write_concatenated = |parts: [String; 2]| {
             write_private_file(
                 &path,
                 &parts.map(|part| format!("{bom}{}{line_ending}", part.trim_end())).concat(),
             );
         };
-        join([first.pem(), second.pem()]);
+        write_concatenated([first.pem(), second.pem()]);
         assert_eq!(read_certificates(&path).unwrap().len(), 2, "{bom:?} {line_ending:?}");
-        join([first.revocation_list(&[7]), second.revocation_list(&[7])]);
+        write_concatenated([first.revocation_list(&[7]), second.revocation_list(&[7])]);
         assert_eq!(
             read_revocation_lists(&path).unwrap().unwrap().len(),
             2,

@@ -78,8 +78,8 @@ impl Read for Pipe {
         if self.bytes.is_empty() && !self.is_closed {
             return Err(ErrorKind::WouldBlock.into());
         }
-        let max_chunk = buf.len().min(self.max_chunk);
-        self.bytes.read(&mut buf[..max_chunk])
+        let len = buf.len().min(self.max_chunk);
+        self.bytes.read(&mut buf[..len])
     }
 }
 
@@ -89,8 +89,8 @@ impl Write for Pipe {
         if !self.is_full {
             return Err(ErrorKind::WouldBlock.into());
         }
-        let count = bytes.len().min(self.max_chunk);
-        self.bytes.write(&bytes[..count])
+        let len = bytes.len().min(self.max_chunk);
+        self.bytes.write(&bytes[..len])
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -120,7 +120,7 @@ impl TestPeer {
                     self.is_eof = true;
                     break Ok(());
                 }
-                Ok(count) => self.received.extend(&buf[..count]),
+                Ok(len) => self.received.extend(&buf[..len]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break Ok(()),
                 Err(error) => break Err(error),
             }
@@ -129,8 +129,8 @@ impl TestPeer {
             while !self.session.flush(outgoing)? {}
             return result;
         }
-        let sent = self.session.write(outgoing, &[IoSlice::new(&self.to_send)])?;
-        self.to_send.drain(..sent);
+        let sent_bytes = self.session.write(outgoing, &[IoSlice::new(&self.to_send)])?;
+        self.to_send.drain(..sent_bytes);
         Ok(())
     }
 }

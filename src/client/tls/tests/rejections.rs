@@ -63,10 +63,15 @@ fn expired_certificate_is_rejected_by_either_side() {
     let [expired1, expired2] = [NODE1_NAME, NODE2_NAME]
         .map(|name| load_credentials(&authority, Some(&issue_expired(name))));
     assert!(expired1.certificate().unwrap().is_expired(SystemTime::now()));
-    let [client, server] = connect(&node1, &expired2);
-    assert_rejected(&client, "expired 3 days ago: renew it", &server, "compare the clocks of both");
-    let [client, server] = connect(&expired1, &node2);
-    assert_rejected(&server, "expired 3 days ago: renew it", &client, "it has expired");
+    let [client_error, server_error] = connect(&node1, &expired2);
+    assert_rejected(
+        &client_error,
+        "expired 3 days ago: renew it",
+        &server_error,
+        "compare the clocks of both",
+    );
+    let [client_error, server_error] = connect(&expired1, &node2);
+    assert_rejected(&server_error, "expired 3 days ago: renew it", &client_error, "it has expired");
 }
 
 #[test]
@@ -75,47 +80,58 @@ fn certificate_from_another_ca_is_rejected_by_either_side() {
     let [node1, node2] = two_node_credentials(&authority);
     let [foreign1, foreign2] = [NODE1_NAME, NODE2_NAME]
         .map(|name| foreign_credentials(&authority, &other_ca, &other_ca.issue(name, 1)));
-    let [client, server] = connect(&node1, &foreign2);
-    assert_rejected(&client, "none of the CAs that this side trusts", &server, "compare the CA");
-    let [client, server] = connect(&foreign1, &node2);
-    assert_rejected(&server, "none of the CAs that this side trusts", &client, "compare the CA");
+    let [client_error, server_error] = connect(&node1, &foreign2);
+    assert_rejected(
+        &client_error,
+        "none of the CAs that this side trusts",
+        &server_error,
+        "compare the CA",
+    );
+    let [client_error, server_error] = connect(&foreign1, &node2);
+    assert_rejected(
+        &server_error,
+        "none of the CAs that this side trusts",
+        &client_error,
+        "compare the CA",
+    );
 }
 
 #[test]
 fn revoked_certificate_is_rejected_by_either_side() {
     let authority = TestCa::new("CA");
-    let [node1, node2] =
+    let [cert1, cert2] =
         [(NODE1_NAME, 1), (NODE2_NAME, 2)].map(|(name, serial)| authority.issue(name, serial));
-    let with_crl = |cert, revoked| credentials_with_crl(&authority, Some(cert), revoked);
-    let [client, server] =
-        connect(&with_crl(&node1, 2), &load_credentials(&authority, Some(&node2)));
-    assert_rejected(&client, "was revoked", &server, "was revoked");
-    let [client, server] =
-        connect(&load_credentials(&authority, Some(&node1)), &with_crl(&node2, 1));
-    assert_rejected(&server, "was revoked", &client, "was revoked");
+    let with_crl =
+        |cert, revoked_serial| credentials_with_crl(&authority, Some(cert), revoked_serial);
+    let [client_error, server_error] =
+        connect(&with_crl(&cert1, 2), &load_credentials(&authority, Some(&cert2)));
+    assert_rejected(&client_error, "was revoked", &server_error, "was revoked");
+    let [client_error, server_error] =
+        connect(&load_credentials(&authority, Some(&cert1)), &with_crl(&cert2, 1));
+    assert_rejected(&server_error, "was revoked", &client_error, "was revoked");
 }
 
 #[test]
 fn open_session_is_reverified_with_new_credentials() {
     let authority = TestCa::new("CA");
-    let [node1, node2] =
+    let [cert1, cert2] =
         [(NODE1_NAME, 1), (NODE2_NAME, 2)].map(|(name, serial)| authority.issue(name, serial));
-    let (client, old_credentials) =
-        (load_credentials(&authority, Some(&node1)), load_credentials(&authority, Some(&node2)));
+    let (client_credentials, old_credentials) =
+        (load_credentials(&authority, Some(&cert1)), load_credentials(&authority, Some(&cert2)));
     let mut server = TestPeer::new(old_credentials.accept(), b"");
     let errors = run_connection(
-        &mut TestPeer::new(client.connect(&expected_node(2)), b""),
+        &mut TestPeer::new(client_credentials.connect(&expected_node(2)), b""),
         &mut server,
         usize::MAX,
     );
     assert_eq!((errors, old_credentials.reverify_peer(&server.session)), ([None, None], Ok(())));
-    for (revoked, is_accepted) in [(3, true), (1, false)] {
-        let new_credentials = credentials_with_crl(&authority, Some(&node2), revoked);
+    for (revoked_serial, is_accepted) in [(3, true), (1, false)] {
+        let new_credentials = credentials_with_crl(&authority, Some(&cert2), revoked_serial);
         assert_eq!(new_credentials.reverify_peer(&server.session).is_ok(), is_accepted);
     }
-    let other = TestCa::new("other CA");
-    let other = load_credentials(&other, Some(&other.issue(NODE2_NAME, 2)));
-    assert!(matches!(other.reverify_peer(&server.session), Err(TlsError::Refused(_))));
+    let other_ca = TestCa::new("other CA");
+    let other_credentials = load_credentials(&other_ca, Some(&other_ca.issue(NODE2_NAME, 2)));
+    assert!(matches!(other_credentials.reverify_peer(&server.session), Err(TlsError::Refused(_))));
 }
 
 #[test]
@@ -123,9 +139,9 @@ fn expired_certificate_can_still_be_revoked() {
     let authority = TestCa::new("CA");
     let expired = authority.issue_until(NODE1_NAME, 7, SystemTime::now() - 3 * DAY).certificate;
     let certificates = [CertificateDer::from_pem_slice(expired.as_bytes()).unwrap()];
-    for (revoked, is_accepted) in [(3, true), (7, false)] {
+    for (revoked_serial, is_accepted) in [(3, true), (7, false)] {
         assert_eq!(
-            credentials_with_crl(&authority, None, revoked)
+            credentials_with_crl(&authority, None, revoked_serial)
                 .verify_ignoring_time(&certificates)
                 .is_ok(),
             is_accepted
@@ -146,9 +162,9 @@ fn only_the_dialed_node_is_accepted() {
         ("db.example.org", "names neither a node nor a user"),
     ] {
         let impostor = load_credentials(&authority, Some(&authority.issue(name, 2)));
-        let [client, server] = connect(&node1, &impostor);
-        assert_rejected(&client, expected_text, &server, "its log or message says why");
-        let Some(TlsError::Refused(text)) = client else { unreachable!("asserted above") };
+        let [client_error, server_error] = connect(&node1, &impostor);
+        assert_rejected(&client_error, expected_text, &server_error, "its log or message says why");
+        let Some(TlsError::Refused(text)) = client_error else { unreachable!("asserted above") };
         assert!(text.contains("dialed node 2 of cluster raft"), "{text}");
     }
 }

@@ -20,12 +20,12 @@ fn previous_value_is_kept_until_the_file_is_usable() {
     let path = directory.path().join("file");
     write_private_file(&path, "one");
     let reloadable = load_reloadable(path.clone());
-    let state = || (reloadable.with(String::clone), reloadable.revision());
+    let value_and_revision = || (reloadable.with(String::clone), reloadable.revision());
     write_private_file(&path, "");
     assert!(reloadable.reload().is_err());
-    assert_eq!(state(), ("one".to_owned(), 0));
+    assert_eq!(value_and_revision(), ("one".to_owned(), 0));
     write_private_file(&path, "two");
-    assert_eq!(state(), ("two".to_owned(), 1));
+    assert_eq!(value_and_revision(), ("two".to_owned(), 1));
 }
 
 /// As with `--token-file <(command)`.

@@ -18,10 +18,10 @@ fn peers_authenticate_each_other_and_exchange_data() {
         assert!(server.received == request && client.received == response, "{max_chunk}");
         let peer_subject =
             |side: &TestPeer| side.session.peer().unwrap().names()[0].subject().clone();
-        let nodes = [2, 1].map(|id| CertificateSubject::Node(NodeId::new(id).unwrap()));
-        assert_eq!([peer_subject(&client), peer_subject(&server)], nodes);
+        let expected_subjects = [2, 1].map(|id| CertificateSubject::Node(NodeId::new(id).unwrap()));
+        assert_eq!([peer_subject(&client), peer_subject(&server)], expected_subjects);
         let cipher = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
-        assert_eq!(client.session.cipher(), Some(cipher));
+        assert_eq!(client.session.cipher_suite(), Some(cipher));
     }
 }
 
@@ -51,9 +51,9 @@ fn stream_works_over_a_blocking_socket() {
 #[test]
 fn client_certificate_is_optional() {
     let authority = TestCa::new("CA");
-    let node = authority.issue(NODE1_NAME, 1);
+    let node_cert = authority.issue(NODE1_NAME, 1);
     let (node, anonymous) =
-        (load_credentials(&authority, Some(&node)), load_credentials(&authority, None));
+        (load_credentials(&authority, Some(&node_cert)), load_credentials(&authority, None));
     let any_node = ExpectedPeer::new(None, None).unwrap();
     let mut client = TestPeer::new(anonymous.connect(&any_node), b"hello");
     let mut server = TestPeer::new(node.accept(), b"");
@@ -116,8 +116,8 @@ proptest! {
         mutation in prop::option::of((any::<prop::sample::Index>(), 1..=255_u8)),
         max_chunk in 1_usize..3000,
     ) {
-        static NODES: std::sync::OnceLock<([Credentials; 2], Vec<u8>)> = std::sync::OnceLock::new();
-        let ([_, node2], hello) = NODES.get_or_init(|| {
+        static FIXTURE: std::sync::OnceLock<([Credentials; 2], Vec<u8>)> = std::sync::OnceLock::new();
+        let ([_, node2], hello) = FIXTURE.get_or_init(|| {
             let nodes = two_node_credentials(&TestCa::new("CA"));
             let hello = record_client_hello(&nodes[0], &nodes[1]);
             (nodes, hello)

@@ -11,7 +11,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 fn warning_starts_in_last_tenth_of_lifetime_capped_at_30_days() {
     let authority = TestCa::new("CA");
     let now = SystemTime::now();
-    for (lifetime, lead_time, remaining) in [
+    for (lifetime, lead_time, remaining_text) in [
         (365 * DAY, 30 * DAY, "29 days"),
         (20 * DAY, 2 * DAY, "47 hours"),
         (HOUR, HOUR / 10, "less than an hour"),
@@ -24,13 +24,13 @@ fn warning_starts_in_last_tenth_of_lifetime_capped_at_30_days() {
         );
         let problem = |time| credentials.validity().problem(time);
         assert_eq!([problem(now), problem(expires_at - lead_time - minute)], [None, None]);
-        let expected = format!("its certificate expires in {remaining}: renew it");
+        let expected = format!("its certificate expires in {remaining_text}: renew it");
         assert_eq!(problem(expires_at - lead_time + minute), Some(expected));
         assert_eq!(problem(expires_at + minute).unwrap(), "its certificate has expired: renew it");
         assert!(problem(now - minute).unwrap().contains("isn't valid yet"));
-        let accepted = [now - minute, now, expires_at, expires_at + minute]
+        let is_accepted = [now - minute, now, expires_at, expires_at + minute]
             .map(|time| credentials.validity().is_accepted(time));
-        assert_eq!(accepted, [false, true, true, false]);
+        assert_eq!(is_accepted, [false, true, true, false]);
         let has_started = [now - minute, now, expires_at + minute]
             .map(|time| credentials.validity().has_started(time));
         assert_eq!(has_started, [false, true, true]);

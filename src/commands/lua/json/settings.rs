@@ -69,7 +69,7 @@ enum SettingField {
 }
 
 /// The name of each Lua function, and the settings that its arguments control.
-const FUNCTIONS: [(&str, &[SettingField]); 8] = [
+const SETTING_FUNCTIONS: [(&str, &[SettingField]); 8] = [
     (
         "encode_sparse_array",
         &[
@@ -107,20 +107,20 @@ pub(super) fn register_functions(
     lua: &Lua,
     settings: &Rc<Cell<JsonSettings>>,
 ) -> Result<()> {
-    for (name, fields) in FUNCTIONS {
+    for (name, fields) in SETTING_FUNCTIONS {
         let shared_settings = Rc::clone(settings);
-        let function = move |lua: &Lua, arguments: MultiValue| {
+        let function = move |lua: &Lua, args: MultiValue| {
             let bad_argument = |index: usize, reason: &str| {
                 Error::runtime(format_args!("bad argument #{} to '{name}' ({reason})", index + 1))
             };
-            if arguments.len() > fields.len() {
+            if args.len() > fields.len() {
                 return Err(bad_argument(fields.len(), "found too many arguments"));
             }
             // A bad argument leaves all settings as they were.
             let mut settings = shared_settings.get();
             let mut results = MultiValue::new();
             for (index, field) in fields.iter().enumerate() {
-                if let Some(value) = arguments.get(index).filter(|value| !value.is_nil()) {
+                if let Some(value) = args.get(index).filter(|value| !value.is_nil()) {
                     field.set(lua, &mut settings, value, |reason| bad_argument(index, reason))?;
                 }
                 results.push_back(field.get(lua, &mut settings)?);
@@ -153,8 +153,9 @@ impl SettingField {
         value: &Value,
         bad_argument: impl Fn(&str) -> Error,
     ) -> Result<()> {
-        let type_error =
-            |kind| bad_argument(&format!("{kind} expected, got {}", value.type_name()));
+        let type_error = |expected_type| {
+            bad_argument(&format!("{expected_type} expected, got {}", value.type_name()))
+        };
         match (self, value) {
             (SettingField::Number(field, range), _) => {
                 let number =
@@ -162,8 +163,8 @@ impl SettingField {
                 match usize::try_from(number as i64) {
                     Ok(number) if range.contains(&number) => *field(settings) = number,
                     _ => {
-                        let between = format!("between {} and {}", range.start(), range.end());
-                        return Err(bad_argument(&format!("expected integer {between}")));
+                        let bounds = format!("between {} and {}", range.start(), range.end());
+                        return Err(bad_argument(&format!("expected integer {bounds}")));
                     }
                 }
             }

@@ -17,10 +17,14 @@ pub(super) fn consume_option_with_value(args: &mut Args<'_>, option: &str) -> bo
     consume_option_with_values(args, option, 1)
 }
 
-/// Consumes the next argument if it is the keyword `option` and at least `arity` values follow it.
+/// Consumes the next argument if it is the keyword `option` and at least `value_count` values follow it.
 /// The values are left for the caller to read. Returns whether the keyword was consumed.
-pub(super) fn consume_option_with_values(args: &mut Args<'_>, option: &str, arity: usize) -> bool {
-    args.len() > arity && args.consume_option(option)
+pub(super) fn consume_option_with_values(
+    args: &mut Args<'_>,
+    option: &str,
+    value_count: usize,
+) -> bool {
+    args.len() > value_count && args.consume_option(option)
 }
 
 /// Fails with a syntax error if any arguments remain.

@@ -119,17 +119,21 @@ impl BitFieldOp {
     /// `INCRBY` with the new one.
     fn apply(&self, value: &mut [u8]) -> Reply {
         let field = &self.field;
-        let old = field.get(value);
+        let old_number = field.get(value);
         let number = match self.action {
-            BitFieldAction::Get => Some(old),
-            BitFieldAction::Set(new, overflow) => {
+            BitFieldAction::Get => Some(old_number),
+            BitFieldAction::Set(new_number, overflow) => {
                 // For an unsigned field, Redis reinterprets a negative number as a huge one.
-                let new = if field.is_signed() { new.into() } else { new.cast_unsigned().into() };
-                let stored = field.set(value, new, overflow);
-                stored.map(|_| old)
+                let new_number = if field.is_signed() {
+                    new_number.into()
+                } else {
+                    new_number.cast_unsigned().into()
+                };
+                let stored = field.set(value, new_number, overflow);
+                stored.map(|_| old_number)
             }
             BitFieldAction::Increment(increment, overflow) => {
-                field.set(value, i128::from(old) + i128::from(increment), overflow)
+                field.set(value, i128::from(old_number) + i128::from(increment), overflow)
             }
         };
         number.map_or(Reply::Null, Reply::Integer)

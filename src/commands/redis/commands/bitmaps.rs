@@ -96,13 +96,13 @@ pub(super) fn modify_bits<T>(
     modify: impl FnOnce(&mut [u8]) -> T,
 ) -> Result<T> {
     keyspace.check_permission(AccessRight::Write, key)?;
-    let old = keyspace.get_string(key)?.unwrap_or_default();
+    let old_value = keyspace.get_string(key)?.unwrap_or_default();
     let changed_bytes = to_byte_range(&bits);
     let reserved_before = keyspace.memory.reserved.get();
-    let mut new = padded_copy(keyspace, old, changed_bytes.end)?;
-    let result = modify(&mut new);
-    if new != old {
-        keyspace.patch(key, &new, changed_bytes)?;
+    let mut new_value = padded_copy(keyspace, old_value, changed_bytes.end)?;
+    let result = modify(&mut new_value);
+    if new_value != old_value {
+        keyspace.patch(key, &new_value, changed_bytes)?;
         keyspace.notify(EventClass::String, "setbit", key)?;
     }
     // The copy is freed here, so release its reservation.
@@ -259,7 +259,7 @@ fn bitop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     }
 
     let max_len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
-    keyspace.reserve(max_len)?;
+    keyspace.reserve_memory(max_len)?;
     let mut result = vec![operation.initial; max_len];
     for source in sources {
         keyspace.charge_steps(BITOP_COST_FACTOR * result.len() / BYTES_PER_STEP)?;

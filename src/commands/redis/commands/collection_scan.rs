@@ -9,7 +9,9 @@ use bytes::Bytes;
 use raft_state::kv::{Map, MapKind};
 
 use super::arguments::read_scan_count;
-use super::hashed_names::{HASH_BYTES, MAX_SMALL_COLLECTION_LEN, field_to_name, sort_if_small};
+use super::hashed_names::{
+    MAX_SMALL_COLLECTION_LEN, NAME_HASH_BYTES, field_to_name, sort_if_small,
+};
 use crate::redis::error::Result;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::{ArgError, Args, Reply};
@@ -82,23 +84,23 @@ impl<'a> CollectionScan<'a> {
         append: impl Fn(&[u8], &[u8], &mut Vec<Reply>) -> Result<()>,
     ) -> Result {
         let all_ranks = self.map.prefix_ranks(prefix);
-        let count =
+        let page_size =
             if all_ranks.len() <= MAX_SMALL_COLLECTION_LEN { usize::MAX } else { self.count };
         let start = self.start_rank(prefix).unwrap_or(all_ranks.end);
 
         let mut matches = Vec::new();
         let mut next_cursor = 0;
         let mut previous_hash = 0;
-        for (visited, (field, value)) in self.map.range(start..all_ranks.end).enumerate() {
+        for (visited_count, (field, value)) in self.map.range(start..all_ranks.end).enumerate() {
             let hash = extract_hash(prefix, field);
             // A cursor can't point between two names with the same hash, so they share a page.
-            if visited >= count && hash != previous_hash {
+            if visited_count >= page_size && hash != previous_hash {
                 next_cursor = hash;
                 break;
             }
             previous_hash = hash;
             let name = field_to_name(prefix, field);
-            if self.matches(keyspace, name)? {
+            if self.matches_pattern(keyspace, name)? {
                 keyspace.charge_steps(1)?;
                 keyspace.reserve_items(1)?;
                 matches.push((name, value));
@@ -117,12 +119,12 @@ impl<'a> CollectionScan<'a> {
     /// or `None` if the cursor exceeds every possible hash.
     fn start_rank(&self, prefix: &[u8]) -> Option<usize> {
         let cursor = self.cursor.to_be_bytes();
-        let (high_bytes, hash) = cursor.split_at(cursor.len() - HASH_BYTES);
+        let (high_bytes, hash) = cursor.split_at(cursor.len() - NAME_HASH_BYTES);
         let is_in_hash_range = high_bytes.iter().all(|byte| *byte == 0);
         is_in_hash_range.then(|| self.map.rank(&[prefix, hash].concat()))
     }
 
-    fn matches(&self, keyspace: &Keyspace<'_>, name: &[u8]) -> Result<bool> {
+    fn matches_pattern(&self, keyspace: &Keyspace<'_>, name: &[u8]) -> Result<bool> {
         match &self.pattern {
             Some(pattern) => keyspace.matches_glob(pattern, name),
             None => Ok(true),
@@ -137,6 +139,6 @@ fn parse_cursor(arg: &[u8]) -> Option<u64> {
 /// Returns the name hash stored in `field`. It is read as a big-endian number, so that cursors sort
 /// in the same order as fields.
 fn extract_hash(prefix: &[u8], field: &[u8]) -> u64 {
-    let bytes = &field[prefix.len()..][..HASH_BYTES];
+    let bytes = &field[prefix.len()..][..NAME_HASH_BYTES];
     bytes.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }

@@ -10,7 +10,7 @@ use raft_state::kv::{AccessRight, TypedValue};
 
 use super::arguments::read_scan_count;
 use super::collection_scan::DEFAULT_SCAN_COUNT;
-use super::key_span::{ANY_USER, FIRST_NAME, KeySpan};
+use super::key_span::{FIRST_NAME, KeySpan, SHARED_CURSOR_USER};
 use crate::redis::cursors::{self, ScanCursor};
 use crate::redis::error::{AbortError, CommandError, Result};
 use crate::redis::expiry::Ttl;
@@ -135,21 +135,21 @@ fn scan(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let options = ScanOptions::parse(args)?;
     let span = KeySpan::for_pattern(args.database(), &options.pattern);
     let (start, progress) = span.resume_scan(keyspace, cursor)?;
-    let remaining_keys = span.ranks_from(keyspace, &start)?.len();
+    let keys_ahead = span.ranks_from(keyspace, &start)?.len();
     let progress =
-        ScanProgress::resume(progress, cursors::hash_name(span.range.start()), remaining_keys);
-    let page_size = progress.page_size(options.count, remaining_keys);
+        ScanProgress::resume(progress, cursors::hash_name(span.range.start()), keys_ahead);
+    let page_size = progress.page_size(options.count, keys_ahead);
 
     let mut names = KeyList::default();
     let mut next_cursor = Reply::bulk(FINAL_CURSOR);
     let mut comparisons = 0;
-    for (visited, (key, value)) in span.stored_entries_from(keyspace, &start)?.enumerate() {
-        if visited == page_size
+    for (visited_count, (key, value)) in span.stored_entries_from(keyspace, &start)?.enumerate() {
+        if visited_count == page_size
             || comparisons > MAX_PAGE_COMPARISONS
             || names.is_near_memory_limit(keyspace)
         {
             next_cursor =
-                open_cursor(keyspace, span.key_to_name(key), progress.after_page(visited));
+                issue_cursor(keyspace, span.key_to_name(key), progress.after_page(visited_count));
             break;
         }
         comparisons += options.pattern.len().max(1) * key.len();
@@ -162,10 +162,10 @@ fn scan(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// Returns the cursor for the `SCAN` page that starts at `name`. [`cursors`] describes the two
 /// cursor forms.
-fn open_cursor(keyspace: &Keyspace<'_>, name: &[u8], progress: ScanProgress) -> Reply {
+fn issue_cursor(keyspace: &Keyspace<'_>, name: &[u8], progress: ScanProgress) -> Reply {
     // The node caches the name even if the gate shortens the cursor: the next page may come through
     // another gate.
-    let short_cursor = keyspace.env.cursors.issue(ANY_USER, name, progress);
+    let short_cursor = keyspace.env.cursors.issue(SHARED_CURSOR_USER, name, progress);
     // The gate can't shorten a cursor inside the reply of a transaction or script.
     let cursor = if is_in_transaction_or_script(keyspace) {
         short_cursor
@@ -200,7 +200,7 @@ fn randomkey(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 /// `DBSIZE`
 fn dbsize(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let count = KeySpan::for_database(args.database()).count_live_keys(keyspace)?;
-    keyspace.check_pending_expirations()?;
+    keyspace.check_pending_expiry()?;
     Ok(Reply::count(count))
 }
 
@@ -211,8 +211,8 @@ fn raft_watch(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let mut items = Vec::new();
     while !args.is_empty() {
         let key = args.next_key()?;
-        let (write_index, expires_at) = keyspace.watched_state(&key)?;
-        items.push(Reply::Integer(write_index.0.cast_signed()));
+        let (mod_index, expires_at) = keyspace.watched_state(&key)?;
+        items.push(Reply::Integer(mod_index.0.cast_signed()));
         items.push(Reply::Integer(expires_at.0.cast_signed()));
     }
     Ok(Reply::Array(items))
@@ -232,17 +232,17 @@ fn raft_notifications(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resul
     if keyspace.feature_level < REPORTS_LEVEL {
         return Err(CommandError::generic("unknown command 'raft.notifications'"));
     }
-    if let Some(flags) = args.remaining().first() {
-        let setting = NotificationFlags::parse(flags).map_err(CommandError::generic)?;
+    if let Some(letters) = args.remaining().first() {
+        let flags = NotificationFlags::parse(letters).map_err(CommandError::generic)?;
         if !keyspace.is_admin() {
             return Err(AbortError::PermissionDenied.into());
         }
-        if setting.is_off() {
+        if flags.is_off() {
             keyspace.delete(SETTING_KEY)?;
         } else {
-            keyspace.put(SETTING_KEY, setting.to_string().as_bytes(), Ttl::Unlimited)?;
+            keyspace.put(SETTING_KEY, flags.to_string().as_bytes(), Ttl::Unlimited)?;
         }
-        keyspace.notifications = setting;
+        keyspace.notifications = flags;
     }
     Ok(Reply::bulk(NotificationFlags::from_store(keyspace.store()).to_string()))
 }
@@ -256,10 +256,10 @@ fn raft_notifications(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resul
 /// further integer as the key count of another database.
 fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
     let store = keyspace.store();
-    let expiring_keys = store.expiring_key_count() - keyspace.live_view().hidden_count() as u64;
+    let expiring_count = store.expiring_key_count() - keyspace.live_view().hidden_count() as u64;
     let mut items = vec![
         Reply::Integer(store.memory_usage().cast_signed()),
-        Reply::Integer(expiring_keys.cast_signed()),
+        Reply::Integer(expiring_count.cast_signed()),
     ];
     for db_index in 0..DATABASE_COUNT {
         let span = KeySpan::for_database(Database::new(db_index.into())?);
@@ -267,8 +267,8 @@ fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
         let count = if can_read { span.count_live_keys(keyspace)? } else { 0 };
         items.push(Reply::count(count));
     }
-    let environment = keyspace.env;
-    let memory = [environment.used_memory, environment.max_memory.unwrap_or(0)];
+    let env = keyspace.env;
+    let memory = [env.used_memory, env.max_memory.unwrap_or(0)];
     items.push(Reply::Array(memory.map(|bytes| Reply::Integer(bytes.cast_signed())).into()));
     Ok(Reply::Array(items))
 }

@@ -50,22 +50,22 @@ pub(super) fn pexpireat(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Res
 
 /// `TTL key`
 pub(super) fn ttl(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    get_expiry(keyspace, args, SECONDS)
+    reply_with_expiry(keyspace, args, SECONDS)
 }
 
 /// `PTTL key`
 pub(super) fn pttl(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    get_expiry(keyspace, args, MILLISECONDS)
+    reply_with_expiry(keyspace, args, MILLISECONDS)
 }
 
 /// `EXPIRETIME key`
 pub(super) fn expiretime(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    get_expiry(keyspace, args, UNIX_SECONDS)
+    reply_with_expiry(keyspace, args, UNIX_SECONDS)
 }
 
 /// `PEXPIRETIME key`
 pub(super) fn pexpiretime(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    get_expiry(keyspace, args, UNIX_MILLISECONDS)
+    reply_with_expiry(keyspace, args, UNIX_MILLISECONDS)
 }
 
 /// `PERSIST key`
@@ -73,7 +73,7 @@ pub(super) fn persist(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resul
     let key = args.next_key()?;
     let had_expiry = keyspace.get(&key)?.is_some() && keyspace.expires_at(&key).is_some();
     if had_expiry {
-        keyspace.expire_and_notify(&key, Ttl::Unlimited)?;
+        keyspace.set_ttl_and_notify(&key, Ttl::Unlimited)?;
     }
     Ok(Reply::Integer(had_expiry.into()))
 }
@@ -146,10 +146,10 @@ fn set_expiry(
     command: &'static str,
 ) -> Result {
     let key = args.next_key()?;
-    let time = args.next()?;
+    let time_arg = args.next()?;
     let has_conditions = !args.is_empty();
     let conditions = ExpireConditions::parse(args)?;
-    let time = parse_integer(&time).ok_or(ArgError::NotAnInteger)?;
+    let time = parse_integer(&time_arg).ok_or(ArgError::NotAnInteger)?;
     let expiry = ExpiryArg::from_number(time, format.unit, format.base, command)?;
     let ttl = expiry.to_ttl(keyspace.batch.wall_clock_ms);
 
@@ -159,17 +159,17 @@ fn set_expiry(
         keyspace.check_permission(AccessRight::Read, &key)?;
     }
     let old_ttl = keyspace.remaining_ttl(&key);
-    let new_ttl = if let Ttl::Remaining(time) = ttl { time } else { Duration::ZERO };
+    let new_ttl = if let Ttl::Remaining(remaining) = ttl { remaining } else { Duration::ZERO };
     let exists = keyspace.peek(&key)?.is_some();
     let should_update = exists && conditions.are_met(old_ttl, new_ttl);
     if should_update {
-        keyspace.expire_and_notify(&key, ttl)?;
+        keyspace.set_ttl_and_notify(&key, ttl)?;
     }
     Ok(Reply::Integer(should_update.into()))
 }
 
 /// Parses `key` and replies with its remaining TTL or its expiry time, depending on `format`.
-fn get_expiry(keyspace: &Keyspace<'_>, args: &mut Args<'_>, format: TimeFormat) -> Result {
+fn reply_with_expiry(keyspace: &Keyspace<'_>, args: &mut Args<'_>, format: TimeFormat) -> Result {
     let key = args.next_key()?;
     if keyspace.get(&key)?.is_none() {
         return Ok(NO_SUCH_KEY);

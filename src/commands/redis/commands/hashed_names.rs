@@ -20,7 +20,7 @@ use crate::redis::listing::{RankSelection, ReplyItem};
 use crate::redis::notifications::EventClass;
 use crate::redis::{Args, Reply, parse_integer};
 
-pub(super) const HASH_BYTES: usize = 3;
+pub(super) const NAME_HASH_BYTES: usize = 3;
 
 /// The field prefix of hashes and sets.
 pub(super) const NO_PREFIX: &[u8] = b"";
@@ -36,18 +36,18 @@ const LOOKUP_STEPS: usize = 3;
 /// Encodes `name` as the field that stores it.
 pub(super) fn name_to_field(prefix: &[u8], name: &[u8]) -> Vec<u8> {
     let hash = Hash128::new().bytes(name).finish().to_le_bytes();
-    [prefix, &hash[..HASH_BYTES], name].concat()
+    [prefix, &hash[..NAME_HASH_BYTES], name].concat()
 }
 
 /// Returns the name in a field that [`name_to_field`] encoded with `prefix`.
 pub(in crate::redis) fn field_to_name<'a>(prefix: &[u8], field: &'a [u8]) -> &'a [u8] {
-    &field[prefix.len() + HASH_BYTES..]
+    &field[prefix.len() + NAME_HASH_BYTES..]
 }
 
 /// Like `field_to_name`, but accepts arbitrary bytes. Returns `None` unless `field` has the given
 /// prefix and the correct hash.
 pub(super) fn try_field_to_name<'a>(prefix: &[u8], field: &'a [u8]) -> Option<&'a [u8]> {
-    let name = field.get(prefix.len() + HASH_BYTES..)?;
+    let name = field.get(prefix.len() + NAME_HASH_BYTES..)?;
     (name_to_field(prefix, name) == field).then_some(name)
 }
 
@@ -114,13 +114,13 @@ pub(super) fn remove_names(
     kind: MapKind,
 ) -> Result {
     let key = args.next_key()?;
-    let mut removed = 0;
+    let mut removed_count = 0;
     for name in args.remaining() {
         let field = field_for_lookup(keyspace, name)?;
         let existed = keyspace.remove_field(&key, kind, &field)?;
-        removed += i64::from(existed);
+        removed_count += i64::from(existed);
     }
-    if removed > 0 {
+    if removed_count > 0 {
         let (class, event) = if kind == MapKind::Hash {
             (EventClass::Hash, "hdel")
         } else {
@@ -128,5 +128,5 @@ pub(super) fn remove_names(
         };
         keyspace.notify_removal(class, event, &key)?;
     }
-    Ok(Reply::Integer(removed))
+    Ok(Reply::Integer(removed_count))
 }

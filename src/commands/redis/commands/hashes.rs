@@ -188,8 +188,8 @@ fn hscan(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `HSET key field value [field value ...]`
 fn hset(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let added = set_pairs(keyspace, args, "hset")?;
-    Ok(Reply::count(added))
+    let added_count = set_pairs(keyspace, args, "hset")?;
+    Ok(Reply::count(added_count))
 }
 
 /// `HMSET key field value [field value ...]`
@@ -246,14 +246,14 @@ fn hincrby(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let name = args.next()?;
     let increment = args.next_integer()?;
     let hash = keyspace.get_map(&key, Hash)?;
-    let old = match get_value(keyspace, hash, &name)? {
+    let old_number = match get_value(keyspace, hash, &name)? {
         Some(text) => parse_integer(text).ok_or(ArgError::Other("hash value is not an integer"))?,
         None => 0,
     };
-    let new = old.checked_add(increment).ok_or(ArgError::Overflow)?;
-    set_value(keyspace, &key, &name, new.to_string().as_bytes())?;
+    let new_number = old_number.checked_add(increment).ok_or(ArgError::Overflow)?;
+    set_value(keyspace, &key, &name, new_number.to_string().as_bytes())?;
     keyspace.notify(EventClass::Hash, "hincrby", &key)?;
-    Ok(Reply::Integer(new))
+    Ok(Reply::Integer(new_number))
 }
 
 /// `HINCRBYFLOAT key field increment`
@@ -266,9 +266,9 @@ fn hincrbyfloat(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     }
     let hash = keyspace.get_map(&key, Hash)?;
     let old_text = get_value(keyspace, hash, &name)?.unwrap_or(b"0");
-    let old =
+    let old_number =
         Decimal::parse(old_text).map_err(|_| CommandError::generic("hash value is not a float"))?;
-    let new_text = old.format_sum(increment)?;
+    let new_text = old_number.format_sum(increment)?;
     set_value(keyspace, &key, &name, new_text.as_bytes())?;
     keyspace.notify(EventClass::Hash, "hincrbyfloat", &key)?;
     Ok(Reply::bulk(new_text))

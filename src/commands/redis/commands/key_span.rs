@@ -27,7 +27,7 @@ const RANK_STEPS: usize = 8;
 
 /// The user under which a node caches all cursors. Users can share cursors, because a scan resumes
 /// only at a name within a span that its user is allowed to read.
-pub(super) const ANY_USER: u64 = 0;
+pub(super) const SHARED_CURSOR_USER: u64 = 0;
 
 /// The name that sorts before all others.
 pub(super) const FIRST_NAME: &[u8] = b"";
@@ -154,7 +154,7 @@ impl KeySpan {
         cursor: ScanCursor,
     ) -> Result<(Vec<u8>, Option<ScanProgress>)> {
         let lookup_cached = |hash| {
-            let cache_entry = keyspace.env.cursors.resume(ANY_USER, hash);
+            let cache_entry = keyspace.env.cursors.resume(SHARED_CURSOR_USER, hash);
             // Without this check, a user could probe for the names of keys that they are not
             // allowed to read.
             cache_entry.filter(|(name, _)| self.range.contains(&self.name_to_key(name)))

@@ -64,12 +64,12 @@ pub(super) const RAFT_COMMANDS: &[CommandSpec] = &[
 ///
 /// Also handles `UNLINK`.
 fn del(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let mut deleted = 0;
+    let mut deleted_count = 0;
     while !args.is_empty() {
         let existed = keyspace.delete_and_notify(&args.next_key()?)?;
-        deleted += i64::from(existed);
+        deleted_count += i64::from(existed);
     }
-    Ok(Reply::Integer(deleted))
+    Ok(Reply::Integer(deleted_count))
 }
 
 /// `EXISTS key [key ...]`
@@ -104,7 +104,7 @@ fn raft_token(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
         _ => return Err(ArgError::Syntax.into()),
     };
     match keyspace.peek(&key)? {
-        Some((_, write_index)) if is_holder => Ok(Reply::Integer(write_index.0.cast_signed())),
+        Some((_, mod_index)) if is_holder => Ok(Reply::Integer(mod_index.0.cast_signed())),
         _ => Ok(Reply::Null),
     }
 }
@@ -124,8 +124,8 @@ fn rename(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `RENAMENX key newkey`
 fn renamenx(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let renamed = rename_key(keyspace, args, IfExists::Skip)?;
-    Ok(Reply::Integer(renamed.into()))
+    let was_renamed = rename_key(keyspace, args, IfExists::Skip)?;
+    Ok(Reply::Integer(was_renamed.into()))
 }
 
 /// Parses `key newkey`, and returns whether the key was renamed.
@@ -142,12 +142,12 @@ fn rename_key(
     if source == destination {
         return Ok(false);
     }
-    let renamed = try_move(keyspace, &source, &destination, if_exists)?;
-    if renamed {
+    let was_renamed = try_move(keyspace, &source, &destination, if_exists)?;
+    if was_renamed {
         keyspace.notify(EventClass::Generic, "rename_from", &source)?;
         keyspace.notify(EventClass::Generic, "rename_to", &destination)?;
     }
-    Ok(renamed)
+    Ok(was_renamed)
 }
 
 /// `COPY source destination [DB index] [REPLACE]`
@@ -170,11 +170,11 @@ fn copy(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     }
     let source = args.database().lookup_key(&source_name);
     let destination = database.lookup_key(&destination_name);
-    let copied = try_copy(keyspace, &source, &destination, if_exists)?;
-    if copied {
+    let was_copied = try_copy(keyspace, &source, &destination, if_exists)?;
+    if was_copied {
         keyspace.notify(EventClass::Generic, "copy_to", &destination)?;
     }
-    Ok(Reply::Integer(copied.into()))
+    Ok(Reply::Integer(was_copied.into()))
 }
 
 /// `MOVE key database`
@@ -186,12 +186,12 @@ fn move_key(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
         return Err(SAME_KEY_ERROR.into());
     }
     let destination = destination_database.lookup_key(&name);
-    let moved = try_move(keyspace, &source, &destination, IfExists::Skip)?;
-    if moved {
+    let was_moved = try_move(keyspace, &source, &destination, IfExists::Skip)?;
+    if was_moved {
         keyspace.notify(EventClass::Generic, "move_from", &source)?;
         keyspace.notify(EventClass::Generic, "move_to", &destination)?;
     }
-    Ok(Reply::Integer(moved.into()))
+    Ok(Reply::Integer(was_moved.into()))
 }
 
 /// Copies a key along with its TTL, and returns whether it was copied.
@@ -218,8 +218,8 @@ fn try_move(
     destination: &[u8],
     if_exists: IfExists,
 ) -> Result<bool> {
-    let copied = try_copy(keyspace, source, destination, if_exists)?;
-    if !copied {
+    let was_copied = try_copy(keyspace, source, destination, if_exists)?;
+    if !was_copied {
         return Ok(false);
     }
     keyspace.delete(source)

@@ -117,7 +117,7 @@ fn find_lcs_reversed(
     // Every work budget is below 2^32 steps. If this charge succeeds, the shorter string therefore
     // has fewer than 2^16 bytes, and every length fits in a `u16`.
     keyspace.charge_steps(cell_count)?;
-    keyspace.reserve(cell_count * size_of::<u16>())?;
+    keyspace.reserve_memory(cell_count * size_of::<u16>())?;
 
     // `lengths[cell(i, j)]` is the length of the longest common subsequence of `first[..i]` and
     // `second[..j]`.

@@ -15,7 +15,7 @@ use crate::redis::{ArgError, Args, Reply, WaitCondition};
 
 /// The key positions of `BLPOP` and similar commands: all arguments but the last, which is the
 /// timeout.
-pub(super) const ALL_BUT_LAST: KeySpec = KeySpec::Range(1, -2, 1);
+pub(super) const KEYS_BEFORE_TIMEOUT: KeySpec = KeySpec::Range(1, -2, 1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CollectionEnd {
@@ -146,8 +146,8 @@ impl PopRequest {
         if !is_blocking {
             return Ok(Reply::NullArray);
         }
-        let wait =
+        let condition =
             WaitCondition { kind, keys: self.keys.clone(), timeout, retry_command: Vec::new() };
-        keyspace.block_client(wait, Reply::NullArray)
+        keyspace.block_client(condition, Reply::NullArray)
     }
 }

@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         ("subcommand [argument ...]", "Shows the channels and subscribers of all gates.")),
 ];
 
-const HELP: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CHANNELS [<pattern>]",
     "    List the channels that have subscribers.",
@@ -70,25 +70,25 @@ fn publish_to(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, kind: TopicKind)
     let topic = Topic::new(kind, channel)
         .map_err(|error| CommandError::Unsupported(Reply::error(error)))?;
     let subscriptions = &keyspace.env.subscriptions;
-    let mut receivers = subscriptions.counts(kind).get(&topic.name);
+    let mut receiver_count = subscriptions.counts(kind).get(&topic.name);
     // Patterns don't apply to shard channels.
     if kind == TopicKind::Channel {
-        for (pattern, subscribers) in subscriptions.counts(TopicKind::Pattern).iter() {
+        for (pattern, subscriber_count) in subscriptions.counts(TopicKind::Pattern).iter() {
             if keyspace.matches_glob(pattern, &topic.name)? {
-                receivers += subscribers;
+                receiver_count += subscriber_count;
             }
         }
     }
     let message = args.next()?;
     keyspace.publish(&topic, &message)?;
-    Ok(Reply::Integer(receivers.cast_signed()))
+    Ok(Reply::Integer(receiver_count.cast_signed()))
 }
 
 /// `PUBSUB subcommand [argument ...]`
 fn pubsub(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let subcommand = args.next()?;
-    let argument_count = args.len();
-    match (&subcommand.to_ascii_lowercase()[..], argument_count) {
+    let arg_count = args.len();
+    match (&subcommand.to_ascii_lowercase()[..], arg_count) {
         (b"channels", 0 | 1) => list_channels(keyspace, args, TopicKind::Channel),
         (b"shardchannels", 0 | 1) => list_channels(keyspace, args, TopicKind::Shard),
         (b"numsub", _) => count_subscribers(keyspace, args, TopicKind::Channel),
@@ -98,7 +98,7 @@ fn pubsub(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
             Ok(Reply::count(patterns.name_count()))
         }
         (b"help", 0) => {
-            let lines = HELP.iter().map(|&line| Reply::Status(line.into()));
+            let lines = HELP_LINES.iter().map(|&line| Reply::Status(line.into()));
             Ok(Reply::Array(lines.collect()))
         }
         (b"numpat", _) => Err(ArgError::WrongArity("pubsub|numpat").into()),
@@ -133,9 +133,9 @@ fn count_subscribers(keyspace: &Keyspace<'_>, args: &Args<'_>, kind: TopicKind) 
     let mut items = Vec::new();
     for channel in args.remaining() {
         keyspace.check_permission(AccessRight::Read, channel)?;
-        let subscribers = keyspace.env.subscriptions.counts(kind).get(channel);
+        let subscriber_count = keyspace.env.subscriptions.counts(kind).get(channel);
         items.push(keyspace.bulk_reply(channel)?);
-        items.push(Reply::Integer(subscribers.cast_signed()));
+        items.push(Reply::Integer(subscriber_count.cast_signed()));
     }
     Ok(Reply::Array(items))
 }

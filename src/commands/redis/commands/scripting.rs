@@ -88,12 +88,12 @@ pub trait ScriptEngine: Send {
 
     /// Takes the first `redis.log` lines written since the previous call. Each line is a level, a
     /// space and a message.
-    fn take_log(&mut self) -> Vec<Bytes> {
+    fn take_log_lines(&mut self) -> Vec<Bytes> {
         Vec::new()
     }
 
     /// Takes the digest and run time of the slowest script run since the previous call.
-    fn take_slowest(&mut self) -> Option<(String, Duration)> {
+    fn take_slowest_script(&mut self) -> Option<(String, Duration)> {
         None
     }
 
@@ -128,15 +128,15 @@ enum ScriptAccess {
 
 /// `EVALSHA sha1 numkeys [key ...] [arg ...]`
 fn evalsha(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    evaluate(keyspace, args, ScriptAccess::ReadWrite)
+    execute_evalsha(keyspace, args, ScriptAccess::ReadWrite)
 }
 
 /// `EVALSHA_RO sha1 numkeys [key ...] [arg ...]`
 fn evalsha_ro(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    evaluate(keyspace, args, ScriptAccess::ReadOnly)
+    execute_evalsha(keyspace, args, ScriptAccess::ReadOnly)
 }
 
-fn evaluate(
+fn execute_evalsha(
     keyspace: &mut Keyspace<'_>,
     args: &mut Args<'_>,
     allowed_access: ScriptAccess,
@@ -239,12 +239,13 @@ fn run_script(
     keyspace.reserve_args(invocation.keys)?;
     keyspace.reserve_args(invocation.args)?;
     let share_bytes = keyspace.free_memory() / MEMORY_SHARES;
-    keyspace.reserve((MEMORY_SHARES - 1) * share_bytes)?;
+    keyspace.reserve_memory((MEMORY_SHARES - 1) * share_bytes)?;
     let invocation = &ScriptInvocation { max_memory_bytes: share_bytes, ..*invocation };
     // Move the interpreter out, because the script's commands need the rest of the keyspace while
     // it runs. The event loop has no interpreter: there, `BudgetExhausted` moves the read to the
     // executor thread.
-    let interpreter = keyspace.scripts.take().ok_or(AbortError::BudgetExhausted("has a script"))?;
+    let engine =
+        keyspace.script_engine.take().ok_or(AbortError::BudgetExhausted("has a script"))?;
     // A script can't block, and a `SELECT` in it doesn't affect the caller.
     let saved_database = keyspace.database;
     let saved_may_block = keyspace.may_block;
@@ -252,12 +253,12 @@ fn run_script(
 
     // Set if a command that Redis might have accepted is rejected, for example because its key
     // exceeds this store's length limit.
-    let mut was_rejected = false;
+    let mut hit_unsupported = false;
     let result =
-        interpreter.run(invocation, &mut |args| match run_command(keyspace, args, access) {
+        engine.run(invocation, &mut |args| match run_script_command(keyspace, args, access) {
             Ok(reply) | Err(CommandError::Redis(reply)) => Ok(reply),
             Err(CommandError::Unsupported(error)) => {
-                was_rejected = true;
+                hit_unsupported = true;
                 Ok(error)
             }
             Err(CommandError::Blocked(_)) => Ok(Reply::NullArray),
@@ -267,12 +268,12 @@ fn run_script(
             Err(CommandError::Abort(reason)) => Err(reason),
         });
 
-    keyspace.scripts = Some(interpreter);
+    keyspace.script_engine = Some(engine);
     keyspace.database = saved_database;
     keyspace.may_block = saved_may_block;
 
     let reply = result?;
-    if was_rejected && matches!(reply, Reply::Error(_)) {
+    if hit_unsupported && matches!(reply, Reply::Error(_)) {
         // Redis might have accepted the rejected command, so the script's author could not have
         // expected it to fail here. Roll back the script's writes.
         return Err(AbortError::LimitExceeded(reply).into());
@@ -282,29 +283,28 @@ fn run_script(
 }
 
 /// Runs a command called by a script.
-fn run_command(keyspace: &mut Keyspace<'_>, args: &[Bytes], access: ScriptAccess) -> Result {
+fn run_script_command(keyspace: &mut Keyspace<'_>, args: &[Bytes], access: ScriptAccess) -> Result {
     let name = args.first().map_or(&[][..], |name| name);
-    let command = find_command(name);
-    if command.is_some_and(|command| !command.accepts_arg_count(args.len())) {
+    let spec = find_command(name);
+    if spec.is_some_and(|spec| !spec.accepts_arg_count(args.len())) {
         return Err(CommandError::generic(
             "Wrong number of args calling Redis command from script",
         ));
     }
     // No command with fixed key positions is forbidden, so most calls skip searching the list.
-    let has_fixed_keys =
-        command.is_some_and(|command| matches!(command.keys, KeySpec::Range(1.., ..)));
+    let has_fixed_keys = spec.is_some_and(|spec| matches!(spec.keys, KeySpec::Range(1.., ..)));
     if !has_fixed_keys && is_forbidden(name) {
         return Err(CommandError::Unsupported(Reply::error(
             "This Redis command is not allowed from script",
         )));
     }
-    let Some(command) = command else {
+    let Some(spec) = spec else {
         let name = quote_arg(name);
         let error =
             Reply::error(format_args!("Unknown Redis command called from script: '{name}'"));
         return Err(CommandError::Unsupported(error));
     };
-    if command.is_write() && access == ScriptAccess::ReadOnly {
+    if spec.is_write() && access == ScriptAccess::ReadOnly {
         return Err(CommandError::generic(
             "Write commands are not allowed from read-only scripts.",
         ));

@@ -78,8 +78,8 @@ fn memory(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
         if !args.consume_option("SAMPLES") {
             return Err(ArgError::Syntax.into());
         }
-        let samples = args.next_integer()?;
-        if samples < 0 {
+        let sample_count = args.next_integer()?;
+        if sample_count < 0 {
             return Err(ArgError::Syntax.into());
         }
     }

@@ -125,16 +125,16 @@ fn sscan(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 /// `SADD key member [member ...]`
 fn sadd(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
-    let mut added = 0;
+    let mut added_count = 0;
     for member in args.remaining() {
         let field = field_for_lookup(keyspace, member)?;
         let is_new = add_field(keyspace, &key, &field)?;
-        added += i64::from(is_new);
+        added_count += i64::from(is_new);
     }
-    if added > 0 {
+    if added_count > 0 {
         keyspace.notify(EventClass::Set, "sadd", &key)?;
     }
-    Ok(Reply::Integer(added))
+    Ok(Reply::Integer(added_count))
 }
 
 /// Adds a member's field to a set, and returns whether it is new.
@@ -279,7 +279,7 @@ fn store_result(
     keyspace: &mut Keyspace<'_>,
     args: &mut Args<'_>,
     operation: SetOperation,
-    command: &str,
+    event: &str,
 ) -> Result {
     let destination = args.next_key()?;
     let sets = lookup_sets(keyspace, &args.remaining_keys()?)?;
@@ -288,7 +288,7 @@ fn store_result(
     for field in operation(keyspace, sets)? {
         fields.push(keyspace.copy_bytes(field)?);
     }
-    keyspace.store_and_notify(EventClass::Set, command, &destination, |keyspace| {
+    keyspace.replace_and_notify(EventClass::Set, event, &destination, |keyspace| {
         fields
             .iter()
             .try_for_each(|field| keyspace.set_field(&destination, Set, field, EMPTY_VALUE))
@@ -311,10 +311,10 @@ fn difference<'a>(keyspace: &Keyspace<'_>, mut sets: Vec<Map<'a>>) -> Result<Vec
     let other_sets = sets.split_off(1);
     // Only the first set remains in `sets`, so the union yields its fields.
     let mut remaining = BTreeSet::from_iter(union(keyspace, sets)?);
-    for other in other_sets {
+    for other_set in other_sets {
         // Iterate over the smaller set, and look up its fields in the larger one.
-        if other.len() < remaining.len() {
-            for (field, _) in other.iter() {
+        if other_set.len() < remaining.len() {
+            for (field, _) in other_set.iter() {
                 charge_lookup(keyspace, field)?;
                 remaining.remove(field);
             }
@@ -322,7 +322,7 @@ fn difference<'a>(keyspace: &Keyspace<'_>, mut sets: Vec<Map<'a>>) -> Result<Vec
             for field in &remaining {
                 charge_lookup(keyspace, field)?;
             }
-            remaining.retain(|field| other.get(field).is_none());
+            remaining.retain(|field| other_set.get(field).is_none());
         }
     }
     Ok(remaining.into_iter().collect())
@@ -345,9 +345,9 @@ fn intersection_with_limit<'a>(
     let mut common_fields = Vec::new();
     'fields: for (field, _) in smallest.iter() {
         keyspace.charge_visit(field.len())?;
-        for other in other_sets {
+        for other_set in other_sets {
             charge_lookup(keyspace, field)?;
-            if other.get(field).is_none() {
+            if other_set.get(field).is_none() {
                 continue 'fields;
             }
         }

@@ -139,7 +139,7 @@ fn execute_sort(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, command: SortC
     let count = values.len();
     let mut rpush_args = vec!["rpush".into(), destination];
     rpush_args.extend(values.into_iter().map(Option::unwrap_or_default));
-    keyspace.store_and_notify(EventClass::List, "sortstore", &destination_key, |keyspace| {
+    keyspace.replace_and_notify(EventClass::List, "sortstore", &destination_key, |keyspace| {
         if count == 0 { Ok(()) } else { keyspace.run_command(&rpush_args).map(drop) }
     })?;
     Ok(Reply::count(count))
@@ -241,7 +241,7 @@ fn sort_by_weight(
     }
     weighted
         .sort_unstable_by(|left, right| left.partial_cmp(right).expect("weights are never NaN"));
-    Ok(weighted.into_iter().map(|weighted| weighted.element).collect())
+    Ok(weighted.into_iter().map(|item| item.element).collect())
 }
 
 fn parse_weight(text: &[u8]) -> Result<f64> {
@@ -284,8 +284,8 @@ fn lookup_pattern(
 
 /// Splits `text` at its first `->`. A trailing `->` names no field and is treated as literal text.
 fn split_at_arrow(text: &[u8]) -> (&[u8], Option<&[u8]>) {
-    let arrow = text.windows(ARROW.len() + 1).position(|window| window.starts_with(ARROW));
-    match arrow {
+    let arrow_index = text.windows(ARROW.len() + 1).position(|window| window.starts_with(ARROW));
+    match arrow_index {
         Some(start) => (&text[..start], Some(&text[start + ARROW.len()..])),
         None => (text, None),
     }

@@ -160,7 +160,7 @@ fn execute_set(keyspace: &mut Keyspace<'_>, request: &SetCommand) -> Result {
     keyspace.check_permission(AccessRight::Write, key)?;
     let old_value =
         if *reply_kind == SetReplyKind::OldValue { keyspace.get_string(key)? } else { None };
-    let old_value = keyspace.bulk_or_null(old_value)?;
+    let old_value_reply = keyspace.bulk_or_null(old_value)?;
     let should_set = is_condition_met(keyspace, key, condition)?;
     if should_set {
         keyspace.put_and_notify(key, value, expiry.to_ttl(keyspace.batch.wall_clock_ms))?;
@@ -169,7 +169,7 @@ fn execute_set(keyspace: &mut Keyspace<'_>, request: &SetCommand) -> Result {
         SetReplyKind::Status if should_set => Reply::OK,
         SetReplyKind::Status => Reply::Null,
         SetReplyKind::Integer => Reply::Integer(should_set.into()),
-        SetReplyKind::OldValue => old_value,
+        SetReplyKind::OldValue => old_value_reply,
     })
 }
 
@@ -231,7 +231,7 @@ fn getex(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let reply = keyspace.bulk_reply(value)?;
     // Redis validates the expiry only if the key exists.
     if let Some(expiry) = expiry_option.to_expiry("getex")? {
-        keyspace.expire_and_notify(&key, expiry.to_ttl(keyspace.batch.wall_clock_ms))?;
+        keyspace.set_ttl_and_notify(&key, expiry.to_ttl(keyspace.batch.wall_clock_ms))?;
     }
     Ok(reply)
 }
@@ -300,14 +300,14 @@ fn put_pairs(keyspace: &mut Keyspace<'_>, pairs: &[(Bytes, Bytes)]) -> Result<()
 /// `APPEND key value`
 fn append(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
-    let old = keyspace.get_string(&key)?.unwrap_or_default();
+    let old_value = keyspace.get_string(&key)?.unwrap_or_default();
     let suffix = args.next()?;
-    keyspace.reserve(old.len() + suffix.len())?;
-    let new = [old, &suffix].concat();
-    let changed_bytes = old.len()..new.len();
-    keyspace.patch(&key, &new, changed_bytes)?;
+    keyspace.reserve_memory(old_value.len() + suffix.len())?;
+    let new_value = [old_value, &suffix].concat();
+    let changed_bytes = old_value.len()..new_value.len();
+    keyspace.patch(&key, &new_value, changed_bytes)?;
     keyspace.notify(EventClass::String, "append", &key)?;
-    Ok(Reply::count(new.len()))
+    Ok(Reply::count(new_value.len()))
 }
 
 /// `SETRANGE key offset value`
@@ -317,16 +317,16 @@ fn setrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let replacement = args.next()?;
     let offset =
         usize::try_from(offset).map_err(|_| CommandError::generic("offset is out of range"))?;
-    let old = keyspace.get_string(&key)?.unwrap_or_default();
+    let old_value = keyspace.get_string(&key)?.unwrap_or_default();
     if replacement.is_empty() {
-        return Ok(Reply::count(old.len()));
+        return Ok(Reply::count(old_value.len()));
     }
     let changed_bytes = offset..offset.saturating_add(replacement.len());
-    let mut new = padded_copy(keyspace, old, changed_bytes.end)?;
-    new[changed_bytes.clone()].copy_from_slice(&replacement);
-    keyspace.patch(&key, &new, changed_bytes)?;
+    let mut new_value = padded_copy(keyspace, old_value, changed_bytes.end)?;
+    new_value[changed_bytes.clone()].copy_from_slice(&replacement);
+    keyspace.patch(&key, &new_value, changed_bytes)?;
     keyspace.notify(EventClass::String, "setrange", &key)?;
-    Ok(Reply::count(new.len()))
+    Ok(Reply::count(new_value.len()))
 }
 
 /// Copies a value, and pads the copy with zero bytes to at least `min_len` bytes.
@@ -340,7 +340,7 @@ pub(super) fn padded_copy(
         let message = "string exceeds maximum allowed size (MaxValueSize)";
         return Err(CommandError::Unsupported(Reply::error(message)));
     }
-    keyspace.reserve(value.len() + min_len)?;
+    keyspace.reserve_memory(value.len() + min_len)?;
     let mut copy = value.to_vec();
     copy.resize(min_len.max(value.len()), 0);
     keyspace.charge_visit(copy.len())?;
@@ -373,22 +373,22 @@ fn decrby(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 }
 
 fn increment_by(keyspace: &mut Keyspace<'_>, key: &[u8], increment: i64) -> Result {
-    let old = match keyspace.get_string(key)? {
+    let old_number = match keyspace.get_string(key)? {
         Some(text) => parse_integer(text).ok_or(ArgError::NotAnInteger)?,
         None => 0,
     };
-    let new = old.checked_add(increment).ok_or(ArgError::Overflow)?;
-    keyspace.put(key, itoa::Buffer::new().format(new).as_bytes(), Ttl::Keep)?;
+    let new_number = old_number.checked_add(increment).ok_or(ArgError::Overflow)?;
+    keyspace.put(key, itoa::Buffer::new().format(new_number).as_bytes(), Ttl::Keep)?;
     keyspace.notify(EventClass::String, "incrby", key)?;
-    Ok(Reply::Integer(new))
+    Ok(Reply::Integer(new_number))
 }
 
 /// `INCRBYFLOAT key increment`
 fn incrbyfloat(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
-    let old = Decimal::parse(keyspace.get_string(&key)?.unwrap_or(b"0"))?;
+    let old_number = Decimal::parse(keyspace.get_string(&key)?.unwrap_or(b"0"))?;
     let increment = Decimal::parse(&args.next()?)?;
-    let new_text = old.format_sum(increment)?;
+    let new_text = old_number.format_sum(increment)?;
     keyspace.put(&key, new_text.as_bytes(), Ttl::Keep)?;
     keyspace.notify(EventClass::String, "incrbyfloat", &key)?;
     Ok(Reply::bulk(new_text))

@@ -55,12 +55,12 @@ impl ReportBuilder {
     }
 
     /// Records the start of a command within the current call. The command may come from a script.
-    pub(super) fn start_command(&mut self, command: &CommandSpec, args: &[Bytes]) {
+    pub(super) fn start_command(&mut self, spec: &CommandSpec, args: &[Bytes]) {
         // A script reads only through the commands that it calls. `XREAD` may block, but doesn't
         // write.
-        let is_read_only = match command.mode {
-            CommandMode::Read => command.name != "evalsha_ro",
-            CommandMode::Blocking => command.name == "xread",
+        let is_read_only = match spec.mode {
+            CommandMode::Read => spec.name != "evalsha_ro",
+            CommandMode::Blocking => spec.name == "xread",
             CommandMode::Write => false,
         };
         if !is_read_only {
@@ -68,14 +68,10 @@ impl ReportBuilder {
             return;
         }
         // Some single-key commands look up their key repeatedly.
-        self.current_call.lookups_to_count.set(if command.keys == ONE_KEY {
-            1
-        } else {
-            usize::MAX
-        });
+        self.current_call.lookups_to_count.set(if spec.keys == ONE_KEY { 1 } else { usize::MAX });
 
         let Some(read_keys) = &mut self.current_call.read_keys else { return };
-        for key_name in command.extract_keys(args) {
+        for key_name in spec.extract_keys(args) {
             self.read_key_bytes += size_of::<Bytes>() + key_name.len();
             if self.read_key_bytes > MAX_READ_KEY_BYTES {
                 self.current_call.read_keys = None;

@@ -31,7 +31,7 @@ use crate::redis::reply::COPIES_PER_VALUE;
 const VALUE_OVERHEAD_BYTES: usize = 192;
 
 /// The memory used by a reference to a stored element in a vector or a tree.
-const ITEM_BYTES: usize = 96;
+const ELEMENT_REF_BYTES: usize = 96;
 
 /// The overhead of an effect in the store's change records.
 const EFFECT_OVERHEAD_BYTES: usize = 128;
@@ -65,20 +65,20 @@ pub(in crate::redis) struct WriteMemoryUsage {
     logged_bytes: usize,
     /// The number of keys modified. Their copied pages are bounded by `store_bytes`, the size of
     /// the store before the batch.
-    changed_keys: usize,
+    changed_key_count: usize,
     store_bytes: usize,
     /// The number of field changes in maps with [scattered writes](has_scattered_writes). Their
     /// copied leaves are bounded by `map_bytes`, the total size of those maps before the batch.
-    changed_fields: usize,
+    changed_field_count: usize,
     map_bytes: usize,
     /// Whether the key of the last effect holds a map with scattered writes.
-    last_key_is_scattered: bool,
+    is_last_key_scattered: bool,
     /// The size of the copies of patched strings.
     patched_bytes: usize,
     /// The part of the total that is caused by removals, and is not charged to the budget.
     exempt_bytes: usize,
     /// Whether the last effect is a removal, or a notification that follows one.
-    last_effect_is_exempt: bool,
+    is_last_effect_exempt: bool,
 }
 
 impl MemoryBudget {
@@ -92,8 +92,8 @@ impl MemoryBudget {
 impl WriteMemoryUsage {
     /// Returns the bytes that the clone no longer shares with the node's store.
     pub(in crate::redis) fn copied_bytes(&self) -> usize {
-        let page_bytes = (self.changed_keys * PAGE_BYTES).min(self.store_bytes);
-        let leaf_bytes = (self.changed_fields * LEAF_BYTES).min(self.map_bytes);
+        let page_bytes = (self.changed_key_count * PAGE_BYTES).min(self.store_bytes);
+        let leaf_bytes = (self.changed_field_count * LEAF_BYTES).min(self.map_bytes);
         page_bytes + leaf_bytes + self.patched_bytes
     }
 
@@ -127,7 +127,7 @@ impl Keyspace<'_> {
     }
 
     /// Reserves memory until the current command ends. Aborts the call if not enough is free.
-    pub(in crate::redis) fn reserve(&self, bytes: usize) -> Result<()> {
+    pub(in crate::redis) fn reserve_memory(&self, bytes: usize) -> Result<()> {
         if bytes > self.free_memory() {
             return Err(AbortError::OutOfMemory.into());
         }
@@ -137,18 +137,18 @@ impl Keyspace<'_> {
 
     /// Reserves memory for a list of `count` element references, ranks or ids.
     pub(in crate::redis) fn reserve_items(&self, count: usize) -> Result<()> {
-        self.reserve(count.saturating_mul(ITEM_BYTES))
+        self.reserve_memory(count.saturating_mul(ELEMENT_REF_BYTES))
     }
 
     /// Reserves memory for a reply value of `length` bytes.
     pub(super) fn reserve_value(&self, length: usize) -> Result<()> {
-        self.reserve(VALUE_OVERHEAD_BYTES + COPIES_PER_VALUE * length)
+        self.reserve_memory(VALUE_OVERHEAD_BYTES + COPIES_PER_VALUE * length)
     }
 
     /// Reserves memory for what a command derives from each argument: a prefixed key, or an integer
     /// in the reply.
     pub(in crate::redis) fn reserve_args(&self, args: &[Bytes]) -> Result<()> {
-        self.reserve(args.iter().map(|arg| VALUE_OVERHEAD_BYTES + arg.len()).sum())
+        self.reserve_memory(args.iter().map(|arg| VALUE_OVERHEAD_BYTES + arg.len()).sum())
     }
 
     /// Accounts for the new value of a string that is about to be patched. The limit is checked
@@ -163,9 +163,9 @@ impl Keyspace<'_> {
         let bytes_before = self.memory.writes.total_bytes();
         self.record_copies(key, effect);
         if !is_notification(key, effect) {
-            self.memory.writes.last_effect_is_exempt = is_removal(effect);
+            self.memory.writes.is_last_effect_exempt = is_removal(effect);
         }
-        if self.memory.writes.last_effect_is_exempt {
+        if self.memory.writes.is_last_effect_exempt {
             self.memory.writes.exempt_bytes += self.memory.writes.total_bytes() - bytes_before;
             return Ok(());
         }
@@ -190,23 +190,23 @@ impl Keyspace<'_> {
                 Some((TypedValue::Map(map), _)) if has_scattered_writes(map.kind()) => Some(map),
                 _ => None,
             };
-            writes.last_key_is_scattered = scattered_map.is_some();
-            let is_first_write = existing.is_none_or(|(_, write_index)| write_index != *index);
+            writes.is_last_key_scattered = scattered_map.is_some();
+            let is_first_write = existing.is_none_or(|(_, mod_index)| mod_index != *index);
             if is_first_write {
-                writes.changed_keys += 1;
+                writes.changed_key_count += 1;
                 writes.map_bytes += scattered_map.map_or(0, |map| map.memory_usage() as usize);
             }
         }
         let changes_field = matches!(effect, Effect::SetField { .. } | Effect::RemoveFields { .. });
-        if changes_field && writes.last_key_is_scattered {
-            writes.changed_fields += 1;
+        if changes_field && writes.is_last_key_scattered {
+            writes.changed_field_count += 1;
         }
     }
 
     /// Accounts for the `bytes` that the last effect added to the effect log.
     pub(super) const fn record_logged_bytes(&mut self, bytes: usize) {
         self.memory.writes.logged_bytes += bytes;
-        if self.memory.writes.last_effect_is_exempt {
+        if self.memory.writes.is_last_effect_exempt {
             self.memory.writes.exempt_bytes += COPIES_PER_EFFECT * bytes;
         }
     }

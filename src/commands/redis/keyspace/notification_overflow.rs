@@ -11,7 +11,7 @@ use std::mem;
 use raft_state::kv::Effect;
 use raft_state::kv::effect::MAX_EFFECT_BYTES;
 
-use super::{Keyspace, StoreAccess, TOO_MANY_BYTES};
+use super::{ENTRY_TOO_LARGE, Keyspace, StoreAccess};
 use crate::redis::AbortError;
 use crate::redis::notifications::{OMISSION_CHANNEL, OmittedEvents, is_notification};
 
@@ -23,11 +23,11 @@ pub(in crate::redis) struct NotificationOverflow {
     can_omit: bool,
     is_omitting: bool,
     /// The number of keys that the call has deleted.
-    deletions: usize,
+    deletion_count: usize,
     /// How many of the deletions were plain, that is, made as `DEL` makes them.
-    plain_deletions: usize,
+    plain_deletion_count: usize,
     /// The number of notifications that don't belong to a plain deletion.
-    pub(super) other_notifications: usize,
+    pub(super) other_notification_count: usize,
 }
 
 impl NotificationOverflow {
@@ -37,22 +37,22 @@ impl NotificationOverflow {
 
     /// Counts an effect (an elementary write), and returns whether to include it in the log entry.
     pub(super) fn admit_effect(&mut self, key: &[u8], effect: Effect<'_>) -> bool {
-        self.deletions += usize::from(matches!(effect, Effect::Delete));
+        self.deletion_count += usize::from(matches!(effect, Effect::Delete));
         let is_notification = is_notification(key, effect);
-        self.other_notifications += usize::from(is_notification);
+        self.other_notification_count += usize::from(is_notification);
         !(self.is_omitting && is_notification)
     }
 
     /// Records the last deletion as plain. `notifications_before` is the value that
     /// `other_notifications` had before the deletion's notifications were published.
     pub(super) const fn record_plain_deletion(&mut self, notifications_before: usize) {
-        self.plain_deletions += 1;
-        self.other_notifications = notifications_before;
+        self.plain_deletion_count += 1;
+        self.other_notification_count = notifications_before;
     }
 
     const fn omitted_events(&self) -> OmittedEvents {
         let only_plain_deletions =
-            self.other_notifications == 0 && self.plain_deletions == self.deletions;
+            self.other_notification_count == 0 && self.plain_deletion_count == self.deletion_count;
         if only_plain_deletions { OmittedEvents::Deletions } else { OmittedEvents::Any }
     }
 }
@@ -61,8 +61,11 @@ impl Keyspace<'_> {
     /// Checks that the effects fit in `max_bytes`, dropping the call's notifications if necessary.
     pub(super) fn ensure_effects_fit(&mut self, max_bytes: usize) -> Result<(), AbortError> {
         let StoreAccess::Write(_, log, _) = &mut self.access else { return Ok(()) };
-        if log.len() > max_bytes && self.omission.can_omit && !self.omission.is_omitting {
-            self.omission.is_omitting = true;
+        if log.len() > max_bytes
+            && self.notification_overflow.can_omit
+            && !self.notification_overflow.is_omitting
+        {
+            self.notification_overflow.is_omitting = true;
             let all_effects = mem::take(*log);
             for (key, effect) in all_effects.effects_since(0) {
                 if !is_notification(key, effect) {
@@ -70,7 +73,7 @@ impl Keyspace<'_> {
                 }
             }
         }
-        if log.len() <= max_bytes { Ok(()) } else { Err(TOO_MANY_BYTES) }
+        if log.len() <= max_bytes { Ok(()) } else { Err(ENTRY_TOO_LARGE) }
     }
 
     /// Appends the marker to the call's effects if the call has omitted notifications.
@@ -79,13 +82,13 @@ impl Keyspace<'_> {
         size_before: u64,
     ) -> Result<(), AbortError> {
         let StoreAccess::Write(store, log, _) = &mut self.access else { return Ok(()) };
-        if !self.omission.is_omitting {
+        if !self.notification_overflow.is_omitting {
             return Ok(());
         }
-        let omitted = self.omission.omitted_events();
+        let omitted = self.notification_overflow.omitted_events();
         // Disconnecting subscribers is justified only if the call frees space.
         if omitted == OmittedEvents::Any && store.memory_usage() >= size_before {
-            return Err(TOO_MANY_BYTES);
+            return Err(ENTRY_TOO_LARGE);
         }
         log.push(OMISSION_CHANNEL, Effect::Publish(omitted.message()));
         self.ensure_effects_fit(MAX_EFFECT_BYTES)

@@ -54,9 +54,9 @@ impl Keyspace<'_> {
     pub(in crate::redis) fn delete_and_notify(&mut self, key: &[u8]) -> Result<bool> {
         let existed = self.delete(key)?;
         if existed {
-            let notifications_before = self.omission.other_notifications;
+            let notifications_before = self.notification_overflow.other_notification_count;
             self.notify(EventClass::Generic, "del", key)?;
-            self.omission.record_plain_deletion(notifications_before);
+            self.notification_overflow.record_plain_deletion(notifications_before);
         }
         Ok(existed)
     }
@@ -81,7 +81,7 @@ impl Keyspace<'_> {
     }
 
     /// Sets the TTL of an existing key as `EXPIRE` and `PERSIST` do.
-    pub(in crate::redis) fn expire_and_notify(&mut self, key: &[u8], ttl: Ttl) -> Result<()> {
+    pub(in crate::redis) fn set_ttl_and_notify(&mut self, key: &[u8], ttl: Ttl) -> Result<()> {
         let event = match ttl {
             Ttl::Remaining(_) => Some("expire"),
             Ttl::Expired => return self.delete_and_notify(key).map(drop),
@@ -94,7 +94,7 @@ impl Keyspace<'_> {
 
     /// Replaces a key with the collection that `fill` writes, as `SUNIONSTORE` does. The
     /// replacement is published as a single event.
-    pub(in crate::redis) fn store_and_notify(
+    pub(in crate::redis) fn replace_and_notify(
         &mut self,
         class: EventClass,
         event: &str,

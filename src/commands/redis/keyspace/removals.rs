@@ -19,7 +19,7 @@ use std::mem;
 use raft_state::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
 use raft_state::kv::{Effect, Map, Store, TypedValue};
 
-use super::{Keyspace, RANGE_FIELDS_PER_CHANGE, StoreAccess, TOO_MANY_BYTES};
+use super::{ENTRY_TOO_LARGE, Keyspace, RANGE_FIELDS_PER_CHANGE, StoreAccess};
 use crate::redis::AbortError;
 
 /// The maximum size of a call's removals before merging.
@@ -37,7 +37,7 @@ impl RemovalCounter {
     pub(super) const fn record(&mut self, bytes: usize) -> Result<(), AbortError> {
         self.count += 1;
         self.bytes += bytes;
-        if self.bytes <= MAX_REMOVAL_BYTES { Ok(()) } else { Err(TOO_MANY_BYTES) }
+        if self.bytes <= MAX_REMOVAL_BYTES { Ok(()) } else { Err(ENTRY_TOO_LARGE) }
     }
 
     /// Returns the maximum log size that could still fit in an entry once the removals are merged.
@@ -75,15 +75,15 @@ impl Keyspace<'_> {
 /// Merges adjacent removals among the effects from `call_start` on, and returns the cost of the
 /// merged removals in changes. `store` is the state after all these effects.
 fn merge_removals(log: &mut EffectLog, call_start: usize, store: &Store) -> usize {
-    let original = log.clone();
-    let order_sensitive = order_sensitive_keys(&original, call_start);
+    let original_log = log.clone();
+    let unmovable_keys = order_sensitive_keys(&original_log, call_start);
     let mut ranges_by_key: BTreeMap<&[u8], Vec<RemovedRange<'_>>> = BTreeMap::new();
     let mut changes = 0;
     // Rewrite the call's effects: first the unmodified effects, then the merged removals.
     drop(log.rollback_to(call_start));
-    for (key, effect) in original.effects_since(call_start) {
+    for (key, effect) in original_log.effects_since(call_start) {
         match effect {
-            Effect::RemoveFields { first, last } if !order_sensitive.contains(key) => {
+            Effect::RemoveFields { first, last } if !unmovable_keys.contains(key) => {
                 ranges_by_key.entry(key).or_default().push(RemovedRange {
                     first,
                     last,

@@ -17,8 +17,8 @@ impl TestLeader {
     }
 
     /// Reads a gate's notices, and formats each as a string.
-    fn read_notices_as_text(&mut self, client: ClientId) -> Vec<String> {
-        let format_notice = |notice| match notice {
+    fn read_as_text(&mut self, client: ClientId) -> Vec<String> {
+        let to_text = |notification| match notification {
             LinkNotification::Message(channel, text) => {
                 format!("{} {}", channel.escape_ascii(), text.escape_ascii())
             }
@@ -27,7 +27,7 @@ impl TestLeader {
             }
             other => format!("{other:?}"),
         };
-        self.read_notices(client).into_iter().map(format_notice).collect()
+        self.read_notifications(client).into_iter().map(to_text).collect()
     }
 }
 
@@ -38,7 +38,7 @@ fn one_subscriber(kind: TopicKind, name: &'static str) -> InterestChange {
 #[test]
 fn catching_up_link_uses_the_notification_setting_at_each_entry() {
     let mut leader = TestLeader::new();
-    let start = leader.history.last_index();
+    let start_index = leader.history.last_index();
     let all_events = one_subscriber(TopicKind::Pattern, "__key*");
     leader.send_update(GATE_A, OPEN_FROM_NOW);
     leader.send_changes(GATE_A, [all_events.clone()]);
@@ -60,11 +60,11 @@ fn catching_up_link_uses_the_notification_setting_at_each_entry() {
 
     let events = ["new", "incrby", "set", "expire", "expired", "append", "set", "del"];
     let expected = events.map(|event| format!("__keyevent@0__:{event} k"));
-    assert_eq!(leader.read_notices_as_text(GATE_A), expected);
-    leader.send_update(GATE_B, LinkUpdate::Open(start));
+    assert_eq!(leader.read_as_text(GATE_A), expected);
+    leader.send_update(GATE_B, LinkUpdate::Open(start_index));
     leader.send_update(GATE_B, LinkUpdate::Restore(vec![all_events]));
     leader.send_changes(GATE_B, []);
-    assert_eq!(leader.read_notices_as_text(GATE_B), expected);
+    assert_eq!(leader.read_as_text(GATE_B), expected);
 }
 
 #[test]
@@ -75,15 +75,12 @@ fn links_are_notified_of_changes_to_tracked_keys() {
     leader.apply_native(Operation::PutFor { key: b"\xff3/b1", value: b"", lifetime: SHORT_TTL });
     leader.log_time = leader.log_time + Duration::from_secs(2);
     leader.apply_effects(&[("fleeting", Effect::Put(b"")), ("fleeting", Effect::Delete)]);
-    assert_eq!(
-        leader.read_notices_as_text(GATE_A),
-        ["Command b1", "Expiry b1", "Command fleeting"]
-    );
-    assert_eq!(leader.read_notices_as_text(GATE_B), ["Command b1", "Expiry b1"]);
+    assert_eq!(leader.read_as_text(GATE_A), ["Command b1", "Expiry b1", "Command fleeting"]);
+    assert_eq!(leader.read_as_text(GATE_B), ["Command b1", "Expiry b1"]);
 }
 
 #[test]
-fn flush_or_too_many_changed_keys_yield_one_flush_notice() {
+fn flush_or_too_many_changed_keys_yield_one_flush_notification() {
     let mut leader = TestLeader::with_links();
     leader.send_changes(GATE_A, [one_subscriber(TopicKind::ReadKeys, "")]);
     let keys: Vec<String> = (0..300).map(|number| format!("{number:4000}")).collect();
@@ -92,7 +89,7 @@ fn flush_or_too_many_changed_keys_yield_one_flush_notice() {
     flush.push(keys[0].as_bytes(), Effect::Delete);
     flush.push(FLUSH_CHANNEL, Effect::Publish(b""));
     leader.apply(EntryKind::COMMAND, &ExecutedCommand::encode(None, &[], &flush));
-    assert_eq!(leader.read_notices_as_text(GATE_A), ["Flushed", "Flushed"]);
+    assert_eq!(leader.read_as_text(GATE_A), ["Flushed", "Flushed"]);
 }
 
 #[test]
@@ -112,7 +109,7 @@ fn omitted_events_are_derived_or_reported_as_a_gap_to_their_subscribers() {
         log.push(OMISSION_CHANNEL, Effect::Publish(omitted.message()));
         log.push(b"of a later call", Effect::Delete);
         leader.apply(EntryKind::COMMAND, &ExecutedCommand::encode(None, &[], &log));
-        assert_eq!(leader.read_notices_as_text(GATE_A), expected);
-        assert_eq!(leader.read_notices_as_text(GATE_B), ["news done"]);
+        assert_eq!(leader.read_as_text(GATE_A), expected);
+        assert_eq!(leader.read_as_text(GATE_B), ["news done"]);
     }
 }

@@ -7,7 +7,7 @@ use raft_model::NodeId;
 
 use super::Loader;
 use crate::config::diagnostics::sanitize;
-use crate::config::ini::{Entry, Position, SectionState, normalize_key};
+use crate::config::ini::{IniEntry, Position, SectionState, normalize_key};
 use crate::config::keys::KeyDefault;
 use crate::config::node_list::{self, ListedNode};
 use crate::config::overrides::{NODES_VARIABLE, Overrides, to_env_case};
@@ -32,9 +32,11 @@ impl Loader<'_> {
         nodes: &mut Vec<NodeConfig>,
     ) -> Vec<String> {
         let declarations = self.parse_declarations();
-        let names = declarations.iter().map(|node| (node.id, node.label.as_str()));
-        self.assign_node_flags(overrides, "[Nodes]", names);
-        nodes.extend(declarations.iter().filter_map(|entry| self.load_declared_node(entry)));
+        let ids_and_labels = declarations.iter().map(|node| (node.id, node.label.as_str()));
+        self.assign_node_flags(overrides, "[Nodes]", ids_and_labels);
+        nodes.extend(
+            declarations.iter().filter_map(|declaration| self.load_declared_node(declaration)),
+        );
         self.report_unlisted_nodes(&declarations);
         declarations.into_iter().map(|node| node.label).collect()
     }
@@ -46,18 +48,18 @@ impl Loader<'_> {
         overrides: &Overrides,
         nodes: &mut Vec<NodeConfig>,
     ) -> Vec<String> {
-        let replaced = self.parse_declarations();
+        let file_nodes = self.parse_declarations();
         let list = node_list::parse(list, &mut self.report);
-        self.listed_count = list.listed_count;
-        let names = list.nodes.iter().map(|node| (node.id, node.label.as_str()));
-        self.assign_node_flags(overrides, NODES_VARIABLE, names);
+        self.listed_node_count = list.entry_count;
+        let ids_and_labels = list.nodes.iter().map(|node| (node.id, node.label.as_str()));
+        self.assign_node_flags(overrides, NODES_VARIABLE, ids_and_labels);
         nodes.extend(list.nodes.iter().filter_map(|entry| self.load_env_node(entry)));
         // A section that appears in neither list is probably a typo.
         for section in &self.document.sections {
             let Some(label) = section.name.strip_prefix("Node.") else { continue };
-            let is_listed = list.nodes.iter().any(|node| node.label == label);
-            let is_replaced = replaced.iter().any(|node| node.label == label);
-            if !is_listed && !is_replaced {
+            let is_in_env = list.nodes.iter().any(|node| node.label == label);
+            let is_in_file = file_nodes.iter().any(|node| node.label == label);
+            if !is_in_env && !is_in_file {
                 let message =
                     format!("[Node.{}] isn't listed in {NODES_VARIABLE}", sanitize(label));
                 self.report.error_at(section.position, message);
@@ -73,17 +75,17 @@ impl Loader<'_> {
             let entries: Vec<NodeDeclaration> =
                 section.entries.iter().filter_map(|entry| self.parse_declaration(entry)).collect();
             if section.state == SectionState::Valid {
-                self.listed_count = section.entries.len();
+                self.listed_node_count = section.entries.len();
                 declarations.extend(entries);
             }
         }
         declarations.sort_by_key(|entry| entry.id);
-        let mut seen: BTreeMap<String, (String, Position)> = BTreeMap::new();
+        let mut seen_labels: BTreeMap<String, (String, Position)> = BTreeMap::new();
         declarations.retain(|NodeDeclaration { id, label, position }| {
             // Labels that differ only in case or punctuation would share their environment
             // variables.
             let (first_label, first_position) =
-                seen.entry(to_env_case(label)).or_insert((label.clone(), *position));
+                seen_labels.entry(to_env_case(label)).or_insert((label.clone(), *position));
             if first_position == position {
                 return true;
             }
@@ -102,7 +104,7 @@ impl Loader<'_> {
         declarations
     }
 
-    fn parse_declaration(&mut self, entry: &Entry) -> Option<NodeDeclaration> {
+    fn parse_declaration(&mut self, entry: &IniEntry) -> Option<NodeDeclaration> {
         let key = sanitize(&entry.key);
         let digits =
             normalize_key(&entry.key).strip_prefix("node").map(str::to_owned).unwrap_or_default();
@@ -135,25 +137,25 @@ impl Loader<'_> {
     /// Loads a node declared in `[Nodes]`. Returns `None` if a required key is missing.
     fn load_declared_node(&mut self, declaration: &NodeDeclaration) -> Option<NodeConfig> {
         let NodeDeclaration { id, label, position } = declaration;
-        let name = format!("Node.{label}");
+        let section_name = format!("Node.{label}");
         let document = self.document;
         let Some(first_index) =
-            self.sections.get(name.as_str()).and_then(|indexes| indexes.first())
+            self.section_indexes.get(section_name.as_str()).and_then(|indexes| indexes.first())
         else {
-            let message = format!("Node{id} = {label}, but there is no section [{name}]");
+            let message = format!("Node{id} = {label}, but there is no section [{section_name}]");
             self.report.error_at(*position, message);
             // Flags and variables for this node aren't unknown names, so they are marked as used.
-            self.load_section(&name, schema::NODE_KEYS, &mut NodeSection::new(label));
+            self.load_section(&section_name, schema::NODE_KEYS, &mut NodeSection::new(label));
             return None;
         };
         let section = &document.sections[*first_index];
         let mut settings = NodeSection::new(label);
-        self.load_section(&name, schema::NODE_KEYS, &mut settings);
+        self.load_section(&section_name, schema::NODE_KEYS, &mut settings);
         for key in
             schema::NODE_KEYS.iter().filter(|key| matches!(key.default, KeyDefault::Required))
         {
-            if key.format(&settings).is_none() && !self.report.is_invalid(&name, key.name) {
-                let message = format!("[{name}] has no {}", key.name);
+            if key.format(&settings).is_none() && !self.report.is_invalid(&section_name, key.name) {
+                let message = format!("[{section_name}] has no {}", key.name);
                 self.report.error_at(section.position, message);
             }
         }
@@ -163,26 +165,26 @@ impl Loader<'_> {
     /// Loads a node listed in `RAFT_NODES`. The entry overrides the node's section, if there is
     /// one.
     fn load_env_node(&mut self, entry: &ListedNode) -> Option<NodeConfig> {
-        let name = format!("Node.{}", entry.label);
+        let section_name = format!("Node.{}", entry.label);
         let mut settings = NodeSection::new(&entry.label);
-        self.apply_file(&name, schema::NODE_KEYS, &mut settings);
+        self.apply_file(&section_name, schema::NODE_KEYS, &mut settings);
         settings.host = Some(entry.address.host.clone());
         settings.port = Some(entry.address.port);
         for key in ["Host", "Port"] {
-            self.origins.insert((name.clone(), key), node_list::origin());
+            self.origins.insert((section_name.clone(), key), node_list::origin());
         }
-        self.apply_overrides(&name, schema::NODE_KEYS, &mut settings);
+        self.apply_overrides(&section_name, schema::NODE_KEYS, &mut settings);
         self.finish_node(entry.id, settings)
     }
 
     /// Checks the keys of a node against each other. Returns the node if it has an address.
     fn finish_node(&mut self, id: NodeId, mut settings: NodeSection) -> Option<NodeConfig> {
         let label = settings.label;
-        let name = format!("Node.{label}");
+        let section_name = format!("Node.{label}");
         if let Some(configured_id) = settings.id
             && configured_id != id
         {
-            let origin = self.origin(&name, "Id");
+            let origin = self.origin(&section_name, "Id");
             let message = format!("Id = {configured_id}: must be {id}, as in Node{id} = {label}");
             self.report.error(&origin, message);
         }
@@ -201,14 +203,14 @@ impl Loader<'_> {
             listen: settings.listen,
         };
         if let Some(http) = http {
-            self.check_http(&name, &http, &node.listen_address());
-            self.http.insert(id, http);
+            self.check_http_address(&section_name, &http, &node.listen_address());
+            self.http_addresses.insert(id, http);
         }
         Some(node)
     }
 
     /// Reports an HTTP address that conflicts with the node's listen address for peers and clients.
-    fn check_http(&mut self, section: &str, http: &Address, listen_address: &Address) {
+    fn check_http_address(&mut self, section: &str, http: &Address, listen_address: &Address) {
         let is_wildcard = |host: &str| ["0.0.0.0", "::"].contains(&host);
         let hosts_overlap = http.host == listen_address.host
             || is_wildcard(&http.host)
@@ -249,10 +251,10 @@ impl Loader<'_> {
         let next_id = declarations.last().map_or(1, |node| node.id.number().saturating_add(1));
         // A typo in a section's label leaves a listed node without a section.
         let has_no_section =
-            |label: &&str| !self.sections.contains_key(format!("Node.{label}").as_str());
-        let missing: Vec<&str> =
+            |label: &&str| !self.section_indexes.contains_key(format!("Node.{label}").as_str());
+        let labels_without_section: Vec<&str> =
             declarations.iter().map(|node| node.label.as_str()).filter(has_no_section).collect();
-        let mut unlisted: Vec<&str> = Vec::new();
+        let mut unlisted_labels: Vec<&str> = Vec::new();
         for section in &document.sections {
             let Some(label) = section.name.strip_prefix("Node.") else { continue };
             let is_listed = declarations.iter().any(|node| node.label == label);
@@ -262,7 +264,7 @@ impl Loader<'_> {
             let sanitized = sanitize(label);
             let message = match values::parse_label(label) {
                 Ok(label) => {
-                    let hint = match closest_match(&label, missing.iter().copied()) {
+                    let hint = match closest_match(&label, labels_without_section.iter().copied()) {
                         Some(suggestion) => format!("did you mean [Node.{suggestion}]?"),
                         None => {
                             format!("add \"Node{next_id} = {label}\" there, or remove the section")
@@ -273,9 +275,9 @@ impl Loader<'_> {
                 Err(reason) => format!("[Node.{sanitized}]: the label \"{sanitized}\" {reason}"),
             };
             self.report.error_at(section.position, message);
-            unlisted.push(label);
+            unlisted_labels.push(label);
         }
-        for label in unlisted {
+        for label in unlisted_labels {
             self.load_section(
                 &format!("Node.{label}"),
                 schema::NODE_KEYS,

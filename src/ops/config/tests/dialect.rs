@@ -247,9 +247,9 @@ fn accepted_files_parse_the_same_in_python() {
     files.push(load(ORIGINAL_INI).unwrap().effective());
     let mut rng = StdRng::seed_from_u64(3111);
     files.extend((0..3000).map(|_| random_file(&mut rng)));
-    let python_content = parse_with_python(&files);
-    let mut accepted = 0;
-    for (file, python_content) in files.iter().zip(python_content) {
+    let python_contents = parse_with_python(&files);
+    let mut accepted_count = 0;
+    for (file, python_content) in files.iter().zip(python_contents) {
         let document = ini::parse(file.as_bytes());
         let Some(rust_content) = extract_content(&document) else {
             let is_stricter = |message: &str| {
@@ -259,10 +259,10 @@ fn accepted_files_parse_the_same_in_python() {
             assert!(is_intentional || python_content.is_none(), "{file:?}: {:?}", document.errors);
             continue;
         };
-        accepted += 1;
+        accepted_count += 1;
         assert_eq!(Some(rust_content), python_content, "{file:?}");
     }
-    assert!(accepted > 500, "only {accepted} files were accepted");
+    assert!(accepted_count > 500, "only {accepted_count} files were accepted");
 }
 
 proptest! {

@@ -230,12 +230,12 @@ fn invalid_value_errors_hint_at_quotes_and_variables() {
              remove the section",
         ],
     );
-    let host = "must be a host name or an IP address, such as 10.0.0.1 or ::1";
+    let host_error = "must be a host name or an IP address, such as 10.0.0.1 or ::1";
     assert_errors_after_replace(
         "Host = 127.0.0.1",
         "Host = ${HOST}",
         &[&format!(
-            "raft.ini:7:8: error: Host = ${{HOST}}: {host}; variables aren't replaced here, so \
+            "raft.ini:7:8: error: Host = ${{HOST}}: {host_error}; variables aren't replaced here, so \
              write the value out"
         )],
     );
@@ -368,35 +368,35 @@ fn node_sections_must_match_node_list() {
 
 #[test]
 fn inconsistent_node_settings_are_errors() {
-    let port = "Port = 3112";
+    let port_line = "Port = 3112";
     assert_errors_after_replace(
-        port,
+        port_line,
         "Port = 3112\nId = 1",
         &["raft.ini:12:6: error: Id = 1: must be 2, as in Node2 = B"],
     );
     assert_errors_after_replace(
-        port,
+        port_line,
         "Port = 3112\nLabel = A",
         &["raft.ini:12:9: error: Label = A: must be B, as in the section's name"],
     );
     assert_errors_after_replace(
-        port,
+        port_line,
         "Port = 3111",
         &["raft.ini:11:8: error: nodes A and B have the same address, 127.0.0.1:3111"],
     );
     assert_errors_after_replace(
-        port,
+        port_line,
         "Port = 0",
         &["raft.ini:11:8: error: Port = 0: must be 1..65535"],
     );
-    assert_errors_after_replace(port, "", &["raft.ini:9:1: error: [Node.B] has no Port"]);
+    assert_errors_after_replace(port_line, "", &["raft.ini:9:1: error: [Node.B] has no Port"]);
     assert_errors_after_replace(
-        port,
+        port_line,
         "Port = 3112\nRole = voyer",
         &["raft.ini:12:8: error: Role = voyer: must be voter or learner; did you mean \"voter\"?"],
     );
     assert_errors_after_replace(
-        port,
+        port_line,
         "Port = 3112\nDataDirectory = ./datasets/raft/1",
         &["raft.ini:12:17: error: nodes A and B on 127.0.0.1 have the same data directory, \
            ./datasets/raft/1"],
@@ -407,9 +407,9 @@ fn inconsistent_node_settings_are_errors() {
         &["raft.ini:7:8: error: Host = 127.0.0.1:3111: must be a host alone; the port has a key \
            of its own"],
     );
-    let learners = three_node_ini("").replace("Host", "Role = learner\nHost");
+    let learners_only_ini = three_node_ini("").replace("Host", "Role = learner\nHost");
     assert_eq!(
-        load_errors(&learners),
+        load_errors(&learners_only_ini),
         "raft.ini: error: there are no voters; at least one node needs Role = voter\n1 error; \
          nothing was started"
     );
@@ -480,10 +480,10 @@ fn wrong_encoding_size_or_format_is_detected() {
         errors_for(&vec![b'\n'; (256 << 10) + 1])
             .contains("is longer than 256KiB, the limit for a raft.ini")
     );
-    let json = errors_for(b"{\n  \"nodes\": 3,\n  \"x\": 1\n}\n");
+    let json_errors = errors_for(b"{\n  \"nodes\": 3,\n  \"x\": 1\n}\n");
     let expected = "raft.ini:1:1: error: this is before the first section, such as [Cluster]";
-    assert!(json.contains(expected), "{json}");
-    assert!(json.ends_with("2 errors; nothing was started"), "{json}");
+    assert!(json_errors.contains(expected), "{json_errors}");
+    assert!(json_errors.ends_with("2 errors; nothing was started"), "{json_errors}");
 }
 
 #[test]

@@ -247,16 +247,16 @@ fn data_directory_defaults_to_node_id_subdirectory() {
 #[test]
 fn effective_config_round_trips() {
     for text in [ORIGINAL_INI, SHIPPED_INI, ALL_KEYS_INI] {
-        let first = load(text).unwrap();
-        let second = load(&first.effective()).unwrap();
-        assert_eq!(first.config, second.config);
-        assert_eq!(first.max_memory(), second.max_memory());
-        assert_eq!(first.max_script_time(), second.max_script_time());
-        assert_eq!(first.gate(), second.gate());
-        assert_eq!(first.tls(), second.tls());
+        let loaded_config = load(text).unwrap();
+        let reloaded = load(&loaded_config.effective()).unwrap();
+        assert_eq!(loaded_config.config, reloaded.config);
+        assert_eq!(loaded_config.max_memory(), reloaded.max_memory());
+        assert_eq!(loaded_config.max_script_time(), reloaded.max_script_time());
+        assert_eq!(loaded_config.gate(), reloaded.gate());
+        assert_eq!(loaded_config.tls(), reloaded.tls());
         let http =
             |loaded: &LoadedConfig| NodeId::new(2).and_then(|node2| loaded.http(node2).cloned());
-        assert_eq!(http(&first), http(&second));
+        assert_eq!(http(&loaded_config), http(&reloaded));
     }
 }
 
@@ -311,14 +311,14 @@ fn nodes_hash_is_stable_across_versions() {
 
 #[test]
 fn nodes_hash_covers_only_settings_that_peers_must_share() {
-    let hash = |from: &str, to: &str| {
+    let hash_after_replace = |from: &str, to: &str| {
         assert!(SHIPPED_INI.contains(from), "{from}");
         load_config(&SHIPPED_INI.replacen(from, to, 1)).nodes_hash()
     };
     let baseline = load_config(SHIPPED_INI).nodes_hash();
-    assert_eq!(hash("ElectionTimeout = 500ms", "ElectionTimeout = 3s"), baseline);
-    assert_eq!(hash("Port = 3111\n", "Port = 3111\nListen = 0.0.0.0\n"), baseline);
-    let mut seen = vec![baseline];
+    assert_eq!(hash_after_replace("ElectionTimeout = 500ms", "ElectionTimeout = 3s"), baseline);
+    assert_eq!(hash_after_replace("Port = 3111\n", "Port = 3111\nListen = 0.0.0.0\n"), baseline);
+    let mut seen_hashes = vec![baseline];
     for (from, to) in [
         ("Name = raft", "Name = craft"),
         ("Port = 3111\n", "Port = 3110\n"),
@@ -326,9 +326,9 @@ fn nodes_hash_covers_only_settings_that_peers_must_share() {
         ("Host = 127.0.0.1", "Host = localhost"),
         ("Node5 = E", "Node6 = E"),
     ] {
-        let hash = hash(from, to);
-        assert!(!seen.contains(&hash), "{to}");
-        seen.push(hash);
+        let hash = hash_after_replace(from, to);
+        assert!(!seen_hashes.contains(&hash), "{to}");
+        seen_hashes.push(hash);
     }
 }
 

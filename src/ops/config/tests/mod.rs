@@ -47,8 +47,8 @@ fn format_warnings(loaded: &LoadedConfig) -> Vec<String> {
 /// Returns a three-node configuration that starts with `prefix`.
 fn three_node_ini(prefix: &str) -> String {
     let mut text = format!("{prefix}\n[Nodes]\nNode1 = A\nNode2 = B\nNode3 = C\n");
-    for (label, port) in [("A", 1), ("B", 2), ("C", 3)] {
-        text.push_str(&format!("[Node.{label}]\nHost = 127.0.0.1\nPort = 311{port}\n"));
+    for (label, port_digit) in [("A", 1), ("B", 2), ("C", 3)] {
+        text.push_str(&format!("[Node.{label}]\nHost = 127.0.0.1\nPort = 311{port_digit}\n"));
     }
     text
 }

@@ -61,7 +61,7 @@ fn variables_and_flags_for_one_node_override_the_list() {
 
 #[test]
 fn each_node_list_error_is_reported_once() {
-    let too_many: String = (1..=65).map(|port| format!("host:{port},")).collect();
+    let too_many_nodes: String = (1..=65).map(|port| format!("host:{port},")).collect();
     let id_too_large = ",".repeat(70_000) + "host:1";
     for (list, expected) in [
         ("one", "RAFT_NODES: error: node 1, \"one\": the address must be HOST:PORT; the port is"),
@@ -70,7 +70,7 @@ fn each_node_list_error_is_reported_once() {
         ("a-1=one:1,A_1=two:1", "node 2, \"A_1=two:1\": node 1 has the label a-1"),
         ("one:1,one:1", "RAFT_NODES: error: nodes node1 and node2 have the same address"),
         (",", "there are no nodes"),
-        (&too_many, "there are 65 nodes"),
+        (&too_many_nodes, "there are 65 nodes"),
         (&id_too_large, "node 70001, \"host:1\": the number must be"),
     ] {
         let errors = load_with_list("", list).unwrap_err();

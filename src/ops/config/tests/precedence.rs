@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use super::*;
 
-fn set_flags(values: &[&str]) -> Overrides {
+fn overrides_from_flags(values: &[&str]) -> Overrides {
     Overrides {
         set: values.iter().map(|value| (*value).to_owned()).collect(),
         ..Overrides::default()
@@ -29,7 +29,8 @@ fn each_layer_overrides_the_previous_one() {
     let default_file = three_node_ini("");
     let file = three_node_ini("[Cluster]\nElectionTimeout = 1s");
     let variables = [("RAFT_CLUSTER_ELECTIONTIMEOUT", "2s")];
-    let flags = set_flags(&["Cluster.ElectionTimeout=3s", "Cluster.electiontimeout = 4s"]);
+    let flags =
+        overrides_from_flags(&["Cluster.ElectionTimeout=3s", "Cluster.electiontimeout = 4s"]);
     let no_flags = Overrides::default();
     let timeout = |loaded: LoadedConfig| loaded.config.cluster.election_timeout;
     assert_eq!(timeout(load_with(&default_file, &no_flags, &[])), Duration::from_millis(500));
@@ -61,7 +62,7 @@ fn label_punctuation_becomes_underscores_in_variables() {
     let text = three_node_ini("").replace("= A", "= db-1.x").replace("Node.A", "Node.db-1.x");
     let loaded = load_with(
         &text,
-        &set_flags(&["Node.db-1.x.Role=learner"]),
+        &overrides_from_flags(&["Node.db-1.x.Role=learner"]),
         &[("RAFT_NODE_DB_1_X_PORT", "9")],
     );
     assert_eq!(loaded.config.node("1").unwrap().port, 9);
@@ -171,8 +172,9 @@ fn overrides_apply_alongside_service_links() {
     variables.push(("RAFT_NODE_A_HOST", "10.0.0.1"));
     let loaded = load_with(&three_node_ini(""), &Overrides::default(), &variables);
     assert_eq!(loaded.config.node("A").unwrap().address().to_string(), "10.0.0.1:4001");
-    let ignored = loaded.warnings.iter().filter(|warning| warning.message.contains("Kubernetes"));
-    assert_eq!(ignored.count(), 1, "{:?}", loaded.warnings);
+    let link_warnings =
+        loaded.warnings.iter().filter(|warning| warning.message.contains("Kubernetes"));
+    assert_eq!(link_warnings.count(), 1, "{:?}", loaded.warnings);
     for invalid in ["tcp://10.96.0.7", "tcp://a:3111", "http://10.96.0.7:80", "99999", "3111/tcp"] {
         let errors = load_errors_with(
             &three_node_ini(""),
@@ -276,7 +278,7 @@ fn override_values_are_trimmed() {
 fn gate_settings_can_be_overridden() {
     let file = three_node_ini("[Gate]\nRedis = off\nMaxClients = 5\nTimeout = 1s");
     let variables = [("RAFT_GATE_MAXCLIENTS", "6"), ("RAFT_GATE_TIMEOUT", "2s")];
-    let loaded = load_with(&file, &set_flags(&["Gate.Timeout=3s"]), &variables);
+    let loaded = load_with(&file, &overrides_from_flags(&["Gate.Timeout=3s"]), &variables);
     let gate = loaded.gate();
     assert_eq!((gate.redis, gate.max_clients), (None, 6));
     assert_eq!(gate.timeout, Duration::from_secs(3));

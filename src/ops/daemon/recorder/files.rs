@@ -17,9 +17,9 @@ const TRIMMED_CLASS_BYTES: usize = 64 << 10;
 pub(super) struct EventFiles {
     older_path: PathBuf,
     newer_path: PathBuf,
-    file: File,
+    newer_file: File,
     /// The length of `file` up to its last complete line.
-    length: u64,
+    newer_len: u64,
     /// Whether the files' directory entries may not be durable yet.
     needs_dir_sync: bool,
 }
@@ -33,15 +33,18 @@ impl EventFiles {
             (read_or_empty(&older_path)?, read_or_empty(&newer_path)?);
         newer_lines
             .truncate(newer_lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
-        let (file, length) = (open_for_append(&newer_path)?, newer_lines.len() as u64);
-        file.set_len(length)?;
+        let (newer_file, newer_len) = (open_for_append(&newer_path)?, newer_lines.len() as u64);
+        newer_file.set_len(newer_len)?;
         lines.append(&mut newer_lines);
-        Ok((EventFiles { older_path, newer_path, file, length, needs_dir_sync: true }, lines))
+        Ok((
+            EventFiles { older_path, newer_path, newer_file, newer_len, needs_dir_sync: true },
+            lines,
+        ))
     }
 
     /// Appends complete lines. On failure, none of them counts as written.
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
-        if self.length > 0 && self.length + lines.len() as u64 > MAX_FILE_BYTES {
+        if self.newer_len > 0 && self.newer_len + lines.len() as u64 > MAX_FILE_BYTES {
             let combined = [&read_or_empty(&self.newer_path)?, lines].concat();
             let trimmed = trim_to_quota(&combined, TRIMMED_CLASS_BYTES);
             let is_flood = trimmed.len() + TRIMMED_CLASS_BYTES <= combined.len();
@@ -50,18 +53,18 @@ impl EventFiles {
             }
             self.rotate()?;
         }
-        if let Err(error) = self.file.write_all(lines) {
+        if let Err(error) = self.newer_file.write_all(lines) {
             // If this fails as well, the readers skip the torn line.
-            let _ = self.file.set_len(self.length);
+            let _ = self.newer_file.set_len(self.newer_len);
             return Err(error);
         }
-        self.length += lines.len() as u64;
+        self.newer_len += lines.len() as u64;
         Ok(())
     }
 
     /// Makes all written lines durable.
     pub(super) fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_data()?;
+        self.newer_file.sync_data()?;
         if let (true, Some(directory)) = (self.needs_dir_sync, self.newer_path.parent()) {
             File::open(directory)?.sync_all()?;
             self.needs_dir_sync = false;
@@ -76,21 +79,21 @@ impl EventFiles {
         file.write_all(lines)?;
         file.sync_data()?;
         fs::rename(&temp_path, &self.newer_path)?;
-        self.file = file;
-        self.length = lines.len() as u64;
+        self.newer_file = file;
+        self.newer_len = lines.len() as u64;
         self.needs_dir_sync = true;
         Ok(())
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        self.file.sync_data()?;
+        self.newer_file.sync_data()?;
         match fs::rename(&self.newer_path, &self.older_path) {
             // An earlier attempt has already renamed the file.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             result => result?,
         }
-        self.file = open_for_append(&self.newer_path)?;
-        (self.length, self.needs_dir_sync) = (0, true);
+        self.newer_file = open_for_append(&self.newer_path)?;
+        (self.newer_len, self.needs_dir_sync) = (0, true);
         Ok(())
     }
 }

@@ -27,7 +27,7 @@ use super::log_format::{self, EventSource};
 const MAX_BUFFER_BYTES: usize = 1 << 20;
 
 /// The maximum total size of the events in one [`QuotaClass`].
-const QUOTA_BYTES: usize = MAX_BUFFER_BYTES / 8;
+const CLASS_QUOTA_BYTES: usize = MAX_BUFFER_BYTES / 8;
 
 /// The maximum size of a page, and therefore of a single event.
 const MAX_PAGE_BYTES: usize = 256 << 10;
@@ -82,7 +82,7 @@ struct RecorderState {
     first_seq: u64,
     /// The sequence number of the first event that isn't in the files yet. `None` if there are no
     /// files.
-    first_unwritten: Option<u64>,
+    first_unwritten_seq: Option<u64>,
     /// Whether the node has stopped, so that the writer thread may exit.
     is_finished: bool,
     writer_thread: Option<JoinHandle<()>>,
@@ -103,7 +103,7 @@ impl Default for RecorderState {
             total_bytes: 0,
             class_bytes: Default::default(),
             first_seq,
-            first_unwritten: None,
+            first_unwritten_seq: None,
             is_finished: false,
             writer_thread: None,
         }
@@ -115,12 +115,12 @@ impl EventRecorder {
     /// files are placed before this process's events. A failure is only logged. Does nothing on a
     /// second call, or if the files' directory doesn't exist, as when a node was rejected before it
     /// created its data directory.
-    pub fn persist_to(&self, files: [PathBuf; 2]) {
+    pub fn persist_to(&self, paths: [PathBuf; 2]) {
         let EventRecorder(shared) = self;
-        if shared.lock().first_unwritten.is_some() {
+        if shared.lock().first_unwritten_seq.is_some() {
             return;
         }
-        let spawn_result = EventFiles::open(files).and_then(|(files, recovered)| {
+        let spawn_result = EventFiles::open(paths).and_then(|(files, recovered)| {
             shared.lock().prepend_recovered(&recovered);
             let shared = Arc::clone(shared);
             thread::Builder::new()
@@ -130,7 +130,7 @@ impl EventRecorder {
         match spawn_result {
             Ok(thread) => shared.lock().writer_thread = Some(thread),
             Err(error) => {
-                shared.lock().first_unwritten = None;
+                shared.lock().first_unwritten_seq = None;
                 if error.kind() != io::ErrorKind::NotFound {
                     log_write_error(&error);
                 }
@@ -169,7 +169,7 @@ impl EventRecorder {
         shared.lock().is_finished = true;
         shared.event_added.notify_one();
         let has_unwritten = |state: &mut RecorderState| {
-            state.first_unwritten.is_some_and(|next| next < state.next_seq())
+            state.first_unwritten_seq.is_some_and(|next| next < state.next_seq())
         };
         // The caller continues whether or not the wait timed out.
         drop(shared.events_written.wait_timeout_while(
@@ -212,13 +212,13 @@ impl Shared {
         // When the oldest unsynced event was written.
         let mut unsynced_since: Option<Instant> = None;
         loop {
-            let until_sync =
+            let time_until_sync =
                 unsynced_since.map(|since| SYNC_INTERVAL.saturating_sub(since.elapsed()));
-            let result = if until_sync == Some(Duration::ZERO) {
+            let result = if time_until_sync == Some(Duration::ZERO) {
                 unsynced_since = None;
                 files.sync()
             } else {
-                let (seqs, lines) = self.wait_for_unwritten(until_sync);
+                let (seqs, lines) = self.wait_for_unwritten(time_until_sync);
                 if lines.is_empty() {
                     if self.lock().can_exit() {
                         // The node has stopped, so an error can't be reported.
@@ -229,7 +229,7 @@ impl Shared {
                 }
                 files.append(&lines).map(|()| {
                     unsynced_since.get_or_insert_with(Instant::now);
-                    self.lock().first_unwritten = Some(seqs.end);
+                    self.lock().first_unwritten_seq = Some(seqs.end);
                     self.events_written.notify_all();
                 })
             };
@@ -260,7 +260,7 @@ impl Shared {
                 result.unwrap_or_else(PoisonError::into_inner).0
             }
         };
-        state.page(state.first_unwritten.unwrap_or(state.first_seq))
+        state.page(state.first_unwritten_seq.unwrap_or(state.first_seq))
     }
 
     fn lock(&self) -> MutexGuard<'_, RecorderState> {
@@ -278,7 +278,7 @@ impl RecorderState {
         // A class that exceeds its quota loses its own oldest lines before any other line is
         // evicted.
         for class in QuotaClass::ALL {
-            while self.class_bytes[class as usize] > QUOTA_BYTES {
+            while self.class_bytes[class as usize] > CLASS_QUOTA_BYTES {
                 let oldest = self.lines.iter().position(|line| line.class == Some(class));
                 self.evict(oldest.expect("a class over its quota has a line"));
             }
@@ -312,7 +312,7 @@ impl RecorderState {
     /// Prepends the lines recovered from the files, as far as they fit, and enables persistence.
     /// Skips corrupt lines that are too long for a page.
     fn prepend_recovered(&mut self, recovered: &[u8]) {
-        self.first_unwritten = Some(self.first_seq);
+        self.first_unwritten_seq = Some(self.first_seq);
         let lines = recovered.split_inclusive(|byte| *byte == b'\n').rev();
         for line in lines.filter(|line| line.len() <= MAX_PAGE_BYTES) {
             if self.total_bytes + line.len() > MAX_BUFFER_BYTES {
@@ -325,7 +325,7 @@ impl RecorderState {
     }
 
     fn is_flushed(&self) -> bool {
-        self.first_unwritten == Some(self.next_seq())
+        self.first_unwritten_seq == Some(self.next_seq())
     }
 
     fn can_exit(&self) -> bool {
@@ -339,19 +339,19 @@ impl RecorderState {
 
     /// See [`EventRecorder::page`].
     fn page(&self, from: u64) -> (Range<u64>, Vec<u8>) {
-        let first =
+        let start_seq =
             if (self.first_seq..=self.next_seq()).contains(&from) { from } else { self.first_seq };
-        let skipped = self.lines.partition_point(|line| line.seq < first);
+        let start_position = self.lines.partition_point(|line| line.seq < start_seq);
         let mut lines = Vec::new();
-        let mut next = first;
-        for line in self.lines.range(skipped..) {
+        let mut end_seq = start_seq;
+        for line in self.lines.range(start_position..) {
             if lines.len() + line.text.len() > MAX_PAGE_BYTES {
                 break;
             }
             lines.extend_from_slice(&line.text);
-            next = line.seq + 1;
+            end_seq = line.seq + 1;
         }
-        (first..next, lines)
+        (start_seq..end_seq, lines)
     }
 }
 
@@ -439,8 +439,8 @@ mod tests {
             "{}",
             retained.len()
         );
-        let first = 100_000 - retained.lines().count();
-        assert_eq!(retained, numbered_events(first..100_000).collect::<String>());
+        let first_number = 100_000 - retained.lines().count();
+        assert_eq!(retained, numbered_events(first_number..100_000).collect::<String>());
         record_lines(&recorder, ["x".repeat(MAX_PAGE_BYTES + 1)]);
         assert_eq!(read_all(&recorder), retained);
     }
@@ -508,25 +508,25 @@ mod tests {
     fn restart_recovers_events_with_higher_sequence_numbers() {
         raft_test_support::deadline::start();
         let directory = TempDir::new().unwrap();
-        let previous = EventRecorder::default();
-        record_lines(&previous, numbered_events(0..2));
-        previous.persist_to(file_paths(&directory));
-        record_lines(&previous, numbered_events(2..4));
-        previous.finish();
-        previous.join();
-        assert_eq!(Arc::strong_count(&previous.0), 1, "the writer thread has exited");
+        let previous_recorder = EventRecorder::default();
+        record_lines(&previous_recorder, numbered_events(0..2));
+        previous_recorder.persist_to(file_paths(&directory));
+        record_lines(&previous_recorder, numbered_events(2..4));
+        previous_recorder.finish();
+        previous_recorder.join();
+        assert_eq!(Arc::strong_count(&previous_recorder.0), 1, "the writer thread has exited");
         let recorder = start_recorder(&directory);
         record_lines(&recorder, numbered_events(4..5));
         assert_eq!(read_all(&recorder), numbered_events(0..5).collect::<String>());
-        let next = previous.page(0).0.end;
-        assert!(recorder.page(next).0.start > next);
+        let next_seq = previous_recorder.page(0).0.end;
+        assert!(recorder.page(next_seq).0.start > next_seq);
     }
 
     #[test]
     fn oversized_corrupt_line_does_not_hide_later_events() {
         let directory = TempDir::new().unwrap();
-        let damaged = "\0".repeat(MAX_PAGE_BYTES) + "\n";
-        fs::write(directory.path().join("new"), damaged + "{\"number\":0}\n").unwrap();
+        let corrupt_line = "\0".repeat(MAX_PAGE_BYTES) + "\n";
+        fs::write(directory.path().join("new"), corrupt_line + "{\"number\":0}\n").unwrap();
         assert_eq!(
             read_all(&start_recorder(&directory)),
             numbered_events(0..1).collect::<String>()

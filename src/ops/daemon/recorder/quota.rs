@@ -14,7 +14,7 @@ pub(super) enum QuotaClass {
     /// rejection. Any client can send such a report.
     ReportedRejections,
     /// Reads and watches of all keys.
-    KeyReads,
+    BulkReads,
     /// Downloads of a snapshot or of the log.
     Downloads,
 }
@@ -23,7 +23,7 @@ impl QuotaClass {
     pub(super) const ALL: [QuotaClass; 4] = [
         QuotaClass::DirectRejections,
         QuotaClass::ReportedRejections,
-        QuotaClass::KeyReads,
+        QuotaClass::BulkReads,
         QuotaClass::Downloads,
     ];
 
@@ -36,7 +36,7 @@ impl QuotaClass {
         let (_, rest) = line.split_once(r#","event":""#)?;
         let (event, fields) = rest.split_once('"')?;
         if event.starts_with("all_keys_") {
-            return Some(QuotaClass::KeyReads);
+            return Some(QuotaClass::BulkReads);
         }
         if matches!(event, "snapshot_read" | "log_read") {
             return Some(QuotaClass::Downloads);
@@ -61,7 +61,7 @@ impl QuotaClass {
 /// remain. Lines without a class are all kept.
 pub(super) fn trim_to_quota(lines: &[u8], quota_bytes: usize) -> Vec<u8> {
     let mut class_bytes = [0; QuotaClass::ALL.len()];
-    let mut kept_newest_first = Vec::new();
+    let mut retained_newest_first = Vec::new();
     for line in lines.split_inclusive(|byte| *byte == b'\n').rev() {
         if let Some(class) = QuotaClass::from_line(line) {
             class_bytes[class as usize] += line.len();
@@ -69,7 +69,7 @@ pub(super) fn trim_to_quota(lines: &[u8], quota_bytes: usize) -> Vec<u8> {
                 continue;
             }
         }
-        kept_newest_first.push(line);
+        retained_newest_first.push(line);
     }
-    kept_newest_first.into_iter().rev().flatten().copied().collect()
+    retained_newest_first.into_iter().rev().flatten().copied().collect()
 }

@@ -27,9 +27,9 @@ impl RepeatFilter {
     /// Tracks the event, and returns whether it repeats an active series.
     pub(super) fn is_repeat(&self, now: Instant, record: &Record<'_>) -> bool {
         let name = record.args().to_string();
-        let is_connected = name == "connected";
-        let has_leader = name == "leader";
-        if !is_connected && !has_leader && !REPEATING_EVENTS.contains(&name.as_str()) {
+        let is_connect_event = name == "connected";
+        let is_leader_event = name == "leader";
+        if !is_connect_event && !is_leader_event && !REPEATING_EVENTS.contains(&name.as_str()) {
             return false;
         }
         let field = |key: &str| record.key_values().get(key.into());
@@ -37,12 +37,12 @@ impl RepeatFilter {
         let peer = peer.unwrap_or_default();
         let RepeatFilter(series) = self;
         let mut series = series.lock().unwrap_or_else(PoisonError::into_inner);
-        if is_connected {
-            series.retain(|(other, _), _| *other != peer);
+        if is_connect_event {
+            series.retain(|(series_peer, _), _| *series_peer != peer);
             return false;
         }
         // A new leader ends all series of election events.
-        if has_leader {
+        if is_leader_event {
             series.retain(|(_, event), _| {
                 !event.starts_with("role ") && !event.starts_with("vote_refused ")
             });
@@ -51,14 +51,15 @@ impl RepeatFilter {
         let key_fields = ["reason", "term", "role"]
             .map(|key| field(key).unwrap_or_else(kv::Value::null).to_string());
         let key = (peer, format!("{name} {}", key_fields.join(" ")));
-        let is_active = |last: &Instant| now.saturating_duration_since(*last) < SERIES_TIMEOUT;
+        let is_active =
+            |last_seen: &Instant| now.saturating_duration_since(*last_seen) < SERIES_TIMEOUT;
         if series.len() >= MAX_SERIES {
-            series.retain(|_, last| is_active(last));
+            series.retain(|_, last_seen| is_active(last_seen));
         }
         if series.len() >= MAX_SERIES && !series.contains_key(&key) {
             return false;
         }
-        series.insert(key, now).is_some_and(|last| is_active(&last))
+        series.insert(key, now).is_some_and(|last_seen| is_active(&last_seen))
     }
 }
 

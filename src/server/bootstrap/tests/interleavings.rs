@@ -1,7 +1,7 @@
 //! A bounded model check of competing bootstraps: it explores every interleaving of events for
 //! three nodes, two of which have each bootstrapped a cluster.
 //!
-//! The rule under test, `BootstrapClaim::yields_to`, runs inside a small model of the protocol.
+//! The rule under test, `BootstrapCandidate::yields_to`, runs inside a small model of the protocol.
 //! Votes, entries and offers may be delayed, duplicated or lost, and nodes may crash. A node that
 //! is offered a higher-ranked bootstrap entry adopts it. Elections skip PreVote, which would only
 //! make them rarer.
@@ -10,8 +10,8 @@ use std::collections::{BTreeSet, HashSet};
 
 use raft_model::{Bootstrap, Term};
 
-use super::bootstrap;
-use crate::bootstrap::BootstrapClaim;
+use super::three_voter_bootstrap;
+use crate::bootstrap::BootstrapCandidate;
 
 /// Identifies a bootstrap entry. The founder's node id doubles as the cluster id.
 type Cluster = u8;
@@ -86,7 +86,7 @@ impl Node {
         self.log.last().copied().unwrap_or(0)
     }
 
-    fn claimed_term(&self) -> u8 {
+    fn ranking_term(&self) -> u8 {
         self.last_term().max(self.adopted_term)
     }
 
@@ -98,8 +98,8 @@ impl Node {
         let Some(local) = self.cluster else { return true };
         let (local, other) = (bootstrap_for(local), bootstrap_for(cluster));
         let local =
-            BootstrapClaim { bootstrap: &local, last_term: Term(self.claimed_term().into()) };
-        let other = BootstrapClaim { bootstrap: &other, last_term: Term(last_term.into()) };
+            BootstrapCandidate { bootstrap: &local, last_term: Term(self.ranking_term().into()) };
+        let other = BootstrapCandidate { bootstrap: &other, last_term: Term(last_term.into()) };
         self.committed_len == 0 && local.yields_to(&other)
     }
 
@@ -126,7 +126,7 @@ impl Node {
 }
 
 fn bootstrap_for(cluster: Cluster) -> Bootstrap {
-    bootstrap(cluster.into(), cluster.into())
+    three_voter_bootstrap(cluster.into(), cluster.into())
 }
 
 impl ModelState {
@@ -186,10 +186,10 @@ impl ModelState {
             }
             if self.remaining_elections > 0 {
                 let remaining_elections = self.remaining_elections - 1;
-                let campaigning = self.after_event(index, |node, sent| {
+                let campaigning = self.after_event(index, |node, outbox| {
                     if let (Some(cluster), true) = (node.cluster, node.role != Role::Leader) {
                         node.campaign(index);
-                        sent.insert(Message::RequestVote(
+                        outbox.insert(Message::RequestVote(
                             cluster,
                             node.term,
                             index,
@@ -199,10 +199,10 @@ impl ModelState {
                 });
                 states.extend(campaigning.map(|state| ModelState { remaining_elections, ..state }));
             }
-            states.extend(self.after_event(index, |node, sent| {
+            states.extend(self.after_event(index, |node, outbox| {
                 if let (Some(cluster), Role::Leader) = (node.cluster, &node.role) {
                     node.durable_len = node.log.len();
-                    sent.insert(Message::Ack(cluster, node.term, index, node.durable_len));
+                    outbox.insert(Message::Ack(cluster, node.term, index, node.durable_len));
                 }
             }));
             states.extend(self.after_commit(index));
@@ -230,22 +230,22 @@ impl ModelState {
     /// The state after a leader finds that a majority has stored its log.
     fn after_commit(&self, index: usize) -> Option<ModelState> {
         let leader = &self.nodes[index];
-        let (cluster, length) = (leader.cluster?, leader.log.len());
+        let (cluster, log_len) = (leader.cluster?, leader.log.len());
         let has_acked = |peer: usize| {
             self.messages.iter().any(|message| {
-                matches!(message, Message::Ack(other_cluster, term, sender, count)
-                    if (*other_cluster, *term, *sender) == (cluster, leader.term, peer) && *count >= length)
+                matches!(message, Message::Ack(ack_cluster, term, sender, acked_len)
+                    if (*ack_cluster, *term, *sender) == (cluster, leader.term, peer) && *acked_len >= log_len)
             })
         };
-        let has_uncommitted = leader.role == Role::Leader && leader.committed_len < length;
+        let has_uncommitted = leader.role == Role::Leader && leader.committed_len < log_len;
         if !has_uncommitted || (0..3).filter(|peer| has_acked(*peer)).count() < 2 {
             return None;
         }
         let mut state = self.clone();
-        state.nodes[index].committed_len = length;
+        state.nodes[index].committed_len = log_len;
         if let Some((committed_cluster, entries)) = &self.committed {
             assert_eq!(*committed_cluster, cluster, "two clusters have committed: {self:#?}");
-            let common_len = entries.len().min(length);
+            let common_len = entries.len().min(log_len);
             assert_eq!(
                 entries[..common_len],
                 leader.log[..common_len],
@@ -253,7 +253,7 @@ impl ModelState {
             );
         }
         let is_longer =
-            self.committed.as_ref().is_none_or(|(_, committed_log)| committed_log.len() < length);
+            self.committed.as_ref().is_none_or(|(_, committed_log)| committed_log.len() < log_len);
         if is_longer {
             state.committed = Some((cluster, leader.log.clone()));
         }
@@ -303,7 +303,7 @@ fn handle_message(
     node: &mut Node,
     node_index: usize,
     message: &Message,
-    replies: &mut BTreeSet<Message>,
+    outbox: &mut BTreeSet<Message>,
 ) {
     match message {
         Message::Offer(cluster, last_term) => {
@@ -311,14 +311,15 @@ fn handle_message(
                 node.join(*cluster, *last_term);
             }
         }
-        Message::RequestVote(cluster, term, from, last) => {
+        Message::RequestVote(cluster, term, from, last_log_id) => {
             if node.cluster != Some(*cluster) || *term < node.term || *from == node_index {
                 return;
             }
             node.advance_term(*term);
-            if node.voted_for.is_none_or(|vote| vote == *from) && *last >= node.last_log_id() {
+            if node.voted_for.is_none_or(|vote| vote == *from) && *last_log_id >= node.last_log_id()
+            {
                 node.voted_for = Some(*from);
-                replies.insert(Message::Vote(*cluster, *term, *from, node_index));
+                outbox.insert(Message::Vote(*cluster, *term, *from, node_index));
             }
         }
         Message::Vote(cluster, term, candidate, voter) => {
@@ -330,7 +331,7 @@ fn handle_message(
             if votes.count_ones() >= 2 {
                 node.role = Role::Leader;
                 node.log.push(*term);
-                replies.insert(Message::AppendEntries(*cluster, *term, node.log.clone()));
+                outbox.insert(Message::AppendEntries(*cluster, *term, node.log.clone()));
             }
         }
         Message::AppendEntries(cluster, term, log) => {
@@ -343,15 +344,15 @@ fn handle_message(
             if !node.log.starts_with(log) {
                 (node.log, node.durable_len) = (log.clone(), log.len());
             }
-            replies.insert(Message::Ack(*cluster, *term, node_index, log.len()));
+            outbox.insert(Message::Ack(*cluster, *term, node_index, log.len()));
         }
         Message::Ack(..) => {}
     }
 }
 
 /// Explores all interleavings. Returns the clusters that commit an entry in at least one of them.
-fn explore(crashes: u8, elections: u8) -> BTreeSet<Cluster> {
-    let initial = ModelState::new(crashes, elections);
+fn explore(max_crashes: u8, max_elections: u8) -> BTreeSet<Cluster> {
+    let initial = ModelState::new(max_crashes, max_elections);
     let mut visited = HashSet::from([initial.clone()]);
     let mut stack = vec![initial];
     let mut winners = BTreeSet::new();
@@ -369,7 +370,11 @@ fn explore(crashes: u8, elections: u8) -> BTreeSet<Cluster> {
 
 #[test]
 fn at_most_one_cluster_commits_and_nodes_converge_in_every_interleaving() {
-    for (crashes, elections) in [(1, 2), (0, 3)] {
-        assert_eq!(explore(crashes, elections), BTreeSet::from([1, 2]), "either cluster can win");
+    for (max_crashes, max_elections) in [(1, 2), (0, 3)] {
+        assert_eq!(
+            explore(max_crashes, max_elections),
+            BTreeSet::from([1, 2]),
+            "either cluster can win"
+        );
     }
 }

@@ -36,7 +36,7 @@ fn bootstrapper(local_id: u16, node_count: u16, quorum_suffices: bool) -> Bootst
     Bootstrapper::new(member(local_id), plan(node_count, quorum_suffices), Time::ZERO)
 }
 
-fn bootstrap_at(bootstrapper: &Bootstrapper, millis: u64) -> Option<Bootstrap> {
+fn try_bootstrap_at(bootstrapper: &Bootstrapper, millis: u64) -> Option<Bootstrap> {
     let now = Time::ZERO + Duration::from_millis(millis);
     bootstrapper.try_bootstrap(now, LogTime(5), 77).map(|offer| offer.bootstrap().clone())
 }
@@ -45,9 +45,9 @@ fn bootstrap_at(bootstrapper: &Bootstrapper, millis: u64) -> Option<Bootstrap> {
 fn lowest_voter_bootstraps_when_all_nodes_are_up() {
     let mut bootstrapper = bootstrapper(1, 3, false);
     bootstrapper.on_connected(member(2), false, Time::ZERO);
-    assert!(bootstrap_at(&bootstrapper, 60_000).is_none(), "node 3 is down");
+    assert!(try_bootstrap_at(&bootstrapper, 60_000).is_none(), "node 3 is down");
     bootstrapper.on_connected(member(3), false, Time::ZERO);
-    let bootstrap = bootstrap_at(&bootstrapper, 0).expect("all nodes are up");
+    let bootstrap = try_bootstrap_at(&bootstrapper, 0).expect("all nodes are up");
     assert_eq!((bootstrap.cluster, bootstrap.founder), (ClusterId(77), id(1)));
     let members = bootstrap.configuration.members();
     assert!(members.iter().all(|info| info.identity() == Some(member(info.id.number()))));
@@ -58,7 +58,7 @@ fn higher_voter_does_not_bootstrap() {
     let mut bootstrapper = bootstrapper(2, 3, false);
     bootstrapper.on_connected(member(1), false, Time::ZERO);
     bootstrapper.on_connected(member(3), false, Time::ZERO);
-    assert!(bootstrap_at(&bootstrapper, 60_000).is_none());
+    assert!(try_bootstrap_at(&bootstrapper, 60_000).is_none());
 }
 
 #[test]
@@ -67,18 +67,18 @@ fn no_node_bootstraps_while_a_member_of_a_cluster_is_connected() {
         let mut bootstrapper = bootstrapper(1, 3, quorum_suffices);
         bootstrapper.on_connected(member(2), true, Time::ZERO);
         bootstrapper.on_connected(member(3), false, Time::ZERO);
-        assert!(bootstrap_at(&bootstrapper, 60_000).is_none());
+        assert!(try_bootstrap_at(&bootstrapper, 60_000).is_none());
     }
 }
 
 #[test]
 fn quorum_bootstrap_leaves_vacancies_for_absent_nodes() {
     let mut bootstrapper = bootstrapper(2, 3, true);
-    assert!(bootstrap_at(&bootstrapper, 60_000).is_none(), "one of three is not a quorum");
+    assert!(try_bootstrap_at(&bootstrapper, 60_000).is_none(), "one of three is not a quorum");
     bootstrapper.on_connected(member(3), false, Time::ZERO);
-    assert!(bootstrap_at(&bootstrapper, 999).is_none(), "more nodes may still connect");
+    assert!(try_bootstrap_at(&bootstrapper, 999).is_none(), "more nodes may still connect");
     assert_eq!(bootstrapper.deadline(), Some(Time::ZERO + SETTLE_DELAY));
-    let bootstrap = bootstrap_at(&bootstrapper, 1000).expect("a quorum is up");
+    let bootstrap = try_bootstrap_at(&bootstrapper, 1000).expect("a quorum is up");
     let identities: Vec<_> =
         bootstrap.configuration.members().iter().map(MemberInfo::identity).collect();
     assert_eq!(identities, [None, Some(member(2)), Some(member(3))]);
@@ -86,14 +86,14 @@ fn quorum_bootstrap_leaves_vacancies_for_absent_nodes() {
 
 #[test]
 fn single_node_bootstraps_immediately() {
-    assert!(bootstrap_at(&bootstrapper(1, 1, false), 0).is_some());
+    assert!(try_bootstrap_at(&bootstrapper(1, 1, false), 0).is_some());
 }
 
 #[test]
 fn missing_nodes_are_reported_with_reasons() {
     let mut bootstrapper = bootstrapper(1, 3, false);
     bootstrapper.on_connected(member(2), false, Time::ZERO);
-    bootstrapper.mark_missing(id(2), "connection refused".to_owned(), Time::ZERO);
+    bootstrapper.on_unavailable(id(2), "connection refused".to_owned(), Time::ZERO);
     let missing: Vec<_> =
         bootstrapper.missing_nodes().into_iter().map(|node| (node.id, node.why)).collect();
     let expected =
@@ -116,7 +116,7 @@ fn both_nodes_of_a_quorum_report_which_needs_the_form_flag() {
 fn offer_is_accepted_if_it_matches_the_config() {
     let mut founder = bootstrapper(1, 3, true);
     founder.on_connected(member(2), false, Time::ZERO);
-    let offer = bootstrap_at(&founder, 1000).unwrap();
+    let offer = try_bootstrap_at(&founder, 1000).unwrap();
     assert_eq!(bootstrapper(2, 3, false).check_offer(&offer), Ok(()));
     assert_eq!(bootstrapper(3, 3, false).check_offer(&offer), Ok(()), "the node has a vacancy");
     let added = Bootstrapper::new(member(4), plan(4, false), Time::ZERO);
@@ -131,7 +131,7 @@ fn offer_is_accepted_if_it_matches_the_config() {
 
 #[test]
 fn cluster_switch_requires_initial_member_or_decided_cluster() {
-    let offer = bootstrap(1, 50);
+    let offer = three_voter_bootstrap(1, 50);
     let wiped = Member { incarnation: Incarnation(9), ..member(2) };
     let check_switch = |local_member, node_count, is_decided| {
         check_cluster_switch(local_member, &plan(node_count, false), &offer, is_decided)
@@ -151,12 +151,12 @@ fn joining_node_never_bootstraps_and_reports_rejections() {
         let plan = BootstrapPlan { join_only: true, ..plan(3, quorum_suffices) };
         let mut joining = Bootstrapper::new(member(1), plan, Time::ZERO);
         joining.on_connected(member(2), false, Time::ZERO);
-        joining.mark_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
-        assert!(bootstrap_at(&joining, 60_000).is_none());
+        joining.on_unavailable(id(3), "node 1 is no member".to_owned(), Time::ZERO);
+        assert!(try_bootstrap_at(&joining, 60_000).is_none());
         joining.on_connected(member(3), false, Time::ZERO);
-        assert!(bootstrap_at(&joining, 60_000).is_none(), "even if all nodes are up and empty");
+        assert!(try_bootstrap_at(&joining, 60_000).is_none(), "even if all nodes are up and empty");
         assert_eq!(joining.deadline(), None);
-        joining.mark_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
+        joining.on_unavailable(id(3), "node 1 is no member".to_owned(), Time::ZERO);
         let missing = joining.missing_nodes();
         assert_eq!((missing.len(), missing[0].id), (1, id(3)));
     }
@@ -171,21 +171,25 @@ fn rejection_reason_survives_inbound_reconnects() {
     );
     let reason = |node: &Bootstrapper| node.missing_nodes().first().map(|node| node.why.clone());
     joining.on_connected(member(2), false, Time::ZERO);
-    joining.mark_missing(id(1), "the other node refuses this one".to_owned(), Time::ZERO);
+    joining.on_unavailable(id(1), "the other node refuses this one".to_owned(), Time::ZERO);
     assert!(!joining.has_lost_data());
     joining.on_rejected(id(1), HelloRejection::WIPED, "run `members replace`");
     assert!(joining.has_lost_data());
     assert_eq!(reason(&joining).unwrap(), "run `members replace`");
     joining.on_connected(member(1), true, Time::ZERO);
     assert_eq!(reason(&joining).unwrap(), "run `members replace`");
-    joining.mark_missing(id(1), "the other side has closed the connection".to_owned(), Time::ZERO);
+    joining.on_unavailable(
+        id(1),
+        "the other side has closed the connection".to_owned(),
+        Time::ZERO,
+    );
     assert_eq!(reason(&joining).unwrap(), "run `members replace`");
     joining.on_connected(member(1), true, Time::ZERO);
     joining.on_offer(id(1));
-    joining.mark_missing(id(1), "another ClusterId".to_owned(), Time::ZERO);
+    joining.on_unavailable(id(1), "another ClusterId".to_owned(), Time::ZERO);
     assert_eq!(reason(&joining).unwrap(), "another ClusterId");
     joining.on_rejected(id(1), HelloRejection::WIPED, "run `members replace`");
-    joining.mark_missing(id(1), "connection refused".to_owned(), Time::ZERO);
+    joining.on_unavailable(id(1), "connection refused".to_owned(), Time::ZERO);
     assert_eq!(reason(&joining).unwrap(), "connection refused");
     assert!(!joining.has_lost_data());
 }
@@ -193,12 +197,12 @@ fn rejection_reason_survives_inbound_reconnects() {
 #[test]
 fn all_nodes_hint_at_founder_started_with_join() {
     let join_plan = BootstrapPlan { join_only: true, ..plan(3, false) };
-    let mut lowest = Bootstrapper::new(member(1), join_plan, Time::ZERO);
-    let mut other = bootstrapper(2, 3, false);
+    let mut founder = Bootstrapper::new(member(1), join_plan, Time::ZERO);
+    let mut peer = bootstrapper(2, 3, false);
     let missing = |node: &Bootstrapper| -> Vec<_> {
         node.missing_nodes().into_iter().map(|node| (node.id, node.why)).collect()
     };
-    for (node, first_peer) in [(&mut lowest, 2), (&mut other, 1)] {
+    for (node, first_peer) in [(&mut founder, 2), (&mut peer, 1)] {
         node.on_connected(member(first_peer), false, Time::ZERO);
         assert_eq!(missing(node), [(id(3), "not reached yet".to_owned())]);
         node.on_connected(member(3), false, Time::ZERO);
@@ -220,7 +224,7 @@ fn initial_members_must_restore_the_same_snapshot() {
     };
     let mut founder = restoring_node(1, Some(snapshot(1)));
     founder.on_connected(member(2), false, Time::ZERO);
-    let restored = bootstrap_at(&founder, 0).expect("all nodes are up");
+    let restored = try_bootstrap_at(&founder, 0).expect("all nodes are up");
     assert_eq!(restored.restored, Some(snapshot(1)));
     assert_eq!(restoring_node(2, Some(snapshot(1))).check_offer(&restored), Ok(()));
     let missing_error = restoring_node(2, None).check_offer(&restored).unwrap_err();
@@ -229,7 +233,7 @@ fn initial_members_must_restore_the_same_snapshot() {
     assert!(mismatch_error.contains("start all nodes with the same file"), "{mismatch_error}");
     let mut founder = restoring_node(1, None);
     founder.on_connected(member(2), false, Time::ZERO);
-    let empty = bootstrap_at(&founder, 0).expect("all nodes are up");
+    let empty = try_bootstrap_at(&founder, 0).expect("all nodes are up");
     let unexpected_error = restoring_node(2, Some(snapshot(1))).check_offer(&empty).unwrap_err();
     assert!(unexpected_error.contains("wasn't restored"), "{unexpected_error}");
 }
@@ -237,19 +241,21 @@ fn initial_members_must_restore_the_same_snapshot() {
 #[test]
 fn restored_bootstrap_neither_yields_nor_wins() {
     let id = SnapshotId { last: LogId::new(Term(3), Index(500)), bytes: 9, hash: 1 };
-    let with_snapshot =
-        |founder, cluster| Bootstrap { restored: Some(id), ..bootstrap(founder, cluster) };
-    let yields = |local: &Bootstrap, other: &Bootstrap| {
-        let local = BootstrapClaim { bootstrap: local, last_term: Term(0) };
-        local.yields_to(&BootstrapClaim { bootstrap: other, last_term: Term(5) })
+    let with_snapshot = |founder, cluster| Bootstrap {
+        restored: Some(id),
+        ..three_voter_bootstrap(founder, cluster)
     };
-    assert!(yields(&bootstrap(2, 50), &bootstrap(1, 40)));
-    assert!(!yields(&with_snapshot(2, 50), &bootstrap(1, 40)));
-    assert!(!yields(&bootstrap(2, 50), &with_snapshot(1, 40)));
+    let yields = |local: &Bootstrap, other: &Bootstrap| {
+        let local = BootstrapCandidate { bootstrap: local, last_term: Term(0) };
+        local.yields_to(&BootstrapCandidate { bootstrap: other, last_term: Term(5) })
+    };
+    assert!(yields(&three_voter_bootstrap(2, 50), &three_voter_bootstrap(1, 40)));
+    assert!(!yields(&with_snapshot(2, 50), &three_voter_bootstrap(1, 40)));
+    assert!(!yields(&three_voter_bootstrap(2, 50), &with_snapshot(1, 40)));
     assert!(!yields(&with_snapshot(2, 50), &with_snapshot(1, 40)));
 }
 
-fn bootstrap(founder: u16, cluster: u128) -> Bootstrap {
+fn three_voter_bootstrap(founder: u16, cluster: u128) -> Bootstrap {
     let info = |node_id| MemberInfo {
         id: id(node_id),
         incarnation: Some(member(node_id).incarnation),
@@ -269,20 +275,20 @@ fn bootstrap(founder: u16, cluster: u128) -> Bootstrap {
 
 #[test]
 fn bootstrap_yields_to_higher_term_then_lower_founder_then_lower_cluster_id() {
-    let local = bootstrap(2, 50);
+    let local = three_voter_bootstrap(2, 50);
     let yields = |local_term, other: &Bootstrap, other_term| {
-        let local = BootstrapClaim { bootstrap: &local, last_term: Term(local_term) };
-        local.yields_to(&BootstrapClaim { bootstrap: other, last_term: Term(other_term) })
+        let local = BootstrapCandidate { bootstrap: &local, last_term: Term(local_term) };
+        local.yields_to(&BootstrapCandidate { bootstrap: other, last_term: Term(other_term) })
     };
-    assert!(yields(0, &bootstrap(3, 90), 1));
-    assert!(yields(1, &bootstrap(3, 90), 2));
-    assert!(!yields(2, &bootstrap(1, 10), 1));
-    assert!(!yields(0, &bootstrap(3, 10), 0));
-    assert!(yields(0, &bootstrap(1, 90), 0));
-    assert!(yields(0, &bootstrap(2, 40), 0));
-    assert!(!yields(0, &bootstrap(2, 60), 0));
+    assert!(yields(0, &three_voter_bootstrap(3, 90), 1));
+    assert!(yields(1, &three_voter_bootstrap(3, 90), 2));
+    assert!(!yields(2, &three_voter_bootstrap(1, 10), 1));
+    assert!(!yields(0, &three_voter_bootstrap(3, 10), 0));
+    assert!(yields(0, &three_voter_bootstrap(1, 90), 0));
+    assert!(yields(0, &three_voter_bootstrap(2, 40), 0));
+    assert!(!yields(0, &three_voter_bootstrap(2, 60), 0));
     assert!(!yields(0, &local, 1), "the same bootstrap");
-    let mut two_voters = bootstrap(1, 10);
+    let mut two_voters = three_voter_bootstrap(1, 10);
     two_voters.configuration = Configuration::new(two_voters.configuration.members()[..2].to_vec());
     assert!(!yields(0, &two_voters, 9), "the voters differ");
 }
@@ -306,35 +312,35 @@ fn learner_neither_bootstraps_nor_blocks_the_lowest_voter() {
     for peer in 2..=4 {
         learner.on_connected(member(peer), false, Time::ZERO);
     }
-    assert!(bootstrap_at(&learner, 60_000).is_none());
+    assert!(try_bootstrap_at(&learner, 60_000).is_none());
     voter.on_connected(member(1), false, Time::ZERO);
-    assert!(bootstrap_at(&voter, 60_000).is_none(), "the learner doesn't count");
+    assert!(try_bootstrap_at(&voter, 60_000).is_none(), "the learner doesn't count");
     voter.on_connected(member(3), false, Time::ZERO);
-    let bootstrap = bootstrap_at(&voter, 1000).expect("two of three voters are up");
+    let bootstrap = try_bootstrap_at(&voter, 1000).expect("two of three voters are up");
     assert_eq!(bootstrap.founder, id(2));
 }
 
 /// The configuration of a five-node cluster that was bootstrapped with only nodes `1..=nodes_up`.
-fn bootstrapped_by(nodes_up: u16) -> Configuration {
+fn config_bootstrapped_by(nodes_up: u16) -> Configuration {
     let mut bootstrapper = bootstrapper(1, 5, true);
     for peer in 2..=nodes_up {
         bootstrapper.on_connected(member(peer), false, Time::ZERO);
     }
-    bootstrap_at(&bootstrapper, 1000).expect("a quorum is up").configuration
+    try_bootstrap_at(&bootstrapper, 1000).expect("a quorum is up").configuration
 }
 
 #[test]
 fn absent_voters_warning_states_remaining_fault_tolerance() {
-    assert_eq!(absent_voters_warning(&bootstrapped_by(5)), None);
+    assert_eq!(absent_voters_warning(&config_bootstrapped_by(5)), None);
     assert_eq!(
-        absent_voters_warning(&bootstrapped_by(4)).as_deref(),
+        absent_voters_warning(&config_bootstrapped_by(4)).as_deref(),
         Some(
             "the cluster forms without node 5: until all have joined, if more than 1 of the other \
              voters go down, the cluster stops"
         )
     );
     assert_eq!(
-        absent_voters_warning(&bootstrapped_by(3)).as_deref(),
+        absent_voters_warning(&config_bootstrapped_by(3)).as_deref(),
         Some(
             "the cluster forms without nodes 4 and 5: until all have joined, if any other voter \
              goes down, the cluster stops"
@@ -344,9 +350,9 @@ fn absent_voters_warning_states_remaining_fault_tolerance() {
 
 #[test]
 fn missing_votes_are_reported_when_vacancies_prevent_an_election() {
-    let describe = |initial_count, up: &[u16]| {
-        let is_up = |node: Member| up.contains(&node.id.number());
-        describe_missing_votes(&bootstrapped_by(initial_count), is_up)
+    let describe = |voters_at_bootstrap, up_ids: &[u16]| {
+        let is_up = |node: Member| up_ids.contains(&node.id.number());
+        describe_missing_votes(&config_bootstrapped_by(voters_at_bootstrap), is_up)
     };
     assert_eq!(describe(5, &[1, 2]), None, "that is an ordinary loss of the majority");
     assert_eq!(describe(3, &[1, 2, 3]), None);
@@ -359,16 +365,16 @@ fn missing_votes_are_reported_when_vacancies_prevent_an_election() {
 
 #[test]
 fn bootstrap_records_feature_level_only_if_all_members_can_read_it() {
-    for (third_level, expected_settings) in [(5, &[7][..]), (6, &[7, 6, 0, 0, 0])] {
+    for (node3_level, expected_settings) in [(5, &[7][..]), (6, &[7, 6, 0, 0, 0])] {
         let mut bootstrapper = bootstrapper(1, 3, false);
-        for (node_id, level) in [(1, 7), (2, 7), (3, third_level)] {
+        for (node_id, level) in [(1, 7), (2, 7), (3, node3_level)] {
             bootstrapper.record_feature_level(member(node_id), level);
         }
         bootstrapper.on_connected(member(2), false, Time::ZERO);
         bootstrapper.on_connected(member(3), false, Time::ZERO);
-        let bootstrap = bootstrap_at(&bootstrapper, 0).expect("all nodes are up");
+        let bootstrap = try_bootstrap_at(&bootstrapper, 0).expect("all nodes are up");
         assert_eq!(bootstrap.settings, expected_settings);
-        bootstrapper.mark_missing(id(3), "lost".to_owned(), Time::ZERO);
-        assert_eq!(bootstrapper.common_feature_level(&bootstrap.configuration), third_level);
+        bootstrapper.on_unavailable(id(3), "lost".to_owned(), Time::ZERO);
+        assert_eq!(bootstrapper.common_feature_level(&bootstrap.configuration), node3_level);
     }
 }

@@ -26,7 +26,7 @@ pub(super) const MAX_NON_MEMBERS: usize = 16;
 impl Handshaker {
     /// Records the progress report in a leader's heartbeat: each member's match index in the
     /// leader's term, and the commit index. `configuration` is this node's own.
-    pub(crate) fn record_matches(
+    pub(crate) fn record_progress(
         &mut self,
         term: Term,
         commit: Index,
@@ -43,23 +43,23 @@ impl Handshaker {
             return;
         }
         let is_reported = |member: &Member| matches.iter().any(|peer| peer.member == *member);
-        self.matches
+        self.peer_progress
             .retain(|member, _| is_reported(member) || configuration.member(*member).is_some());
-        self.outdated_starts.retain(|member, _| self.matches.contains_key(member));
+        self.outdated_starts.retain(|member, _| self.peer_progress.contains_key(member));
         for report in matches {
-            self.matches.entry(report.member).or_default().record(term, commit, *report);
+            self.peer_progress.entry(report.member).or_default().record(term, commit, *report);
         }
     }
 
     /// Clears the progress that was reported in a previous cluster.
-    pub(crate) fn clear_matches(&mut self) {
-        self.matches.clear();
+    pub(crate) fn clear_progress(&mut self) {
+        self.peer_progress.clear();
         self.outdated_starts.clear();
     }
 
     /// Clears the acknowledged progress of `member` if its reported `state` contradicts it.
-    pub(crate) fn clear_contradicted_match(&mut self, member: Member, state: &PeerState) {
-        if let Some(known) = self.matches.get_mut(&member)
+    pub(crate) fn clear_contradicted_progress(&mut self, member: Member, state: &PeerState) {
+        if let Some(known) = self.peer_progress.get_mut(&member)
             && detect_lost_state(known, state.term, state.last.index).is_some()
         {
             *known = KnownProgress { boot: known.boot, ..KnownProgress::default() };
@@ -84,7 +84,7 @@ impl Handshaker {
     /// The known progress of `member`, which is sent to that member so that it can check its own
     /// data directory.
     pub(crate) fn known_progress(&self, member: Member) -> KnownProgress {
-        let known = self.matches.get(&member).copied().unwrap_or_default();
+        let known = self.peer_progress.get(&member).copied().unwrap_or_default();
         let admitted_boot = self.starts.get(&member).map(|start| start.boot).unwrap_or_default();
         KnownProgress { boot: known.boot.max(admitted_boot), ..known }
     }
@@ -95,9 +95,9 @@ impl Handshaker {
         member: Member,
         peer: &PeerInfo,
     ) -> Result<(), HandshakeError> {
-        let Some(known) = self.matches.get(&member).copied() else { return Ok(()) };
+        let Some(known) = self.peer_progress.get(&member).copied() else { return Ok(()) };
         if peer.boot != known.boot {
-            return check_match(&known, member, peer);
+            return check_progress(&known, member, peer);
         }
         // A leader's report about this same process may have overtaken its hello. A process that
         // was admitted before checks the known progress itself, and a different process with the
@@ -108,7 +108,7 @@ impl Handshaker {
         let outdated = self.outdated_starts.get(&member).filter(|(start, ..)| *start == peer.start);
         let (_, baseline, first_rejected_at) =
             outdated.copied().unwrap_or((peer.start, known, self.now));
-        check_match(&baseline, member, peer).map_err(|error| {
+        check_progress(&baseline, member, peer).map_err(|error| {
             if self.now >= first_rejected_at + MAX_HELLO_DELAY {
                 return error;
             }
@@ -144,9 +144,9 @@ impl Handshaker {
                 return Err(reject(HelloRejection::CLONE, message));
             }
         }
-        self.accepted_hellos += 1;
+        self.accepted_hello_count += 1;
         let latest =
-            KnownStart { boot: peer.boot, start: peer.start, hello_seq: self.accepted_hellos };
+            KnownStart { boot: peer.boot, start: peer.start, hello_seq: self.accepted_hello_count };
         self.starts.insert(member, latest);
         self.outdated_starts.remove(&member);
         self.evict_non_members(local);
@@ -171,7 +171,7 @@ impl Handshaker {
 }
 
 /// Rejects the member if its hello is behind its known progress.
-fn check_match(
+fn check_progress(
     known: &KnownProgress,
     member: Member,
     peer: &PeerInfo,

@@ -181,8 +181,8 @@ impl AccessControl {
         new_members: &[MemberInfo],
     ) {
         let (_, configuration) = consensus.raft().configuration();
-        let text = describe_membership_change(&configuration.target_members(), new_members);
-        self.track_change(clients, replica, token, client, ChangeSubject::Members, text);
+        let description = describe_membership_change(&configuration.target_members(), new_members);
+        self.track_change(clients, replica, token, client, ChangeSubject::Members, description);
     }
 
     fn track_change(

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_model::{Batch, EntryHeader, EntryKind, Index, PermissionEntries};
-use raft_state::machine::users::{PermissionChange, Permissions, SESSION_OWNERS_LEVEL};
+use raft_state::machine::users::{PermissionChange, Permissions, SESSION_OWNERS_FEATURE_LEVEL};
 use raft_wire::{Consistency, IntendedAction, RequestBody};
 
 use self::audit::AuditState;
@@ -31,9 +31,9 @@ pub(crate) struct AccessControl {
     /// Whether this node skips all permission checks (`--ignore-permissions`).
     is_bypassed: bool,
     /// The last log entries that change users and roles.
-    entries: PermissionEntries,
+    permission_entries: PermissionEntries,
     /// The number of permission changes that were proposed but not yet appended.
-    pending_changes: usize,
+    pending_change_count: usize,
     /// The permissions that open watches and scans were last checked against.
     checked_permissions: Arc<Permissions>,
     audit: AuditState,
@@ -47,44 +47,44 @@ pub(crate) struct AccessControl {
 impl AccessControl {
     /// Records the permission changes that were found in the log at startup.
     pub(crate) fn init_from_log(&mut self, consensus: &RaftHandle, entries: PermissionEntries) {
-        self.entries = entries;
+        self.permission_entries = entries;
         // A snapshot may have replaced the end of the log.
         self.truncate(consensus.raft().last_log_id().index);
     }
 
-    /// Records that the log entries after `keep` were replaced with `entries`.
-    pub(crate) fn truncate_and_append(&mut self, keep: Index, entries: &Batch) {
-        self.truncate(keep);
+    /// Records that the log entries after `last_kept` were replaced with `entries`.
+    pub(crate) fn truncate_and_append(&mut self, last_kept: Index, entries: &Batch) {
+        self.truncate(last_kept);
         let changes = entries.metadata().iter().filter(|meta| meta.kind == EntryKind::PERMISSIONS);
         for entry in changes.filter_map(|meta| entries.entry(meta.id.index)) {
-            self.entries.add(entry.id().index, entry.payload());
+            self.permission_entries.add(entry.id().index, entry.payload());
         }
     }
 
-    /// Records that the log entries after `keep` were removed.
-    pub(crate) fn truncate(&mut self, keep: Index) {
-        self.entries.truncate(keep);
+    /// Records that the log entries after `last_kept` were removed.
+    pub(crate) fn truncate(&mut self, last_kept: Index) {
+        self.permission_entries.truncate(last_kept);
     }
 
     /// Records an entry that this node has appended as the leader.
     pub(crate) fn append(&mut self, header: EntryHeader, payload: &[u8]) {
         self.truncate(header.id.index.previous());
         if header.kind == EntryKind::PERMISSIONS {
-            self.pending_changes -= 1;
-            self.entries.add(header.id.index, payload);
+            self.pending_change_count -= 1;
+            self.permission_entries.add(header.id.index, payload);
         }
     }
 
     /// Records that the consensus core has rejected a client's command.
     pub(crate) fn on_proposal_rejected(&mut self, command: &[u8]) {
         if PermissionChange::matches_tag(command) {
-            self.pending_changes -= 1;
+            self.pending_change_count -= 1;
         }
     }
 
     /// Whether a permission change may be pending beyond the state machine's `applied` index.
     fn has_unapplied_changes(&self, applied: Index) -> bool {
-        self.pending_changes > 0 || applied < self.entries.last
+        self.pending_change_count > 0 || applied < self.permission_entries.last
     }
 }
 
@@ -111,11 +111,12 @@ impl AccessControl {
             return Ok(());
         }
         let applied = state.applied().index;
-        let may_change = self.has_unapplied_changes(applied) && can_see_stale_permissions(request);
-        if may_change && is_leader_only(request) {
+        let may_be_stale =
+            self.has_unapplied_changes(applied) && can_see_stale_permissions(request);
+        if may_be_stale && is_leader_only(request) {
             return Err(RequestError::PermissionsChanging);
         }
-        let may_be_enabled = may_change && applied < self.entries.last_enabling;
+        let may_be_enabled = may_be_stale && applied < self.permission_entries.last_enabling;
         if !state.permissions().is_enabled() && !may_be_enabled {
             return Ok(());
         }
@@ -124,7 +125,7 @@ impl AccessControl {
             AuthorizeError::Malformed(error) => {
                 RequestError::Malformed { subject: "request", error }
             }
-            AuthorizeError::Denied(_) if may_change => RequestError::PermissionsChanging,
+            AuthorizeError::Denied(_) if may_be_stale => RequestError::PermissionsChanging,
             AuthorizeError::Denied(denial) => RequestError::Denied(denial),
         })
     }
@@ -144,7 +145,7 @@ impl AccessControl {
         let Some(term) = consensus.raft().leadership_term().filter(|_| is_enforced) else {
             return Ok((EntryKind::COMMAND, command));
         };
-        if state.feature_level() < SESSION_OWNERS_LEVEL {
+        if state.feature_level() < SESSION_OWNERS_FEATURE_LEVEL {
             // Unapplied entries from earlier leaders may still raise the feature level, and open
             // sessions that have owners.
             let is_level_known = state.applied().term == term;
@@ -171,7 +172,7 @@ impl AccessControl {
         command: &[u8],
     ) -> Result<(), RequestError> {
         authorize_enabling(consensus, clients, replica, client, command)?;
-        self.pending_changes += 1;
+        self.pending_change_count += 1;
         self.track_permission_change(
             clients,
             replica,

@@ -69,14 +69,14 @@ pub(super) struct MemoryState {
     /// non-members.
     min_peer_limit: Option<u64>,
     /// Whether this node has reported that its memory is full.
-    pub(super) reported_full: bool,
+    pub(super) has_reported_full: bool,
     baseline: ReserveBaseline,
     /// During a defragmentation pass, the last key whose value was reallocated.
     defrag_cursor: Option<Vec<u8>>,
     /// The earliest time for the next defragmentation pass.
     next_defrag_at: Time,
     /// The number of consecutive defragmentation passes without a lasting effect.
-    defrag_passes: u32,
+    ineffective_defrag_passes: u32,
     /// The latest sample of the process's memory usage.
     process_usage: Option<u64>,
     /// The memory usage of the script interpreter process at the end of the last job.
@@ -98,7 +98,7 @@ impl MemberMemory {
         let limit = consensus.limits().max_memory;
         MemberMemory {
             limit,
-            is_over_limit: limit.is_some() && consensus.limits().excess_memory.is_some(),
+            is_over_limit: limit.is_some() && consensus.limits().over_limit_usage.is_some(),
         }
     }
 
@@ -165,8 +165,9 @@ impl CapacityTracker {
         let usage = replica.machine().usage();
         // The log's tail and the store's history mostly share the same entries.
         let entry_bytes = consensus.raft().estimated_cache_bytes().max(usage.history_bytes);
-        estimate_for(data_size(replica) + replica.state().cached_response_bytes() + entry_bytes)
-            + self.memory.interpreter_bytes
+        estimate_for_data(
+            data_size(replica) + replica.state().cached_response_bytes() + entry_bytes,
+        ) + self.memory.interpreter_bytes
     }
 
     /// Records the memory usage of the process, which may throttle writes.
@@ -187,7 +188,7 @@ impl CapacityTracker {
         let is_fragmented = is_near_limit
             && usage > self.estimated_memory(consensus, replica) + limit / MARGIN_DIVISOR;
         if !is_fragmented {
-            self.memory.defrag_passes = 0;
+            self.memory.ineffective_defrag_passes = 0;
         } else if self.memory.next_defrag_at <= consensus.now() {
             self.memory.defrag_cursor.get_or_insert_default();
         }
@@ -237,9 +238,9 @@ impl CapacityTracker {
         let cursor = self.memory.defrag_cursor.take().unwrap_or_default();
         self.memory.defrag_cursor = replica.defragment(&cursor, DEFRAG_STEP_BYTES);
         if self.memory.defrag_cursor.is_none() {
-            let doublings = self.memory.defrag_passes.min(MAX_BACKOFF_DOUBLINGS);
+            let doublings = self.memory.ineffective_defrag_passes.min(MAX_BACKOFF_DOUBLINGS);
             self.memory.next_defrag_at = consensus.now() + DEFRAG_BACKOFF * (1 << doublings);
-            self.memory.defrag_passes += 1;
+            self.memory.ineffective_defrag_passes += 1;
         }
     }
 
@@ -297,29 +298,30 @@ impl CapacityTracker {
     ) -> Option<RequestError> {
         let estimate = self.estimated_memory(consensus, replica);
         // Replies that exceed their reserve have borrowed memory that would be available for data.
-        let borrowed = (reply_bytes as u64).saturating_sub(reply_reserve_bytes(consensus));
-        let transient = self.transient_memory(consensus, log, replica, snapshots) + borrowed;
-        if self.memory.fits_on_all_nodes(consensus, estimate + transient) {
+        let borrowed_bytes = (reply_bytes as u64).saturating_sub(reply_reserve_bytes(consensus));
+        let transient_bytes =
+            self.transient_memory(consensus, log, replica, snapshots) + borrowed_bytes;
+        if self.memory.fits_on_all_nodes(consensus, estimate + transient_bytes) {
             return None;
         }
         let (node, limit) = self.min_effective_limit(consensus)?;
         let growth =
-            (estimate + transient >= limit).then(|| replica.machine().growth(command))??;
+            (estimate + transient_bytes >= limit).then(|| replica.machine().growth(command))??;
         // Overwrites need no extra memory, except while a snapshot retains the old values.
-        if transient <= estimate / RESERVE_STEP_DIVISOR && growth.is_same_size {
+        if transient_bytes <= estimate / RESERVE_STEP_DIVISOR && growth.is_same_size {
             return None;
         }
-        let free = if growth.uses_lock_reserve {
+        let free_bytes = if growth.uses_lock_reserve {
             with_allocator_overhead(
-                self.spare_memory(consensus, replica).for_locks.max(0).cast_unsigned(),
+                self.memory_headroom(consensus, replica).for_locks.max(0).cast_unsigned(),
             )
         } else {
             limit.saturating_sub(estimate)
         };
-        if transient < free {
+        if transient_bytes < free_bytes {
             return None;
         }
-        if free > 0 {
+        if free_bytes > 0 {
             return Some(RequestError::MemoryTemporarilyFull);
         }
         let shortage = match limit {
@@ -332,14 +334,18 @@ impl CapacityTracker {
         Some(RequestError::MemoryFull { shortage })
     }
 
-    pub(super) fn spare_memory(&self, consensus: &RaftHandle, replica: &Replica) -> WriteHeadroom {
+    pub(super) fn memory_headroom(
+        &self,
+        consensus: &RaftHandle,
+        replica: &Replica,
+    ) -> WriteHeadroom {
         let data_bytes = data_size(replica);
         let limit = self.min_configured_limit(consensus).unwrap_or(UNLIMITED_BYTES);
         let free = without_allocator_overhead(self.free_memory(consensus, replica));
         // Only the data counts here. Recent entries, responses and Lua grow while a queue is being
         // drained, and would use up the whole reserve.
         let below_ceiling = |reserve: u64| {
-            without_allocator_overhead(headroom(limit + reserve, estimate_for(data_bytes)))
+            without_allocator_overhead(headroom(limit + reserve, estimate_for_data(data_bytes)))
         };
         // Each leader has its own baseline, so only the ceiling holds across elections.
         let above_baseline = |reserve: u64| {
@@ -420,8 +426,8 @@ impl CapacityTracker {
                 let usage = self.memory.process_usage.unwrap_or(u64::MAX);
                 let copied =
                     copied.min(usage.saturating_sub(self.estimated_memory(consensus, replica)));
-                let bytes = replica.machine().usage().bytes;
-                copied.min(bytes).saturating_sub(bytes / COPY_TOLERANCE_DIVISOR)
+                let data_bytes = replica.machine().usage().bytes;
+                copied.min(data_bytes).saturating_sub(data_bytes / COPY_TOLERANCE_DIVISOR)
             }
             None => 0,
         };
@@ -445,20 +451,20 @@ impl CapacityTracker {
     /// Emits an event when the node reaches its memory limit, and when it recovers.
     fn report_memory(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
         let Some(limit) = consensus.limits().max_memory else { return };
-        let (estimate, excessive_usage) =
-            (self.estimated_memory(consensus, replica), consensus.limits().excess_memory);
-        if (estimate >= limit || excessive_usage.is_some()) && !self.memory.reported_full {
-            self.memory.reported_full = true;
+        let (estimate, over_limit_usage) =
+            (self.estimated_memory(consensus, replica), consensus.limits().over_limit_usage);
+        if (estimate >= limit || over_limit_usage.is_some()) && !self.memory.has_reported_full {
+            self.memory.has_reported_full = true;
             consensus.emit_event(NodeEvent::MemoryFull(describe_usage(
                 estimate,
-                excessive_usage,
+                over_limit_usage,
                 limit,
             )));
         } else if estimate <= limit - limit / MARGIN_DIVISOR
-            && excessive_usage.is_none()
-            && self.memory.reported_full
+            && over_limit_usage.is_none()
+            && self.memory.has_reported_full
         {
-            self.memory.reported_full = false;
+            self.memory.has_reported_full = false;
             consensus.emit_event(NodeEvent::MemoryAvailable);
         }
     }
@@ -471,10 +477,10 @@ impl CapacityTracker {
     ) -> Option<HealthProblem> {
         let (estimate, limit) =
             (self.estimated_memory(consensus, replica), consensus.limits().max_memory?);
-        let excessive_usage = consensus.limits().excess_memory;
-        let message = describe_usage(estimate, excessive_usage, limit);
+        let over_limit_usage = consensus.limits().over_limit_usage;
+        let message = describe_usage(estimate, over_limit_usage, limit);
         match estimate {
-            _ if estimate >= limit || excessive_usage.is_some() => Some(("memory_full", message)),
+            _ if estimate >= limit || over_limit_usage.is_some() => Some(("memory_full", message)),
             _ if estimate >= limit - limit / 10 => {
                 Some(("memory_low", format!("{message}: the leader will soon reject new data")))
             }
@@ -486,11 +492,11 @@ impl CapacityTracker {
 /// The total size of the keys, values and leases.
 fn data_size(replica: &Replica) -> u64 {
     let usage = replica.machine().usage();
-    usage.bytes + usage.overhead_bytes + replica.state().lease_bytes()
+    usage.bytes + usage.overhead_bytes + replica.state().lease_memory_usage()
 }
 
 /// The estimated memory of a node that holds `bytes` of data.
-const fn estimate_for(bytes: u64) -> u64 {
+const fn estimate_for_data(bytes: u64) -> u64 {
     BASE_USAGE_BYTES + with_allocator_overhead(bytes)
 }
 
@@ -503,11 +509,11 @@ const fn without_allocator_overhead(bytes: i64) -> i64 {
     bytes / 5 * 4
 }
 
-fn describe_usage(estimate: u64, excessive_usage: Option<u64>, limit: u64) -> String {
+fn describe_usage(estimate: u64, over_limit_usage: Option<u64>, limit: u64) -> String {
     let (estimate, limit) = (format_mib(estimate), format_mib(limit));
     let message =
         format!("the data needs {estimate} of memory, and the node may take {limit} (MaxMemory)");
-    match excessive_usage.map(format_mib) {
+    match over_limit_usage.map(format_mib) {
         Some(usage) => format!(
             "{message}; the process takes {usage}: the node is defragmenting its memory; if \
              that doesn't help, the excess is used by clients"

@@ -63,7 +63,7 @@ impl CapacityTracker {
     }
 
     /// The resources that the next executor job may use.
-    pub(crate) fn job_grant(
+    pub(crate) fn job_budget(
         &self,
         consensus: &RaftHandle,
         clients: &Clients,
@@ -71,30 +71,30 @@ impl CapacityTracker {
         snapshots: &SnapshotManager,
         execution: &JobScheduler,
     ) -> JobBudget {
-        let budget = self.reply_budget(consensus, clients, replica, execution);
+        let reply_budget = self.reply_budget(consensus, clients, replica, execution);
         JobBudget {
-            memory_budget: budget.allowance_for_job(),
-            headroom: self.spare_bytes(consensus, replica, snapshots),
+            memory_budget: reply_budget.allowance_for_job(),
+            headroom: self.write_headroom(consensus, replica, snapshots),
             memory_gauge: self.memory_gauge(consensus, replica, snapshots),
-            wait_for_commit: budget
+            must_wait_for_commit: reply_budget
                 .should_wait_for_commit(execution.uncommitted_bytes(replica.state().applied())),
         }
     }
 
     /// Whether the memory or the volume is currently reported as full.
     pub(crate) const fn is_full(&self) -> bool {
-        self.memory.reported_full || self.volume.reported_full
+        self.memory.has_reported_full || self.volume.has_reported_full
     }
 
     /// The spare capacity within both the memory limit and the volume limit.
-    fn spare_bytes(
+    fn write_headroom(
         &self,
         consensus: &RaftHandle,
         replica: &Replica,
         snapshots: &SnapshotManager,
     ) -> WriteHeadroom {
-        let memory = self.spare_memory(consensus, replica);
-        let Some(volume) = self.spare_volume(snapshots) else { return memory };
+        let memory = self.memory_headroom(consensus, replica);
+        let Some(volume) = self.volume_headroom(snapshots) else { return memory };
         WriteHeadroom {
             for_all: memory.for_all.min(volume.for_all),
             for_records: memory.for_records.min(volume.for_records),

@@ -50,7 +50,9 @@ impl ReserveBaseline {
     pub(super) const fn remaining_reserve(self, reserve_bytes: i64, data_bytes: u64) -> i64 {
         match self {
             ReserveBaseline::Inactive | ReserveBaseline::Pending(_) => reserve_bytes,
-            ReserveBaseline::Measured(bytes) => reserve_bytes + headroom(bytes, data_bytes),
+            ReserveBaseline::Measured(baseline_bytes) => {
+                reserve_bytes + headroom(baseline_bytes, data_bytes)
+            }
         }
     }
 }

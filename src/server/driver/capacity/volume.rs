@@ -59,7 +59,7 @@ pub(super) struct VolumeState {
     space: Option<DiskSpace>,
     next_measurement_at: Time,
     /// Whether this node has reported that its volume is full.
-    pub(super) reported_full: bool,
+    pub(super) has_reported_full: bool,
     baseline: ReserveBaseline,
     /// The earliest time for the next leadership transfer.
     next_transfer_at: Time,
@@ -72,7 +72,7 @@ impl VolumeState {
             configured_limits,
             space: None,
             next_measurement_at: Time::ZERO,
-            reported_full: false,
+            has_reported_full: false,
             baseline: ReserveBaseline::Inactive,
             next_transfer_at: Time::ZERO,
             transfer_backoff: INITIAL_TRANSFER_BACKOFF,
@@ -169,19 +169,19 @@ impl CapacityTracker {
         let (Some(space), Some(budget)) = (self.volume.space, schedule.log_budget()) else {
             return false;
         };
-        let snapshots_bytes = schedule.max_snapshot_bytes().saturating_mul(SNAPSHOTS_ON_DISK);
-        let log_capacity = space.usable_bytes.saturating_sub(snapshots_bytes);
+        let reserved_bytes = schedule.max_snapshot_bytes().saturating_mul(SNAPSHOTS_ON_DISK);
+        let log_capacity = space.usable_bytes.saturating_sub(reserved_bytes);
         log.disk_bytes() + budget.unpersisted_bytes >= log_capacity
     }
 
     fn report_volume(&mut self, outbox: &mut Outbox, snapshots: &SnapshotManager) {
         let Some(max_bytes) = self.volume.max_data_bytes() else { return };
         let data_bytes = snapshots.schedule().next_snapshot_bytes();
-        if !self.volume.reported_full && data_bytes >= max_bytes {
-            self.volume.reported_full = true;
+        if !self.volume.has_reported_full && data_bytes >= max_bytes {
+            self.volume.has_reported_full = true;
             outbox.emit_event(NodeEvent::VolumeFull(describe_usage(data_bytes, max_bytes)));
-        } else if self.volume.reported_full && data_bytes < warning_threshold(max_bytes) {
-            self.volume.reported_full = false;
+        } else if self.volume.has_reported_full && data_bytes < warning_threshold(max_bytes) {
+            self.volume.has_reported_full = false;
             self.volume.transfer_backoff = INITIAL_TRANSFER_BACKOFF;
             self.volume.next_transfer_at = outbox.now();
             outbox.emit_event(NodeEvent::VolumeSpaceAvailable);
@@ -202,7 +202,7 @@ impl CapacityTracker {
         command: &[u8],
     ) -> Option<RequestError> {
         let growth = replica.machine().growth(command).filter(|growth| !growth.is_same_size)?;
-        if growth.uses_lock_reserve && self.spare_volume(snapshots)?.for_locks > 0 {
+        if growth.uses_lock_reserve && self.volume_headroom(snapshots)?.for_locks > 0 {
             return None;
         }
         let shortage = describe_usage(
@@ -213,7 +213,7 @@ impl CapacityTracker {
     }
 
     /// The spare capacity of the volume, or `None` if the volume imposes no limit.
-    pub(super) fn spare_volume(&self, snapshots: &SnapshotManager) -> Option<WriteHeadroom> {
+    pub(super) fn volume_headroom(&self, snapshots: &SnapshotManager) -> Option<WriteHeadroom> {
         let schedule = snapshots.schedule();
         let free = headroom(self.volume.max_data_bytes()?, schedule.next_snapshot_bytes());
         let above_baseline = |reserve| {

@@ -118,7 +118,7 @@ struct ClientState {
     replies: BytesMut,
     /// Finished chunks that precede `replies`. Used when a reply is too large to copy into that
     /// buffer.
-    sealed: VecDeque<Bytes>,
+    sealed_chunks: VecDeque<Bytes>,
     /// Whether the client is in one of the lists of clients with replies to send.
     is_dirty: bool,
     pending_requests: usize,
@@ -136,9 +136,9 @@ struct ClientState {
     held_bytes: usize,
     /// Whether the client wants to be notified when one of its requests keeps the executor busy for
     /// a long time.
-    wants_slow_reports: bool,
+    wants_suspect_reports: bool,
     /// Reads that wait until the replies before them are sent.
-    parked: VecDeque<ClientRead>,
+    parked_reads: VecDeque<ClientRead>,
     /// The highest feature level whose responses the client can decode, or `None` for all levels.
     max_feature_level: Option<u32>,
     origin: ClientOrigin,
@@ -166,14 +166,14 @@ impl Clients {
         self.by_id.get(&client)?.max_feature_level.filter(|level| *level < FEATURE_LEVEL)
     }
 
-    pub(crate) fn enable_slow_reports(&mut self, client: ClientId) {
+    pub(crate) fn enable_suspect_reports(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.get_mut(&client) {
-            state.wants_slow_reports = true;
+            state.wants_suspect_reports = true;
         }
     }
 
-    pub(crate) fn wants_slow_reports(&self, client: ClientId) -> bool {
-        self.by_id.get(&client).is_some_and(|state| state.wants_slow_reports)
+    pub(crate) fn wants_suspect_reports(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.wants_suspect_reports)
     }
 
     pub fn is_connected(&self, client: ClientId) -> bool {
@@ -285,7 +285,7 @@ impl Clients {
     /// Removes a disconnected client, and drops its pending replies and parked reads.
     pub(crate) fn remove(&mut self, client: ClientId) {
         if let Some(state) = self.by_id.remove(&client) {
-            self.parked_bytes -= total_query_bytes(&state.parked);
+            self.parked_bytes -= total_query_bytes(&state.parked_reads);
             self.held_bytes -= state.held_bytes;
         }
     }
@@ -314,11 +314,11 @@ impl Clients {
         let Some(state) = self.by_id.get_mut(&client) else { return };
         if !state.replies.is_empty() {
             let earlier = state.take_buffer();
-            state.sealed.push_back(earlier);
+            state.sealed_chunks.push_back(earlier);
         }
         state.record_queued(frames.len());
         self.held_bytes += frames.len();
-        state.sealed.push_back(frames.freeze());
+        state.sealed_chunks.push_back(frames.freeze());
         // The empty reply only marks the request as complete.
         self.reply(client, |_| {});
     }
@@ -352,12 +352,12 @@ impl Clients {
         encode: impl FnOnce(&mut BytesMut),
     ) -> usize {
         let Some(state) = self.by_id.get_mut(&client) else { return 0 };
-        let length = state.append_reply(encode);
-        self.held_bytes += length;
+        let len = state.append_reply(encode);
+        self.held_bytes += len;
         if !std::mem::replace(&mut state.is_dirty, true) {
             self.dirty_by_streams.push(client);
         }
-        length
+        len
     }
 
     /// Marks a request with several replies as complete.
@@ -396,7 +396,7 @@ impl Clients {
         self.by_id.get(&client).is_none_or(|state| {
             state.pending_requests < MAX_PENDING_REQUESTS
                 && state.unsent_bytes < MAX_UNSENT_BYTES
-                && state.parked.is_empty()
+                && state.parked_reads.is_empty()
         })
     }
 
@@ -404,12 +404,13 @@ impl Clients {
     /// read is parked until they are sent. If the client has disconnected, the read is dropped.
     pub(crate) fn admit_read(&mut self, read: ClientRead) -> Option<ClientRead> {
         let state = self.by_id.get_mut(&read.client)?;
-        if state.unsent_bytes + state.unencoded_bytes < MAX_UNSENT_BYTES && state.parked.is_empty()
+        if state.unsent_bytes + state.unencoded_bytes < MAX_UNSENT_BYTES
+            && state.parked_reads.is_empty()
         {
             return Some(read);
         }
         self.parked_bytes += read.query.len();
-        state.parked.push_back(read);
+        state.parked_reads.push_back(read);
         None
     }
 
@@ -419,7 +420,7 @@ impl Clients {
         let Some(state) = self.by_id.get_mut(&client) else { return VecDeque::new() };
         self.held_bytes -= state.record_sent(bytes);
         if state.unsent_bytes + state.unencoded_bytes < MAX_UNSENT_BYTES / 2 {
-            let parked = std::mem::take(&mut state.parked);
+            let parked = std::mem::take(&mut state.parked_reads);
             self.parked_bytes -= total_query_bytes(&parked);
             return parked;
         }
@@ -450,9 +451,10 @@ impl Clients {
     pub fn take_replies(&mut self) -> Option<(ClientId, Bytes)> {
         while let Some(client) = self.dirty.pop().or_else(|| self.dirty_by_streams.pop()) {
             if let Some(state) = self.by_id.get_mut(&client) {
-                let replies = state.sealed.pop_front().unwrap_or_else(|| state.take_buffer());
+                let replies =
+                    state.sealed_chunks.pop_front().unwrap_or_else(|| state.take_buffer());
                 state.chunk_lens.push_back(replies.len());
-                state.is_dirty = !state.sealed.is_empty() || !state.replies.is_empty();
+                state.is_dirty = !state.sealed_chunks.is_empty() || !state.replies.is_empty();
                 if state.is_dirty {
                     self.dirty.push(client);
                 }
@@ -468,9 +470,9 @@ impl ClientState {
     fn append_reply(&mut self, encode: impl FnOnce(&mut BytesMut)) -> usize {
         let old_len = self.replies.len();
         encode(&mut self.replies);
-        let length = self.replies.len() - old_len;
-        self.record_queued(length);
-        length
+        let len = self.replies.len() - old_len;
+        self.record_queued(len);
+        len
     }
 
     const fn record_queued(&mut self, bytes: usize) {
@@ -492,20 +494,20 @@ impl ClientState {
     fn record_sent(&mut self, bytes: usize) -> usize {
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
         self.chunk_offset += bytes;
-        let mut freed = 0;
-        while let Some(&length) = self.chunk_lens.front()
-            && length <= self.chunk_offset
+        let mut freed_bytes = 0;
+        while let Some(&len) = self.chunk_lens.front()
+            && len <= self.chunk_offset
         {
             self.chunk_lens.pop_front();
-            self.chunk_offset -= length;
-            freed += length;
+            self.chunk_offset -= len;
+            freed_bytes += len;
         }
         // `bytes` may include data that isn't from the driver, such as the hello reply.
         if self.chunk_lens.is_empty() {
             self.chunk_offset = 0;
         }
-        self.held_bytes -= freed;
-        freed
+        self.held_bytes -= freed_bytes;
+        freed_bytes
     }
 }
 

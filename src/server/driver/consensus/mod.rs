@@ -60,7 +60,7 @@ pub struct NodeMetadata {
     /// The size of the log on disk at startup.
     pub log_bytes: u64,
     /// The number of log segments at startup.
-    pub segments: u32,
+    pub segment_count: u32,
 }
 
 /// Limits on client requests and on the node's memory use.
@@ -77,7 +77,7 @@ pub struct NodeLimits {
     pub max_memory: Option<u64>,
     /// The memory use of the process if it exceeds the limit, regardless of how much the data
     /// needs.
-    pub excess_memory: Option<u64>,
+    pub over_limit_usage: Option<u64>,
 }
 
 /// The code and message of a health problem of this node.
@@ -179,16 +179,16 @@ impl RaftHandle {
         self.raft.poll()
     }
 
-    pub(crate) fn record_arrival(&mut self, now: Time) {
+    pub(crate) fn record_arrival_time(&mut self, now: Time) {
         self.raft.record_arrival_time(now);
     }
 
-    pub(crate) fn set_backlog(&mut self, has_backlog: bool) {
+    pub(crate) fn set_apply_backlog(&mut self, has_backlog: bool) {
         self.raft.set_apply_backlog(has_backlog);
     }
 
-    pub(crate) fn set_writes_blocked(&mut self, blocked: bool) {
-        self.raft.set_writes_blocked(blocked);
+    pub(crate) fn set_writes_blocked(&mut self, is_blocked: bool) {
+        self.raft.set_writes_blocked(is_blocked);
     }
 
     pub(crate) fn set_log_limits(&mut self, limits: LogLimits) {

@@ -49,7 +49,7 @@ impl Outbox {
     }
 
     /// The number of admin requests that are waiting for the shell.
-    pub(crate) fn pending_admin_requests(&self) -> usize {
+    pub(crate) fn admin_request_count(&self) -> usize {
         let is_admin_request =
             |output: &&DriverOutput| matches!(output, DriverOutput::AdminRequest { .. });
         self.outputs.iter().filter(is_admin_request).count()

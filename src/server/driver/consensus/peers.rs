@@ -28,7 +28,7 @@ struct ConnectedPeer {
     /// The highest feature level that the peer supports.
     feature_level: u32,
     /// The frames of the current iteration that are sent ahead of entries.
-    priority_frames: BytesMut,
+    urgent_frames: BytesMut,
 }
 
 /// Metrics for the messages sent to one peer.
@@ -78,10 +78,9 @@ impl RaftHandle {
 
     /// Registers a new connection to a member. Frames queued for an earlier connection are dropped.
     pub(crate) fn on_peer_connected(&mut self, peer: Member, address: String, feature_level: u32) {
-        self.peers.connected.insert(
-            peer,
-            ConnectedPeer { address, feature_level, priority_frames: BytesMut::new() },
-        );
+        self.peers
+            .connected
+            .insert(peer, ConnectedPeer { address, feature_level, urgent_frames: BytesMut::new() });
     }
 
     pub(crate) fn on_peer_disconnected(&mut self, peer: Member) {
@@ -119,7 +118,7 @@ impl RaftHandle {
             });
         }
         match self.peers.connected.get_mut(&message.to) {
-            Some(peer) => encode_message(message.term, &message.body, &mut peer.priority_frames),
+            Some(peer) => encode_message(message.term, &message.body, &mut peer.urgent_frames),
             None => self.peers.metrics.entry(message.to.id).or_default().dropped_messages += 1,
         }
     }
@@ -132,7 +131,7 @@ impl RaftHandle {
     /// Calls `encode` for each connected member, to append a frame for it.
     pub(crate) fn broadcast(&mut self, encode: impl Fn(&mut BytesMut)) {
         for peer in self.peers.connected.values_mut() {
-            encode(&mut peer.priority_frames);
+            encode(&mut peer.urgent_frames);
         }
     }
 
@@ -143,7 +142,7 @@ impl RaftHandle {
         let address = address.clone();
         for (member, state) in &mut self.peers.connected {
             if *member != leader && peer.is_none_or(|peer| peer == *member) {
-                encode_leader_hint(leader, &address, &mut state.priority_frames);
+                encode_leader_hint(leader, &address, &mut state.urgent_frames);
             }
         }
     }
@@ -152,10 +151,10 @@ impl RaftHandle {
     /// it produced an output.
     pub(crate) fn flush_peers(&mut self) -> bool {
         let next_peer =
-            self.peers.connected.iter_mut().find(|(_, state)| !state.priority_frames.is_empty());
+            self.peers.connected.iter_mut().find(|(_, state)| !state.urgent_frames.is_empty());
         let output = match next_peer {
             Some((&peer, state)) => {
-                DriverOutput::SendToPeer { peer, frames: state.priority_frames.split().freeze() }
+                DriverOutput::SendToPeer { peer, frames: state.urgent_frames.split().freeze() }
             }
             None if self.peers.needs_flush => DriverOutput::FlushPeers,
             None => return false,

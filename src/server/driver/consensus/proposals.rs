@@ -74,12 +74,12 @@ impl RaftHandle {
     /// Removes a proposal that the core has accepted or rejected.
     #[inline]
     pub(crate) fn take_proposal(&mut self, id: u64) -> Proposal {
-        let oldest_id = self.proposals.next_id - self.pending_proposals() as u64;
+        let oldest_id = self.proposals.next_id - self.pending_proposal_count() as u64;
         assert!(id == oldest_id, "the core responded to proposal {id} before {oldest_id}");
         self.proposals.pending.pop_front().expect("the core responds to each proposal once")
     }
 
-    pub(crate) fn pending_proposals(&self) -> usize {
+    pub(crate) fn pending_proposal_count(&self) -> usize {
         self.proposals.pending.len()
     }
 }

@@ -111,7 +111,7 @@ impl RaftHandle {
     }
 
     /// Halts a failing node once another node has become leader, or the deadline has passed.
-    pub(crate) fn halt_after_handover(&mut self) {
+    pub(crate) fn halt_after_failover(&mut self) {
         let ShutdownState::Failing { deadline, .. } = self.shutdown else { return };
         let (_, leader) = self.raft.term_and_leader();
         if deadline <= self.outbox.now || leader.is_some_and(|leader| leader != self.local_member())

@@ -26,7 +26,7 @@ impl RaftHandle {
     /// Advances the clock, and records a process pause if the driver is called long after its
     /// deadline.
     #[inline]
-    pub(crate) fn advance_to(&mut self, now: Time) {
+    pub(crate) fn advance_clock(&mut self, now: Time) {
         // Most inputs have the same timestamp as the previous one.
         if now <= self.outbox.now {
             return;

@@ -214,10 +214,10 @@ impl JobScheduler {
     pub(crate) fn check_machine_stall(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
         self.is_hashing = replica.has_custom_machine() && custom_machine(replica).is_hashing();
         let Some((method, busy_for)) = self.machine_stall(consensus, STALL_TIMEOUT) else { return };
-        if consensus.now() < self.next_stall_report {
+        if consensus.now() < self.next_stall_report_at {
             return;
         }
-        self.next_stall_report = consensus.now() + STALL_TIMEOUT;
+        self.next_stall_report_at = consensus.now() + STALL_TIMEOUT;
         consensus.emit_event(replica.slow_machine_event(method, busy_for));
         if self.is_hashing && busy_for < HASH_STALL_TIMEOUT {
             return;
@@ -250,8 +250,8 @@ fn entries_for_job(consensus: &RaftHandle, log: &mut Log, replica: &mut Replica)
         // Otherwise a power loss could leave the state machine ahead of the log, unable to resume.
         last = last.min(consensus.raft().durable_index());
     }
-    let count = last.0.saturating_sub(applied.0) as usize;
-    match replica.next_batch(log, count) {
+    let max_entries = last.0.saturating_sub(applied.0) as usize;
+    match replica.next_batch(log, max_entries) {
         // This batch is only one log write. A state machine commit should cover all pending
         // batches.
         Some(_) if log.cache().contains(applied.next()) => {

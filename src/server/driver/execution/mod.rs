@@ -87,7 +87,7 @@ pub(crate) struct JobScheduler {
     suspects: SuspectTracker,
     slow_jobs: SlowJobDetector,
     /// The earliest time at which a stalled custom state machine is reported again.
-    next_stall_report: Time,
+    next_stall_report_at: Time,
     /// Whether the running job was in the custom state machine's `hash` method at the last tick.
     is_hashing: bool,
 }
@@ -100,7 +100,7 @@ pub(crate) struct JobBudget {
     /// The used and available memory in bytes, as reported to monitoring.
     pub(crate) memory_gauge: (u64, Option<u64>),
     /// Whether writes should wait until earlier writes commit and free their memory.
-    pub(crate) wait_for_commit: bool,
+    pub(crate) must_wait_for_commit: bool,
 }
 
 #[derive(Debug)]
@@ -325,7 +325,7 @@ impl JobScheduler {
 
     /// Emits an event if the job that just finished delayed writes.
     fn report_slow_job(&mut self, outbox: &mut Outbox, replica: &Replica) {
-        let script = executor(replica).take_slowest_script();
+        let slowest_script = executor(replica).take_slowest_script();
         let JobScheduler { running, writes, deferred_writes, slow_jobs, .. } = self;
         let first_in_job = match running {
             Some(RunningJob::Writes(job)) => job.writes.first(),
@@ -334,7 +334,9 @@ impl JobScheduler {
         let first_writes =
             [first_in_job, writes.front(), deferred_writes.front()].into_iter().flatten();
         let oldest_write_at = first_writes.map(|write| write.waiter.received_at).min();
-        if let Some(event) = slow_jobs.finish_store_job(outbox.now(), script, oldest_write_at) {
+        if let Some(event) =
+            slow_jobs.finish_store_job(outbox.now(), slowest_script, oldest_write_at)
+        {
             outbox.emit_event(event);
         }
     }

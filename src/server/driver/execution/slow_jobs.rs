@@ -71,8 +71,8 @@ impl SlowJobDetector {
         // If no write is waiting, the jobs did no harm and aren't reported.
         let longest_wait = now.since(oldest_write_at?);
         // Behind a slow script, most writes wait in their gate, where the node doesn't see them.
-        let delayed_writes = longest_wait >= REPORT_THRESHOLD || script.is_some();
-        delayed_writes.then_some(NodeEvent::SlowExecution { busy_for, script })
+        let has_delayed_writes = longest_wait >= REPORT_THRESHOLD || script.is_some();
+        has_delayed_writes.then_some(NodeEvent::SlowExecution { busy_for, script })
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
         fn reported_durations(&self) -> Vec<u128> {
             let at = |milliseconds| Time::ZERO + Duration::from_millis(milliseconds);
             let mut detector = SlowJobDetector::default();
-            let run = |i: u64| {
+            let run_job = |i: u64| {
                 let start_ms = 10_000 + i * (self.job_ms + self.gap_ms);
                 let end_ms = start_ms + self.job_ms;
                 let script =
@@ -109,7 +109,7 @@ mod tests {
                     other => panic!("{other:?}"),
                 }
             };
-            (0..10).filter_map(run).collect()
+            (0..10).filter_map(run_job).collect()
         }
     }
 
@@ -132,9 +132,9 @@ mod tests {
 
     #[test]
     fn jobs_that_delay_no_write_are_not_reported() {
-        let without_queue =
+        let short_waits =
             JobSeries { job_ms: 100, script_ms: Some(16), longest_wait_ms: 100, gap_ms: 1 };
-        assert!(without_queue.reported_durations().is_empty());
+        assert!(short_waits.reported_durations().is_empty());
         let far_apart =
             JobSeries { job_ms: 60, gap_ms: 500, longest_wait_ms: 900, ..JobSeries::default() };
         assert!(

@@ -16,7 +16,7 @@ use crate::driver::service::StreamingResponse;
 
 /// A gate below this feature level reserves no memory for responses larger than
 /// `HUGE_RESPONSE_BYTES`.
-const HUGE_RESPONSE_LEVEL: u32 = 10;
+const HUGE_RESPONSE_FEATURE_LEVEL: u32 = 10;
 const HUGE_RESPONSE_BYTES: usize = 256 << 20;
 
 /// An approximate upper bound on the event loop's cost of looking up one element, expressed in
@@ -102,8 +102,9 @@ impl JobScheduler {
         }
         let ClientRead { client, request_id, .. } = *read;
         let bytes = response.parts.remaining_bytes();
-        let is_old_client =
-            clients.legacy_feature_level(client).is_some_and(|level| level < HUGE_RESPONSE_LEVEL);
+        let is_old_client = clients
+            .legacy_feature_level(client)
+            .is_some_and(|level| level < HUGE_RESPONSE_FEATURE_LEVEL);
         if is_old_client && bytes > HUGE_RESPONSE_BYTES {
             clients.reject(client, request_id, &RequestError::ExceedsMemoryLimit);
             return outbox.defer_drop(Box::new(response));
@@ -130,7 +131,7 @@ impl JobScheduler {
             &mut self.streaming_responses.streams[position];
         let client = *client;
         let remaining_before = response.parts.remaining_bytes();
-        let mut elements = 0;
+        let mut element_count = 0;
         let len = clients.send_stream_reply(client, |out| {
             let frame = start_read_part(
                 *request_id,
@@ -139,7 +140,7 @@ impl JobScheduler {
                 response.staleness,
                 out,
             );
-            elements = response.parts.encode_next(out);
+            element_count = response.parts.encode_next(out);
             frame.finish(response.parts.remaining_bytes() == 0, out);
         });
         clients.remove_unencoded(client, remaining_before - response.parts.remaining_bytes());
@@ -152,7 +153,7 @@ impl JobScheduler {
             }
         }
         self.streaming_responses.move_to_back(client);
-        Some(len + elements * ELEMENT_COST_BYTES)
+        Some(len + element_count * ELEMENT_COST_BYTES)
     }
 
     /// Drops the responses for a client that has disconnected.
@@ -174,7 +175,7 @@ impl JobScheduler {
         replica: &Replica,
         reserve_bytes: u64,
     ) {
-        if consensus.limits().excess_memory.is_none() {
+        if consensus.limits().over_limit_usage.is_none() {
             return;
         }
         let copied_bytes = replica.copied_bytes();

@@ -26,7 +26,7 @@ use crate::driver::replica::Replica;
 const SUSPECT_AFTER: Duration = Duration::from_millis(500);
 
 /// The minimum feature level of clients that understand suspect notifications.
-const LISTENER_LEVEL: u32 = 10;
+const SUSPECT_REPORTS_FEATURE_LEVEL: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct SuspectTracker {
@@ -58,17 +58,21 @@ impl JobScheduler {
         clients: &mut Clients,
         replica: &Replica,
         client: ClientId,
-        id: u64,
+        request_id: u64,
     ) {
-        clients.reply_body(client, id, ReplyBody::Pong);
-        let is_too_old =
-            clients.legacy_feature_level(client).is_some_and(|level| level < LISTENER_LEVEL);
-        if id != SLOW_REQUESTS_PING_ID || is_too_old || clients.wants_slow_reports(client) {
+        clients.reply_body(client, request_id, ReplyBody::Pong);
+        let is_too_old = clients
+            .legacy_feature_level(client)
+            .is_some_and(|level| level < SUSPECT_REPORTS_FEATURE_LEVEL);
+        if request_id != SLOW_REQUESTS_PING_ID
+            || is_too_old
+            || clients.wants_suspect_reports(client)
+        {
             return;
         }
-        clients.enable_slow_reports(client);
+        clients.enable_suspect_reports(client);
         if self.suspects.suspect_for(client).is_some() {
-            self.notify_listener(clients, replica, client);
+            self.notify_subscriber(clients, replica, client);
         }
     }
 
@@ -82,7 +86,7 @@ impl JobScheduler {
         if self.suspects.deadline.take_if(|deadline| *deadline <= consensus.now()).is_some() {
             self.suspects.suspect = self.running_request();
             if let Some((client, _)) = self.suspects.suspect {
-                self.notify_listener(clients, replica, client);
+                self.notify_subscriber(clients, replica, client);
             }
         }
     }
@@ -90,13 +94,13 @@ impl JobScheduler {
     /// Clears the suspect, because the job finished without crashing the node.
     pub(super) fn clear_suspect(&mut self, clients: &mut Clients, replica: &Replica) {
         if let Some((client, _)) = mem::take(&mut self.suspects).suspect {
-            self.notify_listener(clients, replica, client);
+            self.notify_subscriber(clients, replica, client);
         }
     }
 
     /// Sends a listener the id of its suspect request, or an empty payload if it has none.
-    fn notify_listener(&self, clients: &mut Clients, replica: &Replica, client: ClientId) {
-        if !clients.wants_slow_reports(client) {
+    fn notify_subscriber(&self, clients: &mut Clients, replica: &Replica, client: ClientId) {
+        if !clients.wants_suspect_reports(client) {
             return;
         }
         let index = replica.state().applied().index;

@@ -83,7 +83,7 @@ impl JobScheduler {
                 return true;
             }
         };
-        if self.replies.frame_bytes() >= MAX_PENDING_REPLY_BYTES || budget.wait_for_commit {
+        if self.replies.frame_bytes() >= MAX_PENDING_REPLY_BYTES || budget.must_wait_for_commit {
             return false;
         }
         let Some(uncommitted) = self.uncommitted_entries(consensus, log, replica) else {
@@ -176,12 +176,12 @@ impl JobScheduler {
         results: Vec<ExecutionResult>,
     ) {
         // The entry that the next result must directly follow.
-        let mut last = job.prev_entry;
+        let mut last_entry = job.prev_entry;
         let mut writes = VecDeque::from(job.writes);
         let mut results = results.into_iter();
         while let Some(result) = results.next() {
-            let is_contiguous = consensus.raft().last_log_id() == last
-                && consensus.raft().leadership_term() == Some(last.term);
+            let is_contiguous = consensus.raft().last_log_id() == last_entry
+                && consensus.raft().leadership_term() == Some(last_entry.term);
             if !is_contiguous || consensus.is_stopping() {
                 // The results may hold the last references to a large state, so another thread
                 // drops them.
@@ -194,20 +194,20 @@ impl JobScheduler {
                     if let Some(denial) = denial {
                         clients.record_denial(waiter.client, denial);
                     }
-                    last.index = last.index.next();
+                    last_entry.index = last_entry.index.next();
                     consensus.propose(
                         kind,
                         Proposal { waiter: Some(waiter), payload, executed_at: Some(job.log_time) },
                     );
                     // If the core rejected the entry, the next iteration exits the loop.
-                    if consensus.raft().last_log_id() != last {
+                    if consensus.raft().last_log_id() != last_entry {
                         continue;
                     }
                     if let Some(frames) = reply {
-                        self.replies.push(PendingReply { entry: last, frames, copied_bytes });
+                        self.replies.push(PendingReply { entry: last_entry, frames, copied_bytes });
                     }
                     if let Some(prepared) = prepared {
-                        replica.set_prepared(last, prepared);
+                        replica.set_prepared(last_entry, prepared);
                     }
                 }
                 ExecutionResult::Rejected(error) => {

@@ -85,11 +85,11 @@ impl ArchiveMonitor {
 
     /// The index after which the archiver may still need entries.
     pub fn retain_after(&self) -> Option<Index> {
-        let reported = self.furthest.map(|report| report.status.last);
+        let archived_index = self.furthest.map(|report| report.status.last);
         match self.max_age {
             MaxArchiveAge::Off => None,
-            MaxArchiveAge::Unset => reported,
-            MaxArchiveAge::Limit(_) => reported.or(Some(Index::ZERO)),
+            MaxArchiveAge::Unset => archived_index,
+            MaxArchiveAge::Limit(_) => archived_index.or(Some(Index::ZERO)),
         }
     }
 
@@ -215,10 +215,10 @@ mod tests {
         Time::ZERO + Duration::from_secs(seconds)
     }
 
-    fn status(archiver: u32, age_seconds: u64, last: u64) -> ArchiverStatus {
+    fn status(archiver_id: u32, age_seconds: u64, last_index: u64) -> ArchiverStatus {
         let report =
-            LegacyArchiveReport { age: Duration::from_secs(age_seconds), last: Index(last) };
-        ArchiverStatus { archiver, ..report.into() }
+            LegacyArchiveReport { age: Duration::from_secs(age_seconds), last: Index(last_index) };
+        ArchiverStatus { archiver: archiver_id, ..report.into() }
     }
 
     fn health_codes(monitor: &ArchiveMonitor, seconds: u64) -> String {

@@ -38,12 +38,12 @@ impl EntryCache {
         }
     }
 
-    /// Adds `batch` after the entry `keep`, in place of the entries that followed it.
-    pub(super) fn truncate_and_append(&mut self, keep: Index, batch: Batch) {
-        self.truncate(keep);
-        if let Some(last) = self.batches.back() {
+    /// Adds `batch` after the entry `last_kept`, in place of the entries that followed it.
+    pub(super) fn truncate_and_append(&mut self, last_kept: Index, batch: Batch) {
+        self.truncate(last_kept);
+        if let Some(last_batch) = self.batches.back() {
             assert!(
-                last.last().index.next() == batch.first().index,
+                last_batch.last().index.next() == batch.first().index,
                 "cached entries must be contiguous"
             );
         }
@@ -57,10 +57,10 @@ impl EntryCache {
 
     /// Drops the entries up to `index`.
     pub(super) fn release(&mut self, index: Index) {
-        while let Some(first) = self.batches.front()
-            && first.last().index <= index
+        while let Some(first_batch) = self.batches.front()
+            && first_batch.last().index <= index
         {
-            self.bytes -= first.bytes_len();
+            self.bytes -= first_batch.bytes_len();
             self.batches.pop_front();
         }
     }
@@ -73,7 +73,7 @@ impl EntryCache {
     /// Whether the entry at `index` is in memory.
     pub(crate) fn contains(&self, index: Index) -> bool {
         self.first_index().is_some_and(|first| first <= index)
-            && self.batches.back().is_some_and(|last| index <= last.last().index)
+            && self.batches.back().is_some_and(|last_batch| index <= last_batch.last().index)
     }
 
     /// Returns the cached entries in `range` in order, as one slice per batch.
@@ -96,15 +96,15 @@ impl EntryCache {
         self.batches.push_back(batch);
     }
 
-    /// Drops the entries above `keep`.
-    fn truncate(&mut self, keep: Index) {
-        while let Some(last) = self.batches.pop_back() {
-            self.bytes -= last.bytes_len();
-            if last.last().index <= keep {
-                return self.push(last);
+    /// Drops the entries above `last_kept`.
+    fn truncate(&mut self, last_kept: Index) {
+        while let Some(last_batch) = self.batches.pop_back() {
+            self.bytes -= last_batch.bytes_len();
+            if last_batch.last().index <= last_kept {
+                return self.push(last_batch);
             }
-            if let Some(kept) = last.slice(last.first().index, keep) {
-                return self.push(kept);
+            if let Some(prefix) = last_batch.slice(last_batch.first().index, last_kept) {
+                return self.push(prefix);
             }
         }
     }

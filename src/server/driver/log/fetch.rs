@@ -25,7 +25,7 @@ impl Log {
         request_id: u64,
         log_request: &LogRequest,
     ) -> Result<bool, RequestError> {
-        if self.files.reads.client_log_reads() >= MAX_QUEUED_READS {
+        if self.files.reads.client_log_read_count() >= MAX_QUEUED_READS {
             return Err(RequestError::busy(consensus));
         }
         let until = log_request.until;

@@ -69,7 +69,7 @@ pub(crate) struct FileQueue {
     pub(super) reads: ReadQueue,
     spares_needed: usize,
     /// Whether a spare segment is partially created.
-    spare_in_progress: bool,
+    is_creating_spare: bool,
     /// When the next step of creating a spare segment may start.
     next_spare_at: Time,
     /// The queued operations on the snapshot that is being received, in order.
@@ -95,7 +95,7 @@ pub(crate) struct FileQueue {
     last_class: WorkClass,
     current_task: Option<FileTask>,
     task_started_at: Time,
-    last_ticket: u64,
+    last_read_id: u64,
 }
 
 /// The kind of task that the file thread is running.
@@ -250,7 +250,7 @@ impl FileQueue {
 
     /// When [`FileQueue::next_work`] may return something without further input.
     pub(super) fn deadline(&self) -> Option<Time> {
-        let spare_at = self.spare_in_progress.then_some(self.next_spare_at);
+        let spare_at = self.is_creating_spare.then_some(self.next_spare_at);
         let write_at = self.can_write_snapshot().then_some(self.next_write_at);
         spare_at.into_iter().chain(write_at).min().filter(|_| self.current_task.is_none())
     }
@@ -289,8 +289,8 @@ impl FileQueue {
     }
 
     fn start_read(&mut self, read: DiskRead) -> (FileTask, FileWork) {
-        self.last_ticket += 1;
-        let (request_id, max_bytes) = (self.last_ticket, read.max_bytes);
+        self.last_read_id += 1;
+        let (request_id, max_bytes) = (self.last_read_id, read.max_bytes);
         let work = match read.source {
             ReadSource::Entries { first, last } => {
                 FileWork::ReadEntries { request_id, first, last, max_bytes }
@@ -348,15 +348,15 @@ impl FileQueue {
     pub(super) fn continue_spare(&mut self, now: Time) {
         self.take_task();
         self.next_spare_at = now + now.since(self.task_started_at) * THROTTLE_FACTOR;
-        self.spare_in_progress = true;
+        self.is_creating_spare = true;
     }
 
     /// Finishes the creation of a spare segment. If there was no space for it, the next attempt is
     /// delayed.
-    pub(super) fn finish_spare(&mut self, now: Time, created: bool) {
+    pub(super) fn finish_spare(&mut self, now: Time, was_created: bool) {
         self.take_task();
-        self.spare_in_progress = false;
-        if created {
+        self.is_creating_spare = false;
+        if was_created {
             self.spares_needed = self.spares_needed.saturating_sub(1);
         } else {
             self.next_spare_at = now + SPARE_RETRY_DELAY;
@@ -364,10 +364,12 @@ impl FileQueue {
     }
 
     /// Finishes the read with this ticket, whether it succeeded or failed, and returns it.
-    pub(crate) fn finish_read(&mut self, ticket: u64) -> DiskRead {
+    pub(crate) fn finish_read(&mut self, read_id: u64) -> DiskRead {
         match self.take_task() {
-            FileTask::Read(started_ticket, read) if started_ticket == ticket => read,
-            other => panic!("the file thread reports on read {ticket}, but it was given {other:?}"),
+            FileTask::Read(started_id, read) if started_id == read_id => read,
+            other => {
+                panic!("the file thread reports on read {read_id}, but it was given {other:?}")
+            }
         }
     }
 
@@ -574,7 +576,7 @@ mod tests {
                 _ => {}
             }
             files.finish_task();
-            assert!(files.last_ticket < 10, "client reads starved other work: {completed:?}");
+            assert!(files.last_read_id < 10, "client reads starved other work: {completed:?}");
         }
         assert_eq!(completed, ["the log", "memory"]);
     }
@@ -595,7 +597,7 @@ mod tests {
                 _ => {}
             }
             files.finish_task();
-            assert!(files.last_ticket < 10, "one peer starved other work: {completed:?}");
+            assert!(files.last_read_id < 10, "one peer starved other work: {completed:?}");
         }
     }
 }

@@ -116,9 +116,9 @@ impl GroupCommit {
     /// Drops the entries after `prev`, because a new write replaces them.
     fn truncate(&mut self, prev: LogId) {
         for write in self.writes.iter_mut().rev() {
-            while let Some(last) = write.batches.pop() {
-                if let Some(kept) = last.slice(last.first().index, prev.index) {
-                    write.batches.push(kept);
+            while let Some(last_batch) = write.batches.pop() {
+                if let Some(prefix) = last_batch.slice(last_batch.first().index, prev.index) {
+                    write.batches.push(prefix);
                     break;
                 }
             }
@@ -143,9 +143,9 @@ mod tests {
         LogId::new(Term(term), Index(index))
     }
 
-    fn entries_write(seq: u64, prev: LogId, term: u64, last: u64) -> LogWrite {
+    fn entries_write(seq: u64, prev: LogId, term: u64, last_index: u64) -> LogWrite {
         let mut builder = BatchBuilder::default();
-        for index in prev.index.0 + 1..=last {
+        for index in prev.index.0 + 1..=last_index {
             let id = LogId::new(Term(term), Index(index));
             builder.push(EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(0) }, b"x");
         }
@@ -162,7 +162,7 @@ mod tests {
     /// The entry that a write follows, and the ids of its entries.
     fn entry_ids(write: &LogWrite) -> (LogId, Vec<LogId>) {
         let ids =
-            write.batches.iter().flat_map(|batch| batch.metadata().iter().map(|mark| mark.id));
+            write.batches.iter().flat_map(|batch| batch.metadata().iter().map(|meta| meta.id));
         (write.prev, ids.collect())
     }
 

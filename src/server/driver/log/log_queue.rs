@@ -39,7 +39,7 @@ const EXPECT_IN_FLIGHT: &str = "the log thread reports only on work that it was 
 /// merged.
 #[derive(Debug, Default)]
 pub(crate) struct LogQueue {
-    group: GroupCommit,
+    group_commit: GroupCommit,
     /// The maximum size of a merged write.
     max_bytes: u64,
     /// The log thread's current work and its start time.
@@ -50,7 +50,7 @@ pub(crate) struct LogQueue {
     /// this hard state is durable.
     pending_hard_state_seq: Option<WriteSeq>,
     /// When the log thread should record that the whole log is durable.
-    mark_at: Option<Time>,
+    idle_mark_at: Option<Time>,
     /// The work that failed because the disk was full, and when to retry it.
     pending_retry: Option<(LogWork, Time)>,
     disk_full_since: Option<Time>,
@@ -61,7 +61,7 @@ pub(crate) struct LogQueue {
     released_seq: Option<WriteSeq>,
     stop_state: StopState,
     /// Data directory metadata to persist. It takes priority over all other work.
-    memos: VecDeque<MetadataUpdate>,
+    metadata_updates: VecDeque<MetadataUpdate>,
     /// The completion time and duration of each recent write.
     sync_samples: VecDeque<(Time, Duration)>,
 }
@@ -115,21 +115,22 @@ impl LogQueue {
         if self.stop_state == StopState::Draining {
             return;
         }
-        self.group.push(write);
+        self.group_commit.push(write);
         self.drop_obsolete_retry();
     }
 
-    pub(super) fn queue_memo(&mut self, memo: MetadataUpdate) {
+    pub(super) fn queue_metadata(&mut self, update: MetadataUpdate) {
         // If the disk is slow, only the latest memo of each kind is written.
-        let kind = mem::discriminant(&memo);
-        match self.memos.iter_mut().find(|queued| mem::discriminant(*queued) == kind) {
-            Some(queued) => *queued = memo,
-            None => self.memos.push_back(memo),
+        let kind = mem::discriminant(&update);
+        match self.metadata_updates.iter_mut().find(|queued| mem::discriminant(*queued) == kind) {
+            Some(queued) => *queued = update,
+            None => self.metadata_updates.push_back(update),
         }
     }
 
-    pub(crate) fn has_unwritten_memos(&self) -> bool {
-        !self.memos.is_empty() || matches!(self.in_flight, Some((LogWork::SaveMetadata(_), _)))
+    pub(crate) fn has_unwritten_metadata(&self) -> bool {
+        !self.metadata_updates.is_empty()
+            || matches!(self.in_flight, Some((LogWork::SaveMetadata(_), _)))
     }
 
     /// Takes the next work for the log thread. `None` if the thread is busy or has nothing to do.
@@ -137,8 +138,8 @@ impl LogQueue {
         if self.in_flight.is_some() || self.stop_state == StopState::Stopped {
             return None;
         }
-        if let Some(memo) = self.memos.pop_front() {
-            let work = LogWork::SaveMetadata(memo);
+        if let Some(update) = self.metadata_updates.pop_front() {
+            let work = LogWork::SaveMetadata(update);
             self.in_flight = Some((work.clone(), now));
             return Some(work);
         }
@@ -149,7 +150,7 @@ impl LogQueue {
             Some((work, retry_at)) => self.next_work_on_full_disk(work, retry_at, now)?,
             None => self.next_queued_work(now)?,
         };
-        self.mark_at = None;
+        self.idle_mark_at = None;
         let copy = self.clone_for_retry(&work);
         self.in_flight = Some((copy, now));
         Some(work)
@@ -174,7 +175,7 @@ impl LogQueue {
         match report.outcome {
             LogOutcome::Written { seq, .. } => {
                 self.record_sync(now, elapsed);
-                self.mark_at = Some(now + IDLE_MARK_DELAY);
+                self.idle_mark_at = Some(now + IDLE_MARK_DELAY);
                 if is_reset { LogCompletion::Reset(seq) } else { LogCompletion::Written(seq) }
             }
             LogOutcome::Stopped => {
@@ -216,7 +217,7 @@ impl LogQueue {
 
     /// Whether the log thread is writing or has written moments ago.
     pub(crate) fn is_active(&self) -> bool {
-        self.in_flight.is_some() || self.mark_at.is_some()
+        self.in_flight.is_some() || self.idle_mark_at.is_some()
     }
 
     /// How long the in-flight work has been running.
@@ -239,7 +240,7 @@ impl LogQueue {
 
     /// Whether the log thread is idle and no writes are queued.
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.is_none() && self.pending_retry.is_none() && self.group.is_empty()
+        self.in_flight.is_none() && self.pending_retry.is_none() && self.group_commit.is_empty()
     }
 
     /// When [`LogQueue::next_work`] may return something without further input.
@@ -247,9 +248,9 @@ impl LogQueue {
         if self.in_flight.is_some() {
             return None;
         }
-        let is_delayed = self.pacing == WritePacing::Delay && !self.group.is_empty();
+        let is_delayed = self.pacing == WritePacing::Delay && !self.group_commit.is_empty();
         let release_at = self.release_at.filter(|_| is_delayed);
-        let next_work_at = release_at.into_iter().chain(self.mark_at).min();
+        let next_work_at = release_at.into_iter().chain(self.idle_mark_at).min();
         self.pending_retry.as_ref().map(|(_, retry_at)| *retry_at).or(next_work_at)
     }
 
@@ -271,9 +272,9 @@ impl LogQueue {
     /// vote of the dropped write are already durable.
     fn drop_obsolete_retry(&mut self) {
         if let Some((LogWork::Write { prev, .. }, _)) = &self.pending_retry
-            && self.group.has_reset()
+            && self.group_commit.has_reset()
         {
-            self.group.set_prev(*prev);
+            self.group_commit.set_prev(*prev);
             self.pending_retry = None;
         }
     }
@@ -288,11 +289,11 @@ impl LogQueue {
         now: Time,
     ) -> Option<LogWork> {
         if self.stop_state == StopState::Draining {
-            self.group = GroupCommit::default();
+            self.group_commit = GroupCommit::default();
             return Some(LogWork::Stop);
         }
         if let LogWork::Write { hard_state, .. } | LogWork::Reset { hard_state, .. } = &mut work
-            && let Some((seq, newest)) = self.group.take_hard_state()
+            && let Some((seq, newest)) = self.group_commit.take_hard_state()
         {
             *hard_state = Some(newest);
             self.pending_hard_state_seq = Some(seq);
@@ -313,32 +314,32 @@ impl LogQueue {
 
     /// Decides whether the next write waits for the snapshot.
     fn should_delay_write(&mut self, now: Time) -> bool {
-        let Some((first, last)) = self.group.seq_range() else { return false };
+        let Some((first_seq, last_seq)) = self.group_commit.seq_range() else { return false };
         if self.pacing == WritePacing::Off
             || self.stop_state != StopState::Running
-            || !self.group.has_only_entries()
+            || !self.group_commit.has_only_entries()
         {
             return false;
         }
         if self.pacing == WritePacing::Block {
             return true;
         }
-        if Some(first) <= self.released_seq {
+        if Some(first_seq) <= self.released_seq {
             return false;
         }
         if now < *self.release_at.get_or_insert(now + MAX_PACING_DELAY) {
             return true;
         }
         self.release_at = None;
-        self.released_seq = Some(last);
+        self.released_seq = Some(last_seq);
         false
     }
 
     fn next_queued_work(&mut self, now: Time) -> Option<LogWork> {
         if !self.should_delay_write(now)
-            && let Some(write) = self.group.pop_merged(self.max_bytes)
+            && let Some(write) = self.group_commit.pop_merged(self.max_bytes)
         {
-            if self.group.is_empty() {
+            if self.group_commit.is_empty() {
                 self.release_at = None;
             }
             let LogWrite { seq, hard_state, prev, is_reset, batches } = write;
@@ -355,7 +356,7 @@ impl LogQueue {
         if self.stop_state == StopState::Draining {
             return Some(LogWork::Stop);
         }
-        self.mark_at.is_some_and(|at| at <= now).then_some(LogWork::Mark)
+        self.idle_mark_at.is_some_and(|at| at <= now).then_some(LogWork::Mark)
     }
 
     fn record_sync(&mut self, now: Time, elapsed: Duration) {

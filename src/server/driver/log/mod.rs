@@ -56,9 +56,9 @@ pub(crate) struct Log {
 #[derive(Debug, Default)]
 pub(crate) struct LogMetrics {
     disk_bytes: u64,
-    pub(crate) segments: u32,
-    pub(crate) writes: u64,
-    pub(crate) sync_times: Histogram,
+    pub(crate) segment_count: u32,
+    pub(crate) write_count: u64,
+    pub(crate) sync_latency: Histogram,
 }
 
 impl Log {
@@ -73,7 +73,7 @@ impl Log {
             archive: ArchiveMonitor::default(),
             metrics: LogMetrics {
                 disk_bytes: metadata.log_bytes,
-                segments: metadata.segments,
+                segment_count: metadata.segment_count,
                 ..LogMetrics::default()
             },
         }
@@ -92,7 +92,7 @@ impl Log {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        earliest([self.writes.deadline(), self.files.deadline(), self.next_check()])
+        earliest([self.writes.deadline(), self.files.deadline(), self.next_check_at()])
     }
 }
 
@@ -121,11 +121,11 @@ impl Log {
         self.cache.seal();
     }
 
-    /// Replaces the entries after `keep` with the leader's entries.
-    pub(crate) fn truncate_and_append(&mut self, keep: Index, batch: &Batch) {
+    /// Replaces the entries after `last_kept` with the leader's entries.
+    pub(crate) fn truncate_and_append(&mut self, last_kept: Index, batch: &Batch) {
         // Copy the entries out of the receive buffer, which also contains heartbeats and unused
         // space. They may stay cached for days, and the cache accounts only for their own size.
-        self.cache.truncate_and_append(keep, batch.deep_copy());
+        self.cache.truncate_and_append(last_kept, batch.deep_copy());
     }
 
     /// Drops the entries up to `index` from memory.
@@ -154,8 +154,8 @@ impl Log {
     }
 
     /// Queues data directory metadata for the log thread to persist for the next start.
-    pub(crate) fn queue_memo(&mut self, memo: MetadataUpdate) {
-        self.writes.queue_memo(memo);
+    pub(crate) fn queue_metadata(&mut self, update: MetadataUpdate) {
+        self.writes.queue_metadata(update);
     }
 
     /// Submits the next task to the log thread if it is idle. Returns whether a task was submitted.

@@ -33,11 +33,11 @@ pub(super) struct DiskMonitor {
     /// When the log thread is checked next.
     next_check_at: Option<Time>,
     /// Whether the log thread's current task has been reported as slow.
-    reported_slow_log: bool,
+    has_reported_slow_log: bool,
     /// Whether the disk has been reported as full.
-    reported_full: bool,
+    has_reported_full: bool,
     /// Whether the file thread's current task has been reported as slow.
-    reported_slow_files: bool,
+    has_reported_slow_files: bool,
     /// Whether the node couldn't read entries or a snapshot for a client or another node.
     has_read_error: bool,
     /// The start of the period in which durable entries have been waiting without any commit.
@@ -58,12 +58,12 @@ impl DiskMonitor {
     }
 
     pub(super) const fn on_log_work_finished(&mut self) {
-        self.reported_slow_log = false;
+        self.has_reported_slow_log = false;
         self.next_check_at = None;
     }
 
     pub(super) const fn on_file_work_finished(&mut self) {
-        self.reported_slow_files = false;
+        self.has_reported_slow_files = false;
     }
 
     /// Called when a write is durable, after the core has been notified.
@@ -71,7 +71,7 @@ impl DiskMonitor {
         if elapsed >= SLOW_SYNC_THRESHOLD {
             consensus.emit_event(NodeEvent::SlowSync(elapsed));
         }
-        if mem::take(&mut self.reported_full) {
+        if mem::take(&mut self.has_reported_full) {
             consensus.emit_event(NodeEvent::DiskSpaceAvailable);
         }
         if consensus.raft().durable_index() > consensus.raft().commit_index() {
@@ -80,7 +80,7 @@ impl DiskMonitor {
     }
 
     pub(super) fn on_disk_full(&mut self, outbox: &mut Outbox, message: String) {
-        if !mem::replace(&mut self.reported_full, true) {
+        if !mem::replace(&mut self.has_reported_full, true) {
             outbox.emit_event(NodeEvent::DiskFull(message));
         }
     }
@@ -123,7 +123,7 @@ impl Log {
         if elapsed >= STALL_TIMEOUT {
             consensus.outbox().halt(FatalError::DiskStalled(elapsed));
         } else if elapsed >= self.monitor.slow_log_threshold
-            && !mem::replace(&mut self.monitor.reported_slow_log, true)
+            && !mem::replace(&mut self.monitor.has_reported_slow_log, true)
         {
             consensus.emit_event(NodeEvent::SlowDisk(elapsed));
         }
@@ -136,14 +136,14 @@ impl Log {
         if elapsed >= STALL_TIMEOUT && self.files.is_blocking_progress() {
             outbox.halt(FatalError::DiskStalled(elapsed));
         } else if elapsed >= SLOW_DISK_THRESHOLD
-            && !mem::replace(&mut self.monitor.reported_slow_files, true)
+            && !mem::replace(&mut self.monitor.has_reported_slow_files, true)
         {
             outbox.emit_event(NodeEvent::SlowDisk(elapsed));
         }
     }
 
-    pub(super) fn next_check(&self) -> Option<Time> {
-        let file_check_at = if self.monitor.reported_slow_files {
+    pub(super) fn next_check_at(&self) -> Option<Time> {
+        let file_check_at = if self.monitor.has_reported_slow_files {
             self.files.busy_deadline(STALL_TIMEOUT).filter(|_| self.files.is_blocking_progress())
         } else {
             self.files.busy_deadline(SLOW_DISK_THRESHOLD)

@@ -78,9 +78,9 @@ impl ReadQueue {
             ReadRequester::Peer { peer, .. } => {
                 // The read of a disputed snapshot is deferred, and the member may need entries
                 // instead by the time it is queued. So a snapshot read never replaces a log read.
-                let replaces =
+                let is_replaced =
                     |queued: &DiskRead| !read.is_snapshot_read() || queued.is_snapshot_read();
-                self.for_peers.retain(|queued| queued.peer() != Some(peer) || !replaces(queued));
+                self.for_peers.retain(|queued| queued.peer() != Some(peer) || !is_replaced(queued));
                 self.for_peers.push_back(read);
             }
             ReadRequester::Client { .. } | ReadRequester::LogFetch(_) => {
@@ -94,13 +94,13 @@ impl ReadQueue {
     }
 
     /// The number of queued snapshot reads for clients.
-    pub(crate) fn client_snapshot_reads(&self) -> usize {
+    pub(crate) fn client_snapshot_read_count(&self) -> usize {
         self.for_clients.iter().filter(|read| read.is_snapshot_read()).count()
     }
 
     /// The number of queued log reads for clients.
-    pub(super) fn client_log_reads(&self) -> usize {
-        self.for_clients.len() - self.client_snapshot_reads()
+    pub(super) fn client_log_read_count(&self) -> usize {
+        self.for_clients.len() - self.client_snapshot_read_count()
     }
 
     /// Whether the state machine or a member is waiting for a read.

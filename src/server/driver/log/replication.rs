@@ -13,7 +13,7 @@ use crate::driver::consensus::RaftHandle;
 #[derive(Debug, Default)]
 pub(super) struct ReplicationBuffers {
     /// The entries last read from disk for each member during its current connection.
-    from_disk: BTreeMap<Member, Batch>,
+    disk_batches: BTreeMap<Member, Batch>,
     /// A buffer for frame headers.
     header_buf: BytesMut,
 }
@@ -25,8 +25,8 @@ pub(crate) struct ReplicateRequest {
     pub(crate) to: Member,
     pub(crate) term: Term,
     /// The entry that precedes `range`.
-    pub(crate) prev: LogId,
-    pub(crate) commit: Index,
+    pub(crate) prev_log_id: LogId,
+    pub(crate) leader_commit: Index,
     pub(crate) range: IndexRange,
 }
 
@@ -34,15 +34,16 @@ impl Log {
     /// Sends entries to a member. All recipients share the entry buffers; only the frame headers
     /// differ.
     pub(crate) fn replicate(&mut self, consensus: &mut RaftHandle, request: ReplicateRequest) {
-        let ReplicateRequest { to, term, prev, commit, range } = request;
+        let ReplicateRequest { to, term, prev_log_id, leader_commit, range } = request;
         if !consensus.peers().is_connected(to) {
             return;
         }
-        let ReplicationBuffers { from_disk, header_buf } = &mut self.replication;
+        let ReplicationBuffers { disk_batches, header_buf } = &mut self.replication;
         if self.cache.contains(range.first) {
-            from_disk.remove(&to);
+            disk_batches.remove(&to);
         }
-        let disk_batch = from_disk.get(&to).and_then(|batch| batch.slice(range.first, range.last));
+        let disk_batch =
+            disk_batches.get(&to).and_then(|batch| batch.slice(range.first, range.last));
         let is_available = self.cache.contains(range.first)
             || disk_batch.as_ref().is_some_and(|batch| batch.first().index == range.first);
         if !is_available {
@@ -50,7 +51,7 @@ impl Log {
             // probes the member's log.
             return;
         }
-        let mut last_sent = prev;
+        let mut last_sent = prev_log_id;
         for slice in disk_batch.into_iter().chain(self.cache.slices(range)) {
             let Some(slice) = slice.slice(last_sent.index.next(), range.last) else { continue };
             assert!(
@@ -58,7 +59,7 @@ impl Log {
                 "the entries of {range:?} are in memory"
             );
             let last = slice.last();
-            for append in split_append(last_sent, commit, slice) {
+            for append in split_append(last_sent, leader_commit, slice) {
                 encode_append_header(term, &append, header_buf);
                 let header = header_buf.split().freeze();
                 let entries = append.batch.expect("a slice of a batch has entries").bytes();
@@ -82,17 +83,17 @@ impl Log {
         let entry_sizes =
             (0..batch.len()).map(|position| batch.entry_bytes(position) as u32).collect();
         if consensus.peers().is_connected(peer) {
-            self.replication.from_disk.insert(peer, batch);
+            self.replication.disk_batches.insert(peer, batch);
         }
         consensus.handle(Input::LogRead { peer, ticket, first, entry_sizes });
     }
 
     pub(crate) fn on_peer_connected(&mut self, peer: Member) {
-        self.replication.from_disk.remove(&peer);
+        self.replication.disk_batches.remove(&peer);
     }
 
     pub(crate) fn on_peer_disconnected(&mut self, peer: Member) {
-        self.replication.from_disk.remove(&peer);
+        self.replication.disk_batches.remove(&peer);
         self.files.reads.cancel_for_peer(peer);
     }
 }

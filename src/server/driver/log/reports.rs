@@ -42,8 +42,8 @@ impl Log {
         self.metrics.disk_bytes += report.overhead_bytes;
         if let LogOutcome::Written { bytes, rotation, .. } = report.outcome {
             self.metrics.disk_bytes += bytes;
-            self.metrics.writes += 1;
-            self.metrics.segments += u32::from(rotation != SegmentRotation::None);
+            self.metrics.write_count += 1;
+            self.metrics.segment_count += u32::from(rotation != SegmentRotation::None);
             if rotation != SegmentRotation::None && needs_outlines {
                 self.files.request_outlines();
             }
@@ -57,7 +57,7 @@ impl Log {
         }
         if let LogCompletion::Written(seq) | LogCompletion::Reset(seq) = completion {
             consensus.handle(Input::Persisted(seq));
-            self.metrics.sync_times.record(elapsed);
+            self.metrics.sync_latency.record(elapsed);
             self.monitor.on_synced(consensus, elapsed);
         }
         self.monitor.on_log_work_finished();
@@ -118,14 +118,19 @@ impl Log {
     fn on_compacted(
         &mut self,
         consensus: &mut RaftHandle,
-        segments: usize,
+        removed_segments: usize,
         base: LogId,
         log_bytes: u64,
     ) {
-        self.metrics.segments = self.metrics.segments.saturating_sub(segments as u32);
+        self.metrics.segment_count =
+            self.metrics.segment_count.saturating_sub(removed_segments as u32);
         self.metrics.disk_bytes = log_bytes;
-        if segments > 0 {
-            consensus.emit_event(NodeEvent::Compacted { segments, base, log_bytes });
+        if removed_segments > 0 {
+            consensus.emit_event(NodeEvent::Compacted {
+                segments: removed_segments,
+                base,
+                log_bytes,
+            });
             consensus.handle(Input::Compacted { base });
         }
     }
@@ -134,10 +139,10 @@ impl Log {
         &mut self,
         consensus: &mut RaftHandle,
         clients: &mut Clients,
-        ticket: u64,
+        read_id: u64,
         batch: Batch,
     ) -> Option<FileResult> {
-        match self.files.finish_read(ticket).requester {
+        match self.files.finish_read(read_id).requester {
             ReadRequester::StateMachine => return Some(FileResult::Entries(batch)),
             ReadRequester::Peer { peer, ticket } => {
                 self.on_peer_read_done(consensus, peer, ticket, batch)
@@ -155,9 +160,9 @@ impl Log {
         &mut self,
         consensus: &mut RaftHandle,
         clients: &mut Clients,
-        ticket: u64,
+        read_id: u64,
     ) -> Option<FileResult> {
-        let read = self.files.finish_read(ticket);
+        let read = self.files.finish_read(read_id);
         match (read.requester, read.source) {
             (ReadRequester::LogFetch(fetch), _) => {
                 send_fetched_entries(consensus, clients, fetch, None)
@@ -179,10 +184,10 @@ impl Log {
         &mut self,
         consensus: &mut RaftHandle,
         clients: &mut Clients,
-        ticket: u64,
+        read_id: u64,
         error: &StorageError,
     ) {
-        match self.files.finish_read(ticket).requester {
+        match self.files.finish_read(read_id).requester {
             ReadRequester::LogFetch(fetch) => {
                 self.monitor.on_client_read_error(consensus, error);
                 send_no_entries(consensus, clients, fetch);

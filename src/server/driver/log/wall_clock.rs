@@ -16,14 +16,14 @@ use crate::driver::consensus::RaftHandle;
 use crate::driver::service::MachineService;
 
 /// The minimum feature level for clock offsets in the log.
-const CLOCK_OFFSET_LEVEL: u32 = 11;
+const CLOCK_OFFSET_FEATURE_LEVEL: u32 = 11;
 
 /// A new offset is recorded once the latest one is off by more than this.
 const MAX_DRIFT: Duration = Duration::from_millis(250);
 
 /// Offsets are queued while the feature level is too low, possibly forever, so only the latest are
 /// kept.
-const MAX_UNRECORDED: usize = 256;
+const MAX_UNRECORDED_OFFSETS: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct ClockOffsetTracker {
@@ -53,7 +53,7 @@ impl ClockOffsetTracker {
         if self.latest.is_some_and(|latest| drift(latest) <= MAX_DRIFT) {
             return;
         }
-        if self.unrecorded.len() == MAX_UNRECORDED {
+        if self.unrecorded.len() == MAX_UNRECORDED_OFFSETS {
             self.unrecorded.pop_front();
         }
         self.unrecorded.push_back(offset);
@@ -100,7 +100,7 @@ impl Log {
 
     fn can_record_offsets(&self, consensus: &RaftHandle, machine: &dyn MachineService) -> bool {
         consensus.raft().leadership_term() == Some(self.wall_clock.term)
-            && machine.common().feature_level() >= CLOCK_OFFSET_LEVEL
+            && machine.common().feature_level() >= CLOCK_OFFSET_FEATURE_LEVEL
     }
 }
 
@@ -110,19 +110,19 @@ mod tests {
 
     use super::*;
 
-    const MILLISECOND: u64 = 1_000_000;
+    const NANOS_PER_MS: u64 = 1_000_000;
 
     /// The offsets, in milliseconds, for entries with these terms, log times and wall times.
     fn offsets(entries: &[(u64, u64, u64)]) -> Vec<(u64, i64)> {
         let mut tracker = ClockOffsetTracker::default();
         for (index, &(term, log_ms, wall_ms)) in (1..).zip(entries) {
-            tracker.reading = Some((Time::ZERO, LogTime(wall_ms * MILLISECOND)));
+            tracker.reading = Some((Time::ZERO, LogTime(wall_ms * NANOS_PER_MS)));
             let id = LogId::new(Term(term), Index(index));
-            let time = LogTime(log_ms * MILLISECOND);
+            let time = LogTime(log_ms * NANOS_PER_MS);
             tracker.observe(EntryHeader { kind: EntryKind::NOOP, id, time }, Time::ZERO);
         }
         let offsets = tracker.unrecorded.iter();
-        offsets.map(|offset| (offset.first_index.0, offset.nanos / MILLISECOND as i64)).collect()
+        offsets.map(|offset| (offset.first_index.0, offset.nanos / NANOS_PER_MS as i64)).collect()
     }
 
     #[test]

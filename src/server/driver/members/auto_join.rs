@@ -71,8 +71,8 @@ impl MembershipManager {
         let members = target_members_with(consensus, joiner)?;
         let token = TokenKind::MembershipChange(INTERNAL_REQUEST_ID).to_token();
         consensus.handle(Input::ChangeMembership { token, expected_index, members });
-        let (index, _) = consensus.raft().configuration();
-        if index == expected_index {
+        let (new_index, _) = consensus.raft().configuration();
+        if new_index == expected_index {
             return Err(JoinError::ChangeRejected);
         }
         self.last_auto_join_at = consensus.now();

@@ -18,7 +18,7 @@ pub(super) struct IdentityProblems {
     /// The members that were last seen without their data. Such a node may exit at its first
     /// rejection, so only the node that rejected it can report the loss.
     lost_members: BTreeMap<Member, DataLoss>,
-    duplicate_ids: IdConflicts,
+    id_conflicts: IdConflicts,
     /// This node's own problems under the rollback protocol: being in doubt, and forks.
     rollback_reasons: Vec<HealthReason>,
     quarantines: Vec<Quarantine>,
@@ -32,14 +32,14 @@ pub(crate) enum DataLoss {
 
 impl MembershipManager {
     /// Records that a second node is using a member's id. Returns the health problem if it is new.
-    pub(crate) fn record_duplicate_id(
+    pub(crate) fn record_id_conflict(
         &mut self,
         now: Time,
         node: NodeId,
-        claim: IdConflictKind,
+        kind: IdConflictKind,
         location: &str,
     ) -> Option<HealthReason> {
-        self.identity.duplicate_ids.record(now, node, claim, location)
+        self.identity.id_conflicts.record(now, node, kind, location)
     }
 
     pub(crate) fn set_rollback_reasons(&mut self, reasons: Vec<HealthReason>) {
@@ -78,9 +78,9 @@ impl MembershipManager {
     }
 
     /// The advice for the operator about the member `node`, which has lost its data.
-    fn remedy_for(&self, consensus: &RaftHandle, node: NodeId) -> String {
-        let lost: Vec<NodeId> = self.unreplaced_members(consensus).map(|(id, _)| id).collect();
-        lost_member_advice(node, &lost, consensus.raft().configuration().1)
+    fn advice_for(&self, consensus: &RaftHandle, node: NodeId) -> String {
+        let lost_ids: Vec<NodeId> = self.unreplaced_members(consensus).map(|(id, _)| id).collect();
+        lost_member_advice(node, &lost_ids, consensus.raft().configuration().1)
     }
 
     /// The members that have lost their data and whose replacement hasn't started.
@@ -102,7 +102,7 @@ impl MembershipManager {
 
     pub(crate) fn identity_health_reasons(&self, consensus: &RaftHandle) -> Vec<HealthReason> {
         let mut reasons: Vec<HealthReason> =
-            self.identity.duplicate_ids.health_reasons(consensus.now()).collect();
+            self.identity.id_conflicts.health_reasons(consensus.now()).collect();
         reasons.extend_from_slice(&self.identity.rollback_reasons);
         let mut add_reason = |code: &str, node, message| {
             reasons.push(HealthReason { code: code.to_owned(), node: Some(node), message });
@@ -112,7 +112,7 @@ impl MembershipManager {
                 DataLoss::EmptyDirectory => "it was started with an empty data directory",
                 DataLoss::RolledBack => "its directory is an older copy, so it has no vote",
             };
-            add_reason("data_lost", node, format!("{cause}. {}", self.remedy_for(consensus, node)));
+            add_reason("data_lost", node, format!("{cause}. {}", self.advice_for(consensus, node)));
         }
         let forked_entries = self
             .identity

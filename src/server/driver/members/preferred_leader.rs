@@ -19,7 +19,7 @@ use super::MembershipManager;
 use crate::driver::consensus::{PREFERRED_TRANSFER_ID, RaftHandle, TokenKind};
 
 /// How long a node must stay caught up before a transfer to it, in election timeouts.
-const STABLE_TIMEOUTS: u32 = 10;
+const STABLE_ELECTION_TIMEOUTS: u32 = 10;
 
 /// Each failure after the first doubles the required time, at most this many times.
 const MAX_BACKOFF_EXPONENT: u32 = 6;
@@ -39,7 +39,7 @@ pub(super) struct LeaderPreference {
     /// The target of the last transfer.
     last_target: Option<NodeId>,
     /// When an outranked leader next checks which candidates are caught up.
-    next_check: Time,
+    next_check_at: Time,
 }
 
 /// A peer that leadership could be transferred to.
@@ -49,7 +49,7 @@ struct TransferCandidate {
     /// The start of the period in which the peer has been continuously caught up with this leader.
     /// `None` while it is lagging, disconnected, or not monitored.
     caught_up_since: Option<Time>,
-    failures: u32,
+    failure_count: u32,
     last_failure_at: Time,
 }
 
@@ -58,14 +58,14 @@ impl TransferCandidate {
     fn recent_failures(&self, now: Time, election_timeout: Duration) -> u32 {
         let has_expired =
             now.since(self.last_failure_at) >= election_timeout * FAILURE_RESET_TIMEOUTS;
-        if has_expired { 0 } else { self.failures }
+        if has_expired { 0 } else { self.failure_count }
     }
 
     /// Whether the peer has been caught up for long enough to become leader.
     fn is_stable(&self, now: Time, election_timeout: Duration) -> bool {
         let failures = self.recent_failures(now, election_timeout);
         let exponent = failures.saturating_sub(1).min(MAX_BACKOFF_EXPONENT);
-        let required = election_timeout * (STABLE_TIMEOUTS << exponent);
+        let required = election_timeout * (STABLE_ELECTION_TIMEOUTS << exponent);
         self.caught_up_since.is_some_and(|since| now.since(since) >= required)
     }
 }
@@ -102,7 +102,7 @@ impl MembershipManager {
         let Some(candidate) = self.preference.candidates.get_mut(&node) else { return };
         let previous_failures =
             candidate.recent_failures(consensus.now(), consensus.election_timeout());
-        candidate.failures = previous_failures.saturating_add(1);
+        candidate.failure_count = previous_failures.saturating_add(1);
         candidate.last_failure_at = consensus.now();
         candidate.caught_up_since = None;
     }
@@ -122,7 +122,8 @@ impl MembershipManager {
     /// Transfers leadership to the preferred leader if it is ready.
     pub(crate) fn check_preferred_leader(&mut self, consensus: &mut RaftHandle) {
         self.track_leader_change(consensus);
-        let LeaderPreference { local_priority, candidates, next_check, .. } = &mut self.preference;
+        let LeaderPreference { local_priority, candidates, next_check_at, .. } =
+            &mut self.preference;
         let is_outranked =
             candidates.values().any(|candidate| candidate.priority > *local_priority);
         if consensus.raft().leadership_term().is_none() || !is_outranked {
@@ -132,10 +133,10 @@ impl MembershipManager {
             }
             return;
         }
-        if consensus.now() < *next_check {
+        if consensus.now() < *next_check_at {
             return;
         }
-        *next_check = consensus.now() + consensus.election_timeout() / CHECKS_PER_TIMEOUT;
+        *next_check_at = consensus.now() + consensus.election_timeout() / CHECKS_PER_TIMEOUT;
 
         let status = consensus.raft().status();
         self.update_candidates(consensus, &status);
@@ -183,10 +184,14 @@ mod tests {
     fn failure_count_resets_after_quiet_period() {
         let timeout = Duration::from_secs(1);
         let is_stable_at = |timeouts: u32| {
-            let caught_up_since = Some(Time::ZERO + timeout * (timeouts - STABLE_TIMEOUTS));
-            let node =
-                TransferCandidate { caught_up_since, failures: 5, ..TransferCandidate::default() };
-            node.is_stable(Time::ZERO + timeout * timeouts, timeout)
+            let caught_up_since =
+                Some(Time::ZERO + timeout * (timeouts - STABLE_ELECTION_TIMEOUTS));
+            let candidate = TransferCandidate {
+                caught_up_since,
+                failure_count: 5,
+                ..TransferCandidate::default()
+            };
+            candidate.is_stable(Time::ZERO + timeout * timeouts, timeout)
         };
         assert!(!is_stable_at(2399));
         assert!(is_stable_at(2400));

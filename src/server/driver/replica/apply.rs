@@ -47,7 +47,7 @@ impl Replica {
 
     /// Records that the entries in `range` are committed.
     pub(crate) fn on_committed(&mut self, outbox: &mut Outbox, range: IndexRange) {
-        self.record_commit_times(outbox, range);
+        self.record_commit_latency(outbox, range);
         self.apply_queue.commit(range);
     }
 
@@ -116,8 +116,8 @@ impl Replica {
 
     /// Finishes an applied batch, and returns an estimate of the bytes that it copied.
     pub(crate) fn finish_batch(&mut self, batch: &Batch) -> u64 {
-        let changes = mem::take(&mut self.copy_estimate.changes_in_batch);
-        let copied_bytes = batch.bytes_len() as u64 + changes as u64 * COPIED_BYTES_PER_CHANGE;
+        let change_count = mem::take(&mut self.copy_estimate.changes_in_batch);
+        let copied_bytes = batch.bytes_len() as u64 + change_count as u64 * COPIED_BYTES_PER_CHANGE;
         self.copy_estimate.bytes += copied_bytes;
         copied_bytes
     }

@@ -20,9 +20,9 @@ pub(super) struct ApplyQueue {
     /// The last entry that may be applied.
     committed: Index,
     /// Entries that were read from disk, in order.
-    fetched: VecDeque<Batch>,
+    fetched_batches: VecDeque<Batch>,
     /// Whether entries are being read from disk.
-    is_reading: bool,
+    is_fetching: bool,
     /// The last log index at startup, or the lowest index that the log has been truncated to since.
     replay_end: Index,
 }
@@ -48,23 +48,24 @@ impl ApplyQueue {
         if cache.contains(first) {
             return cache.slices(IndexRange { first, last }).next();
         }
-        self.fetched.iter().find_map(|batch| batch.slice(first, last))
+        self.fetched_batches.iter().find_map(|batch| batch.slice(first, last))
     }
 
     /// Returns the disk read to start now, if some committed entries are only on disk.
     pub(super) fn next_read(&mut self, cache: &EntryCache) -> Option<DiskRead> {
-        self.fetched.retain(|batch| batch.last().index > self.applied);
-        if self.is_reading || self.fetched.len() >= MAX_FETCHED_BATCHES {
+        self.fetched_batches.retain(|batch| batch.last().index > self.applied);
+        if self.is_fetching || self.fetched_batches.len() >= MAX_FETCHED_BATCHES {
             return None;
         }
-        let first = self.fetched.back().map_or(self.applied, |batch| batch.last().index).next();
+        let first =
+            self.fetched_batches.back().map_or(self.applied, |batch| batch.last().index).next();
         let last = cache
             .first_index()
             .map_or(self.committed, |first_cached| first_cached.previous().min(self.committed));
         if first > last {
             return None;
         }
-        self.is_reading = true;
+        self.is_fetching = true;
         let source = ReadSource::Entries { first, last };
         Some(DiskRead { requester: ReadRequester::StateMachine, source, max_bytes: MAX_READ_BYTES })
     }
@@ -79,13 +80,13 @@ impl ApplyQueue {
 
     /// Stores entries that were read from disk.
     pub(super) fn on_fetched(&mut self, batch: Batch) {
-        self.is_reading = false;
-        self.fetched.push_back(batch);
+        self.is_fetching = false;
+        self.fetched_batches.push_back(batch);
     }
 
     /// Abandons the pending read, because the log no longer contains its entries.
     pub(super) fn on_fetch_aborted(&mut self) {
-        self.is_reading = false;
+        self.is_fetching = false;
     }
 
     /// Skips the entries up to `index`, because the state machine has received the state as of that
@@ -107,12 +108,12 @@ impl ApplyQueue {
     }
 
     /// Whether the state machine can apply entries now, or a disk read has to be started.
-    pub(super) fn has_entries(&self, cache: &EntryCache) -> bool {
+    pub(super) fn has_pending_work(&self, cache: &EntryCache) -> bool {
         let first = self.applied.next();
         self.applied < self.committed
             && (cache.contains(first)
-                || self.fetched.iter().any(|batch| batch.entry(first).is_some())
-                || !self.is_reading)
+                || self.fetched_batches.iter().any(|batch| batch.entry(first).is_some())
+                || !self.is_fetching)
     }
 
     pub(super) const fn replay_end(&self) -> Index {

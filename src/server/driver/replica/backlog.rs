@@ -32,13 +32,17 @@ pub(crate) fn entries_to_replay(applied: Index, last: Index) -> u64 {
 /// The progress of the log replay after startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReplayProgress {
-    applied: u64,
-    entries: u64,
+    applied_entries: u64,
+    total_entries: u64,
 }
 
 impl fmt::Display for ReplayProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "is replaying its log: {} of {} entries are applied", self.applied, self.entries)
+        write!(
+            f,
+            "is replaying its log: {} of {} entries are applied",
+            self.applied_entries, self.total_entries
+        )
     }
 }
 
@@ -126,9 +130,10 @@ impl Replica {
     /// The progress of the replay, or `None` once it has finished.
     pub(crate) fn replay_progress(&self) -> Option<ReplayProgress> {
         let queue = &self.apply_queue;
-        let entries = entries_to_replay(self.backlog.applied_at_start, queue.replay_end());
-        let applied = queue.applied().0 - self.backlog.applied_at_start.0;
-        (applied < entries).then_some(ReplayProgress { applied, entries })
+        let total_entries = entries_to_replay(self.backlog.applied_at_start, queue.replay_end());
+        let applied_entries = queue.applied().0 - self.backlog.applied_at_start.0;
+        (applied_entries < total_entries)
+            .then_some(ReplayProgress { applied_entries, total_entries })
     }
 
     /// Whether committed entries wait for longer than an election timeout to be applied.
@@ -173,17 +178,20 @@ impl Replica {
         let has_backlog = self.replay_progress().is_some()
             || self.is_loading_in_place()
             || self.is_lagging(consensus);
-        consensus.set_backlog(has_backlog);
+        consensus.set_apply_backlog(has_backlog);
     }
 
     /// Logs the replay progress periodically. A replay that is waiting for a leader isn't logged.
     pub(crate) fn report_replay(&mut self, outbox: &mut Outbox) {
         if self.backlog.next_report_at <= outbox.now()
             && self.backlog.local_lag.round.is_some()
-            && let Some(ReplayProgress { applied, entries }) = self.replay_progress()
+            && let Some(ReplayProgress { applied_entries, total_entries }) = self.replay_progress()
         {
             self.backlog.next_report_at = outbox.now() + REPORT_INTERVAL;
-            outbox.emit_event(NodeEvent::Replaying { applied, entries });
+            outbox.emit_event(NodeEvent::Replaying {
+                applied: applied_entries,
+                entries: total_entries,
+            });
         }
     }
 
@@ -207,22 +215,26 @@ impl Replica {
     /// applied entry (zero if unknown).
     pub(crate) fn apply_lag(&self, consensus: &RaftHandle) -> (u64, Duration) {
         let commit = self.highest_known_commit(consensus);
-        let entries = commit.0.saturating_sub(self.state().applied().index.0);
+        let lag_entries = commit.0.saturating_sub(self.state().applied().index.0);
         // This is 0 until the first entry is applied.
         let applied_time = self.state().log_time().0;
-        if entries == 0 || applied_time == 0 {
-            return (entries, Duration::ZERO);
+        if lag_entries == 0 || applied_time == 0 {
+            return (lag_entries, Duration::ZERO);
         }
-        (entries, Duration::from_nanos(consensus.raft().log_time().0.saturating_sub(applied_time)))
+        (
+            lag_entries,
+            Duration::from_nanos(consensus.raft().log_time().0.saturating_sub(applied_time)),
+        )
     }
 
     /// Why new clients should use another node for now, if this one is far behind.
     pub(crate) fn lag_reason(&self, consensus: &RaftHandle) -> Option<String> {
-        let (entries, time) = self.apply_lag(consensus);
+        let (lag_entries, lag_time) = self.apply_lag(consensus);
         let has_state = self.state().log_time().0 > 0;
-        let is_far_behind = entries > MAX_LAG_ENTRIES && (time > MAX_LAG_TIME || !has_state);
+        let is_far_behind =
+            lag_entries > MAX_LAG_ENTRIES && (lag_time > MAX_LAG_TIME || !has_state);
         (is_far_behind || self.is_lagging_behind_leader(consensus))
-            .then(|| format!("the node is {entries} entries behind the leader"))
+            .then(|| format!("the node is {lag_entries} entries behind the leader"))
     }
 
     pub(crate) fn replay_problem(&self) -> Option<HealthProblem> {

@@ -21,7 +21,7 @@ use crate::driver::log::Log;
 use crate::driver::service::MachineService;
 
 /// A checkpoint is proposed after this many changes.
-const MAX_CHANGES: u64 = 1024;
+const CHANGES_PER_CHECKPOINT: u64 = 1024;
 
 /// An entry counts as one additional change per this many bytes. A node whose log is too long needs
 /// a checkpoint soon, so that it can take a snapshot.
@@ -44,13 +44,13 @@ pub(super) struct CheckpointTracker {
     /// first disputed checkpoint.
     reports: DivergenceDetector,
     /// How many changes were applied since the last checkpoint.
-    changes: u64,
+    change_count: u64,
     /// When the last change was applied, or `None` if there was none since the last checkpoint.
     last_change_at: Option<Time>,
     /// Whether a checkpoint was proposed and isn't applied yet.
     is_proposed: bool,
     /// When to check next whether something has expired by log time.
-    next_expiry_check: Option<Time>,
+    next_expiry_check_at: Option<Time>,
     /// When a read last arrived, from a client or from a follower.
     last_read_at: Option<Time>,
     /// This node's latest report.
@@ -67,13 +67,13 @@ impl CheckpointTracker {
         now: Time,
     ) -> CheckpointTracker {
         let mut checkpoints = CheckpointTracker::default();
-        let mut reported = Index::ZERO;
+        let mut checkpoint_index = Index::ZERO;
         if let Some(report) = machine.initial_checkpoint() {
             checkpoints.record_local_report(local_member, report);
-            reported = report.index;
+            checkpoint_index = report.index;
         }
         // An on-disk state machine may have resumed with changes made after its last checkpoint.
-        if reported < machine.common().applied().index {
+        if checkpoint_index < machine.common().applied().index {
             checkpoints.last_change_at = Some(now);
         }
         checkpoints
@@ -81,20 +81,20 @@ impl CheckpointTracker {
 
     pub(super) fn on_entry_applied(&mut self, kind: EntryKind, now: Time) {
         if kind == EntryKind::CHECKPOINT {
-            self.changes = 0;
+            self.change_count = 0;
             self.last_change_at = None;
             self.is_proposed = false;
             // One entry removes a limited number of expired keys and sessions; there may be more.
-            self.next_expiry_check = Some(now);
+            self.next_expiry_check_at = Some(now);
         } else if is_state_change(kind) {
-            self.changes += 1;
+            self.change_count += 1;
             self.last_change_at = Some(now);
         }
     }
 
     /// Records the size of an applied entry.
     pub(super) const fn record_entry_bytes(&mut self, bytes: usize) {
-        self.changes += (bytes / BYTES_PER_CHANGE) as u64;
+        self.change_count += (bytes / BYTES_PER_CHANGE) as u64;
     }
 
     /// Records a read from a client or a follower. The read may have to wait for the deletion of a
@@ -131,12 +131,12 @@ impl CheckpointTracker {
             return None;
         }
         let is_idle = self.last_change_at.is_some_and(|changed_at| changed_at + IDLE_DELAY <= now);
-        let mut is_due = self.changes >= MAX_CHANGES || is_idle;
+        let mut is_due = self.change_count >= CHANGES_PER_CHECKPOINT || is_idle;
         let is_eager = self.eager_expiry_until().is_some_and(|until| now < until);
         let should_check_expiry =
-            is_eager || self.next_expiry_check.is_none_or(|check_at| check_at <= now);
+            is_eager || self.next_expiry_check_at.is_none_or(|check_at| check_at <= now);
         if !is_due && should_check_expiry {
-            self.next_expiry_check = Some(now + EXPIRY_CHECK_INTERVAL);
+            self.next_expiry_check_at = Some(now + EXPIRY_CHECK_INTERVAL);
             is_due = next_expiry().is_some_and(|expiry| expiry <= now);
         }
         self.is_proposed = is_due;
@@ -164,7 +164,7 @@ impl CheckpointTracker {
         let eager_expiry_at = self
             .eager_expiry_until()
             .and_then(|until| next_expiry().filter(|expiry| *expiry < until));
-        [idle_at, self.next_expiry_check, eager_expiry_at].into_iter().flatten().min()
+        [idle_at, self.next_expiry_check_at, eager_expiry_at].into_iter().flatten().min()
     }
 
     fn record_local_report(&mut self, local_member: Member, report: CheckpointReport) {
@@ -175,7 +175,7 @@ impl CheckpointTracker {
     /// Discards this node's earlier reports, which describe the state that the snapshot replaced.
     pub(super) fn on_snapshot_installed(&mut self, local_member: Member) {
         self.reports.remove_member(local_member);
-        self.changes = 0;
+        self.change_count = 0;
         self.last_change_at = None;
         self.is_proposed = false;
     }
@@ -329,10 +329,10 @@ fn next_expiry_at(consensus: &RaftHandle, machine: &dyn MachineService) -> Optio
     Some(consensus.now() + Duration::from_nanos(remaining))
 }
 
-fn divergence_message(index: Index, majority: u128) -> String {
+fn divergence_message(index: Index, majority_hash: u128) -> String {
     format!(
         "the state of this node at entry {index} differs from that of a majority (state hash \
-         {majority:032x}). Its log is intact: start the node again, and it rebuilds its state from \
+         {majority_hash:032x}). Its log is intact: start the node again, and it rebuilds its state from \
          the log before it serves clients. If this happens again, the memory of this host is \
          faulty, or the state machine isn't deterministic"
     )
@@ -359,7 +359,7 @@ mod tests {
         assert_eq!(checkpoints.propose_if_due(at(1100), || None), WITHOUT_SNAPSHOT);
         assert_eq!(checkpoints.propose_if_due(at(1200), || Some(at(0))), None, "one at a time");
         checkpoints.on_entry_applied(EntryKind::CHECKPOINT, at(1200));
-        for _ in 0..MAX_CHANGES {
+        for _ in 0..CHANGES_PER_CHECKPOINT {
             assert_eq!(checkpoints.propose_if_due(at(1300), || None), None);
             checkpoints.on_entry_applied(EntryKind::COMMAND, at(1300));
         }

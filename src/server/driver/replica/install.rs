@@ -55,8 +55,8 @@ impl Replica {
         self.release_reads(index);
     }
 
-    fn replace_state(&mut self, outbox: &mut Outbox, MachineState(mut swapped): MachineState) {
-        self.machine.install(&mut *swapped);
-        outbox.defer_drop(swapped);
+    fn replace_state(&mut self, outbox: &mut Outbox, MachineState(mut state): MachineState) {
+        self.machine.install(&mut *state);
+        outbox.defer_drop(state);
     }
 }

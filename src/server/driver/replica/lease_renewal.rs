@@ -11,7 +11,7 @@ use crate::driver::consensus::RaftHandle;
 const SESSIONS_PER_ROUND: usize = 1024;
 
 /// The time allowed for a leader to renew all leases, in election timeouts.
-const RENEWAL_TIMEOUTS: u32 = 4;
+const RENEWAL_ELECTION_TIMEOUTS: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum LeaseRenewal {
@@ -87,7 +87,8 @@ impl Replica {
             }
             awaiting @ LeaseRenewal::AwaitingLeader { .. } => awaiting,
             _ => {
-                let until = consensus.now() + consensus.election_timeout() * RENEWAL_TIMEOUTS;
+                let until =
+                    consensus.now() + consensus.election_timeout() * RENEWAL_ELECTION_TIMEOUTS;
                 LeaseRenewal::AwaitingLeader { until }
             }
         };

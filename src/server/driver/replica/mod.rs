@@ -54,7 +54,7 @@ pub(crate) struct Replica {
     copy_estimate: CopyEstimate,
     writes: PendingWrites,
     reads: PendingReads,
-    commit_times: Histogram,
+    commit_latency: Histogram,
     checkpoints: CheckpointTracker,
     backlog: BacklogTracker,
     lease_renewal: LeaseRenewal,
@@ -72,7 +72,7 @@ impl Replica {
             copy_estimate: CopyEstimate::default(),
             writes: PendingWrites::default(),
             reads: PendingReads::default(),
-            commit_times: Histogram::default(),
+            commit_latency: Histogram::default(),
             checkpoints: CheckpointTracker::new(
                 consensus.local_member(),
                 &*machine,
@@ -139,12 +139,13 @@ impl Replica {
 
     /// Whether a scan or the job for a heavy entry is reading a clone of the state.
     pub(crate) fn has_state_clones(&self) -> bool {
-        self.machine.usage().has_views || self.heavy_entry.is_some()
+        self.machine.usage().has_scan_views || self.heavy_entry.is_some()
     }
 
     /// Whether entries or reads remain that exceeded this iteration's budgets.
     pub(crate) fn has_pending_work(&self, log: &Log) -> bool {
-        (self.apply_queue.has_entries(log.cache()) && self.can_apply()) || self.reads.has_ready()
+        (self.apply_queue.has_pending_work(log.cache()) && self.can_apply())
+            || self.reads.has_ready()
     }
 
     pub(crate) fn deadline(&self, consensus: &RaftHandle, clients: &Clients) -> Option<Time> {

@@ -46,8 +46,8 @@ impl PendingReads {
     /// waiting.
     pub(super) fn add(&mut self, read: ClientRead) -> Result<(), ClientRead> {
         let read = self.admit(read)?;
-        let by_lease = read.consistency == Consistency::Lease;
-        if by_lease { &mut self.open_lease_group } else { &mut self.open_group }.push(read);
+        let is_lease_read = read.consistency == Consistency::Lease;
+        if is_lease_read { &mut self.open_lease_group } else { &mut self.open_group }.push(read);
         Ok(())
     }
 
@@ -74,15 +74,16 @@ impl PendingReads {
     /// Closes a group of reads that arrived since the last call. Returns the group id and whether
     /// they are lease reads, or `None` if there are no reads.
     pub(super) fn close_group(&mut self) -> Option<(u64, bool)> {
-        let by_lease = !self.open_lease_group.is_empty();
-        let open_group = if by_lease { &mut self.open_lease_group } else { &mut self.open_group };
+        let is_lease_group = !self.open_lease_group.is_empty();
+        let open_group =
+            if is_lease_group { &mut self.open_lease_group } else { &mut self.open_group };
         if open_group.is_empty() {
             return None;
         }
         let group = mem::replace(open_group, self.spare_groups.pop().unwrap_or_default());
         self.unconfirmed.push_back((self.next_group_id, group));
         self.next_group_id += 1;
-        Some((self.next_group_id - 1, by_lease))
+        Some((self.next_group_id - 1, is_lease_group))
     }
 
     /// Sets a group's read index. The group is ready once the state machine has applied `index`.
@@ -213,12 +214,12 @@ mod tests {
     use super::*;
     use crate::driver::ClientId;
 
-    fn read(request_id: u64, deadline: u64) -> ClientRead {
+    fn read(request_id: u64, deadline_ns: u64) -> ClientRead {
         ClientRead {
             client: ClientId(1),
             request_id,
             received_at: Time::ZERO,
-            deadline: Time::from_nanos(deadline),
+            deadline: Time::from_nanos(deadline_ns),
             consistency: Consistency::Linearizable,
             query: Bytes::new(),
             is_scan: false,
@@ -265,8 +266,8 @@ mod tests {
         reads.add(read(1, 100)).unwrap();
         reads.add(lease_read(read(2, 100))).unwrap();
         reads.add(lease_read(read(3, 100))).unwrap();
-        let (group_id, by_lease) = reads.close_group().unwrap();
-        assert!(by_lease);
+        let (group_id, is_lease_group) = reads.close_group().unwrap();
+        assert!(is_lease_group);
         reads.confirm(group_id, Index(7));
         reads.on_applied(Index(7));
         assert_eq!(drain_ready_ids(&mut reads), [2, 3]);

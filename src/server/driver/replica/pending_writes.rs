@@ -93,8 +93,8 @@ impl PendingWrites {
         if self.earliest_deadline.is_none_or(|at| at > now) {
             return Vec::new();
         }
-        let expired = self.pending.iter().map(|pending| pending.waiter);
-        let expired = expired.filter(|waiter| waiter.deadline <= now).collect();
+        let waiters = self.pending.iter().map(|pending| pending.waiter);
+        let expired = waiters.filter(|waiter| waiter.deadline <= now).collect();
         self.pending.retain(|pending| pending.waiter.deadline > now);
         self.earliest_deadline = self.pending.iter().map(|pending| pending.waiter.deadline).min();
         expired
@@ -116,9 +116,9 @@ mod tests {
     use super::*;
     use crate::driver::ClientId;
 
-    fn waiter(request_id: u64, deadline: u64) -> Waiter {
+    fn waiter(request_id: u64, deadline_ns: u64) -> Waiter {
         let (client, received_at) = (ClientId(1), Time::from_nanos(request_id));
-        Waiter { client, request_id, received_at, deadline: Time::from_nanos(deadline) }
+        Waiter { client, request_id, received_at, deadline: Time::from_nanos(deadline_ns) }
     }
 
     fn id(term: u64, index: u64) -> LogId {

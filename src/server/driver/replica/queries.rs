@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use raft_model::DecodeError;
 use raft_state::machine::Error;
-use raft_state::machine::users::{PRIVILEGES_LEVEL, Permissions, UserQuery};
+use raft_state::machine::users::{PRIVILEGES_FEATURE_LEVEL, Permissions, UserQuery};
 use raft_wire::start_read_reply;
 
 use super::Replica;
@@ -38,13 +38,13 @@ impl Replica {
             .then(|| clients.requester(read.client, permissions));
         let user = requester.as_ref().and_then(|requester| requester.user());
         let staleness = consensus.staleness();
-        let mut len = 0;
+        let mut reply_len = 0;
         let mut succeeded = false;
         clients.reply(read.client, |out| {
             let frame_start = out.len();
             let frame = start_read_reply(read.request_id, read_index, log_time, staleness, out);
             let body_start = out.len();
-            let is_old_client = client_level.is_some_and(|level| level < PRIVILEGES_LEVEL);
+            let is_old_client = client_level.is_some_and(|level| level < PRIVILEGES_FEATURE_LEVEL);
             let result = if let Some(response) = job_response {
                 response.map(|response| out.extend_from_slice(&response))
             } else if is_old_client && Permissions::is_query(&read.query) {
@@ -74,12 +74,12 @@ impl Replica {
                     map_query_error(error).encode(read.request_id, out);
                 }
             }
-            len = out.len() - frame_start;
+            reply_len = out.len() - frame_start;
         });
         if succeeded {
             clients.record_read_latency(consensus.now(), read);
         }
-        len
+        reply_len
     }
 }
 

@@ -104,7 +104,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn pending_reads(&self) -> usize {
+    pub(crate) fn pending_read_count(&self) -> usize {
         self.reads.pending_count()
     }
 

@@ -1,7 +1,7 @@
 //! Determines which state machine a request targets.
 
 use raft_state::machine::command::Envelope;
-use raft_state::machine::custom::{describe_machine, split_name, split_term_fence};
+use raft_state::machine::custom::{describe_machine, split_machine_name, split_term_fence};
 use raft_state::machine::state::CommonState;
 use raft_state::machine::users::PermissionChange;
 use raft_wire::{AdminRequest, RequestBody};
@@ -13,9 +13,9 @@ impl Replica {
     /// Rejects a request that targets a different state machine.
     pub(crate) fn check_request_target(&self, request: &RequestBody) -> Result<(), RequestError> {
         match request_target(request) {
-            RequestTarget::Machine(wanted) if wanted != self.machine_name => {
+            RequestTarget::Machine(target_name) if target_name != self.machine_name => {
                 let actual = describe_machine(self.machine_name);
-                Err(RequestError::WrongMachine { actual, expected: describe_machine(wanted) })
+                Err(RequestError::WrongMachine { actual, expected: describe_machine(target_name) })
             }
             _ => Ok(()),
         }
@@ -49,7 +49,7 @@ fn request_target(request: &RequestBody) -> RequestTarget<'_> {
         }
         _ => return RequestTarget::AnyMachine,
     };
-    match split_name(payload) {
+    match split_machine_name(payload) {
         Ok((name, _)) => RequestTarget::Machine(name),
         // The request is rejected later, when its content is validated.
         Err(_) => RequestTarget::AnyMachine,

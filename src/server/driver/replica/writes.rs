@@ -41,20 +41,20 @@ impl Replica {
         self.writes.push(id, waiter);
     }
 
-    pub(crate) fn pending_writes(&self) -> usize {
+    pub(crate) fn pending_write_count(&self) -> usize {
         self.writes.pending_count()
     }
 
     /// The latency from the arrival of a write to the commit of its entry.
-    pub(crate) const fn commit_times(&self) -> &Histogram {
-        &self.commit_times
+    pub(crate) const fn commit_latency(&self) -> &Histogram {
+        &self.commit_latency
     }
 
-    pub(super) fn record_commit_times(&mut self, outbox: &mut Outbox, range: IndexRange) {
+    pub(super) fn record_commit_latency(&mut self, outbox: &mut Outbox, range: IndexRange) {
         let mut max_latency = Duration::ZERO;
         for received_at in self.writes.arrival_times(range) {
             let latency = outbox.now().since(received_at);
-            self.commit_times.record(latency);
+            self.commit_latency.record(latency);
             max_latency = max_latency.max(latency);
         }
         if max_latency >= SLOW_COMMIT_THRESHOLD {

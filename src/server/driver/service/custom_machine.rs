@@ -77,10 +77,11 @@ impl<M: Machine> MachineAdapter<M> {
 
     fn commit_batch(&mut self) -> Result<(), Error> {
         let mut commit = Commit { index: self.state.applied.index, changes: Vec::new() };
-        if let Some(&owner) = self.shared().incarnation.get() {
+        if let Some(&incarnation) = self.shared().incarnation.get() {
             let state_hash = self.state.try_state_hash()?;
-            let seal = BookmarkManifest::new(owner, &self.state, state_hash, self.last_checkpoint);
-            commit.changes = self.state.bookmark_changes(&self.committed, &seal);
+            let manifest =
+                BookmarkManifest::new(incarnation, &self.state, state_hash, self.last_checkpoint);
+            commit.changes = self.state.bookmark_changes(&self.committed, &manifest);
         }
         self.shared().call("commit", |machine| machine.commit(&commit))?;
         self.committed = self.state.common.clone();
@@ -226,7 +227,7 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
             // The entry needs a newer version of the program.
             Ok(Err(error)) => FatalError::UpgradeRequired(error.to_string()),
             Err(MachineError::Panicked { message, .. }) => {
-                FatalError::Panic(format!("{message}; {}", daemon::apply_panic_message(id)))
+                FatalError::Panic(format!("{message}; {}", daemon::explain_apply_panic(id)))
             }
             Err(machine_error) => FatalError::Panic(format!("entry {id}: {machine_error}")),
         };

@@ -132,12 +132,12 @@ pub trait MachineInstance: Any + Send + Sync {
     /// `None` for an in-memory state machine.
     fn bookmark(&self) -> Result<Option<Bookmark>, MachineError>;
     /// From now on, each commit updates a bookmark for this data directory.
-    fn enable_bookmark(&self, owner: Incarnation);
+    fn enable_bookmark(&self, incarnation: Incarnation);
     /// Resumes from the state that the state machine has on disk.
     fn resume(
         self: Arc<Self>,
         bookmark: Bookmark,
-        seal: &BookmarkManifest,
+        manifest: &BookmarkManifest,
     ) -> Result<MachineState, Error>;
     /// Forces a rebuild of the state machine at the next start. The instance is unusable
     /// afterwards.
@@ -166,17 +166,17 @@ impl<M: machine::Machine> MachineInstance for SharedMachine<M> {
         self.call("read its bookmark", |machine| machine.bookmark())
     }
 
-    fn enable_bookmark(&self, owner: Incarnation) {
-        self.incarnation.get_or_init(|| owner);
+    fn enable_bookmark(&self, incarnation: Incarnation) {
+        self.incarnation.get_or_init(|| incarnation);
     }
 
     fn resume(
         self: Arc<Self>,
         bookmark: Bookmark,
-        seal: &BookmarkManifest,
+        manifest: &BookmarkManifest,
     ) -> Result<MachineState, Error> {
-        let state = ReplicatedState::from_bookmark(CustomMachine::new(self), bookmark, seal)?;
-        Ok(MachineState(Box::new(MachineAdapter::from_bookmark(state, seal.checkpoint)?)))
+        let state = ReplicatedState::from_bookmark(CustomMachine::new(self), bookmark, manifest)?;
+        Ok(MachineState(Box::new(MachineAdapter::from_bookmark(state, manifest.checkpoint)?)))
     }
 
     fn revoke_bookmark(&self) -> Result<(), MachineError> {

@@ -130,7 +130,7 @@ pub trait MachineService: StreamService + Any + Send {
 /// The memory and disk usage of a state.
 #[derive(Clone, Copy, Default)]
 pub struct StateUsage {
-    pub keys: u64,
+    pub key_count: u64,
     /// The size of the data itself.
     pub bytes: u64,
     /// The overhead of the data structures.
@@ -141,7 +141,7 @@ pub struct StateUsage {
     /// The size of the applied entries that are retained for watches.
     pub history_bytes: u64,
     /// Whether scans are retaining earlier states.
-    pub has_views: bool,
+    pub has_scan_views: bool,
 }
 
 impl StateUsage {

@@ -72,7 +72,7 @@ impl SnapshotLoader {
     /// The state machine that was loaded into a sink from [`SnapshotLoader::sink`].
     pub(crate) fn extract_state(sink: Box<dyn SnapshotSink>) -> MachineState {
         let sink: Box<dyn Any> = sink;
-        match sink.downcast::<SnapshotLoader>().map(|loading| *loading) {
+        match sink.downcast::<SnapshotLoader>().map(|loader| *loader) {
             Ok(SnapshotLoader::Loaded(machine)) => machine,
             other => {
                 unreachable!("`storage` returns sinks only when they are loaded, not {other:?}")
@@ -109,7 +109,7 @@ impl SnapshotSink for SnapshotLoader {
     fn take(&mut self, payload: &[u8]) -> Result<(), PayloadError> {
         match self {
             SnapshotLoader::Inline(loader) => {
-                loader.load_chunk(payload).map_err(|error| to_sink_error(&error))
+                loader.load_chunk(payload).map_err(|error| to_payload_error(&error))
             }
             SnapshotLoader::Background(thread) => {
                 thread.send_chunk(payload);
@@ -125,7 +125,7 @@ impl SnapshotSink for SnapshotLoader {
     fn finish(&mut self) -> Result<(), PayloadError> {
         let machine = match std::mem::replace(self, SnapshotLoader::Failed) {
             SnapshotLoader::Inline(loader) => {
-                loader.finish().map_err(|error| to_sink_error(&error))?
+                loader.finish().map_err(|error| to_payload_error(&error))?
             }
             SnapshotLoader::Background(thread) => thread.finish()?,
             unloaded @ (SnapshotLoader::VerifyOnly | SnapshotLoader::Skipped) => {
@@ -156,7 +156,7 @@ impl LoaderThread {
         let (recycle_tx, recycle_rx) = channel();
         let loader = machine_type.loader();
         let run = move || {
-            load_chunks(loader, chunk_rx, recycle_tx).map_err(|error| to_sink_error(&error))
+            load_chunks(loader, chunk_rx, recycle_tx).map_err(|error| to_payload_error(&error))
         };
         let thread = Builder::new().name("raft-load".to_owned()).spawn(run)?;
         Ok(LoaderThread { chunk_tx, recycle_rx, thread })
@@ -190,7 +190,7 @@ fn load_chunks(
     loader.finish()
 }
 
-fn to_sink_error(error: &Error) -> PayloadError {
+fn to_payload_error(error: &Error) -> PayloadError {
     let Some(error) = error.downcast_ref() else {
         return PayloadError::Incompatible(error.to_string());
     };
@@ -223,9 +223,9 @@ mod tests {
 
     /// A state machine whose snapshot is one chunk.
     #[derive(Default)]
-    struct Note(Vec<u8>);
+    struct BlobMachine(Vec<u8>);
 
-    impl StateMachine for Note {
+    impl StateMachine for BlobMachine {
         const NAME: &'static str = "note";
         type Command<'a> = ();
 
@@ -250,16 +250,18 @@ mod tests {
     }
 
     /// A state with one note, the content of its snapshot, and its type.
-    fn fixture() -> (ReplicatedState<CustomMachine<StateMachineAdapter<Note>>>, Vec<u8>, MachineType)
+    fn fixture()
+    -> (ReplicatedState<CustomMachine<StateMachineAdapter<BlobMachine>>>, Vec<u8>, MachineType)
     {
-        let note = SharedMachine::new(StateMachineAdapter(LazyCell::new(|| Note(vec![7; 1000]))));
-        let mut state = ReplicatedState::new(CustomMachine::new(Arc::new(note)));
+        let machine =
+            SharedMachine::new(StateMachineAdapter(LazyCell::new(|| BlobMachine(vec![7; 1000]))));
+        let mut state = ReplicatedState::new(CustomMachine::new(Arc::new(machine)));
         let (id, mut entry) = (LogId::new(Term(1), Index(1)), BytesMut::new());
         EntryHeader { kind: EntryKind::NOOP, id, time: LogTime(5) }.encode(&[], &mut entry);
         state.apply(EntryRef::read(&entry).unwrap(), &mut BytesMut::new()).unwrap();
         let (mut image, mut content) = (state.image(), BytesMut::new());
         while image.next_chunk(&mut content, 1000) {}
-        (state, content.to_vec(), MachineType::of::<Note>())
+        (state, content.to_vec(), MachineType::of::<BlobMachine>())
     }
 
     fn thread_sink(machine_type: &MachineType) -> Box<dyn SnapshotSink> {
@@ -278,11 +280,11 @@ mod tests {
 
     #[test]
     fn background_load_produces_same_state() {
-        let (machine, content, machine_type) = fixture();
+        let (original, content, machine_type) = fixture();
         for sink in [SnapshotLoader::sink(&machine_type), thread_sink(&machine_type)] {
             let MachineState(loaded) = load_into(sink, &content).unwrap();
-            assert_eq!(loaded.state_hash(), machine.state_hash());
-            assert_eq!(loaded.common().applied(), machine.applied());
+            assert_eq!(loaded.state_hash(), original.state_hash());
+            assert_eq!(loaded.common().applied(), original.applied());
         }
     }
 
@@ -301,9 +303,9 @@ mod tests {
     fn loader_thread_exits_if_snapshot_is_incomplete() {
         raft_test_support::deadline::start();
         let (_, content, machine_type) = fixture();
-        let mut sink = LoaderThread::spawn(&machine_type).unwrap();
-        sink.send_chunk(&content[..100]);
-        let LoaderThread { chunk_tx, thread, .. } = sink;
+        let mut loader = LoaderThread::spawn(&machine_type).unwrap();
+        loader.send_chunk(&content[..100]);
+        let LoaderThread { chunk_tx, thread, .. } = loader;
         drop(chunk_tx);
         assert!(matches!(thread.join().unwrap(), Err(PayloadError::Malformed(_))));
     }

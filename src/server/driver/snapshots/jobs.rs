@@ -44,16 +44,16 @@ struct DumpStep {
 /// The status of an image after its last byte was read.
 #[derive(Debug)]
 struct DumpOutcome {
-    is_valid: bool,
+    is_intact: bool,
     error: Option<String>,
 }
 
 impl SnapshotDump {
     /// Creates a dump, and the source from which the file thread reads it.
     pub(super) fn start(image: SnapshotImage) -> (SnapshotDump, Box<dyn SnapshotSource>) {
-        let (sender, receiver) = channel();
-        let dump = SnapshotDump { image: Box::new(image), step_tx: sender };
-        (dump, Box::new(DumpSource { step_rx: receiver, outcome: None }))
+        let (step_tx, step_rx) = channel();
+        let dump = SnapshotDump { image: Box::new(image), step_tx };
+        (dump, Box::new(DumpSource { step_rx, outcome: None }))
     }
 
     pub(super) fn into_step_job(mut self) -> Job {
@@ -61,7 +61,7 @@ impl SnapshotDump {
             let mut payload = BytesMut::new();
             let has_more = self.image.next_chunk(&mut payload, SNAPSHOT_STEP_BYTES as usize);
             let outcome = (!has_more).then(|| DumpOutcome {
-                is_valid: self.image.is_intact(),
+                is_intact: self.image.is_intact(),
                 error: self.image.failure.take(),
             });
             // The file thread is gone only if the node has stopped.
@@ -87,7 +87,7 @@ impl SnapshotSource for DumpSource {
     }
 
     fn is_intact(&self) -> bool {
-        self.outcome.as_ref().is_some_and(|outcome| outcome.is_valid)
+        self.outcome.as_ref().is_some_and(|outcome| outcome.is_intact)
     }
 
     fn failure(&self) -> Option<&str> {
@@ -105,10 +105,10 @@ pub(crate) struct SnapshotRestore {
 impl SnapshotRestore {
     /// Creates a restore, and the sink into which the file thread writes.
     pub(super) fn start(machine_type: &MachineType) -> (SnapshotRestore, Box<dyn SnapshotSink>) {
-        let (sender, payload_rx) = channel();
+        let (payload_tx, payload_rx) = channel();
         (
             SnapshotRestore { payload_rx, sink: SnapshotLoader::sink(machine_type) },
-            Box::new(RestoreSink(sender)),
+            Box::new(RestoreSink(payload_tx)),
         )
     }
 

@@ -26,7 +26,7 @@ use self::receiver::{InPlaceLoad, ReceivedSnapshot};
 use self::requests::PinnedSnapshot;
 pub use self::schedule::SnapshotPolicy;
 use self::schedule::SnapshotSchedule;
-use self::sender::on_chunk_lost;
+use self::sender::on_chunk_unavailable;
 use self::thread::SnapshotThread;
 use self::writer::PendingSnapshot;
 use super::clients::Clients;
@@ -49,7 +49,7 @@ pub(crate) struct SnapshotManager {
     /// Chunk reads for members, deferred until a dispute about the snapshot's state is resolved.
     deferred_reads: BTreeMap<Member, (SnapshotId, DiskRead)>,
     /// The chunk last read for each member during its current connection.
-    chunks: BTreeMap<Member, InstallSnapshot>,
+    peer_chunks: BTreeMap<Member, InstallSnapshot>,
     pinned: Option<PinnedSnapshot>,
     /// The end of the period in which a member that was sent a chunk counts as catching up.
     catch_up_until: Time,
@@ -118,7 +118,7 @@ impl SnapshotManager {
                 self.on_chunk_read(consensus, clients, files, request_id, bytes)
             }
             FileReport::ChunkUnavailable { request_id } => {
-                on_chunk_lost(consensus, clients, files, request_id)
+                on_chunk_unavailable(consensus, clients, files, request_id)
             }
             FileReport::ChunkStored { snapshot, next_offset } => {
                 files.finish_task();
@@ -192,8 +192,8 @@ impl SnapshotManager {
         }
         let log_entries =
             consensus.raft().last_log_id().index.0 - consensus.raft().status().log_base.index.0;
-        let bytes = consensus.metadata().log_bytes / log_entries * resumed_entries;
+        let resumed_bytes = consensus.metadata().log_bytes / log_entries * resumed_entries;
         let log_time = replica.state().log_time();
-        self.schedule.record_resumed_log(bytes, log_time);
+        self.schedule.record_resumed_log(resumed_bytes, log_time);
     }
 }

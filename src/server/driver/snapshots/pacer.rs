@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn busy_log_earns_its_budget_over_whole_snapshot() {
         let mut pacer = SnapshotPacer::new(8000, 10 * SNAPSHOT_STEP_BYTES);
-        let mut written = Vec::new();
+        let mut bytes_per_step = Vec::new();
         for _ in 0..20 {
             pacer.on_step(NOW);
             let mut bytes = 0;
@@ -168,15 +168,15 @@ mod tests {
                 bytes += 100;
             }
             assert!(!pacer.can_pause_snapshot());
-            written.push(bytes);
+            bytes_per_step.push(bytes);
         }
-        assert_eq!(written[0], 2400);
-        assert_eq!(written[1..], [300; 19]);
+        assert_eq!(bytes_per_step[0], 2400);
+        assert_eq!(bytes_per_step[1..], [300; 19]);
     }
 
     #[test]
     fn steps_earn_copy_credit_until_state_is_released() {
-        for (free_steps, per_step) in [
+        for (free_steps, credit_per_step) in [
             (900, SNAPSHOT_STEP_BYTES),
             (50, SNAPSHOT_STEP_BYTES / 2),
             (0, SNAPSHOT_STEP_BYTES / 4),
@@ -187,7 +187,7 @@ mod tests {
             assert!(pacer.can_pause_snapshot(), "copies aren't limited yet");
 
             pacer.limit_copies(free_steps * SNAPSHOT_STEP_BYTES);
-            pacer.record_copies((COPY_BURST_STEPS + 2) * per_step);
+            pacer.record_copies((COPY_BURST_STEPS + 2) * credit_per_step);
             pacer.on_step(NOW);
             assert!(pacer.log_delayed_until(NOW).is_some());
             pacer.on_step(NOW);

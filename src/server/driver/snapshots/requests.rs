@@ -80,7 +80,7 @@ impl SnapshotManager {
         if replica.is_disputed(snapshot) {
             return Err(RequestError::SnapshotDisputed);
         }
-        if files.reads().client_snapshot_reads() >= MAX_QUEUED_READS {
+        if files.reads().client_snapshot_read_count() >= MAX_QUEUED_READS {
             return Err(RequestError::busy(consensus));
         }
         // Only one snapshot is pinned, which bounds the disk space that downloads use.

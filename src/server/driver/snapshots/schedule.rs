@@ -71,7 +71,7 @@ pub(crate) struct SnapshotSchedule {
     /// The bytes left unused at the ends of segments in the current interval.
     unused_bytes: u64,
     /// The state machine steps in the current interval. A restart has to repeat them.
-    steps: u64,
+    apply_steps: u64,
     /// The log time of the checkpoint that started the current interval, or of the first entry.
     interval_start: Option<LogTime>,
     /// Whether any entry in the current interval has changed the state.
@@ -175,7 +175,7 @@ impl SnapshotSchedule {
     }
 
     pub(super) const fn record_steps(&mut self, steps: usize) {
-        self.steps += steps as u64;
+        self.apply_steps += steps as u64;
     }
 
     pub(super) const fn update_usage(&mut self, usage: StateUsage) {
@@ -198,7 +198,7 @@ impl SnapshotSchedule {
     /// Only one snapshot is taken at a time.
     pub(crate) fn is_due(&self, log_time: LogTime) -> bool {
         let is_log_long =
-            self.log_bytes() >= self.interval_bytes() || self.steps >= self.interval_steps();
+            self.log_bytes() >= self.interval_bytes() || self.apply_steps >= self.interval_steps();
         let age = self.interval_start.map_or(0, |start| log_time.0.saturating_sub(start.0));
         let is_old = self.has_changed && u128::from(age) >= self.policy.max_age.as_nanos();
         let is_needed = self.has_lost_snapshot || !self.waiters.is_empty();
@@ -211,7 +211,7 @@ impl SnapshotSchedule {
     pub(super) fn is_overdue(&self) -> bool {
         let Some(budget) = self.budget.filter(|_| self.is_bounded()) else { return false };
         self.log_bytes() >= self.interval_bytes().saturating_add(budget.unpersisted_bytes)
-            || self.steps / 2 >= self.interval_steps()
+            || self.apply_steps / 2 >= self.interval_steps()
     }
 
     /// The size of the data in memory and in a custom state machine's files.
@@ -316,8 +316,9 @@ impl SnapshotSchedule {
     /// if the current workload reaches an interval's step limit with fewer bytes.
     fn log_growth_budget(&self) -> u64 {
         let interval = self.interval_bytes();
-        let by_steps =
-            (self.appended_bytes / self.steps.max(1)).max(1).saturating_mul(self.interval_steps());
+        let by_steps = (self.appended_bytes / self.apply_steps.max(1))
+            .max(1)
+            .saturating_mul(self.interval_steps());
         by_steps.clamp(interval / MIN_GROWTH_DIVISOR, interval)
     }
 
@@ -400,7 +401,7 @@ impl SnapshotSchedule {
     const fn start_interval(&mut self, log_time: LogTime) {
         self.appended_bytes = 0;
         self.unused_bytes = 0;
-        self.steps = 0;
+        self.apply_steps = 0;
         self.has_changed = false;
         self.has_lost_snapshot = false;
         self.retry_at = None;
@@ -416,9 +417,9 @@ impl SnapshotSchedule {
     /// never be taken. If the active snapshot ends after `through`, it may not complete either, so
     /// all clients are taken.
     pub(super) fn take_unserved(&mut self, through: Index) -> Vec<Waiter> {
-        let index = self.active.map_or(Index::ZERO, |active| active.index);
-        let index = if index <= through { index } else { Index::ZERO };
-        let unserved = self.waiters.extract_if(.., |(last, _)| *last >= index);
+        let active_index = self.active.map_or(Index::ZERO, |active| active.index);
+        let covered_index = if active_index <= through { active_index } else { Index::ZERO };
+        let unserved = self.waiters.extract_if(.., |(last, _)| *last >= covered_index);
         unserved.map(|(_, waiter)| waiter).collect()
     }
 
@@ -446,7 +447,7 @@ mod tests {
     use super::*;
     use crate::driver::ClientId;
 
-    const SECOND: u64 = 1_000_000_000;
+    const NANOS_PER_SEC: u64 = 1_000_000_000;
 
     fn policy() -> SnapshotPolicy {
         SnapshotPolicy {
@@ -559,11 +560,11 @@ mod tests {
     #[test]
     fn max_age_triggers_snapshot_only_if_state_changed() {
         let mut schedule = SnapshotSchedule::new(policy(), vec![retained(5, 500)]);
-        schedule.record_entry(10, false, LogTime(SECOND));
-        assert!(!schedule.is_due(LogTime(600 * SECOND)));
-        schedule.record_entry(10, true, LogTime(2 * SECOND));
-        assert!(!schedule.is_due(LogTime(59 * SECOND)));
-        assert!(schedule.is_due(LogTime(60 * SECOND)));
+        schedule.record_entry(10, false, LogTime(NANOS_PER_SEC));
+        assert!(!schedule.is_due(LogTime(600 * NANOS_PER_SEC)));
+        schedule.record_entry(10, true, LogTime(2 * NANOS_PER_SEC));
+        assert!(!schedule.is_due(LogTime(59 * NANOS_PER_SEC)));
+        assert!(schedule.is_due(LogTime(60 * NANOS_PER_SEC)));
     }
 
     #[test]

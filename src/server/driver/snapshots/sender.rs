@@ -54,10 +54,10 @@ impl SnapshotManager {
         consensus: &mut RaftHandle,
         clients: &mut Clients,
         files: &mut FileQueue,
-        ticket: u64,
+        read_id: u64,
         bytes: Bytes,
     ) {
-        let read = files.finish_read(ticket);
+        let read = files.finish_read(read_id);
         match (read.requester, read.source) {
             (ReadRequester::Client { client, request_id }, ReadSource::Snapshot { id, offset }) => {
                 let is_last = offset.saturating_add(bytes.len() as u64) >= id.bytes;
@@ -77,7 +77,7 @@ impl SnapshotManager {
                 let extra_time = Duration::from_secs(snapshot.bytes / CATCH_UP_BYTES_PER_SECOND);
                 self.catch_up_until = consensus.now() + CATCH_UP_TIME + extra_time;
                 if consensus.peers().is_connected(peer) {
-                    self.chunks.insert(peer, InstallSnapshot { snapshot, offset, bytes });
+                    self.peer_chunks.insert(peer, InstallSnapshot { snapshot, offset, bytes });
                 }
                 consensus.handle(Input::ChunkRead { peer, ticket, bytes: len });
             }
@@ -117,7 +117,7 @@ impl SnapshotManager {
         offset: u64,
         len: u64,
     ) -> Option<InstallSnapshot> {
-        let chunk = self.chunks.remove(&peer)?;
+        let chunk = self.peer_chunks.remove(&peer)?;
         let len = usize::try_from(len).ok().filter(|len| *len <= chunk.bytes.len())?;
         let is_match = chunk.snapshot == snapshot && chunk.offset == offset;
         is_match.then(|| InstallSnapshot { bytes: chunk.bytes.slice(..len), ..chunk })
@@ -125,7 +125,7 @@ impl SnapshotManager {
 
     /// Drops the chunk that is buffered for a member whose connection was closed or replaced.
     pub(crate) fn discard_chunk(&mut self, peer: Member) {
-        self.chunks.remove(&peer);
+        self.peer_chunks.remove(&peer);
     }
 
     /// The maximum log size that compaction retains for lagging members.
@@ -155,13 +155,13 @@ impl SnapshotManager {
     }
 }
 
-pub(super) fn on_chunk_lost(
+pub(super) fn on_chunk_unavailable(
     consensus: &mut RaftHandle,
     clients: &mut Clients,
     files: &mut FileQueue,
-    ticket: u64,
+    read_id: u64,
 ) {
-    match files.finish_read(ticket).requester {
+    match files.finish_read(read_id).requester {
         ReadRequester::Client { client, request_id } => {
             clients.reject(client, request_id, &RequestError::SnapshotGone)
         }

@@ -98,12 +98,12 @@ impl SnapshotManager {
     }
 
     /// Handles a completed write step. After the last step, the image is returned as
-    /// `finished_source`.
+    /// `drained_source`.
     pub(super) fn continue_writing(
         &mut self,
         outbox: &mut Outbox,
         files: &mut FileQueue,
-        finished_source: Option<Box<dyn SnapshotSource>>,
+        drained_source: Option<Box<dyn SnapshotSource>>,
         is_log_active: bool,
     ) {
         // While clients are writing, the log thread gets most of the disk bandwidth, unless the log
@@ -111,13 +111,13 @@ impl SnapshotManager {
         let mut is_throttled = is_log_active && self.in_place_load.is_none();
         if let Some(pacer) = &mut self.schedule.pacer {
             pacer.on_step(outbox.now());
-            if finished_source.is_some() {
+            if drained_source.is_some() {
                 pacer.on_state_released();
             }
             is_throttled &= pacer.can_pause_snapshot();
         }
-        if let Some(finished_source) = finished_source {
-            outbox.defer_drop(Box::new(finished_source));
+        if let Some(drained_source) = drained_source {
+            outbox.defer_drop(Box::new(drained_source));
         }
         files.continue_writing(outbox.now(), is_throttled);
         self.continue_dump(outbox, files);

@@ -18,7 +18,7 @@ const MAX_SERIES: usize = 256;
 
 /// The maximum number of suppressed events that are recorded per series. Without a limit, a
 /// persistent problem would evict all earlier events from the recorder.
-const MAX_RECORDED: u32 = 64;
+const MAX_RECORDED_REPEATS: u32 = 64;
 
 /// Tracks when each event was last logged, and how often it has been suppressed since.
 #[derive(Debug, Default)]
@@ -31,9 +31,9 @@ pub(super) struct EventRateLimiter {
 struct EventSeries {
     logged_at: Time,
     /// The number of events suppressed since `logged_at`.
-    suppressed: u64,
+    suppressed_count: u64,
     /// The number of events recorded but not logged since the series was last idle.
-    recorded: u32,
+    recorded_count: u32,
     /// When the last event occurred, whether or not it was logged.
     last_seen_at: Time,
 }
@@ -54,7 +54,12 @@ impl EventRateLimiter {
         }
         self.series.insert(
             key,
-            EventSeries { logged_at: now, suppressed: 0, recorded: 0, last_seen_at: now },
+            EventSeries {
+                logged_at: now,
+                suppressed_count: 0,
+                recorded_count: 0,
+                last_seen_at: now,
+            },
         );
         Some(0)
     }
@@ -73,14 +78,14 @@ impl EventRateLimiter {
             return Some((log_target, suppressed));
         }
         let series = self.series.get_mut(&(event, key.to_owned()))?;
-        series.recorded = series.recorded.saturating_add(1);
-        (series.recorded <= MAX_RECORDED).then_some((RECORDER_TARGET, 0))
+        series.recorded_count = series.recorded_count.saturating_add(1);
+        (series.recorded_count <= MAX_RECORDED_REPEATS).then_some((RECORDER_TARGET, 0))
     }
 
-    /// Lets each series record [`MAX_RECORDED`] further repeats.
+    /// Lets each series record [`MAX_RECORDED_REPEATS`] further repeats.
     pub(super) fn reset_recorded_counts(&mut self) {
         for series in self.series.values_mut() {
-            series.recorded = 0;
+            series.recorded_count = 0;
         }
     }
 }
@@ -94,15 +99,15 @@ impl EventSeries {
     fn allow(&mut self, now: Time) -> Option<u64> {
         let was_idle = self.last_seen_at + REPEAT_INTERVAL <= now;
         if was_idle {
-            self.recorded = 0;
+            self.recorded_count = 0;
         }
         self.last_seen_at = now;
         if self.was_logged_recently(now) {
-            self.suppressed += 1;
+            self.suppressed_count += 1;
             return None;
         }
         self.logged_at = now;
-        Some(std::mem::take(&mut self.suppressed))
+        Some(std::mem::take(&mut self.suppressed_count))
     }
 }
 
@@ -141,10 +146,10 @@ mod tests {
                 seconds.filter_map(|second| limiter.route(at(second), "was_away", "", "log"));
             targets.filter(|(target, _)| *target == RECORDER_TARGET).count()
         };
-        assert_eq!(count_recorded(&mut limiter, 0..1000), MAX_RECORDED as usize);
+        assert_eq!(count_recorded(&mut limiter, 0..1000), MAX_RECORDED_REPEATS as usize);
         assert_eq!(limiter.route(at(1000), "was_away", "", "log"), Some(("log", 9)));
         limiter.reset_recorded_counts();
-        assert_eq!(count_recorded(&mut limiter, 1001..2000), MAX_RECORDED as usize);
+        assert_eq!(count_recorded(&mut limiter, 1001..2000), MAX_RECORDED_REPEATS as usize);
         assert_eq!(
             count_recorded(&mut limiter, 2010..2013),
             2,

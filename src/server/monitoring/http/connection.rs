@@ -31,10 +31,10 @@ enum HttpConnectionState {
     /// Reading the request head. Holds the bytes received so far.
     Reading(Vec<u8>),
     /// Writing the response, of which `sent` bytes have been written.
-    Writing { response: Vec<u8>, sent: usize },
+    Writing { response: Vec<u8>, sent_bytes: usize },
     /// The response has been sent, but the client may still send data. Closing the socket with
     /// unread data would reset the connection, and the response might be lost.
-    Draining { discarded: usize },
+    Draining { discarded_bytes: usize },
 }
 
 impl HttpConnection {
@@ -61,25 +61,25 @@ impl HttpConnection {
                 Err(error_response) => error_response,
             };
             let response = response.encode(is_head_request(head));
-            self.state = HttpConnectionState::Writing { response, sent: 0 };
+            self.state = HttpConnectionState::Writing { response, sent_bytes: 0 };
         }
-        if let HttpConnectionState::Writing { response, sent } = &mut self.state {
-            while *sent < response.len() {
-                match retry_on_interrupt(|| self.stream.write(&response[*sent..]))? {
+        if let HttpConnectionState::Writing { response, sent_bytes } = &mut self.state {
+            while *sent_bytes < response.len() {
+                match retry_on_interrupt(|| self.stream.write(&response[*sent_bytes..]))? {
                     0 => return Err(io::ErrorKind::WriteZero.into()),
-                    count => *sent += count,
+                    count => *sent_bytes += count,
                 }
             }
             self.stream.shutdown(Shutdown::Write)?;
-            self.state = HttpConnectionState::Draining { discarded: 0 };
+            self.state = HttpConnectionState::Draining { discarded_bytes: 0 };
         }
         let mut scratch = [0; 4096];
-        while let HttpConnectionState::Draining { discarded } = &mut self.state {
+        while let HttpConnectionState::Draining { discarded_bytes } = &mut self.state {
             match retry_on_interrupt(|| self.stream.read(&mut scratch))? {
                 0 => break,
-                count => *discarded += count,
+                count => *discarded_bytes += count,
             }
-            if *discarded > MAX_DISCARDED_BYTES {
+            if *discarded_bytes > MAX_DISCARDED_BYTES {
                 break;
             }
         }

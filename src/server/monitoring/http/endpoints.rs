@@ -4,8 +4,8 @@ use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft_ops::metrics::{
-    ARCHIVE_AGE, CERTIFICATE_EXPIRY, Histogram, Labels, Metric, MetricValue, NODE_METRICS,
-    NodeObservation, PROBLEM, Sample, UP, VERSION, problem_samples,
+    ARCHIVE_AGE, CERTIFICATE_EXPIRY, HEALTH_PROBLEM, Histogram, Labels, Metric, MetricValue,
+    NODE_METRICS, NodeObservation, Sample, UP, VERSION_INFO, problem_samples,
 };
 use raft_storage::Quarantine;
 use raft_wire::StatusReply;
@@ -160,9 +160,9 @@ pub(crate) fn metrics_page(view: &MonitoringView<'_>) -> String {
     let status = &view.status;
     let labels = Labels::default().with("node", status.node.id);
     write_metric(&mut page, UP, [UP.sample(labels.clone(), MetricValue::Integer(1))]);
-    let observed = NodeObservation { status, lag: view.lag, round_trip: None };
+    let observation = NodeObservation { status, lag: view.lag, round_trip: None };
     for family in NODE_METRICS {
-        let value = (family.value)(&observed);
+        let value = (family.extract_value)(&observation);
         write_metric(
             &mut page,
             family.metric,
@@ -188,9 +188,9 @@ pub(crate) fn metrics_page(view: &MonitoringView<'_>) -> String {
     );
     write_metric(&mut page, QUARANTINED_DIRECTORIES, quarantine_samples(view.quarantines, &labels));
     let version = labels.with("version", &status.version);
-    write_metric(&mut page, VERSION, [VERSION.sample(version, MetricValue::Integer(1))]);
+    write_metric(&mut page, VERSION_INFO, [VERSION_INFO.sample(version, MetricValue::Integer(1))]);
     let reasons = status.reasons.iter().map(|reason| (reason.code.clone(), reason.node));
-    write_metric(&mut page, PROBLEM, problem_samples(reasons));
+    write_metric(&mut page, HEALTH_PROBLEM, problem_samples(reasons));
     for (metric, value) in process::metrics() {
         write_metric(&mut page, metric, value.map(|value| metric.sample(labels.clone(), value)));
     }
@@ -210,11 +210,12 @@ pub(crate) fn metrics_page(view: &MonitoringView<'_>) -> String {
 }
 
 fn quarantine_samples(quarantines: &[Quarantine], labels: &Labels) -> [Sample; 2] {
-    let entries_count = quarantines
+    let forked_log_count = quarantines
         .iter()
         .filter(|quarantine| matches!(quarantine, Quarantine::Entries(_)))
         .count();
-    let counts = [("directory", quarantines.len() - entries_count), ("entries", entries_count)];
+    let counts =
+        [("directory", quarantines.len() - forked_log_count), ("entries", forked_log_count)];
     counts.map(|(kind, count)| {
         QUARANTINED_DIRECTORIES
             .sample(labels.with("kind", kind), MetricValue::Integer(count as u64))
@@ -233,12 +234,12 @@ fn write_driver_metrics(page: &mut String, metrics: &Metrics, labels: &Labels) {
     {
         write_metric(page, metric, [metric.sample(labels.clone(), MetricValue::Integer(count))]);
     }
-    let local = &metrics.local_rejections;
-    let reported = &metrics.gate_rejections;
+    let at_node = &metrics.local_rejections;
+    let at_gate = &metrics.gate_rejections;
     let changes = [metrics.permission_changes, metrics.membership_changes];
     for (metric, label, values, counts) in [
-        (DENIED_REQUESTS, "at", ["node", "gate"], [local.requests, reported.requests]),
-        (FAILED_LOGINS, "at", ["node", "gate"], [local.logins, reported.logins]),
+        (DENIED_REQUESTS, "at", ["node", "gate"], [at_node.requests, at_gate.requests]),
+        (FAILED_LOGINS, "at", ["node", "gate"], [at_node.logins, at_gate.logins]),
         (ADMIN_CHANGES, "kind", ["permissions", "members"], changes),
     ] {
         let sample =

@@ -25,11 +25,11 @@ use self::connection::HttpConnection;
 pub(crate) use self::endpoints::{
     AutoJoinRecord, MonitoringView, metrics_page, respond, respond_during_startup,
 };
-pub(crate) use self::process::process_lines;
+pub(crate) use self::process::format_process_metrics;
 use self::request::{HttpEndpoint, HttpResponse};
 
 /// The maximum number of connections. When another one arrives, the oldest is closed.
-pub(crate) const MAX_CONNECTIONS: usize = 16;
+pub(crate) const MAX_HTTP_CONNECTIONS: usize = 16;
 
 /// The poll token shared by the listeners. HTTP connections use the tokens after it. The node's
 /// other connections count up from 0 and never reach this value.
@@ -47,11 +47,11 @@ const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) struct HttpServer {
     registry: Registry,
     listeners: Vec<TcpListener>,
-    connections: [Option<HttpConnection>; MAX_CONNECTIONS],
+    connections: [Option<HttpConnection>; MAX_HTTP_CONNECTIONS],
     /// Whether connections may be waiting to be accepted.
     is_accept_ready: bool,
     /// The earliest time for the next round.
-    next_round: Time,
+    next_round_at: Time,
 }
 
 impl HttpServer {
@@ -69,7 +69,7 @@ impl HttpServer {
             listeners,
             connections,
             is_accept_ready: false,
-            next_round: Time::ZERO,
+            next_round_at: Time::ZERO,
         })
     }
 
@@ -96,8 +96,8 @@ impl HttpServer {
 
     /// Handles a readiness event. Returns `false` if the event doesn't belong to this server.
     pub(crate) fn handle_event(&mut self, event: &Event) -> bool {
-        let Some(slot) = event.token().0.checked_sub(LISTENER_TOKEN) else { return false };
-        match slot.checked_sub(1) {
+        let Some(token_offset) = event.token().0.checked_sub(LISTENER_TOKEN) else { return false };
+        match token_offset.checked_sub(1) {
             None => self.is_accept_ready = true,
             Some(slot) => {
                 if let Some(Some(connection)) = self.connections.get_mut(slot) {
@@ -113,7 +113,7 @@ impl HttpServer {
         let connections = || self.connections.iter().flatten();
         let deadline =
             if self.is_accept_ready || connections().any(|connection| connection.is_ready) {
-                Some(self.next_round)
+                Some(self.next_round_at)
             } else {
                 connections().map(|connection| connection.deadline).min()
             };
@@ -129,7 +129,7 @@ impl HttpServer {
         if self.timeout(now) != Some(Duration::ZERO) {
             return;
         }
-        self.next_round = now + ROUND_INTERVAL;
+        self.next_round_at = now + ROUND_INTERVAL;
         if self.is_accept_ready {
             self.accept(now);
         }
@@ -139,9 +139,9 @@ impl HttpServer {
             let mut is_finished = false;
             if connection.is_ready && !has_responded {
                 connection.is_ready = false;
-                let result = connection.advance(|page| {
+                let result = connection.advance(|endpoint| {
                     has_responded = true;
-                    respond(page)
+                    respond(endpoint)
                 });
                 is_finished = !result.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
             }
@@ -161,7 +161,7 @@ impl HttpServer {
             None => self.is_accept_ready = false,
             // The listener stays ready, and no event signals that file descriptors are available
             // again.
-            Some(Err(_)) => self.next_round = now + ACCEPT_BACKOFF,
+            Some(Err(_)) => self.next_round_at = now + ACCEPT_BACKOFF,
             Some(Ok((mut stream, _))) => {
                 // Use a free slot, or else evict the oldest connection.
                 let [slot, ..] = self.slots_by_age();
@@ -172,7 +172,7 @@ impl HttpServer {
     }
 
     /// Returns the free slots, followed by the occupied slots from oldest to newest.
-    fn slots_by_age(&self) -> [usize; MAX_CONNECTIONS] {
+    fn slots_by_age(&self) -> [usize; MAX_HTTP_CONNECTIONS] {
         let mut slots = array::from_fn(|slot| slot);
         slots.sort_by_key(|slot| {
             self.connections[*slot].as_ref().map(|connection| connection.deadline)

@@ -12,9 +12,8 @@ const RESIDENT_MEMORY: Metric =
     Metric::new("process_resident_memory_bytes", "Resident memory size in bytes.");
 const CPU_SECONDS: Metric =
     Metric::new("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.");
-const OPEN_FILES: Metric = Metric::new("process_open_fds", "Number of open file descriptors.");
-const MAX_FILES: Metric =
-    Metric::new("process_max_fds", "Maximum number of open file descriptors.");
+const OPEN_FDS: Metric = Metric::new("process_open_fds", "Number of open file descriptors.");
+const MAX_FDS: Metric = Metric::new("process_max_fds", "Maximum number of open file descriptors.");
 
 /// Returns the metrics of this process. A value is `None` if the OS doesn't provide it.
 pub(super) fn metrics() -> [(Metric, Option<MetricValue>); 4] {
@@ -26,13 +25,13 @@ pub(super) fn metrics() -> [(Metric, Option<MetricValue>); 4] {
                 .ok()
                 .map(MetricValue::Duration),
         ),
-        (OPEN_FILES, open_file_count().map(MetricValue::Integer)),
-        (MAX_FILES, getrlimit(Resource::Nofile).current.map(MetricValue::Integer)),
+        (OPEN_FDS, open_file_count().map(MetricValue::Integer)),
+        (MAX_FDS, getrlimit(Resource::Nofile).current.map(MetricValue::Integer)),
     ]
 }
 
 /// Formats the process metrics as `NAME=VALUE` lines.
-pub(crate) fn process_lines() -> String {
+pub(crate) fn format_process_metrics() -> String {
     let available = metrics().into_iter().filter_map(|(metric, value)| Some((metric.name, value?)));
     available.map(|(name, value)| format!("{name}={value}\n")).collect()
 }

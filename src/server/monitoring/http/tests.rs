@@ -75,7 +75,7 @@ impl TestServer {
     }
 }
 
-const REQUEST: &str = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n";
+const LIVENESS_REQUEST: &str = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n";
 
 #[test]
 fn connections_survive_move_to_another_event_loop() {
@@ -83,22 +83,24 @@ fn connections_survive_move_to_another_event_loop() {
     let mut early_client = server.connect();
     // Connections are accepted in order, so `early_client` has been accepted once this response
     // arrives.
-    server.read_response(&mut server.send_request(REQUEST));
+    server.read_response(&mut server.send_request(LIVENESS_REQUEST));
     let poll = Poll::new().unwrap();
     let http = server.http.move_to(poll.registry().try_clone().unwrap()).unwrap();
     let mut server =
         TestServer { poll, http, address: server.address, now: Time::ZERO, response_count: 0 };
-    early_client.write_all(REQUEST.as_bytes()).unwrap();
+    early_client.write_all(LIVENESS_REQUEST.as_bytes()).unwrap();
     assert!(server.read_response(&mut early_client).ends_with("the answer\n"));
-    assert!(server.read_response(&mut server.send_request(REQUEST)).ends_with("the answer\n"));
+    assert!(
+        server.read_response(&mut server.send_request(LIVENESS_REQUEST)).ends_with("the answer\n")
+    );
 }
 
 #[test]
 fn fragmented_request_gets_one_response() {
     let mut server = TestServer::start();
-    let mut client = server.send_request(&REQUEST[..10]);
+    let mut client = server.send_request(&LIVENESS_REQUEST[..10]);
     (0..3).for_each(|_| server.run_iteration());
-    client.write_all(&REQUEST.as_bytes()[10..]).unwrap();
+    client.write_all(&LIVENESS_REQUEST.as_bytes()[10..]).unwrap();
     let response = server.read_response(&mut client);
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
     let last_headers =
@@ -113,8 +115,10 @@ fn fragmented_request_gets_one_response() {
 fn idle_connections_do_not_block_others_and_time_out() {
     let mut server = TestServer::start();
     let mut idle_clients: Vec<TcpStream> =
-        (0..2 * MAX_CONNECTIONS).map(|_| server.connect()).collect();
-    assert!(server.read_response(&mut server.send_request(REQUEST)).contains("the answer"));
+        (0..2 * MAX_HTTP_CONNECTIONS).map(|_| server.connect()).collect();
+    assert!(
+        server.read_response(&mut server.send_request(LIVENESS_REQUEST)).contains("the answer")
+    );
     let one_second = Time::ZERO + Duration::from_secs(1);
     assert!(server.now < one_second, "the request had to wait until {:?}", server.now);
     for client in &mut idle_clients {
@@ -127,21 +131,22 @@ fn idle_connections_do_not_block_others_and_time_out() {
 #[test]
 fn each_round_serves_one_request() {
     let mut server = TestServer::start();
-    let mut clients: Vec<TcpStream> = (0..4).map(|_| server.send_request(REQUEST)).collect();
+    let mut clients: Vec<TcpStream> =
+        (0..4).map(|_| server.send_request(LIVENESS_REQUEST)).collect();
     let started_at = Instant::now();
     while server.response_count == 0 {
         assert!(started_at.elapsed() < TEST_TIMEOUT);
         server.run_iteration();
         server.now = server.now + ROUND_INTERVAL;
     }
-    let before = server.response_count;
-    server.now = server.http.next_round;
+    let count_before = server.response_count;
+    server.now = server.http.next_round_at;
     server.run_iteration();
-    let after = server.response_count;
-    assert_eq!((before, after), (1, 2), "one response per round");
+    let count_after = server.response_count;
+    assert_eq!((count_before, count_after), (1, 2), "one response per round");
     // The clock doesn't advance, so no further round runs.
     (0..10).for_each(|_| server.run_iteration());
-    assert_eq!(server.response_count, after);
+    assert_eq!(server.response_count, count_after);
     for client in &mut clients {
         assert!(server.read_response(client).contains("the answer"));
     }

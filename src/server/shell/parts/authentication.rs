@@ -71,10 +71,13 @@ impl Authenticator<'_> {
         if session.peer().is_some_and(|peer| peer.is_expired(self.now)) {
             return auth_error("the presented certificate has expired: renew it".to_owned());
         }
-        let cluster = &self.local_node.cluster_name;
+        let cluster_name = &self.local_node.cluster_name;
         let is_token_sufficient = |(_, is_known)| is_known || self.phase.is_waiting_to_join();
         let needs_certificate = is_tls_required && !client_token.is_some_and(is_token_sufficient);
-        match (check_certificate(cluster, hello, session.peer(), needs_certificate), client_token) {
+        match (
+            check_certificate(cluster_name, hello, session.peer(), needs_certificate),
+            client_token,
+        ) {
             (Err(text), _) => auth_error(text),
             (Ok(_), Some((token, _))) => Ok(ClientIdentity::Token(token)),
             (Ok(identity), None) => Ok(identity),
@@ -105,9 +108,9 @@ impl Authenticator<'_> {
                 _ => Ok(()),
             };
         };
-        let cluster = cluster_label(&self.local_node.cluster_name).unwrap_or_default();
+        let label = cluster_label(&self.local_node.cluster_name).unwrap_or_default();
         match (session.peer(), member) {
-            (Some(certificate), Some(member)) if !certificate.is_for_node(&cluster, member.id) => {
+            (Some(certificate), Some(member)) if !certificate.is_for_node(&label, member.id) => {
                 auth_error(format!(
                     "it claims to be node {}, but its certificate names {certificate}",
                     member.id

@@ -9,29 +9,29 @@ const MAX_REQUESTS_PER_CLIENT: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct RequestBudget {
-    remaining: usize,
+    remaining_requests: usize,
     /// The value of `remaining` at which the current client has used up its share.
     client_floor: usize,
 }
 
 impl RequestBudget {
     pub(crate) const fn start_iteration(&mut self) {
-        self.remaining = MAX_REQUESTS_PER_ITERATION;
+        self.remaining_requests = MAX_REQUESTS_PER_ITERATION;
     }
 
     pub(crate) const fn start_client(&mut self) {
-        self.client_floor = self.remaining.saturating_sub(MAX_REQUESTS_PER_CLIENT);
+        self.client_floor = self.remaining_requests.saturating_sub(MAX_REQUESTS_PER_CLIENT);
     }
 
     pub(crate) const fn is_exhausted(&self) -> bool {
-        self.remaining == 0
+        self.remaining_requests == 0
     }
 
     pub(crate) const fn is_exhausted_for_client(&self) -> bool {
-        self.remaining == self.client_floor
+        self.remaining_requests == self.client_floor
     }
 
     pub(crate) const fn count_request(&mut self) {
-        self.remaining -= 1;
+        self.remaining_requests -= 1;
     }
 }

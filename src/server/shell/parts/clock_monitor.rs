@@ -29,7 +29,7 @@ impl ClockMonitor {
     /// Reads the clocks once per loop iteration, and records whether far more time has elapsed than
     /// expected. The previous iteration started at `previous_start` and ended with a wait of at
     /// most `poll_timeout`.
-    pub(crate) fn read(
+    pub(crate) fn read_clocks(
         &mut self,
         io: &mut impl Io,
         phase: &mut NodePhase,
@@ -124,31 +124,31 @@ mod tests {
 
     #[test]
     fn clock_step_is_detected_once_and_drift_is_ignored() {
-        let mut clocks = ClockMonitor::default();
+        let mut monitor = ClockMonitor::default();
         let wall_time = |milliseconds: u64| LogTime(milliseconds * 1_000_000);
-        assert_eq!(clocks.detect_step(at(0), wall_time(1_000_000)), None);
+        assert_eq!(monitor.detect_step(at(0), wall_time(1_000_000)), None);
         assert_eq!(
-            clocks.detect_step(at(5000), wall_time(1_005_050)),
+            monitor.detect_step(at(5000), wall_time(1_005_050)),
             None,
             "slight drift is not a step"
         );
-        assert_eq!(clocks.detect_step(at(6000), wall_time(1_009_050)), Some(3.0));
-        assert_eq!(clocks.detect_step(at(7000), wall_time(1_010_050)), None);
-        assert_eq!(clocks.detect_step(at(8000), wall_time(11_050)), Some(-1000.0));
+        assert_eq!(monitor.detect_step(at(6000), wall_time(1_009_050)), Some(3.0));
+        assert_eq!(monitor.detect_step(at(7000), wall_time(1_010_050)), None);
+        assert_eq!(monitor.detect_step(at(8000), wall_time(11_050)), Some(-1000.0));
     }
 
     #[test]
     fn thread_time_is_measured_since_previous_sample() {
-        let mut clocks = ClockMonitor::default();
-        let thread_time = |ran, waited| ThreadTime {
-            cpu_time: Duration::from_millis(ran),
-            run_queue_time: Duration::from_millis(waited),
+        let mut monitor = ClockMonitor::default();
+        let thread_time = |cpu_millis, queue_millis| ThreadTime {
+            cpu_time: Duration::from_millis(cpu_millis),
+            run_queue_time: Duration::from_millis(queue_millis),
         };
-        assert!(clocks.is_sample_due(at(0)));
-        assert_eq!(clocks.sample_thread_time(at(0), thread_time(10, 5)), None);
-        assert!(!clocks.is_sample_due(at(999)) && clocks.is_sample_due(at(1000)));
+        assert!(monitor.is_sample_due(at(0)));
+        assert_eq!(monitor.sample_thread_time(at(0), thread_time(10, 5)), None);
+        assert!(!monitor.is_sample_due(at(999)) && monitor.is_sample_due(at(1000)));
         assert_eq!(
-            clocks.sample_thread_time(at(1000), thread_time(30, 905)),
+            monitor.sample_thread_time(at(1000), thread_time(30, 905)),
             Some(thread_time(20, 900))
         );
     }

@@ -96,23 +96,23 @@ impl<S> ConnectionTable<S> {
         matching.map(|(id, _)| *id).collect()
     }
 
-    pub(crate) fn is_node(&self, id: ConnectionId) -> bool {
+    pub(crate) fn is_peer(&self, id: ConnectionId) -> bool {
         self.by_id.get(&id).is_some_and(|connection| connection.stage.is_peer())
     }
 
-    pub(crate) fn count_nodes(&self) -> usize {
+    pub(crate) fn count_peers(&self) -> usize {
         let connections = self.by_id.values();
         connections
             .filter(|connection| matches!(connection.stage, ConnectionStage::Peer { .. }))
             .count()
     }
 
-    pub(crate) fn count_clients(&self, over_limit: bool) -> usize {
+    pub(crate) fn count_clients(&self, is_over_limit: bool) -> usize {
         let clients = self.by_id.values();
         clients
             .filter(|connection| {
                 matches!(connection.stage, ConnectionStage::Client(_))
-                    && connection.is_over_limit == over_limit
+                    && connection.is_over_limit == is_over_limit
             })
             .count()
     }

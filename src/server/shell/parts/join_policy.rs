@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use raft_model::{Bootstrap, MAX_MEMBERS, Member, NodeId};
 use raft_ops::config::{Address, Config, NodeConfig, Role, StorageClass};
-use raft_state::machine::custom::put_name;
+use raft_state::machine::custom::put_machine_name;
 use raft_state::machine::settings::Settings;
 use raft_wire::{HelloRejection, IdentityTags, JoinRequest};
 
@@ -43,7 +43,7 @@ impl JoinPolicy {
         local_member: Member,
         config: &Config,
         mode: &BootstrapMode,
-        restore_source: Option<&RestoreInfo>,
+        restore_info: Option<&RestoreInfo>,
         machine_type: &MachineType,
     ) -> JoinPolicy {
         let seed_address = match mode {
@@ -52,7 +52,7 @@ impl JoinPolicy {
         };
         JoinPolicy {
             local_member,
-            plan: build_bootstrap_plan(config, mode, restore_source, machine_type),
+            plan: build_bootstrap_plan(config, mode, restore_info, machine_type),
             seed_address,
             auto_join: false,
             can_bootstrap: true,
@@ -186,12 +186,12 @@ impl JoinPolicy {
 fn build_bootstrap_plan(
     config: &Config,
     mode: &BootstrapMode,
-    restore_source: Option<&RestoreInfo>,
+    restore_info: Option<&RestoreInfo>,
     machine_type: &MachineType,
 ) -> BootstrapPlan {
     let mut settings = Vec::new();
-    put_name(machine_type.name, &mut settings);
-    match restore_source {
+    put_machine_name(machine_type.name, &mut settings);
+    match restore_info {
         Some(backup) => settings.extend(&backup.settings),
         None => settings.extend(Settings::default().encode()),
     }
@@ -211,12 +211,12 @@ fn build_bootstrap_plan(
         // abandoned. With the same id, the nodes couldn't distinguish the two, and abandoning a
         // cluster would lose its restored state.
         quorum_suffices: config.cluster.cluster_id.is_none()
-            && restore_source.is_none()
+            && restore_info.is_none()
             && (*mode == BootstrapMode::Quorum
                 || config.cluster.storage_class == StorageClass::Memory),
         join_only: matches!(mode, BootstrapMode::Join(_)),
         settings,
-        restore_snapshot: restore_source.map(|restore_source| restore_source.id),
+        restore_snapshot: restore_info.map(|restore_info| restore_info.id),
     }
 }
 

@@ -40,7 +40,7 @@ impl ListenerState {
     ///
     /// The choice is random. If the oldest were evicted, no client in a large burst would finish
     /// its handshake.
-    pub(crate) fn evict<S>(
+    pub(crate) fn pick_eviction_victim<S>(
         &mut self,
         connections: &ConnectionTable<S>,
         random: impl FnOnce() -> u128,

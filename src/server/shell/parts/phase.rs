@@ -8,7 +8,7 @@ use raft_model::{
 use raft_state::machine::users::TokenHash;
 use raft_wire::{HealthReason, MissingNode, PeerInfo};
 
-use crate::bootstrap::{BootstrapClaim, Bootstrapper};
+use crate::bootstrap::{BootstrapCandidate, Bootstrapper};
 use crate::connections::handshake::LocalState;
 use crate::data::directory::BlankDirectory;
 use crate::driver::Driver;
@@ -31,7 +31,7 @@ pub(crate) enum NodePhase {
 /// The state of a node that has no cluster yet.
 pub(crate) struct BootstrappingState {
     pub(crate) bootstrapper: Bootstrapper,
-    pub(crate) store: BlankDirectory,
+    pub(crate) directory: BlankDirectory,
 }
 
 /// The state of a cluster member.
@@ -143,7 +143,7 @@ impl NodePhase {
 
     pub(crate) fn record_missing_node(&mut self, id: NodeId, reason: &str, now: Time) {
         if let NodePhase::Bootstrapping(state) = self {
-            state.bootstrapper.mark_missing(id, reason.to_owned(), now);
+            state.bootstrapper.on_unavailable(id, reason.to_owned(), now);
         }
     }
 
@@ -195,13 +195,15 @@ impl ServingState {
     /// Returns whether this node should abandon its bootstrap entry for `competing`.
     pub(crate) fn should_yield_to(&self, competing: &CompetingBootstrap) -> bool {
         let raft = self.driver.raft();
-        let peer_claim = BootstrapClaim {
+        let peer_claim = BootstrapCandidate {
             bootstrap: competing.offer.bootstrap(),
             last_term: competing.last_term,
         };
-        let bootstrap = self.driver.bootstrap().bootstrap();
-        let local_claim =
-            BootstrapClaim { bootstrap, last_term: raft.last_log_id().term.max(self.adopted_term) };
+        let bootstrap = self.driver.bootstrap_entry().bootstrap();
+        let local_claim = BootstrapCandidate {
+            bootstrap,
+            last_term: raft.last_log_id().term.max(self.adopted_term),
+        };
         // An epoch started by `raft-ctl recover` has no bootstrap entry that could be abandoned.
         let is_original_epoch = bootstrap.epoch == self.epoch;
         // After a quarantine, the log only looks undecided.

@@ -15,7 +15,7 @@ pub(crate) struct LeaderPriority {
     /// The priority sent to peers, which is 0 while this node is unfit to lead.
     advertised: u16,
     /// The earliest time at which `advertised` may change.
-    next_change: Time,
+    next_change_at: Time,
 }
 
 impl LeaderPriority {
@@ -39,9 +39,9 @@ impl LeaderPriority {
     /// notified.
     pub(crate) fn update(&mut self, now: Time, is_fit_to_lead: bool) -> bool {
         let effective = if is_fit_to_lead { self.configured } else { 0 };
-        let should_change = effective != self.advertised && self.next_change <= now;
+        let should_change = effective != self.advertised && self.next_change_at <= now;
         if should_change {
-            (self.advertised, self.next_change) = (effective, now + MIN_CHANGE_INTERVAL);
+            (self.advertised, self.next_change_at) = (effective, now + MIN_CHANGE_INTERVAL);
         }
         should_change
     }

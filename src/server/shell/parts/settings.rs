@@ -18,14 +18,14 @@ use crate::memory::MemoryLimit;
 const MAX_INFLIGHT_MESSAGES: usize = 4096;
 
 /// An upper bound on the size of a frame without its entries.
-const FRAME_OVERHEAD: u64 = 128;
+const FRAME_OVERHEAD_BYTES: u64 = 128;
 
 /// The maximum number of reads waiting for a leadership confirmation round. Each may contain any
 /// number of queries.
 const MAX_PENDING_READS: usize = 4096;
 
 /// The cache of recent entries uses at most `MaxMemory / RECENT_MEMORY_DIVISOR` bytes.
-const RECENT_MEMORY_DIVISOR: u64 = 8;
+const CACHE_MEMORY_DIVISOR: u64 = 8;
 
 pub(crate) struct NodeSettings {
     config: Config,
@@ -130,16 +130,16 @@ impl NodeSettings {
             max_value_bytes: self.config.client.max_value_size,
             max_script_time: self.max_script_time,
             request_timeout: self.config.client.request_timeout,
-            history_bytes: usize::try_from(self.recent_bytes()).unwrap_or(usize::MAX),
+            history_bytes: usize::try_from(self.entry_cache_bytes()).unwrap_or(usize::MAX),
             max_memory: self.memory.limit,
-            excess_memory: self.memory.excessive_usage,
+            over_limit_usage: self.memory.over_limit_usage,
         }
     }
 
     /// Returns how many bytes of recent entries are cached. When memory is scarce, the data takes
     /// precedence.
-    fn recent_bytes(&self) -> u64 {
-        let max_bytes = self.memory.limit.map_or(u64::MAX, |limit| limit / RECENT_MEMORY_DIVISOR);
+    fn entry_cache_bytes(&self) -> u64 {
+        let max_bytes = self.memory.limit.map_or(u64::MAX, |limit| limit / CACHE_MEMORY_DIVISOR);
         self.config.cluster.recent_bytes.min(max_bytes)
     }
 
@@ -154,21 +154,21 @@ impl NodeSettings {
             lease_reads: cluster.lease_reads,
             max_inflight_bytes: cluster.max_inflight_bytes,
             max_inflight_messages: MAX_INFLIGHT_MESSAGES,
-            max_batch_bytes: MAX_BULK_FRAME_BYTES as u64 - FRAME_OVERHEAD,
+            max_batch_bytes: MAX_BULK_FRAME_BYTES as u64 - FRAME_OVERHEAD_BYTES,
             max_unpersisted_bytes: cluster.max_unpersisted_bytes,
-            max_cache_bytes: self.recent_bytes(),
+            max_cache_bytes: self.entry_cache_bytes(),
             max_pending_reads: MAX_PENDING_READS,
             keep_entries: self.config.snapshot.keep_entries,
         }
     }
 
-    pub(crate) fn node_info(
+    pub(crate) fn node_metadata(
         &self,
         local_node: &LocalNode,
         cluster: ClusterId,
         epoch: Epoch,
         boot: Boot,
-        (log_bytes, segments): (u64, usize),
+        (log_bytes, segment_count): (u64, usize),
     ) -> NodeMetadata {
         let node = self.config.node_by_id(local_node.member.id);
         NodeMetadata {
@@ -184,7 +184,7 @@ impl NodeSettings {
             storage: storage_kind(&self.config),
             election_timeout: self.config.cluster.election_timeout,
             log_bytes,
-            segments: u32::try_from(segments).unwrap_or(u32::MAX),
+            segment_count: u32::try_from(segment_count).unwrap_or(u32::MAX),
         }
     }
 
@@ -214,7 +214,7 @@ impl NodeSettings {
         self.max_feature_level.filter(|level| current.max(*level) < supported)
     }
 
-    pub(crate) fn snapshot_rules(&self) -> SnapshotPolicy {
+    pub(crate) fn snapshot_policy(&self) -> SnapshotPolicy {
         let snapshot = &self.config.snapshot;
         SnapshotPolicy {
             min_log_bytes: snapshot.min_log_size,

@@ -127,7 +127,7 @@ impl TlsState {
         self.reverify_queue = encrypted.map(|(id, _)| *id).collect();
     }
 
-    pub(crate) fn next_to_reverify(&mut self) -> Option<ConnectionId> {
+    pub(crate) fn pop_reverify_queue(&mut self) -> Option<ConnectionId> {
         self.reverify_queue.pop_front()
     }
 

@@ -13,8 +13,8 @@ use raft_wire::{CaptureReader, DescribeFn, Frame, MessageSummary, SummaryValue, 
 use crate::connections::connection::Connection;
 use crate::monitoring::event_log::EventLogger;
 
-const SENT: &str = "sent";
-const RECEIVED: &str = "received";
+const SENT_EVENT: &str = "sent";
+const RECEIVED_EVENT: &str = "received";
 
 #[inline]
 fn is_enabled() -> bool {
@@ -32,7 +32,12 @@ pub(crate) fn next_frame<S: Read + Write>(
     if let Some(frame) = &frame
         && is_enabled()
     {
-        log_message(logger, RECEIVED, connection, &MessageSummary::from_frame(frame, describe)?);
+        log_message(
+            logger,
+            RECEIVED_EVENT,
+            connection,
+            &MessageSummary::from_frame(frame, describe)?,
+        );
     }
     Ok(frame)
 }
@@ -44,7 +49,7 @@ pub(crate) fn trace_handshake<S: Read + Write>(
     summary: impl FnOnce() -> MessageSummary,
 ) {
     if is_enabled() {
-        log_message(logger, RECEIVED, connection, &summary());
+        log_message(logger, RECEIVED_EVENT, connection, &summary());
     }
 }
 
@@ -62,7 +67,7 @@ pub(crate) fn trace_sent<S: Read + Write>(
         && let Ok(mut capture) = CaptureReader::open(messages.chain(entries), describe)
     {
         while let Ok(Some((_, summary))) = capture.next_message() {
-            log_message(logger, SENT, connection, &summary);
+            log_message(logger, SENT_EVENT, connection, &summary);
         }
     }
 }

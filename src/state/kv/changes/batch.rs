@@ -24,7 +24,7 @@ use super::{Change, ChangeId, ChangeKind};
 const MIN_BUFFER_BYTES: usize = 64 << 10;
 
 /// The size of the two counts at the start of each entry.
-const HEADER_BYTES: usize = 2 * size_of::<u32>();
+const ENTRY_HEADER_BYTES: usize = 2 * size_of::<u32>();
 
 /// A change is a tag and five 64-bit words. A write uses all five, and other changes use only the
 /// first, for the key.
@@ -76,21 +76,22 @@ impl ChangeBuffer {
     /// Moves the changes of the next entry out of the store. Afterwards
     /// [`Machine::expired`](crate::kv::Machine::expired) and similar methods return no keys for that entry.
     #[inline]
-    pub fn append(&mut self, entry: &mut EntryChanges) {
-        let additional = HEADER_BYTES + entry.packed.len() * CHANGE_BYTES + entry.copied.len();
+    pub fn append(&mut self, changes: &mut EntryChanges) {
+        let additional =
+            ENTRY_HEADER_BYTES + changes.packed.len() * CHANGE_BYTES + changes.copied.len();
         if self.buffer.capacity() - self.buffer.len() < additional {
             self.grow(additional);
         }
         let buffer = &mut self.buffer;
-        buffer.put_u32_le(to_u32(entry.packed.len()));
-        buffer.put_u32_le(to_u32(entry.copied.len()));
-        for packed in &entry.packed {
-            buffer.extend_from_slice(&encode(packed));
+        buffer.put_u32_le(to_u32(changes.packed.len()));
+        buffer.put_u32_le(to_u32(changes.copied.len()));
+        for packed in &changes.packed {
+            buffer.extend_from_slice(&encode_change(packed));
         }
-        buffer.extend_from_slice(&entry.copied);
+        buffer.extend_from_slice(&changes.copied);
         // If the changes stayed in the store, each clone of the store would copy them.
-        entry.packed.clear();
-        entry.copied.clear();
+        changes.packed.clear();
+        changes.copied.clear();
     }
 
     /// Moves the changes of the current batch to a new buffer with capacity for `additional` more
@@ -126,17 +127,17 @@ impl BatchChanges {
     ) -> impl Iterator<Item = (EntryRef<'a>, impl Iterator<Item = Change<'a>> + Clone)> {
         let mut unread = &self.encoded[..];
         entries.map(move |entry| {
-            let count = unread.get_u32_le() as usize;
-            let copied_bytes = unread.get_u32_le() as usize;
+            let change_count = unread.get_u32_le() as usize;
+            let copied_len = unread.get_u32_le() as usize;
             let encoded = unread
-                .split_off(..count * CHANGE_BYTES)
+                .split_off(..change_count * CHANGE_BYTES)
                 .expect("the header's change count is valid");
-            let copied =
-                unread.split_off(..copied_bytes).expect("the header's byte count is valid");
+            let copied = unread.split_off(..copied_len).expect("the header's byte count is valid");
             let resolver = SpanResolver { payload: entry.payload(), copied };
             let with_positions = encoded.chunks_exact(CHANGE_BYTES).zip(0..);
             let changes = with_positions.filter_map(move |(encoded, position)| {
-                resolver.unpack(decode(encoded), ChangeId { index: entry.id().index, position })
+                resolver
+                    .unpack(decode_change(encoded), ChangeId { index: entry.id().index, position })
             });
             (entry, changes)
         })
@@ -144,7 +145,7 @@ impl BatchChanges {
 }
 
 #[inline]
-fn encode(packed: &PackedChange) -> [u8; CHANGE_BYTES] {
+fn encode_change(packed: &PackedChange) -> [u8; CHANGE_BYTES] {
     let (tag, words): (u8, [u64; WORDS_PER_CHANGE]) = match *packed {
         PackedChange::Write { key, value, version, create_index, expiry, is_increment } => {
             let (tag, expiry) = match expiry {
@@ -171,7 +172,7 @@ fn encode(packed: &PackedChange) -> [u8; CHANGE_BYTES] {
     encoded
 }
 
-fn decode(mut encoded: &[u8]) -> PackedChange {
+fn decode_change(mut encoded: &[u8]) -> PackedChange {
     let tag = encoded.get_u8();
     let [key, value, version, create_index, expiry] = std::array::from_fn(|_| encoded.get_u64_le());
     let key = unpack_span(key);
@@ -217,9 +218,9 @@ mod tests {
         let mut buffer = ChangeBuffer::default();
         let mut accounted_bytes = 0;
         for _ in 0..10 {
-            let mut entry = EntryChanges::default();
-            entry.copied.resize(MIN_BUFFER_BYTES / 2, 0);
-            buffer.append(&mut entry);
+            let mut changes = EntryChanges::default();
+            changes.copied.resize(MIN_BUFFER_BYTES / 2, 0);
+            buffer.append(&mut changes);
             accounted_bytes += buffer.take_batch().memory_usage();
         }
         // No buffer is large enough for two of these batches.

@@ -112,18 +112,18 @@ impl<'a> Change<'a> {
     pub fn to_event(&self) -> Option<DetailedEvent<'a>> {
         let kind = match self.kind {
             ChangeKind::Put | ChangeKind::Replaced => {
-                let written = self.new_version.expect("a write records the new version");
-                let value = Cow::Borrowed(written.value.bytes());
-                EventKind::Put { version: written.version, value }
+                let new_version = self.new_version.expect("a write records the new version");
+                let value = Cow::Borrowed(new_version.value.bytes());
+                EventKind::Put { version: new_version.version, value }
             }
             ChangeKind::Deleted | ChangeKind::DeletedWithRange => EventKind::Deleted,
             ChangeKind::ExpiredBefore | ChangeKind::ExpiredAfter => EventKind::Expired,
             ChangeKind::ExpiryChanged => return None,
         };
-        let written = self.new_version.map(|written| WriteDetails {
-            created: written.create_index,
+        let written = self.new_version.map(|new_version| WriteDetails {
+            created: new_version.create_index,
             // A `Replaced` record doesn't contain the expiry.
-            end: (self.kind == ChangeKind::Put).then_some(written.expiry),
+            end: (self.kind == ChangeKind::Put).then_some(new_version.expiry),
         });
         let event = Event { index: self.id.index, key: self.key, kind };
         Some(DetailedEvent { event, written })

@@ -190,7 +190,7 @@ impl EntryChanges {
     ) -> impl Iterator<Item = &[u8]> + Clone {
         self.packed.iter().filter_map(move |packed| match *packed {
             PackedChange::NonWrite { key, kind } if kind == target_kind => {
-                Some(self.copied_bytes(key))
+                Some(self.resolve_copied(key))
             }
             _ => None,
         })
@@ -200,7 +200,7 @@ impl EntryChanges {
     pub(in crate::kv) fn range_deleted_keys(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.packed.iter().filter_map(|packed| match *packed {
             PackedChange::NonWrite { key, kind: ChangeKind::DeletedWithRange } => {
-                Some(self.copied_bytes(key))
+                Some(self.resolve_copied(key))
             }
             PackedChange::EndOfRange => Some(&[]),
             _ => None,
@@ -219,7 +219,7 @@ impl EntryChanges {
     }
 
     /// Resolves a span that is known to point into the copied bytes.
-    fn copied_bytes(&self, span: ByteSpan) -> &[u8] {
+    fn resolve_copied(&self, span: ByteSpan) -> &[u8] {
         SpanResolver { payload: &[], copied: &self.copied }.resolve(span)
     }
 }

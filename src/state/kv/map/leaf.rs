@@ -109,9 +109,9 @@ impl<'a> LeafRef<'a> {
             return hash_range(positions);
         }
         // There are fewer items outside the range, so hash those and subtract them from the total.
-        let before = hash_range(0..positions.start);
-        let after = hash_range(positions.end..self.len());
-        self.hash_sum().wrapping_sub(before).wrapping_sub(after)
+        let sum_before = hash_range(0..positions.start);
+        let sum_after = hash_range(positions.end..self.len());
+        self.hash_sum().wrapping_sub(sum_before).wrapping_sub(sum_after)
     }
 
     /// Builds a leaf with one item.
@@ -121,11 +121,11 @@ impl<'a> LeafRef<'a> {
 
     /// A copy of this leaf without the items at these positions.
     pub(super) fn without_items(self, positions: Range<usize>) -> PackedLeaf {
-        let kept = [
+        let remaining = [
             Segment::Existing(self, 0..positions.start),
             Segment::Existing(self, positions.end..self.len()),
         ];
-        pack(&kept, self.hash_sum().wrapping_sub(self.range_hash_sum(positions)))
+        pack(&remaining, self.hash_sum().wrapping_sub(self.range_hash_sum(positions)))
     }
 
     /// Merges this leaf with its right sibling, if their items fit in one leaf.
@@ -156,8 +156,8 @@ pub(super) fn set_item(
         Segment::Existing(leaf, replaced.end..leaf.len()),
     ];
     if fits_one_leaf(&segments) {
-        let kept_sum = leaf.hash_sum().wrapping_sub(leaf.range_hash_sum(replaced));
-        let new_leaf = pack(&segments, kept_sum.wrapping_add(field_hash(field, value)));
+        let unchanged_hash_sum = leaf.hash_sum().wrapping_sub(leaf.range_hash_sum(replaced));
+        let new_leaf = pack(&segments, unchanged_hash_sum.wrapping_add(field_hash(field, value)));
         return ArrayVec::from_iter([new_leaf]);
     }
 
@@ -191,8 +191,8 @@ pub(super) fn try_overwrite(packed: &mut PackedLeaf, position: usize, value: &[u
     if old_value.len() != value.len() {
         return false;
     }
-    let kept_sum = leaf.hash_sum().wrapping_sub(field_hash(field, old_value));
-    let hash_sum = kept_sum.wrapping_add(field_hash(field, value));
+    let unchanged_hash_sum = leaf.hash_sum().wrapping_sub(field_hash(field, old_value));
+    let hash_sum = unchanged_hash_sum.wrapping_add(field_hash(field, value));
     let items_start = leaf.0.len() - leaf.item_bytes().len();
     let value_end = items_start + leaf.offset(position + 1);
     if PackedLeaf::strong_count(packed) > 1 {
@@ -305,8 +305,8 @@ impl Segment<'_> {
     fn put_items(&self, out: &mut Vec<u8>) {
         match self {
             Segment::Existing(leaf, positions) => {
-                let bytes = leaf.offset(positions.start)..leaf.offset(positions.end);
-                out.extend_from_slice(&leaf.item_bytes()[bytes]);
+                let byte_range = leaf.offset(positions.start)..leaf.offset(positions.end);
+                out.extend_from_slice(&leaf.item_bytes()[byte_range]);
             }
             Segment::New(field, value) => {
                 if is_long_field(field) {

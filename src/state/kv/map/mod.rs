@@ -95,7 +95,7 @@ impl<'a> Map<'a> {
     /// The number of fields.
     #[must_use]
     pub fn len(self) -> usize {
-        self.root.summary().len
+        self.root.summary().field_count
     }
 
     /// The number of elements as seen by a Redis client. Each member of a sorted set takes two
@@ -187,7 +187,7 @@ impl<'a> Map<'a> {
         Fields {
             root: self.root,
             ranks,
-            current: RankedLeaf { leaf: LeafRef::EMPTY, first_rank: 0 },
+            current_leaf: RankedLeaf { leaf: LeafRef::EMPTY, first_rank: 0 },
         }
     }
 
@@ -211,16 +211,16 @@ pub struct Fields<'a> {
     /// The ranks of the remaining fields.
     ranks: Range<usize>,
     /// The most recently read leaf. Most steps stay within it and need no search.
-    current: RankedLeaf<'a>,
+    current_leaf: RankedLeaf<'a>,
 }
 
 impl<'a> Fields<'a> {
     fn item(&mut self, rank: usize) -> (&'a [u8], &'a [u8]) {
-        let RankedLeaf { leaf, first_rank } = self.current;
+        let RankedLeaf { leaf, first_rank } = self.current_leaf;
         if !(first_rank..first_rank + leaf.len()).contains(&rank) {
-            self.current = self.root.leaf_for_rank(rank);
+            self.current_leaf = self.root.leaf_for_rank(rank);
         }
-        self.current.leaf.item(rank - self.current.first_rank)
+        self.current_leaf.leaf.item(rank - self.current_leaf.first_rank)
     }
 }
 

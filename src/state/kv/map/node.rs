@@ -62,7 +62,7 @@ struct Child {
 #[derive(Clone, Copy, Default)]
 pub(super) struct SubtreeSummary {
     /// The number of fields.
-    pub(super) len: usize,
+    pub(super) field_count: usize,
     /// The approximate memory usage of the leaves.
     pub(super) bytes: u64,
     /// The wrapping sum of the field hashes, for the state hash.
@@ -80,7 +80,7 @@ impl<'a> MapNodeRef<'a> {
     pub(super) fn summary(self) -> SubtreeSummary {
         match self {
             MapNodeRef::Leaf(leaf) => SubtreeSummary {
-                len: leaf.len(),
+                field_count: leaf.len(),
                 bytes: leaf.0.len() as u64,
                 hash_sum: leaf.hash_sum(),
             },
@@ -117,7 +117,7 @@ impl<'a> MapNodeRef<'a> {
             };
             let index = choose_child(branch, first_rank);
             let preceding = &branch.children[..index];
-            first_rank += preceding.iter().map(|child| child.summary.len).sum::<usize>();
+            first_rank += preceding.iter().map(|child| child.summary.field_count).sum::<usize>();
             self = branch.children[index].node.as_ref();
         }
     }
@@ -166,7 +166,7 @@ impl MapNode {
     /// Removes the fields at `ranks`, which must exist. Returns the new root, or `None` if no field
     /// remains.
     pub(crate) fn remove(mut self, ranks: Range<usize>) -> Option<MapNode> {
-        if ranks.len() == self.as_ref().summary().len {
+        if ranks.len() == self.as_ref().summary().field_count {
             return None;
         }
         self.remove_from_subtree(ranks);
@@ -265,8 +265,8 @@ impl Branch {
     fn child_for_rank(&self, rank: usize) -> (usize, usize) {
         let mut index = 0;
         let mut first_rank = 0;
-        while first_rank + self.children[index].summary.len <= rank {
-            first_rank += self.children[index].summary.len;
+        while first_rank + self.children[index].summary.field_count <= rank {
+            first_rank += self.children[index].summary.field_count;
             index += 1;
         }
         (index, first_rank)
@@ -299,7 +299,7 @@ impl Branch {
     fn remove(&mut self, ranks: Range<usize>) {
         let (index, first_rank) = self.child_for_rank(ranks.start);
         let ranks_in_child = ranks.start - first_rank..ranks.end - first_rank;
-        let child_len = self.children[index].summary.len;
+        let child_len = self.children[index].summary.field_count;
         let is_part_of_one_child =
             ranks_in_child.end <= child_len && ranks_in_child.len() < child_len;
         if !is_part_of_one_child {
@@ -320,20 +320,20 @@ impl Branch {
         // The number of children that lie entirely before `ranks`.
         let mut children_before = 0;
         self.children.retain_mut(|child| {
-            let len = child.summary.len;
+            let child_len = child.summary.field_count;
             // `removed` is the part of `ranks` within this child, relative to the child's first
             // field.
-            let rank_in_child = |rank: usize| rank.saturating_sub(first_rank).min(len);
+            let rank_in_child = |rank: usize| rank.saturating_sub(first_rank).min(child_len);
             let removed = rank_in_child(ranks.start)..rank_in_child(ranks.end);
-            first_rank += len;
-            if removed.start == len {
+            first_rank += child_len;
+            if removed.start == child_len {
                 children_before += 1;
             }
-            let is_kept = removed.len() < len;
-            if is_kept && !removed.is_empty() {
+            let has_remaining_fields = removed.len() < child_len;
+            if has_remaining_fields && !removed.is_empty() {
                 child.update(|node| node.remove_from_subtree(removed));
             }
-            is_kept
+            has_remaining_fields
         });
         // The trimmed children are now adjacent.
         self.merge_around(children_before..children_before + 2);
@@ -348,7 +348,7 @@ impl Branch {
         let new = child.summary;
         let total = self.summary;
         self.summary = SubtreeSummary {
-            len: total.len - old.len + new.len,
+            field_count: total.field_count - old.field_count + new.field_count,
             bytes: total.bytes - old.bytes + new.bytes,
             hash_sum: total.hash_sum.wrapping_sub(old.hash_sum).wrapping_add(new.hash_sum),
         };
@@ -358,7 +358,7 @@ impl Branch {
     fn recompute_summary(&mut self) {
         self.summary =
             self.children.iter().fold(SubtreeSummary::default(), |total, child| SubtreeSummary {
-                len: total.len + child.summary.len,
+                field_count: total.field_count + child.summary.field_count,
                 bytes: total.bytes + child.summary.bytes,
                 hash_sum: total.hash_sum.wrapping_add(child.summary.hash_sum),
             });
@@ -367,18 +367,18 @@ impl Branch {
     /// Merges the children at the `changed` indexes with their siblings wherever two fit in one
     /// node. Returns whether any were merged.
     fn merge_around(&mut self, changed: Range<usize>) -> bool {
-        let count_before = self.children.len();
+        let old_child_count = self.children.len();
         // Each pair is identified by its right child. Iterating backwards keeps the remaining
         // indexes valid.
-        let pairs = changed.start.max(1)..=changed.end.min(count_before - 1);
-        for right in pairs.rev() {
+        let right_indexes = changed.start.max(1)..=changed.end.min(old_child_count - 1);
+        for right in right_indexes.rev() {
             let left = right - 1;
             if let Some(merged) = self.children[left].try_merge(&self.children[right]) {
                 self.children.remove(right);
                 self.children[left].update(|node| *node = merged);
             }
         }
-        self.children.len() < count_before
+        self.children.len() < old_child_count
     }
 }
 
@@ -410,9 +410,9 @@ impl Child {
     fn try_merge(&self, right: &Child) -> Option<MapNode> {
         // Most pairs of leaves are too large to merge. The summaries show that without loading the
         // leaves from memory.
-        let bytes = self.summary.bytes + right.summary.bytes;
-        let max_leaf_bytes = MAX_LEAF_BYTES as u64 + 2 * LEAF_OVERHEAD_BYTES;
-        if matches!(self.node, MapNode::Leaf(_)) && bytes > max_leaf_bytes {
+        let combined_bytes = self.summary.bytes + right.summary.bytes;
+        let max_combined_bytes = MAX_LEAF_BYTES as u64 + 2 * LEAF_OVERHEAD_BYTES;
+        if matches!(self.node, MapNode::Leaf(_)) && combined_bytes > max_combined_bytes {
             return None;
         }
         match (self.node.as_ref(), right.node.as_ref()) {

@@ -78,31 +78,31 @@ fn random_operations_match_model_and_preserve_clones() {
     // Each round adds one more length.
     for round in 0..LENGTHS.len() {
         let mut rng = StdRng::seed_from_u64(round as u64);
-        let mut current = MapWithModel::default();
+        let mut map = MapWithModel::default();
         let mut earlier_clone = MapWithModel::default();
         for step in 0..8000 {
-            let len = current.model.len();
-            if rng.random_ratio(1, 5) && len > 0 {
-                let start = rng.random_range(0..len);
-                let max_removed = if rng.random_ratio(1, 300) { len } else { 2 };
-                let end = len.min(start + rng.random_range(1..=max_removed));
-                current.remove(start..end);
+            let field_count = map.model.len();
+            if rng.random_ratio(1, 5) && field_count > 0 {
+                let start = rng.random_range(0..field_count);
+                let max_removed = if rng.random_ratio(1, 300) { field_count } else { 2 };
+                let end = field_count.min(start + rng.random_range(1..=max_removed));
+                map.remove(start..end);
             } else {
                 let mut field = vec![7; LENGTHS[rng.random_range(0..=round)]];
                 // The random suffix is occasionally shorter, so that some fields are prefixes of
                 // others.
                 field.extend(rng.random::<u16>().to_be_bytes().iter().take(step % 50));
                 let value = vec![step as u8; LENGTHS[rng.random_range(0..=round)]];
-                current.set(field, value);
+                map.set(field, value);
             }
             if step % 500 == 0 {
-                current.assert_matches_model();
+                map.assert_matches_model();
                 earlier_clone.assert_matches_model();
-                earlier_clone = current.clone();
+                earlier_clone = map.clone();
             }
             if step % 1500 == 0 {
-                current.rebuild();
-                current.assert_matches_model();
+                map.rebuild();
+                map.assert_matches_model();
             }
         }
     }
@@ -123,9 +123,9 @@ fn sequential_inserts_fill_leaves_in_both_directions() {
             let field = [&b"m"[..], &number.to_be_bytes()].concat();
             set_field(&mut root, &field, &[0; 16]);
         }
-        let bytes = as_map(root.as_ref()).memory_usage();
+        let memory_usage = as_map(root.as_ref()).memory_usage();
         assert!(
-            bytes < u64::from(FIELD_COUNT) * MAX_BYTES_PER_FIELD,
+            memory_usage < u64::from(FIELD_COUNT) * MAX_BYTES_PER_FIELD,
             "descending: {is_descending}"
         );
     }

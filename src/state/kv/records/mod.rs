@@ -170,11 +170,11 @@ impl RecordMap {
     /// Drops all pages strictly between the first page and the page of `key`. Only for the clone
     /// from which a snapshot is written, which no longer needs the keys before `key`.
     pub(super) fn release_before(&mut self, key: &[u8]) {
-        let (kept_bound, _) = self.page_for(key);
+        let (current_bound, _) = self.page_for(key);
         let later_bounds = self.pages.iter().skip(1).map(|(bound, _)| bound);
-        let released: Vec<Key> =
-            later_bounds.take_while(|bound| *bound < kept_bound).cloned().collect();
-        for bound in released {
+        let released_bounds: Vec<Key> =
+            later_bounds.take_while(|bound| *bound < current_bound).cloned().collect();
+        for bound in released_bounds {
             self.pages.remove_existing(&SearchKey::new(bound.as_bytes()));
         }
     }
@@ -189,7 +189,7 @@ impl RecordMap {
             Bound::Unbounded => FIRST_PAGE_BOUND,
         };
         let (lower_bound, first_page) = self.page_for(key);
-        let mut skipped = match (first_page.find(key), bound) {
+        let mut skip_count = match (first_page.find(key), bound) {
             (Ok(position), Bound::Excluded(_)) => position + 1,
             (Ok(position) | Err(position), _) => position,
         };
@@ -197,7 +197,7 @@ impl RecordMap {
         pages.flat_map(move |(_, page)| {
             page.prefetch();
             // Only the first page skips keys.
-            let start = mem::take(&mut skipped);
+            let start = mem::take(&mut skip_count);
             (start..page.len()).map(|position| (page.key(position), page.record(position)))
         })
     }
@@ -221,8 +221,8 @@ impl RecordMap {
     /// The number of keys that are less than `key`.
     pub(super) fn rank(&self, key: &[u8]) -> usize {
         let (lower_bound, page) = self.page_for(key);
-        let preceding_keys = self.pages.rank(&SearchKey::new(lower_bound.as_bytes()));
-        preceding_keys + page.rank(key)
+        let preceding_key_count = self.pages.rank(&SearchKey::new(lower_bound.as_bytes()));
+        preceding_key_count + page.rank(key)
     }
 
     /// The key that has `rank` keys before it.
@@ -235,14 +235,14 @@ impl RecordMap {
     /// long as copying `max_bytes` takes. Returns the last key that was copied, if any.
     pub(super) fn relocate_pages(&mut self, after: &[u8], max_bytes: usize) -> Option<Key> {
         let mut last_key: Option<Key> = None;
-        let mut bytes = 0;
-        while bytes < max_bytes {
+        let mut cost_bytes = 0;
+        while cost_bytes < max_bytes {
             let after = last_key.as_ref().map_or(after, Key::as_bytes);
             let next_key =
                 self.iter_from(Bound::Excluded(after)).next().map(|(key, _)| Key::new(key));
             let Some(next_key) = next_key else { break };
             self.update_page(next_key.as_bytes(), |_, page| {
-                bytes += PAGE_LOOKUP_COST_BYTES + page.relocate();
+                cost_bytes += PAGE_LOOKUP_COST_BYTES + page.relocate();
                 last_key = Some(Key::new(page.last_key()));
             });
         }

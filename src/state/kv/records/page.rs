@@ -37,10 +37,10 @@ const MAX_PAGE_KEYS: usize = 32;
 const MAX_KEYS_WITH_EXTERNAL: usize = 16;
 
 /// A page below both thresholds is merged into its left sibling.
-const SPARSE_KEYS: usize = MAX_PAGE_KEYS / 8;
-const SPARSE_BYTES: usize = MAX_PAGE_BYTES / 4;
+const SPARSE_KEY_THRESHOLD: usize = MAX_PAGE_KEYS / 8;
+const SPARSE_BYTE_THRESHOLD: usize = MAX_PAGE_BYTES / 4;
 
-const COUNT_BYTES: usize = 1;
+const KEY_COUNT_BYTES: usize = 1;
 const OFFSET_BYTES: usize = size_of::<u16>();
 
 /// Each key has two entries in the offset table: one for the key's cell and one for its record's.
@@ -61,19 +61,19 @@ const SLACK_BYTES: usize = size_of::<usize>();
 /// The usable capacity of the block that mimalloc would allocate anyway for a page of `byte_len`
 /// bytes.
 fn capacity_for(byte_len: usize) -> usize {
-    let needed = ALLOCATION_HEADER_BYTES + byte_len + SLACK_BYTES;
-    let step = (1 << needed.ilog2()) / SIZE_CLASSES_PER_DOUBLING;
-    needed.next_multiple_of(step) - ALLOCATION_HEADER_BYTES - SLACK_BYTES
+    let needed_bytes = ALLOCATION_HEADER_BYTES + byte_len + SLACK_BYTES;
+    let size_class_step = (1 << needed_bytes.ilog2()) / SIZE_CLASSES_PER_DOUBLING;
+    needed_bytes.next_multiple_of(size_class_step) - ALLOCATION_HEADER_BYTES - SLACK_BYTES
 }
 
 /// The size of the key count and the offset table, which is also the offset of the first cell.
 const fn header_len(key_count: usize) -> usize {
-    COUNT_BYTES + TABLE_BYTES_PER_KEY * key_count
+    KEY_COUNT_BYTES + TABLE_BYTES_PER_KEY * key_count
 }
 
-const fn fits_one_page(key_count: usize, bytes: usize, has_external: bool) -> bool {
+const fn fits_one_page(key_count: usize, byte_len: usize, has_external: bool) -> bool {
     let max_keys = if has_external { MAX_KEYS_WITH_EXTERNAL } else { MAX_PAGE_KEYS };
-    key_count <= 1 || (key_count <= max_keys && bytes <= MAX_PAGE_BYTES)
+    key_count <= 1 || (key_count <= max_keys && byte_len <= MAX_PAGE_BYTES)
 }
 
 /// A view of the bytes of a page.
@@ -91,13 +91,13 @@ impl<'a> PageCells<'a> {
         if cell == 0 {
             return header_len(self.key_count());
         }
-        let (ends, _) = self.0[COUNT_BYTES..].as_chunks();
+        let (ends, _) = self.0[KEY_COUNT_BYTES..].as_chunks();
         u16::from_le_bytes(ends[cell - 1]).into()
     }
 
     /// The offset table entries for `cells`.
     fn end_offsets(self, cells: &Range<usize>) -> &'a [[u8; OFFSET_BYTES]] {
-        let table = &self.0[COUNT_BYTES..];
+        let table = &self.0[KEY_COUNT_BYTES..];
         let (ends, _) = table[OFFSET_BYTES * cells.start..OFFSET_BYTES * cells.end].as_chunks();
         ends
     }
@@ -205,7 +205,7 @@ impl Page {
 
     /// Whether the page should be merged into its left sibling.
     pub(super) fn is_sparse(&self) -> bool {
-        self.len() < SPARSE_KEYS && self.byte_len() < SPARSE_BYTES
+        self.len() < SPARSE_KEY_THRESHOLD && self.byte_len() < SPARSE_BYTE_THRESHOLD
     }
 }
 
@@ -224,19 +224,19 @@ impl Page {
         record: RecordRef<'_>,
     ) {
         let encoded = EncodedRecord::new(record);
-        let kept_bytes = match search_result {
+        let len_without_record = match search_result {
             Ok(position) => self.byte_len() - self.cells().cell(self.record_cell(position)).len(),
             Err(_) => self.byte_len() + TABLE_BYTES_PER_KEY + key.len(),
         };
-        let old_len = self.len();
-        self.resize_and_update(kept_bytes + encoded.len(), |bytes, external| {
+        let old_key_count = self.len();
+        self.resize_and_update(len_without_record + encoded.len(), |bytes, external| {
             let cell = match search_result {
                 Ok(position) => splice::resize_record(bytes, position, encoded.len()),
                 Err(position) => splice::insert(bytes, position, key, encoded.len()),
             };
             encoded.write_to(&mut bytes[cell]);
             if encoded.external.is_some() || !external.is_empty() {
-                set_external_value(external, old_len, search_result, encoded.external);
+                set_external_value(external, old_key_count, search_result, encoded.external);
             }
         });
         if search_result.is_err() {
@@ -252,7 +252,7 @@ impl Page {
         byte_len: usize,
         update: impl FnOnce(&mut [u8], &mut Vec<Value>),
     ) {
-        let has_shrunk = byte_len < self.byte_len();
+        let is_shrinking = byte_len < self.byte_len();
         if byte_len > self.packed.slice.len() || ThinArc::strong_count(&self.packed) > 1 {
             self.reallocate(byte_len.max(self.byte_len()));
         }
@@ -264,7 +264,7 @@ impl Page {
         });
         self.byte_len =
             u16::try_from(byte_len).expect("a page is split before its size overflows a u16");
-        if has_shrunk && capacity_for(byte_len) < self.packed.slice.len() {
+        if is_shrinking && capacity_for(byte_len) < self.packed.slice.len() {
             self.reallocate(byte_len);
         }
     }
@@ -378,7 +378,7 @@ impl Page {
     /// Builds a page from segments of other pages. `external` either has one value per key or is
     /// empty.
     fn pack(segments: &[Segment<'_>], external: Vec<Value>) -> Page {
-        let len: usize = segments.iter().map(|(_, positions)| positions.len()).sum();
+        let key_count: usize = segments.iter().map(|(_, positions)| positions.len()).sum();
         // A key's position is also its cell index. The record cells follow all key cells.
         let key_cells = segments.iter().cloned();
         let record_cells = segments.iter().map(|(source, positions)| {
@@ -387,9 +387,10 @@ impl Page {
         });
 
         let mut out = Vec::with_capacity(2 * MAX_PAGE_BYTES);
-        out.resize(header_len(len), 0);
-        out[0] = u8::try_from(len).expect("a page is split before its key count overflows a u8");
-        let mut table_offset = COUNT_BYTES;
+        out.resize(header_len(key_count), 0);
+        out[0] =
+            u8::try_from(key_count).expect("a page is split before its key count overflows a u8");
+        let mut table_offset = KEY_COUNT_BYTES;
         for (source, cells) in key_cells.chain(record_cells) {
             // The cells are copied as one block, so all their ends shift by the same distance.
             let shift = (out.len() as u16).wrapping_sub(source.start_offset(cells.start) as u16);
@@ -415,17 +416,17 @@ impl Page {
     }
 }
 
-/// Sets or inserts an element in the external values of a page that had `len` keys. `None` means
+/// Sets or inserts an element in the external values of a page that had `key_count` keys. `None` means
 /// that the value is inline.
 fn set_external_value(
     external: &mut Vec<Value>,
-    len: usize,
+    key_count: usize,
     search_result: Result<usize, usize>,
     value: Option<ValueRef<'_>>,
 ) {
     let (Ok(position) | Err(position)) = search_result;
-    external.reserve_exact(len + usize::from(search_result.is_err()) - external.len());
-    external.resize(len, Value::Empty);
+    external.reserve_exact(key_count + usize::from(search_result.is_err()) - external.len());
+    external.resize(key_count, Value::Empty);
     if search_result.is_err() {
         external.insert(position, Value::Empty);
     }
@@ -474,7 +475,7 @@ mod tests {
         let block_size = |bytes: usize| block_bytes(ALLOCATION_HEADER_BYTES + bytes);
         // A page that would exactly fill its block may get the next size class.
         let word_bytes = size_of::<usize>();
-        for byte_len in COUNT_BYTES..=2 * MAX_PAGE_BYTES {
+        for byte_len in KEY_COUNT_BYTES..=2 * MAX_PAGE_BYTES {
             let padded_size = block_size(capacity_for(byte_len));
             let unpadded_size = block_size(byte_len + word_bytes);
             assert!(padded_size <= unpadded_size, "{byte_len} bytes take a block of {padded_size}");

@@ -28,10 +28,10 @@ const WIDE_FLAG: u8 = 0x80;
 
 // A record's header consists of its tag and the three metadata integers.
 const TAG_BYTES: usize = 1;
-const METADATA_FIELDS: usize = 3;
-const NARROW_BYTES: usize = 5;
-const WIDE_BYTES: usize = 8;
-const MAX_HEADER_BYTES: usize = TAG_BYTES + METADATA_FIELDS * WIDE_BYTES;
+const METADATA_FIELD_COUNT: usize = 3;
+const NARROW_INT_BYTES: usize = 5;
+const WIDE_INT_BYTES: usize = 8;
+const MAX_HEADER_BYTES: usize = TAG_BYTES + METADATA_FIELD_COUNT * WIDE_INT_BYTES;
 
 /// Decodes a record. `external_value` is called if the value isn't inline.
 #[inline(always)]
@@ -40,9 +40,9 @@ pub(super) fn decode<'a>(
     external_value: impl FnOnce() -> &'a Value,
 ) -> RecordRef<'a> {
     let (tag, after_tag) = bytes.split_first().expect("every record has a tag");
-    let ([version, mod_index, created], inline) = match tag & WIDE_FLAG {
-        0 => read_metadata::<NARROW_BYTES>(after_tag),
-        _ => read_metadata::<WIDE_BYTES>(after_tag),
+    let ([version, mod_index, create_index], inline) = match tag & WIDE_FLAG {
+        0 => read_metadata::<NARROW_INT_BYTES>(after_tag),
+        _ => read_metadata::<WIDE_INT_BYTES>(after_tag),
     };
     let value = match tag & !WIDE_FLAG {
         PLAIN => ValueRef::Plain(inline),
@@ -50,14 +50,14 @@ pub(super) fn decode<'a>(
         // The kinds are numbered from 1.
         kind => ValueRef::SmallMap(MapKind::ALL[usize::from(kind) - 1], inline),
     };
-    Record { value, version, mod_index: Index(mod_index), create_index: Index(created) }
+    Record { value, version, mod_index: Index(mod_index), create_index: Index(create_index) }
 }
 
 /// Decodes the three metadata integers of `WIDTH` bytes each, and returns them with the remaining
 /// bytes.
 #[inline(always)]
-fn read_metadata<const WIDTH: usize>(bytes: &[u8]) -> ([u64; METADATA_FIELDS], &[u8]) {
-    let (metadata, rest) = bytes.split_at(METADATA_FIELDS * WIDTH);
+fn read_metadata<const WIDTH: usize>(bytes: &[u8]) -> ([u64; METADATA_FIELD_COUNT], &[u8]) {
+    let (metadata, rest) = bytes.split_at(METADATA_FIELD_COUNT * WIDTH);
     let read_field = |index: usize| read_uint_le(&metadata[index * WIDTH..][..WIDTH]) as u64;
     ([read_field(0), read_field(1), read_field(2)], rest)
 }
@@ -85,18 +85,23 @@ impl<'a> EncodedRecord<'a> {
             _ => (EXTERNAL, &[][..], Some(value)),
         };
         let all_bits = version | mod_index.0 | create_index.0;
-        let is_narrow = all_bits >> (8 * NARROW_BYTES) == 0;
-        let width = if is_narrow { NARROW_BYTES } else { WIDE_BYTES };
+        let is_narrow = all_bits >> (8 * NARROW_INT_BYTES) == 0;
+        let width = if is_narrow { NARROW_INT_BYTES } else { WIDE_INT_BYTES };
 
         let mut header = [0; MAX_HEADER_BYTES];
         header[0] = if is_narrow { value_tag } else { value_tag | WIDE_FLAG };
         for (index, number) in [version, mod_index.0, create_index.0].into_iter().enumerate() {
             // A fixed-length copy is fastest. The high zero bytes of a narrow integer are
             // overwritten by the next one.
-            header[TAG_BYTES + index * width..][..WIDE_BYTES]
+            header[TAG_BYTES + index * width..][..WIDE_INT_BYTES]
                 .copy_from_slice(&number.to_le_bytes());
         }
-        EncodedRecord { header, header_len: TAG_BYTES + METADATA_FIELDS * width, inline, external }
+        EncodedRecord {
+            header,
+            header_len: TAG_BYTES + METADATA_FIELD_COUNT * width,
+            inline,
+            external,
+        }
     }
 
     pub(super) fn header(&self) -> &[u8] {

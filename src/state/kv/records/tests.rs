@@ -67,47 +67,53 @@ fn assert_seek_matches_model(records: &RecordMap, keys: &[&[u8]], target: &[u8])
 /// entries.
 const MAX_VARIANTS: usize = 6;
 
-fn random_record(rng: &mut StdRng, variants: usize) -> Record<Value> {
+fn random_record(rng: &mut StdRng, variant_count: usize) -> Record<Value> {
     // Boundary cases: the maximum inline value size, and the largest 5-byte integer.
     const LENGTHS: [usize; MAX_VARIANTS] = [20, 0, 21, 400, 401, 3000];
     const METADATA_VALUES: [u64; 4] = [1, (1 << 40) - 1, 1 << 40, u64::MAX];
-    let length = LENGTHS[rng.random_range(0..variants)];
+    let length = LENGTHS[rng.random_range(0..variant_count)];
     let bytes = vec![rng.random(); length];
-    let value = match rng.random_range(0..variants) {
+    let value = match rng.random_range(0..variant_count) {
         3 => Value::Empty.with_field(MapKind::Hash, b"f", &bytes),
         5 => (0..3)
             .fold(Value::Empty, |map, field| map.with_field(MapKind::Stream, &[field], &bytes)),
         _ => Value::new(&bytes),
     };
-    let mut number = || METADATA_VALUES[rng.random_range(0..variants.min(METADATA_VALUES.len()))];
-    Record { value, version: number(), mod_index: Index(number()), create_index: Index(number()) }
+    let mut random_metadata =
+        || METADATA_VALUES[rng.random_range(0..variant_count.min(METADATA_VALUES.len()))];
+    Record {
+        value,
+        version: random_metadata(),
+        mod_index: Index(random_metadata()),
+        create_index: Index(random_metadata()),
+    }
 }
 
 /// A common prefix, followed by two random bytes.
-fn random_key(rng: &mut StdRng, variants: usize) -> Vec<u8> {
+fn random_key(rng: &mut StdRng, variant_count: usize) -> Vec<u8> {
     const PREFIX_LENGTHS: [usize; MAX_VARIANTS] = [0, 0, 14, 30, 30, MAX_KEY_BYTES as usize - 2];
-    let mut key = vec![7; PREFIX_LENGTHS[rng.random_range(0..variants)]];
-    key.extend(rng.random_range(0..3000 / variants as u16).to_be_bytes());
+    let mut key = vec![7; PREFIX_LENGTHS[rng.random_range(0..variant_count)]];
+    key.extend(rng.random_range(0..3000 / variant_count as u16).to_be_bytes());
     key
 }
 
 #[test]
 fn random_operations_match_model_and_preserve_clones() {
-    for variants in 1..=MAX_VARIANTS {
-        let mut rng = StdRng::seed_from_u64(variants as u64);
+    for variant_count in 1..=MAX_VARIANTS {
+        let mut rng = StdRng::seed_from_u64(variant_count as u64);
         let mut records = RecordMap::default();
         let mut model = Model::new();
         let mut earlier_records = records.clone();
         let mut earlier_model = model.clone();
         for step in 0..12_000 {
-            let key = random_key(&mut rng, variants);
+            let key = random_key(&mut rng, variant_count);
             // The store grows, shrinks to a few keys, and grows again.
             let removal_percent = if (3000..9000).contains(&step) { 99 } else { 10 };
             if rng.random_ratio(removal_percent, 100) {
                 let removed = records.remove(&key).map(|record| to_model_record(record.as_ref()));
                 assert_eq!(removed, model.remove(&key));
             } else {
-                let record = random_record(&mut rng, variants);
+                let record = random_record(&mut rng, variant_count);
                 let expected_old = model.insert(key.clone(), to_model_record(record.as_ref()));
                 records.update(&key, |mut slot| {
                     if let Some(metadata) = slot.record().map(|old| old.with_value(())) {
@@ -203,16 +209,16 @@ fn same_length_value_is_overwritten_in_place_unless_shared() {
 fn page_is_reallocated_only_when_its_size_class_changes() {
     let mut records = build_records((0..20).map(|byte| vec![1, byte]), &[0; 50]);
     let metadata = records.get(&[1, 0]).unwrap().with_value(());
-    let mut count_moves = |lengths: &mut dyn Iterator<Item = usize>| {
-        let moves = lengths.filter(|length| {
+    let mut count_reallocations = |lengths: &mut dyn Iterator<Item = usize>| {
+        let reallocations = lengths.filter(|length| {
             let address = records.nth(0).unwrap().as_ptr();
             let value = vec![1; *length];
             records.update(&[1, 7], |slot| slot.set(metadata.with_value(ValueRef::Plain(&value))));
             records.nth(0).unwrap().as_ptr() != address
         });
-        moves.count()
+        reallocations.count()
     };
     // The page needs 1,481 to 1,831 bytes. The size classes are 1,536, 1,792 and 2,048 bytes.
-    assert_eq!(count_moves(&mut (50..=400)), 2);
-    assert_eq!(count_moves(&mut (50..=400).rev()), 2);
+    assert_eq!(count_reallocations(&mut (50..=400)), 2);
+    assert_eq!(count_reallocations(&mut (50..=400).rev()), 2);
 }

@@ -81,7 +81,7 @@ impl Store {
     }
 
     /// Returns the number of keys attached to the named session.
-    pub fn count_session_keys(&self, name: &[u8]) -> u32 {
+    pub fn session_key_count(&self, name: &[u8]) -> u32 {
         self.expiry_index.session_key_count(name)
     }
 
@@ -101,8 +101,8 @@ impl Store {
             if let Effect::SetField { kind, field, value } = effect {
                 // A command such as `HSET` has many consecutive effects on one map. Apply them in
                 // one update, so that the key is looked up, hashed and written only once.
-                self.update_value(key, context.index(), |old| {
-                    let mut map = mem::take(old).with_field(kind, field, value);
+                self.update_value(key, context.index(), |old_value| {
+                    let mut map = mem::take(old_value).with_field(kind, field, value);
                     while let Some(&(next_key, next_effect)) = effects.peek() {
                         if next_key != key {
                             break;
@@ -132,16 +132,18 @@ impl Store {
         match effect {
             Effect::Put(value) => self.update_value(key, index, |_| Value::new(value)),
             Effect::Patch { offset, bytes } => {
-                self.update_value(key, index, |old| old.patched(offset as usize, bytes));
+                self.update_value(key, index, |old_value| {
+                    old_value.with_patch(offset as usize, bytes)
+                });
             }
-            Effect::Delete => self.delete(key, index),
+            Effect::Delete => self.apply_redis_delete(key, index),
             // Record the expiration immediately, so that it precedes a write that recreates the
             // key.
             Effect::Expire if self.get(key).is_some() => {
                 self.save_previous(key);
                 self.remove_unrecorded(key);
                 let previous = self.take_previous(key);
-                self.record_change(key, ChangeKind::ExpiredBefore, previous);
+                self.record_non_write(key, ChangeKind::ExpiredBefore, previous);
             }
             Effect::SetExpiry(expiry) if self.get(key).is_some() => {
                 self.save_previous(key);
@@ -149,21 +151,25 @@ impl Store {
                 self.touch(key, TouchKind::ExpiryChanged);
             }
             Effect::SetField { kind, field, value } => {
-                self.update_value(key, index, |old| mem::take(old).with_field(kind, field, value));
+                self.update_value(key, index, |old_value| {
+                    mem::take(old_value).with_field(kind, field, value)
+                });
             }
             Effect::RemoveFields { first, last } => {
                 let Some((TypedValue::Map(map), _)) = self.get_typed(key) else { return };
                 let ranks = map.rank_range(first, last);
                 // The store holds no empty map.
                 if ranks.len() == map.len() {
-                    self.delete(key, index);
+                    self.apply_redis_delete(key, index);
                 } else if !ranks.is_empty() {
-                    self.update_value(key, index, |old| mem::take(old).without_fields(ranks));
+                    self.update_value(key, index, |old_value| {
+                        mem::take(old_value).without_fields(ranks)
+                    });
                 }
             }
-            Effect::CopyMap(source) => {
+            Effect::CopyMap(source_key) => {
                 let source =
-                    self.records.get(source).filter(|record| record.value.as_map().is_some());
+                    self.records.get(source_key).filter(|record| record.value.as_map().is_some());
                 if let Some(map) = source.map(|record| record.value.to_owned()) {
                     self.update_value(key, index, |_| map);
                 }
@@ -198,7 +204,7 @@ impl Store {
     }
 
     /// Deletes a key for a Redis effect.
-    fn delete(&mut self, key: &[u8], index: Index) {
+    fn apply_redis_delete(&mut self, key: &[u8], index: Index) {
         let Some(record) = self.records.get(key) else { return };
         // If the same entry created the key, no client has seen it, so watches get no delete event.
         let was_visible = record.create_index != index;
@@ -243,10 +249,10 @@ impl Store {
                     Record { value: (), version: 0, mod_index: Index::ZERO, create_index: index }
                 }
             };
-            let mut old = slot.take_value();
-            let value = update(&mut old);
+            let mut old_value = slot.take_value();
+            let value = update(&mut old_value);
             // If `update` left a large map behind, another thread frees it.
-            old.discard(garbage);
+            old_value.discard(garbage);
             let mut record = metadata.with_value(value.as_ref());
             let is_first_write = record.mod_index != index;
             if is_first_write {

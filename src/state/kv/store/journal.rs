@@ -45,7 +45,7 @@ pub struct ChangeJournal {
     by_section: Tree<(u8, ChangeId), ()>,
     /// The number of changes ever added. Comparing two readings shows whether any was added in
     /// between.
-    pub(super) total_added: u64,
+    pub(super) added_count: u64,
     /// The estimated memory usage of all changes.
     bytes: usize,
     /// Above this limit, old changes are evicted.
@@ -79,7 +79,7 @@ pub struct UndoRecord {
     key: Key,
     pub(super) kind: ChangeKind,
     /// The key before the change. `None` if it was absent.
-    old: Option<OwnedKeyVersion>,
+    previous: Option<OwnedKeyVersion>,
 }
 
 /// A key as it was before a change, for [`ChangeJournal::add`].
@@ -116,7 +116,7 @@ impl ChangeJournal {
             by_id: Tree::default(),
             by_key: Tree::default(),
             by_section: Tree::default(),
-            total_added: 0,
+            added_count: 0,
             bytes: 0,
             max_bytes: 0,
             first_index: index.next(),
@@ -158,10 +158,10 @@ impl ChangeJournal {
         match previous {
             PreviousVersion::Uncovered => self.last_uncovered[section_index(key)] = id.index,
             PreviousVersion::Absent => {
-                self.insert(id, UndoRecord { key: Key::new(key), kind, old: None })
+                self.insert(id, UndoRecord { key: Key::new(key), kind, previous: None })
             }
             PreviousVersion::Present(old) => {
-                self.insert(id, UndoRecord { key: Key::new(key), kind, old: Some(*old) });
+                self.insert(id, UndoRecord { key: Key::new(key), kind, previous: Some(*old) });
             }
         }
     }
@@ -169,7 +169,7 @@ impl ChangeJournal {
     /// Adds a change, and evicts changes until the journal is within its limit. That may evict the new one, too.
     fn insert(&mut self, id: ChangeId, undo: UndoRecord) {
         let section = section_index(undo.key());
-        self.total_added += 1;
+        self.added_count += 1;
         self.bytes += undo.memory_usage();
         Arc::make_mut(&mut self.sections)[section].bytes += undo.memory_usage();
         let undo = Arc::new(undo);
@@ -183,9 +183,10 @@ impl ChangeJournal {
     }
 
     fn next_to_evict(&self) -> ChangeId {
-        let largest =
+        let largest_section =
             (0..=u8::MAX).max_by_key(|section| self.sections[usize::from(*section)].bytes);
-        let start = (largest.expect("there are sections"), ChangeId::first_in_entry(Index::ZERO));
+        let start =
+            (largest_section.expect("there are sections"), ChangeId::first_in_entry(Index::ZERO));
         let mut changes = self.by_section.iter_from(Bound::Included(&start));
         let ((_, oldest), ()) = changes.next().expect("the largest section isn't empty");
         *oldest
@@ -209,9 +210,9 @@ impl ChangeJournal {
         self.by_key.remove_existing(&(undo.key.clone(), id));
         self.by_section.remove_existing(&(section as u8, id));
         self.bytes -= undo.memory_usage();
-        let section = &mut Arc::make_mut(&mut self.sections)[section];
-        section.bytes -= undo.memory_usage();
-        section.last_evicted = id.index;
+        let stats = &mut Arc::make_mut(&mut self.sections)[section];
+        stats.bytes -= undo.memory_usage();
+        stats.last_evicted = id.index;
     }
 
     pub const fn memory_usage(&self) -> usize {
@@ -229,8 +230,9 @@ impl ChangeJournal {
     /// The lowest index from which the journal has every change in this range: none was evicted, and none was
     /// made in an uncovered section.
     pub fn complete_from(&self, range: &KeyRange) -> Index {
-        let last_missed = overlapping_sections(range).map(|section| self.last_uncovered[section]);
-        last_missed.map(Index::next).fold(self.retained_from(range), Index::max)
+        let last_uncovered =
+            overlapping_sections(range).map(|section| self.last_uncovered[section]);
+        last_uncovered.map(Index::next).fold(self.retained_from(range), Index::max)
     }
 
     /// The change with this id; `None` if it was evicted, or its key wasn't covered.
@@ -271,14 +273,14 @@ fn section_index(key: &[u8]) -> usize {
 
 /// Returns the sections that may contain keys in `range`.
 fn overlapping_sections(range: &KeyRange) -> RangeInclusive<usize> {
-    let last = match range.end() {
+    let last_section = match range.end() {
         None => u8::MAX,
         // The end is exclusive. A range that ends at "b" has no key that begins with "b", whereas one that ends
         // at "ba" may have.
         Some(&[byte]) => byte.saturating_sub(1),
         Some(to) => to[0],
     };
-    section_index(range.start())..=usize::from(last)
+    section_index(range.start())..=usize::from(last_section)
 }
 
 impl UndoRecord {
@@ -288,7 +290,7 @@ impl UndoRecord {
 
     /// The key before the change; `None` if it was absent.
     pub fn previous(&self) -> Option<KeyVersion<'_>> {
-        let old = self.old.as_ref()?;
+        let old = self.previous.as_ref()?;
         let expiry = old.expiry.as_ref().map_or(Expiry::Never, OwnedExpiry::as_expiry);
         Some(old.record.as_ref().to_key_version(self.key(), expiry))
     }

@@ -49,9 +49,9 @@ impl Store {
     /// Returns `None` if the commands have added to the journal: [`Store::adopt_prepared`] keeps the node's own journal,
     /// which would lack those changes.
     pub(in crate::kv) fn prepare(&mut self, run: impl FnOnce(&mut Store)) -> Option<PreparedStore> {
-        let added_before = self.journal.total_added;
+        let added_count_before = self.journal.added_count;
         run(self);
-        if self.journal.total_added != added_before {
+        if self.journal.added_count != added_count_before {
             return None;
         }
         Some(PreparedStore(Arc::new(self.clone())))

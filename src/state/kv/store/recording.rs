@@ -3,7 +3,7 @@
 //!
 //! - Native commands, etcd effects and expirations are recorded immediately. The caller captures
 //!   the old version ([`Store::capture_previous`]), modifies the key, and passes that version to
-//!   [`Store::record_write`] or [`Store::record_change`].
+//!   [`Store::record_write`] or [`Store::record_non_write`].
 //! - The effects of Redis commands are collected in [`PendingChanges`]. The caller calls
 //!   [`Store::save_previous`], modifies the key, and calls [`Store::touch`]. After the entry's last
 //!   effect, [`Store::record_effects`] records the result for each key.
@@ -30,7 +30,7 @@ pub(super) struct PendingChanges {
     /// entries.
     touches: Vec<(Key, TouchKind)>,
     /// For each changed key that the journal covers, its version before its first change in this entry.
-    previous: BTreeMap<Key, PreviousVersion>,
+    previous_versions: BTreeMap<Key, PreviousVersion>,
 }
 
 /// How an effect modified a key. A key's changes are recorded in variant order.
@@ -88,7 +88,7 @@ impl Store {
     }
 
     /// Records a removal or an expiry-only change.
-    pub(super) fn record_change(
+    pub(super) fn record_non_write(
         &mut self,
         key: &[u8],
         kind: ChangeKind,
@@ -103,15 +103,19 @@ impl Store {
     /// [`Store::record_effects`] later gives that version to the journal.
     #[inline]
     pub(super) fn save_previous(&mut self, key: &[u8]) {
-        if self.journal.covers(key) && !self.pending_changes.previous.contains_key(&Key::new(key)) {
-            self.pending_changes.previous.insert(Key::new(key), self.capture_previous(key));
+        if self.journal.covers(key)
+            && !self.pending_changes.previous_versions.contains_key(&Key::new(key))
+        {
+            self.pending_changes
+                .previous_versions
+                .insert(Key::new(key), self.capture_previous(key));
         }
     }
 
     /// Marks a key as modified by an effect, for [`Store::record_effects`].
     #[inline]
-    pub(super) fn touch(&mut self, key: &[u8], touch: TouchKind) {
-        self.pending_changes.touches.push((Key::new(key), touch));
+    pub(super) fn touch(&mut self, key: &[u8], kind: TouchKind) {
+        self.pending_changes.touches.push((Key::new(key), kind));
     }
 
     /// Takes the [saved](Store::save_previous) version of a key, for the change that is recorded next.
@@ -122,7 +126,7 @@ impl Store {
         if !self.journal.covers(key) {
             return PreviousVersion::Uncovered;
         }
-        let saved = self.pending_changes.previous.get_mut(&Key::new(key));
+        let saved = self.pending_changes.previous_versions.get_mut(&Key::new(key));
         // The saved version is missing only if the journal started covering the key after the
         // effect.
         saved.map_or(PreviousVersion::Uncovered, |previous| {
@@ -139,29 +143,29 @@ impl Store {
         touches.sort_unstable();
         // For each key, keep at most one deletion, followed by either one write or one expiry
         // change.
-        touches.dedup_by(|(key, touch), (earlier_key, earlier_touch)| {
+        touches.dedup_by(|(key, kind), (earlier_key, earlier_kind)| {
             // A write record includes the expiry.
-            let is_implied = touch == earlier_touch || *earlier_touch == TouchKind::Written;
+            let is_implied = kind == earlier_kind || *earlier_kind == TouchKind::Written;
             key == earlier_key && is_implied
         });
-        for (key, touch) in touches.drain(..) {
-            self.record_touch(key.as_bytes(), touch);
+        for (key, kind) in touches.drain(..) {
+            self.record_touch(key.as_bytes(), kind);
         }
         // Put the empty vector back, so that the next entry reuses its allocation.
         self.pending_changes.touches = touches;
-        self.pending_changes.previous.clear();
+        self.pending_changes.previous_versions.clear();
     }
 
     /// Records one change of a key. A write is recorded with the value that the key has now.
-    fn record_touch(&mut self, key: &[u8], touch: TouchKind) {
+    fn record_touch(&mut self, key: &[u8], kind: TouchKind) {
         let previous = self.take_previous(key);
-        if touch == TouchKind::Deleted {
-            return self.record_change(key, ChangeKind::Deleted, previous);
+        if kind == TouchKind::Deleted {
+            return self.record_non_write(key, ChangeKind::Deleted, previous);
         }
         // A later effect may have removed the key. Then this write or expiry was never visible.
         let Some(current) = self.records.get(key) else { return };
-        if touch == TouchKind::ExpiryChanged {
-            return self.record_change(key, ChangeKind::ExpiryChanged, previous);
+        if kind == TouchKind::ExpiryChanged {
+            return self.record_non_write(key, ChangeKind::ExpiryChanged, previous);
         }
         // A map is recorded as an empty value.
         let new_record = current.with_value(current.value.bytes());

@@ -24,7 +24,7 @@ pub struct RevisionView<'a> {
     /// the key's value at the revision.
     undo_by_key: BTreeMap<&'a [u8], &'a UndoRecord>,
     /// How many keys the range had at the revision.
-    pub count: usize,
+    pub key_count: usize,
 }
 
 /// A change in the journal. Finding its new value requires lookups, so a reader first checks
@@ -40,9 +40,9 @@ pub struct JournaledChange<'a> {
 impl Store {
     /// Returns a view of `range` at the current revision.
     pub fn current_range<'a>(&'a self, range: &'a KeyRange) -> RevisionView<'a> {
-        let end = range.end().map_or(self.records.len(), |to| self.rank(to));
-        let count = end.saturating_sub(self.rank(range.start()));
-        RevisionView { store: self, range, undo_by_key: BTreeMap::new(), count }
+        let end_rank = range.end().map_or(self.records.len(), |to| self.rank(to));
+        let key_count = end_rank.saturating_sub(self.rank(range.start()));
+        RevisionView { store: self, range, undo_by_key: BTreeMap::new(), key_count }
     }
 
     /// Returns a view of `range` as of the entry at `index`, or `None` if that revision is
@@ -63,10 +63,10 @@ impl Store {
             view.undo_by_key.entry(undo.key()).or_insert(undo);
             if single_key.is_some() {
                 // The key's first change has its old value, so the later ones don't matter.
-                view.count = usize::from(undo.previous().is_some());
+                view.key_count = usize::from(undo.previous().is_some());
                 break;
             }
-            view.count = view.count.wrapping_add_signed(-undo.key_count_delta());
+            view.key_count = view.key_count.wrapping_add_signed(-undo.key_count_delta());
         }
         Some(view)
     }
@@ -148,22 +148,22 @@ impl<'a> RevisionView<'a> {
     pub fn keys(self) -> impl Iterator<Item = KeyVersion<'a>> {
         let RevisionView { store, range, undo_by_key, .. } = self;
         let records = store.records.iter_from(Bound::Included(range.start()));
-        let mut current = records.take_while(|(key, _)| range.contains(key)).peekable();
-        let mut undo_by_key = undo_by_key.into_values().peekable();
+        let mut current_records = records.take_while(|(key, _)| range.contains(key)).peekable();
+        let mut undo_records = undo_by_key.into_values().peekable();
         // Merge two sorted sequences: the current keys, and the keys modified since the revision.
         std::iter::from_fn(move || {
             loop {
-                let next_current = current.peek().map(|(key, _)| *key);
+                let next_current_key = current_records.peek().map(|(key, _)| *key);
                 let comes_first =
-                    |undo: &&UndoRecord| next_current.is_none_or(|key| undo.key() <= key);
-                let Some(undo) = undo_by_key.next_if(comes_first) else {
+                    |undo: &&UndoRecord| next_current_key.is_none_or(|key| undo.key() <= key);
+                let Some(undo) = undo_records.next_if(comes_first) else {
                     // The next key hasn't changed since the revision.
-                    let (key, record) = current.next()?;
+                    let (key, record) = current_records.next()?;
                     return Some(record.to_key_version(key, store.expiry(key)));
                 };
                 // The next key has changed. Skip its current version, and yield the old one if it
                 // had one.
-                current.next_if(|(key, _)| *key == undo.key());
+                current_records.next_if(|(key, _)| *key == undo.key());
                 if let Some(old) = undo.previous() {
                     return Some(old);
                 }

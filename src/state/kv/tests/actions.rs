@@ -22,11 +22,12 @@ fn rejected_nested_transaction_rolls_back_only_itself() {
     replica.put(b"text", b"not a number");
     let rejected = nested(&[put(b"b", b"1"), increment(b"text")]);
     let successful = nested(&[put(b"c", b"1"), increment(b"c")]);
-    let inner = vec![Response::Put { version: 1 }, Response::Incremented { value: 2, version: 2 }];
+    let nested_responses =
+        vec![Response::Put { version: 1 }, Response::Incremented { value: 2, version: 2 }];
     let expected = vec![
         Response::Put { version: 1 },
         Response::Refused(CommandRejection::NotANumber),
-        Response::Transacted { matched: true, answers: inner },
+        Response::Transacted { matched: true, answers: nested_responses },
     ];
     assert_eq!(run_actions(&mut replica, &[put(b"a", b"1"), rejected, successful]), Ok(expected));
     let values = [&b"a"[..], b"b", b"c"].map(|key| replica.value(key));
@@ -37,10 +38,10 @@ fn rejected_nested_transaction_rolls_back_only_itself() {
 fn rejected_action_rolls_back_earlier_nested_transactions() {
     let mut replica = TestReplica::default();
     replica.put(b"text", b"not a number");
-    let before = replica.machine.state_hash();
-    let rejected = run_actions(&mut replica, &[nested(&[put(b"a", b"1")]), increment(b"text")]);
-    assert_eq!(rejected, Err(CommandRejection::NotANumber));
-    assert_eq!(replica.machine.state_hash(), before);
+    let hash_before = replica.machine.state_hash();
+    let result = run_actions(&mut replica, &[nested(&[put(b"a", b"1")]), increment(b"text")]);
+    assert_eq!(result, Err(CommandRejection::NotANumber));
+    assert_eq!(replica.machine.state_hash(), hash_before);
 }
 
 #[test]
@@ -87,8 +88,8 @@ fn replace_preserves_expiry() {
     let mut replica = TestReplica::at_time(10 * SECOND);
     replica.apply_operation(Operation::PutFor { key: b"k", value: b"old", lifetime: ttl_secs(5) });
     let replace = |key| Action::Replace { key, value: b"new" };
-    let versions = run_actions(&mut replica, &[replace(b"k"), replace(b"absent")]);
-    assert_eq!(versions, Ok(vec![Response::Put { version: 2 }, Response::Put { version: 1 }]));
+    let responses = run_actions(&mut replica, &[replace(b"k"), replace(b"absent")]);
+    assert_eq!(responses, Ok(vec![Response::Put { version: 2 }, Response::Put { version: 1 }]));
     assert_eq!(replica.value(b"k"), Some(b"new".to_vec()));
     assert_eq!(replica.machine.expiry(b"k"), Some(Expiry::At(LogTime(15 * SECOND))));
     assert_eq!(replica.machine.expiry(b"absent"), Some(Expiry::Never));
@@ -109,14 +110,14 @@ fn nested_transactions_share_returned_value_budget_unless_rejected() {
         run_actions(&mut replica, &[rejected, nested_get, get(b"more"), get(b"half")]).unwrap();
     let [
         Response::Refused(_),
-        Response::Transacted { answers: inner, .. },
+        Response::Transacted { answers: nested_responses, .. },
         over_budget,
         within_budget,
     ] = &responses[..]
     else {
         panic!("{responses:?}")
     };
-    assert!(matches!(inner[..], [Response::Found(PreviousState::Value(_))]));
+    assert!(matches!(nested_responses[..], [Response::Found(PreviousState::Value(_))]));
     assert!(matches!(over_budget, Response::Found(PreviousState::Longer { length: 2049, .. })));
     assert!(
         matches!(within_budget, Response::Found(PreviousState::Value(_))),
@@ -188,9 +189,13 @@ pub(super) fn produce_longest_response(replica: &mut TestReplica) -> Vec<u8> {
     builder.then_do(&nested(&[Action::Get { key: b"told" }]));
     let session = Some(SessionHeader { id: session("s", 1), number: 1, lowest: 1 });
     let command = Command::Transact { session, transaction: builder.transaction().unwrap() };
-    let first = replica.apply_command(&command);
-    assert_eq!(replica.apply_command(&command), first, "a retry returns the cached response");
-    first.1
+    let first_result = replica.apply_command(&command);
+    assert_eq!(
+        replica.apply_command(&command),
+        first_result,
+        "a retry returns the cached response"
+    );
+    first_result.1
 }
 
 #[test]
@@ -201,7 +206,7 @@ fn longest_response_comes_from_128_nested_transactions() {
 
 #[test]
 fn feature_level_and_size_checks_cover_all_branches() {
-    let level = |build: &dyn Fn(&mut TransactionBuilder)| {
+    let required_level = |build: &dyn Fn(&mut TransactionBuilder)| {
         let transaction = transaction(build);
         required_feature_level(
             &encode_command(&Command::Transact { session: None, transaction }),
@@ -210,17 +215,20 @@ fn feature_level_and_size_checks_cover_all_branches() {
     };
     let (mod_index, expires_at) = (Index(1), LogTime(2));
     let operand = Comparand::State { mod_index, expires_at };
-    let state = Condition { key: b"k", sign: CompareOp::Equal, operand };
+    let state_condition = Condition { key: b"k", sign: CompareOp::Equal, operand };
     let replace = |value| Action::Replace { key: b"k", value };
-    assert_eq!(level(&|txn| _ = txn.then_do(&put(b"k", b"v"))), Ok(0));
-    assert_eq!(level(&|txn| _ = txn.require(&state)), Ok(3));
-    assert_eq!(level(&|txn| _ = txn.then_do(&replace(b"new"))), Ok(3));
-    assert_eq!(level(&|txn| _ = txn.otherwise_do(&nested(&[put(b"k", b"new")]))), Ok(3));
+    assert_eq!(required_level(&|txn| _ = txn.then_do(&put(b"k", b"v"))), Ok(0));
+    assert_eq!(required_level(&|txn| _ = txn.require(&state_condition)), Ok(3));
+    assert_eq!(required_level(&|txn| _ = txn.then_do(&replace(b"new"))), Ok(3));
+    assert_eq!(required_level(&|txn| _ = txn.otherwise_do(&nested(&[put(b"k", b"new")]))), Ok(3));
     let attempt = Action::Attempt(Operation::Increment { key: b"k", by: 1 });
-    assert_eq!(level(&|txn| _ = txn.then_do(&nested(&[attempt]))), Ok(4));
+    assert_eq!(required_level(&|txn| _ = txn.then_do(&nested(&[attempt]))), Ok(4));
     let too_large = Err(InvalidCommandError::TooLarge { what: "the value", found: 4, bound: 3 });
-    assert_eq!(level(&|txn| _ = txn.then_do(&replace(b"long"))), too_large);
-    assert_eq!(level(&|txn| _ = txn.otherwise_do(&nested(&[put(b"k", b"long")]))), too_large);
+    assert_eq!(required_level(&|txn| _ = txn.then_do(&replace(b"long"))), too_large);
+    assert_eq!(
+        required_level(&|txn| _ = txn.otherwise_do(&nested(&[put(b"k", b"long")]))),
+        too_large
+    );
 }
 
 #[test]
@@ -254,9 +262,10 @@ fn state_condition_compares_mod_index_then_expiry() {
     let mut replica = TestReplica::at_time(10 * SECOND);
     replica.put(b"permanent", b"");
     replica.apply_operation(Operation::PutFor { key: b"k", value: b"", lifetime: ttl_secs(5) });
-    let mut holds = |key, sign, (index, time)| {
-        let operand = Comparand::State { mod_index: Index(index), expires_at: LogTime(time) };
-        replica.condition_holds(&Condition { key, sign, operand })
+    let mut holds = |key, op, (mod_index, expires_at)| {
+        let operand =
+            Comparand::State { mod_index: Index(mod_index), expires_at: LogTime(expires_at) };
+        replica.condition_holds(&Condition { key, sign: op, operand })
     };
     let expiry = 15 * SECOND;
     for (state, is_less, is_greater) in [

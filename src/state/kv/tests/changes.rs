@@ -21,13 +21,13 @@ struct RecordingReplica {
     recorded_changes: Vec<(ChangeId, String)>,
 }
 
-fn format_version(key: KeyVersion<'_>) -> String {
-    let KeyVersion { value, version, mod_index, create_index, expiry, .. } = key;
+fn format_version(key_version: KeyVersion<'_>) -> String {
+    let KeyVersion { value, version, mod_index, create_index, expiry, .. } = key_version;
     format!("{:?} {version} {mod_index} {create_index} {expiry:?}", value.bytes())
 }
 
 fn dump_keys<'a>(keys: impl Iterator<Item = KeyVersion<'a>>) -> KeyDump {
-    keys.map(|key| (key.key.to_vec(), format_version(key))).collect()
+    keys.map(|key_version| (key_version.key.to_vec(), format_version(key_version))).collect()
 }
 
 fn describe_change(change: &Change<'_>) -> (ChangeId, String) {
@@ -50,12 +50,13 @@ impl RecordingReplica {
     }
 
     fn apply(&mut self, kind: EntryKind, payload: &[u8]) {
-        let (applied, response) = self.replica.apply_entry(kind, payload).unwrap();
+        let (apply_result, response) = self.replica.apply_entry(kind, payload).unwrap();
         let machine = &mut self.replica.machine;
         let bytes = encode_entry(kind, machine.applied(), machine.log_time(), payload);
         let entry = EntryRef::read(&bytes).unwrap();
-        let is_retry = matches!(applied, ApplyResult::Answered { id } if id != entry.id());
-        let derived = derived_events(machine, entry, if is_retry { &[] } else { &response });
+        let is_retry = matches!(apply_result, ApplyResult::Answered { id } if id != entry.id());
+        let expected_events =
+            derived_events(machine, entry, if is_retry { &[] } else { &response });
 
         let is_executed = kind == EntryKind::COMMAND && ExecutedCommand::matches_tag(payload);
         assert!(!is_executed || machine.creation_indexes().is_empty());
@@ -69,15 +70,18 @@ impl RecordingReplica {
             .collect();
         if !is_executed {
             let events = changes.iter().filter_map(Change::to_event);
-            assert_eq!(events.map(|event| format!("{event:?}")).collect::<Vec<_>>(), derived);
+            assert_eq!(
+                events.map(|event| format!("{event:?}")).collect::<Vec<_>>(),
+                expected_events
+            );
         }
         changes.iter().for_each(|change| self.replay_change(change));
 
         let machine = &self.replica.machine;
-        let current = machine.range(b"");
-        let current = current
+        let actual_keys = machine.range(b"");
+        let actual_keys = actual_keys
             .map(|(key, item)| (key.to_vec(), (item.value.to_vec(), item.version, item.mod_index)));
-        assert_eq!(self.replayed_keys, current.collect());
+        assert_eq!(self.replayed_keys, actual_keys.collect());
         self.states.push(dump_keys(machine.machine.current_range(&KeyRange::all()).keys()));
     }
 
@@ -101,15 +105,15 @@ impl RecordingReplica {
             journaled.map(|journaled| describe_change(&journaled.to_change())).collect();
         assert_eq!(journaled, self.recorded_changes);
 
-        let names: std::collections::BTreeSet<_> =
+        let keys: std::collections::BTreeSet<_> =
             self.states.iter().flat_map(KeyDump::keys).collect();
-        let ranges = names.into_iter().map(|key| KeyRange::key(key)).chain(all_keys.clone());
+        let ranges = keys.into_iter().map(|key| KeyRange::key(key)).chain(all_keys.clone());
         for range in ranges {
             for (index, state) in self.states.iter().enumerate() {
                 let mut expected = state.clone();
                 expected.retain(|key, _| range.contains(key));
                 let view = store.range_at(&range, Index(index as u64)).unwrap();
-                assert_eq!(view.count, expected.len(), "{range:?} at {index}");
+                assert_eq!(view.key_count, expected.len(), "{range:?} at {index}");
                 assert_eq!(dump_keys(view.keys()), expected, "{range:?} at {index}");
             }
         }
@@ -118,12 +122,12 @@ impl RecordingReplica {
 
 /// Derives the last entry's events using only the public interface.
 fn derived_events(machine: &Machine, entry: EntryRef<'_>, response: &[u8]) -> Vec<String> {
-    let expired = |key| {
+    let expiry_event = |key| {
         let event = Event { index: entry.id().index, key, kind: EventKind::Expired };
         DetailedEvent { event, written: None }
     };
-    let (before, after) = machine.expired();
-    let mut events: Vec<_> = before.map(expired).collect();
+    let (expired_before, expired_after) = machine.expired();
+    let mut events: Vec<_> = expired_before.map(expiry_event).collect();
     let mut creation_indexes = machine.creation_indexes().iter().copied();
     DetailedEvent::collect_from_entry(
         entry,
@@ -132,23 +136,23 @@ fn derived_events(machine: &Machine, entry: EntryRef<'_>, response: &[u8]) -> Ve
         &mut machine.range_deleted_keys(),
         &mut events,
     );
-    events.extend(after.map(expired));
+    events.extend(expired_after.map(expiry_event));
     events.iter().map(|event| format!("{event:?}")).collect()
 }
 
 fn arb_effect() -> impl Strategy<Value = (&'static [u8], Effect<'static>)> {
-    const NAMES: [&[u8]; 3] = [b"a", b"b", &[b'c'; 500]];
-    let name = || prop::sample::select(&NAMES[..]);
-    (name(), name(), 0..9).prop_map(|(key, other, kind)| {
-        let effect = match kind {
-            0 | 1 => Effect::Put(other),
+    const BYTE_STRINGS: [&[u8]; 3] = [b"a", b"b", &[b'c'; 500]];
+    let arb_bytes = || prop::sample::select(&BYTE_STRINGS[..]);
+    (arb_bytes(), arb_bytes(), 0..9).prop_map(|(key, operand, variant)| {
+        let effect = match variant {
+            0 | 1 => Effect::Put(operand),
             2 => Effect::Delete,
             3 => Effect::Expire,
-            4 => Effect::SetExpiry(Some(LogTime(other.len() as u64 * TICK))),
-            5 => Effect::RemoveFields { first: other, last: other },
-            6 => Effect::CopyMap(other),
-            7 => Effect::Patch { offset: 1, bytes: other },
-            _ => Effect::SetField { kind: MapKind::Set, field: other, value: b"" },
+            4 => Effect::SetExpiry(Some(LogTime(operand.len() as u64 * TICK))),
+            5 => Effect::RemoveFields { first: operand, last: operand },
+            6 => Effect::CopyMap(operand),
+            7 => Effect::Patch { offset: 1, bytes: operand },
+            _ => Effect::SetField { kind: MapKind::Set, field: operand, value: b"" },
         };
         (key, effect)
     })
@@ -206,7 +210,7 @@ fn change_record_does_not_copy_entry_payload() {
 #[test]
 fn journal_of_loaded_store_covers_leased_keys() {
     let mut replica = TestReplica::at_time(SECOND);
-    replica.raise_level(FEATURE_LEVEL);
+    replica.raise_feature_level(FEATURE_LEVEL);
     let lease = [LEASE_PREFIX, b"0000000000000007"].concat();
     for (session, key) in [(&lease[..], b"/leased"), (b"other", b"session")] {
         let id = SessionId { name: session, opened_at: LogTime(SECOND) };

@@ -38,7 +38,7 @@ fn state_hash_is_independent_of_history() {
 #[test]
 fn state_hash_covers_sessions_settings_and_feature_level() {
     let id = session("s", 5);
-    let header = |number, lowest| SessionHeader { id, number, lowest };
+    let header = |seq, lowest_seq| SessionHeader { id, number: seq, lowest: lowest_seq };
     let operation = Operation::Delete { key: b"none" };
     let mut replica = TestReplica::at_time(10 * SECOND);
     let mut hashes = vec![replica.machine.state_hash()];
@@ -53,7 +53,7 @@ fn state_hash_covers_sessions_settings_and_feature_level() {
         },
         &|replica| drop(replica.apply_command(&Command::CloseSession(id))),
         &|replica| replica.apply_settings(Settings { max_sessions: 7, ..Settings::default() }),
-        &|replica| _ = replica.raise_level(1),
+        &|replica| _ = replica.raise_feature_level(1),
         &|replica| {
             replica.time += 3600 * SECOND;
             replica.apply_entry(EntryKind::NOOP, b"").unwrap();
@@ -77,12 +77,13 @@ fn newest_feature_level_has_a_distinct_version() {
     assert_ne!(previous_version, FEATURE_LEVEL_SINCE);
 
     // Until that version is released, the page calls it "next".
-    let row = format!("| {FEATURE_LEVEL} | ");
-    let release =
-        COMPATIBILITY_DOC.lines().find_map(|line| line.strip_prefix(&row)?.split(' ').next());
-    let newest = FEATURE_LEVEL_SINCE.strip_suffix(".0").unwrap();
-    let is_released = COMPATIBILITY_DOC.contains(&format!("| {newest} (commit "));
-    assert_eq!(release, Some(if is_released { newest } else { "next" }));
+    let row_prefix = format!("| {FEATURE_LEVEL} | ");
+    let release = COMPATIBILITY_DOC
+        .lines()
+        .find_map(|line| line.strip_prefix(&row_prefix)?.split(' ').next());
+    let newest_version = FEATURE_LEVEL_SINCE.strip_suffix(".0").unwrap();
+    let is_released = COMPATIBILITY_DOC.contains(&format!("| {newest_version} (commit "));
+    assert_eq!(release, Some(if is_released { newest_version } else { "next" }));
 }
 
 #[test]
@@ -91,12 +92,13 @@ fn checkpoint_reports_hash_and_snapshot_flag() {
     replica.put(b"k", b"v");
     for snapshot in [false, true] {
         let payload = encode_to_vec(|out| Checkpoint { snapshot }.encode(out));
-        let (applied, response) = replica.apply_entry(EntryKind::CHECKPOINT, &payload).unwrap();
+        let (apply_result, response) =
+            replica.apply_entry(EntryKind::CHECKPOINT, &payload).unwrap();
         let report = CheckpointReport {
             index: replica.machine.applied().index,
             hash: replica.machine.state_hash(),
         };
-        assert_eq!(applied, ApplyResult::Point { report, snapshot });
+        assert_eq!(apply_result, ApplyResult::Point { report, snapshot });
         assert!(response.is_empty());
     }
 }
@@ -117,9 +119,9 @@ fn configuration(roles: &[MemberRole]) -> Configuration {
 
 /// Returns the verdict on each member, numbered from 1, given the hashes that they report at
 /// index 10.
-fn verdicts(roles: &[MemberRole], reports: &[Option<u128>]) -> Vec<CheckpointVerdict> {
+fn verdicts(roles: &[MemberRole], reported_hashes: &[Option<u128>]) -> Vec<CheckpointVerdict> {
     let mut detector = DivergenceDetector::default();
-    for (id, report) in (1..).zip(reports) {
+    for (id, report) in (1..).zip(reported_hashes) {
         if let Some(hash) = *report {
             detector.record_report(member(id), CheckpointReport { index: Index(10), hash });
         }

@@ -5,17 +5,17 @@ use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;
 
 /// Returns a replica at the given feature level with a key that was written three times.
-fn with_overwritten_key(level: u32) -> TestReplica {
+fn replica_with_overwritten_key(level: u32) -> TestReplica {
     let mut replica = TestReplica::default();
     replica.apply_entry(EntryKind::NOOP, b"").unwrap();
-    replica.raise_level(level);
+    replica.raise_feature_level(level);
     (0..3).for_each(|_| replica.put(b"k", b"value"));
     replica
 }
 
 #[test]
 fn key_keeps_create_index_until_deleted() {
-    let mut replica = with_overwritten_key(5);
+    let mut replica = replica_with_overwritten_key(5);
     let create_index =
         |replica: &TestReplica| create_indexes(&replica.machine).get(&b"k"[..]).copied();
     assert_eq!(create_index(&replica), Some(3));
@@ -29,9 +29,9 @@ fn key_keeps_create_index_until_deleted() {
 
 #[test]
 fn create_index_is_unknown_for_keys_overwritten_before_level_5() {
-    let mut replica = with_overwritten_key(4);
+    let mut replica = replica_with_overwritten_key(4);
     replica.put(b"once", b"");
-    replica.raise_level(5);
+    replica.raise_feature_level(5);
     replica.put(b"k", b"");
     replica.put(b"once", b"");
     let indexes: Vec<u64> = create_indexes(&replica.machine).into_values().collect();
@@ -40,11 +40,13 @@ fn create_index_is_unknown_for_keys_overwritten_before_level_5() {
 
 #[test]
 fn snapshot_preserves_create_index_of_overwritten_keys() {
-    let [old, new] = [4, 5].map(with_overwritten_key);
-    let [before, after] = [&old, &new].map(|replica| snapshot_bytes(&replica.machine));
-    assert_eq!(after.len(), before.len() + 8);
-    let mut loaded = TestReplica { machine: load_snapshot(&after, 10).unwrap(), time: 0 };
-    assert_eq!(create_indexes(&loaded.machine), create_indexes(&new.machine));
+    let [level_4_replica, level_5_replica] = [4, 5].map(replica_with_overwritten_key);
+    let [level_4_snapshot, level_5_snapshot] =
+        [&level_4_replica, &level_5_replica].map(|replica| snapshot_bytes(&replica.machine));
+    assert_eq!(level_5_snapshot.len(), level_4_snapshot.len() + 8);
+    let mut loaded =
+        TestReplica { machine: load_snapshot(&level_5_snapshot, 10).unwrap(), time: 0 };
+    assert_eq!(create_indexes(&loaded.machine), create_indexes(&level_5_replica.machine));
     loaded.put(b"other", b"");
     loaded.put(b"other", b"");
     assert_eq!(
@@ -56,7 +58,7 @@ fn snapshot_preserves_create_index_of_overwritten_keys() {
 
 #[test]
 fn snapshot_with_invalid_create_index_is_rejected() {
-    let valid = snapshot_bytes(&with_overwritten_key(5).machine);
+    let valid = snapshot_bytes(&replica_with_overwritten_key(5).machine);
     let key_offset = valid.len() - 41 - (1 + 3 * 8 + 4 + 1 + 4 + 5);
     let load_corrupted = |offset: usize, byte: u8| {
         let mut content = valid.clone();

@@ -10,7 +10,7 @@ fn sample_commands() -> Vec<Command<'static>> {
     let id = SessionId { name: b"ann", opened_at: LogTime(0x0102) };
     let session = Some(SessionHeader { id, number: 7, lowest: 5 });
     let sessionless = |operation| Command::Change { session: None, operation };
-    let put_for = |lifetime| Operation::PutFor { key: b"k", value: b"v", lifetime };
+    let put_with_expiry = |policy| Operation::PutFor { key: b"k", value: b"v", lifetime: policy };
     let swap = |expected| Operation::CompareAndSwap { key: b"k", expected, value: b"new" };
     vec![
         sessionless(Operation::Put { key: b"k", value: b"v" }),
@@ -22,8 +22,8 @@ fn sample_commands() -> Vec<Command<'static>> {
         Command::OpenSession { id, timeout: None },
         Command::OpenSession { id, timeout: Some(Duration::from_secs(10)) },
         Command::CloseSession(id),
-        sessionless(put_for(ExpiryPolicy::TimeToLive(Duration::from_nanos(0x0304)))),
-        Command::Change { session, operation: put_for(ExpiryPolicy::Session) },
+        sessionless(put_with_expiry(ExpiryPolicy::TimeToLive(Duration::from_nanos(0x0304)))),
+        Command::Change { session, operation: put_with_expiry(ExpiryPolicy::Session) },
         sessionless(Operation::SetLifetime { key: b"k", lifetime: ExpiryPolicy::Permanent }),
         Command::Transact { session: None, transaction: basic_txn() },
         Command::Transact { session: None, transaction: numeric_txn() },
@@ -105,7 +105,7 @@ fn sample_lookup() -> Lookup<'static> {
     Lookup { keys: vec![b"a", b"bc"], with_values: true }
 }
 
-fn sample_states() -> Vec<Option<KeyState<'static>>> {
+fn sample_key_states() -> Vec<Option<KeyState<'static>>> {
     let state =
         KeyState { version: 2, mod_index: Index(3), end: Expiry::Never, length: 5, value: None };
     vec![
@@ -323,7 +323,7 @@ fn lookup_and_response_match_golden_bytes() {
          01 0200000000000000 0300000000000000 00 05000000 \
          02 0200000000000000 0300000000000000 01 0900000000000000 01000000 76 \
          02 0200000000000000 0300000000000000 02 03 616e6e 00000000"];
-    assert_golden(&[sample_states()], |states, out| KeyState::encode_all(states, out), &golden);
+    assert_golden(&[sample_key_states()], |states, out| KeyState::encode_all(states, out), &golden);
 }
 
 #[test]
@@ -416,9 +416,9 @@ fn encodings_round_trip_and_reject_truncated_or_trailing_bytes() {
         assert_rejects_wrong_lengths(&bytes, |bytes| Response::decode(bytes).is_ok());
     }
     let lookup = encode_to_vec(|out| sample_lookup().encode(out));
-    let states = encode_to_vec(|out| KeyState::encode_all(&sample_states(), out));
+    let states = encode_to_vec(|out| KeyState::encode_all(&sample_key_states(), out));
     assert_eq!(Lookup::decode(&lookup), Ok(sample_lookup()));
-    assert_eq!(KeyState::decode_all(&states), Ok(sample_states()));
+    assert_eq!(KeyState::decode_all(&states), Ok(sample_key_states()));
     assert_rejects_wrong_lengths(&lookup, |bytes| Lookup::decode(bytes).is_ok());
     assert_rejects_wrong_lengths(&states, |bytes| KeyState::decode_all(bytes).is_ok());
     let inspection = encode_to_vec(|out| sample_inspection().encode(out));
@@ -431,11 +431,11 @@ fn encodings_round_trip_and_reject_truncated_or_trailing_bytes() {
     assert_rejects_wrong_lengths(&[1], |bytes| Checkpoint::decode(bytes).is_ok());
 }
 
-fn assert_rejects_wrong_lengths(bytes: &[u8], decodes: impl Fn(&[u8]) -> bool) {
+fn assert_rejects_wrong_lengths(bytes: &[u8], is_decodable: impl Fn(&[u8]) -> bool) {
     for length in 0..bytes.len() {
-        assert!(!decodes(&bytes[..length]), "{} truncated at {length}", hex(bytes));
+        assert!(!is_decodable(&bytes[..length]), "{} truncated at {length}", hex(bytes));
     }
-    assert!(!decodes(&[bytes, &[0]].concat()), "{} with a trailing byte", hex(bytes));
+    assert!(!is_decodable(&[bytes, &[0]].concat()), "{} with a trailing byte", hex(bytes));
 }
 
 #[test]
@@ -444,8 +444,8 @@ fn rejection_names_are_unique() {
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), 8);
-    let decided: Vec<bool> = all_rejections().iter().map(CommandRejection::is_final).collect();
-    assert_eq!(decided, [true, true, false, false, false, false, false, true]);
+    let is_final: Vec<bool> = all_rejections().iter().map(CommandRejection::is_final).collect();
+    assert_eq!(is_final, [true, true, false, false, false, false, false, true]);
 }
 
 /// Decodes the bytes as one type, and re-encodes the result.
@@ -458,31 +458,37 @@ fn reencode<T>(
     decoded.ok().map(|value| encode_to_vec(|out| encode(&value, out)))
 }
 
-const COMMAND: RoundTripFn =
+const REENCODE_COMMAND: RoundTripFn =
     |bytes| reencode(Command::decode(bytes), |value, out| value.encode(out));
-const QUERY: RoundTripFn = |bytes| reencode(Query::decode(bytes), |value, out| value.encode(out));
-const LOOKUP: RoundTripFn = |bytes| reencode(Lookup::decode(bytes), |txn, out| txn.encode(out));
-const RESPONSE: RoundTripFn = |bytes| reencode(Response::decode(bytes), |txn, out| txn.encode(out));
-const KEY_STATES: RoundTripFn =
-    |bytes| reencode(KeyState::decode_all(bytes), |txn, out| KeyState::encode_all(txn, out));
-const INSPECTION: RoundTripFn =
-    |bytes| reencode(Inspection::decode(bytes), |txn, out| txn.encode(out));
-const INSPECTED_PAGE: RoundTripFn =
-    |bytes| reencode(InspectedPage::decode(bytes), |txn, out| txn.encode(out));
+const REENCODE_QUERY: RoundTripFn =
+    |bytes| reencode(Query::decode(bytes), |value, out| value.encode(out));
+const REENCODE_LOOKUP: RoundTripFn =
+    |bytes| reencode(Lookup::decode(bytes), |value, out| value.encode(out));
+const REENCODE_RESPONSE: RoundTripFn =
+    |bytes| reencode(Response::decode(bytes), |value, out| value.encode(out));
+const REENCODE_KEY_STATES: RoundTripFn =
+    |bytes| reencode(KeyState::decode_all(bytes), |states, out| KeyState::encode_all(states, out));
+const REENCODE_INSPECTION: RoundTripFn =
+    |bytes| reencode(Inspection::decode(bytes), |value, out| value.encode(out));
+const REENCODE_PAGE: RoundTripFn =
+    |bytes| reencode(InspectedPage::decode(bytes), |value, out| value.encode(out));
 
 /// Sample encodings, each paired with its round-trip function.
 fn samples() -> Vec<(Vec<u8>, RoundTripFn)> {
     let groups = [
-        (encode_each(sample_commands(), |value, out| value.encode(out)), COMMAND),
-        (encode_each(sample_queries(), |value, out| value.encode(out)), QUERY),
-        (encode_each(vec![sample_lookup()], |value, out| value.encode(out)), LOOKUP),
-        (encode_each(sample_responses(), |value, out| value.encode(out)), RESPONSE),
+        (encode_each(sample_commands(), |value, out| value.encode(out)), REENCODE_COMMAND),
+        (encode_each(sample_queries(), |value, out| value.encode(out)), REENCODE_QUERY),
+        (encode_each(vec![sample_lookup()], |value, out| value.encode(out)), REENCODE_LOOKUP),
+        (encode_each(sample_responses(), |value, out| value.encode(out)), REENCODE_RESPONSE),
         (
-            encode_each(vec![sample_states()], |value, out| KeyState::encode_all(value, out)),
-            KEY_STATES,
+            encode_each(vec![sample_key_states()], |value, out| KeyState::encode_all(value, out)),
+            REENCODE_KEY_STATES,
         ),
-        (encode_each(vec![sample_inspection()], |value, out| value.encode(out)), INSPECTION),
-        (encode_each(vec![sample_page()], |value, out| value.encode(out)), INSPECTED_PAGE),
+        (
+            encode_each(vec![sample_inspection()], |value, out| value.encode(out)),
+            REENCODE_INSPECTION,
+        ),
+        (encode_each(vec![sample_page()], |value, out| value.encode(out)), REENCODE_PAGE),
     ];
     groups
         .into_iter()
@@ -499,7 +505,7 @@ proptest! {
         if let Some(byte) = bytes.first_mut() {
             *byte = tag;
         }
-        for round_trip in [COMMAND, QUERY, LOOKUP, RESPONSE, KEY_STATES, INSPECTION, INSPECTED_PAGE] {
+        for round_trip in [REENCODE_COMMAND, REENCODE_QUERY, REENCODE_LOOKUP, REENCODE_RESPONSE, REENCODE_KEY_STATES, REENCODE_INSPECTION, REENCODE_PAGE] {
             if let Some(reencoded) = round_trip(&bytes) {
                 prop_assert_eq!(&reencoded, &bytes);
             }

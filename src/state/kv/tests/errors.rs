@@ -43,7 +43,7 @@ fn unsupported_feature_level_error_names_required_version() {
 #[test]
 fn feature_level_never_decreases() {
     let mut replica = TestReplica::default();
-    let mut raise = |level| (replica.raise_level(level), replica.machine.feature_level());
+    let mut raise = |level| (replica.raise_feature_level(level), replica.machine.feature_level());
     assert_eq!(raise(1), (ApplyResult::FeatureLevel(1), 1));
     assert_eq!(raise(1), (ApplyResult::Nothing, 1));
     assert_eq!(raise(0), (ApplyResult::Nothing, 1));
@@ -60,11 +60,11 @@ fn undecodable_payload_fails_without_changing_state() {
         EntryKind::FEATURE_LEVEL,
     ] {
         for payload in [&b""[..], b"\xfe\xfe\xfe\xfe\xfe\xfe\xfe\xfe\xfe"] {
-            let error = replica.apply_entry(kind, payload).map(|(applied, _)| applied);
+            let result = replica.apply_entry(kind, payload).map(|(applied, _)| applied);
             assert!(
-                matches!(error, Err(ApplyError::Undecodable { kind: found, .. }) if found == kind)
-                    || matches!(error, Err(ApplyError::NewerLevel { .. })),
-                "{kind:?}: {error:?}"
+                matches!(result, Err(ApplyError::Undecodable { kind: found, .. }) if found == kind)
+                    || matches!(result, Err(ApplyError::NewerLevel { .. })),
+                "{kind:?}: {result:?}"
             );
             assert_eq!(replica.machine.applied(), LogId::ORIGIN);
         }
@@ -74,7 +74,7 @@ fn undecodable_payload_fails_without_changing_state() {
 #[test]
 fn noop_and_configuration_entries_leave_hash_unchanged() {
     let mut replica = TestReplica::default();
-    let before = replica.machine.state_hash();
+    let hash_before = replica.machine.state_hash();
     replica.time = 5;
     for kind in [EntryKind::NOOP, EntryKind::CONFIGURATION] {
         assert_eq!(
@@ -82,7 +82,7 @@ fn noop_and_configuration_entries_leave_hash_unchanged() {
             (ApplyResult::Nothing, vec![])
         );
     }
-    assert_eq!(replica.machine.state_hash(), before);
+    assert_eq!(replica.machine.state_hash(), hash_before);
     assert_eq!(
         (replica.machine.applied().index, replica.machine.log_time()),
         (Index(2), LogTime(5))
@@ -131,22 +131,23 @@ fn bootstrap_entry_sets_initial_settings() {
 #[test]
 fn validation_rejects_oversized_and_malformed_commands() {
     let encode_write = |operation| encode_command(&Command::Change { session: None, operation });
-    let long = vec![b'x'; 4097];
-    let at_limit = encode_write(Operation::Put { key: &long[..4096], value: &long[..1000] });
+    let long_bytes = vec![b'x'; 4097];
+    let at_limit =
+        encode_write(Operation::Put { key: &long_bytes[..4096], value: &long_bytes[..1000] });
     assert_eq!(validate(&at_limit), Ok(()));
     let error_text = |bytes: &[u8]| validate(bytes).unwrap_err().to_string();
-    let long_value_put = Operation::Put { key: b"k", value: &long[..1001] };
+    let long_value_put = Operation::Put { key: b"k", value: &long_bytes[..1001] };
     assert_eq!(
         error_text(&encode_write(long_value_put)),
         "the value has 1001 bytes, but the limit is 1000; nothing was changed"
     );
     let swap = Operation::CompareAndSwap {
         key: b"k",
-        expected: ExpectedState::Value(&long),
-        value: &long[..1001],
+        expected: ExpectedState::Value(&long_bytes),
+        value: &long_bytes[..1001],
     };
     assert!(validate(&encode_write(swap)).unwrap_err().is_too_large());
-    let long_key_put = Operation::Put { key: &long, value: b"" };
+    let long_key_put = Operation::Put { key: &long_bytes, value: b"" };
     assert!(validate(&encode_write(long_key_put)).unwrap_err().is_too_large());
     assert_eq!(
         error_text(&encode_write(Operation::Delete { key: b"" })),
@@ -184,20 +185,20 @@ fn longest_command_fits_in_an_entry_and_its_value_in_every_response() {
 
 #[test]
 fn validation_checks_session_names_and_sequence_numbers() {
-    let encode_write = |name, number, lowest| {
+    let encode_write = |name, seq, lowest_seq| {
         let id = SessionId { name, opened_at: LogTime(1) };
         encode_command(&Command::Change {
-            session: Some(SessionHeader { id, number, lowest }),
+            session: Some(SessionHeader { id, number: seq, lowest: lowest_seq }),
             operation: Operation::Delete { key: b"k" },
         })
     };
     assert_eq!(validate(&encode_write(&[b's'; 64], u64::MAX - 1, 1)), Ok(()));
     assert!(validate(&encode_write(&[b's'; 65], 1, 1)).unwrap_err().is_too_large());
-    for (name, number, lowest) in
+    for (name, seq, lowest_seq) in
         [(&b""[..], 1, 1), (b"s", 0, 0), (b"s", 1, 0), (b"s", 1, 2), (b"s", u64::MAX, 1)]
     {
-        let error = validate(&encode_write(name, number, lowest)).unwrap_err();
-        assert!(matches!(error, InvalidCommandError::Malformed(_)), "{name:?} {number} {lowest}");
+        let error = validate(&encode_write(name, seq, lowest_seq)).unwrap_err();
+        assert!(matches!(error, InvalidCommandError::Malformed(_)), "{name:?} {seq} {lowest_seq}");
     }
 }
 
@@ -216,7 +217,7 @@ fn validation_rejects_out_of_range_settings() {
     for settings in invalid {
         assert!(check_settings(&settings.encode()).is_err(), "{settings:?}");
     }
-    let mut newer = valid.encode();
-    newer[0] = 2;
-    assert!(check_settings(&newer).is_err());
+    let mut newer_layout = valid.encode();
+    newer_layout[0] = 2;
+    assert!(check_settings(&newer_layout).is_err());
 }

@@ -5,13 +5,13 @@ use std::borrow::Cow;
 use proptest::prelude::*;
 
 use super::inspections::create_indexes;
-use super::properties::{AppliedStep, arb_steps, contents, run_steps};
+use super::properties::{AppliedStep, arb_steps, run_steps, store_contents};
 use super::*;
 
-type Contents = BTreeMap<Vec<u8>, (Vec<u8>, u64, u64)>;
+type StoreContents = BTreeMap<Vec<u8>, (Vec<u8>, u64, u64)>;
 
 /// Applies events to `map`, as a client that watches all keys would.
-fn replay_events(map: &mut Contents, events: &[Event<'_>]) {
+fn replay_events(map: &mut StoreContents, events: &[Event<'_>]) {
     for Event { index, key, kind } in events {
         match kind {
             EventKind::Put { version, value } => {
@@ -81,7 +81,7 @@ proptest! {
 
     #[test]
     fn replaying_events_reproduces_keys_after_every_entry(steps in arb_steps()) {
-        let mut map = Contents::new();
+        let mut map = StoreContents::new();
         run_steps(&steps, |replica, applied| {
             let (expired, expired_after) = replica.machine.expired();
             expired.for_each(|key| assert!(map.remove(key).is_some(), "{key:?} was removed twice"));
@@ -93,7 +93,7 @@ proptest! {
                 replay_events(&mut map, &events.collect::<Vec<_>>());
             }
             expired_after.for_each(|key| assert!(map.remove(key).is_some(), "{key:?} was removed twice"));
-            assert_eq!(map, contents(&replica.machine.view()));
+            assert_eq!(map, store_contents(&replica.machine.view()));
         });
     }
 
@@ -126,11 +126,12 @@ proptest! {
 fn assert_decodes_only_at_boundaries(
     bytes: &[u8],
     lengths: impl Iterator<Item = usize>,
-    decodes: fn(&[u8]) -> bool,
+    is_decodable: fn(&[u8]) -> bool,
 ) {
-    let ends: Vec<usize> = (0..=bytes.len()).filter(|end| decodes(&bytes[..*end])).collect();
-    assert_eq!(ends[0], 0);
-    assert!(ends.windows(2).map(|pair| pair[1] - pair[0]).eq(lengths), "{ends:?}");
+    let boundaries: Vec<usize> =
+        (0..=bytes.len()).filter(|end| is_decodable(&bytes[..*end])).collect();
+    assert_eq!(boundaries[0], 0);
+    assert!(boundaries.windows(2).map(|pair| pair[1] - pair[0]).eq(lengths), "{boundaries:?}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ enum TestStep {
     Open(&'static str, u64, ExpectedResult),
     Close(&'static str, u64, ExpectedResult),
     /// Sets the maximum number of sessions.
-    MaxSessions(u32),
+    SetMaxSessions(u32),
 }
 
 /// The expected result.
@@ -32,7 +32,7 @@ enum ExpectedResult {
 }
 
 use ExpectedResult::{Cached, Executes, Fails, Succeeds};
-use TestStep::{Close, Incr, MaxSessions, Open, SetTime};
+use TestStep::{Close, Incr, Open, SetMaxSessions, SetTime};
 
 const UNKNOWN_SESSION: ExpectedResult = Fails(CommandRejection::SessionForgotten);
 
@@ -44,12 +44,12 @@ const fn above_window(lowest: u64) -> ExpectedResult {
     Fails(CommandRejection::AboveWindow { lowest })
 }
 
-const fn in_use(seconds: u64) -> ExpectedResult {
-    Fails(CommandRejection::SessionInUse { opened_at: LogTime(seconds * SECOND) })
+const fn in_use(opened_at_secs: u64) -> ExpectedResult {
+    Fails(CommandRejection::SessionInUse { opened_at: LogTime(opened_at_secs * SECOND) })
 }
 
-const fn in_future(seconds: u64) -> ExpectedResult {
-    Fails(CommandRejection::OpeningAhead { now: LogTime(seconds * SECOND) })
+const fn opens_in_future(now_secs: u64) -> ExpectedResult {
+    Fails(CommandRejection::OpeningAhead { now: LogTime(now_secs * SECOND) })
 }
 
 const SEQUENCE_CASES: &[(&str, &[TestStep])] = &[
@@ -158,9 +158,9 @@ const OPEN_CASES: &[(&str, &[TestStep])] = &[
     (
         "a future open time is rejected until log time reaches it",
         &[
-            Incr("s", 11, 1, 1, in_future(10)),
-            Open("s", 11, in_future(10)),
-            Close("s", 11, in_future(10)),
+            Incr("s", 11, 1, 1, opens_in_future(10)),
+            Open("s", 11, opens_in_future(10)),
+            Close("s", 11, opens_in_future(10)),
             Incr("s", 11, 2, 1, UNKNOWN_SESSION),
             SetTime(11),
             Incr("s", 11, 1, 1, Executes(1)),
@@ -260,7 +260,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
     (
         "seq 1 of an evicted session isn't executed again",
         &[
-            MaxSessions(1),
+            SetMaxSessions(1),
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("t", 6, 1, 1, Executes(2)),
             Incr("s", 5, 1, 1, UNKNOWN_SESSION),
@@ -272,7 +272,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
     (
         "an open time at or below the eviction watermark is rejected for any name",
         &[
-            MaxSessions(1),
+            SetMaxSessions(1),
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("t", 6, 1, 1, Executes(2)),
             Incr("u", 5, 1, 1, UNKNOWN_SESSION),
@@ -287,7 +287,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
     (
         "a session opened again at a later time is a new one",
         &[
-            MaxSessions(1),
+            SetMaxSessions(1),
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("t", 6, 1, 1, Executes(2)),
             Incr("s", 7, 1, 1, Executes(3)),
@@ -299,7 +299,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
     (
         "the least recently active session is evicted first, and a retry counts as activity",
         &[
-            MaxSessions(2),
+            SetMaxSessions(2),
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("t", 6, 1, 1, Executes(2)),
             Incr("s", 5, 1, 1, Cached(1)),
@@ -312,7 +312,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
     (
         "a rejection doesn't count as activity",
         &[
-            MaxSessions(2),
+            SetMaxSessions(2),
             Incr("s", 5, 2, 1, UNKNOWN_SESSION),
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("t", 6, 1, 1, Executes(2)),
@@ -325,7 +325,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
     (
         "a live session may have an open time below the eviction watermark",
         &[
-            MaxSessions(2),
+            SetMaxSessions(2),
             Incr("s", 9, 1, 1, Executes(1)),
             Incr("t", 5, 1, 1, Executes(2)),
             Incr("u", 10, 1, 1, Executes(3)),
@@ -340,7 +340,7 @@ const EVICTION_CASES: &[(&str, &[TestStep])] = &[
             Incr("s", 5, 1, 1, Executes(1)),
             Incr("t", 6, 1, 1, Executes(2)),
             Incr("u", 7, 1, 1, Executes(3)),
-            MaxSessions(1),
+            SetMaxSessions(1),
             Incr("t", 6, 1, 1, UNKNOWN_SESSION),
             Incr("s", 5, 1, 1, UNKNOWN_SESSION),
             Incr("u", 7, 1, 1, Cached(3)),
@@ -401,13 +401,13 @@ fn run_case((case, steps): &(&str, &[TestStep])) {
     replica.apply_settings(settings);
     let mut executed_at = vec![Index(0)];
     for (step_index, step) in steps.iter().enumerate() {
-        let before = replica.value(b"counter");
+        let counter_before = replica.value(b"counter");
         let (command, expected) = match *step {
             SetTime(seconds) => {
                 replica.time = seconds * SECOND;
                 continue;
             }
-            MaxSessions(max_sessions) => {
+            SetMaxSessions(max_sessions) => {
                 settings.max_sessions = max_sessions;
                 replica.apply_settings(settings);
                 continue;
@@ -445,7 +445,7 @@ fn run_case((case, steps): &(&str, &[TestStep])) {
         };
         assert_eq!((index, response), (expected_index, expected_response), "{context}");
         let was_executed = matches!(expected, Executes(_));
-        assert_eq!(replica.value(b"counter") != before, was_executed, "{context}");
+        assert_eq!(replica.value(b"counter") != counter_before, was_executed, "{context}");
     }
 }
 
@@ -455,17 +455,17 @@ fn data_dependent_rejection_is_cached() {
     replica.put(b"counter", b"9223372036854775807");
     let operation = Operation::Increment { key: b"counter", by: 1 };
     let increment = |seq| session_write(session("s", 5), seq, operation);
-    let (first, response) = replica.apply_command(&increment(1));
+    let (first_index, response) = replica.apply_command(&increment(1));
     assert_eq!(Response::decode(&response), Ok(Response::Refused(CommandRejection::Overflow)));
     replica.put(b"counter", b"1");
-    assert_eq!(replica.apply_command(&increment(1)), (first, response));
+    assert_eq!(replica.apply_command(&increment(1)), (first_index, response));
     assert_eq!(replica.value(b"counter").unwrap(), b"1");
     assert_eq!(replica.execute(&increment(2)), Response::Incremented { value: 2, version: 3 });
 }
 
 /// Returns a replica that caches 8 MiB of responses, or about 2,000 responses to
 /// [`send_failing_swap`].
-fn with_small_cache() -> TestReplica {
+fn replica_with_small_cache() -> TestReplica {
     let mut replica = TestReplica::at_time(10 * SECOND);
     replica.apply_settings(Settings { max_answer_bytes: 8 << 20, ..Settings::default() });
     replica.put(b"k", &[b'x'; MAX_RETURNED_VALUE_BYTES as usize]);
@@ -494,9 +494,9 @@ fn send_failing_swap(
 
 #[test]
 fn session_over_cache_limit_evicts_only_its_own_responses() {
-    let mut replica = with_small_cache();
+    let mut replica = replica_with_small_cache();
     let (quiet, busy) = (session("quiet", 5), [session("s", 5), session("t", 5)]);
-    let first = send_failing_swap(&mut replica, quiet, 1, 1);
+    let first_index = send_failing_swap(&mut replica, quiet, 1, 1);
     for seq in 1..=1024 {
         for id in busy {
             send_failing_swap(&mut replica, id, seq, 1).unwrap();
@@ -505,7 +505,7 @@ fn session_over_cache_limit_evicts_only_its_own_responses() {
     assert_eq!(replica.machine.session_count(), 3);
     assert_eq!(
         send_failing_swap(&mut replica, quiet, 1, 1),
-        first,
+        first_index,
         "the quiet session keeps its cached response"
     );
     let cached_counts = busy.map(|id| replica.machine.session(id.name).unwrap().answers);
@@ -524,7 +524,7 @@ fn session_over_cache_limit_evicts_only_its_own_responses() {
 
 #[test]
 fn latest_response_stays_cached_when_cache_is_full() {
-    let mut replica = with_small_cache();
+    let mut replica = replica_with_small_cache();
     for seq in 1..=1024 {
         for name in ["s", "t"] {
             send_failing_swap(&mut replica, session(name, 5), seq, 1);
@@ -532,16 +532,16 @@ fn latest_response_stays_cached_when_cache_is_full() {
     }
     let late = session("late", 5);
     for seq in 1..10 {
-        let first = send_failing_swap(&mut replica, late, seq, 1);
-        assert_eq!(send_failing_swap(&mut replica, late, seq, 1), first);
+        let first_index = send_failing_swap(&mut replica, late, seq, 1);
+        assert_eq!(send_failing_swap(&mut replica, late, seq, 1), first_index);
         assert_eq!(replica.machine.session(b"late").unwrap().answers, 1);
     }
 }
 
 #[test]
 fn acknowledged_responses_do_not_count_toward_cache_limit() {
-    let mut replica = with_small_cache();
-    let cached_after =
+    let mut replica = replica_with_small_cache();
+    let cached_count_after =
         |replica: &mut TestReplica, id: SessionId<'_>, seqs: std::ops::Range<u64>| {
             for seq in seqs {
                 send_failing_swap(replica, id, seq, seq.saturating_sub(900).max(1)).unwrap();
@@ -549,25 +549,25 @@ fn acknowledged_responses_do_not_count_toward_cache_limit() {
             replica.machine.session(id.name).unwrap().answers
         };
     assert_eq!(
-        cached_after(&mut replica, session("s", 5), 1..5000),
+        cached_count_after(&mut replica, session("s", 5), 1..5000),
         901,
         "older responses were acknowledged"
     );
     replica.apply_command(&Command::CloseSession(session("s", 5)));
     assert_eq!(
-        cached_after(&mut replica, session("t", 5), 1..1000),
+        cached_count_after(&mut replica, session("t", 5), 1..1000),
         901,
         "a closed session frees its responses"
     );
     replica.apply_command(&Command::OpenSession { id: session("t", 6), timeout: None });
     assert_eq!(
-        cached_after(&mut replica, session("t", 6), 1..1000),
+        cached_count_after(&mut replica, session("t", 6), 1..1000),
         901,
         "a replaced session frees its responses"
     );
-    assert_eq!(cached_after(&mut replica, session("u", 5), 1..1000), 901);
+    assert_eq!(cached_count_after(&mut replica, session("u", 5), 1..1000), 901);
     assert!(
-        cached_after(&mut replica, session("v", 5), 1..1000) < 300,
+        cached_count_after(&mut replica, session("v", 5), 1..1000) < 300,
         "3 * 901 responses exceed the limit"
     );
 }

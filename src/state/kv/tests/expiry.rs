@@ -3,8 +3,8 @@
 
 use super::*;
 
-const fn put_with_expiry<'a>(key: &'a [u8], expiry: ExpiryPolicy) -> Operation<'a> {
-    Operation::PutFor { key, value: b"v", lifetime: expiry }
+const fn put_with_expiry<'a>(key: &'a [u8], policy: ExpiryPolicy) -> Operation<'a> {
+    Operation::PutFor { key, value: b"v", lifetime: policy }
 }
 
 /// All sessions open at second 1.
@@ -12,7 +12,7 @@ const fn session_id(name: &[u8]) -> SessionId<'_> {
     SessionId { name, opened_at: LogTime(SECOND) }
 }
 
-fn in_session<'a>(name: &'a [u8], seq: u64, operation: Operation<'a>) -> Command<'a> {
+fn write_in_session<'a>(name: &'a [u8], seq: u64, operation: Operation<'a>) -> Command<'a> {
     session_write(session_id(name), seq, operation)
 }
 
@@ -85,9 +85,17 @@ fn session_keys_are_deleted_however_the_session_ends() {
         let mut replica = TestReplica::at_time(SECOND);
         let timeout = Some(Duration::from_secs(10));
         replica.apply_command(&Command::OpenSession { id: session_id(b"s"), timeout });
-        replica.apply_command(&in_session(b"s", 1, put_with_expiry(b"one", ExpiryPolicy::Session)));
-        replica.apply_command(&in_session(b"s", 2, put_with_expiry(b"two", ExpiryPolicy::Session)));
-        replica.apply_command(&in_session(
+        replica.apply_command(&write_in_session(
+            b"s",
+            1,
+            put_with_expiry(b"one", ExpiryPolicy::Session),
+        ));
+        replica.apply_command(&write_in_session(
+            b"s",
+            2,
+            put_with_expiry(b"two", ExpiryPolicy::Session),
+        ));
+        replica.apply_command(&write_in_session(
             b"s",
             3,
             put_with_expiry(b"stays", ExpiryPolicy::Permanent),
@@ -125,7 +133,11 @@ fn session_keys_are_deleted_however_the_session_ends() {
 #[test]
 fn session_reusing_a_closed_name_keeps_its_first_key() {
     let mut replica = TestReplica::at_time(SECOND);
-    replica.apply_command(&in_session(b"s", 1, put_with_expiry(b"old", ExpiryPolicy::Session)));
+    replica.apply_command(&write_in_session(
+        b"s",
+        1,
+        put_with_expiry(b"old", ExpiryPolicy::Session),
+    ));
     replica.apply_command(&Command::CloseSession(session_id(b"s")));
     replica.time = 2 * SECOND;
     replica.apply_command(&session_write(
@@ -152,7 +164,7 @@ fn keys_per_session_are_limited() {
     let mut replica = TestReplica::at_time(SECOND);
     for number in 0..u64::from(MAX_SESSION_KEYS) {
         let key = number.to_string();
-        replica.apply_command(&in_session(
+        replica.apply_command(&write_in_session(
             b"s",
             1 + number,
             put_with_expiry(key.as_bytes(), ExpiryPolicy::Session),
@@ -181,8 +193,8 @@ fn mass_key_expiry_is_spread_over_entries() {
     for number in 0..2500_u32 {
         replica.apply_operation(put_with_expiry(format!("{number:04}").as_bytes(), ttl_secs(5)));
     }
-    let counts: Vec<usize> = (0..4).map(|_| advance_to(&mut replica, 6).len()).collect();
-    assert_eq!(counts, [1024, 1024, 452, 0]);
+    let expired_counts: Vec<usize> = (0..4).map(|_| advance_to(&mut replica, 6).len()).collect();
+    assert_eq!(expired_counts, [1024, 1024, 452, 0]);
 }
 
 #[test]
@@ -193,15 +205,15 @@ fn deleting_keys_of_expired_sessions_is_spread_over_entries() {
         replica.apply_command(&Command::OpenSession { id: session_id(name), timeout });
         for seq in 1..=600 {
             let key = [&name[..], format!("{seq}").as_bytes()].concat();
-            replica.apply_command(&in_session(
+            replica.apply_command(&write_in_session(
                 name,
                 seq,
                 put_with_expiry(&key, ExpiryPolicy::Session),
             ));
         }
     }
-    let counts: Vec<usize> = (0..4).map(|_| advance_to(&mut replica, 6).len()).collect();
-    assert_eq!(counts, [600, 600, 600, 0], "each session also has 600 cached responses");
+    let expired_counts: Vec<usize> = (0..4).map(|_| advance_to(&mut replica, 6).len()).collect();
+    assert_eq!(expired_counts, [600, 600, 600, 0], "each session also has 600 cached responses");
 }
 
 /// Opens a session one second after the previous one, optionally with a key of the same name.
@@ -251,20 +263,20 @@ fn mass_session_expiry_is_spread_over_entries() {
         let name = number.to_le_bytes();
         replica.apply_command(&Command::OpenSession { id: session_id(&name), timeout: None });
     }
-    let counts = [3601; 3].map(|second| {
+    let session_counts = [3601; 3].map(|second| {
         advance_to(&mut replica, second);
         replica.machine.session_count()
     });
-    assert_eq!(counts, [1476, 452, 0]);
+    assert_eq!(session_counts, [1476, 452, 0]);
 }
 
 #[test]
 fn snapshot_preserves_expiry_order() {
     let mut replica = TestReplica::at_time(SECOND);
     for number in 0..5000_u64 {
-        let expiry =
+        let policy =
             if number % 5 == 0 { ExpiryPolicy::Permanent } else { ttl_secs(1 + number % 13) };
-        replica.apply_operation(put_with_expiry(&number.to_le_bytes(), expiry));
+        replica.apply_operation(put_with_expiry(&number.to_le_bytes(), policy));
     }
     let mut content = bytes::BytesMut::new();
     let mut image = replica.machine.image();
@@ -283,6 +295,6 @@ fn renewing_ttl_does_not_copy_long_key() {
     replica.apply_operation(put_with_expiry(&[7; 40], ttl_secs(5)));
     replica.apply_operation(put_with_expiry(&[7; 40], ttl_secs(6)));
     let expiry_index = &replica.machine.machine.expiry_index;
-    let (_, by_time) = expiry_index.expiring_after(LogTime(0)).next().unwrap();
-    assert_eq!(by_time.as_ptr(), expiry_index.nth(0).unwrap().as_ptr());
+    let (_, key_in_time_index) = expiry_index.expiring_after(LogTime(0)).next().unwrap();
+    assert_eq!(key_in_time_index.as_ptr(), expiry_index.nth(0).unwrap().as_ptr());
 }

@@ -4,7 +4,7 @@
 use super::inspections::all_keys;
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;
-use crate::kv::live_view::{HIDDEN_KEYS_LEVEL, HIDDEN_SKIP_LIMIT};
+use crate::kv::live_view::{HIDDEN_KEYS_FEATURE_LEVEL, HIDDEN_SKIP_LIMIT};
 
 fn key_name(number: usize) -> Vec<u8> {
     format!("k{number:05}").into_bytes()
@@ -12,19 +12,19 @@ fn key_name(number: usize) -> Vec<u8> {
 
 /// Returns a replica with `key_count` keys that have just expired, plus `k00100+`, `k01500+`, `z`
 /// and `zz`; and a reference replica that applied as many entries, but never had the expired keys.
-fn with_expired_keys(key_count: usize, level: u32) -> [TestReplica; 2] {
-    with_expired_and_extra_keys(key_count, level, |_| {})
+fn replicas_with_backlog(key_count: usize, level: u32) -> [TestReplica; 2] {
+    replicas_with_backlog_and_extra_keys(key_count, level, |_| {})
 }
 
 /// Like `with_expired_keys`, with extra keys added by `write`.
-fn with_expired_and_extra_keys(
+fn replicas_with_backlog_and_extra_keys(
     key_count: usize,
     level: u32,
     write: impl Fn(&mut TestReplica),
 ) -> [TestReplica; 2] {
     [true, false].map(|has_expiring_keys| {
         let mut replica = TestReplica::at_time(SECOND);
-        replica.raise_level(level);
+        replica.raise_feature_level(level);
         for key in (0..key_count).map(key_name) {
             if has_expiring_keys {
                 drop(replica.apply_operation(Operation::PutFor {
@@ -56,7 +56,7 @@ fn apply_checkpoint(replica: &mut TestReplica) {
 
 #[test]
 fn commands_do_not_see_hidden_keys() {
-    let [mut replica, mut reference] = with_expired_keys(3000, HIDDEN_KEYS_LEVEL);
+    let [mut replica, mut reference] = replicas_with_backlog(3000, HIDDEN_KEYS_FEATURE_LEVEL);
     let key = |number| &*key_name(number).leak();
     let condition = |key, operand| Condition { key, sign: CompareOp::Equal, operand };
     let four_keys = Comparand::Range { to: b"", keys: 4, newest: Index(3005) };
@@ -114,7 +114,7 @@ fn commands_do_not_see_hidden_keys() {
 
 #[test]
 fn queries_do_not_return_hidden_keys_after_snapshot_restore() {
-    let [replica, reference] = with_expired_keys(2000, HIDDEN_KEYS_LEVEL);
+    let [replica, reference] = replicas_with_backlog(2000, HIDDEN_KEYS_FEATURE_LEVEL);
     let replica = TestReplica {
         machine: load_snapshot(&snapshot_bytes(&replica.machine), 1000).unwrap(),
         time: replica.time,
@@ -142,38 +142,40 @@ fn queries_do_not_return_hidden_keys_after_snapshot_restore() {
 
 #[test]
 fn counting_hidden_keys_visits_the_fewest_keys() {
-    let [mut replica, _] = with_expired_keys(1100, HIDDEN_KEYS_LEVEL);
-    let count = |replica: &TestReplica, from: &[u8], to: &[u8]| {
-        let mut visited = 0;
-        let charge = |keys| {
-            visited = keys;
+    let [mut replica, _] = replicas_with_backlog(1100, HIDDEN_KEYS_FEATURE_LEVEL);
+    let count_hidden = |replica: &TestReplica, from: &[u8], to: &[u8]| {
+        let mut visited_count = 0;
+        let charge = |key_count| {
+            visited_count = key_count;
             Ok::<_, ()>(())
         };
-        let hidden =
+        let hidden_count =
             replica.machine.live_view().count_hidden_in_range(&KeyRange::between(from, to), charge);
-        (hidden.unwrap(), visited)
+        (hidden_count.unwrap(), visited_count)
     };
-    assert_eq!(count(&replica, b"", b""), (1100, 0));
-    assert_eq!(count(&replica, b"k00010", b"k01090"), (1080, 22));
-    assert_eq!(count(&replica, b"k01090", b"z"), (10, 11));
-    assert_eq!(count(&replica, b"z", b"k"), (0, 0));
+    assert_eq!(count_hidden(&replica, b"", b""), (1100, 0));
+    assert_eq!(count_hidden(&replica, b"k00010", b"k01090"), (1080, 22));
+    assert_eq!(count_hidden(&replica, b"k01090", b"z"), (10, 11));
+    assert_eq!(count_hidden(&replica, b"z", b"k"), (0, 0));
     // Most keys with a TTL haven't expired.
     replica = TestReplica::at_time(SECOND);
-    replica.raise_level(HIDDEN_KEYS_LEVEL);
+    replica.raise_feature_level(HIDDEN_KEYS_FEATURE_LEVEL);
     for number in 0..4400 {
         let lifetime = ttl_secs(if number % 4 == 0 { 1 } else { 9 });
         replica.apply_operation(Operation::PutFor { key: &key_name(number), value: b"", lifetime });
     }
     replica.time = 2 * SECOND;
     replica.apply_entry(EntryKind::NOOP, b"").unwrap();
-    assert_eq!(count(&replica, b"k02000", b""), (600, 1100));
+    assert_eq!(count_hidden(&replica, b"k02000", b""), (600, 1100));
 }
 
 #[test]
 fn page_ends_within_hidden_run_and_is_empty_only_if_allowed() {
     // With this many keys that expire later, a scan can't skip ahead.
-    let [replica, reference] =
-        with_expired_and_extra_keys(2 * HIDDEN_SKIP_LIMIT + 2000, HIDDEN_KEYS_LEVEL, |replica| {
+    let [replica, reference] = replicas_with_backlog_and_extra_keys(
+        2 * HIDDEN_SKIP_LIMIT + 2000,
+        HIDDEN_KEYS_FEATURE_LEVEL,
+        |replica| {
             for key in (0..5000).map(|number| format!("a{number}")) {
                 replica.apply_operation(Operation::PutFor {
                     key: key.as_bytes(),
@@ -181,56 +183,58 @@ fn page_ends_within_hidden_run_and_is_empty_only_if_allowed() {
                     lifetime: ttl_secs(9),
                 });
             }
-        });
-    for (backward, empty_page, expected) in [
+        },
+    );
+    for (backward, empty_page_policy, expected_page_lens) in [
         (false, EmptyPagePolicy::Allowed, &[2, 0, 2][..]),
         (false, EmptyPagePolicy::Forbidden, &[2, 2]),
         (true, EmptyPagePolicy::Allowed, &[2, 0, 2]),
         (true, EmptyPagePolicy::Forbidden, &[2, 1, 1]),
     ] {
-        let (mut scan, mut pages) = (Scan { from: b"k", backward, ..Scan::ALL }, Vec::new());
+        let (mut scan, mut page_lens) = (Scan { from: b"k", backward, ..Scan::ALL }, Vec::new());
         loop {
             let page_end =
-                replica.machine.live_view().scan(&scan, empty_page, &mut BytesMut::new());
-            pages.push(page_end.keys);
+                replica.machine.live_view().scan(&scan, empty_page_policy, &mut BytesMut::new());
+            page_lens.push(page_end.keys);
             let Some(cursor) = page_end.cursor else { break };
             scan = scan.next_page(cursor);
         }
-        assert_eq!(pages, expected, "backward: {backward}");
+        assert_eq!(page_lens, expected_page_lens, "backward: {backward}");
     }
     assert_eq!(all_keys(&replica.machine), all_keys(&reference.machine));
 }
 
 #[test]
 fn scan_skips_hidden_runs_up_to_next_live_key() {
-    let [replica, reference] = with_expired_and_extra_keys(40_000, HIDDEN_KEYS_LEVEL, |replica| {
-        replica.put(b"k10000+", b"");
-        replica.apply_operation(Operation::PutFor {
-            key: b"k20000+",
-            value: b"",
-            lifetime: ttl_secs(9),
+    let [replica, reference] =
+        replicas_with_backlog_and_extra_keys(40_000, HIDDEN_KEYS_FEATURE_LEVEL, |replica| {
+            replica.put(b"k10000+", b"");
+            replica.apply_operation(Operation::PutFor {
+                key: b"k20000+",
+                value: b"",
+                lifetime: ttl_secs(9),
+            });
+            let session_put =
+                Operation::PutFor { key: b"k30000+", value: b"", lifetime: ExpiryPolicy::Session };
+            replica.apply_command(&session_write(session("s", 1), 1, session_put));
         });
-        let session_put =
-            Operation::PutFor { key: b"k30000+", value: b"", lifetime: ExpiryPolicy::Session };
-        replica.apply_command(&session_write(session("s", 1), 1, session_put));
-    });
     assert_eq!(reference.machine.key_count(), 7);
     assert_eq!(all_keys(&replica.machine), all_keys(&reference.machine));
-    let (live_view, reference) = (replica.machine.live_view(), reference.machine.live_view());
+    let (live_view, reference_view) = (replica.machine.live_view(), reference.machine.live_view());
     assert!(
         live_view
             .iter_before(None)
             .filter(|(_, item)| item.is_some())
-            .eq(reference.iter_before(None))
+            .eq(reference_view.iter_before(None))
     );
-    for visited in [live_view.iter_from(b"").count(), live_view.iter_before(None).count()] {
-        assert!((4 * 4096..4 * 4096 + 1520).contains(&visited), "{visited}");
+    for visited_count in [live_view.iter_from(b"").count(), live_view.iter_before(None).count()] {
+        assert!((4 * 4096..4 * 4096 + 1520).contains(&visited_count), "{visited_count}");
     }
 }
 
 #[test]
 fn transaction_over_too_many_hidden_keys_is_rejected() {
-    let [mut replica, _] = with_expired_keys(20_000, HIDDEN_KEYS_LEVEL);
+    let [mut replica, _] = replicas_with_backlog(20_000, HIDDEN_KEYS_FEATURE_LEVEL);
     let delete_all = Action::DeleteRange { from: b"a", to: b"", most: 1 };
     let response = replica.transact(|txn| (0..128).for_each(|_| _ = txn.then_do(&delete_all)));
     assert_eq!(response, Response::Refused(CommandRejection::TooManyKeys));
@@ -239,7 +243,7 @@ fn transaction_over_too_many_hidden_keys_is_rejected() {
 
 #[test]
 fn checkpoints_and_commands_drain_backlog() {
-    let [mut replica, _] = with_expired_keys(3000, HIDDEN_KEYS_LEVEL);
+    let [mut replica, _] = replicas_with_backlog(3000, HIDDEN_KEYS_FEATURE_LEVEL);
     let backlog_len = |replica: &TestReplica| replica.machine.key_count() - 4;
     assert_eq!(backlog_len(&replica), 3000);
     replica.put(b"z", b"");
@@ -255,7 +259,7 @@ fn checkpoints_and_commands_drain_backlog() {
 
 #[test]
 fn expired_keys_are_not_hidden_below_feature_level() {
-    let [mut replica, _] = with_expired_keys(4000, HIDDEN_KEYS_LEVEL - 1);
+    let [mut replica, _] = replicas_with_backlog(4000, HIDDEN_KEYS_FEATURE_LEVEL - 1);
     let (key, now) = (&key_name(3999)[..], LogTime(replica.time));
     let get = encode_to_vec(|out| Query::Get { keys: vec![key] }.encode(out));
     assert!(replica.machine.might_show_expired(&get, now));

@@ -11,7 +11,7 @@ fn inspect(
     max_bytes: usize,
 ) -> (Vec<InspectedPart<'static>>, usize) {
     let (mut position, mut parts) = (InspectionPosition::default(), Vec::new());
-    for pages in 1.. {
+    for page_count in 1.. {
         let mut page = BytesMut::from(&b"before"[..]);
         let progress = state.inspect(inspection, &mut position, max_bytes, &mut page);
         let page = InspectedPage::decode(page[6..].to_vec().leak()).unwrap();
@@ -26,7 +26,7 @@ fn inspect(
         );
         parts.extend(page.parts);
         if progress.is_last {
-            return (parts, pages);
+            return (parts, page_count);
         }
     }
     unreachable!()
@@ -113,9 +113,9 @@ fn inspection_returns_all_key_and_session_metadata() {
         InspectedPart::Session(None),
     ];
     for max_bytes in [1, 60, 100, 200, 1000] {
-        let (parts, pages) = inspect(&replica.machine, &inspection, max_bytes);
+        let (parts, page_count) = inspect(&replica.machine, &inspection, max_bytes);
         assert_eq!(parts, expected, "in pages of {max_bytes} bytes");
-        assert_eq!(pages == 1, max_bytes == 1000);
+        assert_eq!(page_count == 1, max_bytes == 1000);
     }
 }
 
@@ -161,9 +161,9 @@ fn keys_counted_per_page_are_limited() {
     for number in 0..40_000_u32 {
         replica.put(&number.to_be_bytes(), b"");
     }
-    let unbounded = RangeQuery { limit: 0, is_counted: true, ..RangeQuery::new(b"", b"") };
-    let inspection = Inspection { ranges: vec![unbounded, unbounded], sessions: Vec::new() };
-    let (parts, pages) = inspect(&replica.machine, &inspection, 1000);
+    let count_all = RangeQuery { limit: 0, is_counted: true, ..RangeQuery::new(b"", b"") };
+    let inspection = Inspection { ranges: vec![count_all, count_all], sessions: Vec::new() };
+    let (parts, page_count) = inspect(&replica.machine, &inspection, 1000);
     assert_eq!(parts, [range_end(true, 40_000), range_end(true, 40_000)]);
-    assert_eq!(pages, 5, "each page counts at most 16,384 keys");
+    assert_eq!(page_count, 5, "each page counts at most 16,384 keys");
 }

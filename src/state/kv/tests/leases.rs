@@ -4,22 +4,22 @@
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;
 
-const HOUR: u64 = 3600;
-const DAY: u64 = 24 * HOUR;
+const HOUR_SECS: u64 = 3600;
+const DAY_SECS: u64 = 24 * HOUR_SECS;
 
 const OPENED: Response<'_> = Response::SessionOpened;
-const FULL: Response<'_> = Response::Refused(CommandRejection::TooManyKeys);
+const LIMIT_REACHED: Response<'_> = Response::Refused(CommandRejection::TooManyKeys);
 
 /// Returns a replica that allows two sessions.
 fn small_replica(level: u32) -> TestReplica {
     let mut replica = TestReplica::at_time(100 * SECOND);
-    replica.raise_level(level);
+    replica.raise_feature_level(level);
     replica.apply_settings(Settings { max_sessions: 2, ..Settings::default() });
     replica
 }
 
 #[track_caller]
-fn assert_open(replica: &mut TestReplica, id: SessionId<'_>, expected: &Response<'_>) {
+fn assert_open_response(replica: &mut TestReplica, id: SessionId<'_>, expected: &Response<'_>) {
     assert_eq!(&replica.execute(&Command::OpenSession { id, timeout: None }), expected);
 }
 
@@ -30,30 +30,30 @@ fn has_session(replica: &TestReplica, name: &str) -> bool {
 #[test]
 fn lease_over_limit_is_rejected_and_leases_are_never_evicted() {
     let mut replica = small_replica(6);
-    assert_open(&mut replica, session("etcd-lease-1", 1), &OPENED);
-    assert_open(&mut replica, session("etcd-lease-2", 2), &OPENED);
-    assert_open(&mut replica, session("etcd-lease-3", 3), &FULL);
+    assert_open_response(&mut replica, session("etcd-lease-1", 1), &OPENED);
+    assert_open_response(&mut replica, session("etcd-lease-2", 2), &OPENED);
+    assert_open_response(&mut replica, session("etcd-lease-3", 3), &LIMIT_REACHED);
     for (name, second) in [("a", 4), ("b", 5), ("c", 6)] {
-        assert_open(&mut replica, session(name, second), &OPENED);
+        assert_open_response(&mut replica, session(name, second), &OPENED);
     }
     let names = ["etcd-lease-1", "etcd-lease-2", "etcd-lease-3", "a", "b", "c"];
     assert_eq!(
         names.map(|name| has_session(&replica, name)),
         [true, true, false, false, true, true]
     );
-    assert_open(&mut replica, session("etcd-lease-1", 1), &OPENED);
+    assert_open_response(&mut replica, session("etcd-lease-1", 1), &OPENED);
 
     replica.apply_command(&Command::CloseSession(session("etcd-lease-2", 2)));
-    assert_open(&mut replica, session("etcd-lease-3", 7), &OPENED);
-    assert_open(&mut replica, session("etcd-lease-4", 8), &FULL);
+    assert_open_response(&mut replica, session("etcd-lease-3", 7), &OPENED);
+    assert_open_response(&mut replica, session("etcd-lease-4", 8), &LIMIT_REACHED);
 }
 
 #[test]
-fn a_lease_does_not_replace_one_of_the_same_name() {
+fn lease_does_not_replace_lease_of_same_name() {
     let mut replica = small_replica(6);
-    assert_open(&mut replica, session("etcd-lease-1", 1), &OPENED);
+    assert_open_response(&mut replica, session("etcd-lease-1", 1), &OPENED);
     let in_use = CommandRejection::SessionInUse { opened_at: LogTime(SECOND) };
-    assert_open(&mut replica, session("etcd-lease-1", 2), &Response::Refused(in_use));
+    assert_open_response(&mut replica, session("etcd-lease-1", 2), &Response::Refused(in_use));
 }
 
 #[test]
@@ -61,16 +61,16 @@ fn leases_are_evictable_below_level_6() {
     let mut replica = small_replica(5);
     for (name, second) in [("etcd-lease-1", 1), ("a", 2), ("etcd-lease-2", 3), ("etcd-lease-3", 4)]
     {
-        assert_open(&mut replica, session(name, second), &OPENED);
+        assert_open_response(&mut replica, session(name, second), &OPENED);
     }
     assert!(!has_session(&replica, "etcd-lease-1") && !has_session(&replica, "a"));
-    replica.raise_level(6);
-    assert_open(&mut replica, session("b", 5), &OPENED);
+    replica.raise_feature_level(6);
+    assert_open_response(&mut replica, session("b", 5), &OPENED);
     assert!(has_session(&replica, "etcd-lease-2"), "it was granted before the upgrade");
 }
 
-fn open_command(id: SessionId<'_>, seconds: u64) -> Command<'_> {
-    Command::OpenSession { id, timeout: Some(Duration::from_secs(seconds)) }
+fn open_command(id: SessionId<'_>, timeout_secs: u64) -> Command<'_> {
+    Command::OpenSession { id, timeout: Some(Duration::from_secs(timeout_secs)) }
 }
 
 /// Advances log time and applies a no-op entry.
@@ -90,22 +90,22 @@ fn restore_from_snapshot(replica: &TestReplica) -> TestReplica {
 #[test]
 fn session_timeout_does_not_cap_leases_from_level_8() {
     let mut replica = TestReplica::at_time(100 * SECOND);
-    replica.raise_level(7);
-    replica.apply_command(&open_command(session("etcd-lease-1", 1), DAY));
-    advance_time(&mut replica, HOUR);
+    replica.raise_feature_level(7);
+    replica.apply_command(&open_command(session("etcd-lease-1", 1), DAY_SECS));
+    advance_time(&mut replica, HOUR_SECS);
     assert!(
         !has_session(&replica, "etcd-lease-1"),
         "below level 8 the session timeout caps the lease"
     );
 
-    replica.apply_command(&open_command(session("etcd-lease-2", 2), DAY));
-    replica.apply_command(&open_command(session("other", 2), DAY));
-    assert_open(&mut replica, session("etcd-lease-3", 2), &OPENED);
+    replica.apply_command(&open_command(session("etcd-lease-2", 2), DAY_SECS));
+    replica.apply_command(&open_command(session("other", 2), DAY_SECS));
+    assert_open_response(&mut replica, session("etcd-lease-3", 2), &OPENED);
     let mut restored_before_upgrade = restore_from_snapshot(&replica);
-    replica.raise_level(8);
-    restored_before_upgrade.raise_level(8);
+    replica.raise_feature_level(8);
+    restored_before_upgrade.raise_feature_level(8);
     for mut replica in [restore_from_snapshot(&replica), restored_before_upgrade, replica] {
-        advance_time(&mut replica, DAY - 1);
+        advance_time(&mut replica, DAY_SECS - 1);
         let names = ["etcd-lease-2", "other", "etcd-lease-3"];
         assert_eq!(names.map(|name| has_session(&replica, name)), [true, false, false]);
         assert_eq!(replica.machine.next_deadline(), Some(LogTime(replica.time + SECOND)));
@@ -118,25 +118,25 @@ fn session_timeout_does_not_cap_leases_from_level_8() {
 fn longest_lease_needs_level_8_and_works_with_older_clients() {
     const MAX_TTL_SECS: u64 = 9_000_000_000;
     let id = session("etcd-lease-1", 1);
-    let level =
+    let required_level =
         |id, seconds| required_feature_level(&encode_command(&open_command(id, seconds)), 100).ok();
-    let levels =
-        [366 * DAY, 366 * DAY + 1, MAX_TTL_SECS, MAX_TTL_SECS + 1].map(|ttl| level(id, ttl));
+    let levels = [366 * DAY_SECS, 366 * DAY_SECS + 1, MAX_TTL_SECS, MAX_TTL_SECS + 1]
+        .map(|ttl| required_level(id, ttl));
     assert_eq!(levels, [Some(0), Some(8), Some(8), None]);
-    assert_eq!(level(session("other", 1), 366 * DAY + 1), None);
+    assert_eq!(required_level(session("other", 1), 366 * DAY_SECS + 1), None);
 
     let mut replica = TestReplica::at_time(1_800_000_000 * SECOND);
-    replica.raise_level(8);
+    replica.raise_feature_level(8);
     replica.apply_command(&open_command(id, MAX_TTL_SECS));
     let mut replica = restore_from_snapshot(&replica);
     let response = replica.query(&Query::Session { name: id.name });
     let Ok(Response::Session(Some(response))) = Response::decode(&response) else {
         panic!("{response:?}")
     };
-    assert_eq!(response.timeout, Some(Duration::from_secs(366 * DAY)));
-    advance_time(&mut replica, DAY);
+    assert_eq!(response.timeout, Some(Duration::from_secs(366 * DAY_SECS)));
+    advance_time(&mut replica, DAY_SECS);
     assert_eq!(
-        replica.execute(&open_command(id, HOUR)),
+        replica.execute(&open_command(id, HOUR_SECS)),
         OPENED,
         "an older gate renews with a shorter timeout"
     );
@@ -147,7 +147,7 @@ fn longest_lease_needs_level_8_and_works_with_older_clients() {
     replica.apply_command(&Command::CloseSession(id));
     assert_eq!(
         restore_from_snapshot(&replica).machine.next_deadline(),
-        Some(LogTime(replica.time + HOUR * SECOND))
+        Some(LogTime(replica.time + HOUR_SECS * SECOND))
     );
 }
 
@@ -155,16 +155,16 @@ fn longest_lease_needs_level_8_and_works_with_older_clients() {
 fn lease_limit_is_16_times_session_limit_from_level_8() {
     let mut replica = small_replica(8);
     for number in 0..32 {
-        assert_open(&mut replica, session(&format!("etcd-lease-{number}"), 1), &OPENED);
+        assert_open_response(&mut replica, session(&format!("etcd-lease-{number}"), 1), &OPENED);
     }
-    assert_open(&mut replica, session("etcd-lease-32", 1), &FULL);
+    assert_open_response(&mut replica, session("etcd-lease-32", 1), &LIMIT_REACHED);
 }
 
 /// Attaches keys to a session, 128 at a time, until that is rejected. Returns the final key count.
 fn fill_session(replica: &mut TestReplica, session: &[u8]) -> u64 {
     loop {
-        let (count, mut builder) = (replica.machine.key_count(), TransactionBuilder::default());
-        for number in count..count + 128 {
+        let (key_count, mut builder) = (replica.machine.key_count(), TransactionBuilder::default());
+        for number in key_count..key_count + 128 {
             builder.then_do(&Action::PutWithSession {
                 key: &number.to_be_bytes(),
                 value: b"",
@@ -172,8 +172,8 @@ fn fill_session(replica: &mut TestReplica, session: &[u8]) -> u64 {
             });
         }
         let transaction = builder.transaction().unwrap();
-        if replica.execute(&Command::Transact { session: None, transaction }) == FULL {
-            return count;
+        if replica.execute(&Command::Transact { session: None, transaction }) == LIMIT_REACHED {
+            return key_count;
         }
     }
 }
@@ -181,14 +181,14 @@ fn fill_session(replica: &mut TestReplica, session: &[u8]) -> u64 {
 #[test]
 fn lease_holds_131072_keys_from_level_8_and_one_entry_deletes_them() {
     let (mut replica, id) = (small_replica(7), session("etcd-lease-1", 1));
-    assert_open(&mut replica, id, &OPENED);
+    assert_open_response(&mut replica, id, &OPENED);
     assert_eq!(fill_session(&mut replica, id.name), 1024);
-    replica.raise_level(8);
+    replica.raise_feature_level(8);
     assert_eq!(fill_session(&mut replica, id.name), 131_072);
     let mut replica = restore_from_snapshot(&replica);
     replica.apply_command(&Command::CloseSession(id));
     assert_eq!((replica.machine.key_count(), replica.machine.expired().1.count()), (0, 131_072));
 
-    assert_open(&mut replica, session("other", 2), &OPENED);
+    assert_open_response(&mut replica, session("other", 2), &OPENED);
     assert_eq!(fill_session(&mut replica, b"other"), 1024);
 }

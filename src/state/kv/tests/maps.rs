@@ -8,10 +8,10 @@ use super::TestReplica;
 use crate::kv::effect::EffectLog;
 use crate::kv::{Effect, ExecutedCommand, Loader, MAPS_LEVEL, Machine, MapKind, State, TypedValue};
 
-fn replica_with_maps() -> TestReplica {
+fn replica_supporting_maps() -> TestReplica {
     let mut replica = TestReplica::default();
     replica.apply_entry(EntryKind::NOOP, b"").unwrap();
-    replica.raise_level(MAPS_LEVEL);
+    replica.raise_feature_level(MAPS_LEVEL);
     replica
 }
 
@@ -22,10 +22,10 @@ fn apply_effects(replica: &mut TestReplica, effects: &[(&[u8], Effect<'_>)]) {
 }
 
 fn restore_from_snapshot(machine: &Machine) -> Machine {
-    let (mut image, mut loader, mut chunk) = (machine.image(), Loader::new(), BytesMut::new());
-    while image.next_chunk(&mut chunk, 10_000) {}
+    let (mut image, mut loader, mut content) = (machine.image(), Loader::new(), BytesMut::new());
+    while image.next_chunk(&mut content, 10_000) {}
     assert!(image.is_intact());
-    loader.feed(&chunk).expect("the snapshot is valid");
+    loader.feed(&content).expect("the snapshot is valid");
     loader.finish().expect("the snapshot is complete")
 }
 
@@ -35,7 +35,7 @@ fn set_field<'a>(field: &'a [u8], value: &'a [u8]) -> Effect<'a> {
 
 #[test]
 fn large_map_and_its_expiry_survive_snapshot() {
-    let mut replica = replica_with_maps();
+    let mut replica = replica_supporting_maps();
     let fields: Vec<[u8; 4]> = (0..20_000_u32).map(u32::to_le_bytes).collect();
     let mut effects: Vec<_> =
         fields.iter().map(|field| (&b"m"[..], set_field(field, field))).collect();
@@ -62,7 +62,7 @@ fn hash_distinguishes_fields_values_and_kinds() {
         Effect::Put(b""),
     ];
     let hashes = effects.map(|effect| {
-        let mut replica = replica_with_maps();
+        let mut replica = replica_supporting_maps();
         apply_effects(&mut replica, &[(b"k", effect)]);
         replica.machine.state_hash()
     });
@@ -72,10 +72,10 @@ fn hash_distinguishes_fields_values_and_kinds() {
 #[test]
 fn prepared_store_is_adopted_unless_values_were_relocated() {
     for was_relocated in [false, true] {
-        let mut replica = replica_with_maps();
-        let (mut state, effect) = (replica.machine.view(), set_field(b"field", b"value"));
-        let id = LogId::new(Term(3), state.applied().index.next());
-        let result = state.execute((id, LogTime(0)), (None, None), |store, _, log, _| {
+        let mut replica = replica_supporting_maps();
+        let (mut executor_state, effect) = (replica.machine.view(), set_field(b"field", b"value"));
+        let id = LogId::new(Term(3), executor_state.applied().index.next());
+        let result = executor_state.execute((id, LogTime(0)), (None, None), |store, _, log, _| {
             log.push(b"k", effect);
             store.apply_effect(b"k", effect, id.index);
             (Vec::new(), false)
@@ -86,8 +86,8 @@ fn prepared_store_is_adopted_unless_values_were_relocated() {
         replica.machine.store_mut().prepared = result.prepared;
         replica.apply_entry(EntryKind::COMMAND, &result.command).unwrap();
         let key_address = |state: &State| state.machine.nth_key(0).unwrap().as_ptr();
-        assert_eq!(replica.machine.state_hash(), state.state_hash());
-        assert_eq!(key_address(&replica.machine) == key_address(&state), !was_relocated);
+        assert_eq!(replica.machine.state_hash(), executor_state.state_hash());
+        assert_eq!(key_address(&replica.machine) == key_address(&executor_state), !was_relocated);
     }
 }
 
@@ -98,7 +98,7 @@ proptest! {
     fn state_after_arbitrary_effects_survives_snapshot(
         entries in prop::collection::vec(prop::collection::vec((0..10, 0..3_usize, 0..3_usize), 1..24), 1..8),
     ) {
-        let (mut replica, names) = (replica_with_maps(), [&b"a"[..], b"b", &[b'c'; 1200]]);
+        let (mut replica, names) = (replica_supporting_maps(), [&b"a"[..], b"b", &[b'c'; 1200]]);
         for entry in entries {
             let effects = entry.into_iter().map(|(kind, key, other)| {
                 let (key, other) = (names[key], names[other]);

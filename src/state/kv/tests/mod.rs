@@ -34,7 +34,7 @@ use raft_model::{
 };
 
 use super::*;
-use crate::machine::users::{FOREIGN_SESSION_RESPONSE, SESSION_OWNERS_LEVEL};
+use crate::machine::users::{FOREIGN_SESSION_RESPONSE, SESSION_OWNERS_FEATURE_LEVEL};
 
 /// One second of log time.
 const SECOND: u64 = 1_000_000_000;
@@ -72,8 +72,8 @@ impl TestReplica {
         let id = LogId::new(Term(3), self.machine.applied().index.next());
         let bytes = encode_entry(kind, id, LogTime(self.time), payload);
         let mut response = BytesMut::new();
-        let applied = self.machine.apply(EntryRef::read(&bytes).unwrap(), &mut response)?;
-        Ok((applied, response.to_vec()))
+        let apply_result = self.machine.apply(EntryRef::read(&bytes).unwrap(), &mut response)?;
+        Ok((apply_result, response.to_vec()))
     }
 
     /// Applies a command that [`check_command`] accepts. Returns the index of the entry that
@@ -90,8 +90,8 @@ impl TestReplica {
             Some(user_command) => self.apply_entry(EntryKind::USER_COMMAND, &user_command.encode()),
             None => self.apply_entry(EntryKind::COMMAND, command),
         };
-        let (applied, response) = result.unwrap();
-        let ApplyResult::Answered { id } = applied else { panic!("{applied:?}") };
+        let (apply_result, response) = result.unwrap();
+        let ApplyResult::Answered { id } = apply_result else { panic!("{apply_result:?}") };
         (id.index, response)
     }
 
@@ -135,7 +135,7 @@ impl TestReplica {
         self.apply_entry(EntryKind::SETTINGS, &settings.encode()).unwrap();
     }
 
-    fn raise_level(&mut self, level: u32) -> ApplyResult {
+    fn raise_feature_level(&mut self, level: u32) -> ApplyResult {
         let payload = encode_to_vec(|out| FeatureLevel { level, version: "0.3.0" }.encode(out));
         self.apply_entry(EntryKind::FEATURE_LEVEL, &payload).unwrap().0
     }
@@ -169,8 +169,8 @@ fn encode_entry(kind: EntryKind, id: LogId, time: LogTime, payload: &[u8]) -> By
 }
 
 /// Returns the id of a session opened at the given second of log time.
-const fn session(name: &str, second: u64) -> SessionId<'_> {
-    SessionId { name: name.as_bytes(), opened_at: LogTime(second * SECOND) }
+const fn session(name: &str, opened_at_secs: u64) -> SessionId<'_> {
+    SessionId { name: name.as_bytes(), opened_at: LogTime(opened_at_secs * SECOND) }
 }
 
 /// Builds a write in a session that has acknowledged no responses yet.

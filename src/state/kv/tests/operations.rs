@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn item(value: &[u8], version: u64, index: u64) -> Item<'_> {
-    Item { value, version, mod_index: Index(index) }
+fn item(value: &[u8], version: u64, mod_index: u64) -> Item<'_> {
+    Item { value, version, mod_index: Index(mod_index) }
 }
 
 #[test]
@@ -72,12 +72,14 @@ fn increment_overflow_is_rejected_in_both_directions() {
         [(i64::MAX, 0, 1), (i64::MIN, 0, -1), (1, i64::MAX - 1, i64::MAX)]
     {
         replica.put(b"n", value.to_string().as_bytes());
-        let before = replica.machine.view().get(b"n").map(|item| (item.version, item.mod_index));
+        let metadata_before =
+            replica.machine.view().get(b"n").map(|item| (item.version, item.mod_index));
         let overflow = Response::Refused(CommandRejection::Overflow);
         replica
             .assert_response(Operation::Increment { key: b"n", by: overflowing_delta }, &overflow);
-        let after = replica.machine.view().get(b"n").map(|item| (item.version, item.mod_index));
-        assert_eq!(before, after);
+        let metadata_after =
+            replica.machine.view().get(b"n").map(|item| (item.version, item.mod_index));
+        assert_eq!(metadata_before, metadata_after);
         let response = replica.apply_operation(Operation::Increment { key: b"n", by: valid_delta });
         assert!(matches!(response, Response::Incremented { .. }));
     }
@@ -145,8 +147,8 @@ fn view_is_immutable_and_can_move_to_another_thread() {
     }
     replica.put(b"new", b"");
     let reader = std::thread::spawn(move || {
-        let untouched = view.range(b"").filter(|(_, item)| item.value == b"before").count();
-        (untouched, view.key_count(), view.applied().index, view.bytes())
+        let unchanged_count = view.range(b"").filter(|(_, item)| item.value == b"before").count();
+        (unchanged_count, view.key_count(), view.applied().index, view.bytes())
     });
     assert_eq!(reader.join().unwrap(), (1000, 1000, Index(1000), 10_000));
     assert_eq!(replica.machine.key_count(), 668);

@@ -15,8 +15,10 @@ fn apply_change(
 ) -> Result<(), PermissionRejection> {
     let command = encode_to_vec(|out| change.encode(out));
     assert_eq!(PermissionChange::decode(&command).as_ref(), Ok(change));
-    let (applied, response) = replica.apply_entry(EntryKind::PERMISSIONS, &command).unwrap();
-    assert!(matches!(applied, ApplyResult::Answered { id } if id == replica.machine.applied()));
+    let (apply_result, response) = replica.apply_entry(EntryKind::PERMISSIONS, &command).unwrap();
+    assert!(
+        matches!(apply_result, ApplyResult::Answered { id } if id == replica.machine.applied())
+    );
     PermissionChange::decode_response(&response).unwrap()
 }
 
@@ -30,9 +32,9 @@ const fn add_token(user: &str, token: TokenHash) -> PermissionChange<'_> {
 
 /// Returns a replica at feature level 4 with the role `admin`, and a user `root` who has that role
 /// and a token.
-fn with_root() -> TestReplica {
+fn replica_with_root_user() -> TestReplica {
     let mut replica = TestReplica::default();
-    replica.raise_level(PERMISSIONS_LEVEL);
+    replica.raise_feature_level(PERMISSIONS_LEVEL);
     let role = PermissionChange::SetRole { name: "admin", role: Role::admin() };
     for change in
         [role, set_user("root", &["admin"]), add_token("root", TokenHash::from_token(TOKEN))]
@@ -44,7 +46,7 @@ fn with_root() -> TestReplica {
 
 #[test]
 fn token_identifies_its_user() {
-    let mut replica = with_root();
+    let mut replica = replica_with_root_user();
     let tokens = vec![TokenHash::from_token(b"another"), TokenHash::from_token(TOKEN)];
     let query = UserQuery { tokens };
     let encoded = encode_to_vec(|out| query.encode(out));
@@ -67,7 +69,7 @@ fn token_identifies_its_user() {
 
 #[test]
 fn last_admin_cannot_be_locked_out() {
-    let mut replica = with_root();
+    let mut replica = replica_with_root_user();
     assert_eq!(apply_change(&mut replica, &set_user("guest", &[])), Ok(()));
     let enable = |by| PermissionChange::Enable { by };
     assert_eq!(apply_change(&mut replica, &enable("guest")), Err(PermissionRejection::NotAdmin));
@@ -81,7 +83,7 @@ fn last_admin_cannot_be_locked_out() {
         PermissionChange::SetRole { name: "admin", role: Role::default() },
         set_user("root", &[]),
     ];
-    let before = replica.machine.permissions().clone();
+    let permissions_before = replica.machine.permissions().clone();
     for lockout in &lockouts {
         assert_eq!(
             apply_change(&mut replica, lockout),
@@ -89,7 +91,7 @@ fn last_admin_cannot_be_locked_out() {
             "{lockout:?}"
         );
     }
-    assert_eq!(replica.machine.permissions(), &before);
+    assert_eq!(replica.machine.permissions(), &permissions_before);
     assert_eq!(apply_change(&mut replica, &PermissionChange::Disable), Ok(()));
     for allowed in &lockouts[..2] {
         apply_change(&mut replica, allowed).unwrap_or_else(|rejection| {
@@ -104,7 +106,7 @@ fn last_admin_cannot_be_locked_out() {
 
 #[test]
 fn step_count_of_change_equals_items_copied() {
-    let mut replica = with_root();
+    let mut replica = replica_with_root_user();
     assert_eq!(apply_change(&mut replica, &set_user("guest", &[])), Ok(()));
     assert_eq!(replica.machine.steps(), 1 + 3, "a role, a user and a token");
     assert!(apply_change(&mut replica, &add_token("nobody", TokenHash::from_token(b"t"))).is_err());
@@ -113,7 +115,7 @@ fn step_count_of_change_equals_items_copied() {
 
 #[test]
 fn invalid_changes_are_rejected() {
-    let mut replica = with_root();
+    let mut replica = replica_with_root_user();
     let token = TokenHash::from_token(TOKEN);
     let set_admin = |name| set_user(name, &["admin"]);
     assert_eq!(
@@ -144,8 +146,8 @@ fn invalid_changes_are_rejected() {
 }
 
 #[test]
-fn a_removed_token_or_user_is_unknown() {
-    let mut replica = with_root();
+fn removed_token_or_user_is_unknown() {
+    let mut replica = replica_with_root_user();
     let owner = |replica: &TestReplica, token: &[u8]| {
         replica.machine.permissions().owner(&TokenHash::from_token(token)).map(str::to_owned)
     };
@@ -165,8 +167,8 @@ fn a_removed_token_or_user_is_unknown() {
 }
 
 #[test]
-fn the_number_of_users_and_roles_is_limited() {
-    let mut replica = with_root();
+fn user_and_role_counts_are_limited() {
+    let mut replica = replica_with_root_user();
     let name = |number: u16| format!("n-{number}");
     for number in 1..MAX_USERS {
         assert_eq!(apply_change(&mut replica, &set_user(&name(number), &[])), Ok(()));
@@ -188,9 +190,9 @@ fn the_number_of_users_and_roles_is_limited() {
 
 #[test]
 fn empty_permissions_do_not_affect_snapshot_or_hash() {
-    let mut replica = with_root();
+    let mut replica = replica_with_root_user();
     let mut baseline = TestReplica::default();
-    baseline.raise_level(PERMISSIONS_LEVEL);
+    baseline.raise_feature_level(PERMISSIONS_LEVEL);
     assert_ne!(replica.machine.state_hash(), baseline.machine.state_hash());
     assert_eq!(apply_change(&mut replica, &PermissionChange::RemoveUser { name: "root" }), Ok(()));
     assert_eq!(apply_change(&mut replica, &PermissionChange::RemoveRole { name: "admin" }), Ok(()));
@@ -206,7 +208,7 @@ fn empty_permissions_do_not_affect_snapshot_or_hash() {
 
 #[test]
 fn invalid_names_and_oversized_lists_fail_to_decode() {
-    let decode = |change: &PermissionChange<'_>| {
+    let is_decodable = |change: &PermissionChange<'_>| {
         PermissionChange::decode(&encode_to_vec(|out| change.encode(out))).is_ok()
     };
     let longest = "n".repeat(MAX_NAME_BYTES.into());
@@ -221,16 +223,16 @@ fn invalid_names_and_oversized_lists_fail_to_decode() {
         ("a.b", false),
         (&format!("{longest}n"), false),
     ] {
-        assert_eq!(decode(&PermissionChange::RemoveUser { name }), is_valid, "{name:?}");
+        assert_eq!(is_decodable(&PermissionChange::RemoveUser { name }), is_valid, "{name:?}");
     }
     let names: Vec<String> = (0..=MAX_ROLES_PER_USER).map(|number| format!("r{number}")).collect();
     let roles: BTreeSet<&str> = names.iter().map(String::as_str).collect();
-    assert!(!decode(&PermissionChange::SetUser { name: "ann", roles }));
+    assert!(!is_decodable(&PermissionChange::SetUser { name: "ann", roles }));
     let mut role = Role::default();
     for number in 0..=MAX_PREFIXES {
         role.permit(&[number], AccessRight::Read);
     }
-    assert!(!decode(&PermissionChange::SetRole { name: "many", role }));
+    assert!(!is_decodable(&PermissionChange::SetRole { name: "many", role }));
 }
 
 fn arb_role() -> impl Strategy<Value = Role> {
@@ -274,7 +276,7 @@ proptest! {
     fn snapshot_preserves_permissions_after_arbitrary_changes(
         changes in prop::collection::vec(arb_change(), 0..30),
     ) {
-        let mut replica = with_root();
+        let mut replica = replica_with_root_user();
         for params in changes {
             let _ = apply_change(&mut replica, &build_change(params));
             let permissions = replica.machine.permissions();

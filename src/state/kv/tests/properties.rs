@@ -36,14 +36,16 @@ fn arb_operation() -> impl Strategy<Value = Operation<'static>> {
         prop::sample::select(&VALUES[..]).prop_map(ExpectedState::Value),
         (0..4_u64).prop_map(ExpectedState::Version),
     ];
-    let by = prop_oneof![1..4_i64, Just(-1), Just(i64::MAX), Just(i64::MIN)];
-    (key, value, expected, by, 0..10).prop_map(|(key, value, expected, by, kind)| match kind {
-        0 | 1 => Operation::Put { key, value },
-        2 => Operation::Delete { key },
-        3 | 4 => Operation::CompareAndSwap { key, expected, value },
-        5 => Operation::PutFor { key, value, lifetime: expiry_from_seed(by) },
-        6 => Operation::SetLifetime { key, lifetime: expiry_from_seed(by) },
-        _ => Operation::Increment { key, by },
+    let delta = prop_oneof![1..4_i64, Just(-1), Just(i64::MAX), Just(i64::MIN)];
+    (key, value, expected, delta, 0..10).prop_map(|(key, value, expected, delta, variant)| {
+        match variant {
+            0 | 1 => Operation::Put { key, value },
+            2 => Operation::Delete { key },
+            3 | 4 => Operation::CompareAndSwap { key, expected, value },
+            5 => Operation::PutFor { key, value, lifetime: expiry_from_seed(delta) },
+            6 => Operation::SetLifetime { key, lifetime: expiry_from_seed(delta) },
+            _ => Operation::Increment { key, by: delta },
+        }
     })
 }
 
@@ -79,16 +81,18 @@ fn arb_condition() -> impl Strategy<Value = Condition<'static>> {
             Comparand::State { mod_index: Index(index), expires_at }
         }),
         (prop::sample::select(&RANGE_ENDS[..]), 0..4_u32, 0..60_u64).prop_map(
-            |(to, keys, newest)| { Comparand::Range { to, keys, newest: Index(newest) } }
+            |(to, key_count, max_mod_index)| {
+                Comparand::Range { to, keys: key_count, newest: Index(max_mod_index) }
+            }
         ),
     ];
     let opened = (0..12_u64).prop_map(|tick| Comparand::SessionOpened(LogTime(tick * TICK)));
     let key_subject = (prop::sample::select(&KEYS[..]), operand);
     let session_subject = (prop::sample::select(&SESSION_NAMES[..]), opened);
     let subject = prop_oneof![6 => key_subject, 1 => session_subject];
-    (subject, prop::sample::select(CompareOp::ALL)).prop_map(|((key, operand), sign)| Condition {
+    (subject, prop::sample::select(CompareOp::ALL)).prop_map(|((key, operand), op)| Condition {
         key,
-        sign,
+        sign: op,
         operand,
     })
 }
@@ -103,10 +107,10 @@ fn arb_transaction(
     let with_session =
         (key(), prop::sample::select(&VALUES[..]), prop::sample::select(&SESSION_NAMES[..]))
             .prop_map(|(key, value, session)| Action::PutWithSession { key, value, session });
-    let range = (key(), prop::sample::select(&RANGE_ENDS[..]), 0..4_u32)
-        .prop_map(|(from, to, most)| Action::DeleteRange { from, to, most });
+    let delete_range = (key(), prop::sample::select(&RANGE_ENDS[..]), 0..4_u32)
+        .prop_map(|(from, to, limit)| Action::DeleteRange { from, to, most: limit });
     let plain = prop_oneof![
-        1 => range,
+        1 => delete_range,
         1 => with_session,
         1 => key().prop_map(|key| Action::Get { key }),
         1 => replace,
@@ -201,10 +205,10 @@ pub(super) fn run_steps(
     replica
 }
 
-/// Runs the steps on a replica that has already received the commands in `sent`.
+/// Runs the steps on a replica that has already received the commands in `sent_commands`.
 pub(super) fn apply_steps<'a>(
     replica: &mut TestReplica,
-    sent: &mut Vec<&'a [u8]>,
+    sent_commands: &mut Vec<&'a [u8]>,
     steps: &'a [TestStep],
     mut on_applied: impl FnMut(&TestReplica, AppliedStep<'_>),
 ) {
@@ -220,32 +224,34 @@ pub(super) fn apply_steps<'a>(
                 continue;
             }
             TestStep::RaiseLevel(level) => {
-                replica.raise_level(*level);
+                replica.raise_feature_level(*level);
                 on_applied(replica, AppliedStep::RaiseLevel(*level));
                 continue;
             }
             TestStep::Command(bytes) => bytes,
-            TestStep::Retry(steps_ago) => match sent.iter().nth_back(steps_ago - 1) {
-                Some(&bytes) => bytes,
-                None => continue,
-            },
+            TestStep::Retry(commands_ago) => {
+                match sent_commands.iter().nth_back(commands_ago - 1) {
+                    Some(&bytes) => bytes,
+                    None => continue,
+                }
+            }
         };
         let command = Command::decode(bytes).unwrap();
         let (index, response) = replica
-            .apply_command_as(sender(replica, replica.machine.applied().index.next()), &command);
+            .apply_command_as(sender_at(replica, replica.machine.applied().index.next()), &command);
         on_applied(replica, AppliedStep::Command(&command, index, response));
-        sent.push(bytes);
+        sent_commands.push(bytes);
     }
 }
 
 /// The user who sends the command at this index, if the entry names one.
-fn sender(replica: &TestReplica, index: Index) -> Option<&'static str> {
+fn sender_at(replica: &TestReplica, index: Index) -> Option<&'static str> {
     let user = [None, Some("ann"), Some("ann"), Some("bob")][index.0 as usize % 4];
-    user.filter(|_| replica.machine.feature_level() >= SESSION_OWNERS_LEVEL)
+    user.filter(|_| replica.machine.feature_level() >= SESSION_OWNERS_FEATURE_LEVEL)
 }
 
 /// Each key with its value, version and modification index.
-pub(super) fn contents(view: &State) -> BTreeMap<Vec<u8>, (Vec<u8>, u64, u64)> {
+pub(super) fn store_contents(view: &State) -> BTreeMap<Vec<u8>, (Vec<u8>, u64, u64)> {
     view.range(b"")
         .map(|(key, item)| (key.to_vec(), (item.value.to_vec(), item.version, item.mod_index.0)))
         .collect()
@@ -260,9 +266,9 @@ proptest! {
         let replica = run_steps(&steps, |replica, applied| {
             match applied {
                 AppliedStep::Settings(settings) => model.apply_settings(replica.time, settings),
-                AppliedStep::RaiseLevel(level) => model.raise_level(replica.time, level),
+                AppliedStep::RaiseLevel(level) => model.raise_feature_level(replica.time, level),
                 AppliedStep::Command(command, index, response) => {
-                    model.user = sender(replica, replica.machine.applied().index);
+                    model.user = sender_at(replica, replica.machine.applied().index);
                     assert_eq!((index, response), model.apply_command(replica.time, command), "{command:?}");
                 }
             }
@@ -270,7 +276,7 @@ proptest! {
         });
         let bytes: usize = model.map.iter().map(|(key, (value, ..))| key.len() + value.len()).sum();
         prop_assert_eq!(replica.machine.bytes(), bytes as u64);
-        prop_assert_eq!(contents(&replica.machine.view()), model.map);
+        prop_assert_eq!(store_contents(&replica.machine.view()), model.map);
         prop_assert_eq!(create_indexes(&replica.machine), model.create_indexes);
     }
 
@@ -279,7 +285,7 @@ proptest! {
         let mut first_responses = BTreeMap::new();
         let mut before: BTreeMap<Vec<u8>, _> = BTreeMap::new();
         run_steps(&steps, |replica, applied| {
-            let after = contents(&replica.machine.view());
+            let after = store_contents(&replica.machine.view());
             let (expired, expired_after) = replica.machine.expired();
             for key in expired.chain(expired_after) {
                 before.remove(key);
@@ -312,7 +318,7 @@ proptest! {
         let mut transcript = Vec::new();
         run_steps(&steps, |replica, applied| {
             if let AppliedStep::Command(_, index, response) = applied {
-                transcript.push((index, response, replica.machine.state_hash(), contents(&replica.machine.view())));
+                transcript.push((index, response, replica.machine.state_hash(), store_contents(&replica.machine.view())));
             }
         });
         let mut views = Vec::new();
@@ -325,7 +331,7 @@ proptest! {
             }
         });
         for (view, (_, _, hash, state)) in views.iter().zip(&transcript) {
-            assert_eq!((view.state_hash(), &contents(view)), (*hash, state));
+            assert_eq!((view.state_hash(), &store_contents(view)), (*hash, state));
         }
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 
 const LEASE: SessionId<'_> = session("lease", 1);
 
-fn with_lease() -> TestReplica {
+fn replica_with_lease() -> TestReplica {
     let mut replica = TestReplica::at_time(SECOND);
     replica.apply_command(&Command::OpenSession { id: LEASE, timeout: None });
     replica
@@ -23,7 +23,7 @@ fn put_with_lease(replica: &mut TestReplica, keys: &[&[u8]]) -> Response<'static
 
 #[test]
 fn key_is_deleted_with_its_session() {
-    let mut replica = with_lease();
+    let mut replica = replica_with_lease();
     let put = Response::Put { version: 1 };
     let expected = Response::Transacted { matched: true, answers: vec![put.clone(), put] };
     assert_eq!(put_with_lease(&mut replica, &[b"a", b"b"]), expected);
@@ -37,7 +37,7 @@ fn key_is_deleted_with_its_session() {
 
 #[test]
 fn unknown_session_rejects_whole_transaction() {
-    let mut replica = with_lease();
+    let mut replica = replica_with_lease();
     let response = replica.transact(|txn| {
         txn.then_do(&put(b"a", b""));
         txn.then_do(&Action::PutWithSession { key: b"b", value: b"", session: b"other" });
@@ -48,26 +48,23 @@ fn unknown_session_rejects_whole_transaction() {
 
 #[test]
 fn session_key_limit_applies_to_any_writer() {
-    let mut replica = with_lease();
-    let names: Vec<[u8; 2]> = (0..1025_u16).map(u16::to_be_bytes).collect();
-    let names: Vec<&[u8]> = names.iter().map(|name| &name[..]).collect();
-    for keys in names[..1024].chunks(128) {
-        assert!(matches!(put_with_lease(&mut replica, keys), Response::Transacted { .. }));
+    let mut replica = replica_with_lease();
+    let keys: Vec<[u8; 2]> = (0..1025_u16).map(u16::to_be_bytes).collect();
+    let keys: Vec<&[u8]> = keys.iter().map(|name| &name[..]).collect();
+    for batch in keys[..1024].chunks(128) {
+        assert!(matches!(put_with_lease(&mut replica, batch), Response::Transacted { .. }));
     }
     let rejected = Response::Refused(CommandRejection::TooManyKeys);
-    assert_eq!(put_with_lease(&mut replica, &names[1023..]), rejected);
-    assert!(matches!(
-        put_with_lease(&mut replica, &names[1023..1024]),
-        Response::Transacted { .. }
-    ));
+    assert_eq!(put_with_lease(&mut replica, &keys[1023..]), rejected);
+    assert!(matches!(put_with_lease(&mut replica, &keys[1023..1024]), Response::Transacted { .. }));
 }
 
 #[test]
 fn open_time_distinguishes_sessions_with_the_same_name() {
-    let mut replica = with_lease();
-    let mut compare_open_time = |name, sign, time| {
+    let mut replica = replica_with_lease();
+    let mut compare_open_time = |name, op, time| {
         let operand = Comparand::SessionOpened(LogTime(time));
-        replica.condition_holds(&Condition { key: name, sign, operand })
+        replica.condition_holds(&Condition { key: name, sign: op, operand })
     };
     assert!(compare_open_time(b"lease", CompareOp::Equal, SECOND));
     assert!(!compare_open_time(b"lease", CompareOp::Equal, SECOND + 1));

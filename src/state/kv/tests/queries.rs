@@ -36,14 +36,14 @@ fn oversized_get_returns_only_the_first_keys() {
     let mut replica = TestReplica::default();
     replica.put(b"big", &vec![b'x'; 600_000]);
     replica.put(b"huge", &vec![b'x'; 1 << 20]);
-    let count = |keys: Vec<&[u8]>| {
+    let returned_count = |keys: Vec<&[u8]>| {
         let response = replica.query(&Query::Get { keys });
         let Response::Values(values) = Response::decode(&response).unwrap() else { panic!() };
         values.len()
     };
-    assert_eq!(count(vec![b"big", b"none", b"big", b"none"]), 2);
-    assert_eq!(count(vec![b"huge", b"none"]), 1);
-    assert_eq!(count(vec![b"none", b"huge"]), 1);
+    assert_eq!(returned_count(vec![b"big", b"none", b"big", b"none"]), 2);
+    assert_eq!(returned_count(vec![b"huge", b"none"]), 1);
+    assert_eq!(returned_count(vec![b"none", b"huge"]), 1);
 }
 
 fn look_up(replica: &TestReplica, keys: &[&'static [u8]], with_values: bool) -> Vec<u8> {
@@ -55,19 +55,19 @@ fn lookup_returns_metadata_and_optionally_values() {
     let mut replica = TestReplica::at_time(10 * SECOND);
     replica.put(b"permanent", b"one");
     replica.put(b"permanent", b"four");
-    let put_for = |key, lifetime| Operation::PutFor { key, value: b"", lifetime };
-    replica.apply_operation(put_for(b"short", ttl_secs(5)));
+    let put_with_expiry = |key, policy| Operation::PutFor { key, value: b"", lifetime: policy };
+    replica.apply_operation(put_with_expiry(b"short", ttl_secs(5)));
     replica.apply_command(&session_write(
         session("s", 1),
         1,
-        put_for(b"bound", ExpiryPolicy::Session),
+        put_with_expiry(b"bound", ExpiryPolicy::Session),
     ));
     let keys = [&b"permanent"[..], b"none", b"short", b"bound"];
     for with_values in [false, true] {
-        let state = |version, index, end, value: &'static [u8]| {
+        let state = |version, index, expiry, value: &'static [u8]| {
             let (mod_index, length) = (Index(index), value.len() as u32);
             let value = with_values.then_some(value);
-            Some(KeyState { version, mod_index, end, length, value })
+            Some(KeyState { version, mod_index, end: expiry, length, value })
         };
         let expected = [
             state(2, 2, Expiry::Never, b"four"),
@@ -87,35 +87,36 @@ fn oversized_lookup_returns_only_the_first_keys() {
     replica.put(b"half", &vec![b'x'; (1 << 19) - 22]);
     replica.put(b"more", &vec![b'x'; (1 << 19) - 21]);
     replica.put(b"huge", &vec![b'x'; 1 << 20]);
-    let count = |keys: &[&'static [u8]], with_values| {
+    let returned_count = |keys: &[&'static [u8]], with_values| {
         KeyState::decode_all(&look_up(&replica, keys, with_values)).unwrap().len()
     };
-    assert_eq!(count(&[b"half", b"half", b"none"], true), 2);
-    assert_eq!(count(&[b"half", b"more", b"none"], true), 1);
-    assert_eq!(count(&[b"huge", b"none"], true), 1);
-    assert_eq!(count(&[b"huge", b"huge", b"none"], false), 3);
+    assert_eq!(returned_count(&[b"half", b"half", b"none"], true), 2);
+    assert_eq!(returned_count(&[b"half", b"more", b"none"], true), 1);
+    assert_eq!(returned_count(&[b"huge", b"none"], true), 1);
+    assert_eq!(returned_count(&[b"huge", b"huge", b"none"], false), 3);
 }
 
 #[test]
 fn scan_returns_only_keys_with_prefix() {
     let replica = populated_replica();
     let scan_prefix = |prefix| scan_page(&replica, Scan { prefix, ..Scan::ALL });
-    let keys = |keys: &[&str]| (keys.iter().map(|&key| key.to_owned()).collect::<Vec<_>>(), None);
-    assert_eq!(scan_prefix(b""), keys(&["a", "b", "b/1", "b/2", "b/3", "b0", "c"]));
-    assert_eq!(scan_prefix(b"b"), keys(&["b", "b/1", "b/2", "b/3", "b0"]));
-    assert_eq!(scan_prefix(b"b/"), keys(&["b/1", "b/2", "b/3"]));
-    assert_eq!(scan_prefix(b"bb"), keys(&[]));
-    assert_eq!(scan_prefix(b"\xff"), keys(&[]));
+    let last_page =
+        |keys: &[&str]| (keys.iter().map(|&key| key.to_owned()).collect::<Vec<_>>(), None);
+    assert_eq!(scan_prefix(b""), last_page(&["a", "b", "b/1", "b/2", "b/3", "b0", "c"]));
+    assert_eq!(scan_prefix(b"b"), last_page(&["b", "b/1", "b/2", "b/3", "b0"]));
+    assert_eq!(scan_prefix(b"b/"), last_page(&["b/1", "b/2", "b/3"]));
+    assert_eq!(scan_prefix(b"bb"), last_page(&[]));
+    assert_eq!(scan_prefix(b"\xff"), last_page(&[]));
 }
 
 #[test]
 fn scan_starts_at_lower_bound_within_prefix() {
     let replica = populated_replica();
-    let from = |from| scan_page(&replica, Scan { prefix: b"b/", from, ..Scan::ALL }).0;
-    assert_eq!(from(b"b/2"), ["b/2", "b/3"]);
-    assert_eq!(from(b"b/11"), ["b/2", "b/3"]);
-    assert_eq!(from(b"a"), ["b/1", "b/2", "b/3"]);
-    assert!(from(b"b/4").is_empty() && from(b"c").is_empty());
+    let scan_from = |from| scan_page(&replica, Scan { prefix: b"b/", from, ..Scan::ALL }).0;
+    assert_eq!(scan_from(b"b/2"), ["b/2", "b/3"]);
+    assert_eq!(scan_from(b"b/11"), ["b/2", "b/3"]);
+    assert_eq!(scan_from(b"a"), ["b/1", "b/2", "b/3"]);
+    assert!(scan_from(b"b/4").is_empty() && scan_from(b"c").is_empty());
 }
 
 #[test]
@@ -125,18 +126,18 @@ fn cursors_paginate_under_count_and_byte_limits() {
     for (limit, max_bytes) in limits {
         for keys_only in [false, true] {
             let scan = Scan { prefix: b"b", limit, max_bytes, keys_only, ..Scan::ALL };
-            let mut scanned = Vec::new();
+            let mut scanned_keys = Vec::new();
             let mut from = String::new();
             loop {
                 let (keys, cursor) = scan_page(&replica, Scan { from: from.as_bytes(), ..scan });
                 assert!(!keys.is_empty() && keys.len() <= limit as usize);
-                scanned.extend(keys);
+                scanned_keys.extend(keys);
                 match cursor {
                     Some(cursor) => from = cursor,
                     None => break,
                 }
             }
-            assert_eq!(scanned, ["b", "b/1", "b/2", "b/3", "b0"], "{limit} {max_bytes}");
+            assert_eq!(scanned_keys, ["b", "b/1", "b/2", "b/3", "b0"], "{limit} {max_bytes}");
         }
     }
 }
@@ -144,11 +145,12 @@ fn cursors_paginate_under_count_and_byte_limits() {
 #[test]
 fn scan_upper_bound_is_exclusive() {
     let replica = populated_replica();
-    let range = |prefix, from, to| scan_page(&replica, Scan { prefix, from, to, ..Scan::ALL }).0;
-    assert_eq!(range(b"", b"b", b"b/3"), ["b", "b/1", "b/2"]);
-    assert_eq!(range(b"b/", b"", b"b/2"), ["b/1"]);
-    assert_eq!(range(b"b/", b"", b"z"), ["b/1", "b/2", "b/3"]);
-    assert!(range(b"", b"b/3", b"b").is_empty());
+    let scan_range =
+        |prefix, from, to| scan_page(&replica, Scan { prefix, from, to, ..Scan::ALL }).0;
+    assert_eq!(scan_range(b"", b"b", b"b/3"), ["b", "b/1", "b/2"]);
+    assert_eq!(scan_range(b"b/", b"", b"b/2"), ["b/1"]);
+    assert_eq!(scan_range(b"b/", b"", b"z"), ["b/1", "b/2", "b/3"]);
+    assert!(scan_range(b"", b"b/3", b"b").is_empty());
 }
 
 #[test]
@@ -159,17 +161,17 @@ fn backward_scan_paginates_in_reverse_order() {
         let mut expected = scan_page(&replica, Scan { prefix, from, to, ..Scan::ALL }).0;
         expected.reverse();
         for limit in [1, 2, 3, u32::MAX] {
-            let (mut scanned, mut end) = (Vec::new(), to.to_vec());
+            let (mut scanned_keys, mut end) = (Vec::new(), to.to_vec());
             loop {
                 let scan = Scan { prefix, from, to: &end, limit, backward: true, ..Scan::ALL };
                 let (keys, cursor) = scan_page(&replica, scan);
-                scanned.extend(keys);
+                scanned_keys.extend(keys);
                 match cursor {
                     Some(cursor) => end = cursor.into_bytes(),
                     None => break,
                 }
             }
-            assert_eq!(scanned, expected, "limit {limit}");
+            assert_eq!(scanned_keys, expected, "limit {limit}");
         }
     }
     let mut replica = TestReplica::default();
@@ -207,16 +209,16 @@ fn page_respects_byte_limit_unless_one_item_exceeds_it() {
 #[test]
 fn session_query_returns_session_state() {
     let mut replica = TestReplica::at_time(7 * SECOND);
-    let state = |replica: &TestReplica| {
+    let query_state = |replica: &TestReplica| {
         let response = replica.query(&Query::Session { name: b"s" });
         let Response::Session(state) = Response::decode(&response).unwrap() else { panic!() };
         state
     };
-    assert_eq!(state(&replica), None);
+    assert_eq!(query_state(&replica), None);
     let id = session("s", 5);
-    for (number, lowest) in [(1, 1), (2, 1), (4, 2)] {
+    for (seq, lowest_seq) in [(1, 1), (2, 1), (4, 2)] {
         let operation = Operation::Increment { key: b"n", by: 1 };
-        let header = SessionHeader { id, number, lowest };
+        let header = SessionHeader { id, number: seq, lowest: lowest_seq };
         replica.apply_command(&Command::Change { session: Some(header), operation });
         replica.time += SECOND;
     }
@@ -227,9 +229,12 @@ fn session_query_returns_session_state() {
         answers: 2,
         timeout: None,
     };
-    assert_eq!(state(&replica), Some(expected));
+    assert_eq!(query_state(&replica), Some(expected));
     assert_eq!(replica.machine.view().session(b"s"), Some(expected));
     assert_eq!(replica.machine.next_deadline(), Some(LogTime(9 * SECOND + 3600 * SECOND)));
     replica.apply_command(&Command::CloseSession(id));
-    assert_eq!(state(&replica).map(|state| (state.lowest, state.answers)), Some((u64::MAX, 0)));
+    assert_eq!(
+        query_state(&replica).map(|state| (state.lowest, state.answers)),
+        Some((u64::MAX, 0))
+    );
 }

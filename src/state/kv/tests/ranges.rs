@@ -4,8 +4,13 @@
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;
 
-fn range_condition<'a>(from: &'a [u8], to: &'a [u8], keys: u32, newest: u64) -> Condition<'a> {
-    let operand = Comparand::Range { to, keys, newest: Index(newest) };
+fn range_condition<'a>(
+    from: &'a [u8],
+    to: &'a [u8],
+    key_count: u32,
+    max_mod_index: u64,
+) -> Condition<'a> {
+    let operand = Comparand::Range { to, keys: key_count, newest: Index(max_mod_index) };
     Condition { key: from, sign: CompareOp::Equal, operand }
 }
 
@@ -21,14 +26,15 @@ fn any_write_in_range_fails_range_condition() {
     replica.put(b"a", b"");
     replica.put(b"d", b"");
     assert!(replica.condition_holds(&unchanged), "these keys aren't in the range");
-    let mut deleted = TestReplica {
+    let mut replica_copy = TestReplica {
         machine: load_snapshot(&snapshot_bytes(&replica.machine), 1000).unwrap(),
         time: 0,
     };
-    deleted.assert_response(Operation::Delete { key: b"b" }, &Response::Deleted { existed: true });
-    assert!(!deleted.condition_holds(&unchanged));
-    deleted.put(b"bb", b"");
-    assert!(!deleted.condition_holds(&unchanged), "there are as many keys as before");
+    replica_copy
+        .assert_response(Operation::Delete { key: b"b" }, &Response::Deleted { existed: true });
+    assert!(!replica_copy.condition_holds(&unchanged));
+    replica_copy.put(b"bb", b"");
+    assert!(!replica_copy.condition_holds(&unchanged), "there are as many keys as before");
     replica.put(b"b", b"");
     assert!(!replica.condition_holds(&unchanged));
     assert!(replica.condition_holds(&range_condition(b"e", b"", 0, 0)));
@@ -36,9 +42,9 @@ fn any_write_in_range_fails_range_condition() {
 
 #[test]
 fn range_conditions_cover_at_most_1024_keys_per_command() {
-    let half = range_condition(b"a", b"", 512, 0);
-    let nested = Action::Nested(transaction(|txn| _ = txn.require(&half)));
-    let mut builder = txn_builder(|txn| _ = txn.require(&half).otherwise_do(&nested));
+    let half_of_limit = range_condition(b"a", b"", 512, 0);
+    let nested = Action::Nested(transaction(|txn| _ = txn.require(&half_of_limit)));
+    let mut builder = txn_builder(|txn| _ = txn.require(&half_of_limit).otherwise_do(&nested));
     assert!(builder.transaction().is_ok());
     let error = builder.require(&range_condition(b"a", b"", 1, 0)).transaction().unwrap_err();
     assert!(

@@ -17,7 +17,7 @@ pub(super) struct ReferenceModel {
     settings: Settings,
     index: u64,
     time: u64,
-    level: u32,
+    feature_level: u32,
     /// The index of the entry that created each key, or 1 if the key was overwritten before
     /// level 5.
     pub(super) create_indexes: BTreeMap<Vec<u8>, u64>,
@@ -38,7 +38,7 @@ struct ModelSession {
     name: Vec<u8>,
     opened_at: u64,
     lowest_seq: u64,
-    closed: bool,
+    is_closed: bool,
     owner: Option<&'static str>,
     active_index: u64,
     active_time: u64,
@@ -58,9 +58,9 @@ impl ReferenceModel {
 
     fn expire_sessions(&mut self) {
         let (default_timeout, now) = (self.settings.session_timeout, self.time);
-        let level = self.level;
+        let level = self.feature_level;
         self.evict_sessions_if(|session| {
-            let is_uncapped = level >= 8 && !session.closed && is_lease(&session.name);
+            let is_uncapped = level >= 8 && !session.is_closed && is_lease(&session.name);
             let timeout = session
                 .timeout
                 .filter(|requested| is_uncapped || *requested < default_timeout)
@@ -76,9 +76,9 @@ impl ReferenceModel {
         self.evict_excess_sessions();
     }
 
-    pub(super) fn raise_level(&mut self, time: u64, level: u32) {
+    pub(super) fn raise_feature_level(&mut self, time: u64, level: u32) {
         self.start_entry(time);
-        self.level = self.level.max(level);
+        self.feature_level = self.feature_level.max(level);
     }
 
     /// Returns the index of the entry that executed the command, and the encoded response.
@@ -147,7 +147,7 @@ impl ReferenceModel {
         }
         let (index, time) = (self.index, self.time);
         let session = self.find_session(id).unwrap();
-        if session.closed {
+        if session.is_closed {
             return (index, reject(CommandRejection::SessionForgotten));
         }
         let lowest = session.lowest_seq;
@@ -185,9 +185,9 @@ impl ReferenceModel {
 
     fn open_session(&mut self, id: &SessionId<'_>, timeout: Option<Duration>) -> Response<'static> {
         let (index, time) = (self.index, self.time);
-        let never_shortens = self.level >= 8 && is_lease(id.name) && timeout.is_some();
+        let never_shortens = self.feature_level >= 8 && is_lease(id.name) && timeout.is_some();
         if let Some(session) = self.find_session(id) {
-            if session.closed {
+            if session.is_closed {
                 return Response::Refused(CommandRejection::SessionForgotten);
             }
             (session.active_index, session.active_time) = (index, time);
@@ -213,7 +213,7 @@ impl ReferenceModel {
         }
         let (index, time) = (self.index, self.time);
         let session = self.find_session(id).unwrap();
-        session.closed = true;
+        session.is_closed = true;
         session.responses.clear();
         (session.active_index, session.active_time) = (index, time);
         self.remove_session_keys(id.name);
@@ -227,19 +227,25 @@ impl ReferenceModel {
         can_open: bool,
         can_replace: bool,
     ) -> Result<(), CommandRejection> {
-        let other = self.sessions.iter().find(|session| session.name == id.name);
+        let same_name_session = self.sessions.iter().find(|session| session.name == id.name);
         if !can_open
             || id.opened_at.0 <= self.eviction_watermark
-            || other.is_some_and(|other| other.opened_at > id.opened_at.0)
+            || same_name_session
+                .is_some_and(|same_name_session| same_name_session.opened_at > id.opened_at.0)
         {
             return Err(CommandRejection::SessionForgotten);
         }
         if id.opened_at.0 > self.time {
             return Err(CommandRejection::OpeningAhead { now: LogTime(self.time) });
         }
-        match other {
-            Some(other) if !other.closed && (!can_replace || self.is_eviction_exempt(other)) => {
-                Err(CommandRejection::SessionInUse { opened_at: LogTime(other.opened_at) })
+        match same_name_session {
+            Some(same_name_session)
+                if !same_name_session.is_closed
+                    && (!can_replace || self.is_eviction_exempt(same_name_session)) =>
+            {
+                Err(CommandRejection::SessionInUse {
+                    opened_at: LogTime(same_name_session.opened_at),
+                })
             }
             _ => Ok(()),
         }
@@ -253,10 +259,10 @@ impl ReferenceModel {
         can_replace: bool,
     ) -> Result<(), CommandRejection> {
         self.check_open(id, can_open, can_replace)?;
-        let leases =
+        let lease_count =
             self.sessions.iter().filter(|session| self.is_eviction_exempt(session)).count();
-        let max_leases = self.settings.max_sessions * if self.level >= 8 { 16 } else { 1 };
-        if leases >= max_leases as usize && is_lease(id.name) {
+        let max_leases = self.settings.max_sessions * if self.feature_level >= 8 { 16 } else { 1 };
+        if lease_count >= max_leases as usize && is_lease(id.name) {
             return Err(if can_replace {
                 CommandRejection::TooManyKeys
             } else {
@@ -268,7 +274,7 @@ impl ReferenceModel {
 
     /// Whether the session is a lease, which is never evicted for capacity.
     fn is_eviction_exempt(&self, session: &ModelSession) -> bool {
-        self.level >= 6 && !session.closed && is_lease(&session.name)
+        self.feature_level >= 6 && !session.is_closed && is_lease(&session.name)
     }
 
     fn evictable_sessions(&self) -> impl Iterator<Item = &ModelSession> {
@@ -282,7 +288,7 @@ impl ReferenceModel {
     }
 
     fn find_open_session(&self, name: &[u8]) -> Option<&ModelSession> {
-        self.sessions.iter().find(|session| session.name == name && !session.closed)
+        self.sessions.iter().find(|session| session.name == name && !session.is_closed)
     }
 
     fn insert_session(&mut self, id: &SessionId<'_>, timeout: Option<Duration>) {
@@ -292,7 +298,7 @@ impl ReferenceModel {
             name: id.name.to_vec(),
             opened_at: id.opened_at.0,
             lowest_seq: 1,
-            closed: false,
+            is_closed: false,
             owner: self.user,
             active_index: self.index,
             active_time: self.time,
@@ -343,20 +349,20 @@ impl ReferenceModel {
         }
     }
 
-    fn set_expiry(&mut self, key: &[u8], lifetime: ExpiryPolicy, session: Option<&[u8]>) -> bool {
-        let expiry = match lifetime {
+    fn set_expiry(&mut self, key: &[u8], policy: ExpiryPolicy, session: Option<&[u8]>) -> bool {
+        let expiry = match policy {
             ExpiryPolicy::Permanent => {
                 self.expiries.remove(key);
                 return true;
             }
-            ExpiryPolicy::TimeToLive(time) => ModelExpiry::Time(self.time + time.as_nanos() as u64),
+            ExpiryPolicy::TimeToLive(ttl) => ModelExpiry::Time(self.time + ttl.as_nanos() as u64),
             ExpiryPolicy::Session => ModelExpiry::Session(session.unwrap().to_vec()),
         };
         let other_keys = self
             .expiries
             .iter()
             .filter(|(other, other_expiry)| *other != key && **other_expiry == expiry);
-        if lifetime == ExpiryPolicy::Session && other_keys.count() >= 1024 {
+        if policy == ExpiryPolicy::Session && other_keys.count() >= 1024 {
             return false;
         }
         self.expiries.insert(key.to_vec(), expiry);
@@ -375,16 +381,16 @@ impl ReferenceModel {
                 self.expiries.remove(key);
                 Response::Put { version: self.write(key, value) }
             }
-            Operation::PutFor { key, value, lifetime } => {
-                if self.set_expiry(key, lifetime, session) {
+            Operation::PutFor { key, value, lifetime: policy } => {
+                if self.set_expiry(key, policy, session) {
                     Response::Put { version: self.write(key, value) }
                 } else {
                     Response::Refused(CommandRejection::TooManyKeys)
                 }
             }
-            Operation::SetLifetime { key, lifetime } => {
+            Operation::SetLifetime { key, lifetime: policy } => {
                 let existed = current.is_some();
-                if existed && !self.set_expiry(key, lifetime, session) {
+                if existed && !self.set_expiry(key, policy, session) {
                     Response::Refused(CommandRejection::TooManyKeys)
                 } else {
                     Response::LifetimeSet { existed }
@@ -394,11 +400,11 @@ impl ReferenceModel {
             Operation::CompareAndSwap { key, expected, value } => {
                 let is_match = match (expected, &current) {
                     (ExpectedState::Absent, None) => true,
-                    (ExpectedState::Value(expected_value), Some((current, _, _))) => {
-                        expected_value == current
+                    (ExpectedState::Value(expected_value), Some((current_value, _, _))) => {
+                        expected_value == current_value
                     }
-                    (ExpectedState::Version(expected_value), Some((_, current, _))) => {
-                        expected_value == *current
+                    (ExpectedState::Version(expected_version), Some((_, current_version, _))) => {
+                        expected_version == *current_version
                     }
                     _ => false,
                 };
@@ -433,7 +439,7 @@ impl ReferenceModel {
         self.map.insert(key.to_vec(), (value.to_vec(), version, self.index));
         match version {
             1 => drop(self.create_indexes.insert(key.to_vec(), self.index)),
-            2 if self.level < 5 => drop(self.create_indexes.insert(key.to_vec(), 1)),
+            2 if self.feature_level < 5 => drop(self.create_indexes.insert(key.to_vec(), 1)),
             _ => {}
         }
         version
@@ -446,19 +452,19 @@ impl ReferenceModel {
             let length = (key.len() as u32).to_le_bytes();
             let fields = [version.to_le_bytes(), index.to_le_bytes()].concat();
             elements.push([&[1][..], &fields, &length, key, value].concat());
-            let created = self.create_indexes[key];
-            if *version > 1 && created > 1 {
-                elements.push([&[10][..], &created.to_le_bytes(), key].concat());
+            let create_index = self.create_indexes[key];
+            if *version > 1 && create_index > 1 {
+                elements.push([&[10][..], &create_index.to_le_bytes(), key].concat());
             }
         }
         for session in &self.sessions {
-            let lowest = if session.closed { u64::MAX } else { session.lowest_seq };
+            let lowest = if session.is_closed { u64::MAX } else { session.lowest_seq };
             let timeout = session.timeout.unwrap_or_default().as_nanos() as u64;
             let ModelSession { opened_at, active_index, active_time, .. } = session;
             let fields = [*opened_at, lowest, *active_index, *active_time, timeout]
                 .map(u64::to_le_bytes)
                 .concat();
-            let prefix = match session.owner.filter(|_| !session.closed) {
+            let prefix = match session.owner.filter(|_| !session.is_closed) {
                 Some(owner) => [&[11, owner.len() as u8], owner.as_bytes()].concat(),
                 None => vec![2],
             };
@@ -479,7 +485,7 @@ impl ReferenceModel {
         }
         elements.push([&[4][..], &self.settings.encode()].concat());
         elements.push([&[5][..], &self.eviction_watermark.to_le_bytes()].concat());
-        elements.push([&[6][..], &self.level.to_le_bytes()].concat());
+        elements.push([&[6][..], &self.feature_level.to_le_bytes()].concat());
         elements.iter().fold(0, |sum, element| {
             sum.wrapping_add(Hash128::element(element[0]).bytes(&element[1..]).finish())
         })

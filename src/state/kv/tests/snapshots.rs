@@ -121,7 +121,7 @@ fn chunk_size_affects_neither_encoding_nor_loading() {
 #[test]
 fn snapshot_is_unaffected_by_later_writes() {
     let mut replica = large_replica();
-    let before = snapshot_bytes(&replica.machine);
+    let expected = snapshot_bytes(&replica.machine);
     let mut image = replica.machine.image();
     let mut actual = BytesMut::new();
     let mut number = 0;
@@ -132,31 +132,31 @@ fn snapshot_is_unaffected_by_later_writes() {
         let key = replica.machine.view().range(b"").nth(5).unwrap().0.to_vec();
         replica.apply_operation(Operation::Delete { key: &key });
     }
-    assert!(actual == before);
+    assert!(actual == expected);
 }
 
 #[test]
 fn snapshot_bytes_are_independent_of_history() {
     let random_key = |number: u64| format!("{}", number.wrapping_mul(SplitMix64::GAMMA) >> 40);
-    let is_kept = |number: u64| number.is_multiple_of(3);
-    let [mut noisy, mut quiet] = [TestReplica::default(), TestReplica::default()];
+    let is_permanent = |number: u64| number.is_multiple_of(3);
+    let [mut with_churn, mut without_churn] = [TestReplica::default(), TestReplica::default()];
     for number in 0..4000 {
         let key = random_key(number);
-        if is_kept(number) {
-            noisy.put(key.as_bytes(), b"kept");
-            quiet.put(key.as_bytes(), b"kept");
+        if is_permanent(number) {
+            with_churn.put(key.as_bytes(), b"kept");
+            without_churn.put(key.as_bytes(), b"kept");
         } else {
-            noisy.put(format!("{key} goes").as_bytes(), b"");
-            quiet.apply_entry(EntryKind::NOOP, b"").unwrap();
+            with_churn.put(format!("{key} goes").as_bytes(), b"");
+            without_churn.apply_entry(EntryKind::NOOP, b"").unwrap();
         }
     }
-    for number in (0..4000).filter(|&number| !is_kept(number)) {
+    for number in (0..4000).filter(|&number| !is_permanent(number)) {
         let key = format!("{} goes", random_key(number));
-        noisy.apply_operation(Operation::Delete { key: key.as_bytes() });
-        quiet.apply_entry(EntryKind::NOOP, b"").unwrap();
+        with_churn.apply_operation(Operation::Delete { key: key.as_bytes() });
+        without_churn.apply_entry(EntryKind::NOOP, b"").unwrap();
     }
-    assert_eq!(noisy.machine.state_hash(), quiet.machine.state_hash());
-    assert!(snapshot_bytes(&noisy.machine) == snapshot_bytes(&quiet.machine));
+    assert_eq!(with_churn.machine.state_hash(), without_churn.machine.state_hash());
+    assert!(snapshot_bytes(&with_churn.machine) == snapshot_bytes(&without_churn.machine));
 }
 
 #[test]
@@ -230,11 +230,11 @@ fn malformed_snapshot_is_rejected_with_a_reason() {
             LoadError::OutOfOrder { part: part_name, offset: PART_OFFSETS[index + 1] as u64 }
         );
     }
-    for (index, parts, expected) in [(2, "answers", 1), (3, "keys", 3), (5, "keys", 3)] {
+    for (index, parts, expected_count) in [(2, "answers", 1), (3, "keys", 3), (5, "keys", 3)] {
         let missing_part = load_error_after(|content| drop(content.drain(part(index))));
         assert_eq!(
             missing_part,
-            LoadError::WrongCount { parts, told: expected, found: expected - 1 }
+            LoadError::WrongCount { parts, told: expected_count, found: expected_count - 1 }
         );
     }
     let without_session = load_error_after(|content| drop(content.drain(part(1))));
@@ -266,7 +266,7 @@ fn invalid_field_values_are_rejected() {
     };
     let zero = [0; 8];
     let high = (u64::MAX >> 1).to_le_bytes();
-    let [session, response, key, value] =
+    let [session_offset, response_offset, key_offset, value_offset] =
         [PART_OFFSETS[1], PART_OFFSETS[2], PART_OFFSETS[3], PART_OFFSETS[3] + 17 + 56];
     for (offset, bytes, field) in [
         (29, &high[..], "forgotten"),
@@ -274,44 +274,47 @@ fn invalid_field_values_are_rejected() {
         (39, &zero[..], "session timeout"),
         (47, &zero[..4], "sessions"),
         (51, &zero[..], "answer bytes"),
-        (session + 1, &high[..], "opening time"),
-        (session + 9, &zero[..], "lowest number"),
-        (session + 17, &high[..], "index of the last activity"),
-        (session + 25, &high[..], "time of the last activity"),
-        (session + 33, &[1, 0, 0, 0], "session timeout"),
-        (session + 41, &[65], "session name"),
-        (session + 41, &[0], "session name"),
-        (response + 9, &high[..], "index"),
-        (response + 17, &high[..], "term"),
-        (response + 25, &high[..4], "answer"),
-        (key, &[11], "part"),
-        (key + 1, &zero[..], "version"),
-        (key + 1, &[1, 1], "version"),
-        (key + 9, &high[..], "modification index"),
-        (key + 17, &zero[..4], "key"),
-        (key + 17, &[1, 16, 0, 0], "key"),
-        (value, &high[..4], "value"),
+        (session_offset + 1, &high[..], "opening time"),
+        (session_offset + 9, &zero[..], "lowest number"),
+        (session_offset + 17, &high[..], "index of the last activity"),
+        (session_offset + 25, &high[..], "time of the last activity"),
+        (session_offset + 33, &[1, 0, 0, 0], "session timeout"),
+        (session_offset + 41, &[65], "session name"),
+        (session_offset + 41, &[0], "session name"),
+        (response_offset + 9, &high[..], "index"),
+        (response_offset + 17, &high[..], "term"),
+        (response_offset + 25, &high[..4], "answer"),
+        (key_offset, &[11], "part"),
+        (key_offset + 1, &zero[..], "version"),
+        (key_offset + 1, &[1, 1], "version"),
+        (key_offset + 9, &high[..], "modification index"),
+        (key_offset + 17, &zero[..4], "key"),
+        (key_offset + 17, &[1, 16, 0, 0], "key"),
+        (value_offset, &high[..4], "value"),
     ] {
         assert_eq!(invalid_field(offset, bytes), field, "at {offset}");
     }
-    let load_with_seq = |seq: u8| load_error_after(|content| content[response + 1] = seq);
-    assert_eq!(load_with_seq(0), LoadError::OutOfOrder { part: "answer", offset: response as u64 });
+    let load_with_seq = |seq: u8| load_error_after(|content| content[response_offset + 1] = seq);
+    assert_eq!(
+        load_with_seq(0),
+        LoadError::OutOfOrder { part: "answer", offset: response_offset as u64 }
+    );
 }
 
 #[test]
 fn snapshot_from_newer_version_requires_upgrade() {
-    let layout = load_error_after(|content| content[0] = 2);
+    let layout_error = load_error_after(|content| content[0] = 2);
     assert_eq!(
-        layout.to_string(),
+        layout_error.to_string(),
         format!(
             "the snapshot's content has layout 2, which version {} can't read; nothing is lost: \
              start a newer version of raft on this directory",
             env!("CARGO_PKG_VERSION")
         )
     );
-    let newer = FEATURE_LEVEL + 1;
-    let level = load_error_after(|content| content[1] = newer as u8);
-    assert_eq!(level, LoadError::NewerLevel { level: newer });
+    let newer_level = FEATURE_LEVEL + 1;
+    let level_error = load_error_after(|content| content[1] = newer_level as u8);
+    assert_eq!(level_error, LoadError::NewerLevel { level: newer_level });
 }
 
 #[test]
@@ -327,31 +330,31 @@ fn gradual_session_eviction_continues_after_restore() {
         machine: load_snapshot(&snapshot_bytes(&original.machine), 1000).unwrap(),
         time: SECOND,
     };
-    let mut counts = vec![original.machine.session_count()];
+    let mut session_counts = vec![original.machine.session_count()];
     for _ in 0..3 {
         original.put(b"k", b"v");
         loaded.put(b"k", b"v");
         assert!(snapshot_bytes(&original.machine) == snapshot_bytes(&loaded.machine));
-        counts.push(original.machine.session_count());
+        session_counts.push(original.machine.session_count());
     }
-    assert_eq!(counts, [1976, 952, 10, 10]);
+    assert_eq!(session_counts, [1976, 952, 10, 10]);
 }
 
 #[test]
 fn bit_flips_are_detected_except_in_unhashed_header_fields() {
     let valid = snapshot_bytes(&TestReplica::example().machine);
-    let mut accepted = Vec::new();
+    let mut accepted_offsets = Vec::new();
     for bit in 0..valid.len() * 8 {
         let mut corrupted = valid.clone();
         corrupted[bit / 8] ^= 1 << (bit % 8);
         if let Ok(machine) = load_snapshot(&corrupted, 61_440) {
             assert!(snapshot_bytes(&machine) == corrupted, "bit {bit}");
-            accepted.push(bit / 8);
+            accepted_offsets.push(bit / 8);
         }
     }
-    accepted.dedup();
+    accepted_offsets.dedup();
     // The state hash doesn't cover the last entry's term and index, and log time.
-    assert!(accepted.iter().all(|byte| (5..29).contains(byte)), "{accepted:?}");
+    assert!(accepted_offsets.iter().all(|byte| (5..29).contains(byte)), "{accepted_offsets:?}");
 }
 
 /// For each command: the index of the entry that executed it, the response, and the resulting state
@@ -360,11 +363,11 @@ type Transcript = Vec<(Index, Vec<u8>, u128)>;
 
 fn record_transcript<'a>(
     replica: &mut TestReplica,
-    sent: &mut Vec<&'a [u8]>,
+    sent_commands: &mut Vec<&'a [u8]>,
     steps: &'a [TestStep],
 ) -> Transcript {
     let mut transcript = Transcript::new();
-    apply_steps(replica, sent, steps, |replica, applied| {
+    apply_steps(replica, sent_commands, steps, |replica, applied| {
         if let AppliedStep::Command(_, index, response) = applied {
             transcript.push((index, response, replica.machine.state_hash()));
         }

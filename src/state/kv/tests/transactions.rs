@@ -33,13 +33,13 @@ fn rejected_action_rolls_back_earlier_actions() {
     let mut replica = TestReplica::default();
     replica.put(b"text", b"not a number");
     replica.put(b"a", b"old");
-    let before = replica.machine.state_hash();
+    let hash_before = replica.machine.state_hash();
     let response = replica.transact(|txn| {
         txn.then_do(&put(b"a", b"new")).then_do(&put(b"b", b"new"));
         txn.then_do(&increment(b"text"));
     });
     assert_eq!(response, Response::Refused(CommandRejection::NotANumber));
-    assert_eq!(replica.machine.state_hash(), before);
+    assert_eq!(replica.machine.state_hash(), hash_before);
 }
 
 #[test]
@@ -99,8 +99,12 @@ fn longest_transaction_response_can_be_cached() {
     }
     let session = Some(SessionHeader { id: session("s", 1), number: 1, lowest: 1 });
     let command = Command::Transact { session, transaction: builder.transaction().unwrap() };
-    let first = replica.apply_command(&command);
-    assert_eq!(replica.apply_command(&command), first, "a retry returns the cached response");
+    let first_result = replica.apply_command(&command);
+    assert_eq!(
+        replica.apply_command(&command),
+        first_result,
+        "a retry returns the cached response"
+    );
     builder.then_do(&Action::Get { key: b"told" });
     assert!(matches!(builder.transaction(), Err(DecodeError::TooLarge { field: "steps", .. })));
 }
@@ -112,8 +116,8 @@ fn conditions_evaluate_correctly_for_all_operators() {
     replica.put(b"k", b"9");
     replica.put(b"k", b"9");
     let mut holds =
-        |key: &[u8], sign, operand| replica.condition_holds(&Condition { key, sign, operand });
-    for (sign, below, same, above) in [
+        |key: &[u8], op, operand| replica.condition_holds(&Condition { key, sign: op, operand });
+    for (op, below, same, above) in [
         (CompareOp::Equal, false, true, false),
         (CompareOp::NotEqual, true, false, true),
         (CompareOp::Less, false, false, true),
@@ -136,12 +140,12 @@ fn conditions_evaluate_correctly_for_all_operators() {
             (Comparand::ModIndex(Index(4)), above),
         ];
         for (operand, expected) in cases {
-            assert_eq!(holds(b"k", sign, operand), expected, "{sign:?} {operand:?}");
+            assert_eq!(holds(b"k", op, operand), expected, "{op:?} {operand:?}");
         }
-        assert!(!holds(b"absent", sign, Comparand::Value(b"")), "{sign:?}");
-        assert_eq!(holds(b"absent", sign, Comparand::Number(0)), same);
-        assert_eq!(holds(b"absent", sign, Comparand::Version(0)), same);
-        assert_eq!(holds(b"absent", sign, Comparand::ModIndex(Index(0))), same);
+        assert!(!holds(b"absent", op, Comparand::Value(b"")), "{op:?}");
+        assert_eq!(holds(b"absent", op, Comparand::Number(0)), same);
+        assert_eq!(holds(b"absent", op, Comparand::Version(0)), same);
+        assert_eq!(holds(b"absent", op, Comparand::ModIndex(Index(0))), same);
     }
 }
 
@@ -164,7 +168,7 @@ fn numeric_condition_on_text_is_rejected_unless_short_circuited() {
 
 #[test]
 fn newer_conditions_require_higher_feature_level() {
-    let level = |condition: Condition<'_>| {
+    let required_level = |condition: Condition<'_>| {
         let present = Condition::present(b"k");
         let transaction = transaction(|txn| _ = txn.require(&present).require(&condition));
         required_feature_level(
@@ -173,10 +177,10 @@ fn newer_conditions_require_higher_feature_level() {
         )
         .unwrap()
     };
-    let condition = |sign, operand| Condition { key: b"k", sign, operand };
-    assert_eq!(level(condition(CompareOp::Greater, Comparand::Value(b"9"))), 0);
-    assert_eq!(level(condition(CompareOp::AtLeast, Comparand::Value(b"9"))), 2);
-    assert_eq!(level(condition(CompareOp::Equal, Comparand::Number(9))), 2);
+    let condition = |op, operand| Condition { key: b"k", sign: op, operand };
+    assert_eq!(required_level(condition(CompareOp::Greater, Comparand::Value(b"9"))), 0);
+    assert_eq!(required_level(condition(CompareOp::AtLeast, Comparand::Value(b"9"))), 2);
+    assert_eq!(required_level(condition(CompareOp::Equal, Comparand::Number(9))), 2);
 }
 
 #[test]
@@ -190,8 +194,8 @@ fn step_count_reflects_work_of_entry() {
     });
     assert_eq!(replica.machine.steps(), 5);
     let id = session("s", 1);
-    for (number, key) in [(1, b"x"), (2, b"y"), (3, b"z")] {
-        let session = Some(SessionHeader { id, number, lowest: number });
+    for (seq, key) in [(1, b"x"), (2, b"y"), (3, b"z")] {
+        let session = Some(SessionHeader { id, number: seq, lowest: seq });
         let operation = Operation::PutFor { key, value: b"", lifetime: ExpiryPolicy::Session };
         replica.apply_command(&Command::Change { session, operation });
         assert_eq!(replica.machine.steps(), 1);

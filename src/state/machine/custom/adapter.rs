@@ -39,9 +39,9 @@ impl<M: StateMachine> Machine for StateMachineAdapter<M> {
         &mut self,
         context: &Context<'_>,
         query: &[u8],
-        out: &mut BytesMut,
+        reply: &mut BytesMut,
     ) -> Result<(), Error> {
-        self.0.query(context, query, out)
+        self.0.query(context, query, reply)
     }
 
     fn snapshot(&mut self) -> Result<SnapshotChunks, Error> {

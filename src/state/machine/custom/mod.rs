@@ -44,12 +44,12 @@ pub fn encode_command(
     command: &[u8],
     out: &mut impl PutBytes,
 ) {
-    put_name(Some(machine_name), out);
+    put_machine_name(Some(machine_name), out);
     SessionHeader::encode(session, out);
     out.put_slice(command);
 }
 
-/// Splits the output of [`encode_command`], after [`split_name`], into the session header and the
+/// Splits the output of [`encode_command`], after [`split_machine_name`], into the session header and the
 /// command body.
 pub fn split_command(command: &[u8]) -> Result<(Option<SessionHeader<'_>>, &[u8]), DecodeError> {
     let mut reader = ByteReader::new(command);
@@ -78,7 +78,7 @@ pub fn split_term_fence(bytes: &[u8]) -> (Option<Term>, &[u8]) {
 ///
 /// Panics if the name is longer than 255 bytes.
 pub fn encode_query(machine_name: &str, query: &[u8], out: &mut impl PutBytes) {
-    put_name(Some(machine_name), out);
+    put_machine_name(Some(machine_name), out);
     out.put_slice(query);
 }
 
@@ -90,7 +90,7 @@ pub fn decode_reply(response: &[u8]) -> Option<&[u8]> {
 }
 
 /// Appends a state machine's name. Appends nothing for `None`, the key-value store.
-pub fn put_name(machine_name: Option<&str>, out: &mut impl PutBytes) {
+pub fn put_machine_name(machine_name: Option<&str>, out: &mut impl PutBytes) {
     if let Some(name) = machine_name {
         out.put_u8(CUSTOM_TAG);
         out.put_short_bytes(name.as_bytes());
@@ -99,7 +99,7 @@ pub fn put_name(machine_name: Option<&str>, out: &mut impl PutBytes) {
 
 /// Splits the state machine name off a command, a query, a snapshot or the bootstrap settings. The
 /// name is `None` for the key-value store.
-pub fn split_name(bytes: &[u8]) -> Result<(Option<&str>, &[u8]), DecodeError> {
+pub fn split_machine_name(bytes: &[u8]) -> Result<(Option<&str>, &[u8]), DecodeError> {
     let Some(after_tag) = bytes.strip_prefix(&[CUSTOM_TAG]) else { return Ok((None, bytes)) };
     let mut reader = ByteReader::new(after_tag);
     let name = read_name(&mut reader).map_err(|error| error.shifted(1))?;
@@ -125,12 +125,12 @@ pub fn to_cbor(value: &impl serde::Serialize) -> Result<Vec<u8>, Error> {
 #[cfg(feature = "serde")]
 pub fn from_cbor<T: serde::de::DeserializeOwned>(mut bytes: &[u8]) -> Result<T, Error> {
     let value = ciborium::from_reader(&mut bytes).map_err(|error| match error {
-        ciborium::de::Error::Semantic(_, text) => text,
+        ciborium::de::Error::Semantic(_, message) => message,
         other => format!("it isn't CBOR: {other}"),
     })?;
     match bytes.len() {
         0 => Ok(value),
-        remaining => Err(format!("{remaining} bytes follow the CBOR").into()),
+        trailing_len => Err(format!("{trailing_len} bytes follow the CBOR").into()),
     }
 }
 

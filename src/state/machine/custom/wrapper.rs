@@ -9,7 +9,8 @@ use raft_model::{ByteReader, DecodeError, EntryRef, LogTime};
 
 use super::shared::{MachineError, SharedMachine, catch_panic};
 use super::{
-    CUSTOM_TAG, describe_machine, encode_parts, encode_query, read_part, split_command, split_name,
+    CUSTOM_TAG, describe_machine, encode_parts, encode_query, read_part, split_command,
+    split_machine_name,
 };
 use crate::machine::fields::MAX_COMMAND_BYTES;
 use crate::machine::state::ReplicatedState;
@@ -79,9 +80,9 @@ impl<M: Machine> CustomMachine<M> {
 
     /// Strips the name prefix, which must match this state machine.
     fn strip_name(bytes: &[u8]) -> Result<&[u8], Error> {
-        match split_name(bytes)? {
+        match split_machine_name(bytes)? {
             (Some(name), rest) if name == M::NAME => Ok(rest),
-            (other, _) => Err(format!("it is for {}", describe_machine(other)).into()),
+            (other_name, _) => Err(format!("it is for {}", describe_machine(other_name)).into()),
         }
     }
 }
@@ -112,9 +113,9 @@ impl<M: Machine> NativeMachine for CustomMachine<M> {
         self.shared
             .call("answer a query", |machine| Ok(machine.query(context, query, &mut reply)))??;
         if reply.len() > MAX_COMMAND_BYTES {
-            let bytes = reply.len();
+            let reply_len = reply.len();
             return Err(format!(
-                "its reply has {bytes} bytes, but the limit is {MAX_COMMAND_BYTES}"
+                "its reply has {reply_len} bytes, but the limit is {MAX_COMMAND_BYTES}"
             )
             .into());
         }

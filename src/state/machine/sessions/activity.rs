@@ -69,8 +69,8 @@ impl ActivityIndex {
     /// changed since it was added, so all queues are searched.
     pub(crate) fn remove(&mut self, has_keys: bool, index: Index) -> Option<Key> {
         for queue in self.queues_mut(has_keys) {
-            if let Some(session) = queue.remove(&index) {
-                return Some(session.name);
+            if let Some(activity) = queue.remove(&index) {
+                return Some(activity.name);
             }
         }
         None
@@ -97,8 +97,8 @@ impl ActivityIndex {
             &SessionClass::ALL
         };
         let heads = self.queues(classes).filter_map(Tree::first);
-        let (_, session) = heads.min_by_key(|(index, _)| **index)?;
-        Some((session.time, &session.name))
+        let (_, activity) = heads.min_by_key(|(index, _)| **index)?;
+        Some((activity.time, &activity.name))
     }
 
     /// Returns the session to evict when there are too many: the least recently active one,
@@ -110,16 +110,16 @@ impl ActivityIndex {
         [&self.without_keys, &self.with_keys].into_iter().find_map(|queues| {
             let heads = classes.iter().filter_map(|class| queues[*class as usize].first());
             let candidates = heads.filter(|(index, _)| **index != current_index);
-            let (_, session) = candidates.min_by_key(|(index, _)| **index)?;
-            Some(&session.name)
+            let (_, activity) = candidates.min_by_key(|(index, _)| **index)?;
+            Some(&activity.name)
         })
     }
 
     /// Whether activity times never decrease with the log index, as required in a valid snapshot.
     pub(crate) fn has_monotonic_times(&self) -> bool {
-        let sessions = self.queues(&SessionClass::ALL).flat_map(Tree::iter);
+        let activities = self.queues(&SessionClass::ALL).flat_map(Tree::iter);
         let mut times: Vec<(Index, LogTime)> =
-            sessions.map(|(index, session)| (*index, session.time)).collect();
+            activities.map(|(index, activity)| (*index, activity.time)).collect();
         times.sort_unstable();
         times.is_sorted_by_key(|(_, time)| *time)
     }

@@ -9,36 +9,37 @@ use raft_model::Hash128;
 use crate::machine::snapshot::{ResponseRecord, SessionRecord};
 
 /// The tags that distinguish the kinds of elements.
-const SESSION_TAG: u8 = 2;
-const RESPONSE_TAG: u8 = 3;
-const OWNED_SESSION_TAG: u8 = 11;
+const SESSION_HASH_TAG: u8 = 2;
+const RESPONSE_HASH_TAG: u8 = 3;
+const OWNED_SESSION_HASH_TAG: u8 = 11;
 
 /// Hashes a session, excluding its cached responses.
 pub(crate) fn session_hash(session: &SessionRecord<'_>) -> u128 {
-    let hash = match session.owner {
-        None => Hash128::element(SESSION_TAG),
-        Some(owner) => {
-            Hash128::element(OWNED_SESSION_TAG).bytes(&[owner.len() as u8]).bytes(owner.as_bytes())
-        }
+    let hasher = match session.owner {
+        None => Hash128::element(SESSION_HASH_TAG),
+        Some(owner) => Hash128::element(OWNED_SESSION_HASH_TAG)
+            .bytes(&[owner.len() as u8])
+            .bytes(owner.as_bytes()),
     };
-    let timeout_nanoseconds = session.timeout.map_or(0, |timeout| timeout.as_nanos() as u64);
-    hash.u64(session.opened_at.0)
+    let timeout_nanos = session.timeout.map_or(0, |timeout| timeout.as_nanos() as u64);
+    hasher
+        .u64(session.opened_at.0)
         .u64(session.lowest_seq)
         .u64(session.active_index.0)
         .u64(session.active_at.0)
-        .u64(timeout_nanoseconds)
+        .u64(timeout_nanos)
         .bytes(session.name)
         .finish()
 }
 
 /// Hashes a cached response.
-pub(crate) fn response_hash(session_name: &[u8], response: &ResponseRecord<'_>) -> u128 {
-    Hash128::element(RESPONSE_TAG)
+pub(crate) fn response_hash(session_name: &[u8], record: &ResponseRecord<'_>) -> u128 {
+    Hash128::element(RESPONSE_HASH_TAG)
         .bytes(&[session_name.len() as u8])
         .bytes(session_name)
-        .u64(response.seq)
-        .u64(response.id.index.0)
-        .u64(response.id.term.0)
-        .bytes(response.response)
+        .u64(record.seq)
+        .u64(record.id.index.0)
+        .u64(record.id.term.0)
+        .bytes(record.response)
         .finish()
 }

@@ -17,11 +17,11 @@ use crate::machine::settings::MAX_SESSION_TIMEOUT;
 use crate::machine::state::CommonState;
 
 /// From this feature level on, leases are counted separately from other sessions.
-const LEASES_LEVEL: u32 = 6;
+const LEASES_FEATURE_LEVEL: u32 = 6;
 
 /// From this feature level on, leases have separate limits for their TTL, their keys and their
 /// count.
-pub(crate) const LEASE_LIMITS_LEVEL: u32 = 8;
+pub(crate) const LEASE_LIMITS_FEATURE_LEVEL: u32 = 8;
 
 /// The maximum lease TTL that etcd grants. Added to log time in nanoseconds, it fits in 64 bits.
 pub(crate) const MAX_LEASE_TIMEOUT: Duration = Duration::from_secs(9_000_000_000);
@@ -30,10 +30,10 @@ pub(crate) const MAX_LEASE_TIMEOUT: Duration = Duration::from_secs(9_000_000_000
 const MAX_LEASE_KEYS: u32 = 1 << 17;
 
 /// The lease limit as a multiple of the session limit.
-const LEASES_PER_SESSION: u64 = 16;
+const LEASE_LIMIT_FACTOR: u64 = 16;
 
 /// The memory usage of a lease, including a minimal key index but not the keys themselves.
-const LEASE_BYTES: u64 = 768;
+const LEASE_MEMORY_BYTES: u64 = 768;
 
 /// The name prefix that identifies a session as a lease.
 pub const LEASE_PREFIX: &[u8] = b"etcd-lease-";
@@ -50,15 +50,15 @@ pub(crate) fn max_session_timeout(name: &[u8]) -> Duration {
 }
 
 /// The feature level that a session with this timeout needs.
-pub(crate) fn level_for_timeout(timeout: Option<Duration>) -> u32 {
+pub(crate) fn feature_level_for_timeout(timeout: Option<Duration>) -> u32 {
     let is_long = timeout.is_some_and(|timeout| timeout > MAX_SESSION_TIMEOUT);
-    if is_long { LEASE_LIMITS_LEVEL } else { 0 }
+    if is_long { LEASE_LIMITS_FEATURE_LEVEL } else { 0 }
 }
 
 impl CommonState {
     /// Whether the separate lease limits are in effect.
     pub(crate) const fn has_lease_limits(&self) -> bool {
-        self.feature_level >= LEASE_LIMITS_LEVEL
+        self.feature_level >= LEASE_LIMITS_FEATURE_LEVEL
     }
 
     fn is_lease_with_limits(&self, name: &[u8]) -> bool {
@@ -113,31 +113,32 @@ impl CommonState {
     }
 
     /// The memory usage of all leases, excluding their keys.
-    pub fn lease_bytes(&self) -> u64 {
-        self.sessions.activity.lease_count() * LEASE_BYTES
+    pub fn lease_memory_usage(&self) -> u64 {
+        self.sessions.activity.lease_count() * LEASE_MEMORY_BYTES
     }
 
     /// Whether leases are exempt from eviction.
     pub(crate) const fn exempts_leases(&self) -> bool {
-        self.feature_level >= LEASES_LEVEL
+        self.feature_level >= LEASES_FEATURE_LEVEL
     }
 
     /// The number of sessions that can be evicted for capacity.
     pub(crate) fn evictable_session_count(&self) -> u64 {
-        let exempt = if self.exempts_leases() { self.sessions.activity.lease_count() } else { 0 };
-        self.sessions.len() - exempt
+        let exempt_count =
+            if self.exempts_leases() { self.sessions.activity.lease_count() } else { 0 };
+        self.sessions.len() - exempt_count
     }
 
     /// Returns the rejection for a command that would replace an open lease or exceed the lease
     /// limit.
     pub(crate) fn lease_rejection(
         &self,
-        command: &Envelope<'_>,
+        envelope: &Envelope<'_>,
         now: EntryStamp,
     ) -> Option<CommandRejection> {
         // There is no "too many leases" rejection, since older clients couldn't decode it. Existing
         // rejections are reused instead.
-        let (id, limit_rejection) = match command {
+        let (id, limit_rejection) = match envelope {
             Envelope::Open { id, .. } => (*id, CommandRejection::TooManyKeys),
             // A session's first write also opens it. Here "too many keys" would promise that a
             // retry gets the same response.
@@ -149,8 +150,8 @@ impl CommonState {
         if !self.exempts_leases() || !id.name.starts_with(LEASE_PREFIX) {
             return None;
         }
-        let per_session = if self.has_lease_limits() { LEASES_PER_SESSION } else { 1 };
-        let max_leases = per_session * u64::from(self.settings.max_sessions);
+        let factor = if self.has_lease_limits() { LEASE_LIMIT_FACTOR } else { 1 };
+        let max_leases = factor * u64::from(self.settings.max_sessions);
         let is_full = self.sessions.activity.lease_count() >= max_leases;
         match self.sessions.look_up(id, OpenMode::IfFree, now) {
             Ok(SessionLookup::Existing) => None,

@@ -9,7 +9,7 @@ mod state;
 mod table;
 
 pub use lease::LEASE_PREFIX;
-pub(crate) use lease::{MAX_LEASE_TIMEOUT, level_for_timeout, max_session_timeout};
+pub(crate) use lease::{MAX_LEASE_TIMEOUT, feature_level_for_timeout, max_session_timeout};
 pub use query::{SessionQuery, SessionResponse};
 pub use rejection::CommandRejection;
 pub use state::{SequenceOutcome, SessionState};

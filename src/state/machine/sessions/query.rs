@@ -9,13 +9,13 @@ use super::state::{SequenceOutcome, SessionState};
 use super::table::SessionTable;
 use crate::machine::fields::{MAX_KEYS, MAX_SESSION_NAME_BYTES, read_seq, read_session_name};
 
-const SESSION: u8 = 3;
-const SESSIONS: u8 = 4;
-const OUTCOME: u8 = 5;
+const SESSION_TAG: u8 = 3;
+const SESSIONS_TAG: u8 = 4;
+const OUTCOME_TAG: u8 = 5;
 
-const SESSION_RESPONSE: u8 = 34;
-const SESSIONS_RESPONSE: u8 = 35;
-const OUTCOME_RESPONSE: u8 = 36;
+const SESSION_RESPONSE_TAG: u8 = 34;
+const SESSIONS_RESPONSE_TAG: u8 = 35;
+const OUTCOME_RESPONSE_TAG: u8 = 36;
 
 /// A listed session takes at least a length byte and one byte of name.
 const MIN_LIST_ITEM_BYTES: usize = 2;
@@ -40,21 +40,21 @@ pub enum SessionResponse<'a> {
 impl<'a> SessionQuery<'a> {
     /// Whether an encoded query is about sessions.
     pub(crate) fn matches_tag(query: &[u8]) -> bool {
-        matches!(query.first(), Some(&(SESSION | SESSIONS | OUTCOME)))
+        matches!(query.first(), Some(&(SESSION_TAG | SESSIONS_TAG | OUTCOME_TAG)))
     }
 
     pub(crate) fn encode(self, out: &mut impl PutBytes) {
         match self {
             SessionQuery::Session { name } => {
-                out.put_u8(SESSION);
+                out.put_u8(SESSION_TAG);
                 out.put_short_bytes(name);
             }
             SessionQuery::Sessions { after } => {
-                out.put_u8(SESSIONS);
+                out.put_u8(SESSIONS_TAG);
                 out.put_short_bytes(after);
             }
             SessionQuery::Outcome { name, seq } => {
-                out.put_u8(OUTCOME);
+                out.put_u8(OUTCOME_TAG);
                 out.put_short_bytes(name);
                 out.put_u64_le(seq);
             }
@@ -64,11 +64,11 @@ impl<'a> SessionQuery<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<SessionQuery<'a>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let query = match reader.u8("query")? {
-            SESSION => SessionQuery::Session { name: read_session_name(&mut reader)? },
-            SESSIONS => SessionQuery::Sessions {
+            SESSION_TAG => SessionQuery::Session { name: read_session_name(&mut reader)? },
+            SESSIONS_TAG => SessionQuery::Sessions {
                 after: reader.short_bytes("session name", MAX_SESSION_NAME_BYTES)?,
             },
-            OUTCOME => {
+            OUTCOME_TAG => {
                 let name = read_session_name(&mut reader)?;
                 SessionQuery::Outcome { name, seq: read_seq(&mut reader)? }
             }
@@ -96,14 +96,14 @@ impl<'a> SessionResponse<'a> {
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
         match self {
             SessionResponse::Session(state) => {
-                out.put_u8(SESSION_RESPONSE);
+                out.put_u8(SESSION_RESPONSE_TAG);
                 out.put_bool(state.is_some());
                 if let Some(state) = state {
                     state.encode(out);
                 }
             }
             SessionResponse::Sessions(sessions) => {
-                out.put_u8(SESSIONS_RESPONSE);
+                out.put_u8(SESSIONS_RESPONSE_TAG);
                 out.put_u32_le(u32::try_from(sessions.len()).expect("less than 2^32 sessions"));
                 for (name, state) in sessions {
                     out.put_short_bytes(name);
@@ -111,7 +111,7 @@ impl<'a> SessionResponse<'a> {
                 }
             }
             SessionResponse::Outcome(outcome) => {
-                out.put_u8(OUTCOME_RESPONSE);
+                out.put_u8(OUTCOME_RESPONSE_TAG);
                 outcome.encode(out);
             }
         }
@@ -120,12 +120,12 @@ impl<'a> SessionResponse<'a> {
     /// Decodes a response whose `tag` has already been read.
     pub(crate) fn decode_body(tag: u8, reader: &mut ByteReader<'a>) -> Result<Self, DecodeError> {
         Ok(match tag {
-            SESSION_RESPONSE => {
+            SESSION_RESPONSE_TAG => {
                 let is_present = reader.bool("present")?;
                 let state = if is_present { Some(SessionState::decode(reader)?) } else { None };
                 SessionResponse::Session(state)
             }
-            SESSIONS_RESPONSE => {
+            SESSIONS_RESPONSE_TAG => {
                 let count = reader.count("sessions", MAX_KEYS, MIN_LIST_ITEM_BYTES)?;
                 let mut sessions = Vec::new();
                 for _ in 0..count {
@@ -135,13 +135,13 @@ impl<'a> SessionResponse<'a> {
                 }
                 SessionResponse::Sessions(sessions)
             }
-            OUTCOME_RESPONSE => SessionResponse::Outcome(SequenceOutcome::decode(reader)?),
+            OUTCOME_RESPONSE_TAG => SessionResponse::Outcome(SequenceOutcome::decode(reader)?),
             other => return Err(reader.invalid("answer", 1, u64::from(other))),
         })
     }
 
     /// Whether an encoded response reports the outcome of a command.
     pub(crate) fn is_outcome(response: &[u8]) -> bool {
-        response.first() == Some(&OUTCOME_RESPONSE)
+        response.first() == Some(&OUTCOME_RESPONSE_TAG)
     }
 }

@@ -57,7 +57,7 @@ pub struct SessionTable {
     cached_response_bytes: u64,
     hash_sum: u128,
     /// The sessions that have ended and whose keys are still to be deleted.
-    ended: Vec<Key>,
+    ended_sessions: Vec<Key>,
     /// The number of sessions and responses removed since the last
     /// [`SessionTable::take_removed_count`], excluding the single response that most commands drop.
     removed_count: usize,
@@ -169,7 +169,7 @@ impl SessionTable {
             Ok(SessionLookup::Existing) => {
                 // A client retries the close after a lost response, but the session must end only
                 // once.
-                self.ended.extend(self.opened_at(id.name).map(|_| Key::new(id.name)));
+                self.ended_sessions.extend(self.opened_at(id.name).map(|_| Key::new(id.name)));
                 self.touch(id.name, CLOSED_SEQ, now);
             }
             Err(CommandRejection::SessionForgotten) => {}
@@ -203,7 +203,7 @@ impl SessionTable {
 
     /// Pops the name of a session that has ended or was replaced.
     pub(crate) fn pop_ended(&mut self) -> Option<Key> {
-        self.ended.pop()
+        self.ended_sessions.pop()
     }
 
     /// Returns the number of sessions and responses removed since the last call, excluding the
@@ -286,8 +286,9 @@ impl SessionTable {
 
     /// Returns the open time of the named session, if it is open.
     pub fn opened_at(&self, name: &[u8]) -> Option<LogTime> {
-        let open = self.by_name.get(name).filter(|session| session.lowest_seq != CLOSED_SEQ);
-        open.map(|session| session.opened_at)
+        let open_session =
+            self.by_name.get(name).filter(|session| session.lowest_seq != CLOSED_SEQ);
+        open_session.map(|session| session.opened_at)
     }
 
     /// Returns the owner of the named session, if it has one.
@@ -442,18 +443,18 @@ impl SessionTable {
     fn touch(&mut self, name: &[u8], lowest_seq: u64, now: EntryStamp) {
         let session = self.by_name.get_mut(name).expect("the session was just looked up");
         self.hash_sum = self.hash_sum.wrapping_sub(session_hash(&session.to_record(name)));
-        let mut dropped: usize = 0;
+        let mut dropped_count: usize = 0;
         while let Some((&seq, cached)) = session.responses.first()
             && seq < lowest_seq
         {
             self.hash_sum = self.hash_sum.wrapping_sub(response_hash(name, &cached.to_record(seq)));
             self.cached_response_bytes -= cached.charged_bytes();
             session.responses.remove(&seq);
-            dropped += 1;
+            dropped_count += 1;
         }
         // Normally each new response replaces one old response, which isn't counted.
-        self.removed_count += dropped.saturating_sub(1);
-        let (previous, old_deadline) = (session.active_index, session.deadline());
+        self.removed_count += dropped_count.saturating_sub(1);
+        let (old_active_index, old_deadline) = (session.active_index, session.deadline());
         session.lowest_seq = lowest_seq;
         // A closed session has nothing to protect, and any user may take its name.
         session.owner.take_if(|_| lowest_seq == CLOSED_SEQ);
@@ -461,9 +462,9 @@ impl SessionTable {
         session.active_at = now.time;
         self.hash_sum = self.hash_sum.wrapping_add(session_hash(&session.to_record(name)));
         let (deadline, has_keys) = (session.deadline(), session.has_keys);
-        let key = self.activity.remove(has_keys, previous).expect(INDEXES_IN_SYNC);
-        if let (Some(previous), Some(deadline)) = (old_deadline, deadline) {
-            self.by_deadline.remove(&previous);
+        let key = self.activity.remove(has_keys, old_active_index).expect(INDEXES_IN_SYNC);
+        if let (Some(previous_deadline), Some(deadline)) = (old_deadline, deadline) {
+            self.by_deadline.remove(&previous_deadline);
             self.by_deadline.insert(deadline, key.clone());
         }
         self.activity.insert(has_keys, &session.to_record(name), key);
@@ -507,7 +508,7 @@ impl SessionTable {
         }
         // A closed session has no keys left, and the one that replaces it may have keys already.
         if session.lowest_seq != CLOSED_SEQ {
-            self.ended.push(Key::new(name));
+            self.ended_sessions.push(Key::new(name));
         }
         Some(session)
     }

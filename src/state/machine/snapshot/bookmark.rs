@@ -139,12 +139,13 @@ impl<M: NativeMachine> ReplicatedState<M> {
         // Sort the parts into snapshot order.
         bookmark.sort_by(|(left, _), (right, _)| split_seq(left).cmp(&split_seq(right)));
         let mut loader = ImageLoader::new(machine);
-        let mut trailer = ImageTrailer { hash: manifest.state_hash, ..ImageTrailer::default() };
+        let mut trailer =
+            ImageTrailer { state_hash: manifest.state_hash, ..ImageTrailer::default() };
         for (key, part) in &bookmark {
             match split_seq(key) {
                 ([MANIFEST], _) => continue,
-                (_, Some(SESSION_RECORD_SEQ)) => trailer.sessions += 1,
-                (_, Some(_)) => trailer.responses += 1,
+                (_, Some(SESSION_RECORD_SEQ)) => trailer.session_count += 1,
+                (_, Some(_)) => trailer.response_count += 1,
                 (_, None) => {}
             }
             loader.feed(part)?;

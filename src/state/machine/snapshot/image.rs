@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use raft_model::SnapshotSource;
 
 use super::part::{ImageHeader, ImageTrailer, SnapshotPart};
-use crate::machine::custom::{MachineError, put_name};
+use crate::machine::custom::{MachineError, put_machine_name};
 use crate::machine::sessions::hash;
 use crate::machine::state::{CommonState, ReplicatedState};
 use crate::machine::{NativeMachine, SnapshotChunks, users};
@@ -77,8 +77,8 @@ impl<M: NativeMachine> ReplicatedState<M> {
     }
 
     /// Like [`ReplicatedState::image`], for a caller that knows the state hash.
-    pub fn image_with_hash(&self, hash: u128) -> SnapshotImage {
-        let keys = self.machine.key_count();
+    pub fn image_with_hash(&self, state_hash: u128) -> SnapshotImage {
+        let key_count = self.machine.key_count();
         SnapshotImage {
             common: self.common.clone(),
             machine_name: M::CUSTOM_NAME,
@@ -87,7 +87,12 @@ impl<M: NativeMachine> ReplicatedState<M> {
             state_bytes: if M::CUSTOM_NAME.is_none() { self.machine.bytes() } else { 0 },
             stage: EncodeStage::Header,
             pending: Bytes::new(),
-            trailer: ImageTrailer { sessions: self.session_count(), responses: 0, keys, hash },
+            trailer: ImageTrailer {
+                session_count: self.session_count(),
+                response_count: 0,
+                key_count,
+                state_hash,
+            },
             hash_sum: 0,
             is_corrupt: false,
             failure: None,
@@ -98,7 +103,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
 impl CommonState {
     /// Appends the state machine's name and the header.
     pub(super) fn put_header(&self, machine_name: Option<&str>, out: &mut Vec<u8>) {
-        put_name(machine_name, out);
+        put_machine_name(machine_name, out);
         let CommonState { feature_level, applied, log_time, .. } = *self;
         let eviction_watermark = self.sessions.eviction_watermark();
         let settings = self.settings.encode();
@@ -213,7 +218,7 @@ impl SnapshotImage {
             self.hash_sum =
                 self.hash_sum.wrapping_add(hash::response_hash(session.name, &response));
             SnapshotPart::Response(response).encode(out);
-            self.trailer.responses += 1;
+            self.trailer.response_count += 1;
         }
         Some(session.name.to_vec())
     }

@@ -17,13 +17,13 @@ use raft_model::DecodeError;
 use super::error::{LoadError, PartError, ensure_field};
 use super::part::{ImageHeader, ImageTrailer, LAYOUT, ResponseRecord, SessionRecord, SnapshotPart};
 use crate::machine::checkpoint::FEATURE_LEVEL;
-use crate::machine::custom::{describe_machine, split_name};
+use crate::machine::custom::{describe_machine, split_machine_name};
 use crate::machine::sessions::{
-    CLOSED_SEQ, SESSION_WINDOW, SessionTable, level_for_timeout, max_session_timeout,
+    CLOSED_SEQ, SESSION_WINDOW, SessionTable, feature_level_for_timeout, max_session_timeout,
 };
 use crate::machine::settings::Settings;
 use crate::machine::state::{CommonState, ReplicatedState};
-use crate::machine::users::{PERMISSIONS_LEVEL, Permissions, SESSION_OWNERS_LEVEL};
+use crate::machine::users::{PERMISSIONS_LEVEL, Permissions, SESSION_OWNERS_FEATURE_LEVEL};
 use crate::machine::{Context, Error, NativeMachine};
 
 /// Builds a state from the bytes of a [`SnapshotImage`](super::SnapshotImage), which may arrive in
@@ -32,7 +32,7 @@ use crate::machine::{Context, Error, NativeMachine};
 #[derive(Debug, Default)]
 pub struct ImageLoader<M> {
     state: ReplicatedState<M>,
-    expected: ExpectedPart,
+    expected_part: ExpectedPart,
     /// The buffered start of an incomplete part.
     partial: Vec<u8>,
     /// The offset of `partial` in the snapshot.
@@ -100,7 +100,7 @@ impl<M: NativeMachine> ImageLoader<M> {
     pub fn new(machine: M) -> ImageLoader<M> {
         ImageLoader {
             state: ReplicatedState::new(machine),
-            expected: ExpectedPart::Name,
+            expected_part: ExpectedPart::Name,
             partial: Vec::new(),
             offset: 0,
             session_name: Vec::new(),
@@ -119,8 +119,8 @@ impl<M: NativeMachine> ImageLoader<M> {
                 PartStatus::Loaded { .. } => partial.clear(),
                 PartStatus::Incomplete { .. } if bytes.is_empty() => break,
                 PartStatus::Incomplete { min_length } => {
-                    let missing = min_length - partial.len();
-                    let (needed, rest) = bytes.split_at(missing.min(bytes.len()));
+                    let missing_len = min_length - partial.len();
+                    let (needed, rest) = bytes.split_at(missing_len.min(bytes.len()));
                     partial.extend_from_slice(needed);
                     bytes = rest;
                 }
@@ -141,7 +141,7 @@ impl<M: NativeMachine> ImageLoader<M> {
     /// Returns the loaded state. Fails if the snapshot is truncated.
     #[doc(hidden)]
     pub fn finish(self) -> Result<ReplicatedState<M>, LoadError> {
-        match self.expected {
+        match self.expected_part {
             ExpectedPart::Finished => Ok(self.state),
             _ => Err(LoadError::Cut { offset: self.offset + self.partial.len() as u64 }),
         }
@@ -163,23 +163,23 @@ impl<M: NativeMachine> ImageLoader<M> {
 
     /// Loads the part at the beginning of `bytes`, which aren't empty, and returns its length.
     fn load_part(&mut self, bytes: &[u8]) -> Result<usize, Error> {
-        if self.expected == ExpectedPart::Name {
+        if self.expected_part == ExpectedPart::Name {
             let name_length = check_machine_name::<M>(bytes)?;
-            self.expected = ExpectedPart::Header;
+            self.expected_part = ExpectedPart::Header;
             if let Some(length) = name_length {
                 return Ok(length);
             }
         }
-        if self.expected == ExpectedPart::Header && bytes[0] != LAYOUT {
+        if self.expected_part == ExpectedPart::Header && bytes[0] != LAYOUT {
             return Err(LoadError::UnknownLayout { layout: bytes[0] }.into());
         }
-        if self.expected == ExpectedPart::Finished {
+        if self.expected_part == ExpectedPart::Finished {
             return Err(PartError::OutOfOrder("byte").into());
         }
         let Some((part, length)) = SnapshotPart::decode(bytes).map_err(short_as_incomplete)? else {
             return self.load_machine_part(bytes);
         };
-        match (part, self.expected) {
+        match (part, self.expected_part) {
             (SnapshotPart::Header(header), ExpectedPart::Header) => self.load_header(&header)?,
             (SnapshotPart::Permissions(encoded), ExpectedPart::Sessions) => {
                 self.load_permissions(encoded)?
@@ -198,7 +198,7 @@ impl<M: NativeMachine> ImageLoader<M> {
 
     fn load_machine_part(&mut self, bytes: &[u8]) -> Result<usize, Error> {
         let length = M::part_len(bytes).map_err(short_as_incomplete)?;
-        self.expected = ExpectedPart::Machine;
+        self.expected_part = ExpectedPart::Machine;
         self.state.machine.restore(&Context::new(&self.state.common), &bytes[..length])?;
         Ok(length)
     }
@@ -221,13 +221,13 @@ impl<M: NativeMachine> ImageLoader<M> {
             log_time: header.log_time,
             ..CommonState::default()
         };
-        self.expected = ExpectedPart::Sessions;
+        self.expected_part = ExpectedPart::Sessions;
         Ok(())
     }
 
     /// Loads the users and roles. They come once, and before all sessions.
     fn load_permissions(&mut self, encoded: &[u8]) -> Result<(), Error> {
-        if !self.state.permissions.is_empty() || self.counts.sessions > 0 {
+        if !self.state.permissions.is_empty() || self.counts.session_count > 0 {
             return Err(PartError::OutOfOrder("part with permissions").into());
         }
         let level = self.state.feature_level;
@@ -255,7 +255,7 @@ impl<M: NativeMachine> ImageLoader<M> {
             CLOSED_SEQ => CLOSED_SEQ..CLOSED_SEQ,
             lowest_seq => lowest_seq..lowest_seq.saturating_add(SESSION_WINDOW),
         };
-        self.counts.sessions += 1;
+        self.counts.session_count += 1;
         Ok(())
     }
 
@@ -278,9 +278,13 @@ impl<M: NativeMachine> ImageLoader<M> {
             timeout.as_secs(),
         )?;
         let level = self.state.feature_level;
-        ensure_field(level >= level_for_timeout(session.timeout), "feature level", level.into())?;
+        ensure_field(
+            level >= feature_level_for_timeout(session.timeout),
+            "feature level",
+            level.into(),
+        )?;
         if session.owner.is_some() {
-            ensure_field(level >= SESSION_OWNERS_LEVEL, "feature level", level.into())?;
+            ensure_field(level >= SESSION_OWNERS_FEATURE_LEVEL, "feature level", level.into())?;
             ensure_field(session.lowest_seq != CLOSED_SEQ, "lowest number", session.lowest_seq)?;
         }
         Ok(())
@@ -296,7 +300,7 @@ impl<M: NativeMachine> ImageLoader<M> {
         // Responses must be sorted by sequence number.
         self.valid_seqs.start = response.seq + 1;
         self.state.common.sessions.restore_response(&self.session_name, response);
-        self.counts.responses += 1;
+        self.counts.response_count += 1;
         Ok(())
     }
 
@@ -308,22 +312,22 @@ impl<M: NativeMachine> ImageLoader<M> {
         self.state.machine.finish_restore();
         self.state.update_session_keys();
         for (parts, expected, found) in [
-            ("sessions", trailer.sessions, self.counts.sessions),
-            ("answers", trailer.responses, self.counts.responses),
-            ("keys", trailer.keys, self.state.machine.key_count()),
+            ("sessions", trailer.session_count, self.counts.session_count),
+            ("answers", trailer.response_count, self.counts.response_count),
+            ("keys", trailer.key_count, self.state.machine.key_count()),
         ] {
             if expected != found {
                 return Err(LoadError::WrongCount { parts, told: expected, found }.into());
             }
         }
-        self.expected = ExpectedPart::Finished;
+        self.expected_part = ExpectedPart::Finished;
 
         let hash = self.state.try_state_hash()?;
-        if hash == trailer.hash {
+        if hash == trailer.state_hash {
             return Ok(());
         }
         if M::CUSTOM_NAME.is_none() {
-            return Err(LoadError::WrongHash { told: trailer.hash, found: hash }.into());
+            return Err(LoadError::WrongHash { told: trailer.state_hash, found: hash }.into());
         }
         // The file passed its checksums, so the custom state machine is the more likely cause.
         let message = format!(
@@ -340,14 +344,17 @@ impl<M: NativeMachine> ImageLoader<M> {
 /// the length of the name part, or `None` for the key-value store, whose snapshots have no such
 /// part.
 fn check_machine_name<M: NativeMachine>(bytes: &[u8]) -> Result<Option<usize>, Error> {
-    let (name, rest) = split_name(bytes).map_err(short_as_incomplete)?;
+    let (name, rest) = split_machine_name(bytes).map_err(short_as_incomplete)?;
     // A snapshot that starts with neither a name nor a header doesn't come from the store. The
     // caller reports it as an unknown format version.
     let is_unknown_layout = name.is_none() && bytes[0] != LAYOUT;
     if name != M::CUSTOM_NAME && !is_unknown_layout {
-        let writer = describe_machine(name);
-        let local = describe_machine(M::CUSTOM_NAME);
-        return Err(format!("it was written by {writer}, and this program runs {local}").into());
+        let snapshot_machine = describe_machine(name);
+        let local_machine = describe_machine(M::CUSTOM_NAME);
+        return Err(format!(
+            "it was written by {snapshot_machine}, and this program runs {local_machine}"
+        )
+        .into());
     }
     Ok(name.map(|_| bytes.len() - rest.len()))
 }

@@ -21,12 +21,12 @@ pub const LAYOUT: u8 = 1;
 
 /// The tag byte of each part. The header comes first, and its tag doubles as the format version.
 /// Parts with any other tag belong to the state machine.
-const HEADER: u8 = LAYOUT;
-const SESSION: u8 = 2;
-const RESPONSE: u8 = 3;
-const TRAILER: u8 = 5;
-const PERMISSIONS: u8 = 7;
-const OWNED_SESSION: u8 = 9;
+const HEADER_TAG: u8 = LAYOUT;
+const SESSION_TAG: u8 = 2;
+const RESPONSE_TAG: u8 = 3;
+const TRAILER_TAG: u8 = 5;
+const PERMISSIONS_TAG: u8 = 7;
+const OWNED_SESSION_TAG: u8 = 9;
 
 /// A snapshot part, borrowed from its encoding or from the state. Fields are declared in encoding
 /// order.
@@ -82,10 +82,10 @@ pub(crate) struct ResponseRecord<'a> {
 /// The counts and the hash with which the reader checks that nothing is missing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct ImageTrailer {
-    pub(crate) sessions: u64,
-    pub(crate) responses: u64,
-    pub(crate) keys: u64,
-    pub(crate) hash: u128,
+    pub(crate) session_count: u64,
+    pub(crate) response_count: u64,
+    pub(crate) key_count: u64,
+    pub(crate) state_hash: u128,
 }
 
 impl<'a> SnapshotPart<'a> {
@@ -93,7 +93,7 @@ impl<'a> SnapshotPart<'a> {
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
         match self {
             SnapshotPart::Header(header) => {
-                out.put_u8(HEADER);
+                out.put_u8(HEADER_TAG);
                 out.put_u32_le(header.feature_level);
                 put_log_id(header.applied, out);
                 out.put_u64_le(header.log_time.0);
@@ -101,11 +101,11 @@ impl<'a> SnapshotPart<'a> {
                 out.put_short_bytes(header.settings);
             }
             SnapshotPart::Permissions(encoded) => {
-                out.put_u8(PERMISSIONS);
+                out.put_u8(PERMISSIONS_TAG);
                 out.put_long_bytes(encoded);
             }
             SnapshotPart::Session(session) => {
-                out.put_u8(if session.owner.is_some() { OWNED_SESSION } else { SESSION });
+                out.put_u8(if session.owner.is_some() { OWNED_SESSION_TAG } else { SESSION_TAG });
                 out.put_u64_le(session.opened_at.0);
                 out.put_u64_le(session.lowest_seq);
                 out.put_u64_le(session.active_index.0);
@@ -117,17 +117,17 @@ impl<'a> SnapshotPart<'a> {
                 }
             }
             SnapshotPart::Response(ResponseRecord { seq, id, response }) => {
-                out.put_u8(RESPONSE);
+                out.put_u8(RESPONSE_TAG);
                 out.put_u64_le(*seq);
                 put_log_id(*id, out);
                 out.put_long_bytes(response);
             }
             SnapshotPart::Trailer(trailer) => {
-                out.put_u8(TRAILER);
-                out.put_u64_le(trailer.sessions);
-                out.put_u64_le(trailer.responses);
-                out.put_u64_le(trailer.keys);
-                out.put_u128_le(trailer.hash);
+                out.put_u8(TRAILER_TAG);
+                out.put_u64_le(trailer.session_count);
+                out.put_u64_le(trailer.response_count);
+                out.put_u64_le(trailer.key_count);
+                out.put_u128_le(trailer.state_hash);
             }
         }
     }
@@ -139,29 +139,29 @@ impl<'a> SnapshotPart<'a> {
     ) -> Result<Option<(SnapshotPart<'a>, usize)>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let part = match reader.u8("part")? {
-            HEADER => SnapshotPart::Header(ImageHeader::decode(&mut reader)?),
-            PERMISSIONS => SnapshotPart::Permissions(
+            HEADER_TAG => SnapshotPart::Header(ImageHeader::decode(&mut reader)?),
+            PERMISSIONS_TAG => SnapshotPart::Permissions(
                 reader.long_bytes("permissions", MAX_COMMAND_BYTES as u32)?,
             ),
-            tag @ (SESSION | OWNED_SESSION) => SnapshotPart::Session(SessionRecord {
+            tag @ (SESSION_TAG | OWNED_SESSION_TAG) => SnapshotPart::Session(SessionRecord {
                 opened_at: LogTime(reader.u64("opening time")?),
                 lowest_seq: reader.u64("lowest number")?,
                 active_index: Index(reader.u64("index of the last activity")?),
                 active_at: LogTime(reader.u64("time of the last activity")?),
                 timeout: read_bounded_timeout(MAX_LEASE_TIMEOUT, &mut reader)?,
                 name: read_session_name(&mut reader)?,
-                owner: if tag == OWNED_SESSION { Some(read_name(&mut reader)?) } else { None },
+                owner: if tag == OWNED_SESSION_TAG { Some(read_name(&mut reader)?) } else { None },
             }),
-            RESPONSE => SnapshotPart::Response(ResponseRecord {
+            RESPONSE_TAG => SnapshotPart::Response(ResponseRecord {
                 seq: reader.u64("number")?,
                 id: read_log_id(&mut reader)?,
                 response: reader.long_bytes("answer", MAX_COMMAND_BYTES as u32)?,
             }),
-            TRAILER => SnapshotPart::Trailer(ImageTrailer {
-                sessions: reader.u64("sessions")?,
-                responses: reader.u64("answers")?,
-                keys: reader.u64("keys")?,
-                hash: reader.u128("state hash")?,
+            TRAILER_TAG => SnapshotPart::Trailer(ImageTrailer {
+                session_count: reader.u64("sessions")?,
+                response_count: reader.u64("answers")?,
+                key_count: reader.u64("keys")?,
+                state_hash: reader.u128("state hash")?,
             }),
             _ => return Ok(None),
         };

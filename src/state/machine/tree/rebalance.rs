@@ -41,16 +41,16 @@ pub(super) fn insert_or_split<T>(
     Some(right)
 }
 
-/// Merges the child at `right`, which isn't the first, with the one before it. If they don't fit
+/// Merges the child at `right_index`, which isn't the first, with the one before it. If they don't fit
 /// into one node, both get the same number of items.
 pub(super) fn rebalance_children<K: Ord + Clone, V: TreeValue>(
     branch: &mut Branch<K, V>,
-    right: usize,
+    right_index: usize,
 ) {
-    let (right_key, right_node) = branch.remove(right);
-    let (_, left_node) = &mut branch[right - 1];
-    if let Some(rest) = left_node.merge(right_key, right_node) {
-        branch.insert(right, rest);
+    let (right_key, right_node) = branch.remove(right_index);
+    let (_, left_node) = &mut branch[right_index - 1];
+    if let Some(remainder) = left_node.merge(right_key, right_node) {
+        branch.insert(right_index, remainder);
     }
 }
 
@@ -60,18 +60,18 @@ impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
     fn merge(&mut self, right_key: K, right: Node<K, V>) -> Option<Child<K, V>> {
         match (self, right) {
             (Node::Leaf(weight, left), Node::Leaf(_, right)) => {
-                let rest = merge_or_redistribute(make_mut(left), Arc::unwrap_or_clone(right));
+                let remainder = merge_or_redistribute(make_mut(left), Arc::unwrap_or_clone(right));
                 *weight = sum_item_weights(left);
-                rest.map(leaf_as_child)
+                remainder.map(leaf_as_child)
             }
             (Node::Branch(weight, left), Node::Branch(_, right)) => {
                 let mut right = Arc::unwrap_or_clone(right);
                 // The sibling's first child may no longer be first afterwards, so it needs a
                 // correct key.
                 right[0].0 = right_key;
-                let rest = merge_or_redistribute(make_mut(left), right);
+                let remainder = merge_or_redistribute(make_mut(left), right);
                 *weight = sum_child_weights(left);
-                rest.map(branch_as_child)
+                remainder.map(branch_as_child)
             }
             _ => unreachable!("all leaves are equally deep"),
         }
@@ -84,12 +84,12 @@ fn merge_or_redistribute<T>(
     left: &mut ArrayVec<T, NODE_CAPACITY>,
     mut right: ArrayVec<T, NODE_CAPACITY>,
 ) -> Option<ArrayVec<T, NODE_CAPACITY>> {
-    let total = left.len() + right.len();
-    if total <= NODE_CAPACITY {
+    let total_len = left.len() + right.len();
+    if total_len <= NODE_CAPACITY {
         left.extend(right);
         return None;
     }
-    let half = total / 2;
+    let half = total_len / 2;
     if left.len() < half {
         left.extend(right.drain(..half - left.len()));
         return Some(right);

@@ -30,8 +30,8 @@ impl<V: TreeValue> Node<u32, V> {
     /// Checks the subtree's invariants, and returns its height.
     fn check_invariants(
         &self,
-        low: Option<u32>,
-        high: Option<u32>,
+        min_key: Option<u32>,
+        upper_bound: Option<u32>,
         leaf_count: &mut usize,
     ) -> usize {
         assert!(self.len() > 0);
@@ -39,15 +39,15 @@ impl<V: TreeValue> Node<u32, V> {
             Node::Leaf(_, leaf) => {
                 *leaf_count += 1;
                 assert!(leaf.is_sorted_by(|left, right| left.0 < right.0));
-                assert!(low.is_none_or(|low| low == leaf[0].0));
-                assert!(high.is_none_or(|high| leaf[leaf.len() - 1].0 < high));
+                assert!(min_key.is_none_or(|min_key| min_key == leaf[0].0));
+                assert!(upper_bound.is_none_or(|upper_bound| leaf[leaf.len() - 1].0 < upper_bound));
                 0
             }
             Node::Branch(_, branch) => {
-                let boundaries: Vec<Option<u32>> = [low]
+                let boundaries: Vec<Option<u32>> = [min_key]
                     .into_iter()
-                    .chain(branch[1..].iter().map(|(low, _)| Some(*low)))
-                    .chain([high])
+                    .chain(branch[1..].iter().map(|(min_key, _)| Some(*min_key)))
+                    .chain([upper_bound])
                     .collect();
                 let mut children = branch.iter().zip(boundaries.windows(2));
                 let heights: Vec<usize> = children
@@ -109,17 +109,17 @@ fn tree_shrinks_to_empty_for_any_removal_order() {
 
 #[test]
 fn sequential_inserts_fill_leaves_and_allow_updates() {
-    for count in [0, 1, 15, 16, 225, 226, 5000] {
-        let mut tree = build_tree((0..count).map(|key| key * 2));
-        assert_eq!(tree.len(), count as usize);
-        assert!(count < 256 || tree.check_invariants() > 0.93);
-        assert!(tree.iter().map(|(key, _)| *key).eq((0..count).map(|key| key * 2)));
-        for key in 0..count {
+    for key_count in [0, 1, 15, 16, 225, 226, 5000] {
+        let mut tree = build_tree((0..key_count).map(|key| key * 2));
+        assert_eq!(tree.len(), key_count as usize);
+        assert!(key_count < 256 || tree.check_invariants() > 0.93);
+        assert!(tree.iter().map(|(key, _)| *key).eq((0..key_count).map(|key| key * 2)));
+        for key in 0..key_count {
             tree.insert(key * 2 + 1, 0);
             assert_eq!(tree.remove(&(key * 2)), Some(key * 2));
         }
         tree.check_invariants();
-        assert!(tree.iter().map(|(key, _)| *key).eq((0..count).map(|key| key * 2 + 1)));
+        assert!(tree.iter().map(|(key, _)| *key).eq((0..key_count).map(|key| key * 2 + 1)));
     }
 }
 
@@ -210,14 +210,14 @@ proptest! {
 #[test]
 fn bulk_loaded_tree_has_full_leaves_and_can_be_emptied_in_reverse() {
     // Around the lengths at which a tree needs another level.
-    for count in (0..260).chain(3370..3400) {
+    for key_count in (0..260).chain(3370..3400) {
         let mut builder = TreeBuilder::default();
-        (0..count).for_each(|key| builder.push(key, key));
+        (0..key_count).for_each(|key| builder.push(key, key));
         let mut tree = builder.finish();
         let fill_factor = tree.check_invariants();
-        assert!(count < 225 || fill_factor > 0.93);
-        assert!(tree.iter().map(|(key, _)| *key).eq(0..count));
-        for key in (0..count).rev() {
+        assert!(key_count < 225 || fill_factor > 0.93);
+        assert!(tree.iter().map(|(key, _)| *key).eq(0..key_count));
+        for key in (0..key_count).rev() {
             assert_eq!(tree.replace(&key, key, key + 1), Some((key, key)));
             assert_eq!(tree.remove(&key), Some(key + 1));
         }

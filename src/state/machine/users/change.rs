@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 use raft_model::{ByteReader, DecodeError, PermissionEntries, PutBytes};
 
-use super::PRIVILEGES_LEVEL;
+use super::PRIVILEGES_FEATURE_LEVEL;
 use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::{read_bounded_u8, reader_after_tag};
@@ -175,7 +175,7 @@ impl<'a> PermissionChange<'a> {
     pub fn feature_level(&self) -> u32 {
         match self {
             PermissionChange::SetRole { role, .. } if *role != role.without_privileges() => {
-                PRIVILEGES_LEVEL
+                PRIVILEGES_FEATURE_LEVEL
             }
             _ => PERMISSIONS_LEVEL,
         }
@@ -235,7 +235,7 @@ impl<'a> PermissionChange<'a> {
         }
         match self {
             PermissionChange::SetRole { role, .. } => role.encode(out),
-            PermissionChange::SetUser { roles, .. } => put_names(roles.iter().copied(), out),
+            PermissionChange::SetUser { roles, .. } => put_role_names(roles.iter().copied(), out),
             PermissionChange::AddToken { token, .. }
             | PermissionChange::RemoveToken { token, .. } => out.put_slice(&token.0),
             PermissionChange::RemoveRole { .. }
@@ -260,11 +260,13 @@ impl<'a> PermissionChange<'a> {
         let change = match kind {
             SET_ROLE => PermissionChange::SetRole { name, role: Role::decode(&mut reader)? },
             REMOVE_ROLE => PermissionChange::RemoveRole { name },
-            SET_USER => PermissionChange::SetUser { name, roles: read_names(&mut reader)? },
+            SET_USER => PermissionChange::SetUser { name, roles: read_role_names(&mut reader)? },
             REMOVE_USER => PermissionChange::RemoveUser { name },
-            ADD_TOKEN => PermissionChange::AddToken { user: name, token: read_token(&mut reader)? },
+            ADD_TOKEN => {
+                PermissionChange::AddToken { user: name, token: read_token_hash(&mut reader)? }
+            }
             REMOVE_TOKEN => {
-                PermissionChange::RemoveToken { user: name, token: read_token(&mut reader)? }
+                PermissionChange::RemoveToken { user: name, token: read_token_hash(&mut reader)? }
             }
             _ => PermissionChange::Enable { by: name },
         };
@@ -277,7 +279,7 @@ impl<'a> PermissionChange<'a> {
         response: &[u8],
     ) -> Result<Result<(), PermissionRejection>, DecodeError> {
         let mut reader = reader_after_tag(RESPONSE_TAG, "answer", response)?;
-        let rejection = match reader.u8("refusal")? {
+        let result = match reader.u8("refusal")? {
             0 => Ok(()),
             code => match PermissionRejection::ALL.get(usize::from(code) - 1) {
                 Some(rejection) => Err(*rejection),
@@ -285,7 +287,7 @@ impl<'a> PermissionChange<'a> {
             },
         };
         reader.finish()?;
-        Ok(rejection)
+        Ok(result)
     }
 
     pub(crate) fn encode_response(
@@ -307,13 +309,13 @@ pub(crate) fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, Deco
     if is_valid_name(name) { Ok(name) } else { Err(reader.invalid("name", name.len(), 0)) }
 }
 
-pub(crate) fn read_token(reader: &mut ByteReader<'_>) -> Result<TokenHash, DecodeError> {
+pub(crate) fn read_token_hash(reader: &mut ByteReader<'_>) -> Result<TokenHash, DecodeError> {
     let mut hash = [0; TokenHash::BYTES];
     hash.copy_from_slice(reader.take("token", TokenHash::BYTES)?);
     Ok(TokenHash(hash))
 }
 
-pub(crate) fn put_names<'a>(
+pub(crate) fn put_role_names<'a>(
     names: impl ExactSizeIterator<Item = &'a str>,
     out: &mut impl PutBytes,
 ) {
@@ -322,7 +324,7 @@ pub(crate) fn put_names<'a>(
 }
 
 /// Reads a user's role names, which must be sorted.
-pub(crate) fn read_names<'a>(
+pub(crate) fn read_role_names<'a>(
     reader: &mut ByteReader<'a>,
 ) -> Result<BTreeSet<&'a str>, DecodeError> {
     let count = read_bounded_u8(MAX_ROLES_PER_USER, "roles", reader)?;

@@ -8,7 +8,7 @@ use raft_model::{ByteReader, DecodeError, EntryKind, EntryRef, PutBytes};
 use super::change::read_name;
 
 /// The feature level from which sessions have owners.
-pub const SESSION_OWNERS_LEVEL: u32 = 6;
+pub const SESSION_OWNERS_FEATURE_LEVEL: u32 = 6;
 
 /// The complete response to a command that uses another user's session. Clients never receive it:
 /// the node rejects the request instead.

@@ -15,12 +15,12 @@ pub use change::{
 };
 pub use command::FOREIGN_SESSION_RESPONSE;
 pub use command::UserCommand;
-pub use command::{SESSION_OWNERS_LEVEL, extract_command};
+pub use command::{SESSION_OWNERS_FEATURE_LEVEL, extract_command};
 pub(super) use permissions::permissions_hash;
 pub use permissions::{Permissions, User};
 pub use query::{UserQuery, UserQueryResponse};
 pub use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 pub use range::KeyRange;
-pub use role::PRIVILEGES_LEVEL;
+pub use role::PRIVILEGES_FEATURE_LEVEL;
 pub use role::{AccessRight, MAX_PREFIX_BYTES, MAX_PREFIXES, Privilege, Role};
 pub use token::TokenHash;

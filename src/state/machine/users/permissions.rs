@@ -6,8 +6,8 @@ use std::sync::Arc;
 use raft_model::{ByteReader, DecodeError, Hash128, PutBytes};
 
 use super::change::{
-    MAX_ROLES, MAX_TOKENS, MAX_USERS, PermissionChange, PermissionRejection, put_names, read_name,
-    read_names, read_token,
+    MAX_ROLES, MAX_TOKENS, MAX_USERS, PermissionChange, PermissionRejection, put_role_names,
+    read_name, read_role_names, read_token_hash,
 };
 use super::role::Role;
 use super::token::TokenHash;
@@ -212,7 +212,7 @@ impl Permissions {
         out.put_u16_le(self.users.len() as u16);
         for (name, user) in &self.users {
             out.put_short_bytes(name.as_bytes());
-            put_names(user.roles.iter().map(String::as_str), out);
+            put_role_names(user.roles.iter().map(String::as_str), out);
             out.put_u8(user.tokens.len() as u8);
             user.tokens.iter().for_each(|token| out.put_slice(&token.0));
         }
@@ -236,7 +236,7 @@ impl Permissions {
             if permissions.users.last_key_value().is_some_and(|(last, _)| last.as_str() >= name) {
                 return Err(reader.invalid("user", name.len(), 0));
             }
-            let roles = read_names(&mut reader)?;
+            let roles = read_role_names(&mut reader)?;
             if !roles.iter().all(|role| permissions.roles.contains_key(*role)) {
                 return Err(reader.invalid("role of a user", 0, 0));
             }
@@ -257,7 +257,7 @@ impl Permissions {
         let count = read_bounded_u8(MAX_TOKENS, "tokens", reader)?;
         let mut tokens = BTreeSet::new();
         for _ in 0..count {
-            let token = read_token(reader)?;
+            let token = read_token_hash(reader)?;
             let is_in_order = tokens.last().is_none_or(|last| *last < token);
             if !is_in_order || self.token_owners.insert(token, user.to_owned()).is_some() {
                 return Err(reader.invalid("token", TokenHash::BYTES, 0));
@@ -281,7 +281,7 @@ impl Permissions {
                 Permissions::decode(encoded).map_err(|error| error.shifted(1))
             }
             other => {
-                let found = other.map_or(0, |(kind, _)| u64::from(*kind));
+                let found = other.map_or(0, |(tag, _)| u64::from(*tag));
                 Err(DecodeError::Invalid { field: "answer", offset: 0, found })
             }
         }

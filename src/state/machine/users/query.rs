@@ -4,7 +4,7 @@
 use raft_model::names::{MAX_NAME_BYTES, is_valid_name};
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
-use super::change::read_token;
+use super::change::read_token_hash;
 use super::permissions::Permissions;
 use super::token::TokenHash;
 use crate::machine::fields::{MAX_KEYS, reader_after_tag};
@@ -47,7 +47,7 @@ impl UserQuery {
         let count = reader.count("tokens", MAX_KEYS, TokenHash::BYTES)?;
         let mut tokens = Vec::with_capacity(count);
         for _ in 0..count {
-            tokens.push(read_token(&mut reader)?);
+            tokens.push(read_token_hash(&mut reader)?);
         }
         reader.finish()?;
         Ok(UserQuery { tokens })

@@ -75,7 +75,7 @@ impl KeyRange {
     #[must_use]
     pub fn covers(&self, other: &KeyRange) -> bool {
         self.start <= other.start
-            && self.end().is_none_or(|end| other.end().is_some_and(|other| other <= end))
+            && self.end().is_none_or(|end| other.end().is_some_and(|other_end| other_end <= end))
     }
 
     /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.

@@ -23,7 +23,7 @@ pub enum AccessRight {
 }
 
 /// The feature level that a cluster needs for a role with a [`Privilege`].
-pub const PRIVILEGES_LEVEL: u32 = 9;
+pub const PRIVILEGES_FEATURE_LEVEL: u32 = 9;
 
 /// The `admin` bit in the first byte of an encoded role. The other bits are [`Privilege`] flags.
 const ADMIN_FLAG: u8 = 1;

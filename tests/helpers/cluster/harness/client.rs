@@ -179,9 +179,9 @@ impl Cluster {
     #[track_caller]
     pub fn wait_for_successor(&self, old_leader: u16) -> StatusReply {
         wait_for("another leader", || {
-            let mut others =
+            let mut statuses =
                 self.ids().filter(|id| *id != old_leader).filter_map(|id| self.status(id));
-            others.find(|status| status.role == StatusRole::Leader)
+            statuses.find(|status| status.role == StatusRole::Leader)
         })
     }
 
@@ -194,9 +194,10 @@ impl Cluster {
             let statuses: Option<Vec<StatusReply>> = self.ids().map(|id| self.status(id)).collect();
             let statuses = statuses?;
             let progress = |status: &StatusReply| (status.applied, status.state_hash_index);
-            let first = progress(&statuses[0]);
-            let has_converged =
-                statuses.iter().all(|status| status.leader.is_some() && progress(status) == first);
+            let first_progress = progress(&statuses[0]);
+            let has_converged = statuses
+                .iter()
+                .all(|status| status.leader.is_some() && progress(status) == first_progress);
             has_converged
                 .then(|| statuses.iter().map(|status| status.state_hash).collect::<Vec<_>>())
         });

@@ -24,10 +24,10 @@ pub const NO_LOG_RETENTION: &str = "[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B
 #[derive(Clone)]
 pub struct ClusterSpec {
     /// The number of initial members.
-    pub nodes: u16,
+    pub node_count: u16,
     /// The number of additional nodes that may join. They get the next node ids, and use a separate
     /// configuration file that lists all nodes.
-    pub spares: u16,
+    pub spare_count: u16,
     /// The name of the cluster.
     pub name: &'static str,
     /// The election timeout. On an overloaded host, a node may pause for longer than the default.
@@ -39,13 +39,13 @@ pub struct ClusterSpec {
 
 impl ClusterSpec {
     pub const DEFAULT: ClusterSpec = ClusterSpec {
-        nodes: 3,
-        spares: 0,
+        node_count: 3,
+        spare_count: 0,
         name: "test",
         election_timeout: "500ms",
         extra_settings: "",
     };
-    pub const SINGLE_NODE: ClusterSpec = ClusterSpec { nodes: 1, ..ClusterSpec::DEFAULT };
+    pub const SINGLE_NODE: ClusterSpec = ClusterSpec { node_count: 1, ..ClusterSpec::DEFAULT };
     /// A long election timeout, so that a busy host doesn't cause elections.
     pub const STABLE_LEADER: ClusterSpec =
         ClusterSpec { election_timeout: "3s", ..ClusterSpec::DEFAULT };
@@ -62,13 +62,13 @@ impl Default for ClusterSpec {
 pub struct Cluster {
     /// Declared first, so that the processes are dropped before their working directory.
     nodes: Vec<Option<Process>>,
-    initial_members: u16,
+    initial_member_count: u16,
     directory: TempDir,
     ports: Vec<u16>,
     /// Where the search for a free port resumes.
     next_port: AtomicU16,
     host: IpAddr,
-    start_count: AtomicU32,
+    launch_count: AtomicU32,
     /// The binary that the nodes run. Defaults to `raft`.
     pub node_binary: PathBuf,
 }
@@ -81,22 +81,22 @@ impl Cluster {
             "Name = {name}\nElectionTimeout = {election_timeout}\nHeartbeatInterval = 50ms\n\
              {extra_settings}\n[Storage]\nSegmentSize = 16MiB\nMinFreeSpace = 0\n"
         );
-        Cluster::with_settings(spec.nodes, spec.spares, &settings)
+        Cluster::with_settings(spec.node_count, spec.spare_count, &settings)
     }
 
     /// Like `new`, but without the test settings, for benchmarks. `settings` holds lines for
     /// `[Cluster]`, followed by any other sections. All other keys keep their defaults.
-    pub fn with_settings(initial_members: u16, spares: u16, settings: &str) -> Cluster {
+    pub fn with_settings(initial_member_count: u16, spare_count: u16, settings: &str) -> Cluster {
         let directory = tempfile::Builder::new()
             .prefix("raft-")
             .tempdir_in(super::binaries::target_dir().join("tmp"))
             .expect("failed to create a temporary directory");
         let host = unique_loopback_address();
         let next_port = AtomicU16::new(FIRST_PORT);
-        let ports = (0..initial_members + spares).map(|_| free_port(host, &next_port));
+        let ports = (0..initial_member_count + spare_count).map(|_| free_port(host, &next_port));
         let ports: Vec<u16> = ports.collect();
         let data_dir = directory.path().join("data");
-        let initial_ports = &ports[..usize::from(initial_members)];
+        let initial_ports = &ports[..usize::from(initial_member_count)];
         for (config_file, ports) in
             [(DEFAULT_CONFIG_FILE, initial_ports), (EXPANDED_CONFIG_FILE, &ports)]
         {
@@ -105,15 +105,15 @@ impl Cluster {
                 .expect("failed to write the configuration");
         }
         let nodes = ports.iter().map(|_| None).collect();
-        let (start_count, node_binary) = (0.into(), raft_command().get_program().into());
+        let (launch_count, node_binary) = (0.into(), raft_command().get_program().into());
         Cluster {
             nodes,
-            initial_members,
+            initial_member_count,
             directory,
             ports,
             next_port,
             host,
-            start_count,
+            launch_count,
             node_binary,
         }
     }
@@ -183,7 +183,7 @@ impl Cluster {
 
     /// Starts all nodes that aren't running, except the spare ones.
     pub fn start_all(&mut self) {
-        for id in 1..=self.initial_members {
+        for id in 1..=self.initial_member_count {
             if !self.is_running(id) {
                 self.start_node(id);
             }
@@ -197,7 +197,7 @@ impl Cluster {
     /// Starts a node with additional flags.
     pub fn start_node_with(&mut self, id: u16, flags: &[&str]) {
         let config_file =
-            if id > self.initial_members { EXPANDED_CONFIG_FILE } else { DEFAULT_CONFIG_FILE };
+            if id > self.initial_member_count { EXPANDED_CONFIG_FILE } else { DEFAULT_CONFIG_FILE };
         self.start_node_with_config(id, config_file, flags);
     }
 
@@ -231,8 +231,9 @@ impl Cluster {
     /// Writes a configuration file that lists only node `id`, and returns its name.
     pub fn write_single_node_config(&self, id: u16) -> String {
         let (host, port) = self.address(id);
-        let lines = self.config();
-        let (preamble, _) = lines.split_once("[Nodes]").expect("raft.ini has a [Nodes] section");
+        let full_config = self.config();
+        let (preamble, _) =
+            full_config.split_once("[Nodes]").expect("raft.ini has a [Nodes] section");
         let text = format!(
             "{preamble}[Nodes]\nNode{id} = {0}\n\n[Node.{0}]\nHost = {host}\nPort = {port}\n",
             node_label(id)
@@ -261,10 +262,10 @@ impl Cluster {
 
     /// Starts any program in the cluster's directory.
     pub fn launch(&self, mut command: Command, name: &str) -> Process {
-        let start_number = self.start_count.fetch_add(1, Ordering::Relaxed) + 1;
+        let launch_number = self.launch_count.fetch_add(1, Ordering::Relaxed) + 1;
         command.current_dir(self.directory());
-        let output = self.directory().join(format!("output-{start_number}"));
-        Process::start(command, &format!("{name}, start {start_number}"), output)
+        let output_path = self.directory().join(format!("output-{launch_number}"));
+        Process::start(command, &format!("{name}, start {launch_number}"), output_path)
     }
 
     /// The process of a node that has been started.
@@ -330,9 +331,9 @@ fn unique_loopback_address() -> IpAddr {
 /// otherwise hand out the port of a stopped node.
 const FIRST_PORT: u16 = 20_000;
 
-fn free_port(host: IpAddr, next: &AtomicU16) -> u16 {
+fn free_port(host: IpAddr, next_port: &AtomicU16) -> u16 {
     loop {
-        let port = next.fetch_add(1, Ordering::Relaxed);
+        let port = next_port.fetch_add(1, Ordering::Relaxed);
         if TcpListener::bind((host, port)).is_ok() {
             return port;
         }

@@ -19,14 +19,14 @@ use super::{WAIT_TIMEOUT, wait_for};
 pub struct FakePeer {
     listener: TcpListener,
     member: Member,
-    cluster: Option<ClusterId>,
+    cluster_id: Option<ClusterId>,
 }
 
 impl FakePeer {
     pub fn new(address: (IpAddr, u16), member: Member) -> FakePeer {
         let listener = TcpListener::bind(address).expect("failed to bind the node's address");
         listener.set_nonblocking(true).expect("failed to make the listener non-blocking");
-        FakePeer { listener, member, cluster: None }
+        FakePeer { listener, member, cluster_id: None }
     }
 
     /// Acts as an empty node until another node offers it a bootstrap entry. Never replies to the
@@ -51,7 +51,7 @@ impl FakePeer {
                 match frame {
                     DecodedFrame::Founding(offer) => {
                         let cluster = offer.bootstrap().cluster;
-                        self.cluster = Some(cluster);
+                        self.cluster_id = Some(cluster);
                         let mut bytes = BytesMut::new();
                         BootstrapReply::Stored { cluster }.encode(&mut bytes);
                         connection.send_bytes(&bytes);
@@ -100,13 +100,13 @@ impl FakePeer {
     fn hello_reply(&self, hello: &Hello) -> HelloReply {
         let dialer = hello.party.member.expect("the hello is from a node");
         let peer_info = PeerInfo {
-            cluster: self.cluster,
-            epoch: self.cluster.map_or(Epoch::ZERO, |_| Epoch(1)),
+            cluster: self.cluster_id,
+            epoch: self.cluster_id.map_or(Epoch::ZERO, |_| Epoch(1)),
             member: Some(self.member),
             boot: Boot(1),
             start: StartNumber(7),
             term: Term::ZERO,
-            last: LogId::new(Term::ZERO, Index(u64::from(self.cluster.is_some()))),
+            last: LogId::new(Term::ZERO, Index(u64::from(self.cluster_id.is_some()))),
             ..hello.party.clone()
         };
         HelloReply {

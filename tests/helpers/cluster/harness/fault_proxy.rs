@@ -50,7 +50,7 @@ impl FaultInjector {
     pub fn start_proxy(&self, address: (IpAddr, u16), target: (IpAddr, u16)) -> FaultProxy {
         let listener = TcpListener::bind(address).expect("failed to bind the node's address");
         let (injector, stop) = (self.clone(), Arc::new(AtomicBool::default()));
-        let proxy = FaultProxy { address, stop: Arc::clone(&stop) };
+        let proxy = FaultProxy { address, is_stopped: Arc::clone(&stop) };
         thread::spawn(move || {
             while let Ok((inbound, _)) = listener.accept()
                 && !stop.load(Ordering::Relaxed)
@@ -146,12 +146,12 @@ impl FaultInjector {
 /// The proxy in front of one node. It stops accepting connections when dropped.
 pub struct FaultProxy {
     address: (IpAddr, u16),
-    stop: Arc<AtomicBool>,
+    is_stopped: Arc<AtomicBool>,
 }
 
 impl Drop for FaultProxy {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
+        self.is_stopped.store(true, Ordering::Relaxed);
         // Wake the thread, which is blocked in `accept`.
         let _ = TcpStream::connect(self.address);
     }

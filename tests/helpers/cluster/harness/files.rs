@@ -13,10 +13,10 @@ pub fn data_files(cluster: &Cluster, id: u16, subdirectory: &str, extension: &st
     let entries = fs::read_dir(cluster.data_directory(id).join(subdirectory))
         .expect("failed to list the directory");
     let paths = entries.flatten().map(|entry| entry.path());
-    let mut found: Vec<PathBuf> =
+    let mut files: Vec<PathBuf> =
         paths.filter(|path| path.extension().is_some_and(|ext| ext == extension)).collect();
-    found.sort();
-    found
+    files.sort();
+    files
 }
 
 /// Returns the offset of the first occurrence of `text` in a file.

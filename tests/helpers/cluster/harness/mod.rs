@@ -29,11 +29,11 @@ pub use raft_test_support::wait::{WAIT_TIMEOUT, wait_for, wait_until, wait_up_to
 pub use releases::{Release, ReleaseCheckout};
 pub use volume::TestVolume;
 
-/// Waits until other threads have increased `successes` by `count`.
+/// Waits until other threads have increased `success_count` by `increment`.
 #[track_caller]
-pub fn wait_for_more_successes(successes: &AtomicU64, count: u64) {
-    let target = successes.load(Ordering::Relaxed) + count;
-    wait_until("more successes", || successes.load(Ordering::Relaxed) >= target);
+pub fn wait_for_more_successes(success_count: &AtomicU64, increment: u64) {
+    let target = success_count.load(Ordering::Relaxed) + increment;
+    wait_until("more successes", || success_count.load(Ordering::Relaxed) >= target);
 }
 
 #[track_caller]
@@ -49,10 +49,10 @@ pub fn json_string_field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
     rest.split('"').next()
 }
 
-/// Returns the integer that follows the first occurrence of `name` in `text`.
+/// Returns the integer that follows the first occurrence of `prefix` in `text`.
 #[track_caller]
-pub fn number_after(text: &str, name: &str) -> u64 {
-    let (_, rest) = text.split_once(name).expect(text);
+pub fn number_after(text: &str, prefix: &str) -> u64 {
+    let (_, rest) = text.split_once(prefix).expect(text);
     let digits: String = rest.trim_start().chars().take_while(char::is_ascii_digit).collect();
     digits.parse().expect(text)
 }

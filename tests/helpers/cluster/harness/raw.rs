@@ -69,7 +69,7 @@ pub(super) fn fill_reader(reader: &mut FrameReader, mut stream: &TcpStream) -> b
 pub struct Client {
     stream: TcpStream,
     reader: FrameReader,
-    last_id: u64,
+    last_request_id: u64,
 }
 
 impl Client {
@@ -84,16 +84,16 @@ impl Client {
             reader.read_hello_reply().expect("invalid hello reply")
         });
         assert!(matches!(hello_reply.verdict, HelloResult::Accepted { .. }), "{hello_reply:?}");
-        Client { stream, reader, last_id: 0 }
+        Client { stream, reader, last_request_id: 0 }
     }
 
     /// Sends a request, and returns its id.
     pub fn send(&mut self, body: RequestBody) -> u64 {
-        self.last_id += 1;
+        self.last_request_id += 1;
         let (mut bytes, timeout_ms) = (BytesMut::new(), WAIT_TIMEOUT.as_millis() as u32);
-        Request { id: self.last_id, timeout_ms, body }.encode(&mut bytes);
+        Request { id: self.last_request_id, timeout_ms, body }.encode(&mut bytes);
         self.stream.write_all(&bytes).expect("failed to send the request");
-        self.last_id
+        self.last_request_id
     }
 
     pub fn read_reply(&mut self) -> Reply {

@@ -88,8 +88,8 @@ impl ReleaseCheckout {
     /// Builds and returns the newest release or, under `tools/test --full`, `first` and all later
     /// releases.
     pub fn built_since(first: Release) -> impl Iterator<Item = &'static ReleaseCheckout> {
-        let is_full = std::env::var_os("FULL_TESTS").is_some();
-        let first = if is_full { first } else { Release::NEWEST };
+        let is_full_run = std::env::var_os("FULL_TESTS").is_some();
+        let first = if is_full_run { first } else { Release::NEWEST };
         ReleaseCheckout::unpacked_since(first).inspect(|checkout| checkout.build())
     }
 
@@ -200,8 +200,8 @@ fn unpack(release: Release) -> ReleaseCheckout {
     let directory = target_dir().join("releases").join(&release.commit()[..8]);
     let sources = directory.join("sources");
     if !sources.exists() {
-        let (archive, unpacked) = (directory.join("sources.tar"), directory.join("unpacked"));
-        fs::create_dir_all(&unpacked).expect("failed to create a directory");
+        let (archive, staging_dir) = (directory.join("sources.tar"), directory.join("unpacked"));
+        fs::create_dir_all(&staging_dir).expect("failed to create a directory");
         let mut git = Command::new("git");
         git.current_dir(repo_path(""));
         git.args(["archive", "--output"]).arg(&archive).arg(release.commit());
@@ -211,8 +211,8 @@ fn unpack(release: Release) -> ReleaseCheckout {
             "this test needs the git history: use a clone, and `git fetch --unshallow`: \
              {git_output:?}"
         );
-        run(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&unpacked)).expect_code(0);
-        fs::rename(unpacked, &sources).expect("failed to rename the unpacked sources");
+        run(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&staging_dir)).expect_code(0);
+        fs::rename(staging_dir, &sources).expect("failed to rename the unpacked sources");
     }
     ReleaseCheckout { release, directory }
 }

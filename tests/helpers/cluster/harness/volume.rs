@@ -25,29 +25,34 @@ impl TestVolume {
     /// Creates an ext4 image and mounts it at `path`. Requires root.
     pub fn mount(path: &Path, size_mib: u64) -> TestVolume {
         fs::create_dir_all(path).expect("failed to create the mount point");
-        let file = path.with_extension("ext4");
-        let image = File::create(&file).expect("failed to create the image file");
+        let image_path = path.with_extension("ext4");
+        let image = File::create(&image_path).expect("failed to create the image file");
         image.set_len(size_mib << 20).expect("failed to resize the image file");
-        let formatted =
-            run_quietly(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&file));
-        assert!(formatted, "this test needs mkfs.ext4; tools/setup/install-test-tools installs it");
-        let image = TestVolume { mount_point: path.to_owned() };
-        assert!(image.try_mount(), "this test needs root, with the right to mount a loop device");
-        image
+        let is_formatted =
+            run_quietly(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image_path));
+        assert!(
+            is_formatted,
+            "this test needs mkfs.ext4; tools/setup/install-test-tools installs it"
+        );
+        let volume = TestVolume { mount_point: path.to_owned() };
+        assert!(volume.try_mount(), "this test needs root, with the right to mount a loop device");
+        volume
     }
 
     /// Mounts a tmpfs at `path`. It can be filled, but not frozen or shut down.
     pub fn mount_tmpfs(path: &Path, size_mib: u64) -> TestVolume {
         fs::create_dir_all(path).expect("failed to create the mount point");
         let options = ["-t", "tmpfs", "-o", &format!("size={size_mib}m"), "raft-test"];
-        let mounted = run_quietly(Command::new("mount").args(options).arg(path));
-        assert!(mounted, "this test needs root, with the right to mount a file system");
+        let is_mounted = run_quietly(Command::new("mount").args(options).arg(path));
+        assert!(is_mounted, "this test needs root, with the right to mount a file system");
         TestVolume { mount_point: path.to_owned() }
     }
 
     fn try_mount(&self) -> bool {
-        let file = self.mount_point.with_extension("ext4");
-        run_quietly(Command::new("mount").args(["-o", "loop"]).arg(file).arg(&self.mount_point))
+        let image_path = self.mount_point.with_extension("ext4");
+        run_quietly(
+            Command::new("mount").args(["-o", "loop"]).arg(image_path).arg(&self.mount_point),
+        )
     }
 
     /// Recovers from a power loss: unmounts the file system and mounts it again, which replays its
@@ -133,6 +138,6 @@ impl Drop for TestVolume {
 }
 
 fn run_quietly(command: &mut Command) -> bool {
-    let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    quiet.status().is_ok_and(|status| status.success())
+    let silenced_command = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    silenced_command.status().is_ok_and(|status| status.success())
 }

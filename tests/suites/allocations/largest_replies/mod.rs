@@ -24,10 +24,10 @@ const MEMORY_BUDGETS: [usize; 3] = [256 << 10, 4 << 20, 24 << 20];
 const SLACK_BYTES: usize = 64 << 10;
 
 /// The commands that remove many keys or elements one by one. Removal is exempt from the budget,
-/// and allocates at most `REMOVAL_BYTES` here.
+/// and allocates at most `MAX_REMOVAL_BYTES` here.
 const REMOVAL_COMMANDS: [&str; 8] =
     ["del", "unlink", "flush", "raft.flush", "lrem", "xgroup", "zremrange", "xtrim"];
-const REMOVAL_BYTES: usize = ELEMENT_COUNT * 512;
+const MAX_REMOVAL_BYTES: usize = ELEMENT_COUNT * 512;
 
 /// The commands that must succeed with the largest budget.
 const MUST_FIT_COMMANDS: [&str; 6] =
@@ -106,15 +106,15 @@ const OTHER_COMMANDS: &str = "blmove brpoplpush dbsize decr decrby delex echo ev
 /// Splits a command line into arguments, repeating the part between braces.
 fn expand_args(line: &str) -> Vec<Bytes> {
     let line = line.replace("MAX", &(i64::MAX / 2).to_string());
-    let (before, rest) = line.split_once('{').unwrap_or((&line, "}"));
-    let (repeated, after) = rest.split_once('}').expect("the brace is closed");
+    let (prefix, rest) = line.split_once('{').unwrap_or((&line, "}"));
+    let (repeated, suffix) = rest.split_once('}').expect("the brace is closed");
     // `#` has a special meaning in `SORT`.
     let repetition = |index: usize| match repeated {
         "get #" => format!("{repeated} "),
         _ => format!("{} ", repeated.replace('#', &index.to_string())),
     };
     let middle: String = (0..ELEMENT_COUNT).map(repetition).collect();
-    let expanded = [before, &middle, after].concat();
+    let expanded = [prefix, &middle, suffix].concat();
     expanded.split_whitespace().map(|arg| Bytes::from(arg.to_owned())).collect()
 }
 
@@ -168,8 +168,9 @@ fn measure_batch(
 
 #[test]
 fn command_lists_cover_every_command() {
-    let variable = VARIABLE_MEMORY_COMMANDS.split("; ").filter_map(|line| line.split(' ').next());
-    let listed: BTreeSet<&str> = variable.chain(OTHER_COMMANDS.split(' ')).collect();
+    let variable_memory_names =
+        VARIABLE_MEMORY_COMMANDS.split("; ").filter_map(|line| line.split(' ').next());
+    let listed: BTreeSet<&str> = variable_memory_names.chain(OTHER_COMMANDS.split(' ')).collect();
     let supported: BTreeSet<&str> = table::all_commands().map(|(_, spec)| spec.name).collect();
     assert_eq!(Vec::from_iter(listed.symmetric_difference(&supported)), Vec::<&&str>::new());
 }
@@ -181,18 +182,20 @@ fn no_command_exceeds_its_memory_budget() {
         calls: vec![Call::single(Database::default(), expand_args(line))],
         ..Batch::default()
     };
-    let repeated = |line: &str| transaction(vec![expand_args(line); ELEMENT_COUNT]);
+    let repeated_in_transaction = |line: &str| transaction(vec![expand_args(line); ELEMENT_COUNT]);
     let commands = VARIABLE_MEMORY_COMMANDS.split("; ").map(|line| (line, single_command(line)));
     let transactions = ["lrange short 0 -1", "get text", "hget long f", "rpush new x"];
     let mut violations = Vec::new();
-    for (line, batch) in commands.chain(transactions.map(|line| (line, repeated(line)))) {
+    for (line, batch) in
+        commands.chain(transactions.map(|line| (line, repeated_in_transaction(line))))
+    {
         for budget in MEMORY_BUDGETS {
             let (error, peak_bytes) = measure_batch(&mut store, &batch, budget);
             let is_unexpected_error =
                 error.as_ref().is_some_and(|text| text != NO_MEMORY && !text.contains("too many"));
             let must_fit = budget == MEMORY_BUDGETS[2] && MUST_FIT_COMMANDS.contains(&line);
             let is_removal = REMOVAL_COMMANDS.iter().any(|name| line.starts_with(name));
-            let max_bytes = budget + if is_removal { REMOVAL_BYTES } else { SLACK_BYTES };
+            let max_bytes = budget + if is_removal { MAX_REMOVAL_BYTES } else { SLACK_BYTES };
             if peak_bytes > max_bytes || is_unexpected_error || (must_fit && error.is_some()) {
                 violations.push(format!("{line}: {peak_bytes} of {budget} bytes, {error:?}"));
             }

@@ -33,18 +33,18 @@ fn batch(lines: &[&str]) -> Batch {
 
 /// Runs a read as the executor thread does. Returns `None` if the response isn't streamed.
 fn start_streamed_read(store: &mut LocalExecutor, batch: &Batch) -> Option<ChunkedReply> {
-    let scripts = Some(&mut *store.scripts);
+    let scripts = Some(&mut *store.script_engine);
     match read_chunked(&store.machine, store.log_time, batch, &store.env, scripts) {
-        Ok(BatchReadResponse::Chunked(parts)) => Some(parts),
+        Ok(BatchReadResponse::Chunked(chunked_reply)) => Some(chunked_reply),
         _ => None,
     }
 }
 
-fn collect_outcomes(mut parts: ChunkedReply) -> Vec<CallOutcome> {
+fn collect_outcomes(mut chunked_reply: ChunkedReply) -> Vec<CallOutcome> {
     let mut response = BytesMut::new();
-    while parts.remaining_bytes() > 0 {
+    while chunked_reply.remaining_bytes() > 0 {
         let start = response.len();
-        parts.write_next_chunk(&mut response);
+        chunked_reply.write_next_chunk(&mut response);
         assert!((1..512 << 10).contains(&(response.len() - start)));
     }
     CallOutcome::decode_all(&response.freeze()).expect("invalid response")
@@ -56,18 +56,19 @@ fn streamed_reply_uses_little_memory_and_ignores_later_writes() {
     let mut started_reads = Vec::new();
     for line in STREAMED_READS.split("; ") {
         let single_command = batch(&[line]);
-        let mut parts = None;
-        let allocations = measure(|| parts = start_streamed_read(&mut store, &single_command));
+        let mut chunked_reply = None;
+        let allocations =
+            measure(|| chunked_reply = start_streamed_read(&mut store, &single_command));
         assert!(allocations.bytes_max < SLACK_BYTES as u64, "{line}: {}", allocations.bytes_max);
         let expected = store.read(&transaction(vec![expand_args(line)]));
-        started_reads.push((line, parts.expect(line), expected));
+        started_reads.push((line, chunked_reply.expect(line), expected));
     }
     let writes = "lset list 30000 x; lpop list 9; hset hash 5 x; del set; zadd zset -1 m9; setrange long 0 x";
     for line in writes.split("; ") {
         store.call(&expand_args(line));
     }
-    for (line, parts, expected) in started_reads {
-        let CallOutcome::Reply(reply) = collect_outcomes(parts).remove(0) else {
+    for (line, chunked_reply, expected) in started_reads {
+        let CallOutcome::Reply(reply) = collect_outcomes(chunked_reply).remove(0) else {
             panic!("{line} must not block")
         };
         let in_transaction = CallOutcome::Reply(Reply::Array(vec![reply]));

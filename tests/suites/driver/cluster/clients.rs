@@ -33,8 +33,8 @@ impl Cluster {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&node_id) else { return };
         let Some(reader) = node.clients.get_mut(&client) else { return };
-        let sent = DriverInput::RepliesSent { client, bytes: bytes.len() };
-        node.driver.handle(now, sent);
+        let input = DriverInput::RepliesSent { client, bytes: bytes.len() };
+        node.driver.handle(now, input);
         let mut bytes = BytesMut::from(bytes);
         while let Some(frame) = next_frame(reader, &mut bytes) {
             let Ok(DecodedFrame::Reply(reply)) = frame.decode() else { panic!("expected a reply") };
@@ -174,10 +174,10 @@ pub(super) fn next_frame(reader: &mut FrameReader, bytes: &mut BytesMut) -> Opti
         if let Some(frame) = reader.next_frame().expect("a driver sent an invalid frame") {
             return Some(frame);
         }
-        let filled =
+        let fill_result =
             reader.fill(&mut &bytes[..], usize::MAX).expect("reading from a slice can't fail");
-        bytes.advance(filled.bytes);
-        if filled.bytes == 0 {
+        bytes.advance(fill_result.bytes);
+        if fill_result.bytes == 0 {
             return None;
         }
     }

@@ -11,16 +11,16 @@ fn every_node_reads_earlier_revisions_until_they_are_compacted() {
     let first_revision = etcd.write(vec![put("a", "1"), put("c", "1"), put("d", "1")]);
     let second_revision = etcd.write(vec![put("a", "2"), put("b", "2"), delete("c")]);
     let third_revision = etcd.write(vec![put("c", "3"), delete("d..z"), put("a", "3")]);
-    let leader = etcd.node;
+    let leader = etcd.node_id;
     for node in 1..=3 {
-        etcd.node = node;
+        etcd.node_id = node;
         assert_eq!(etcd.range("a..z", first_revision - 1, 0).unwrap(), " of 0");
         assert_eq!(etcd.range("a..z", first_revision, 0).unwrap(), "a=1 c=1 d=1 of 3");
         assert_eq!(etcd.range("b..z", second_revision, 1).unwrap(), "b=2 of 2");
         assert_eq!(etcd.range("a..z", third_revision, 0).unwrap(), "a=3 b=2 c=3 of 3");
         assert_eq!(etcd.range("a", third_revision + 100, 0), Err(FUTURE_REVISION));
     }
-    etcd.node = leader;
+    etcd.node_id = leader;
     assert_eq!(etcd.compact(second_revision), Ok(()));
     assert_eq!(
         [second_revision, third_revision + 100].map(|revision| etcd.compact(revision)),
@@ -28,9 +28,9 @@ fn every_node_reads_earlier_revisions_until_they_are_compacted() {
     );
     assert_eq!(etcd.range("a", first_revision, 0), Err(COMPACTED));
     assert_eq!(etcd.poll("a", first_revision).compact_revision, second_revision.cast_unsigned());
-    let in_step_poll = etcd.send(poll_request("a", first_revision, true));
+    let synced_poll = etcd.send(poll_request("a", first_revision, true));
     assert_eq!(
-        format_events(&etcd.wait_for_changes(in_step_poll)),
+        format_events(&etcd.wait_for_changes(synced_poll)),
         ["Put a=1", "Put a=2 was 1", "Put a=3 was 2"]
     );
 
@@ -51,15 +51,15 @@ fn every_node_reads_earlier_revisions_until_they_are_compacted() {
 fn native_writes_have_history_in_ranges_written_through_etcd() {
     let mut etcd = EtcdClient::start(ClusterSpec::default());
     let first_revision = etcd.write(vec![put("/a", "1"), put("/b", "1")]);
-    assert_eq!(etcd.cluster.write(etcd.node, "/a", "other"), "done");
-    assert_eq!(etcd.cluster.write(etcd.node, "/x", "other"), "done");
+    assert_eq!(etcd.cluster.write(etcd.node_id, "/a", "other"), "done");
+    assert_eq!(etcd.cluster.write(etcd.node_id, "/x", "other"), "done");
     let native_delete =
         Command::Change { session: None, operation: Operation::Delete { key: b"/b" } };
-    assert_eq!(etcd.cluster.request(etcd.node, command(native_delete)), "done");
+    assert_eq!(etcd.cluster.request(etcd.node_id, command(native_delete)), "done");
     let changes = etcd.poll("/..0", first_revision + 1);
     assert_eq!(format_events(&changes), ["Put /a=other was 1", "Put /x=other", "Delete /b= was 1"]);
     for node in 1..=3 {
-        etcd.node = node;
+        etcd.node_id = node;
         assert_eq!(etcd.range("/..0", first_revision, 0).unwrap(), "/a=1 /b=1 of 2");
     }
 }
@@ -68,10 +68,10 @@ fn native_writes_have_history_in_ranges_written_through_etcd() {
 fn other_keys_are_not_journaled_but_still_reach_polls() {
     let mut etcd = EtcdClient::start(ClusterSpec::default());
     let first_revision = etcd.write(vec![put("/a", "1")]);
-    assert_eq!(etcd.cluster.write(etcd.node, "k", "1"), "done");
-    assert_eq!(etcd.cluster.write(etcd.node, "k", "2"), "done");
+    assert_eq!(etcd.cluster.write(etcd.node_id, "k", "1"), "done");
+    assert_eq!(etcd.cluster.write(etcd.node_id, "k", "2"), "done");
     etcd.write(vec![put("/a", "2")]);
-    assert_eq!(etcd.cluster.node(etcd.node).store().machine.journal.count_after(Index::ZERO), 2);
+    assert_eq!(etcd.cluster.node(etcd.node_id).store().machine.journal.count_after(Index::ZERO), 2);
     assert_eq!(etcd.range("/..k", first_revision, 0).unwrap(), "/a=1 of 1");
     assert_eq!(etcd.range("k", first_revision, 0), Err(COMPACTED));
     let changes = etcd.poll("/..l", first_revision);
@@ -81,7 +81,7 @@ fn other_keys_are_not_journaled_but_still_reach_polls() {
 #[test]
 fn historical_read_of_one_key_stays_cheap_after_many_writes() {
     let mut etcd =
-        EtcdClient::start(ClusterSpec { recent_bytes: 64 << 20, ..ClusterSpec::single_node() });
+        EtcdClient::start(ClusterSpec { max_cache_bytes: 64 << 20, ..ClusterSpec::single_node() });
     let first_revision = etcd.write(vec![put("k1", "first")]);
     for _ in 0..100 {
         etcd.write((0..100).map(|index| put(&format!("k{index}"), "later")).collect());
@@ -99,13 +99,13 @@ fn plain_put_in_gate_session_is_journaled_once() {
     let mut etcd = EtcdClient::start(ClusterSpec::default());
     etcd.grant_lease(7, 60);
     let first_revision = etcd.write(vec![put_with_lease("a", "1", 7)]);
-    let opened_at = etcd.cluster.node(etcd.node).driver.state().log_time();
+    let opened_at = etcd.cluster.node(etcd.node_id).driver.state().log_time();
     let id = SessionId { name: b"gate-etcd-0123456789abcdef", opened_at };
     let session = Some(SessionHeader { id, number: 1, lowest: 1 });
     let operation = Operation::Put { key: b"a", value: b"2" };
     for _ in 0..2 {
         assert_eq!(
-            etcd.cluster.request(etcd.node, command(Command::Change { session, operation })),
+            etcd.cluster.request(etcd.node_id, command(Command::Change { session, operation })),
             "done"
         );
     }
@@ -119,10 +119,10 @@ fn plain_put_in_gate_session_is_journaled_once() {
 #[test]
 fn journal_survives_unrelated_writes_but_respects_its_size_limit() {
     let mut etcd =
-        EtcdClient::start(ClusterSpec { recent_bytes: 256 << 10, ..ClusterSpec::default() });
+        EtcdClient::start(ClusterSpec { max_cache_bytes: 256 << 10, ..ClusterSpec::default() });
     let (first_revision, large_value) = (etcd.write(vec![put("/a", "1")]), "v".repeat(50_000));
     for _ in 0..20 {
-        assert_eq!(etcd.cluster.write(etcd.node, "k", &large_value), "done");
+        assert_eq!(etcd.cluster.write(etcd.node_id, "k", &large_value), "done");
     }
     assert_eq!(format_events(&etcd.poll("/a", first_revision)), ["Put /a=1"]);
     assert!(etcd.poll("k", first_revision).compact_revision > first_revision.cast_unsigned());
@@ -135,17 +135,17 @@ fn journal_survives_unrelated_writes_but_respects_its_size_limit() {
         later_revisions[4].cast_unsigned() + 1
     );
     assert_eq!(etcd.range("/a", later_revisions[4], 0).unwrap(), "/a=1 of 1");
-    assert!(etcd.cluster.node(etcd.node).store().machine.journal.memory_usage() <= 256 << 10);
+    assert!(etcd.cluster.node(etcd.node_id).store().machine.journal.memory_usage() <= 256 << 10);
 }
 
 #[test]
 fn write_flood_keeps_history_of_keys_with_another_first_byte() {
     let mut etcd =
-        EtcdClient::start(ClusterSpec { recent_bytes: 256 << 10, ..ClusterSpec::single_node() });
+        EtcdClient::start(ClusterSpec { max_cache_bytes: 256 << 10, ..ClusterSpec::single_node() });
     let first_revision = etcd.write(vec![put("/a", "1"), put("compact_rev_key", "1")]);
     etcd.write(vec![put("/a", "2")]);
     for _ in 0..20 {
-        assert_eq!(etcd.cluster.write(etcd.node, "cache", &"v".repeat(50_000)), "done");
+        assert_eq!(etcd.cluster.write(etcd.node_id, "cache", &"v".repeat(50_000)), "done");
     }
     assert_eq!(etcd.range("c..d", first_revision, 0), Err(COMPACTED));
     assert_eq!(etcd.range("/..0", first_revision, 0).unwrap(), "/a=1 of 1");
@@ -159,19 +159,19 @@ fn watch_reports_transaction_per_key_and_poll_per_operation() {
     let nested = |success| RequestOp { request_txn: txn(success).txn, ..RequestOp::default() };
     let puts = nested(vec![put("d", "2"), put("c", "2"), put("b", "2"), put("a", "2")]);
     let revision = etcd.write(vec![puts, nested(vec![delete("b..d")])]);
-    let polled = format_events(&etcd.poll("a..z", revision));
-    let puts = ["Put d=2", "Put c=2", "Put b=2 was 1", "Put a=2"];
-    assert_eq!(polled, [&puts[..], &["Delete b= was 2", "Delete c= was 2"]].concat());
+    let poll_events = format_events(&etcd.poll("a..z", revision));
+    let put_events = ["Put d=2", "Put c=2", "Put b=2 was 1", "Put a=2"];
+    assert_eq!(poll_events, [&put_events[..], &["Delete b= was 2", "Delete c= was 2"]].concat());
 
     let from = Some(Index(revision.cast_unsigned()));
     let keys = encoded(|out| KeyRange::all().encode(out));
     let watch = etcd.send(RequestBody::Watch { from, keys });
     etcd.cluster.run_ms(10);
-    let mut watched = Vec::new();
+    let mut watch_events = Vec::new();
     for reply in etcd.cluster.received_replies(watch) {
         let ReplyBody::Events { events, .. } = reply.body else { panic!("{reply:?}") };
         let events = Event::decode_all(&events).unwrap().into_iter();
-        watched.extend(events.map(|event| (event.key[0], event.kind == EventKind::Deleted)));
+        watch_events.extend(events.map(|event| (event.key[0], event.kind == EventKind::Deleted)));
     }
-    assert_eq!(watched, [(b'a', false), (b'b', true), (b'd', false)]);
+    assert_eq!(watch_events, [(b'a', false), (b'b', true), (b'd', false)]);
 }

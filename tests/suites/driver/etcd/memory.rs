@@ -59,7 +59,7 @@ fn standalone_range_may_exceed_free_memory_and_reads_one_revision() {
     let range_response = txn.responses.remove(0).response_range.unwrap();
     assert_eq!((range_response.kvs.len(), range_response.count), (KEY_COUNT, KEY_COUNT as i64));
     let old_value = "a".repeat(VALUE_BYTES);
-    assert!(range_response.kvs.iter().all(|key| key.value == old_value));
+    assert!(range_response.kvs.iter().all(|kv| kv.value == old_value));
 }
 
 #[test]
@@ -71,9 +71,9 @@ fn later_ranges_of_client_wait_for_its_streamed_response() {
     etcd.cluster.run_ms(50);
     etcd.write(vec![delete("k498")]);
     etcd.cluster.resume_client(reader);
-    for (request, expected_keys) in [(first, KEY_COUNT), (second, KEY_COUNT - 1)] {
+    for (request, expected_key_count) in [(first, KEY_COUNT), (second, KEY_COUNT - 1)] {
         let mut txn = EtcdResponse::parse(etcd.wait_for_response(request)).unwrap().txn.unwrap();
-        assert_eq!(txn.responses.remove(0).response_range.unwrap().kvs.len(), expected_keys);
+        assert_eq!(txn.responses.remove(0).response_range.unwrap().kvs.len(), expected_key_count);
     }
 }
 
@@ -107,17 +107,17 @@ fn execute_with_budget(memory_bytes: usize, request: &Request) -> ExecutionResul
     let entry_position =
         (LogId::new(state.applied().term, state.applied().index.next()), state.log_time());
     let unlimited = u64::MAX;
-    let environment = WriteLimits {
+    let limits = WriteLimits {
         max_value_bytes: unlimited,
         max_bytes: unlimited,
         max_bytes_for_locks: unlimited,
         memory_bytes,
     };
-    etcd::execute(&mut state, entry_position, (None, None), request, &environment)
+    etcd::execute(&mut state, entry_position, (None, None), request, &limits)
 }
 
 #[test]
-fn a_write_reports_the_pages_and_values_that_it_has_copied() {
+fn write_reports_copied_pages_and_values() {
     let copied_by = |operation| {
         execute_with_budget(usize::MAX, &Request::from_operation(operation)).copied_bytes
     };

@@ -16,7 +16,7 @@ use super::{Archive, find_files, json_u64, log_file_containing};
 struct ArchiveFixture {
     cluster: Cluster,
     full_backups: Vec<PathBuf>,
-    logs: Vec<PathBuf>,
+    log_files: Vec<PathBuf>,
 }
 
 /// Puts the recorded archive of version 1 into the cluster's directory.
@@ -37,7 +37,7 @@ impl ArchiveFixture {
         let directory = cluster.directory().join("archive");
         ArchiveFixture {
             full_backups: find_files(&directory, ".snap"),
-            logs: find_files(&directory, ".log"),
+            log_files: find_files(&directory, ".log"),
             cluster,
         }
     }
@@ -46,7 +46,10 @@ impl ArchiveFixture {
     /// `value-2`.
     fn log_file_containing(&self, value: &str) -> &Path {
         let path = log_file_containing(&self.cluster, value);
-        self.logs.iter().find(|log| **log == path).expect("the file should be part of the fixture")
+        self.log_files
+            .iter()
+            .find(|log| **log == path)
+            .expect("the file should be part of the fixture")
     }
 
     /// Checks that `verify` reports exactly `files`, and that the latest restorable state has
@@ -62,19 +65,19 @@ impl ArchiveFixture {
                 .expect("the file should be in the archive");
             assert_contains(&report, &[&format!(r#""kind":"{kind}","file":"{}""#, path.display())]);
         }
-        let (_, newest) = report.rsplit_once('{').expect("there is a period");
-        let index = json_u64(newest, "last_index").to_string();
+        let (_, newest_period) = report.rsplit_once('{').expect("there is a period");
+        let index = json_u64(newest_period, "last_index").to_string();
         for until in [
             &index,
-            json_string_field(newest, "until").expect("the period should have an end time"),
+            json_string_field(newest_period, "until").expect("the period should have an end time"),
         ] {
-            let keys =
+            let exported =
                 archive.run(&self.cluster, &format!("export --until {until}")).expect_code(0);
-            assert_eq!(json_string_field(&keys, "value"), Some(last_value));
+            assert_eq!(json_string_field(&exported, "value"), Some(last_value));
         }
         // A restore must fail rather than pass off an older state as the newest.
-        let code = if last_value == "value-5" { 0 } else { 7 };
-        archive.run(&self.cluster, "restore newest.snap").expect_code(code);
+        let expected_code = if last_value == "value-5" { 0 } else { 7 };
+        archive.run(&self.cluster, "restore newest.snap").expect_code(expected_code);
     }
 }
 
@@ -86,9 +89,10 @@ fn format_1_restores_with_recorded_state_hash() {
         let environment = vec![("RAFT_ARCHIVE_IDENTITY", "identity.txt".to_owned())];
         let archive = Archive { target: target.to_owned(), environment };
         archive.assert_all_periods_restore(&cluster);
-        let restored = archive.run(&cluster, "restore newest.snap --force --json").expect_code(0);
+        let restore_report =
+            archive.run(&cluster, "restore newest.snap --force --json").expect_code(0);
         assert_eq!(
-            json_string_field(&restored, "state_hash").unwrap(),
+            json_string_field(&restore_report, "state_hash").unwrap(),
             json_string_field(&expected, "state_hash").unwrap()
         );
     }
@@ -103,10 +107,11 @@ fn format_2_restores_both_timelines() {
         let archive = Archive { target: target.to_owned(), ..Archive::local() }
             .with_env("RAFT_ARCHIVE_IDENTITY", "identity.txt");
         archive.run(&cluster, "verify").expect_code(0);
-        let restored = archive.run(&cluster, "restore newest.snap --force --json").expect_code(0);
-        assert_contains(&restored, &[json_string_field(&expected, "state_hash").unwrap()]);
-        let lost = archive.run(&cluster, "export --timeline 1").expect_code(0);
-        assert_eq!(json_string_field(&lost, "value"), Some("lost-5"));
+        let restore_report =
+            archive.run(&cluster, "restore newest.snap --force --json").expect_code(0);
+        assert_contains(&restore_report, &[json_string_field(&expected, "state_hash").unwrap()]);
+        let lost_timeline = archive.run(&cluster, "export --timeline 1").expect_code(0);
+        assert_eq!(json_string_field(&lost_timeline, "value"), Some("lost-5"));
     }
 }
 
@@ -125,10 +130,10 @@ fn missing_file_is_reported() {
 
 #[test]
 fn corrupt_file_is_reported_and_bypassed_with_other_full_backup() {
-    for (damaged, last_value) in [("value-4", "value-3"), ("value-1", "value-5")] {
+    for (corrupt_value, last_value) in [("value-4", "value-3"), ("value-1", "value-5")] {
         let fixture = ArchiveFixture::unpack();
-        let file = fixture.log_file_containing(damaged);
-        flip_file_bit(file, find_in_file(file, damaged));
+        let file = fixture.log_file_containing(corrupt_value);
+        flip_file_bit(file, find_in_file(file, corrupt_value));
         fixture.assert_verify_reports("damaged", &[file], last_value);
     }
     let fixture = ArchiveFixture::unpack();
@@ -154,19 +159,19 @@ fn swapped_files_are_reported() {
 fn foreign_files_are_reported() {
     let fixture = ArchiveFixture::unpack();
     fs::copy(repo_path("tests/data/versions/0.9/backup.snap"), &fixture.full_backups[1]).unwrap();
-    let mut name =
-        Vec::from_iter(fixture.logs[0].file_name().unwrap().to_str().unwrap().split('-'));
-    name[5] = "00000000000000ff";
-    let stray = fixture.logs[0].with_file_name(name.join("-"));
-    fs::write(&stray, "").unwrap();
-    fixture.assert_verify_reports("foreign", &[&fixture.full_backups[1], &stray], "value-5");
+    let mut name_fields =
+        Vec::from_iter(fixture.log_files[0].file_name().unwrap().to_str().unwrap().split('-'));
+    name_fields[5] = "00000000000000ff";
+    let foreign_file = fixture.log_files[0].with_file_name(name_fields.join("-"));
+    fs::write(&foreign_file, "").unwrap();
+    fixture.assert_verify_reports("foreign", &[&fixture.full_backups[1], &foreign_file], "value-5");
 }
 
 #[test]
 fn files_of_other_programs_are_ignored() {
     let fixture = ArchiveFixture::unpack();
     fs::write(fixture.full_backups[0].with_file_name(".DS_Store"), "").unwrap();
-    fs::write(fixture.logs[0].with_file_name("notes.txt"), "").unwrap();
+    fs::write(fixture.log_files[0].with_file_name("notes.txt"), "").unwrap();
     let report = Archive::local().run(&fixture.cluster, "verify");
     assert_contains(&report.stderr, &["ignored 1 file", "notes.txt"]);
     report.expect_code(0);
@@ -179,7 +184,7 @@ fn state_hash_mismatch_is_detected_despite_valid_checksums() {
     let hash = u128::from_str_radix(json_string_field(&state, "state_hash").unwrap(), 16)
         .unwrap()
         .to_le_bytes();
-    let file = fixture.logs.last().unwrap();
+    let file = fixture.log_files.last().unwrap();
     let mut bytes = fs::read(file).unwrap();
     let offset = bytes.windows(hash.len()).position(|bytes| bytes == hash).unwrap();
     bytes[offset] ^= 1;

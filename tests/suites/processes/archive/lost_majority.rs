@@ -38,8 +38,8 @@ fn recovery_plan_points_to_archive_that_has_all_writes() {
     let mut cluster = lose_majority(&archive);
     let advice = plan_advice(&cluster);
     assert_contains(&advice, &["raft-ctl backup ls TARGET"]);
-    let last_kept = number_after(&advice, "ends after entry ");
-    assert!(json_u64(&archive.periods(&cluster)[0], "last_index") > last_kept);
+    let survivor_last_index = number_after(&advice, "ends after entry ");
+    assert!(json_u64(&archive.periods(&cluster)[0], "last_index") > survivor_last_index);
 
     archive.run(&cluster, "restore restored.snap").expect_code(0);
     restore_cluster(&mut cluster, "restored.snap");
@@ -50,7 +50,7 @@ fn recovery_plan_points_to_archive_that_has_all_writes() {
 fn recovered_cluster_imports_missed_writes_and_keeps_new_ones() {
     let archive = Archive::local();
     let mut cluster = lose_majority(&archive);
-    let last_kept = number_after(&plan_advice(&cluster), "ends after entry ");
+    let survivor_last_index = number_after(&plan_advice(&cluster), "ends after entry ");
     let plan = cluster.ctl("recover plan data/3 --json");
     cluster
         .ctl(&format!("recover apply --plan {} data/3", json_string_field(&plan, "hash").unwrap()));
@@ -60,15 +60,21 @@ fn recovered_cluster_imports_missed_writes_and_keeps_new_ones() {
     let _archiver = archive.start_archiver(&cluster, "");
     archive.wait_until_caught_up(&cluster);
 
-    let last = json_u64(&archive.periods(&cluster)[0], "last_index");
-    archive.run(&cluster, &format!("restore old.snap --until {last}")).expect_code(0);
-    let exported = archive.run(&cluster, &format!("export --until {last}")).expect_code(0);
-    let missed = exported.lines().filter(|line| json_u64(line, "mod_index") > last_kept);
-    fs::write(cluster.directory().join("missed.jsonl"), Vec::from_iter(missed).join("\n")).unwrap();
+    let archive_last_index = json_u64(&archive.periods(&cluster)[0], "last_index");
+    archive.run(&cluster, &format!("restore old.snap --until {archive_last_index}")).expect_code(0);
+    let exported =
+        archive.run(&cluster, &format!("export --until {archive_last_index}")).expect_code(0);
+    let missed_writes =
+        exported.lines().filter(|line| json_u64(line, "mod_index") > survivor_last_index);
+    fs::write(cluster.directory().join("missed.jsonl"), Vec::from_iter(missed_writes).join("\n"))
+        .unwrap();
     cluster.ctl("import missed.jsonl");
     assert_eq!(client.get("missed").as_deref(), Some("yes"));
     assert_eq!(client.get("replicated").as_deref(), Some("new"));
 
-    let search = format!("log --from {} --until {last} --type del,ttl", last_kept + 1);
+    let search = format!(
+        "log --from {} --until {archive_last_index} --type del,ttl",
+        survivor_last_index + 1
+    );
     assert_contains(&archive.run(&cluster, &search).expect_code(0), &["\"deleted\""]);
 }

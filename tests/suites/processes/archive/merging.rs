@@ -11,10 +11,11 @@ use crate::load::Load;
 const MERGED_TAG_PREFIX: &str = "-a23";
 
 pub(super) fn is_merged(path: &str) -> bool {
-    let file = path.rsplit('/').next().unwrap_or_default();
-    file.match_indices('-')
+    let file_name = path.rsplit('/').next().unwrap_or_default();
+    file_name
+        .match_indices('-')
         .nth(5)
-        .is_some_and(|(tag, _)| file[tag..].starts_with(MERGED_TAG_PREFIX))
+        .is_some_and(|(tag_offset, _)| file_name[tag_offset..].starts_with(MERGED_TAG_PREFIX))
 }
 
 fn log_files(mock: &MockS3) -> Vec<String> {
@@ -26,7 +27,7 @@ fn populate(cluster: &Cluster, archive: &Archive) {
     let _archiver = archive.start_archiver(cluster, "--merge 0");
     archive.wait_until_caught_up(cluster);
     cluster.ctl("snapshot trigger");
-    (0..12).for_each(|key| archive.put(cluster, &format!("key-{key}")));
+    (0..12).for_each(|key| archive.put_and_wait(cluster, &format!("key-{key}")));
 }
 
 fn populated_encrypted_archive(cluster: &Cluster) -> (MockS3, Archive) {
@@ -45,19 +46,19 @@ fn populated_encrypted_archive(cluster: &Cluster) -> (MockS3, Archive) {
 fn merged_files_keep_dates_checkpoints_and_encryption() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let (mock, archive) = populated_encrypted_archive(&cluster);
-    let last = json_u64(&archive.periods(&cluster)[0], "last_index");
+    let last_index = json_u64(&archive.periods(&cluster)[0], "last_index");
     // A restore reports the last checkpoint whose hash it has matched.
     let describe_archive = || {
         ["log", "restore any.snap --dry-run"].map(|command| {
-            archive.run(&cluster, &format!("{command} --until {last} --json")).expect_code(0)
+            archive.run(&cluster, &format!("{command} --until {last_index} --json")).expect_code(0)
         })
     };
-    let before = describe_archive();
-    let files = log_files(&mock).len();
+    let before_merge = describe_archive();
+    let file_count = log_files(&mock).len();
 
     let _archiver = archive.start_archiver(&cluster, "--merge 4");
-    wait_until("the files to be merged", || log_files(&mock).len() <= files - 5);
-    assert_eq!(describe_archive(), before);
+    wait_until("the files to be merged", || log_files(&mock).len() <= file_count - 5);
+    assert_eq!(describe_archive(), before_merge);
     archive.assert_all_periods_restore(&cluster);
     let is_plaintext = |content: &[u8]| String::from_utf8_lossy(content).contains("key-1");
     assert!(!mock.with_files(|files| files.values().any(|content| is_plaintext(content))));
@@ -68,13 +69,14 @@ fn intact_copy_replaces_corrupt_original_inside_merged_file() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let (mock, archive) = populated_encrypted_archive(&cluster);
     let path = log_files(&mock).remove(6);
-    let intact = mock.with_files(|files| files.insert(path.clone(), b"damaged".to_vec())).unwrap();
+    let intact_bytes =
+        mock.with_files(|files| files.insert(path.clone(), b"damaged".to_vec())).unwrap();
     let mut archiver = archive.start_archiver(&cluster, "--merge 10");
     wait_until("the file to be merged", || !log_files(&mock).contains(&path));
     archiver.kill();
     archive.run(&cluster, "export").expect_code(7);
-    mock.with_files(|files| files.insert(path, intact));
-    assert_eq!(archive.keys(&cluster, "").len(), 12);
+    mock.with_files(|files| files.insert(path, intact_bytes));
+    assert_eq!(archive.exported_keys(&cluster, "").len(), 12);
 }
 
 #[test]
@@ -93,7 +95,7 @@ fn originals_stay_unless_the_merged_file_can_be_read_back() {
     mock.set_write_only(true);
     let mut archiver = archive.start_archiver(&cluster, "--merge 4");
     archiver.wait_for_output("files aren't merged");
-    archive.put(&cluster, "still-archived");
+    archive.put_and_wait(&cluster, "still-archived");
     assert_eq!(mock.request_count(Operation::Delete), 0);
 }
 
@@ -107,7 +109,7 @@ fn corrupt_file_is_not_merged_and_triggers_full_backup() {
     archive
         .start_archiver(&cluster, "--merge 10")
         .wait_for_outputs(&["checksum is wrong", "stored a full backup"]);
-    assert_eq!(archive.keys(&cluster, "").len(), 12);
+    assert_eq!(archive.exported_keys(&cluster, "").len(), 12);
     assert!(file.exists());
 }
 
@@ -127,6 +129,9 @@ fn restores_succeed_while_two_archivers_merge_and_one_keeps_crashing() {
     });
     load.stop_and_check(&cluster);
     archive.wait_until_caught_up(&cluster);
-    assert_eq!(archive.keys(&cluster, ""), Vec::from_iter(cluster.client().scan().into_keys()));
+    assert_eq!(
+        archive.exported_keys(&cluster, ""),
+        Vec::from_iter(cluster.client().scan().into_keys())
+    );
     assert_eq!(archive.periods(&cluster).len(), 1, "{}", stable_archiver.output());
 }

@@ -66,14 +66,14 @@ impl Archive {
 
     /// Puts a key, and waits until it can be restored.
     #[track_caller]
-    fn put(&self, cluster: &Cluster, key: &str) {
+    fn put_and_wait(&self, cluster: &Cluster, key: &str) {
         cluster.client().put_until_acked(key, "value");
         self.wait_until_caught_up(cluster);
     }
 
     /// The keys that `backup export` prints with these options.
     #[track_caller]
-    fn keys(&self, cluster: &Cluster, options: &str) -> Vec<String> {
+    fn exported_keys(&self, cluster: &Cluster, options: &str) -> Vec<String> {
         let lines = self.run(cluster, &format!("export {options}")).expect_code(0);
         lines.lines().filter_map(|line| json_string_field(line, "key")).map(str::to_owned).collect()
     }
@@ -81,8 +81,8 @@ impl Archive {
     /// Builds a `raft-ctl backup` command. `line` is the subcommand with its arguments, but without
     /// the target.
     fn command(&self, cluster: &Cluster, line: &str) -> Command {
-        let (name, args) = line.split_once(' ').unwrap_or((line, ""));
-        let line = format!("backup {name} {} {args}", self.target);
+        let (subcommand, args) = line.split_once(' ').unwrap_or((line, ""));
+        let line = format!("backup {subcommand} {} {args}", self.target);
         let mut command = cluster.ctl_command(line.trim_end());
         command.envs(self.environment.clone()).env("TMPDIR", cluster.directory());
         command
@@ -122,14 +122,14 @@ impl Archive {
             json_u64(&self.run(cluster, &line).expect_code(0), "index")
         };
         for period in self.periods(cluster) {
-            let first = json_u64(&period, "first_index");
-            let last = json_u64(&period, "last_index");
-            for index in [first, first.midpoint(last), last] {
+            let first_index = json_u64(&period, "first_index");
+            let last_index = json_u64(&period, "last_index");
+            for index in [first_index, first_index.midpoint(last_index), last_index] {
                 assert_eq!(restore(&index.to_string()), index);
             }
             for bound in ["from", "until"] {
                 let time = json_string_field(&period, bound).expect("a period has times");
-                assert!((first..=last).contains(&restore(time)), "{period}");
+                assert!((first_index..=last_index).contains(&restore(time)), "{period}");
             }
         }
         cluster.ctl("snapshot verify offered.snap");
@@ -174,12 +174,12 @@ fn put_keys(cluster: &Cluster, prefix: &str, count: usize) {
 }
 
 /// Writes until the leader has discarded all entries that it has now.
-fn compact(cluster: &Cluster) {
-    let last = cluster.wait_for_leader_status().commit;
+fn compact_log(cluster: &Cluster) {
+    let commit_index = cluster.wait_for_leader_status().commit;
     wait_until("the log to be compacted", || {
         put_mebibytes(cluster, 2);
         cluster.ctl("snapshot trigger");
-        cluster.wait_for_leader_status().first > last
+        cluster.wait_for_leader_status().first > commit_index
     });
 }
 
@@ -194,13 +194,12 @@ fn put_mebibytes(cluster: &Cluster, count: usize) {
     (0..count).for_each(|number| client.put_until_acked(&format!("large-{number}"), &value));
 }
 
-/// Replays a node's log up to `last`, and returns the state hash. Returns `None` if the log is
+/// Replays a node's log up to `last_index`, and returns the state hash. Returns `None` if the log is
 /// shorter.
-fn replay_state_hash(directory: &Path, last: Index) -> Option<String> {
+fn replay_state_hash(data_dir: &Path, last_index: Index) -> Option<String> {
     let mut machine = Machine::new();
-    let inspector =
-        Inspector::open(RealDisk, directory).expect("failed to open the data directory");
-    let result = inspector.for_each_entry(Index(1), last, &mut |entry| {
+    let inspector = Inspector::open(RealDisk, data_dir).expect("failed to open the data directory");
+    let result = inspector.for_each_entry(Index(1), last_index, &mut |entry| {
         let mut bytes = BytesMut::new();
         entry.header.encode(&entry.payload, &mut bytes);
         machine
@@ -211,7 +210,7 @@ fn replay_state_hash(directory: &Path, last: Index) -> Option<String> {
             .is_ok()
     });
     result.expect("the log should be intact");
-    (machine.applied().index == last).then(|| format!("{:032x}", machine.state_hash()))
+    (machine.applied().index == last_index).then(|| format!("{:032x}", machine.state_hash()))
 }
 
 /// Replaces the cluster with a new one that is restored from `file`.
@@ -246,10 +245,12 @@ fn cluster_destroyed_under_load_is_restored_with_same_state_hash() {
     cluster.stop_all(Signal::KILL);
     drop(load);
 
-    let restored = archive.run(&cluster, "restore restored.snap --json").expect_code(0);
-    let hash =
-        replay_state_hash(&cluster.data_directory(leader), Index(json_u64(&restored, "index")));
-    assert_eq!(json_string_field(&restored, "state_hash"), hash.as_deref());
+    let restore_report = archive.run(&cluster, "restore restored.snap --json").expect_code(0);
+    let hash = replay_state_hash(
+        &cluster.data_directory(leader),
+        Index(json_u64(&restore_report, "index")),
+    );
+    assert_eq!(json_string_field(&restore_report, "state_hash"), hash.as_deref());
     let snapshot_report = cluster.ctl("snapshot verify restored.snap --json");
     assert_eq!(json_string_field(&snapshot_report, "state_hash"), hash.as_deref());
     assert_eq!(archive.periods(&cluster).len(), 1, "elections should leave no gap");
@@ -300,21 +301,22 @@ fn operator_finds_flushall_and_restores_one_prefix_into_running_cluster() {
     }
     // The time comes from this host's clock, as an operator's would.
     archive.wait_until_caught_up(&cluster);
-    let before = run(Command::new("date").arg("+%FT%T.%3N%:z")).expect_code(0);
+    let time_before_flush = run(Command::new("date").arg("+%FT%T.%3N%:z")).expect_code(0);
     archive.wait_until_caught_up(&cluster);
     for command in ["FLUSHALL", "SET user:later 1"] {
         let _: () = redis_query(&mut redis, command).unwrap();
     }
     archive.wait_until_caught_up(&cluster);
 
-    let search = format!("log --from {} --prefix user: --type del", before.trim());
+    let search = format!("log --from {} --prefix user: --type del", time_before_flush.trim());
     let log = archive.run(&cluster, &search).expect_code(0);
     let flush_line = log.lines().find(|line| line.contains("FLUSHALL/FLUSHDB 3 keys")).expect(&log);
-    let last_good = number_after(flush_line, "") - 1;
+    let last_good_index = number_after(flush_line, "") - 1;
     let exported =
-        archive.run(&cluster, &format!("export user: --until {last_good}")).expect_code(0);
-    let by_time =
-        archive.run(&cluster, &format!("export user: --until {}", before.trim())).expect_code(0);
+        archive.run(&cluster, &format!("export user: --until {last_good_index}")).expect_code(0);
+    let by_time = archive
+        .run(&cluster, &format!("export user: --until {}", time_before_flush.trim()))
+        .expect_code(0);
     assert_eq!(by_time.lines().count(), exported.lines().count());
     fs::write(cluster.directory().join("users.jsonl"), exported).unwrap();
     cluster.ctl("import users.jsonl");
@@ -323,8 +325,8 @@ fn operator_finds_flushall_and_restores_one_prefix_into_running_cluster() {
     assert!((4000..=5000).contains(&redis_query::<i64>(&mut redis, "TTL user:token").unwrap()));
     assert_eq!(redis_query(&mut redis, "MGET other user:later"), Ok((None::<u8>, 1)));
 
-    let future = archive.run(&cluster, "restore no.snap --until 2099-01-01T00:00Z --json");
-    assert_contains(&future.expect_code(1), &["not_archived", "it has 20"]);
+    let future_restore = archive.run(&cluster, "restore no.snap --until 2099-01-01T00:00Z --json");
+    assert_contains(&future_restore.expect_code(1), &["not_archived", "it has 20"]);
     let files = find_files(cluster.directory(), "");
     assert!(!files.iter().any(|file| file.to_string_lossy().contains("no.snap")), "{files:?}");
 }
@@ -340,19 +342,19 @@ fn archiver_resumes_after_crash_and_reports_gap_after_compaction() {
         archiver.kill();
     }
     cluster.client().put_until_acked("key", "skipped");
-    let skipped = cluster.wait_for_leader_status().commit;
-    compact(&cluster);
-    let abandoned = cluster.directory().join("archive/unfinished/raft-archive-abandoned");
-    fs::write(&abandoned, "half a file").unwrap();
+    let skipped_index = cluster.wait_for_leader_status().commit;
+    compact_log(&cluster);
+    let abandoned_file = cluster.directory().join("archive/unfinished/raft-archive-abandoned");
+    fs::write(&abandoned_file, "half a file").unwrap();
 
     let mut archiver = archive.start_archiver(&cluster, "--json");
     archiver.wait_for_outputs(&[r#""event":"gap""#, r#""event":"base""#]);
     cluster.ctl("snapshot trigger");
     archive.wait_until_caught_up(&cluster);
     assert_eq!(archive.periods(&cluster).len(), 2);
-    assert!(!abandoned.exists());
+    assert!(!abandoned_file.exists());
     assert_contains(&archive.run(&cluster, "verify").stderr, &["has a gap from"]);
-    archive.run(&cluster, &format!("restore no.snap --until {skipped}")).expect_code(1);
+    archive.run(&cluster, &format!("restore no.snap --until {skipped_index}")).expect_code(1);
     archive.assert_all_periods_restore(&cluster);
 }
 
@@ -400,20 +402,20 @@ fn two_archivers_delete_only_expired_files() {
     let mut archivers =
         [0, 1].map(|_| archive.start_archiver(&cluster, "--keep 4s --base-interval 2s"));
     let first_index = |period: &str| json_u64(period, "first_index");
-    let mut oldest = first_index(&archive.wait_until_caught_up(&cluster));
-    let first_files = find_files(&cluster.directory().join("archive/bases"), ".snap");
+    let mut oldest_index = first_index(&archive.wait_until_caught_up(&cluster));
+    let initial_backups = find_files(&cluster.directory().join("archive/bases"), ".snap");
     for _ in 0..2 {
-        oldest = wait_for("a full backup to expire", || {
+        oldest_index = wait_for("a full backup to expire", || {
             // Simulate a nightly verification that runs alongside the archivers.
             archive.run(&cluster, "verify").expect_code(0);
-            Some(first_index(&archive.periods(&cluster)[0])).filter(|first| *first > oldest)
+            Some(first_index(&archive.periods(&cluster)[0])).filter(|first| *first > oldest_index)
         });
         let periods = archive.periods(&cluster);
-        let limit =
+        let cutoff =
             run(Command::new("date").args(["-ud", "-4 seconds", "+%FT%T.%3NZ"])).expect_code(0);
-        assert!(json_string_field(&periods[0], "from") <= Some(&limit), "{periods:?} at {limit}");
+        assert!(json_string_field(&periods[0], "from") <= Some(&cutoff), "{periods:?} at {cutoff}");
     }
-    wait_until("the first full backup to be deleted", || !first_files[0].exists());
+    wait_until("the first full backup to be deleted", || !initial_backups[0].exists());
     load.stop_and_check(&cluster);
     archivers.iter_mut().for_each(Process::shut_down);
     archive.assert_all_periods_restore(&cluster);
@@ -508,8 +510,9 @@ fn target_without_free_inodes_is_freed_by_expiry() {
     });
     drop(archiver);
     run(Command::new("mount").args(["-o", "remount,nr_inodes=500"]).arg(&directory)).expect_code(0);
-    let fill = |number: &u32| fs::write(directory.join(number.to_string()), "").is_ok();
-    assert!((0..500).take_while(fill).count() < 500);
+    let create_empty_file =
+        |number: &u32| fs::write(directory.join(number.to_string()), "").is_ok();
+    assert!((0..500).take_while(create_empty_file).count() < 500);
 
     cluster.client().put_until_acked("key", "new");
     let _archiver = archive.start_archiver(&cluster, "--keep 1s");

@@ -30,16 +30,16 @@ fn encrypted_archive_accepts_plaintext_only_on_request() {
     archive
         .start_archiver(&cluster, &format!("--recipient {AGE_RECIPIENT}"))
         .wait_for_output("stored a full backup");
-    let files = || find_files(&cluster.directory().join("archive"), "");
-    let before = files();
+    let list_files = || find_files(&cluster.directory().join("archive"), "");
+    let files_before = list_files();
     archive.start_archiver(&cluster, "").expect_exit(6, &["--recipient", "--allow-plaintext"]);
     archive.run(&cluster, "base").expect_code(6);
-    assert_eq!(files(), before);
+    assert_eq!(list_files(), files_before);
 
     archive.start_archiver(&cluster, "--allow-plaintext").wait_for_output("stored a full backup");
     let _archiver = archive.start_archiver(&cluster, "");
-    archive.put(&cluster, "plain");
-    assert_eq!(archive.keys(&cluster, ""), ["plain"]);
+    archive.put_and_wait(&cluster, "plain");
+    assert_eq!(archive.exported_keys(&cluster, ""), ["plain"]);
 }
 
 #[test]
@@ -47,24 +47,24 @@ fn mirror_restores_data_that_expired_in_original() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let archive = Archive::local().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "--base-interval 1s");
-    let first = json_u64(&archive.wait_until_caught_up(&cluster), "first_index");
-    archive.put(&cluster, "later");
+    let first_index = json_u64(&archive.wait_until_caught_up(&cluster), "first_index");
+    archive.put_and_wait(&cluster, "later");
     wait_until("a second full backup", || json_u64(&archive.periods(&cluster)[0], "bases") > 1);
     archiver.kill();
     copy_directory(&cluster.directory().join("archive"), &cluster.directory().join("mirror"));
     let mut archiver = archive.start_archiver(&cluster, "--keep 1s");
     wait_until("the first full backup to expire", || {
-        json_u64(&archive.periods(&cluster)[0], "first_index") > first
+        json_u64(&archive.periods(&cluster)[0], "first_index") > first_index
     });
     archiver.kill();
     run(Command::new("cp").args(["-a", "archive/.", "mirror"]).current_dir(cluster.directory()))
         .expect_code(0);
 
     let mirror = Archive { target: "mirror".to_owned(), ..Archive::local() };
-    assert_eq!(mirror.keys(&cluster, &format!("--until {first}")), [""; 0]);
+    assert_eq!(mirror.exported_keys(&cluster, &format!("--until {first_index}")), [""; 0]);
     assert_eq!(
         json_u64(&mirror.run(&cluster, "verify --json").expect_code(0), "first_index"),
-        first
+        first_index
     );
 }
 
@@ -77,7 +77,7 @@ fn mistyped_url_or_time_gets_hint() {
         &["s3://BUCKET"],
     );
     for command in ["log --from", "restore any.snap --until"] {
-        let ran = Archive::local().run(&cluster, &format!("{command} 1798576012"));
-        assert_contains(&ran.stderr, &["@1798576012"]);
+        let output = Archive::local().run(&cluster, &format!("{command} 1798576012"));
+        assert_contains(&output.stderr, &["@1798576012"]);
     }
 }

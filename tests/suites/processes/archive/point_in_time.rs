@@ -41,7 +41,7 @@ fn writes_archived_after_outage_keep_original_dates() {
     });
     let archive = Archive::local().with_short_interval();
     let restore_time = archive_after_restart(&mut cluster, &archive);
-    assert_eq!(archive.keys(&cluster, &format!("--until {restore_time}")).len(), 55);
+    assert_eq!(archive.exported_keys(&cluster, &format!("--until {restore_time}")).len(), 55);
     let log =
         archive.run(&cluster, &format!("log --from {restore_time} --type put")).expect_code(0);
     assert!(log.contains("later") && !log.contains("key-"), "{log}");
@@ -56,8 +56,8 @@ fn restore_warns_if_log_has_no_dates() {
     });
     let archive = Archive::local().with_short_interval();
     let restore_time = archive_after_restart(&mut cluster, &archive);
-    let restored = archive.run(&cluster, &format!("restore any.snap --until {restore_time}"));
-    assert_contains(&restored.stderr, &["may lack writes"]);
+    let output = archive.run(&cluster, &format!("restore any.snap --until {restore_time}"));
+    assert_contains(&output.stderr, &["may lack writes"]);
     assert_eq!(archive.run(&cluster, "restore newest.snap").stderr, "");
 }
 
@@ -69,12 +69,12 @@ fn ttls_resume_from_restored_time() {
     archive.wait_until_caught_up(&cluster);
     cluster.ctl("put token value --ttl 100s");
     wait_for_log_time(&cluster, Duration::from_secs(3));
-    let until = format_time(SystemTime::now());
+    let restore_time = format_time(SystemTime::now());
     wait_for_log_time(&cluster, Duration::from_millis(500));
-    archive.put(&cluster, "later");
+    archive.put_and_wait(&cluster, "later");
     archiver.kill();
-    archive.run(&cluster, &format!("restore restored.snap --until {until}")).expect_code(0);
+    archive.run(&cluster, &format!("restore restored.snap --until {restore_time}")).expect_code(0);
     restore_cluster(&mut cluster, "restored.snap");
-    let remaining = json_u64(&cluster.ctl("ttl token --json"), "ttl_seconds");
-    assert!((60..=97).contains(&remaining), "{remaining} s");
+    let remaining_secs = json_u64(&cluster.ctl("ttl token --json"), "ttl_seconds");
+    assert!((60..=97).contains(&remaining_secs), "{remaining_secs} s");
 }

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use super::s3::mock::{Fault, MockS3, Operation};
 use super::{
-    Archive, FIRST_REPORT_MESSAGE, compact, format_time, json_u64, log_file_containing,
+    Archive, FIRST_REPORT_MESSAGE, compact_log, format_time, json_u64, log_file_containing,
     put_mebibytes, wait_for_alarm,
 };
 
@@ -28,12 +28,12 @@ fn lost_file_is_fetched_again() {
     let archive = Archive::local().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "--json");
     for key in ["a-first", "b-lost", "c-last"] {
-        archive.put(&cluster, key);
+        archive.put_and_wait(&cluster, key);
     }
     fs::remove_file(log_file_containing(&cluster, "b-lost")).unwrap();
     archiver.wait_for_outputs(&[r#""event":"missing""#, r#""event":"mended""#]);
     assert_healthy(&cluster);
-    assert_eq!(archive.keys(&cluster, ""), ["a-first", "b-lost", "c-last"]);
+    assert_eq!(archive.exported_keys(&cluster, ""), ["a-first", "b-lost", "c-last"]);
     assert_eq!(json_u64(&archive.run(&cluster, "verify --json").expect_code(0), "bases"), 1);
 }
 
@@ -43,13 +43,13 @@ fn full_backup_covers_lost_entries_that_nodes_have_compacted() {
     let archive = Archive::local().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "");
     archiver.wait_for_output(FIRST_REPORT_MESSAGE);
-    archive.put(&cluster, "lost");
-    compact(&cluster);
+    archive.put_and_wait(&cluster, "lost");
+    compact_log(&cluster);
     archive.wait_until_caught_up(&cluster);
     fs::remove_file(log_file_containing(&cluster, "lost")).unwrap();
     archive.wait_until_caught_up(&cluster);
     assert_eq!(archive.periods(&cluster).len(), 2);
-    assert_eq!(archive.keys(&cluster, "lost"), ["lost"]);
+    assert_eq!(archive.exported_keys(&cluster, "lost"), ["lost"]);
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn health_fails_after_loss_until_new_full_backup() {
     let mock = MockS3::start();
     let archive = mock.archive().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "");
-    archive.put(&cluster, "before");
+    archive.put_and_wait(&cluster, "before");
     archiver.wait_for_output(FIRST_REPORT_MESSAGE);
     assert_healthy(&cluster);
 
@@ -68,7 +68,7 @@ fn health_fails_after_loss_until_new_full_backup() {
     archiver.wait_for_output("has lost all full backups");
     mock.inject_faults(|_| None);
     assert_healthy(&cluster);
-    assert_eq!(archive.keys(&cluster, "before"), ["before"]);
+    assert_eq!(archive.exported_keys(&cluster, "before"), ["before"]);
 
     // A new archiver has never seen a full backup, but the nodes remember that there was one.
     archiver.kill();
@@ -93,16 +93,16 @@ fn nothing_is_written_to_unmounted_target() {
 
     fs::rename(&unmounted, &target).unwrap();
     archiver.wait_for_output("can be restored again");
-    archive.put(&cluster, "then");
+    archive.put_and_wait(&cluster, "then");
     assert_healthy(&cluster);
-    assert_eq!(archive.keys(&cluster, ""), ["meanwhile", "then"]);
+    assert_eq!(archive.exported_keys(&cluster, ""), ["meanwhile", "then"]);
     archive.run(&cluster, "verify").expect_code(0);
 
     archiver.kill();
     fs::rename(&target, &unmounted).unwrap();
     let mut archiver = archive.start_archiver(&cluster, "");
     archiver.wait_for_outputs(&["the nodes know of an archive", "stored a full backup"]);
-    archive.put(&cluster, "hidden");
+    archive.put_and_wait(&cluster, "hidden");
     assert_healthy(&cluster);
     archiver.freeze();
     fs::remove_dir_all(&target).unwrap();
@@ -120,8 +120,8 @@ fn remedies_suggested_by_verify_work() {
     archive.run(&cluster, "base").expect_code(1);
     let _archiver = archive.start_archiver(&cluster, "");
     archive.wait_until_caught_up(&cluster);
-    archive.put(&cluster, "damaged");
-    archive.put(&cluster, "later");
+    archive.put_and_wait(&cluster, "damaged");
+    archive.put_and_wait(&cluster, "later");
     let file = log_file_containing(&cluster, "damaged");
     flip_file_bit(&file, find_in_file(&file, "damaged"));
     assert_contains(
@@ -133,7 +133,7 @@ fn remedies_suggested_by_verify_work() {
         .expect_code(7);
 
     assert_contains(&archive.run(&cluster, "base").expect_code(0), &["stored a full backup"]);
-    assert_eq!(archive.keys(&cluster, ""), ["damaged", "later"]);
+    assert_eq!(archive.exported_keys(&cluster, ""), ["damaged", "later"]);
     let report = archive.run(&cluster, "verify --json").expect_code(7);
     let since = report.split(' ').skip_while(|word| *word != "--since").nth(1).unwrap();
     archive.run(&cluster, &format!("verify --since {since}")).expect_code(0);
@@ -147,7 +147,7 @@ fn overdue_full_backup_fails_health_and_verify() {
     let _archiver = archive.start_archiver(&cluster, "--base-interval 1s");
     archive.wait_until_caught_up(&cluster);
     reject_full_backups(&mock);
-    archive.put(&cluster, "key");
+    archive.put_and_wait(&cluster, "key");
     wait_for_alarm(&cluster, "archive_base_overdue");
     wait_until("verify to fail", || archive.run(&cluster, "verify").code == 7);
     assert_contains(&archive.run(&cluster, "verify --json").stdout, &[r#""kind":"overdue""#]);
@@ -165,15 +165,15 @@ fn acknowledged_but_unlisted_full_backup_counts_as_failed() {
     let _archiver = archive.start_archiver(&cluster, "--base-interval 1s");
     archive.wait_until_caught_up(&cluster);
     mock.inject_faults(|request| request.path.ends_with(".snap").then_some(Fault::Discard));
-    archive.put(&cluster, "key");
+    archive.put_and_wait(&cluster, "key");
     wait_for_alarm(&cluster, "archive_base_overdue");
 }
 
 #[test]
 fn restarted_nodes_retain_entries_while_archiver_is_down() {
-    let shape = ClusterSpec { extra_settings: "MaxArchiveAge = 1m", ..ClusterSpec::DEFAULT };
+    let spec = ClusterSpec { extra_settings: "MaxArchiveAge = 1m", ..ClusterSpec::DEFAULT };
     let mut cluster =
-        Cluster::start_with(&shape, "[Snapshot]\nMaxLagSize = 1GiB\nMinLogSize = 2MiB");
+        Cluster::start_with(&spec, "[Snapshot]\nMaxLagSize = 1GiB\nMinLogSize = 2MiB");
     let archive = Archive::local().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "");
     archive.wait_until_caught_up(&cluster);
@@ -205,21 +205,21 @@ fn archiver_exits_on_expired_token() {
 
 #[test]
 #[ignore = "needs root"]
-fn full_target_with_one_backup_is_freed_as_far_as_keep_allows() {
+fn full_target_with_one_backup_is_freed_as_far_as_retention_allows() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let _volume = TestVolume::mount_tmpfs(&cluster.directory().join("archive"), 8);
     let archive = Archive::local().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "");
     archive.wait_until_caught_up(&cluster);
-    archive.put(&cluster, "kept");
+    archive.put_and_wait(&cluster, "kept");
     (0..12).for_each(|_| put_mebibytes(&cluster, 1));
     archiver.wait_for_output("No space left");
     wait_for_alarm(&cluster, "archive_broken");
     archiver.kill();
-    assert_eq!(archive.keys(&cluster, "kept"), ["kept"]);
+    assert_eq!(archive.exported_keys(&cluster, "kept"), ["kept"]);
 
     let _archiver = archive.start_archiver(&cluster, "--keep 1s");
-    archive.put(&cluster, "new");
-    assert_eq!(archive.keys(&cluster, ""), ["kept", "large-0", "new"]);
+    archive.put_and_wait(&cluster, "new");
+    assert_eq!(archive.exported_keys(&cluster, ""), ["kept", "large-0", "new"]);
     archive.run(&cluster, "verify").expect_code(0);
 }

@@ -11,13 +11,13 @@ use rustix::process::Signal;
 use super::corruption::unpack_archive;
 use super::{AGE_RECIPIENT, Archive, find_files, json_u64, put_keys};
 
-/// Archives 15 keys that the nodes then lose in a rollback, and writes `new_keys` other keys while
+/// Archives 15 keys that the nodes then lose in a rollback, and writes `new_key_count` other keys while
 /// the archiver is frozen.
 pub(super) fn roll_back(
     cluster: &mut Cluster,
     archive: &Archive,
     archiver: &mut Process,
-    new_keys: usize,
+    new_key_count: usize,
 ) {
     let [data_dir, copy_dir] = ["data", "copied"].map(|name| cluster.directory().join(name));
     archive.wait_until_caught_up(cluster);
@@ -31,11 +31,15 @@ pub(super) fn roll_back(
     fs::remove_dir_all(&data_dir).expect("failed to remove the directory");
     fs::rename(&copy_dir, &data_dir).expect("failed to move the directory");
     cluster.start_all();
-    put_keys(cluster, "new-", new_keys);
+    put_keys(cluster, "new-", new_key_count);
 }
 
 #[track_caller]
-pub(super) fn assert_both_timelines_restore(cluster: &Cluster, archive: &Archive, new_keys: usize) {
+pub(super) fn assert_both_timelines_restore(
+    cluster: &Cluster,
+    archive: &Archive,
+    new_key_count: usize,
+) {
     wait_until("a second timeline", || archive.periods(cluster).len() == 2);
     let lost_period = archive.periods(cluster).remove(0);
     let by_time = format!(
@@ -43,9 +47,9 @@ pub(super) fn assert_both_timelines_restore(cluster: &Cluster, archive: &Archive
         json_string_field(&lost_period, "until").expect("a period has times")
     );
     for (options, prefix, count) in
-        [("", "new-", new_keys), ("--timeline 1", "lost-", 15), (&by_time, "lost-", 15)]
+        [("", "new-", new_key_count), ("--timeline 1", "lost-", 15), (&by_time, "lost-", 15)]
     {
-        let keys = archive.keys(cluster, options);
+        let keys = archive.exported_keys(cluster, options);
         assert!(keys.len() == count && keys.iter().all(|key| key.starts_with(prefix)), "{keys:?}");
     }
     archive.run(cluster, "verify").expect_code(0);
@@ -84,6 +88,6 @@ fn running_archiver_detects_rollback_and_lost_timeline_expires() {
     wait_until("the first timeline to expire", || {
         find_files(&cluster.directory().join("archive/log"), "").is_empty()
     });
-    assert_eq!(archive.keys(&cluster, "").len(), 3);
+    assert_eq!(archive.exported_keys(&cluster, "").len(), 3);
     archive.run(&cluster, "verify").expect_code(0);
 }

@@ -5,15 +5,16 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, json_str
 
 use super::{Archive, FIRST_REPORT_MESSAGE, json_u64};
 use crate::auto_join::wait_for_role;
-use crate::members::{change_members, node_address, start_joining_node, voters};
+use crate::members::{change_members, node_address, start_joining_node, voter_ids};
 use crate::recovery::destroy_nodes;
 
-const STANDBY: [u16; 3] = [4, 5, 6];
+const STANDBY_NODES: [u16; 3] = [4, 5, 6];
 
 /// Three voters, and three learners that have all entries.
 fn start_two_regions() -> Cluster {
-    let mut cluster = Cluster::start_and_elect(&ClusterSpec { spares: 3, ..ClusterSpec::DEFAULT });
-    for id in STANDBY {
+    let mut cluster =
+        Cluster::start_and_elect(&ClusterSpec { spare_count: 3, ..ClusterSpec::DEFAULT });
+    for id in STANDBY_NODES {
         start_joining_node(&mut cluster, id);
         change_members(&cluster, &["add", &node_address(&cluster, id), "--learner-only"]);
         wait_for_role(&cluster, id, MemberRole::Learner);
@@ -26,7 +27,7 @@ fn start_two_regions() -> Cluster {
 #[test]
 fn standby_takes_over_from_lost_region_with_all_replicated_writes() {
     let mut cluster = start_two_regions();
-    STANDBY.into_iter().for_each(|id| cluster.node(id).shut_down());
+    STANDBY_NODES.into_iter().for_each(|id| cluster.node(id).shut_down());
     cluster.client().put_until_acked("never-replicated", "yes");
     let archive = Archive::local();
     // The archiver must discover the other members through node 1.
@@ -38,9 +39,9 @@ fn standby_takes_over_from_lost_region_with_all_replicated_writes() {
     let plan = cluster.ctl("recover plan --json data/4 data/5 data/6");
     let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     cluster.ctl(&format!("recover apply --plan {hash} data/4 data/5 data/6"));
-    STANDBY.into_iter().for_each(|id| cluster.start_node(id));
-    assert_eq!(voters(&cluster), STANDBY);
-    let mut client = cluster.client_for(STANDBY);
+    STANDBY_NODES.into_iter().for_each(|id| cluster.start_node(id));
+    assert_eq!(voter_ids(&cluster), STANDBY_NODES);
+    let mut client = cluster.client_for(STANDBY_NODES);
     client.put_until_acked("served", "yes");
     assert_eq!(Vec::from_iter(client.scan().into_keys()), ["replicated", "served"]);
 
@@ -62,7 +63,7 @@ fn planned_region_switchover_loses_nothing() {
     cluster.client().put_until_acked("meanwhile", "yes");
     change_members(&cluster, &["demote", "1", "2", "3"]);
     destroy_nodes(&mut cluster, &[1, 2, 3]);
-    let mut client = cluster.client_for(STANDBY);
+    let mut client = cluster.client_for(STANDBY_NODES);
     client.put_until_acked("served", "yes");
     assert_eq!(Vec::from_iter(client.scan().into_keys()), ["meanwhile", "replicated", "served"]);
 }

@@ -39,11 +39,11 @@ impl Deployment {
     /// Runs `backup export` as of the index `until`, and also saves the output as `keys.jsonl`.
     #[track_caller]
     fn export(&self, args: &str, until: u64) -> ProcessOutput {
-        let ran = self.archive.run(&self.cluster, &format!("export {args} --until {until}"));
-        assert_eq!(ran.code, 0, "{ran:?}");
-        fs::write(self.cluster.directory().join("keys.jsonl"), &ran.stdout)
+        let output = self.archive.run(&self.cluster, &format!("export {args} --until {until}"));
+        assert_eq!(output.code, 0, "{output:?}");
+        fs::write(self.cluster.directory().join("keys.jsonl"), &output.stdout)
             .expect("failed to write the file");
-        ran
+        output
     }
 
     #[track_caller]
@@ -71,25 +71,25 @@ impl Deployment {
 #[ignore = "needs etcdctl"]
 fn import_restores_leases_or_remaining_ttl_but_not_locks() {
     let deployment = Deployment::start();
-    let live = deployment.grant_lease();
-    let revoked = deployment.grant_lease();
-    deployment.etcdctl(&format!("put app/living 1 --lease {live:x}"));
-    deployment.etcdctl(&format!("put app/revoked 2 --lease {revoked:x}"));
-    deployment.etcdctl(&format!("put app/election/{live:x} 3 --lease {live:x}"));
+    let live_lease = deployment.grant_lease();
+    let revoked_lease = deployment.grant_lease();
+    deployment.etcdctl(&format!("put app/living 1 --lease {live_lease:x}"));
+    deployment.etcdctl(&format!("put app/revoked 2 --lease {revoked_lease:x}"));
+    deployment.etcdctl(&format!("put app/election/{live_lease:x} 3 --lease {live_lease:x}"));
     let mut holder = deployment.cluster.retrying_client();
     holder.ensure_session(b"worker", None).unwrap();
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::PutWithSession { key: b"app/job", value: b"", session: b"worker" });
     holder.transact(&builder.transaction().unwrap()).unwrap();
-    let before = deployment.wait_until_archived();
-    deployment.etcdctl(&format!("lease revoke {revoked:x}"));
+    let restore_index = deployment.wait_until_archived();
+    deployment.etcdctl(&format!("lease revoke {revoked_lease:x}"));
 
-    let exported = deployment.export("app/", before);
+    let exported = deployment.export("app/", restore_index);
     for import in ["import keys.jsonl", "import --from keys.jsonl"] {
         deployment.etcdctl("del app/ --prefix");
         deployment.cluster.ctl(import);
         assert_eq!(deployment.etcdctl("get app/ --prefix"), "app/living\n1\napp/revoked\n2\n");
-        assert_eq!(deployment.lease_id("app/living"), live);
+        assert_eq!(deployment.lease_id("app/living"), live_lease);
         assert!((4000..=5001).contains(&deployment.ttl_secs("app/revoked")));
     }
     assert_contains(&exported.stderr, &["2 keys exported", "left out 2 keys of locks"]);
@@ -110,10 +110,10 @@ fn key_of_short_lease_is_restored_only_if_lease_was_kept_alive() {
     deployment.wait_until_archived();
     let renewals = deployment.cluster.ctl("-n 1 log dump --type session_open --json");
     let last_renewal = renewals.lines().rfind(|line| line.contains("etcd-lease-")).unwrap();
-    let before = json_u64(last_renewal, "index");
-    assert_contains(&deployment.export("service", before).stdout, &["old"]);
+    let restore_index = json_u64(last_renewal, "index");
+    assert_contains(&deployment.export("service", restore_index).stdout, &["old"]);
     wait_until("the deadline", || {
-        deployment.export("service", before).stderr.contains("kept alive")
+        deployment.export("service", restore_index).stderr.contains("kept alive")
     });
 
     deployment.etcdctl("put service new");
@@ -137,14 +137,16 @@ fn keys_expired_since_backup_are_counted_and_can_be_restored() {
     // This list spans several export lines, but counts as one key.
     let _: () = redis::Commands::rpush(&mut redis, "user:jobs", Vec::from_iter(0..2500)).unwrap();
     deployment.cluster.ctl("put user:token t --ttl 5000s");
-    let before = json_u64(&deployment.cluster.ctl("ttl user:jobs 100ms --json"), "index");
+    let restore_index = json_u64(&deployment.cluster.ctl("ttl user:jobs 100ms --json"), "index");
     deployment.wait_until_archived();
-    wait_until("the expiry", || !deployment.export("user:", before).stdout.contains("user:jobs"));
-    let stderr = deployment.export("user:", before).stderr;
+    wait_until("the expiry", || {
+        !deployment.export("user:", restore_index).stdout.contains("user:jobs")
+    });
+    let stderr = deployment.export("user:", restore_index).stderr;
     assert_contains(&stderr, &["1 key exported", "left out 1 key that expired", "--expired"]);
 
     for (ttl, expected_secs) in [("1000s", 500..=1000), ("ever", -1..=-1)] {
-        let exported = deployment.export(&format!("user: --expired {ttl}"), before);
+        let exported = deployment.export(&format!("user: --expired {ttl}"), restore_index);
         assert!(!exported.stderr.contains("left out"), "{exported:?}");
         deployment.cluster.ctl("import keys.jsonl");
         assert_eq!(redis_query(&mut redis, "LLEN user:jobs"), Ok(2500));
@@ -163,13 +165,13 @@ fn prefix_is_restored_in_all_redis_databases() {
         let _: () = redis_query(&mut redis, &format!("HSET user:ann home {database}")).unwrap();
         let _: () = redis_query(&mut redis, "SET other 1").unwrap();
     }
-    let before = deployment.wait_until_archived();
+    let restore_index = deployment.wait_until_archived();
     let _: () = redis_query(&mut redis, "FLUSHALL").unwrap();
     let search = r"log --json --escaped --prefix user: --prefix \xff1/user: --until";
     assert_eq!(
         deployment
             .archive
-            .run(&deployment.cluster, &format!("{search} {before}"))
+            .run(&deployment.cluster, &format!("{search} {restore_index}"))
             .expect_code(0)
             .lines()
             .count(),
@@ -177,11 +179,11 @@ fn prefix_is_restored_in_all_redis_databases() {
     );
 
     assert_contains(
-        &deployment.export("user:", before).stderr,
+        &deployment.export("user:", restore_index).stderr,
         &["left out 2 keys", "--all-databases"],
     );
-    assert_eq!(deployment.export("--all-databases", before).stdout.lines().count(), 6);
-    deployment.export("user: --all-databases", before);
+    assert_eq!(deployment.export("--all-databases", restore_index).stdout.lines().count(), 6);
+    deployment.export("user: --all-databases", restore_index);
     deployment.cluster.ctl("import keys.jsonl");
     for database in DATABASES {
         let _: () = redis_query(&mut redis, &format!("SELECT {database}")).unwrap();

@@ -9,8 +9,8 @@ use super::rollbacks::{assert_both_timelines_restore, roll_back};
 use super::{Archive, FIRST_REPORT_MESSAGE, find_files};
 use crate::upgrade::interfaces::{LONG_TIMEOUT_ARGS, assert_none_removed, json_keys};
 
-fn start_old_archiver(programs: &ReleaseCheckout, cluster: &Cluster) -> Process {
-    let mut command = programs.raft_ctl(cluster);
+fn start_old_archiver(checkout: &ReleaseCheckout, cluster: &Cluster) -> Process {
+    let mut command = checkout.raft_ctl(cluster);
     command.args(["backup", "follow", "archive"]);
     cluster.launch(command, "the old archiver")
 }
@@ -18,38 +18,38 @@ fn start_old_archiver(programs: &ReleaseCheckout, cluster: &Cluster) -> Process 
 #[test]
 #[ignore = "needs the git history"]
 fn old_archive_is_continued_and_merged_with_old_nodes_and_archiver() {
-    for programs in ReleaseCheckout::built_since(Release::V0_9) {
+    for checkout in ReleaseCheckout::built_since(Release::V0_9) {
         let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-        cluster.start_node_with_binary(1, &programs.raft_binary());
+        cluster.start_node_with_binary(1, &checkout.raft_binary());
         let archive = Archive::local().with_short_interval();
-        let mut old_archiver = start_old_archiver(programs, &cluster);
-        (0..4).for_each(|key| archive.put(&cluster, &format!("old-{key}")));
+        let mut old_archiver = start_old_archiver(checkout, &cluster);
+        (0..4).for_each(|key| archive.put_and_wait(&cluster, &format!("old-{key}")));
         old_archiver.kill();
         cluster.node(1).shut_down();
-        cluster.start_node_with_binary(1, &programs.raft_binary());
+        cluster.start_node_with_binary(1, &checkout.raft_binary());
 
         let mut new_archiver = archive.start_archiver(&cluster, "--merge 3");
         new_archiver.wait_for_output(FIRST_REPORT_MESSAGE);
         wait_until("a merged file", || {
-            archive.put(&cluster, "new");
+            archive.put_and_wait(&cluster, "new");
             let files = find_files(&cluster.directory().join("archive"), ".log");
             files.iter().any(|path| is_merged(&path.to_string_lossy()))
         });
-        let mut old_archiver = start_old_archiver(programs, &cluster);
+        let mut old_archiver = start_old_archiver(checkout, &cluster);
         old_archiver.wait_for_output("continuing after");
-        (0..4).for_each(|key| archive.put(&cluster, &format!("both-{key}")));
+        (0..4).for_each(|key| archive.put_and_wait(&cluster, &format!("both-{key}")));
         new_archiver.kill();
         cluster.ctl("snapshot trigger");
-        archive.put(&cluster, "old-again");
+        archive.put_and_wait(&cluster, "old-again");
         assert_eq!(archive.periods(&cluster).len(), 1, "{}", old_archiver.output());
-        assert_eq!(archive.keys(&cluster, "").len(), 10);
+        assert_eq!(archive.exported_keys(&cluster, "").len(), 10);
         archive.assert_all_periods_restore(&cluster);
 
         let report =
-            run(programs.raft_ctl(&cluster).args(["backup", "verify", "archive", "--json"]));
-        if programs.release >= Release::V0_10 {
+            run(checkout.raft_ctl(&cluster).args(["backup", "verify", "archive", "--json"]));
+        if checkout.release >= Release::V0_10 {
             report.expect_code(0);
-            let mut old_ctl = programs.raft_ctl(&cluster);
+            let mut old_ctl = checkout.raft_ctl(&cluster);
             let old_output =
                 run(old_ctl.args(["backup", "base", "archive", "--json"]).args(LONG_TIMEOUT_ARGS))
                     .expect_code(0);
@@ -65,10 +65,10 @@ fn old_archive_is_continued_and_merged_with_old_nodes_and_archiver() {
 #[test]
 #[ignore = "needs the git history"]
 fn rollback_after_last_file_of_old_archiver_is_detected() {
-    for programs in ReleaseCheckout::built_since(Release::V0_9) {
+    for checkout in ReleaseCheckout::built_since(Release::V0_9) {
         let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
         let archive = Archive::local().with_short_interval();
-        let mut old_archiver = start_old_archiver(programs, &cluster);
+        let mut old_archiver = start_old_archiver(checkout, &cluster);
         roll_back(&mut cluster, &archive, &mut old_archiver, 40);
         old_archiver.kill();
         let _new_archiver = archive.start_archiver(&cluster, "");

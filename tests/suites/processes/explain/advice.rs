@@ -13,9 +13,9 @@ use rustix::process::{Resource, Rlimit, Signal, prlimit};
 
 use super::{wait_for_cause, wait_for_explanation};
 
-const WRITES: usize = 20;
-const AUTO_JOIN: &str = "AutoJoin = True";
-const NO_MAJORITY: &str = "no leader can be elected";
+const KEY_COUNT: usize = 20;
+const AUTO_JOIN_SETTING: &str = "AutoJoin = True";
+const NO_MAJORITY_MESSAGE: &str = "no leader can be elected";
 
 /// Starts a cluster that node 1 leads, and replicates `WRITES` keys to all nodes.
 fn populated_cluster(settings: &'static str) -> Cluster {
@@ -24,7 +24,7 @@ fn populated_cluster(settings: &'static str) -> Cluster {
     cluster.wait_for_convergence();
     make_leader(&cluster, 1);
     let mut client = cluster.client();
-    for number in 0..WRITES {
+    for number in 0..KEY_COUNT {
         client.put_until_acked(&format!("key-{number}"), "value");
     }
     cluster.wait_for_convergence();
@@ -55,7 +55,7 @@ fn restart_empty(cluster: &mut Cluster, ids: &[u16]) {
 fn assert_recovered(cluster: &Cluster) {
     assert_healthy(cluster);
     cluster.client().put_until_acked("one more", "value");
-    assert_eq!(cluster.client().scan().len(), WRITES + 1);
+    assert_eq!(cluster.client().scan().len(), KEY_COUNT + 1);
     let text = cluster.ctl("explain --all --since 1h");
     for advice in ["directory back", "members replace", "recover plan", "has no vote"] {
         assert!(!text.contains(advice), "{text}");
@@ -64,10 +64,10 @@ fn assert_recovered(cluster: &Cluster) {
 
 #[test]
 fn two_wiped_followers_are_reported_and_recover_with_old_directories() {
-    let mut cluster = populated_cluster(AUTO_JOIN);
+    let mut cluster = populated_cluster(AUTO_JOIN_SETTING);
     restart_empty(&mut cluster, &[2, 3]);
     let text = wait_for_cause(&cluster, &[], "nodes 2 and 3 came back without data");
-    assert_contains(&text, &[NO_MAJORITY, "restart nodes 2 and 3 on it"]);
+    assert_contains(&text, &[NO_MAJORITY_MESSAGE, "restart nodes 2 and 3 on it"]);
     assert!(!text.contains("network") && !text.contains("members replace"), "{text}");
     for id in [2, 3] {
         cluster.node(id).kill();
@@ -80,9 +80,9 @@ fn two_wiped_followers_are_reported_and_recover_with_old_directories() {
 
 #[test]
 fn wiped_majority_including_leader_is_reported_and_recovered() {
-    let mut cluster = populated_cluster(AUTO_JOIN);
+    let mut cluster = populated_cluster(AUTO_JOIN_SETTING);
     restart_empty(&mut cluster, &[1, 2]);
-    let text = wait_for_explanation(&cluster, NO_MAJORITY);
+    let text = wait_for_explanation(&cluster, NO_MAJORITY_MESSAGE);
     assert_contains(&text, &["stop all nodes", "`raft-ctl recover plan` on the data of node 3"]);
     assert!(!text.contains("network") && !text.contains("members replace"), "{text}");
     cluster.stop_all(Signal::TERM);
@@ -95,7 +95,7 @@ fn wiped_majority_including_leader_is_reported_and_recovered() {
 
 #[test]
 fn wiped_leader_that_auto_joined_needs_no_action() {
-    let mut cluster = populated_cluster(AUTO_JOIN);
+    let mut cluster = populated_cluster(AUTO_JOIN_SETTING);
     restart_empty(&mut cluster, &[1]);
     assert_recovered(&cluster);
     wait_for_cause(&cluster, &[], "has rejoined the cluster since");
@@ -119,12 +119,12 @@ fn wiped_leader_is_replaced_as_advised() {
 #[test]
 fn leader_at_connection_limit_is_reported_during_and_after_incident() {
     let mut cluster = populated_cluster("[Client]\nMaxConnections = 8");
-    let mut idle = Vec::new();
+    let mut idle_streams = Vec::new();
     wait_until("the leader to reach its connection limit", || {
         let mut stream = raw::connect_with_hello(&cluster, 1);
         raw::read_hello_reply(&mut stream).expect("the node should accept the client");
-        idle.push(stream);
-        idle.len() >= 8 && cluster.try_ctl("health").stdout.contains("clients_full")
+        idle_streams.push(stream);
+        idle_streams.len() >= 8 && cluster.try_ctl("health").stdout.contains("clients_full")
     });
     let text =
         wait_for_cause(&cluster, &[], "node 1, the leader, has reached its connection limit");

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use super::{slow_down_disk, start_cluster, wait_for_cause, wait_for_explanation};
 use crate::load::Load;
-use crate::membership_failover::TappedCluster;
+use crate::membership_failover::ProxiedCluster;
 
 /// Lets the current fault last for `duration`.
 fn hold_fault(duration: Duration) {
@@ -59,8 +59,8 @@ fn revoked_certificate_is_not_reported_as_killed_leader() {
     cluster.ctl("tls revoke node-1");
     wait_for_explanation(&cluster, "campaigned because");
     let cause = "node 1, the leader, lost its connections because of a certificate";
-    for directories in [vec![], vec![cluster.data_directory(1)]] {
-        let text = wait_for_cause(&cluster, &directories, cause);
+    for data_dirs in [vec![], vec![cluster.data_directory(1)]] {
+        let text = wait_for_cause(&cluster, &data_dirs, cause);
         assert!(text.contains("certificate was revoked") && !text.contains("killed"), "{text}");
     }
 }
@@ -93,8 +93,9 @@ fn write_outage_includes_time_when_paused_follower_could_not_vote() {
     cluster.client().put_until_acked("key", "value");
     let json = cluster.try_ctl("explain --json").stdout;
     let (_, rest) = json.split_once("\"writes_stopped_seconds\":").expect(&json);
-    let seconds: f64 = rest.split(',').next().and_then(|digits| digits.parse().ok()).expect(&json);
-    assert!(seconds >= PAUSE.as_secs_f64(), "{json}");
+    let outage_secs: f64 =
+        rest.split(',').next().and_then(|digits| digits.parse().ok()).expect(&json);
+    assert!(outage_secs >= PAUSE.as_secs_f64(), "{json}");
     assert!(json.contains("Meanwhile node 3 stalled for "), "{json}");
 }
 
@@ -156,33 +157,33 @@ fn stalled_writes_are_reported_even_without_known_cause() {
 }
 
 /// Starts a cluster that node 1 leads, and drops all messages between its two followers.
-fn cluster_with_partitioned_followers() -> TappedCluster {
-    let tapped = TappedCluster::start(ClusterSpec::DEFAULT);
-    make_leader(&tapped.cluster, 1);
-    let has_leader = |id| tapped.cluster.status(id).is_some_and(|status| status.leader.is_some());
+fn cluster_with_partitioned_followers() -> ProxiedCluster {
+    let proxied = ProxiedCluster::start(ClusterSpec::DEFAULT);
+    make_leader(&proxied.cluster, 1);
+    let has_leader = |id| proxied.cluster.status(id).is_some_and(|status| status.leader.is_some());
     wait_until("both followers to know the leader", || has_leader(2) && has_leader(3));
-    tapped.taps.set_drop_rule(Some(DropRule::Between(2, 3)));
-    tapped
+    proxied.faults.set_drop_rule(Some(DropRule::Between(2, 3)));
+    proxied
 }
 
 #[test]
 fn explains_follower_partition_before_and_after_it_prevents_election() {
-    let mut tapped = cluster_with_partitioned_followers();
+    let mut proxied = cluster_with_partitioned_followers();
     // The tap (a proxy) responds to TCP keep-alive probes, so an idle connection wouldn't fail.
     // Restart node 3 to force a new connection.
-    tapped.cluster.node(3).kill();
-    tapped.start_node(3, &[]);
+    proxied.cluster.node(3).kill();
+    proxied.start_node(3, &[]);
     let partition_note = "Connections between nodes 2 and 3 have failed since ";
-    wait_for_explanation(&tapped.cluster, partition_note);
-    make_leader(&tapped.cluster, 1);
-    tapped.cluster.node(1).kill();
-    let text = wait_for_explanation(&tapped.cluster, "A majority of the voters is up, but ");
+    wait_for_explanation(&proxied.cluster, partition_note);
+    make_leader(&proxied.cluster, 1);
+    proxied.cluster.node(1).kill();
+    let text = wait_for_explanation(&proxied.cluster, "A majority of the voters is up, but ");
     assert!(text.contains(&format!("  {partition_note}")), "{text}");
 }
 
 #[test]
 fn explains_silent_partition_between_followers() {
-    let mut tapped = cluster_with_partitioned_followers();
-    tapped.cluster.node(1).kill();
-    wait_for_explanation(&tapped.cluster, "Nodes 2 and 3 ask for votes, but no event shows that ");
+    let mut proxied = cluster_with_partitioned_followers();
+    proxied.cluster.node(1).kill();
+    wait_for_explanation(&proxied.cluster, "Nodes 2 and 3 ask for votes, but no event shows that ");
 }

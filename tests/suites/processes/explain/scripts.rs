@@ -21,30 +21,30 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Makes `clients` clients run [`ENDLESS_SCRIPT`] with `command` until `observe` returns. `observe`
+/// Makes `client_count` clients run [`ENDLESS_SCRIPT`] with `command` until `observe` returns. `observe`
 /// receives the clients' errors.
-fn during_slow_scripts(
+fn with_slow_scripts(
     gate: &Gate,
     command: &str,
-    clients: usize,
+    client_count: usize,
     observe: impl FnOnce(&Receiver<String>),
 ) {
     let is_finished = AtomicBool::new(false);
-    let (sender, errors) = channel();
+    let (error_tx, error_rx) = channel();
     let run_scripts = || {
         let mut client = gate.connect();
         while !is_finished.load(Ordering::Relaxed) {
             let result = redis::cmd(command).arg(ENDLESS_SCRIPT).arg(0).exec(&mut client);
             let error = result.expect_err("the script should time out");
-            sender.send(error.to_string()).expect("the receiver outlives the clients");
+            error_tx.send(error.to_string()).expect("the receiver outlives the clients");
         }
     };
     thread::scope(|scope| {
         let _guard = SetOnDrop(&is_finished);
-        for _ in 0..clients {
+        for _ in 0..client_count {
             scope.spawn(run_scripts);
         }
-        observe(&errors);
+        observe(&error_rx);
     });
 }
 
@@ -55,7 +55,7 @@ fn explains_script_that_blocks_writes() {
     let digest: String =
         redis::cmd("SCRIPT").arg("LOAD").arg(ENDLESS_SCRIPT).query(&mut gate.connect()).unwrap();
     let cause = format!("node 1, the leader, was running the script {digest} (up to ");
-    during_slow_scripts(&gate, "EVAL", 1, |_| drop(wait_for_cause(&cluster, &[], &cause)));
+    with_slow_scripts(&gate, "EVAL", 1, |_| drop(wait_for_cause(&cluster, &[], &cause)));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn reads_behind_slow_scripts_report_scripts_not_missing_leader() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
     let mut gate = Gate::start_with(&cluster, &["--timeout", "2s"]);
     gate.process.wait_for_output("cluster_serves");
-    during_slow_scripts(&gate, "EVAL_RO", 24, |errors| {
+    with_slow_scripts(&gate, "EVAL_RO", 24, |errors| {
         wait_until("an error that mentions slow scripts", || {
             let errors: Vec<String> = errors.try_iter().collect();
             assert!(errors.iter().all(|error| !error.contains("no leader")), "{errors:?}");

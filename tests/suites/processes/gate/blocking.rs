@@ -11,24 +11,25 @@ use raft_test_cluster::harness::{
 };
 use rustix::process::Signal;
 
-use super::{Gate, cluster_with_gate, start_with_gate_flags, users};
+use super::{Gate, cluster_with_gate, cluster_with_gate_flags, users};
 
 /// A client that can send a command without reading its reply.
 struct RawRedisClient(BufReader<TcpStream>);
 
 impl RawRedisClient {
     fn connect(gate: &Gate) -> RawRedisClient {
-        let stream =
-            TcpStream::connect((gate.host, gate.port)).expect("failed to connect to the gate");
+        let stream = TcpStream::connect((gate.host, gate.redis_port))
+            .expect("failed to connect to the gate");
         stream.set_read_timeout(Some(Duration::from_secs(60))).expect("failed to set the timeout");
         RawRedisClient(BufReader::new(stream))
     }
 
     /// Connects a client, sends the command `line`, and waits until the client is blocked.
-    fn blocked_on(gate: &Gate, line: &str) -> RawRedisClient {
-        let (before, mut client) = (blocked_clients(gate), RawRedisClient::connect(gate));
+    fn connect_and_block(gate: &Gate, line: &str) -> RawRedisClient {
+        let (blocked_before, mut client) =
+            (blocked_client_count(gate), RawRedisClient::connect(gate));
         client.send(line);
-        wait_until("the client to block", || blocked_clients(gate) > before);
+        wait_until("the client to block", || blocked_client_count(gate) > blocked_before);
         sync_with_leader(gate);
         client
     }
@@ -69,7 +70,7 @@ impl RawRedisClient {
     }
 }
 
-fn blocked_clients(gate: &Gate) -> u64 {
+fn blocked_client_count(gate: &Gate) -> u64 {
     number_after(&RawRedisClient::connect(gate).call("INFO clients"), "blocked_clients:")
 }
 
@@ -97,16 +98,16 @@ fn disrupt_leaders(cluster: &mut Cluster, mut wait_for_progress: impl FnMut()) {
 }
 
 /// With these flags, a gate abandons an unresponsive leader after two seconds.
-const SHORT_TIMEOUT: [&str; 2] = ["--timeout", "6s"];
+const SHORT_TIMEOUT_ARGS: [&str; 2] = ["--timeout", "6s"];
 
 #[test]
 fn blocked_clients_of_both_gates_are_served_in_order_unless_disconnected() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let mut gates = [(); 2].map(|()| Gate::start(&cluster));
-    let [mut first, disconnected, mut second, mut third] =
-        [1, 0, 0, 1].map(|index| RawRedisClient::blocked_on(&gates[index], "BLPOP other jobs 0"));
+    let [mut first, disconnected, mut second, mut third] = [1, 0, 0, 1]
+        .map(|index| RawRedisClient::connect_and_block(&gates[index], "BLPOP other jobs 0"));
     drop(disconnected);
-    wait_until("the gate to notice", || blocked_clients(&gates[0]) == 1);
+    wait_until("the gate to notice", || blocked_client_count(&gates[0]) == 1);
     let mut pusher = RawRedisClient::connect(&gates[0]);
     for (number, client) in [&mut first, &mut second, &mut third].into_iter().enumerate() {
         assert_eq!(pusher.call(&format!("RPUSH jobs {number}")), "1");
@@ -114,23 +115,25 @@ fn blocked_clients_of_both_gates_are_served_in_order_unless_disconnected() {
     }
     assert_eq!(first.call("BLPOP jobs 0.05"), "nil");
 
-    let mut earlier = RawRedisClient::blocked_on(&gates[1], "BLMOVE jobs done LEFT LEFT 0");
+    let mut earlier = RawRedisClient::connect_and_block(&gates[1], "BLMOVE jobs done LEFT LEFT 0");
     assert_eq!(second.call("RPUSH jobs a\r\nBLPOP jobs 0"), "1");
     assert_eq!(earlier.read_reply(), "a");
     assert_eq!(pusher.call("RPUSH jobs b"), "1");
     assert_eq!(second.read_reply(), "jobs b");
 
     assert_eq!(pusher.call("XGROUP CREATE log group $ MKSTREAM"), "OK");
-    let mut reader = RawRedisClient::blocked_on(&gates[1], "XREAD BLOCK 0 STREAMS log $");
+    let mut reader = RawRedisClient::connect_and_block(&gates[1], "XREAD BLOCK 0 STREAMS log $");
     assert_eq!(pusher.call("XADD log 1-1 f v"), "1-1");
     assert_eq!(reader.read_reply(), "log 1-1 f v");
     assert_eq!(pusher.call("XGROUP SETID log group $"), "OK");
-    let mut consumer =
-        RawRedisClient::blocked_on(&gates[1], "XREADGROUP GROUP group me BLOCK 0 STREAMS log >");
+    let mut consumer = RawRedisClient::connect_and_block(
+        &gates[1],
+        "XREADGROUP GROUP group me BLOCK 0 STREAMS log >",
+    );
     assert_eq!(pusher.call("DEL log"), "1");
     assert!(consumer.read_reply().starts_with("NOGROUP"));
 
-    let mut last = RawRedisClient::blocked_on(&gates[1], "BZPOPMIN ranks 0");
+    let mut last = RawRedisClient::connect_and_block(&gates[1], "BZPOPMIN ranks 0");
     gates[1].process.shut_down();
     assert_eq!([last.read_reply(), last.read_reply()], ["nil", ""]);
 }
@@ -154,10 +157,10 @@ fn nothing_is_popped_for_client_that_disconnects_during_leader_search() {
 
 #[test]
 fn blocked_clients_keep_their_order_across_leader_kill_and_pause() {
-    let (mut cluster, gate) = start_with_gate_flags(&SHORT_TIMEOUT);
-    let gates = [gate, Gate::start_with(&cluster, &SHORT_TIMEOUT)];
+    let (mut cluster, gate) = cluster_with_gate_flags(&SHORT_TIMEOUT_ARGS);
+    let gates = [gate, Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS)];
     let mut clients =
-        [0, 1, 0].map(|index| RawRedisClient::blocked_on(&gates[index], "BRPOP jobs 0"));
+        [0, 1, 0].map(|index| RawRedisClient::connect_and_block(&gates[index], "BRPOP jobs 0"));
     let (mut pusher, mut number) = (RawRedisClient::connect(&gates[1]), 0);
     disrupt_leaders(&mut cluster, || {
         gates.iter().for_each(sync_with_leader);
@@ -171,27 +174,27 @@ fn blocked_clients_keep_their_order_across_leader_kill_and_pause() {
 
 #[test]
 fn no_message_is_lost_or_duplicated_across_leader_kill_and_pause() {
-    let (mut cluster, gate) = start_with_gate_flags(&SHORT_TIMEOUT);
-    let other_gate = Gate::start_with(&cluster, &SHORT_TIMEOUT);
+    let (mut cluster, gate) = cluster_with_gate_flags(&SHORT_TIMEOUT_ARGS);
+    let other_gate = Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS);
     let [mut channel_subscriber, mut pattern_subscriber, mut publisher] =
         [&gate, &other_gate, &gate].map(RawRedisClient::connect);
     assert_eq!(publisher.call("PUBLISH news early"), "0");
     assert_eq!(channel_subscriber.call("SUBSCRIBE news"), "subscribe news 1");
     assert_eq!(pattern_subscriber.call("PSUBSCRIBE n?w*"), "psubscribe n?w* 1");
-    let (published, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let (published_count, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     thread::scope(|scope| {
         scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {
-                let number = published.load(Ordering::Relaxed) + 1;
+                let number = published_count.load(Ordering::Relaxed) + 1;
                 let line = format!("RAFT.ONCE publisher {number} PUBLISH news {number}");
                 wait_until("the message", || publisher.call(&line).parse::<u8>().is_ok());
-                published.store(number, Ordering::Relaxed);
+                published_count.store(number, Ordering::Relaxed);
             }
         });
-        disrupt_leaders(&mut cluster, || wait_for_more_successes(&published, 30));
+        disrupt_leaders(&mut cluster, || wait_for_more_successes(&published_count, 30));
         stop.store(true, Ordering::Relaxed);
     });
-    for number in 1..=published.into_inner() {
+    for number in 1..=published_count.into_inner() {
         assert_eq!(channel_subscriber.read_reply(), format!("message news {number}"));
         assert_eq!(pattern_subscriber.read_reply(), format!("pmessage n?w* news {number}"));
     }
@@ -222,9 +225,10 @@ fn subscribers_are_counted_across_gates() {
 
 #[test]
 fn subscriptions_and_blocking_commands_respect_permissions() {
-    let (cluster, gate, [bot, cat]) = users::start_with_users(&binary_path("raft-gate"));
+    let (cluster, gate, [bot_token, cat_token]) =
+        users::start_with_users(&binary_path("raft-gate"));
     let [mut subscriber, mut waiter, mut publisher, mut other_user] =
-        [&bot, &bot, &bot, &cat].map(|token| {
+        [&bot_token, &bot_token, &bot_token, &cat_token].map(|token| {
             let mut client = RawRedisClient::connect(&gate);
             assert_eq!(client.call(&format!("AUTH {token}")), "OK");
             client

@@ -26,7 +26,7 @@ sign bot ca /O=system:masters/CN=bot; sign cat ca /CN=cat
 sign stranger ca "/CN=No Such User"; sign nameless ca /O=root; sign foreign other /CN=bot
 "#;
 
-const DENIED: &str = "etcdserver: permission denied";
+const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 
 /// Adds the admins `root` and `gate`, and the users `bot` and `cat`, who may use the keys under
 /// `NAME/`. Saves each token in `NAME.token`, and returns the tokens.
@@ -72,49 +72,52 @@ fn client_certificate_identifies_etcdctl_user() {
     cluster.append_config("[Gate]\nCertificate = gate.pem\nClientCa = ca.pem\nRequireLogin = True");
     let mut gate = Gate::start_with(&cluster, &["--token-file", "gate.token"]);
     gate.process.wait_for_output("cluster_serves");
-    let ctl = |certificate, line: &str| etcdctl((&cluster, &gate), certificate, line);
+    let etcdctl_as = |certificate, line: &str| etcdctl((&cluster, &gate), certificate, line);
     let assert_rejected = |certificate, line: &str, expected| {
-        let ran = ctl(certificate, line);
-        assert!(ran.code != 0 && ran.stderr.contains(expected), "{certificate} {line}: {ran:?}");
+        let output = etcdctl_as(certificate, line);
+        assert!(
+            output.code != 0 && output.stderr.contains(expected),
+            "{certificate} {line}: {output:?}"
+        );
     };
 
     // While permissions are disabled, any certificate from the CA is enough.
-    assert_eq!(ctl("stranger", "put cat/1 secret").expect_code(0), "OK\n");
-    assert_eq!(ctl("nameless", "get cat/1").expect_code(0), "cat/1\nsecret\n");
+    assert_eq!(etcdctl_as("stranger", "put cat/1 secret").expect_code(0), "OK\n");
+    assert_eq!(etcdctl_as("nameless", "get cat/1").expect_code(0), "cat/1\nsecret\n");
     assert_rejected("", "get cat/1", "etcdserver: user name is empty");
-    assert_ne!(ctl("foreign", "get cat/1 --command-timeout=2s").code, 0);
+    assert_ne!(etcdctl_as("foreign", "get cat/1 --command-timeout=2s").code, 0);
 
     ctl_as_root(&cluster, "user enable root");
-    assert_eq!(ctl("bot", "put bot/1 v").expect_code(0), "OK\n");
+    assert_eq!(etcdctl_as("bot", "put bot/1 v").expect_code(0), "OK\n");
     for certificate in ["bot", "stranger", "nameless"] {
-        assert_rejected(certificate, "get cat/1", DENIED);
-        assert_rejected(certificate, "put cat/1 v", DENIED);
+        assert_rejected(certificate, "get cat/1", PERMISSION_DENIED);
+        assert_rejected(certificate, "put cat/1 v", PERMISSION_DENIED);
     }
     assert_contains(&gate.output(), &["certificate_denied", "a user that doesn't exist"]);
     assert_eq!(
-        ctl("bot", &format!("get cat/1 --user=cat:{cat_token}")).expect_code(0),
+        etcdctl_as("bot", &format!("get cat/1 --user=cat:{cat_token}")).expect_code(0),
         "cat/1\nsecret\n"
     );
-    assert_rejected("bot", &format!("get bot/1 --user=cat:{cat_token}"), DENIED);
+    assert_rejected("bot", &format!("get bot/1 --user=cat:{cat_token}"), PERMISSION_DENIED);
 
-    let granted = ctl("cat", "lease grant 600").expect_code(0);
-    let lease = granted.split(' ').nth(1).expect("the output should have the lease id");
-    assert_rejected("bot", &format!("put bot/2 v --lease={lease}"), DENIED);
-    assert_rejected("bot", &format!("lease revoke {lease}"), DENIED);
-    assert_rejected("stranger", "lease grant 600", DENIED);
-    ctl("", &format!("put cat/2 v --lease={lease} --user=cat:{cat_token}")).expect_code(0);
+    let grant_output = etcdctl_as("cat", "lease grant 600").expect_code(0);
+    let lease = grant_output.split(' ').nth(1).expect("the output should have the lease id");
+    assert_rejected("bot", &format!("put bot/2 v --lease={lease}"), PERMISSION_DENIED);
+    assert_rejected("bot", &format!("lease revoke {lease}"), PERMISSION_DENIED);
+    assert_rejected("stranger", "lease grant 600", PERMISSION_DENIED);
+    etcdctl_as("", &format!("put cat/2 v --lease={lease} --user=cat:{cat_token}")).expect_code(0);
 
     ctl_as_root(&cluster, "user add gate --role bot");
-    assert_rejected("bot", "get bot/1", DENIED);
+    assert_rejected("bot", "get bot/1", PERMISSION_DENIED);
     ctl_as_root(&cluster, "user add gate --role root");
-    assert_eq!(ctl("bot", "get bot/1").expect_code(0), "bot/1\nv\n");
+    assert_eq!(etcdctl_as("bot", "get bot/1").expect_code(0), "bot/1\nv\n");
     ctl_as_root(&cluster, "user rm bot");
-    assert_rejected("bot", "put bot/1 v", DENIED);
+    assert_rejected("bot", "put bot/1 v", PERMISSION_DENIED);
 }
 
 #[test]
 #[ignore = "needs etcdctl and openssl"]
-fn client_names_restricts_accepted_certificates() {
+fn client_names_setting_restricts_accepted_certificates() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let mut shell = Command::new("sh");
     shell.args(["-c", CERTIFICATE_SCRIPT, "sh", &cluster.address(1).0.to_string()]);
@@ -128,7 +131,10 @@ fn client_names_restricts_accepted_certificates() {
     gate.process.wait_for_output("has CN:cat, which ClientNames in [Gate] doesn't list");
     ctl_as_root(&cluster, "user enable root");
     assert_eq!(etcdctl((&cluster, &gate), "stranger", "put bot/1 v").expect_code(0), "OK\n");
-    assert_contains(&etcdctl((&cluster, &gate), "stranger", "get cat/1").stderr, &[DENIED]);
+    assert_contains(
+        &etcdctl((&cluster, &gate), "stranger", "get cat/1").stderr,
+        &[PERMISSION_DENIED],
+    );
 }
 
 fn client_on_behalf_of(cluster: &Cluster, token: Option<&str>, user: &str) -> Client {
@@ -177,9 +183,9 @@ fn only_current_admin_can_act_on_behalf_of_another_user() {
 #[test]
 #[ignore = "needs the git history and --full"]
 fn old_nodes_reject_impersonation_and_etcd_calls() {
-    let programs = ReleaseCheckout::built(Release::V0_4);
+    let checkout = ReleaseCheckout::built(Release::V0_4);
     let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-    cluster.start_node_with_binary(1, &programs.raft_binary());
+    cluster.start_node_with_binary(1, &checkout.raft_binary());
     cluster.client().put_until_acked("a", "b");
     let auth = ClientAuth::new().on_behalf_of("bot").expect("the credentials should be valid");
     let options = raft_client::Options { patient: false, ..cluster.retrying_options() };

@@ -10,7 +10,7 @@ const LIBRARIES: [&str; 4] = ["redis-py", "ioredis", "sidekiq", "celery"];
 
 /// Runs `gates.py`, which fails if a client hangs, exits or flaps.
 fn assert_clients_survive(method: &str, libraries: &[&str], faults: &[&str]) {
-    let gate = binary_path("raft-gate");
+    let gate_binary = binary_path("raft-gate");
     let mut script = isolated_command(&python_path());
     script.arg(repo_path("examples/queues/gates.py")).arg(method);
     script.arg("--libraries").args(libraries);
@@ -19,7 +19,7 @@ fn assert_clients_survive(method: &str, libraries: &[&str], faults: &[&str]) {
     script.arg("--channel-error-retry");
     // Otherwise Celery's worker can exit or hang when it reconnects, as it does with Redis.
     script.arg("--celery-workarounds");
-    script.arg("--binaries").arg(gate.parent().expect("the path should have a parent"));
+    script.arg("--binaries").arg(gate_binary.parent().expect("the path should have a parent"));
     let output = run(&mut script).expect_code(0);
     assert_eq!(output.matches(": ok,").count(), libraries.len() * faults.len(), "{output}");
 }
@@ -61,20 +61,22 @@ fn sentinel_client_logs_in_with_token() {
     gate.process.wait_for_output("cluster_serves");
     let mut script = isolated_command(&python_path());
     script.arg(repo_path("tests/suites/processes/gate/sentinel.py"));
-    run(script.args([gate.host.to_string(), gate.port.to_string(), token])).expect_code(0);
+    run(script.args([gate.host.to_string(), gate.redis_port.to_string(), token])).expect_code(0);
 }
 
 #[test]
 fn client_id_is_unknown_at_another_gate() {
-    let (cluster, first) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
-    let second = Gate::start(&cluster);
-    let [mut receiver, _other_client, mut cache] = [&first, &second, &second].map(Gate::connect);
-    let id: u64 = redis_query(&mut receiver, "CLIENT ID").expect("the command should succeed");
-    assert!(id < 1 << f64::MANTISSA_DIGITS);
-    let result = redis_query::<()>(&mut cache, &format!("CLIENT TRACKING ON REDIRECT {id}"));
+    let (cluster, first_gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
+    let second_gate = Gate::start(&cluster);
+    let [mut receiver, _other_client, mut cache] =
+        [&first_gate, &second_gate, &second_gate].map(Gate::connect);
+    let client_id: u64 =
+        redis_query(&mut receiver, "CLIENT ID").expect("the command should succeed");
+    assert!(client_id < 1 << f64::MANTISSA_DIGITS);
+    let result = redis_query::<()>(&mut cache, &format!("CLIENT TRACKING ON REDIRECT {client_id}"));
     assert_contains(
         &result.expect_err("the request should be rejected").to_string(),
         &["does not exist"],
     );
-    assert_eq!(redis_query(&mut cache, &format!("CLIENT KILL ID {id}")), Ok(0));
+    assert_eq!(redis_query(&mut cache, &format!("CLIENT KILL ID {client_id}")), Ok(0));
 }

@@ -14,18 +14,18 @@ use redis::{RedisResult, Value};
 use super::etcd::EtcdClient;
 use super::{Gate, redis_query};
 use crate::bootstrap::wait_for_feature_level;
-use crate::collections::{self, ALL_TYPES, export, import};
+use crate::collections::{self, ALL_TYPES_EXPORT, export, import};
 use crate::upgrade::assert_same_state;
 use crate::upgrade::interfaces::{LONG_TIMEOUT_ARGS, assert_none_removed, json_keys};
 
 /// "app/leased" in base64.
-const KEY: &str = "YXBwL2xlYXNlZA==";
+const LEASED_KEY: &str = "YXBwL2xlYXNlZA==";
 
 /// A user who is logged in to both the Redis port and the etcd port of a gate.
 struct LoggedInUser {
     redis: redis::Connection,
     etcd: EtcdClient,
-    authorization: String,
+    auth_header: String,
 }
 
 impl LoggedInUser {
@@ -36,11 +36,11 @@ impl LoggedInUser {
         let login = format!(r#"{{"name":"{name}","password":"{token}"}}"#);
         let response = etcd.call("auth/authenticate", &login);
         let token = json_string_field(&response, "token").unwrap_or_else(|| panic!("{response}"));
-        LoggedInUser { redis, etcd, authorization: format!("Authorization: {token}\r\n") }
+        LoggedInUser { redis, etcd, auth_header: format!("Authorization: {token}\r\n") }
     }
 
     fn post(&mut self, path: &str, body: &str) -> String {
-        self.etcd.send_with_headers(&self.authorization, path, body);
+        self.etcd.send_with_headers(&self.auth_header, path, body);
         self.etcd.read_response()
     }
 
@@ -50,17 +50,20 @@ impl LoggedInUser {
     }
 
     fn grant_lease(&mut self) -> String {
-        let granted = self.post("lease/grant", r#"{"TTL":"3600"}"#);
-        json_string_field(&granted, "ID").unwrap_or_else(|| panic!("{granted}")).to_owned()
+        let response = self.post("lease/grant", r#"{"TTL":"3600"}"#);
+        json_string_field(&response, "ID").unwrap_or_else(|| panic!("{response}")).to_owned()
     }
 
     /// Puts the key with `lease`, and returns the response.
     fn put(&mut self, lease: &str) -> String {
-        self.post("kv/put", &format!(r#"{{"key":"{KEY}","value":"YQ==","lease":"{lease}"}}"#))
+        self.post(
+            "kv/put",
+            &format!(r#"{{"key":"{LEASED_KEY}","value":"YQ==","lease":"{lease}"}}"#),
+        )
     }
 
     fn range(&mut self) -> String {
-        self.post("kv/range", &format!(r#"{{"key":"{KEY}"}}"#))
+        self.post("kv/range", &format!(r#"{{"key":"{LEASED_KEY}"}}"#))
     }
 }
 
@@ -109,20 +112,20 @@ impl SessionAndLease {
     fn revoke(self, user: &mut LoggedInUser) {
         let revoked = user.post("lease/revoke", &format!(r#"{{"ID":"{}"}}"#, self.lease));
         let range = user.range();
-        assert!(range.contains("revision") && !range.contains(KEY), "{revoked}{range}");
+        assert!(range.contains("revision") && !range.contains(LEASED_KEY), "{revoked}{range}");
     }
 }
 
 /// Starts a cluster of an earlier release, with TLS and permissions. Also returns the names and
 /// tokens of two users who may use the keys under `app/`.
-fn start_old_cluster(programs: &ReleaseCheckout) -> (Cluster, [(&'static str, String); 2]) {
+fn start_old_cluster(checkout: &ReleaseCheckout) -> (Cluster, [(&'static str, String); 2]) {
     // The leader must not change while a request is in progress.
     let mut cluster =
         Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
     let directory = cluster.directory().join("tls");
     cluster.append_config(&format!("[Tls]\nMode = prefer\nDirectory = {}", directory.display()));
     let ctl = |cluster: &Cluster, args: &str| {
-        let mut command = programs.raft_ctl(cluster);
+        let mut command = checkout.raft_ctl(cluster);
         run(command.args(args.split(' ')).args(LONG_TIMEOUT_ARGS))
             .expect_code(0)
             .trim_end()
@@ -130,9 +133,9 @@ fn start_old_cluster(programs: &ReleaseCheckout) -> (Cluster, [(&'static str, St
     };
     ctl(&cluster, "tls init");
     for id in cluster.ids() {
-        cluster.start_node_with_binary(id, &programs.raft_binary());
+        cluster.start_node_with_binary(id, &checkout.raft_binary());
     }
-    wait_for_feature_level(&cluster, programs.release.feature_level());
+    wait_for_feature_level(&cluster, checkout.release.feature_level());
     ctl(&cluster, "role set root --admin");
     ctl(&cluster, "role set app --read app/ --write app/");
     ctl(&cluster, "user add admin --role root");
@@ -158,9 +161,9 @@ fn upgrade_node(cluster: &mut Cluster, id: u16) {
 #[test]
 #[ignore = "needs the git history and --full"]
 fn user_sessions_and_leases_survive_upgrade() {
-    let programs = ReleaseCheckout::built(Release::V0_4);
-    let (mut cluster, [bot, cat]) = start_old_cluster(programs);
-    let old_gate = start_gate(&cluster, &programs.gate_binary());
+    let checkout = ReleaseCheckout::built(Release::V0_4);
+    let (mut cluster, [bot, cat]) = start_old_cluster(checkout);
+    let old_gate = start_gate(&cluster, &checkout.gate_binary());
     // Two users share the session and the lease, which feature level 5 allows. Their connections
     // stay open.
     let mut users = [&bot, &cat].map(|user| LoggedInUser::log_in(&old_gate, user));
@@ -183,15 +186,15 @@ fn user_sessions_and_leases_survive_upgrade() {
     verify_with_leader(&cluster, 2);
     // The gates are upgraded last. The current gate returns replies that were cached for the old
     // one.
-    let paths = [programs.gate_binary(), binary_path("raft-gate")];
-    let gate = start_gate(&cluster, &paths[1]);
+    let gate_binaries = [checkout.gate_binary(), binary_path("raft-gate")];
+    let gate = start_gate(&cluster, &gate_binaries[1]);
     let mut users = [&bot, &cat].map(|user| LoggedInUser::log_in(&gate, user));
     users.iter_mut().for_each(|user| resources.verify_and_use(user));
     resources.revoke(&mut users[0]);
 
     // From now on, new sessions and leases have an owner, through a newly started gate of either
     // version.
-    for (path, [session, other_session]) in paths.iter().zip([["a", "b"], ["c", "d"]]) {
+    for (path, [session, other_session]) in gate_binaries.iter().zip([["a", "b"], ["c", "d"]]) {
         let gate = start_gate(&cluster, path);
         let [mut bot, mut cat] = [&bot, &cat].map(|user| LoggedInUser::log_in(&gate, user));
         let mut resources = SessionAndLease::open(&mut bot, session);
@@ -221,23 +224,23 @@ fn exercise_gate(gate: &Gate, rounds: &mut u64) {
     let fields = redis::Commands::hscan::<_, (u64, String)>(&mut redis, "fields");
     assert_eq!(fields.expect("HSCAN should succeed").count() as u64, *rounds);
     let mut etcd = EtcdClient::connect(gate);
-    etcd.call("kv/put", &format!(r#"{{"key":"{KEY}"}}"#));
-    let range = etcd.call("kv/range", &format!(r#"{{"key":"{KEY}"}}"#));
+    etcd.call("kv/put", &format!(r#"{{"key":"{LEASED_KEY}"}}"#));
+    let range = etcd.call("kv/range", &format!(r#"{{"key":"{LEASED_KEY}"}}"#));
     assert_eq!(json_string_field(&range, "version"), Some(&*rounds.to_string()), "{range}");
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn gates_of_both_versions_serve_collections_and_scripts_throughout_an_upgrade() {
-    for programs in ReleaseCheckout::built_since(Release::V0_8) {
+    for checkout in ReleaseCheckout::built_since(Release::V0_8) {
         let mut cluster =
             Cluster::new(&ClusterSpec { election_timeout: "2s", ..ClusterSpec::default() });
         for id in cluster.ids() {
-            cluster.start_node_with_binary(id, &programs.raft_binary());
+            cluster.start_node_with_binary(id, &checkout.raft_binary());
         }
-        wait_for_feature_level(&cluster, programs.release.feature_level());
-        let paths = [programs.gate_binary(), binary_path("raft-gate")];
-        let gates = paths.map(|path| Gate::start_binary(&cluster, &path, &[]));
+        wait_for_feature_level(&cluster, checkout.release.feature_level());
+        let gate_binaries = [checkout.gate_binary(), binary_path("raft-gate")];
+        let gates = gate_binaries.map(|path| Gate::start_binary(&cluster, &path, &[]));
         let mut rounds = 0;
         let [_, current_gate] = &gates;
         let mut client = current_gate.connect();
@@ -245,7 +248,7 @@ fn gates_of_both_versions_serve_collections_and_scripts_throughout_an_upgrade() 
         for id in cluster.ids() {
             for command in newer_commands {
                 let reply = redis_query::<()>(&mut client, command);
-                if programs.release >= Release::V0_9 {
+                if checkout.release >= Release::V0_9 {
                     assert_eq!(reply, Ok(()));
                 } else {
                     assert_contains(&reply.unwrap_err().to_string(), &["must be upgraded"]);
@@ -287,10 +290,10 @@ const ONCE_COMMANDS: &[(&str, Value)] = &[
 #[test]
 #[ignore = "needs the git history"]
 fn retried_once_command_gets_first_reply_through_either_gate_version() {
-    for programs in ReleaseCheckout::built_since(Release::V0_8) {
+    for checkout in ReleaseCheckout::built_since(Release::V0_8) {
         let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-        let paths = [programs.gate_binary(), binary_path("raft-gate")];
-        let [old, current] = paths.map(|path| Gate::start_binary(&cluster, &path, &[]));
+        let gate_binaries = [checkout.gate_binary(), binary_path("raft-gate")];
+        let [old, current] = gate_binaries.map(|path| Gate::start_binary(&cluster, &path, &[]));
         for (session, gates) in [("forth", [&old, &current]), ("back", [&current, &old])] {
             let mut clients = gates.map(Gate::connect);
             for (seq, (command, reply)) in (1..).zip(ONCE_COMMANDS) {
@@ -306,17 +309,17 @@ fn retried_once_command_gets_first_reply_through_either_gate_version() {
 #[test]
 #[ignore = "needs the git history and --full"]
 fn old_gate_reads_collection_as_empty_value() {
-    let programs = ReleaseCheckout::built(Release::V0_4);
+    let checkout = ReleaseCheckout::built(Release::V0_4);
     let cluster = collections::start_single_node();
-    import(&cluster, ALL_TYPES).expect_code(0);
-    let gate = Gate::start_binary(&cluster, &programs.gate_binary(), &[]);
+    import(&cluster, ALL_TYPES_EXPORT).expect_code(0);
+    let gate = Gate::start_binary(&cluster, &checkout.gate_binary(), &[]);
     let mut client = gate.connect();
     for key in ["hash", "list", "set", "zset", "stream"] {
         assert_eq!(redis_query(&mut client, &format!("GET {key}")), Ok(Some(String::new())));
         assert!(redis_query::<i64>(&mut client, &format!("INCR {key}")).is_err());
     }
     assert_eq!(redis_query(&mut client, "GET string"), Ok("text".to_owned()));
-    assert_eq!(export(&cluster), ALL_TYPES);
+    assert_eq!(export(&cluster), ALL_TYPES_EXPORT);
 }
 
 /// Requests for all routes of version 0.4 except watches, metrics and logins, ordered so that each
@@ -377,9 +380,9 @@ fn command_names(client: &mut redis::Connection) -> String {
 #[test]
 #[ignore = "needs the git history"]
 fn gate_keeps_commands_routes_and_metrics_of_releases() {
-    for programs in ReleaseCheckout::built_since(Release::V0_4) {
+    for checkout in ReleaseCheckout::built_since(Release::V0_4) {
         // Each gate gets its own cluster, since both grant the same lease ids.
-        let deployments = [programs.gate_binary(), binary_path("raft-gate")].map(|path| {
+        let deployments = [checkout.gate_binary(), binary_path("raft-gate")].map(|path| {
             let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
             let gate = Gate::start_binary(&cluster, &path, &[]);
             wait_until("the gate", || gate.output().contains("cluster_serves"));
@@ -398,7 +401,7 @@ fn gate_keeps_commands_routes_and_metrics_of_releases() {
             (Release::V0_8, ROUTES_V0_8),
             (Release::V0_9, ROUTES_V0_9),
         ];
-        let supported = routes_by_release.iter().filter(|(since, _)| *since <= programs.release);
+        let supported = routes_by_release.iter().filter(|(since, _)| *since <= checkout.release);
         for (route, body) in supported.flat_map(|(_, routes)| *routes) {
             let [old, new] = request_both(route, body);
             assert!(!old.contains("\"error\""), "{route}: {old}");
@@ -413,7 +416,7 @@ fn gate_keeps_commands_routes_and_metrics_of_releases() {
         });
         assert_none_removed("a watch", &json_keys(&old), &json_keys(&new));
 
-        if programs.release >= Release::V0_9 {
+        if checkout.release >= Release::V0_9 {
             for check in ["GET /livez", "GET /readyz"] {
                 let [old, new] = request_both(check, "");
                 assert_eq!(old, new, "{check}");

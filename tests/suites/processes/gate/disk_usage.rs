@@ -14,14 +14,14 @@ const LARGE_VALUE_BYTES: usize = 512 << 10;
 /// The default `MinFreeSpace`, plus 160 MiB for the node.
 const SMALL_VOLUME_MIB: u64 = 256 + 160;
 
-fn with_default_storage(shape: &ClusterSpec) -> Cluster {
-    let cluster = Cluster::new(shape);
+fn cluster_with_default_storage(spec: &ClusterSpec) -> Cluster {
+    let cluster = Cluster::new(spec);
     cluster.replace_in_config("SegmentSize = 16MiB\nMinFreeSpace = 0\n", "");
     cluster
 }
 
 fn single_node_on_small_volume() -> (Cluster, TestVolume, Gate) {
-    let mut cluster = with_default_storage(&ClusterSpec::SINGLE_NODE);
+    let mut cluster = cluster_with_default_storage(&ClusterSpec::SINGLE_NODE);
     let volume = TestVolume::mount_tmpfs(&cluster.data_directory(1), SMALL_VOLUME_MIB);
     cluster.start_all();
     cluster.wait_for_leader();
@@ -37,12 +37,12 @@ fn used_mib(cluster: &Cluster, id: u16) -> u64 {
 }
 
 /// A value that shares no byte with that of the round before, so that the log holds all of it.
-fn value_for_round(round: usize, bytes: usize) -> Vec<u8> {
-    vec![round as u8; bytes]
+fn value_for_round(round: usize, len: usize) -> Vec<u8> {
+    vec![round as u8; len]
 }
 
 /// Replaces 6 MiB of data in one pipeline.
-fn replace_all(connection: &mut Connection, round: usize) {
+fn overwrite_all_keys(connection: &mut Connection, round: usize) {
     let mut pipeline = redis::pipe();
     for key in 0..1536 {
         pipeline.set(key, value_for_round(round, 4096)).ignore();
@@ -53,21 +53,21 @@ fn replace_all(connection: &mut Connection, round: usize) {
 #[test]
 #[ignore = "needs tools/test"]
 fn overwriting_large_value_uses_under_512_mib_while_member_is_down() {
-    let mut cluster = with_default_storage(&ClusterSpec::STABLE_LEADER);
+    let mut cluster = cluster_with_default_storage(&ClusterSpec::STABLE_LEADER);
     cluster.start_all();
     let down_node = cluster.wait_for_followers()[0];
     cluster.node(down_node).kill();
     let gate = Gate::start(&cluster);
     let mut connection = gate.connect();
-    let mut max_mib = 0;
+    let mut peak_mib = 0;
     for round in 0..1200 {
         let () = connection
             .set("key", value_for_round(round, LARGE_VALUE_BYTES))
             .expect("the write should succeed");
-        max_mib = cluster.ids().map(|id| used_mib(&cluster, id)).fold(max_mib, u64::max);
+        peak_mib = cluster.ids().map(|id| used_mib(&cluster, id)).fold(peak_mib, u64::max);
     }
-    println!("a node took {max_mib} MiB");
-    assert!(max_mib < 512, "a node took {max_mib} MiB");
+    println!("a node took {peak_mib} MiB");
+    assert!(peak_mib < 512, "a node took {peak_mib} MiB");
     cluster.start_node(down_node);
     cluster.wait_for_convergence();
     assert_contains(&cluster.node(down_node).output(), &["up to 5 times the data + 512 MiB"]);
@@ -79,7 +79,7 @@ fn pipelines_and_large_values_never_fill_small_volume() {
     let (mut cluster, _volume, gate) = single_node_on_small_volume();
     let mut connection = gate.connect();
     for round in 0..40 {
-        replace_all(&mut connection, round);
+        overwrite_all_keys(&mut connection, round);
     }
     for round in 0..400 {
         let () = connection

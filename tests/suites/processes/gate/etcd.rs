@@ -13,7 +13,7 @@ use raft_test_cluster::harness::{
     wait_for_more_successes, wait_until,
 };
 
-use super::{Gate, kill_leaders, redis_query, start_with_gate_flags};
+use super::{Gate, cluster_with_gate_flags, kill_leaders, redis_query};
 
 /// "counter" and "leader" in base64.
 const COUNTER_KEY: &str = "Y291bnRlcg==";
@@ -108,11 +108,11 @@ pub(super) fn parse_revision(response: &str) -> u64 {
 struct WriteOutcomes {
     /// The versions that the client has written.
     versions: Vec<u64>,
-    unknown: u64,
+    unknown_count: u64,
 }
 
 /// Writes the key in a loop, each time with a compare-and-swap on its version.
-fn run_cas_loop(gate: &Gate, written: &AtomicU64, stop: &AtomicBool) -> WriteOutcomes {
+fn run_cas_loop(gate: &Gate, acked_writes: &AtomicU64, stop: &AtomicBool) -> WriteOutcomes {
     let mut client = EtcdClient::connect(gate);
     let mut outcomes = WriteOutcomes::default();
     let mut version = 0;
@@ -126,13 +126,13 @@ fn run_cas_loop(gate: &Gate, written: &AtomicU64, stop: &AtomicBool) -> WriteOut
         if response.contains("\"succeeded\":true") {
             version += 1;
             outcomes.versions.push(version);
-            written.fetch_add(1, Ordering::Relaxed);
+            acked_writes.fetch_add(1, Ordering::Relaxed);
         } else if response.contains("\"code\"") {
             assert!(
                 response.contains("\"code\":14"),
                 "the gate should mask cluster failures: {response}"
             );
-            outcomes.unknown += u64::from(response.contains("timed out"));
+            outcomes.unknown_count += u64::from(response.contains("timed out"));
         } else {
             version = json_string_field(&response, "version")
                 .map_or(0, |digits| digits.parse().expect("a number"));
@@ -143,18 +143,18 @@ fn run_cas_loop(gate: &Gate, written: &AtomicU64, stop: &AtomicBool) -> WriteOut
 
 #[test]
 fn etcd_transactions_apply_once_across_leader_kills() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
-    let (written, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
+    let (acked_writes, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let outcomes = thread::scope(|scope| {
-        let spawn_client = || scope.spawn(|| run_cas_loop(&gate, &written, &stop));
+        let spawn_client = || scope.spawn(|| run_cas_loop(&gate, &acked_writes, &stop));
         let clients = [spawn_client(), spawn_client(), spawn_client()];
-        kill_leaders(&mut cluster, 3, || wait_for_more_successes(&written, 100));
+        kill_leaders(&mut cluster, 3, || wait_for_more_successes(&acked_writes, 100));
         stop.store(true, Ordering::Relaxed);
         clients.map(|client| client.join().expect("the client thread panicked"))
     });
     let versions: Vec<u64> =
         outcomes.iter().flat_map(|outcomes| outcomes.versions.iter().copied()).collect();
-    let unknown: u64 = outcomes.iter().map(|outcomes| outcomes.unknown).sum();
+    let unknown_count: u64 = outcomes.iter().map(|outcomes| outcomes.unknown_count).sum();
     let distinct: HashSet<&u64> = versions.iter().collect();
     assert_eq!(distinct.len(), versions.len(), "two clients have written the same version");
     let range = format!(r#"{{"key":"{COUNTER_KEY}"}}"#);
@@ -163,13 +163,16 @@ fn etcd_transactions_apply_once_across_leader_kills() {
         .expect("the key should have been written")
         .parse()
         .expect("a number");
-    let min = versions.len() as u64;
-    assert!((min..=min + unknown).contains(&actual), "{actual}, {min} and {unknown} unknown");
+    let min_version = versions.len() as u64;
+    assert!(
+        (min_version..=min_version + unknown_count).contains(&actual),
+        "{actual}, {min_version} and {unknown_count} unknown"
+    );
 }
 
 #[test]
 fn etcd_leases_and_watches_survive_failover() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
     let mut client = EtcdClient::connect(&gate);
     let granted = client.call("lease/grant", r#"{"TTL":"60"}"#);
     let lease = json_string_field(&granted, "ID").expect("the lease should be granted").to_owned();
@@ -182,18 +185,19 @@ fn etcd_leases_and_watches_survive_failover() {
     );
     assert!(acquired.contains("\"succeeded\":true"), "{acquired}");
     let mut watch = EtcdClient::connect(&gate);
-    let from = parse_revision(&acquired);
-    watch.send("watch", &watch_request(LEADER_KEY, from));
+    let lock_revision = parse_revision(&acquired);
+    watch.send("watch", &watch_request(LEADER_KEY, lock_revision));
     let event = watch.wait_for("\"events\"");
     assert_eq!(
         json_string_field(&event, "mod_revision"),
-        Some(from.to_string().as_str()),
+        Some(lock_revision.to_string().as_str()),
         "{event}"
     );
     assert_eq!(json_string_field(&event, "lease"), Some(lease.as_str()), "{event}");
 
     // A client can hold a future revision if the cluster has since been restored from a backup.
-    let (future_revision, mut future_watch) = (from + 1_000_000, EtcdClient::connect(&gate));
+    let (future_revision, mut future_watch) =
+        (lock_revision + 1_000_000, EtcdClient::connect(&gate));
     future_watch.send("watch", &watch_request(LEADER_KEY, future_revision));
     let cancellation = future_watch.wait_for("\"canceled\":true");
     assert!(
@@ -211,7 +215,7 @@ fn etcd_leases_and_watches_survive_failover() {
     let range = client.call("kv/range", &format!(r#"{{"key":"{LEADER_KEY}"}}"#));
     assert_eq!(json_string_field(&range, "lease"), Some(lease.as_str()), "{range}");
     let revoked = client.call("lease/revoke", &format!(r#"{{"ID":"{lease}"}}"#));
-    assert!(parse_revision(&revoked) > from, "{revoked}");
+    assert!(parse_revision(&revoked) > lock_revision, "{revoked}");
     let event = watch.wait_for("\"events\"");
     assert!(event.contains("\"type\":\"DELETE\""), "{event}");
     let keep_alive = client.call("lease/keepalive", &format!(r#"{{"ID":"{lease}"}}"#));
@@ -224,7 +228,7 @@ fn etcd_leases_and_watches_survive_failover() {
 
 #[test]
 fn gate_recovers_when_its_sessions_are_removed() {
-    let (cluster, gate) = start_with_gate_flags(&[]);
+    let (cluster, gate) = cluster_with_gate_flags(&[]);
     let mut client = EtcdClient::connect(&gate);
     put_counter(&mut client);
     let mut admin = cluster.retrying_client();
@@ -240,9 +244,9 @@ fn parse_term(response: &str) -> Option<u64> {
     json_string_field(response, "raft_term").map(|term| term.parse().expect("a number"))
 }
 
-/// Builds a request to watch `key` from the revision `from`, or from now on if that is 0.
-fn watch_request(key: &str, from: u64) -> String {
-    format!(r#"{{"create_request":{{"key":"{key}","start_revision":"{from}"}}}}"#)
+/// Builds a request to watch `key` from the revision `start_revision`, or from now on if that is 0.
+fn watch_request(key: &str, start_revision: u64) -> String {
+    format!(r#"{{"create_request":{{"key":"{key}","start_revision":"{start_revision}"}}}}"#)
 }
 
 /// Writes the counter, and returns the response.
@@ -287,50 +291,50 @@ fn reported_term_never_decreases_across_gates() {
 
 #[test]
 fn watch_survives_leaderless_period_unless_it_requires_leader() {
-    const HAS_LEADER: &str = "Grpc-Metadata-hasleader: true\r\n";
-    const NO_LEADER: &str = r#"{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader","http_status":"Service Unavailable"}}"#;
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
-    let [mut client, mut early, mut late, mut from_now, mut strict] =
+    const REQUIRE_LEADER_HEADER: &str = "Grpc-Metadata-hasleader: true\r\n";
+    const NO_LEADER_ERROR: &str = r#"{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader","http_status":"Service Unavailable"}}"#;
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
+    let [mut client, mut early_watch, mut late_watch, mut from_now_watch, mut strict_watch] =
         [&gate; 5].map(EtcdClient::connect);
-    let first = parse_revision(&put_counter(&mut client));
-    early.send("watch", &watch_request(COUNTER_KEY, 0));
-    early.wait_for("\"created\"");
-    strict.send_with_headers(HAS_LEADER, "watch", &watch_request(COUNTER_KEY, 0));
-    strict.wait_for("\"created\"");
+    let first_revision = parse_revision(&put_counter(&mut client));
+    early_watch.send("watch", &watch_request(COUNTER_KEY, 0));
+    early_watch.wait_for("\"created\"");
+    strict_watch.send_with_headers(REQUIRE_LEADER_HEADER, "watch", &watch_request(COUNTER_KEY, 0));
+    strict_watch.wait_for("\"created\"");
 
     [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
-    assert_eq!(strict.wait_for("{").trim_end(), NO_LEADER);
-    assert_eq!(strict.read_line(), "0\r\n", "the stream should end");
-    from_now.send("watch", &watch_request(COUNTER_KEY, 0));
-    late.send("watch", &watch_request(COUNTER_KEY, first + 1));
-    assert_eq!(late.read_line(), "HTTP/1.1 200 OK\r\n");
+    assert_eq!(strict_watch.wait_for("{").trim_end(), NO_LEADER_ERROR);
+    assert_eq!(strict_watch.read_line(), "0\r\n", "the stream should end");
+    from_now_watch.send("watch", &watch_request(COUNTER_KEY, 0));
+    late_watch.send("watch", &watch_request(COUNTER_KEY, first_revision + 1));
+    assert_eq!(late_watch.read_line(), "HTTP/1.1 200 OK\r\n");
     // This takes another timeout, after which the first watch has certainly lost its node.
-    let mut strict = EtcdClient::connect(&gate);
-    strict.send_with_headers(HAS_LEADER, "watch", &watch_request(COUNTER_KEY, 0));
-    assert_eq!(strict.read_response(), NO_LEADER);
-    client.send_with_headers(HAS_LEADER, "cluster/member/list", "{}");
+    let mut strict_watch = EtcdClient::connect(&gate);
+    strict_watch.send_with_headers(REQUIRE_LEADER_HEADER, "watch", &watch_request(COUNTER_KEY, 0));
+    assert_eq!(strict_watch.read_response(), NO_LEADER_ERROR);
+    client.send_with_headers(REQUIRE_LEADER_HEADER, "cluster/member/list", "{}");
     assert_eq!(json_string_field(&client.read_response(), "error"), Some("etcdserver: no leader"));
 
     [1, 2].into_iter().for_each(|id| cluster.start_node(id));
-    let missed = put_counter(&mut client);
-    assert!(late.wait_for("{").contains("\"created\""));
-    for watch in [&mut early, &mut late] {
+    let missed_put = put_counter(&mut client);
+    assert!(late_watch.wait_for("{").contains("\"created\""));
+    for watch in [&mut early_watch, &mut late_watch] {
         // A put that has timed out may have taken effect, too.
-        let expected = format!("\"mod_revision\":\"{}\"", parse_revision(&missed));
+        let expected = format!("\"mod_revision\":\"{}\"", parse_revision(&missed_put));
         wait_until("the event", || {
             let message = watch.wait_for("{");
             assert!(message.contains("\"events\""), "{message}");
             message.contains(&expected)
         });
     }
-    assert!(from_now.wait_for("{").contains("\"created\""));
-    let last = parse_revision(&put_counter(&mut client));
-    from_now.wait_for(&format!("\"mod_revision\":\"{last}\""));
+    assert!(from_now_watch.wait_for("{").contains("\"created\""));
+    let last_revision = parse_revision(&put_counter(&mut client));
+    from_now_watch.wait_for(&format!("\"mod_revision\":\"{last_revision}\""));
 }
 
 #[test]
 fn member_list_includes_leader_and_responding_gate() {
-    let (cluster, default_gate) = start_with_gate_flags(&[]);
+    let (cluster, default_gate) = cluster_with_gate_flags(&[]);
     let mut client = EtcdClient::connect(&default_gate);
     let status = client.call_until_field("leader", "maintenance/status", "{}");
     let members = client.call("cluster/member/list", "{}");
@@ -357,10 +361,11 @@ fn member_list_includes_leader_and_responding_gate() {
     let mut client = EtcdClient::connect(&gate_with_urls);
     let status = client.call_until_field("leader", "maintenance/status", "{}");
     let members = client.call("cluster/member/list", "{}");
-    let (_, second) = members.split_once("clientURLs").expect("the list should have members");
+    let (_, after_first_member) =
+        members.split_once("clientURLs").expect("the list should have members");
     assert_eq!(
         json_string_field(&status, "leader"),
-        json_string_field(second, "ID"),
+        json_string_field(after_first_member, "ID"),
         "{status}{members}"
     );
 }
@@ -371,20 +376,21 @@ fn redis_and_ctl_writes_keep_history_in_etcd_key_range() {
     const KEY: &str = r#""key":"L2E=""#;
     const VALUE: &str = r#""value":"b25l""#;
     const RANGE: &str = r#""key":"Lw==","range_end":"MA==""#;
-    let (cluster, gate) = start_with_gate_flags(&[]);
+    let (cluster, gate) = cluster_with_gate_flags(&[]);
     let mut etcd = EtcdClient::connect(&gate);
-    let written =
+    let put_revision =
         parse_revision(&etcd.call_until_field("revision", "kv/put", &format!("{{{KEY},{VALUE}}}")));
     redis_query::<()>(&mut gate.connect(), "SET /redis value").unwrap();
     redis_query::<u64>(&mut gate.connect(), "HSET /hash field value").unwrap();
     cluster.ctl("put /x value");
     cluster.ctl("del /a");
 
-    let earlier = etcd.call("kv/range", &format!(r#"{{{RANGE},"revision":{written}}}"#));
-    assert_contains(&earlier, &[KEY, VALUE, r#""count":"1""#]);
-    let from = written + 1;
-    let create =
-        format!(r#"{{"create_request":{{{KEY},"prev_kv":true,"start_revision":{from}}}}}"#);
+    let earlier_range = etcd.call("kv/range", &format!(r#"{{{RANGE},"revision":{put_revision}}}"#));
+    assert_contains(&earlier_range, &[KEY, VALUE, r#""count":"1""#]);
+    let start_revision = put_revision + 1;
+    let create = format!(
+        r#"{{"create_request":{{{KEY},"prev_kv":true,"start_revision":{start_revision}}}}}"#
+    );
     etcd.send("watch", &create);
     assert_contains(&etcd.wait_for("events"), &["DELETE", "prev_kv", VALUE]);
 }

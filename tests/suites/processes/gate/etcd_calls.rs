@@ -10,42 +10,42 @@ use raft_test_cluster::harness::{
 };
 
 use super::etcd::EtcdClient;
-use super::{Gate, cluster_with_gate, kill_leaders, start_with_gate_flags};
+use super::{Gate, cluster_with_gate, cluster_with_gate_flags, kill_leaders};
 
 /// The keys that begin with "k".
-const ALL_KEYS: &str = r#""key":"aw==","range_end":"bA==""#;
+const KEY_RANGE: &str = r#""key":"aw==","range_end":"bA==""#;
 
 /// Puts `key` unconditionally in a loop, and checks by its version that no put took effect twice.
-fn run_put_loop(gate: &Gate, key: &str, written: &AtomicU64, stop: &AtomicBool) {
+fn run_put_loop(gate: &Gate, key: &str, total_acked: &AtomicU64, stop: &AtomicBool) {
     let mut client = EtcdClient::connect(gate);
-    let (mut acknowledged, mut unknown) = (0, 0);
+    let (mut acked_puts, mut unknown_puts) = (0, 0);
     while !stop.load(Ordering::Relaxed) {
         let response = client.call("kv/put", &format!(r#"{{"key":"{key}","prev_kv":true}}"#));
         if response.contains("\"code\":14") {
-            unknown += u64::from(response.contains("timed out"));
+            unknown_puts += u64::from(response.contains("timed out"));
             continue;
         }
         let prev_version = json_string_field(&response, "version")
             .map_or(0, |digits| digits.parse().expect("a number"));
         assert!(
-            (acknowledged..=acknowledged + unknown).contains(&prev_version),
-            "{acknowledged}, {unknown} unknown: {response}"
+            (acked_puts..=acked_puts + unknown_puts).contains(&prev_version),
+            "{acked_puts}, {unknown_puts} unknown: {response}"
         );
-        acknowledged += 1;
-        written.fetch_add(1, Ordering::Relaxed);
+        acked_puts += 1;
+        total_acked.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 #[test]
 fn concurrent_puts_share_session_and_apply_once_across_leader_kills() {
-    let (mut cluster, mut gate) = start_with_gate_flags(&[]);
-    let (written, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let (mut cluster, mut gate) = cluster_with_gate_flags(&[]);
+    let (total_acked, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     thread::scope(|scope| {
         for letter in 'A'..='P' {
-            let (gate, written, stop) = (&gate, &written, &stop);
-            scope.spawn(move || run_put_loop(gate, &format!("key{letter}"), written, stop));
+            let (gate, total_acked, stop) = (&gate, &total_acked, &stop);
+            scope.spawn(move || run_put_loop(gate, &format!("key{letter}"), total_acked, stop));
         }
-        kill_leaders(&mut cluster, 3, || wait_for_more_successes(&written, 200));
+        kill_leaders(&mut cluster, 3, || wait_for_more_successes(&total_acked, 200));
         stop.store(true, Ordering::Relaxed);
     });
     let mut admin = cluster.retrying_client();
@@ -61,10 +61,10 @@ fn concurrent_puts_share_session_and_apply_once_across_leader_kills() {
 
 #[test]
 fn delete_range_larger_than_one_entry_counts_all_keys() {
-    const KEYS: usize = 2200;
+    const KEY_COUNT: usize = 2200;
     let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut pipeline = cluster.pipeline("loader");
-    for number in 0..KEYS {
+    for number in 0..KEY_COUNT {
         let key = format!("k{number:04095}");
         while pipeline.submit(&Operation::Put { key: key.as_bytes(), value: b"" }).is_none() {
             pipeline.receive().expect("the node should respond");
@@ -73,22 +73,22 @@ fn delete_range_larger_than_one_entry_counts_all_keys() {
     pipeline.close().expect("all writes should succeed");
     let mut client = EtcdClient::connect(&gate);
     // The node sends this response in several parts.
-    let range = client.call("kv/range", &format!("{{{ALL_KEYS}}}"));
-    assert_eq!(range.matches("\"key\"").count(), KEYS, "{range:.200}");
+    let range = client.call("kv/range", &format!("{{{KEY_RANGE}}}"));
+    assert_eq!(range.matches("\"key\"").count(), KEY_COUNT, "{range:.200}");
     assert_eq!(
         cluster.retrying_client().sessions(b"").expect("the node should respond").answer.len(),
         1
     );
 
-    let rejection = client.call("kv/deleterange", &format!(r#"{{{ALL_KEYS},"prev_kv":true}}"#));
+    let rejection = client.call("kv/deleterange", &format!(r#"{{{KEY_RANGE},"prev_kv":true}}"#));
     assert!(rejection.contains("nothing was deleted"), "{rejection:.200}");
-    let deleted = client.call("kv/deleterange", &format!("{{{ALL_KEYS}}}"));
+    let deleted = client.call("kv/deleterange", &format!("{{{KEY_RANGE}}}"));
     assert_eq!(
         json_string_field(&deleted, "deleted"),
-        Some(KEYS.to_string().as_str()),
+        Some(KEY_COUNT.to_string().as_str()),
         "{deleted}"
     );
-    let remaining = client.call("kv/range", &format!("{{{ALL_KEYS}}}"));
+    let remaining = client.call("kv/range", &format!("{{{KEY_RANGE}}}"));
     assert!(remaining.contains("revision") && !remaining.contains("count"), "{remaining:.200}");
 }
 
@@ -99,10 +99,10 @@ fn nospace_alarm_is_raised_while_memory_is_full() {
     cluster.start_all();
     let gate = Gate::start(&cluster);
     let mut client = EtcdClient::connect(&gate);
-    let initial = wait_for("a response", || {
+    let initial_alarms = wait_for("a response", || {
         Some(client.call("maintenance/alarm", "{}")).filter(|body| body.contains("revision"))
     });
-    assert!(!initial.contains("alarms"), "{initial}");
+    assert!(!initial_alarms.contains("alarms"), "{initial_alarms}");
 
     let (mut writer, value, mut number) = (cluster.client(), "v".repeat(200_000), 0);
     wait_until("the alarm", || {
@@ -113,7 +113,7 @@ fn nospace_alarm_is_raised_while_memory_is_full() {
     let rejection = client.call("maintenance/alarm", r#"{"action":"DEACTIVATE"}"#);
     assert_contains(&rejection, &["\"code\":12", "raft-ctl health"]);
     wait_until("the alarm to clear", || {
-        client.call("kv/deleterange", &format!("{{{ALL_KEYS}}}"));
+        client.call("kv/deleterange", &format!("{{{KEY_RANGE}}}"));
         let response = client.call("maintenance/alarm", "{}");
         response.contains("revision") && !response.contains("alarms")
     });

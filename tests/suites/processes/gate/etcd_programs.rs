@@ -7,27 +7,27 @@ use raft_test_cluster::harness::{binary_path, isolated_command, run};
 
 use super::repo_path;
 
-const LOG_LINES: usize = 60;
+const LOG_TAIL_LINES: usize = 60;
 
 /// Runs a scenario of `etcd_programs.py`, which has the checks. Returns its summary.
 fn run_scenario(name: &str) -> String {
-    let gate = binary_path("raft-gate");
+    let gate_binary = binary_path("raft-gate");
     let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut script = isolated_command(Path::new("python3"));
     script.arg(repo_path("tools/raft-gate/checks/etcd_programs.py")).args([name, "--rounds=1"]);
-    script.arg("--binaries").arg(gate.parent().expect("the path should have a parent"));
-    let ran = run(script.env("TMPDIR", temp_dir.path()));
+    script.arg("--binaries").arg(gate_binary.parent().expect("the path should have a parent"));
+    let output = run(script.env("TMPDIR", temp_dir.path()));
     // A failed scenario leaves its directory behind, so print the tail of each log in it.
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let files =
-        entries(temp_dir.path()).flat_map(|item| entries(&item.path())).map(|item| item.path());
-    for path in files.filter(|path| path.extension().is_some_and(|item| item == "log")) {
+        entries(temp_dir.path()).flat_map(|entry| entries(&entry.path())).map(|entry| entry.path());
+    for path in files.filter(|path| path.extension().is_some_and(|ext| ext == "log")) {
         let log = fs::read_to_string(&path).unwrap_or_default();
-        let skipped = log.lines().count().saturating_sub(LOG_LINES);
+        let skipped_lines = log.lines().count().saturating_sub(LOG_TAIL_LINES);
         println!("== {}", path.display());
-        log.lines().skip(skipped).for_each(|line| println!("{line}"));
+        log.lines().skip(skipped_lines).for_each(|line| println!("{line}"));
     }
-    ran.expect_code(0)
+    output.expect_code(0)
 }
 
 #[test]

@@ -16,17 +16,17 @@ use super::{Gate, redis_query};
 
 /// The number of status replies that the proxy rewrites to show a new leader without a feature
 /// level.
-const EARLY_STATUSES: usize = 20;
+const REWRITTEN_STATUS_COUNT: usize = 20;
 
 /// Starts a proxy for node 1 that prolongs the time before a new cluster has its feature level.
 fn start_proxy(cluster: &Cluster) -> SocketAddr {
-    let node = cluster.address(1);
-    let address = SocketAddr::new(node.0, cluster.allocate_port());
+    let node_addr = cluster.address(1);
+    let address = SocketAddr::new(node_addr.0, cluster.allocate_port());
     let listener = TcpListener::bind(address).expect("the port is free");
     let status_count = Arc::new(AtomicUsize::new(0));
     thread::spawn(move || {
         for gate in listener.incoming().flatten() {
-            let Ok(node) = TcpStream::connect(node) else { return };
+            let Ok(node) = TcpStream::connect(node_addr) else { return };
             let mut from = gate.try_clone().expect("failed to clone the descriptor");
             let mut to = node.try_clone().expect("failed to clone the descriptor");
             thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
@@ -43,24 +43,24 @@ fn forward_replies(
     status_count: &AtomicUsize,
 ) -> io::Result<()> {
     let mut reader = FrameReader::outbound(ConnectionKind::Client);
-    let mut is_accepted = false;
+    let mut is_handshake_done = false;
     let mut buffer = [0; 4096];
     while let length @ 1.. = node.read(&mut buffer)? {
         reader.fill(&mut &buffer[..length], length)?;
         let mut out = BytesMut::new();
-        if !is_accepted
+        if !is_handshake_done
             && let Some(hello_reply) =
                 reader.read_hello_reply().expect("the hello reply should be valid")
         {
             hello_reply.encode(&mut out);
-            is_accepted = true;
+            is_handshake_done = true;
         }
-        while is_accepted
+        while is_handshake_done
             && let Some(frame) = reader.next_frame().expect("the frame should be valid")
         {
             let Ok(DecodedFrame::Reply(mut reply)) = frame.decode() else { return Ok(()) };
             if let ReplyBody::Status(status) = &mut reply.body
-                && status_count.fetch_add(1, Ordering::Relaxed) < EARLY_STATUSES
+                && status_count.fetch_add(1, Ordering::Relaxed) < REWRITTEN_STATUS_COUNT
             {
                 status.feature_level = 0;
                 status.role_for = Duration::ZERO;
@@ -72,7 +72,7 @@ fn forward_replies(
     Ok(())
 }
 
-fn info(gate: &Gate, section: &str) -> String {
+fn query_info(gate: &Gate, section: &str) -> String {
     redis_query(&mut gate.connect(), &format!("INFO {section}"))
         .expect("the command should succeed")
 }
@@ -80,10 +80,10 @@ fn info(gate: &Gate, section: &str) -> String {
 #[test]
 fn command_waits_for_feature_level_of_new_leader() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-    let proxy = start_proxy(&cluster).to_string();
-    let mut gate = Gate::start_with(&cluster, &["--endpoints", &proxy]);
+    let proxy_addr = start_proxy(&cluster).to_string();
+    let mut gate = Gate::start_with(&cluster, &["--endpoints", &proxy_addr]);
     assert_eq!(redis_query(&mut gate.connect(), "GET missing"), Ok(None::<String>));
-    assert_contains(&info(&gate, "stats"), &["keyspace_misses:1"]);
+    assert_contains(&query_info(&gate, "stats"), &["keyspace_misses:1"]);
     gate.process.wait_for_output("cluster_serves");
     assert!(!gate.output().contains("cluster_outdated"));
 }
@@ -103,5 +103,5 @@ fn commands_queued_before_cluster_start_use_its_feature_level() {
     cluster.start_node(1);
     let replies = clients.map(|mut client| client.recv_response());
     assert_eq!(replies, [Ok(Value::Nil), Ok(Value::Okay)]);
-    assert_contains(&info(&gate, "stats"), &["keyspace_misses:1"]);
+    assert_contains(&query_info(&gate, "stats"), &["keyspace_misses:1"]);
 }

@@ -13,10 +13,12 @@ use redis::{RedisResult, Value};
 use rustix::process::Signal;
 
 use super::etcd::EtcdClient;
-use super::{Gate, cluster_with_gate, python_path, redis_query, repo_path, start_with_gate_flags};
+use super::{
+    Gate, cluster_with_gate, cluster_with_gate_flags, python_path, redis_query, repo_path,
+};
 
 /// Flags that make a gate report a failure quickly.
-const SHORT_TIMEOUT: [&str; 2] = ["--timeout", "1s"];
+const SHORT_TIMEOUT_ARGS: [&str; 2] = ["--timeout", "1s"];
 
 /// The checks by which clients decide whether to look for another gate.
 const ROLE_CHECKS: [&str; 4] = ["INFO", "ROLE", "SENTINEL", "HELLO"];
@@ -45,7 +47,7 @@ impl Gate {
     }
 
     /// Runs each health check that doesn't wait for the cluster, and returns whether it passes.
-    fn check_results(&self) -> [(&'static str, bool); 9] {
+    fn run_health_checks(&self) -> [(&'static str, bool); 9] {
         let mut client = self.connect();
         let mut query = |line| redis_query::<String>(&mut client, line).unwrap_or_default();
         let ping = query("PING");
@@ -77,13 +79,13 @@ impl Gate {
     #[track_caller]
     fn wait_until_writable(&self) {
         wait_until("all checks to pass", || {
-            self.check_results().iter().all(|(_, passes)| *passes)
+            self.run_health_checks().iter().all(|(_, passes)| *passes)
                 && self.get_page("/health").0 == 200
         });
     }
 
     fn passing_checks(&self) -> Vec<&'static str> {
-        self.check_results()
+        self.run_health_checks()
             .into_iter()
             .filter_map(|(name, passes)| passes.then_some(name))
             .collect()
@@ -123,7 +125,7 @@ impl Gate {
 
 #[test]
 fn all_checks_fail_without_a_majority_and_without_any_node() {
-    let (mut cluster, gate) = start_with_gate_flags(&SHORT_TIMEOUT);
+    let (mut cluster, gate) = cluster_with_gate_flags(&SHORT_TIMEOUT_ARGS);
     gate.wait_until_writable();
     for follower in cluster.wait_for_followers() {
         cluster.node(follower).kill();
@@ -138,18 +140,18 @@ fn all_checks_fail_without_a_majority_and_without_any_node() {
 #[test]
 fn all_checks_fail_if_the_gate_reaches_only_followers() {
     let mut cluster = Cluster::new(&ClusterSpec::STABLE_LEADER);
-    let taps = FaultInjector::default();
+    let faults = FaultInjector::default();
     let backend = (cluster.address(1).0, cluster.allocate_port());
-    let tap = taps.start_proxy(cluster.address(1), backend);
+    let proxy = faults.start_proxy(cluster.address(1), backend);
     let listen = format!("Node.{}.Listen={}:{}", node_label(1), backend.0, backend.1);
     cluster.start_node_with(1, &["--set", &listen]);
     cluster.start_all();
     make_leader(&cluster, 1);
     cluster.wait_for_convergence();
     // The followers keep their connections to the leader, but new connections fail.
-    drop(tap);
+    drop(proxy);
     wait_until("the tap to close", || TcpStream::connect(cluster.address(1)).is_err());
-    let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT);
+    let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS);
     assert_eq!(gate.get_page("/readyz").0, 503, "the gate has never reached the leader");
     gate.assert_reports_no_leader("reaches a follower, but not its leader");
 }
@@ -158,19 +160,19 @@ fn all_checks_fail_if_the_gate_reaches_only_followers() {
 #[ignore = "needs root"]
 fn full_disk_makes_gate_and_node_unhealthy_but_gate_stays_master() {
     let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-    let disk = TestVolume::mount_tmpfs(&cluster.data_directory(1), 96);
-    let http = (cluster.address(1).0, cluster.allocate_port());
-    cluster.start_node_with(1, &["--set", &format!("Node.A.Http={}:{}", http.0, http.1)]);
+    let volume = TestVolume::mount_tmpfs(&cluster.data_directory(1), 96);
+    let http_addr = (cluster.address(1).0, cluster.allocate_port());
+    cluster.start_node_with(1, &["--set", &format!("Node.A.Http={}:{}", http_addr.0, http_addr.1)]);
     cluster.client().put_until_acked("greeting", "hello");
-    let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT);
+    let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS);
     gate.wait_until_writable();
-    assert_eq!(http_get(http, "/health").0, 200);
+    assert_eq!(http_get(http_addr, "/health").0, 200);
     let mut reader = gate.connect();
     wait_until("a read", || redis_query::<String>(&mut reader, "GET greeting").is_ok());
 
-    cluster.fill_volume(&disk);
+    cluster.fill_volume(&volume);
     gate.assert_unwritable("disk is full", &ROLE_CHECKS);
-    assert_eq!([http_get(http, "/health").0, http_get(http, "/readyz").0], [503, 503]);
+    assert_eq!([http_get(http_addr, "/health").0, http_get(http_addr, "/readyz").0], [503, 503]);
     assert_contains(&cluster.try_ctl("health").expect_code(1), &["disk_full"]);
     wait_until("the alarm", || gate.get_page("/health").1.contains("ALARM NOSPACE"));
     wait_until("a check without the alarm", || gate.get_page("/health?exclude=NOSPACE").0 == 200);
@@ -178,7 +180,7 @@ fn full_disk_makes_gate_and_node_unhealthy_but_gate_stays_master() {
         redis_query(&mut gate.connect(), "GET greeting") == Ok("hello".to_owned())
     });
 
-    disk.release_space();
+    volume.release_space();
     gate.wait_until_writable();
     assert_eq!(
         redis_query(&mut reader, "ECHO here"),
@@ -191,7 +193,7 @@ fn full_disk_makes_gate_and_node_unhealthy_but_gate_stays_master() {
 #[test]
 #[ignore = "needs root"]
 fn gate_is_unhealthy_member_while_only_its_node_has_full_disk() {
-    let (mut cluster, disk) =
+    let (mut cluster, volume) =
         Cluster::start_on_volume(&ClusterSpec::STABLE_LEADER, TestVolume::mount_tmpfs);
     make_leader(&cluster, 2);
     // The gate takes the next two ports, and is listed for the first node.
@@ -202,7 +204,7 @@ fn gate_is_unhealthy_member_while_only_its_node_has_full_disk() {
     let gate = Gate::start(&cluster);
     wait_until("a healthy member", || gate.get_page("/health").0 == 200);
 
-    cluster.fill_volume(&disk);
+    cluster.fill_volume(&volume);
     assert_eq!(gate.get_page("/health").0, 503);
     assert_eq!(gate.get_page("/readyz").0, 200);
     cluster.node(1).kill();
@@ -210,7 +212,7 @@ fn gate_is_unhealthy_member_while_only_its_node_has_full_disk() {
 
 #[test]
 fn gate_stays_ready_while_commands_wait_for_election() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
     gate.wait_until_writable();
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
@@ -218,7 +220,7 @@ fn gate_stays_ready_while_commands_wait_for_election() {
     // This endpoint queries the cluster, and times out only after the gate's own probes have failed
     // too.
     assert_eq!(gate.get_page("/health").0, 503);
-    let results = gate.check_results();
+    let results = gate.run_health_checks();
     assert!(results.iter().all(|(_, passes)| *passes), "{results:?}");
 }
 
@@ -253,8 +255,8 @@ fn gate_is_unhealthy_member_but_ready_while_its_node_is_down() {
     let urls = [1, 3, 5].map(|offset| format!("http://{host}:{}", first_port + offset));
     cluster.append_config(&format!("[Gate]\nEtcdUrls = {}", urls.join(",")));
     let gates = [(); 3].map(|()| Gate::start(cluster));
-    let [first, second, _] = &gates;
-    assert_eq!(urls[1], format!("http://{host}:{}", second.etcd_port));
+    let [first_gate, second_gate, _] = &gates;
+    assert_eq!(urls[1], format!("http://{host}:{}", second_gate.etcd_port));
     gates.iter().for_each(Gate::wait_until_writable);
     let wait_for_tolerance = |cluster: &Cluster, count: u64| {
         wait_until("the number of tolerated failures", || {
@@ -266,12 +268,12 @@ fn gate_is_unhealthy_member_but_ready_while_its_node_is_down() {
     wait_for_tolerance(cluster, 1);
 
     cluster.node(2).kill();
-    assert_eq!(second.get_page("/health").0, 503, "an earlier result must not be reused");
-    wait_until("the reason", || second.get_page("/health").1.contains("node 2 at "));
-    assert_contains(&second.etcdctl("endpoint health").combined(), &["is unhealthy"]);
-    wait_until("the other member", || first.etcdctl("endpoint health").code == 0);
-    assert_eq!(second.get_page("/readyz").0, 200);
-    wait_until("a write", || second.etcdctl("put health good").code == 0);
+    assert_eq!(second_gate.get_page("/health").0, 503, "an earlier result must not be reused");
+    wait_until("the reason", || second_gate.get_page("/health").1.contains("node 2 at "));
+    assert_contains(&second_gate.etcdctl("endpoint health").combined(), &["is unhealthy"]);
+    wait_until("the other member", || first_gate.etcdctl("endpoint health").code == 0);
+    assert_eq!(second_gate.get_page("/readyz").0, 200);
+    wait_until("a write", || second_gate.etcdctl("put health good").code == 0);
     wait_for_tolerance(cluster, 0);
 
     // The node runs again, but can't catch up.
@@ -279,10 +281,10 @@ fn gate_is_unhealthy_member_but_ready_while_its_node_is_down() {
     cluster.node(3).signal(Signal::STOP);
     cluster.start_node(2);
     cluster.wait_for_status(2);
-    assert_eq!(second.get_page("/health").0, 503);
+    assert_eq!(second_gate.get_page("/health").0, 503);
     cluster.node(1).signal(Signal::CONT);
     cluster.node(3).signal(Signal::CONT);
-    wait_until("the member", || second.etcdctl("endpoint health").code == 0);
+    wait_until("the member", || second_gate.etcdctl("endpoint health").code == 0);
     wait_for_tolerance(cluster, 1);
 }
 
@@ -310,7 +312,7 @@ fn start_haproxy(cluster: &Cluster, gate: &Gate) -> (Process, redis::Client) {
     let address = format!("{}:{}", gate.host, cluster.allocate_port());
     let localize = |line: &str| match line.trim().split(' ').collect::<Vec<_>>()[..] {
         ["bind", ..] => format!("bind {address}\n"),
-        ["server", name, ..] => format!("server {name} {}:{}\n", gate.host, gate.port),
+        ["server", name, ..] => format!("server {name} {}:{}\n", gate.host, gate.redis_port),
         _ => format!("{line}\n"),
     };
     let configuration: String =
@@ -329,24 +331,25 @@ fn start_haproxy(cluster: &Cluster, gate: &Gate) -> (Process, redis::Client) {
 fn long_script_shows_in_monitoring_and_closes_no_connection() {
     // The stall lasts long enough for node, gate and HAProxy to notice it in turn.
     let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, "[Client]\nMaxScriptTime = 10s");
-    let sentinel = format!("{}:0", cluster.address(1).0);
-    let gate = Gate::start_with(&cluster, &["--timeout", "2s", "--sentinel", &sentinel]);
+    let sentinel_addr = format!("{}:0", cluster.address(1).0);
+    let gate = Gate::start_with(&cluster, &["--timeout", "2s", "--sentinel", &sentinel_addr]);
     gate.wait_until_writable();
     let (_haproxy, proxy) = start_haproxy(&cluster, &gate);
-    let [mut listener, mut worker, mut caller] =
+    let [mut listener, mut worker, mut script_client] =
         [(); 3].map(|()| wait_for("HAProxy", || proxy.get_connection().ok()));
     let mut subscriber = listener.as_pubsub();
     subscriber.subscribe("news").expect("failed to subscribe");
 
-    let script =
-        thread::spawn(move || redis::cmd("EVAL").arg("while true do end").arg(0).exec(&mut caller));
+    let script = thread::spawn(move || {
+        redis::cmd("EVAL").arg("while true do end").arg(0).exec(&mut script_client)
+    });
     wait_until("the stall", || !gate.passing_checks().contains(&"RAFT.METRICS"));
     let passing = gate.passing_checks();
-    let popped = redis_query::<()>(&mut worker, "BLPOP jobs 1");
+    let pop_result = redis_query::<()>(&mut worker, "BLPOP jobs 1");
     let error =
         script.join().expect("the client thread panicked").expect_err("the script should time out");
     assert!(!error.is_io_error(), "{error}");
-    assert_eq!(redis_query(&mut worker, "PUBLISH news over"), Ok(1), "after {popped:?}");
+    assert_eq!(redis_query(&mut worker, "PUBLISH news over"), Ok(1), "after {pop_result:?}");
     assert_eq!(
         subscriber
             .get_message()

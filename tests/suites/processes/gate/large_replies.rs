@@ -70,19 +70,19 @@ fn huge_replies_keep_node_within_memory_limit() {
     let pairs: Vec<String> = redis_query(client, "HRANDFIELD h -50000 WITHVALUES").unwrap();
     assert!(pairs == ["f", "v"].repeat(50_000));
     assert_eq!(redis_query(client, "EVAL return(#redis.call('get','k')) 0"), Ok(1 << 20));
-    let node = cluster.node(1).pid();
-    let peaks = [node, interpreter_pid(node)].map(peak_rss_mib);
-    println!("the node and its interpreter have taken {peaks:?} MiB");
-    assert!(peaks.iter().all(|peak| *peak < 128), "{peaks:?}");
+    let node_pid = cluster.node(1).pid();
+    let peaks_mib = [node_pid, interpreter_pid(node_pid)].map(peak_rss_mib);
+    println!("the node and its interpreter have taken {peaks_mib:?} MiB");
+    assert!(peaks_mib.iter().all(|peak| *peak < 128), "{peaks_mib:?}");
 }
 
 #[test]
 fn script_is_not_retried_after_its_node_dies() {
-    let shape = ClusterSpec {
+    let spec = ClusterSpec {
         extra_settings: "[Client]\nMaxScriptTime = 60s",
         ..ClusterSpec::STABLE_LEADER
     };
-    let (mut cluster, gate) = cluster_with_gate(&shape);
+    let (mut cluster, gate) = cluster_with_gate(&spec);
     let client = &mut gate.connect();
     redis_query::<()>(client, "EVAL return 0").unwrap();
     let leader = cluster.wait_for_leader();

@@ -9,25 +9,25 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, wait_for_more_successes, 
 use redis::{Commands, RedisResult};
 use rustix::process::{Signal, kill_process};
 
-use super::{Gate, cluster_with_gate, redis_query, start_with_gate_flags};
-use crate::membership_failover::TappedCluster;
+use super::{Gate, cluster_with_gate, cluster_with_gate_flags, redis_query};
+use crate::membership_failover::ProxiedCluster;
 use crate::scripts::interpreter_pid;
 
 /// A script that resets the counter and adds its value to 500 keys that it doesn't declare.
-const SPREAD_SCRIPT: &str = "
+const FAN_OUT_SCRIPT: &str = "
     local taken = redis.call('GETSET', 'n', 0)
     for i = 1, 500 do redis.call('INCRBY', 'copy:' .. i, taken) end
     return taken";
 
 #[test]
 fn read_modify_write_succeeds_under_contention_from_another_gate() {
-    let tapped = TappedCluster::start(ClusterSpec::STABLE_LEADER);
-    let gates = [(); 2].map(|()| Gate::start(&tapped.cluster));
+    let proxied = ProxiedCluster::start(ClusterSpec::STABLE_LEADER);
+    let gates = [(); 2].map(|()| Gate::start(&proxied.cluster));
     let mut client = gates[0].connect();
     let () = client.set("n", 0).unwrap();
     // With this delay, a command that needed a round trip between its read and its write would
     // always conflict.
-    tapped.taps.set_delay(Duration::from_millis(5));
+    proxied.faults.set_delay(Duration::from_millis(5));
     let (increments, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let increment_loop = || {
         let mut client = gates[1].connect();
@@ -44,7 +44,7 @@ fn read_modify_write_succeeds_under_contention_from_another_gate() {
         Ok([
             by_getset,
             by_transaction,
-            redis::cmd("EVAL").arg(SPREAD_SCRIPT).arg(0).query(&mut client)?,
+            redis::cmd("EVAL").arg(FAN_OUT_SCRIPT).arg(0).query(&mut client)?,
         ])
     };
     let drained: RedisResult<Vec<[u64; 3]>> = thread::scope(|scope| {
@@ -57,13 +57,16 @@ fn read_modify_write_succeeds_under_contention_from_another_gate() {
     });
     let (drained, remaining) = (drained.unwrap(), client.get::<_, u64>("n").unwrap());
     assert_eq!(drained.iter().flatten().sum::<u64>() + remaining, increments.into_inner());
-    let spread: u64 = drained.iter().map(|[_, _, by_script]| by_script).sum();
-    assert_eq!(redis_query(&mut client, "MGET copy:1 copy:500").ok(), Some([spread; 2]));
+    let drained_by_scripts: u64 = drained.iter().map(|[_, _, by_script]| by_script).sum();
+    assert_eq!(
+        redis_query(&mut client, "MGET copy:1 copy:500").ok(),
+        Some([drained_by_scripts; 2])
+    );
 }
 
 #[test]
 fn script_transaction_and_large_pop_are_deduplicated_across_leaders_and_gates() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
     let jobs = [b'a', b'b', b'c'].map(|letter| vec![letter; 100_000]);
     let _: u64 = gate.connect().rpush("jobs", &jobs).unwrap();
     let send_all = |gate: &Gate| {
@@ -107,9 +110,9 @@ fn read_longer_than_silence_timeout_runs_once() {
     // Retry, because on a busy host the node may really be unresponsive.
     wait_until("a slow read to run once", || {
         let run_count = || node.output().matches("script_log").count();
-        let (before, interpreter) = (run_count(), interpreter_pid(node.pid()));
+        let (runs_before, interpreter) = (run_count(), interpreter_pid(node.pid()));
         kill_process(interpreter, Signal::STOP).unwrap();
-        let read = thread::scope(|scope| {
+        let read_result = thread::scope(|scope| {
             scope.spawn(|| {
                 thread::sleep(Duration::from_millis(1300)); // pauses a process
                 kill_process(interpreter, Signal::CONT)
@@ -119,8 +122,8 @@ fn read_longer_than_silence_timeout_runs_once() {
         wait_until("the next script to run", || {
             redis_query::<()>(connection, "EVAL_RO return 0").is_ok()
         });
-        wait_until("the log", || read.is_err() || run_count() > before);
-        read.is_ok() && run_count() == before + 1
+        wait_until("the log", || read_result.is_err() || run_count() > runs_before);
+        read_result.is_ok() && run_count() == runs_before + 1
     });
 }
 

@@ -9,19 +9,19 @@ use raft_test_cluster::harness::{
 use rustix::process::Signal;
 
 use super::etcd::EtcdClient;
-use super::{Gate, cluster_with_gate, start_with_gate_flags};
+use super::{Gate, cluster_with_gate, cluster_with_gate_flags};
 
 /// In base64: the name "job", the key range of its candidates, and the keys of the candidates with
 /// the leases 1 and 26 (0x1a).
-const JOB: &str = "am9i";
-const CANDIDATES: &str = r#"{"key":"am9iLw==","range_end":"am9iMA=="}"#;
-const JOB_1: &str = "am9iLzE=";
-const JOB_1A: &str = "am9iLzFh";
+const LOCK_NAME: &str = "am9i";
+const CANDIDATE_RANGE: &str = r#"{"key":"am9iLw==","range_end":"am9iMA=="}"#;
+const LEASE_1_KEY: &str = "am9iLzE=";
+const LEASE_26_KEY: &str = "am9iLzFh";
 
 #[track_caller]
-fn grant(client: &mut EtcdClient, id: i64, seconds: u64) {
-    let granted = client.call("lease/grant", &format!(r#"{{"ID":{id},"TTL":{seconds}}}"#));
-    assert_eq!(u64_field(&granted, "TTL"), seconds);
+fn grant_lease(client: &mut EtcdClient, id: i64, ttl_secs: u64) {
+    let response = client.call("lease/grant", &format!(r#"{{"ID":{id},"TTL":{ttl_secs}}}"#));
+    assert_eq!(u64_field(&response, "TTL"), ttl_secs);
 }
 
 #[track_caller]
@@ -30,14 +30,15 @@ fn u64_field(response: &str, name: &str) -> u64 {
 }
 
 fn wait_for_candidates(client: &mut EtcdClient, count: usize) {
-    let is_reached = || client.call("kv/range", CANDIDATES).matches("\"key\"").count() == count;
+    let is_reached =
+        || client.call("kv/range", CANDIDATE_RANGE).matches("\"key\"").count() == count;
     wait_until("the candidates", is_reached);
 }
 
 /// Sends a lock or campaign request on a new connection, without waiting for the response.
 fn start_candidate(gate: &Gate, path: &str, lease: i64, value: &str) -> EtcdClient {
     let mut client = EtcdClient::connect(gate);
-    client.send(path, &format!(r#"{{"name":"{JOB}","lease":{lease},"value":"{value}"}}"#));
+    client.send(path, &format!(r#"{{"name":"{LOCK_NAME}","lease":{lease},"value":"{value}"}}"#));
     client
 }
 
@@ -45,13 +46,16 @@ fn start_candidate(gate: &Gate, path: &str, lease: i64, value: &str) -> EtcdClie
 fn lease_supports_any_ttl_that_etcd_grants() {
     let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut client = EtcdClient::connect(&gate);
-    for (id, seconds) in [(1, 86_400), (-2, 9_000_000_000)] {
-        grant(&mut client, id, seconds);
+    for (id, ttl_secs) in [(1, 86_400), (-2, 9_000_000_000)] {
+        grant_lease(&mut client, id, ttl_secs);
         let lease = format!(r#"{{"ID":{id}}}"#);
-        assert_eq!(u64_field(&client.call("lease/keepalive", &lease), "TTL"), seconds);
+        assert_eq!(u64_field(&client.call("lease/keepalive", &lease), "TTL"), ttl_secs);
         let remaining = client.call("lease/timetolive", &lease);
-        assert_eq!(u64_field(&remaining, "grantedTTL"), seconds);
-        assert!((seconds - 3600..=seconds).contains(&u64_field(&remaining, "TTL")), "{remaining}");
+        assert_eq!(u64_field(&remaining, "grantedTTL"), ttl_secs);
+        assert!(
+            (ttl_secs - 3600..=ttl_secs).contains(&u64_field(&remaining, "TTL")),
+            "{remaining}"
+        );
     }
     assert_contains(&client.call("lease/grant", r#"{"TTL":9000000001}"#), &["too large lease TTL"]);
     assert_contains(&client.call("lease/grant", r#"{"ID":1,"TTL":5}"#), &["lease already exists"]);
@@ -71,7 +75,7 @@ fn lease_supports_any_ttl_that_etcd_grants() {
         Some("-1")
     );
     assert_contains(&client.call("lease/leases", "{}"), &[r#""leases":[{"ID":"3"},{"ID":"-2"}]"#]);
-    grant(&mut client, 1, 2);
+    grant_lease(&mut client, 1, 2);
     wait_until("the lease to expire", || {
         json_string_field(&client.call("lease/timetolive", r#"{"ID":1}"#), "TTL") == Some("-1")
     });
@@ -80,24 +84,24 @@ fn lease_supports_any_ttl_that_etcd_grants() {
 #[test]
 #[ignore = "needs tools/test"]
 fn full_lease_rejects_another_key_and_revocation_deletes_all_keys() {
-    const KEYS: u32 = 131_072;
+    const MAX_KEYS_PER_LEASE: u32 = 131_072;
     let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let (mut client, mut native_client) = (EtcdClient::connect(&gate), cluster.retrying_client());
-    grant(&mut client, 1, 3600);
+    grant_lease(&mut client, 1, 3600);
     let session = b"etcd-lease-0000000000000001";
-    for first in (1..KEYS).step_by(128) {
+    for first in (1..MAX_KEYS_PER_LEASE).step_by(128) {
         let mut builder = TransactionBuilder::default();
-        for key in (first..KEYS).take(128).map(u32::to_be_bytes) {
+        for key in (first..MAX_KEYS_PER_LEASE).take(128).map(u32::to_be_bytes) {
             builder.then_do(&Action::PutWithSession { key: &key, value: b"", session });
         }
         native_client.transact(&builder.transaction().unwrap()).unwrap();
     }
     let mut put = |key| client.call("kv/put", &format!(r#"{{"key":"{key}","lease":1}}"#));
-    assert_contains(&put(JOB), &["revision"]);
-    assert_contains(&put(JOB_1), &["database space exceeded"]);
+    assert_contains(&put(LOCK_NAME), &["revision"]);
+    assert_contains(&put(LEASE_1_KEY), &["database space exceeded"]);
     let lease_info = client.call("lease/timetolive", r#"{"ID":1,"keys":true}"#);
     let (_, keys) = lease_info.split_once(r#""keys":["#).unwrap();
-    assert_eq!(keys.split(',').count(), KEYS as usize);
+    assert_eq!(keys.split(',').count(), MAX_KEYS_PER_LEASE as usize);
     // On a slow host, the request times out before the revocation finishes.
     wait_until("the lease to be revoked", || {
         client.call("lease/revoke", r#"{"ID":1}"#).contains("requested lease not found")
@@ -123,32 +127,33 @@ fn only_one_concurrent_grant_of_same_id_succeeds() {
 
 #[test]
 fn waiters_acquire_lock_in_order_across_election() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
     let (mut client, mut waiters) = (EtcdClient::connect(&gate), Vec::new());
     for lease in [1, 2, 3, 26] {
-        grant(&mut client, lease, 3600);
+        grant_lease(&mut client, lease, 3600);
         waiters.push(start_candidate(&gate, "lock/lock", lease, ""));
         wait_for_candidates(&mut client, waiters.len());
     }
-    let [mut holder, leaving, mut expiring, mut last] = waiters.try_into().ok().unwrap();
-    assert_eq!(json_string_field(&holder.read_response(), "key"), Some(JOB_1));
-    drop(leaving);
+    let [mut holder, cancelled_waiter, mut revoked_waiter, mut last_waiter] =
+        waiters.try_into().ok().unwrap();
+    assert_eq!(json_string_field(&holder.read_response(), "key"), Some(LEASE_1_KEY));
+    drop(cancelled_waiter);
     wait_for_candidates(&mut client, 3);
     client.call("lease/revoke", r#"{"ID":3}"#);
 
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
-    let unlocked = wait_for("the next leader", || {
-        let response = client.call("lock/unlock", &format!(r#"{{"key":"{JOB_1}"}}"#));
+    let unlock_response = wait_for("the next leader", || {
+        let response = client.call("lock/unlock", &format!(r#"{{"key":"{LEASE_1_KEY}"}}"#));
         response.contains("revision").then_some(response)
     });
-    let locked = last.read_response();
-    assert_eq!(json_string_field(&locked, "key"), Some(JOB_1A), "{locked}");
+    let lock_response = last_waiter.read_response();
+    assert_eq!(json_string_field(&lock_response, "key"), Some(LEASE_26_KEY), "{lock_response}");
     assert!(
-        u64_field(&locked, "revision") >= u64_field(&unlocked, "revision"),
+        u64_field(&lock_response, "revision") >= u64_field(&unlock_response, "revision"),
         "the lock was acquired before its release"
     );
-    assert_contains(&expiring.read_response(), &["mutex: session is expired"]);
+    assert_contains(&revoked_waiter.read_response(), &["mutex: session is expired"]);
     assert_contains(
         &start_candidate(&gate, "lock/lock", 3, "").read_response(),
         &["requested lease not found"],
@@ -159,10 +164,10 @@ fn waiters_acquire_lock_in_order_across_election() {
 fn gate_deletes_keys_of_cancelled_waiters_but_not_lock_acquired_elsewhere() {
     let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let (mut client, mut paused_gate) = (EtcdClient::connect(&gate), Gate::start(&cluster));
-    [1, 2, 26].into_iter().for_each(|lease| grant(&mut client, lease, 3600));
+    [1, 2, 26].into_iter().for_each(|lease| grant_lease(&mut client, lease, 3600));
     assert_eq!(
         json_string_field(&start_candidate(&gate, "lock/lock", 1, "").read_response(), "key"),
-        Some(JOB_1)
+        Some(LEASE_1_KEY)
     );
 
     // The call that wrote a key last deletes it when it is cancelled.
@@ -170,7 +175,7 @@ fn gate_deletes_keys_of_cancelled_waiters_but_not_lock_acquired_elsewhere() {
     wait_for_candidates(&mut client, 2);
     let second = start_candidate(&gate, "lock/lock", 2, "");
     wait_until("the second put", || {
-        client.call("kv/range", CANDIDATES).contains(r#""version":"2""#)
+        client.call("kv/range", CANDIDATE_RANGE).contains(r#""version":"2""#)
     });
     drop(second);
     wait_for_candidates(&mut client, 1);
@@ -181,15 +186,15 @@ fn gate_deletes_keys_of_cancelled_waiters_but_not_lock_acquired_elsewhere() {
     wait_for_candidates(&mut client, 3);
     paused_gate.process.signal(Signal::STOP);
     let mut retry = start_candidate(&gate, "lock/lock", 26, "");
-    client.call("lock/unlock", &format!(r#"{{"key":"{JOB_1}"}}"#));
-    assert_eq!(json_string_field(&retry.read_response(), "key"), Some(JOB_1A));
+    client.call("lock/unlock", &format!(r#"{{"key":"{LEASE_1_KEY}"}}"#));
+    assert_eq!(json_string_field(&retry.read_response(), "key"), Some(LEASE_26_KEY));
     drop(abandoned);
     paused_gate.process.signal(Signal::CONT);
     paused_gate.process.shut_down();
-    let remaining = client.call("kv/range", CANDIDATES);
+    let remaining = client.call("kv/range", CANDIDATE_RANGE);
     assert_eq!(
         (json_string_field(&remaining, "key"), json_string_field(&remaining, "count")),
-        (Some(JOB_1A), Some("1")),
+        (Some(LEASE_26_KEY), Some("1")),
         "{remaining}"
     );
 }
@@ -198,27 +203,30 @@ fn gate_deletes_keys_of_cancelled_waiters_but_not_lock_acquired_elsewhere() {
 fn observer_sees_each_leader_and_proclamation() {
     let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let (mut client, mut observer) = (EtcdClient::connect(&gate), EtcdClient::connect(&gate));
-    let name = format!(r#"{{"name":"{JOB}"}}"#);
-    assert_contains(&client.call("election/leader", &name), &["election: no leader"]);
-    observer.send("election/observe", &name);
-    let mut observe =
+    let election = format!(r#"{{"name":"{LOCK_NAME}"}}"#);
+    assert_contains(&client.call("election/leader", &election), &["election: no leader"]);
+    observer.send("election/observe", &election);
+    let mut next_observed_value =
         || json_string_field(&observer.wait_for("\"kv\""), "value").unwrap().to_owned();
-    grant(&mut client, 1, 3600);
+    grant_lease(&mut client, 1, 3600);
     let rev =
         u64_field(&start_candidate(&gate, "election/campaign", 1, "YQ==").read_response(), "rev");
-    assert_eq!(observe(), "YQ==");
+    assert_eq!(next_observed_value(), "YQ==");
     // A candidate without a lease is granted a new one.
-    let mut second = start_candidate(&gate, "election/campaign", 0, "Yw==");
+    let mut successor = start_candidate(&gate, "election/campaign", 0, "Yw==");
     wait_for_candidates(&mut client, 2);
 
-    let leader = format!(r#"{{"name":"{JOB}","key":"{JOB_1}","rev":{rev},"lease":1}}"#);
+    let leader = format!(r#"{{"name":"{LOCK_NAME}","key":"{LEASE_1_KEY}","rev":{rev},"lease":1}}"#);
     let proclaim = format!(r#"{{"leader":{leader},"value":"Yg=="}}"#);
     client.call("election/proclaim", &proclaim);
-    assert_eq!(observe(), "Yg==");
-    assert_eq!(json_string_field(&client.call("election/leader", &name), "value"), Some("Yg=="));
+    assert_eq!(next_observed_value(), "Yg==");
+    assert_eq!(
+        json_string_field(&client.call("election/leader", &election), "value"),
+        Some("Yg==")
+    );
     let resigned = client.call("election/resign", &format!(r#"{{"leader":{leader}}}"#));
-    assert!(u64_field(&second.read_response(), "revision") >= u64_field(&resigned, "revision"));
-    assert_eq!(observe(), "Yw==");
+    assert!(u64_field(&successor.read_response(), "revision") >= u64_field(&resigned, "revision"));
+    assert_eq!(next_observed_value(), "Yw==");
     assert_contains(&client.call("election/proclaim", &proclaim), &["election: not leader"]);
     assert_contains(&client.call("election/resign", "{}"), &["field must be provided"]);
 }

@@ -49,7 +49,7 @@ const WRITES_PER_ROUND: u64 = 100;
 pub(crate) struct Gate {
     pub(crate) process: Process,
     pub(crate) host: IpAddr,
-    pub(crate) port: u16,
+    pub(crate) redis_port: u16,
     pub(crate) etcd_port: u16,
 }
 
@@ -68,7 +68,7 @@ impl Gate {
     }
 
     /// Starts a gate through another program, as [`Cluster::start_node_with_wrapper`] starts a node.
-    fn start_under(cluster: &Cluster, wrapper: &[&str]) -> Gate {
+    fn start_with_wrapper(cluster: &Cluster, wrapper: &[&str]) -> Gate {
         let mut command = Command::new(wrapper[0]);
         command.args(&wrapper[1..]).arg(binary_path("raft-gate"));
         Gate::launch(cluster, command, &[])
@@ -76,18 +76,18 @@ impl Gate {
 
     fn launch(cluster: &Cluster, mut command: Command, args: &[&str]) -> Gate {
         let host = cluster.address(1).0;
-        let (port, etcd_port) = (cluster.allocate_port(), cluster.allocate_port());
+        let (redis_port, etcd_port) = (cluster.allocate_port(), cluster.allocate_port());
         let name = command.get_program().display().to_string();
         command.args(["--config", "raft.ini"]);
-        command.arg("--redis").arg(format!("{host}:{port}"));
+        command.arg("--redis").arg(format!("{host}:{redis_port}"));
         command.arg("--etcd").arg(format!("{host}:{etcd_port}")).args(args);
         let mut process = cluster.launch(command, &name);
         process.wait_for_output("serving");
-        Gate { process, host, port, etcd_port }
+        Gate { process, host, redis_port, etcd_port }
     }
 
     pub(crate) fn connect(&self) -> redis::Connection {
-        let client = redis::Client::open(format!("redis://{}:{}/", self.host, self.port));
+        let client = redis::Client::open(format!("redis://{}:{}/", self.host, self.redis_port));
         client
             .expect("the URL should be valid")
             .get_connection()
@@ -101,14 +101,14 @@ impl Gate {
 }
 
 /// A cluster that has a leader, and a gate with its defaults.
-pub(crate) fn cluster_with_gate(shape: &ClusterSpec) -> (Cluster, Gate) {
-    let cluster = Cluster::start_and_elect(shape);
+pub(crate) fn cluster_with_gate(spec: &ClusterSpec) -> (Cluster, Gate) {
+    let cluster = Cluster::start_and_elect(spec);
     let gate = Gate::start(&cluster);
     (cluster, gate)
 }
 
 /// Three nodes that have a leader, and a gate with these flags.
-fn start_with_gate_flags(flags: &[&str]) -> (Cluster, Gate) {
+fn cluster_with_gate_flags(flags: &[&str]) -> (Cluster, Gate) {
     let cluster = Cluster::start_and_elect(&ClusterSpec::DEFAULT);
     let gate = Gate::start_with(&cluster, flags);
     (cluster, gate)
@@ -158,8 +158,8 @@ impl RustWorker {
                 let result = transaction.query(&mut connection).map(|_: (i64, i64)| ());
                 count_outcome(result, &mut counts.transactions, &mut counts.unknown_transactions);
                 // Nobody else sets this key.
-                let set = connection.set_nx(format!("rust:set:{number}"), number);
-                counts.duplicates += u64::from(set.is_ok_and(|is_set: bool| !is_set));
+                let set_result = connection.set_nx(format!("rust:set:{number}"), number);
+                counts.duplicates += u64::from(set_result.is_ok_and(|is_set: bool| !is_set));
                 counter.store(counts.increments + counts.transactions, Ordering::Relaxed);
             }
             counts
@@ -188,9 +188,9 @@ fn count_outcome(result: Result<(), RedisError>, acknowledged: &mut u64, unknown
 fn python_path() -> PathBuf {
     let venv_python = repo_path("target/python/bin/python");
     let python = if venv_python.exists() { venv_python } else { "python3".into() };
-    let has_client = Command::new(&python).args(["-c", "import redis"]).output();
-    let has_client = has_client.is_ok_and(|output| output.status.success());
-    assert!(has_client, "this test needs redis-py; tools/setup/install-test-tools installs it");
+    let has_redis_py = Command::new(&python).args(["-c", "import redis"]).output();
+    let has_redis_py = has_redis_py.is_ok_and(|output| output.status.success());
+    assert!(has_redis_py, "this test needs redis-py; tools/setup/install-test-tools installs it");
     python
 }
 
@@ -198,14 +198,14 @@ fn python_path() -> PathBuf {
 struct PythonWorker {
     child: Child,
     successes: Arc<AtomicU64>,
-    last_line: JoinHandle<String>,
+    output_reader: JoinHandle<String>,
 }
 
 impl PythonWorker {
     fn start(gate: &Gate, script: &str, args: &[&str]) -> PythonWorker {
         let mut child = Command::new(python_path())
             .arg(repo_path("tests/suites/processes/gate").join(script))
-            .args([gate.host.to_string(), gate.port.to_string()])
+            .args([gate.host.to_string(), gate.redis_port.to_string()])
             .args(args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -215,15 +215,15 @@ impl PythonWorker {
             BufReader::new(child.stdout.take().expect("the stream should be piped")).lines();
         let successes = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&successes);
-        let last_line = thread::spawn(move || {
-            let mut last_line = String::new();
+        let output_reader = thread::spawn(move || {
+            let mut output_reader = String::new();
             for line in lines.map_while(Result::ok) {
                 counter.store(line.parse().unwrap_or(0), Ordering::Relaxed);
-                last_line = line;
+                output_reader = line;
             }
-            last_line
+            output_reader
         });
-        PythonWorker { child, successes, last_line }
+        PythonWorker { child, successes, output_reader }
     }
 
     /// Waits until the script reports `count` more successes.
@@ -238,19 +238,19 @@ impl PythonWorker {
             self.child.wait().expect("failed to wait for the process").success(),
             "the script has failed"
         );
-        self.last_line.join().expect("the reader thread panicked")
+        self.output_reader.join().expect("the reader thread panicked")
     }
 
     /// Stops worker.py, and parses the counts that it prints.
     fn stop_and_count(self) -> WriteCounts {
         let summary = self.stop();
-        let number = |name: &str| number_after(&summary, &format!("\"{name}\":"));
+        let field = |name: &str| number_after(&summary, &format!("\"{name}\":"));
         WriteCounts {
-            increments: number("incr"),
-            unknown_increments: number("incr_unknown"),
-            transactions: number("exec"),
-            unknown_transactions: number("exec_unknown"),
-            duplicates: number("doubled"),
+            increments: field("incr"),
+            unknown_increments: field("incr_unknown"),
+            transactions: field("exec"),
+            unknown_transactions: field("exec_unknown"),
+            duplicates: field("doubled"),
         }
     }
 }
@@ -283,7 +283,7 @@ fn assert_applied_once(gate: &Gate, name: &str, counts: WriteCounts) {
 
 #[test]
 fn redis_rs_commands_apply_once_across_leader_kills() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
     let worker = RustWorker::start(&gate);
     kill_leaders(&mut cluster, 3, || wait_for_more_successes(&worker.successes, WRITES_PER_ROUND));
     assert_applied_once(&gate, "rust", worker.stop());
@@ -292,7 +292,7 @@ fn redis_rs_commands_apply_once_across_leader_kills() {
 #[test]
 #[ignore = "needs redis-py"]
 fn redis_py_commands_apply_once_across_leader_kills() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
     let worker = PythonWorker::start(&gate, "worker.py", &[]);
     kill_leaders(&mut cluster, 3, || worker.wait_for_successes(WRITES_PER_ROUND));
     assert_applied_once(&gate, "python", worker.stop_and_count());
@@ -301,7 +301,7 @@ fn redis_py_commands_apply_once_across_leader_kills() {
 #[test]
 #[ignore = "needs redis-py"]
 fn concurrent_scripts_apply_once_across_leader_kills() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
     let worker = PythonWorker::start(&gate, "scripts.py", &[]);
     kill_leaders(&mut cluster, 3, || worker.wait_for_successes(WRITES_PER_ROUND));
     let summary = worker.stop();
@@ -318,10 +318,10 @@ fn concurrent_scripts_apply_once_across_leader_kills() {
 #[test]
 #[ignore = "needs redis-cli"]
 fn redis_cli_reads_its_write_after_leader_kill() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
     let redis_cli = |args: &[&str]| {
         let mut command = Command::new("redis-cli");
-        command.args(["-h", &gate.host.to_string(), "-p", &gate.port.to_string()]);
+        command.args(["-h", &gate.host.to_string(), "-p", &gate.redis_port.to_string()]);
         run(command.args(args)).stdout.trim_end().to_owned()
     };
     assert_eq!(redis_cli(&["set", "greeting", "hello"]), "OK");
@@ -338,10 +338,10 @@ fn redis_cli_reads_its_write_after_leader_kill() {
 #[test]
 #[ignore = "needs redis-py"]
 fn lock_holder_paused_beyond_ttl_is_fenced() {
-    let (_cluster, gate) = start_with_gate_flags(&[]);
+    let (_cluster, gate) = cluster_with_gate_flags(&[]);
     let python = python_path();
     let example = repo_path("examples/redis_lock.py");
     let mut command = Command::new(python);
-    command.arg(example).args([gate.host.to_string(), gate.port.to_string()]);
+    command.arg(example).args([gate.host.to_string(), gate.redis_port.to_string()]);
     assert_contains(&run(&mut command).combined(), &["the storage has: ['from the second']"]);
 }

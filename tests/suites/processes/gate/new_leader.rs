@@ -148,9 +148,9 @@ fn leadership_returns_to_the_preferred_node_without_a_failed_request() {
     clients.spawn_library_clients(&cluster.retrying_options());
     clients.spawn_redis_clients(&gate);
     clients.spawn_etcd_client(&gate);
-    let mut sessionless = cluster.retrying_client();
+    let mut sessionless_client = cluster.retrying_client();
     clients.spawn(move |_| {
-        sessionless.put(b"sessionless", b"").expect("the write should succeed").answer
+        sessionless_client.put(b"sessionless", b"").expect("the write should succeed").answer
     });
     clients.wait_for_progress();
     wait_until("node 3 to lead", || cluster.wait_for_leader() == 3);

@@ -11,13 +11,13 @@ use raft_test_cluster::harness::{
 use redis::Commands;
 use rustix::process::{Pid, Signal};
 
-use super::{Gate, PythonWorker, cluster_with_gate, start_with_gate_flags};
+use super::{Gate, PythonWorker, cluster_with_gate, cluster_with_gate_flags};
 
 impl Gate {
     /// Sends requests on a new connection.
     fn send_raw(&self, requests: &str) -> TcpStream {
-        let mut stream =
-            TcpStream::connect((self.host, self.port)).expect("failed to connect to the gate");
+        let mut stream = TcpStream::connect((self.host, self.redis_port))
+            .expect("failed to connect to the gate");
         stream.write_all(requests.as_bytes()).expect("failed to send the request");
         stream
     }
@@ -35,18 +35,18 @@ impl Gate {
 #[test]
 #[ignore = "needs redis-py"]
 fn pipelines_retried_by_redis_py_apply_once() {
-    let (mut cluster, gate) = start_with_gate_flags(&[]);
-    let mut python = PythonWorker::start(&gate, "pipelines.py", &["without_leader"]);
-    wait_until("connections", || python.successes.load(Ordering::Relaxed) > 0);
+    let (mut cluster, gate) = cluster_with_gate_flags(&[]);
+    let mut worker = PythonWorker::start(&gate, "pipelines.py", &["without_leader"]);
+    wait_until("connections", || worker.successes.load(Ordering::Relaxed) > 0);
     let followers = cluster.wait_for_followers();
     followers.iter().for_each(|id| cluster.node(*id).signal(Signal::STOP));
-    let errors = gate.info_stat("total_error_replies:");
-    drop(python.child.stdin.take());
+    let errors_before = gate.info_stat("total_error_replies:");
+    drop(worker.child.stdin.take());
     // Resume the cluster after the first commands have failed, while later ones would still be
     // waiting.
-    wait_until("errors", || gate.info_stat("total_error_replies:") > errors);
+    wait_until("errors", || gate.info_stat("total_error_replies:") > errors_before);
     followers.iter().for_each(|id| cluster.node(*id).signal(Signal::CONT));
-    python.stop();
+    worker.stop();
 }
 
 #[test]
@@ -77,12 +77,12 @@ fn all_commands_execute_if_client_closes_without_reading() {
 #[test]
 #[ignore = "needs tools/test"]
 fn unread_large_replies_stay_within_gate_memory_limit() {
-    const CLIENTS: u64 = 40;
+    const CLIENT_COUNT: u64 = 40;
     let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut connection = gate.connect();
     let () = connection.set("k", vec![b'v'; 1_000_000]).expect("the write should succeed");
     let request = format!("MGET{}\r\n", " k".repeat(60));
-    let clients: Vec<TcpStream> = (0..CLIENTS).map(|_| gate.send_raw(&request)).collect();
+    let clients: Vec<TcpStream> = (0..CLIENT_COUNT).map(|_| gate.send_raw(&request)).collect();
     // On a slow host, the last clients get an error instead of their 60 MB reply.
     for client in &clients {
         client.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the timeout");
@@ -96,10 +96,11 @@ fn unread_large_replies_stay_within_gate_memory_limit() {
     // The memory limit allows eight such replies.
     wait_until("clients to be disconnected", || gate.output().contains("client_expelled"));
     assert_eq!(connection.strlen("k").ok(), Some(1_000_000));
-    let status = format!("/proc/{}/status", gate.process.pid().as_raw_nonzero());
-    let peak_mib =
-        number_after(&fs::read_to_string(status).expect("the process should be running"), "VmHWM:")
-            >> 10;
+    let status_path = format!("/proc/{}/status", gate.process.pid().as_raw_nonzero());
+    let peak_mib = number_after(
+        &fs::read_to_string(status_path).expect("the process should be running"),
+        "VmHWM:",
+    ) >> 10;
     println!("the gate took {peak_mib} MiB");
     assert!(peak_mib < 512 + 128, "the gate took {peak_mib} MiB");
 }
@@ -121,7 +122,7 @@ fn node_and_gate_release_memory_of_large_reply() {
     let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
     cluster.start_node_with_wrapper(1, &NO_PURGE_ENV);
     cluster.wait_for_leader();
-    let gate = Gate::start_under(&cluster, &NO_PURGE_ENV);
+    let gate = Gate::start_with_wrapper(&cluster, &NO_PURGE_ENV);
     let mut connection = gate.connect();
     wait_until("the value to be set", || connection.set("k", vec![b'v'; 1 << 20]) == Ok(()));
 

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 use super::{Gate, cluster_with_gate, python_path, redis_query, repo_path};
 
-const LOG_LINES: usize = 300;
+const LOG_TAIL_LINES: usize = 300;
 
 const BACKLOG_JOBS: usize = 100_000;
 
@@ -26,21 +26,21 @@ static CPU_LOCK: RwLock<()> = RwLock::new(());
 /// Sends 200 jobs through `library`, with one kill and one pause. Returns the row of the demo's
 /// result table.
 fn run_demo(library: &str, store: &str) -> String {
-    let gate = binary_path("raft-gate");
+    let gate_binary = binary_path("raft-gate");
     let _guard = CPU_LOCK.read();
     let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut demo = isolated_command(&python_path());
     demo.arg(repo_path("examples/queues/demo.py"));
     demo.args(["--jobs=200", "--faults=2", "--linger=0", "--keep"]);
     demo.args(["--libraries", library, "--stores", store]);
-    demo.arg("--binaries").arg(gate.parent().expect("the path should have a parent"));
-    let ran = run(demo.env("TMPDIR", temp_dir.path()));
+    demo.arg("--binaries").arg(gate_binary.parent().expect("the path should have a parent"));
+    let output = run(demo.env("TMPDIR", temp_dir.path()));
     for run_dir in fs::read_dir(temp_dir.path()).expect("failed to read the directory").flatten() {
         let log = fs::read_to_string(run_dir.path().join("log")).unwrap_or_default();
-        let skipped = log.lines().count().saturating_sub(LOG_LINES);
-        log.lines().skip(skipped).for_each(|line| println!("{line}"));
+        let skipped_lines = log.lines().count().saturating_sub(LOG_TAIL_LINES);
+        log.lines().skip(skipped_lines).for_each(|line| println!("{line}"));
     }
-    let table = ran.expect_code(0);
+    let table = output.expect_code(0);
     table.lines().skip(1).flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
 }
 
@@ -89,15 +89,15 @@ fn transaction_can_make_max_number_of_changes() {
 const LONG_SCRIPT_TIME: ClusterSpec =
     ClusterSpec { extra_settings: "[Client]\nMaxScriptTime = 1m", ..ClusterSpec::SINGLE_NODE };
 
-/// Stores a backlog directly, since a library would take minutes. `add` queues the commands for one
+/// Stores a backlog directly, since a library would take minutes. `add_job` queues the commands for one
 /// job id.
-fn store_backlog(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &str)) {
+fn store_backlog(connection: &mut redis::Connection, add_job: impl Fn(&mut redis::Pipeline, &str)) {
     const BATCH_SIZE: usize = 10_000;
     for first in (0..BACKLOG_JOBS).step_by(BATCH_SIZE) {
         let mut transaction = redis::pipe();
         // The ids are as long as UUIDs.
         (first..first + BATCH_SIZE)
-            .for_each(|job| add(&mut transaction, &format!("job-{job:032}")));
+            .for_each(|job| add_job(&mut transaction, &format!("job-{job:032}")));
         transaction.atomic().exec(connection).expect("the command should succeed");
     }
 }
@@ -105,14 +105,14 @@ fn store_backlog(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pi
 #[test]
 #[ignore = "needs BullMQ and --full"]
 fn bullmq_drains_a_backlog_within_all_default_limits_of_a_release_build() {
-    let programs = build_release_binaries();
+    let bin_dir = build_release_binaries();
     let _guard = CPU_LOCK.write();
     let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
-    cluster.node_binary = programs.join("raft");
+    cluster.node_binary = bin_dir.join("raft");
     cluster.start_all();
     assert_drains_without_election(
         &cluster,
-        &Gate::start_binary(&cluster, &programs.join("raft-gate"), &[]),
+        &Gate::start_binary(&cluster, &bin_dir.join("raft-gate"), &[]),
     );
 }
 
@@ -135,13 +135,13 @@ fn assert_drains_without_election(cluster: &Cluster, gate: &Gate) {
     store_backlog(&mut connection, |transaction, id| {
         transaction.hset(format!("bull:jobs:{id}"), "data", "{}").zadd("bull:jobs:delayed", id, 1);
     });
-    let drain = "const { Queue } = require('bullmq');
+    let drain_script = "const { Queue } = require('bullmq');
         const queue = new Queue('jobs', { connection: { url: process.argv[1] } });
         queue.drain(true).then(() => queue.close());";
-    let mut node = isolated_command(Path::new("node"));
-    node.current_dir(repo_path("examples/queues"));
-    node.args(["-e", drain, &format!("redis://{}:{}", gate.host, gate.port)]);
-    run(&mut node).expect_code(0);
+    let mut nodejs = isolated_command(Path::new("node"));
+    nodejs.current_dir(repo_path("examples/queues"));
+    nodejs.args(["-e", drain_script, &format!("redis://{}:{}", gate.host, gate.redis_port)]);
+    run(&mut nodejs).expect_code(0);
     assert_eq!(redis_query(&mut connection, "KEYS *"), Ok(vec!["bull:jobs:meta".to_owned()]));
     cluster.wait_for_convergence();
     assert_eq!(cluster.wait_for_leader_status().term, term);
@@ -159,9 +159,10 @@ fn rq_empties_a_backlog() {
     // On a busy host, the script may exceed the default timeout of redis-py.
     let script = "import sys, redis, rq
 print(rq.Queue(connection=redis.Redis.from_url(sys.argv[1], socket_timeout=None)).empty())";
-    let url = format!("redis://{}:{}", gate.host, gate.port);
-    let removed = run(isolated_command(&python_path()).args(["-c", script, &url])).expect_code(0);
-    assert_eq!(removed.trim(), BACKLOG_JOBS.to_string());
+    let url = format!("redis://{}:{}", gate.host, gate.redis_port);
+    let removed_count =
+        run(isolated_command(&python_path()).args(["-c", script, &url])).expect_code(0);
+    assert_eq!(removed_count.trim(), BACKLOG_JOBS.to_string());
     assert_eq!(redis_query(&mut connection, "DBSIZE"), Ok(0));
 }
 
@@ -175,11 +176,11 @@ fn script_may_run_for_a_second_by_default() {
 
 #[test]
 fn reload_can_raise_script_time_above_gate_timeout() {
-    let shape = ClusterSpec {
+    let spec = ClusterSpec {
         extra_settings: "[Client]\nMaxScriptTime = 50ms",
         ..ClusterSpec::SINGLE_NODE
     };
-    let mut cluster = Cluster::start_and_elect(&shape);
+    let mut cluster = Cluster::start_and_elect(&spec);
     let gate = Gate::start_with(&cluster, &["--timeout", "500ms"]);
     let mut connection = gate.connect();
     let mut run_script = |command: &str| {

@@ -40,7 +40,7 @@ impl Sentinel {
     }
 
     /// The port of the master, and the number of other sentinels.
-    fn view(&mut self) -> (u16, usize) {
+    fn master_and_peer_count(&mut self) -> (u16, usize) {
         let master = redis_query(&mut self.client, GET_MASTER_COMMAND);
         let (_, port): (String, u16) = master.expect("the gate should report a master");
         let peers = redis_query::<Vec<Value>>(&mut self.client, "SENTINEL SENTINELS mymaster");
@@ -53,16 +53,20 @@ fn master_survives_election_and_former_master_is_not_reinstated() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::DEFAULT);
     let [mut first, mut second, mut third] =
         [(); 3].map(|()| Sentinel::start(&cluster, &["--timeout", "20s"]));
-    let master = second.gate.port;
+    let master_port = second.gate.redis_port;
     first.gate.process.freeze();
-    wait_until("the master to switch", || third.view() == (master, 1));
+    wait_until("the master to switch", || third.master_and_peer_count() == (master_port, 1));
     first.gate.process.signal(Signal::CONT);
-    wait_until("the paused gate to rejoin", || [first.view(), second.view()] == [(master, 2); 2]);
+    wait_until("the paused gate to rejoin", || {
+        [first.master_and_peer_count(), second.master_and_peer_count()] == [(master_port, 2); 2]
+    });
 
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
     third.gate.process.kill();
-    wait_until("the new leader's roster", || [first.view(), second.view()] == [(master, 1); 2]);
+    wait_until("the new leader's roster", || {
+        [first.master_and_peer_count(), second.master_and_peer_count()] == [(master_port, 1); 2]
+    });
     for sentinel in [first, second] {
         assert_eq!(sentinel.gate.output().matches("master_switched").count(), 1);
     }
@@ -90,9 +94,9 @@ fn gates_discover_each_other_in_full_store_without_storing_keys() {
     let mut errors = (0..1000).filter_map(|key| data_client.set::<_, _, ()>(key, &value).err());
     assert!(errors.any(|error| error.code() == Some("OOM")));
 
-    assert_eq!(Sentinel::start(&cluster, &[]).view(), (first.gate.port, 1));
+    assert_eq!(Sentinel::start(&cluster, &[]).master_and_peer_count(), (first.gate.redis_port, 1));
     assert_eq!(redis_query(&mut data_client, "FLUSHALL"), Ok(()));
-    assert_eq!(Sentinel::start(&cluster, &[]).view().0, first.gate.port);
+    assert_eq!(Sentinel::start(&cluster, &[]).master_and_peer_count().0, first.gate.redis_port);
 }
 
 #[test]
@@ -105,10 +109,10 @@ fn with_permissions_gates_see_only_gates_of_same_user() {
     let flags = [&flags[..], &["--sentinel-password-file", "word"]].concat();
     let mut second = Sentinel::start(&cluster, &flags);
     assert_eq!(redis_query(&mut second.client, &format!("AUTH {token}")), Ok(()));
-    assert_eq!(second.view(), (first.gate.port, 1));
+    assert_eq!(second.master_and_peer_count(), (first.gate.redis_port, 1));
     assert_eq!(
-        Sentinel::start(&cluster, &["--token-file", "bot.token"]).view(),
-        (bot_sentinel.gate.port, 1)
+        Sentinel::start(&cluster, &["--token-file", "bot.token"]).master_and_peer_count(),
+        (bot_sentinel.gate.redis_port, 1)
     );
 
     fs::remove_file(cluster.directory().join("tls/client.pem")).expect("failed to remove the file");
@@ -124,19 +128,19 @@ fn each_gate_is_its_own_master_until_nodes_are_upgraded() {
     let [mut first, mut second] = assert_each_is_own_master(&cluster, "upgrade the nodes");
     cluster.node(1).shut_down();
     cluster.start_node(1);
-    wait_until("one master", || first.view() == second.view());
+    wait_until("one master", || first.master_and_peer_count() == second.master_and_peer_count());
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn sentinel_ports_of_both_versions_agree_on_the_master_and_keep_their_fields() {
-    for programs in ReleaseCheckout::built_since(Release::V0_10) {
+    for checkout in ReleaseCheckout::built_since(Release::V0_10) {
         let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-        let [mut old, mut current] = [programs.gate_binary(), binary_path("raft-gate")]
+        let [mut old, mut current] = [checkout.gate_binary(), binary_path("raft-gate")]
             .map(|path| Sentinel::start_binary(&cluster, &path, &["--timeout", "20s"]));
         wait_until("one master", || {
-            let (master, peers) = old.view();
-            peers == 1 && current.view() == (master, 1)
+            let (master_port, peer_count) = old.master_and_peer_count();
+            peer_count == 1 && current.master_and_peer_count() == (master_port, 1)
         });
         for command in ["SENTINEL MASTERS", "SENTINEL SENTINELS mymaster"] {
             let [old_fields, new_fields] = [&mut old, &mut current].map(|sentinel| {
@@ -155,7 +159,7 @@ fn sentinel_ports_of_both_versions_agree_on_the_master_and_keep_their_fields() {
 fn assert_each_is_own_master(cluster: &Cluster, reason: &str) -> [Sentinel; 2] {
     [(); 2].map(|()| {
         let mut sentinel = Sentinel::start(cluster, &[]);
-        assert_eq!(sentinel.view(), (sentinel.gate.port, 0));
+        assert_eq!(sentinel.master_and_peer_count(), (sentinel.gate.redis_port, 0));
         sentinel.gate.process.wait_for_outputs(&["sentinel_alone", reason]);
         sentinel
     })

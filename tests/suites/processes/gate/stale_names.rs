@@ -59,27 +59,27 @@ impl PodCluster {
     fn start_gate(&self) -> Gate {
         let mut wrapper = self.wrapper_command(self.cached_ip());
         wrapper.push("RAFT_LOG=debug".to_owned());
-        Gate::start_under(&self.cluster, &Vec::from_iter(wrapper.iter().map(String::as_str)))
+        Gate::start_with_wrapper(&self.cluster, &Vec::from_iter(wrapper.iter().map(String::as_str)))
     }
 
-    fn transfer_leadership(&self, to: u16) {
+    fn transfer_leadership(&self, target: u16) {
         let wrapper = self.wrapper_command(self.cached_ip());
         let mut command = Command::new(&wrapper[0]);
         command.args(&wrapper[1..]).arg(binary_path("raft-ctl"));
-        command.args(["-c", "raft.ini", "transfer-leader", &to.to_string()]);
+        command.args(["-c", "raft.ini", "transfer-leader", &target.to_string()]);
         command.current_dir(self.cluster.directory());
-        wait_until("the transfer", || command.output().is_ok_and(|ran| ran.status.success()));
+        wait_until("the transfer", || command.output().is_ok_and(|output| output.status.success()));
     }
 
-    fn delete(&mut self, id: u16) {
+    fn delete_pod(&mut self, id: u16) {
         self.cluster.node(id).shut_down();
         self.black_holes
             .push(TcpListener::bind(self.cluster.address(id)).expect("the port is free"));
     }
 
     /// Restarts a node at a new address, and returns that address once the node knows a leader.
-    fn replace(&mut self, id: u16) -> IpAddr {
-        self.delete(id);
+    fn replace_pod(&mut self, id: u16) -> IpAddr {
+        self.delete_pod(id);
         // Each cluster has an address that no other test uses.
         let (ip, _) = Cluster::new(&ClusterSpec::SINGLE_NODE).address(1);
         self.start_node(id, ip);
@@ -98,11 +98,11 @@ fn write_during(mut client: redis::Connection, work: impl FnOnce()) {
     write();
     let (stop_tx, stop_rx) = mpsc::channel::<()>();
     let writer = thread::spawn(move || {
-        let mut longest = Duration::ZERO;
+        let mut max_latency = Duration::ZERO;
         while stop_rx.try_recv() == Err(TryRecvError::Empty) {
-            longest = longest.max(write());
+            max_latency = max_latency.max(write());
         }
-        longest.max(write())
+        max_latency.max(write())
     });
     work();
     drop(stop_tx);
@@ -120,13 +120,13 @@ fn run_rolling_update(cluster: Cluster, leader: u16) {
     gate.process.wait_for_output("cluster_serves");
     write_during(gate.connect(), || {
         for id in [3, 2] {
-            let ip = pods.replace(id);
+            let ip = pods.replace_pod(id);
             // A real pod takes longer to become ready than the gate's probe interval.
             gate.process.wait_for_output(&format!("node {id} is at {ip}"));
         }
         // From now on no name resolves to a live node, so the two moved nodes must have found each
         // other.
-        pods.delete(1);
+        pods.delete_pod(1);
     });
 }
 
@@ -144,7 +144,7 @@ fn no_write_fails_with_tls_if_the_leader_moves_first() {
 fn new_gate_finds_moved_leader() {
     let mut pods = PodCluster::start(Cluster::new(&ClusterSpec::DEFAULT));
     pods.cluster.wait_for_convergence();
-    pods.replace(3);
+    pods.replace_pod(3);
     pods.transfer_leadership(3);
     assert_eq!(redis_query(&mut pods.start_gate().connect(), "INCR writes"), Ok(1));
 }

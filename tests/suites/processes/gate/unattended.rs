@@ -15,7 +15,7 @@ use raft_test_cluster::harness::{
 use rustix::process::Signal;
 
 use crate::auto_join::{kill_and_wipe, wait_for_role};
-use crate::members::voters;
+use crate::members::voter_ids;
 
 const NEW_SETTINGS: &str = "[Cluster]\nAutoJoin = True\nMaxFeatureLevel = 9\n";
 
@@ -25,7 +25,7 @@ const JOBS_PER_STEP: usize = 5;
 /// How long BullMQ may take to notice a job whose delivery was lost with a gate. It needs two
 /// checks, 30 s apart. It skips a check while the previous check's key exists, and keys expire late
 /// after an outage.
-const STALLED_JOB_TIME: Duration = Duration::from_secs(150);
+const STALLED_JOB_TIMEOUT: Duration = Duration::from_secs(150);
 
 struct Deployment {
     /// The producer and the worker. They are never restarted.
@@ -36,13 +36,13 @@ struct Deployment {
 }
 
 impl Deployment {
-    fn start(release: &Path) -> Deployment {
+    fn start(node_binary: &Path) -> Deployment {
         let mut cluster = Cluster::new(&ClusterSpec {
-            spares: 2,
+            spare_count: 2,
             election_timeout: "1s",
             ..ClusterSpec::DEFAULT
         });
-        (1..=3).for_each(|id| cluster.start_node_with_binary(id, release));
+        (1..=3).for_each(|id| cluster.start_node_with_binary(id, node_binary));
         let address = |_| format!("{}:{}", cluster.address(1).0, cluster.allocate_port());
         let gate_addresses: Vec<String> = (0..3).map(address).collect();
         let mut deployment =
@@ -69,7 +69,7 @@ impl Deployment {
     }
 
     /// Returns the jobs that have `event` in the clients' `record` file.
-    fn jobs(&self, event: &str) -> BTreeSet<String> {
+    fn jobs_with_event(&self, event: &str) -> BTreeSet<String> {
         let record =
             fs::read_to_string(self.cluster.directory().join("record")).unwrap_or_default();
         let jobs = record.lines().filter_map(|line| line.strip_prefix(event)?.split(' ').nth(1));
@@ -79,15 +79,15 @@ impl Deployment {
     #[track_caller]
     fn wait_for_jobs(&self) {
         for event in ["acknowledged", "ran"] {
-            let target = self.jobs(event).len() + JOBS_PER_STEP;
-            wait_until("further jobs", || self.jobs(event).len() >= target);
+            let target = self.jobs_with_event(event).len() + JOBS_PER_STEP;
+            wait_until("further jobs", || self.jobs_with_event(event).len() >= target);
         }
     }
 
     /// Starts a node with its unchanging command line, and waits until it is a voter and jobs run.
     #[track_caller]
-    fn start_node(&mut self, id: u16, raft: &Path) {
-        self.cluster.start_node_with_binary(id, raft);
+    fn start_node(&mut self, id: u16, node_binary: &Path) {
+        self.cluster.start_node_with_binary(id, node_binary);
         wait_for_role(&self.cluster, id, MemberRole::Voter);
         self.wait_for_jobs();
     }
@@ -98,13 +98,13 @@ impl Deployment {
 fn unattended_maintenance_loses_no_acknowledged_job() {
     let release = ReleaseCheckout::built(Release::V0_8);
     let mut deployment = Deployment::start(&release.raft_binary());
-    let current = deployment.cluster.node_binary.clone();
+    let current_binary = deployment.cluster.node_binary.clone();
 
     // Upgrade.
     deployment.cluster.replace_in_config("[Cluster]\n", NEW_SETTINGS);
     for id in 1..=3 {
         deployment.cluster.node(id).shut_down();
-        deployment.start_node(id, &current);
+        deployment.start_node(id, &current_binary);
     }
 
     // Kill each gate.
@@ -117,22 +117,22 @@ fn unattended_maintenance_loses_no_acknowledged_job() {
     // Wipe each node.
     for id in 1..=3 {
         kill_and_wipe(&mut deployment.cluster, id);
-        deployment.start_node(id, &current);
+        deployment.start_node(id, &current_binary);
     }
 
     // Grow from three to five.
-    let grown =
+    let expanded_config =
         fs::read_to_string(deployment.cluster.directory().join(EXPANDED_CONFIG_FILE)).unwrap();
-    deployment.cluster.write_config(&grown.replace("[Cluster]\n", NEW_SETTINGS));
-    deployment.cluster.start_node_with_binary(4, &current);
-    deployment.start_node(5, &current);
+    deployment.cluster.write_config(&expanded_config.replace("[Cluster]\n", NEW_SETTINGS));
+    deployment.cluster.start_node_with_binary(4, &current_binary);
+    deployment.start_node(5, &current_binary);
     wait_for_role(&deployment.cluster, 4, MemberRole::Voter);
 
     // Restart everything, with all nodes at new addresses.
     deployment.cluster.stop_all(Signal::KILL);
     deployment.gates.clear();
     deployment.cluster.reassign_ports();
-    (1..=5).for_each(|id| deployment.cluster.start_node_with_binary(id, &current));
+    (1..=5).for_each(|id| deployment.cluster.start_node_with_binary(id, &current_binary));
     deployment.gates = (0..3).map(|index| deployment.start_gate(index)).collect();
     deployment.wait_for_jobs();
 
@@ -143,10 +143,10 @@ fn unattended_maintenance_loses_no_acknowledged_job() {
         deployment.start_node(id, &release.raft_binary());
     }
 
-    assert_eq!(voters(&deployment.cluster), [1, 2, 3, 4, 5]);
-    let acknowledged = deployment.jobs("acknowledged");
-    wait_up_to(STALLED_JOB_TIME, "each acknowledged job to have run", || {
-        acknowledged.is_subset(&deployment.jobs("ran")).then_some(())
+    assert_eq!(voter_ids(&deployment.cluster), [1, 2, 3, 4, 5]);
+    let acked_jobs = deployment.jobs_with_event("acknowledged");
+    wait_up_to(STALLED_JOB_TIMEOUT, "each acknowledged job to have run", || {
+        acked_jobs.is_subset(&deployment.jobs_with_event("ran")).then_some(())
     });
     assert!(deployment.clients.iter_mut().all(Process::is_running));
 }

@@ -11,7 +11,7 @@ use super::{Gate, PythonWorker, etcd, kill_leaders};
 
 /// Starts a cluster with TLS and permissions, and a gate that has no permissions of its own. Also
 /// returns the tokens of the users `bot` and `cat`, who may use the keys under `NAME/`.
-pub(super) fn start_with_users(gate: &Path) -> (Cluster, Gate, [String; 2]) {
+pub(super) fn start_with_users(gate_binary: &Path) -> (Cluster, Gate, [String; 2]) {
     let mut cluster = Cluster::with_tls(&ClusterSpec::DEFAULT, "prefer");
     cluster.ctl("tls issue user-gate");
     cluster.start_all();
@@ -27,7 +27,7 @@ pub(super) fn start_with_users(gate: &Path) -> (Cluster, Gate, [String; 2]) {
     fs::write(cluster.directory().join("bot.token"), &tokens[0]).expect("failed to write the file");
     assert_eq!(cluster.ctl("user whoami --token-file bot.token"), "bot\n");
     let flags = ["--require-login", "--cert", "tls/user-gate.pem"];
-    let gate = Gate::start_binary(&cluster, gate, &flags);
+    let gate = Gate::start_binary(&cluster, gate_binary, &flags);
     (cluster, gate, tokens)
 }
 
@@ -40,26 +40,26 @@ fn users_are_confined_to_their_keys_across_leader_kills() {
 #[test]
 #[ignore = "needs redis-py and the git history"]
 fn users_are_confined_to_their_keys_through_old_gates() {
-    for programs in ReleaseCheckout::built_since(Release::V0_4) {
-        assert_users_are_isolated(&programs.gate_binary());
+    for checkout in ReleaseCheckout::built_since(Release::V0_4) {
+        assert_users_are_isolated(&checkout.gate_binary());
     }
 }
 
-fn assert_users_are_isolated(gate: &Path) {
-    let (mut cluster, gate, [bot, cat]) = start_with_users(gate);
-    let python = PythonWorker::start(&gate, "users.py", &[&bot, &cat]);
-    kill_leaders(&mut cluster, 2, || python.wait_for_successes(20));
-    python.stop();
+fn assert_users_are_isolated(gate_binary: &Path) {
+    let (mut cluster, gate, [bot_token, cat_token]) = start_with_users(gate_binary);
+    let worker = PythonWorker::start(&gate, "users.py", &[&bot_token, &cat_token]);
+    kill_leaders(&mut cluster, 2, || worker.wait_for_successes(20));
+    worker.stop();
     let output = gate.output();
-    assert!(!output.contains(&bot) && !output.contains(&cat), "a token is in the log");
+    assert!(!output.contains(&bot_token) && !output.contains(&cat_token), "a token is in the log");
     assert!(output.contains("cluster_serves"), "{output}");
 }
 
 #[test]
 fn client_tracking_invalidates_only_readable_keys() {
-    let (cluster, gate, [bot, _]) = start_with_users(&binary_path("raft-gate"));
-    let mut stream = TcpStream::connect(format!("{}:{}", gate.host, gate.port)).unwrap();
-    write!(stream, "HELLO 3 AUTH bot {bot}\r\nCLIENT TRACKING ON BCAST\r\n").unwrap();
+    let (cluster, gate, [bot_token, _]) = start_with_users(&binary_path("raft-gate"));
+    let mut stream = TcpStream::connect(format!("{}:{}", gate.host, gate.redis_port)).unwrap();
+    write!(stream, "HELLO 3 AUTH bot {bot_token}\r\nCLIENT TRACKING ON BCAST\r\n").unwrap();
     let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
     assert!(lines.any(|line| line == "+OK"));
     cluster.ctl("put cat/secret 1");
@@ -71,17 +71,17 @@ fn client_tracking_invalidates_only_readable_keys() {
 }
 
 #[test]
-fn wait_counts_the_follower_that_makes_a_majority_of_three() {
-    let (_cluster, gate, [bot, _]) = start_with_users(&binary_path("raft-gate"));
+fn wait_command_counts_only_follower_needed_for_majority() {
+    let (_cluster, gate, [bot_token, _]) = start_with_users(&binary_path("raft-gate"));
     let mut connection = gate.connect();
-    assert_eq!(super::redis_query(&mut connection, &format!("AUTH bot {bot}")), Ok(()));
+    assert_eq!(super::redis_query(&mut connection, &format!("AUTH bot {bot_token}")), Ok(()));
     assert_eq!(super::redis_query(&mut connection, "WAIT 2 0"), Ok(1));
     assert_eq!(super::redis_query(&mut connection, "WAITAOF 1 1 0"), Ok((1, 1)));
 }
 
 #[test]
 fn client_without_valid_token_is_unauthenticated() {
-    let (cluster, gate, [bot, _]) = start_with_users(&binary_path("raft-gate"));
+    let (cluster, gate, [bot_token, _]) = start_with_users(&binary_path("raft-gate"));
     let mut connection = gate.connect();
     let query = super::redis_query::<String>;
     let error_code = |reply: Result<String, redis::RedisError>| {
@@ -89,7 +89,7 @@ fn client_without_valid_token_is_unauthenticated() {
     };
     assert_eq!(error_code(query(&mut connection, "GET bot/1")).as_deref(), Some("NOAUTH"));
     assert_eq!(error_code(query(&mut connection, "AUTH cat wrong")).as_deref(), Some("WRONGPASS"));
-    assert_eq!(query(&mut connection, &format!("AUTH bot {bot}")).as_deref(), Ok("OK"));
+    assert_eq!(query(&mut connection, &format!("AUTH bot {bot_token}")).as_deref(), Ok("OK"));
     assert_eq!(query(&mut connection, "SET bot/1 v").as_deref(), Ok("OK"));
 
     let mut etcd = etcd::EtcdClient::connect(&gate);
@@ -102,6 +102,6 @@ fn client_without_valid_token_is_unauthenticated() {
 
     cluster.ctl("user rm bot");
     assert_eq!(error_code(query(&mut connection, "GET bot/1")).as_deref(), Some("NOAUTH"));
-    let rejection = error_code(query(&mut connection, &format!("AUTH bot {bot}")));
+    let rejection = error_code(query(&mut connection, &format!("AUTH bot {bot_token}")));
     assert_eq!(rejection.as_deref(), Some("WRONGPASS"));
 }

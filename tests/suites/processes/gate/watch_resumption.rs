@@ -12,7 +12,7 @@ const QUIET_KEY: &str = r#""key":"L3F1aWV0""#;
 const BUSY_KEY: &str = r#""key":"L2J1c3k=""#;
 
 /// The number of 90 KB values that overflows the history.
-const LARGE_UPDATES: u32 = 16;
+const LARGE_UPDATE_COUNT: u32 = 16;
 
 /// A watch of the quiet key, with the options of kube-apiserver.
 struct QuietWatch {
@@ -23,8 +23,9 @@ struct QuietWatch {
 
 impl QuietWatch {
     fn open_after(revision: u64, gate: &Gate) -> QuietWatch {
-        let start = revision + 1;
-        let options = format!(r#""start_revision":{start},"prev_kv":true,"progress_notify":true"#);
+        let start_revision = revision + 1;
+        let options =
+            format!(r#""start_revision":{start_revision},"prev_kv":true,"progress_notify":true"#);
         let mut stream = EtcdClient::connect(gate);
         stream.send("watch", &format!(r#"{{"create_request":{{{QUIET_KEY},{options}}}}}"#));
         stream.wait_for("\"created\"");
@@ -87,11 +88,11 @@ fn quiet_watch_resumes_after_backup_and_restart_of_node_and_gate() {
     cluster.ctl("snapshot save --trigger backup.snap");
     // A gate reports only the progress that it has seen. The event of this second watch proves that
     // the gate has seen a later entry.
-    let mut witness = EtcdClient::connect(&gate);
-    witness.send("watch", &format!(r#"{{"create_request":{{{BUSY_KEY}}}}}"#));
-    witness.wait_for("\"created\"");
+    let mut busy_watch = EtcdClient::connect(&gate);
+    busy_watch.send("watch", &format!(r#"{{"create_request":{{{BUSY_KEY}}}}}"#));
+    busy_watch.wait_for("\"created\"");
     put(&gate, BUSY_KEY);
-    witness.wait_for("\"events\"");
+    busy_watch.wait_for("\"events\"");
 
     gate.process.shut_down();
     watch.read_to_end();
@@ -103,16 +104,16 @@ fn quiet_watch_resumes_after_backup_and_restart_of_node_and_gate() {
 #[test]
 fn quiet_watch_resumes_after_history_overflow_and_gate_kill() {
     let (cluster, mut gate) = cluster_with_gate(&SHORT_HISTORY);
-    let first = put(&gate, QUIET_KEY);
-    let mut watch = QuietWatch::open_after(first, &gate);
-    let large = format!(r#"{BUSY_KEY},"value":"{}""#, "AAAA".repeat(30_000));
-    let mut updates = 0;
+    let first_revision = put(&gate, QUIET_KEY);
+    let mut watch = QuietWatch::open_after(first_revision, &gate);
+    let large_put = format!(r#"{BUSY_KEY},"value":"{}""#, "AAAA".repeat(30_000));
+    let mut update_count = 0;
     wait_for("a notification after each update", || {
-        watch.read_until_revision(put(&gate, &large));
-        updates += 1;
-        (updates == LARGE_UPDATES).then_some(())
+        watch.read_until_revision(put(&gate, &large_put));
+        update_count += 1;
+        (update_count == LARGE_UPDATE_COUNT).then_some(())
     });
-    let mut stale_watch = QuietWatch::open_after(first, &gate);
+    let mut stale_watch = QuietWatch::open_after(first_revision, &gate);
     assert_contains(&stale_watch.stream.wait_for("{"), &["compact_revision"]);
 
     gate.process.kill();

@@ -7,13 +7,13 @@ use rustix::process::Signal;
 use super::*;
 use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
-fn idle_cluster_with_image(shape: &ClusterSpec) -> (Cluster, PathBuf) {
-    let mut cluster = bootstrap_cluster(shape);
+fn idle_cluster_with_image(spec: &ClusterSpec) -> (Cluster, PathBuf) {
+    let mut cluster = bootstrap_cluster(spec);
     make_leader(&cluster, 1);
     write_keys(&cluster, "kept");
     wait_until("the checkpoint after the last write", || {
-        let leader = cluster.wait_for_leader_status();
-        leader.state_hash_index == leader.last
+        let leader_status = cluster.wait_for_leader_status();
+        leader_status.state_hash_index == leader_status.last
     });
     let image = take_image(&mut cluster, 3);
     (cluster, image)
@@ -32,7 +32,7 @@ fn clone_never_displaces_running_original() {
         extra_settings: AUTO_JOIN.extra_settings,
         ..ClusterSpec::STABLE_LEADER
     });
-    let original = cluster.wait_for_status(3);
+    let original_status = cluster.wait_for_status(3);
     let port = cluster.allocate_port();
     for _ in 0..3 {
         start_clone(&mut cluster, &image, port).expect_exit(6, &["still answers"]);
@@ -40,7 +40,7 @@ fn clone_never_displaces_running_original() {
     wait_for_health(&cluster, &[r#""code":"second_claimant","node":3"#, &format!(":{port} ")]);
     assert!(!image.join("set-aside").exists());
     make_leader(&cluster, 3);
-    assert_eq!(cluster.wait_for_status(3).boot, original.boot);
+    assert_eq!(cluster.wait_for_status(3).boot, original_status.boot);
     assert_eq!(count_keys(&cluster, "kept"), KEY_COUNT);
 }
 
@@ -62,7 +62,7 @@ fn clone_replaces_unresponsive_original() {
 #[test]
 fn lower_boot_count_suspends_node_until_leader_checks_it() {
     let (mut cluster, image) = idle_cluster_with_image(&ClusterSpec::STABLE_LEADER);
-    let member = node_identity(&cluster, 3);
+    let member = wait_for_identity(&cluster, 3);
     for _ in 0..2 {
         cluster.node(3).kill();
         cluster.start_node(3);
@@ -72,6 +72,6 @@ fn lower_boot_count_suspends_node_until_leader_checks_it() {
     cluster.start_node(3);
     cluster.node(3).wait_for_outputs(&["suspended", "vote_restored"]);
     make_leader(&cluster, 3);
-    assert_eq!(node_identity(&cluster, 3), member);
+    assert_eq!(wait_for_identity(&cluster, 3), member);
     assert_eq!(count_keys(&cluster, "kept"), KEY_COUNT);
 }

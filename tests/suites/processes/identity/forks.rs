@@ -13,7 +13,7 @@ use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
 /// Forks the log by running nodes 2 and 3 while node 1 is down, then restarts node 1. Returns the
 /// directory in which node 1 quarantines the entries that the other nodes lack.
 fn fork_and_rejoin(cluster: &mut Cluster, before_rejoin: impl FnOnce(&mut Cluster)) -> PathBuf {
-    let member = node_identity(cluster, 1);
+    let member = wait_for_identity(cluster, 1);
     cluster.node(1).shut_down();
     cluster.start_node(2);
     cluster.start_node(3);
@@ -21,18 +21,18 @@ fn fork_and_rejoin(cluster: &mut Cluster, before_rejoin: impl FnOnce(&mut Cluste
     before_rejoin(cluster);
     cluster.start_node(1);
     let health = wait_for_health(cluster, &[r#""code":"entries_set_aside","node":1"#]);
-    let quarantined = quarantine_dir(cluster, 1);
-    assert_contains(&health, &[&format!("`raft-ctl log dump {}`", quarantined.display())]);
+    let dir = quarantine_dir(cluster, 1);
+    assert_contains(&health, &[&format!("`raft-ctl log dump {}`", dir.display())]);
     make_leader(cluster, 1);
-    assert_eq!(node_identity(cluster, 1), member);
+    assert_eq!(wait_for_identity(cluster, 1), member);
     assert_eq!([count_keys(cluster, "late"), count_keys(cluster, "other")], [0, KEY_COUNT]);
-    quarantined
+    dir
 }
 
 fn assert_holds_lost_writes(cluster: &Cluster, dir: &Path) {
     let dump = cluster.try_ctl(&format!("log dump {}", dir.display())).stdout;
-    let found = (0..KEY_COUNT).filter(|i| dump.contains(&format!("\"late-{i}\"")));
-    assert_eq!(found.count(), KEY_COUNT, "{dump}");
+    let found_keys = (0..KEY_COUNT).filter(|i| dump.contains(&format!("\"late-{i}\"")));
+    assert_eq!(found_keys.count(), KEY_COUNT, "{dump}");
 }
 
 /// Takes two snapshots, which removes the earlier entries from the log.
@@ -121,7 +121,7 @@ fn repair_keeps_the_lost_writes_of_a_damaged_log() {
 
 #[test]
 fn both_holders_of_the_lost_branch_rejoin_a_cluster_of_five() {
-    let mut cluster = bootstrap_cluster(&ClusterSpec { nodes: 5, ..ClusterSpec::DEFAULT });
+    let mut cluster = bootstrap_cluster(&ClusterSpec { node_count: 5, ..ClusterSpec::DEFAULT });
     make_leader(&cluster, 1);
     let image = take_image(&mut cluster, 3);
     [4, 5].into_iter().for_each(|id| cluster.node(id).kill());
@@ -212,7 +212,7 @@ fn lost_writes_are_quarantined_when_both_sides_compacted_past_the_fork() {
 #[test]
 fn lost_writes_are_reported_even_if_their_node_was_replaced() {
     let mut cluster = bootstrap_cluster(&AUTO_JOIN);
-    let old_member = node_identity(&cluster, 1);
+    let old_member = wait_for_identity(&cluster, 1);
     roll_back(&mut cluster, 1);
     cluster.node(1).shut_down();
     let volume = cluster.directory().join("volume");

@@ -18,7 +18,7 @@ use raft_model::{Member, MemberRole};
 use raft_test_cluster::harness::{Cluster, assert_healthy, copy_directory, wait_for, wait_until};
 
 use crate::auto_join::wait_for_role;
-use crate::members::node_identity;
+use crate::members::wait_for_identity;
 
 /// The number of keys that one call of `write_keys` writes.
 const KEY_COUNT: usize = 100;
@@ -58,11 +58,11 @@ pub(crate) fn wait_for_health(cluster: &Cluster, texts: &[&str]) -> String {
     })
 }
 
-/// Waits until a new incarnation has replaced `old` as a voter and the cluster is healthy.
+/// Waits until a new incarnation has replaced `old_member` as a voter and the cluster is healthy.
 #[track_caller]
-fn wait_for_new_incarnation(cluster: &Cluster, old: Member) {
-    let id = old.id.number();
-    wait_until("a new incarnation", || node_identity(cluster, id) != old);
+fn wait_for_new_incarnation(cluster: &Cluster, old_member: Member) {
+    let id = old_member.id.number();
+    wait_until("a new incarnation", || wait_for_identity(cluster, id) != old_member);
     wait_for_role(cluster, id, MemberRole::Voter);
     assert_healthy(cluster);
 }
@@ -88,11 +88,11 @@ fn recover_from(cluster: &mut Cluster, ids: &[u16]) {
     }
     let directories = Vec::from_iter(ids.iter().map(|id| format!("data/{id}"))).join(" ");
     let plan = cluster.ctl(&format!("recover plan {directories} --save plan.json"));
-    let hash = plan
+    let plan_hash = plan
         .split_whitespace()
         .skip_while(|word| *word != "--plan")
         .nth(1)
         .expect("the plan should include its hash");
-    cluster.ctl(&format!("recover apply --plan {hash} --from plan.json {directories} --yes"));
+    cluster.ctl(&format!("recover apply --plan {plan_hash} --from plan.json {directories} --yes"));
     ids.iter().for_each(|id| cluster.start_node(*id));
 }

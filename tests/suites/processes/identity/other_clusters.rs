@@ -8,26 +8,26 @@ use crate::auto_join::{AUTO_JOIN, bootstrap_cluster, kill_and_wipe, wait_for_pen
 use crate::members::member_infos;
 use crate::restore::save_backup;
 
-const DEFAULT_NAME: ClusterSpec = ClusterSpec { name: "raft", ..AUTO_JOIN };
-const WITH_CLUSTER_ID: &str = "AutoJoin = True\nClusterId = 00112233445566778899aabbccddeeff";
+const DEFAULT_NAME_SPEC: ClusterSpec = ClusterSpec { name: "raft", ..AUTO_JOIN };
+const CLUSTER_ID_SETTINGS: &str = "AutoJoin = True\nClusterId = 00112233445566778899aabbccddeeff";
 
 /// Points staging's node 3 at production's leader while production's node 3 is down, and asserts
 /// that it is rejected with `reason`. `map_host` returns the name under which staging reaches the
 /// leader's host.
 fn assert_staging_node_is_rejected(
-    shape: &ClusterSpec,
+    spec: &ClusterSpec,
     map_host: fn(String) -> String,
     reason: &str,
 ) {
-    let mut production = bootstrap_cluster(shape);
+    let mut production = bootstrap_cluster(spec);
     make_leader(&production, 1);
     write_keys(&production, "real");
     let members = member_infos(&production);
     production.node(3).kill();
-    let mut staging = Cluster::new(&DEFAULT_NAME);
+    let mut staging = Cluster::new(&DEFAULT_NAME_SPEC);
     let (host, port) = production.address(1);
-    let host = format!("--set=Node.A.Host={}", map_host(host.to_string()));
-    staging.start_node_with(3, &[&host, &format!("--set=Node.A.Port={port}")]);
+    let host_flag = format!("--set=Node.A.Host={}", map_host(host.to_string()));
+    staging.start_node_with(3, &[&host_flag, &format!("--set=Node.A.Port={port}")]);
     wait_for_pending_reason(&staging, 3, reason);
     assert_eq!(member_infos(&production), members);
     assert!(!production.try_ctl("health").stdout.contains("data_lost"));
@@ -44,13 +44,13 @@ fn assert_staging_node_is_rejected(
 fn foreign_node_is_detected_by_its_addresses() {
     // A different spelling of the same address stands in for a stale DNS name.
     let alias = |host| format!("::ffff:{host}");
-    assert_staging_node_is_rejected(&DEFAULT_NAME, alias, "none of this cluster's addresses");
+    assert_staging_node_is_rejected(&DEFAULT_NAME_SPEC, alias, "none of this cluster's addresses");
 }
 
 #[test]
 fn foreign_node_is_detected_by_missing_cluster_id() {
-    let shape = ClusterSpec { extra_settings: WITH_CLUSTER_ID, ..DEFAULT_NAME };
-    assert_staging_node_is_rejected(&shape, |host| host, "lacks this cluster's ClusterId");
+    let spec = ClusterSpec { extra_settings: CLUSTER_ID_SETTINGS, ..DEFAULT_NAME_SPEC };
+    assert_staging_node_is_rejected(&spec, |host| host, "lacks this cluster's ClusterId");
 }
 
 fn restart_without_volumes(cluster: &mut Cluster, flags: &[&str]) {
@@ -65,8 +65,8 @@ fn restart_with_volume(cluster: &mut Cluster, id: u16) {
     cluster.start_node(id);
 }
 
-fn assert_clusters_do_not_merge(shape: &ClusterSpec) {
-    let mut cluster = bootstrap_cluster(shape);
+fn assert_clusters_do_not_merge(spec: &ClusterSpec) {
+    let mut cluster = bootstrap_cluster(spec);
     write_keys(&cluster, "real");
     cluster.wait_for_convergence();
     restart_without_volumes(&mut cluster, &[]);
@@ -87,22 +87,24 @@ fn assert_clusters_do_not_merge(shape: &ClusterSpec) {
 }
 
 #[test]
-fn health_shows_both_clusters_after_a_boot_without_the_volumes() {
+fn health_shows_both_clusters_after_restart_without_volumes() {
     assert_clusters_do_not_merge(&AUTO_JOIN);
 }
 
 #[test]
 fn separately_bootstrapped_clusters_with_same_id_do_not_merge() {
     assert_clusters_do_not_merge(&ClusterSpec {
-        extra_settings: WITH_CLUSTER_ID,
+        extra_settings: CLUSTER_ID_SETTINGS,
         ..ClusterSpec::DEFAULT
     });
 }
 
 #[test]
 fn corrupt_node_is_not_repaired_from_another_cluster() {
-    let mut cluster =
-        bootstrap_cluster(&ClusterSpec { extra_settings: WITH_CLUSTER_ID, ..ClusterSpec::DEFAULT });
+    let mut cluster = bootstrap_cluster(&ClusterSpec {
+        extra_settings: CLUSTER_ID_SETTINGS,
+        ..ClusterSpec::DEFAULT
+    });
     restart_without_volumes(&mut cluster, &[]);
     make_leader(&cluster, 2);
     fs::remove_dir_all(cluster.data_directory(1).join("log")).unwrap();

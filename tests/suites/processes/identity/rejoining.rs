@@ -8,8 +8,8 @@ use crate::auto_join::{AUTO_JOIN, bootstrap_cluster, kill_and_wipe, wait_for_pen
 use crate::members::{change_members, start_joining_node};
 use crate::restore::save_backup;
 
-fn cluster_with_keys(shape: &ClusterSpec) -> Cluster {
-    let cluster = bootstrap_cluster(shape);
+fn cluster_with_keys(spec: &ClusterSpec) -> Cluster {
+    let cluster = bootstrap_cluster(spec);
     write_keys(&cluster, "kept");
     cluster
 }
@@ -23,7 +23,7 @@ fn assert_serves_all_writes(cluster: &Cluster, id: u16) {
 #[test]
 fn late_mounted_volume_is_quarantined_unless_quarantine_is_full() {
     let mut cluster = cluster_with_keys(&AUTO_JOIN);
-    let old_member = node_identity(&cluster, 3);
+    let old_member = wait_for_identity(&cluster, 3);
     let volume = take_image(&mut cluster, 3);
     let existing_dirs = (1..=4).map(|i| format!("set-aside/entries-from-{i}"));
     existing_dirs.for_each(|dir| fs::create_dir_all(volume.join(dir)).unwrap());
@@ -52,17 +52,17 @@ fn late_mounted_volume_is_quarantined_unless_quarantine_is_full() {
 fn wiped_node_with_restore_flag_joins_only_the_restored_cluster() {
     let mut cluster = cluster_with_keys(&AUTO_JOIN);
     let backup = save_backup(&cluster, "raft.snap");
-    let restore = ["--restore", &backup];
+    let restore_args = ["--restore", &backup];
     kill_and_wipe(&mut cluster, 3);
-    cluster.start_node_with(3, &restore);
+    cluster.start_node_with(3, &restore_args);
     cluster.node(3).expect_exit(6, &["start without --restore"]);
 
     [1, 2].into_iter().for_each(|id| kill_and_wipe(&mut cluster, id));
-    cluster.ids().for_each(|id| cluster.start_node_with(id, &restore));
+    cluster.ids().for_each(|id| cluster.start_node_with(id, &restore_args));
     write_keys(&cluster, "later");
-    let old_member = node_identity(&cluster, 3);
+    let old_member = wait_for_identity(&cluster, 3);
     kill_and_wipe(&mut cluster, 3);
-    cluster.start_node_with(3, &restore);
+    cluster.start_node_with(3, &restore_args);
     wait_for_new_incarnation(&cluster, old_member);
     assert_serves_all_writes(&cluster, 3);
     assert_eq!(count_keys(&cluster, "later"), KEY_COUNT);
@@ -82,13 +82,13 @@ fn deleted_subdirectory_is_refetched_from_peers() {
 
 #[test]
 fn blocked_replacement_reports_the_abandoned_joining_node() {
-    let mut cluster = cluster_with_keys(&ClusterSpec { spares: 1, ..AUTO_JOIN });
+    let mut cluster = cluster_with_keys(&ClusterSpec { spare_count: 1, ..AUTO_JOIN });
     // This node never catches up, because it waits for another cluster.
     cluster.start_node_with(4, &["--join", "--set", &format!("Cluster.ClusterId={:032x}", 7)]);
-    node_identity(&cluster, 4);
+    wait_for_identity(&cluster, 4);
     change_members(&cluster, &["add", &crate::members::node_address(&cluster, 4), "--no-wait"]);
     cluster.node(4).kill();
-    let old_member = node_identity(&cluster, 3);
+    let old_member = wait_for_identity(&cluster, 3);
     kill_and_wipe(&mut cluster, 3);
     start_joining_node(&mut cluster, 3);
 
@@ -103,8 +103,8 @@ fn blocked_replacement_reports_the_abandoned_joining_node() {
 
 #[test]
 fn health_advises_recover_when_two_of_three_nodes_are_wiped() {
-    for shape in [AUTO_JOIN, ClusterSpec::DEFAULT] {
-        let mut cluster = cluster_with_keys(&shape);
+    for spec in [AUTO_JOIN, ClusterSpec::DEFAULT] {
+        let mut cluster = cluster_with_keys(&spec);
         cluster.wait_for_convergence();
         [2, 3].into_iter().for_each(|id| kill_and_wipe(&mut cluster, id));
         cluster.start_all();

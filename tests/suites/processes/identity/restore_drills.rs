@@ -17,8 +17,8 @@ fn cluster_and_clones() -> (Cluster, Cluster) {
     make_leader(&real, 1);
     write_keys(&real, "kept");
     wait_until("the checkpoint after the last write", || {
-        let leader = real.wait_for_leader_status();
-        leader.state_hash_index == leader.last
+        let leader_status = real.wait_for_leader_status();
+        leader_status.state_hash_index == leader_status.last
     });
     real.wait_for_convergence();
     real.ids().for_each(|id| real.node(id).freeze());
@@ -41,7 +41,7 @@ fn reroute(clones: &mut Cluster, real: &Cluster, id: u16) -> FaultProxy {
 fn rejected_clones_do_not_disturb_the_real_cluster() {
     let (mut real, mut clones) = cluster_and_clones();
     for id in [1, 2] {
-        let _route = reroute(&mut clones, &real, id);
+        let _proxy = reroute(&mut clones, &real, id);
         real.node(id).wait_for_output("second_claimant");
     }
     write_keys(&real, "later");
@@ -60,7 +60,7 @@ fn neither_side_yields_while_both_serve() {
     // Without the original, no probe can reveal that the other node 3 is a clone. The real log is
     // still a prefix of the clone's log.
     real.node(3).kill();
-    let _route = reroute(&mut clones, &real, 1);
+    let _proxy = reroute(&mut clones, &real, 1);
     wait_for_health(&real, &[r#""code":"forked""#, "Both sides serve", "Stop the nodes"]);
     write_keys(&real, "later");
     clones.client_for([3]).put_until_acked("still", "serving");

@@ -27,8 +27,10 @@ pub(super) fn roll_back_after(cluster: &mut Cluster, leader: u16, write: impl Fn
     cluster.node(2).kill();
     write(cluster);
     write_keys(cluster, "late");
-    let commit = cluster.wait_for_leader_status().commit;
-    wait_until("node 1 to learn the commit index", || cluster.wait_for_status(1).commit >= commit);
+    let commit_index = cluster.wait_for_leader_status().commit;
+    wait_until("node 1 to learn the commit index", || {
+        cluster.wait_for_status(1).commit >= commit_index
+    });
     restore_image(cluster, 3, &image);
 }
 
@@ -44,7 +46,7 @@ fn assert_no_leader_is_elected(cluster: &Cluster) {
 #[test]
 fn regressed_node_has_no_vote_across_restarts_until_it_has_caught_up() {
     let mut cluster = bootstrap_cluster(&AUTO_JOIN);
-    let old_member = node_identity(&cluster, 3);
+    let old_member = wait_for_identity(&cluster, 3);
     roll_back(&mut cluster, 1);
     cluster.start_node(3);
     wait_for_health(&cluster, &[r#""code":"data_lost","node":3"#, "older copy", "Start node 2"]);
@@ -59,7 +61,7 @@ fn regressed_node_has_no_vote_across_restarts_until_it_has_caught_up() {
     cluster.start_node(1);
     make_leader(&cluster, 3);
     assert_healthy(&cluster);
-    assert_eq!(node_identity(&cluster, 3), old_member);
+    assert_eq!(wait_for_identity(&cluster, 3), old_member);
     assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
 }
 
@@ -75,7 +77,7 @@ fn old_image_recovers_without_auto_join() {
 
 #[test]
 fn sole_voter_on_an_old_image_gets_its_writes_back_from_a_learner() {
-    let mut cluster = Cluster::new(&ClusterSpec { nodes: 2, ..ClusterSpec::DEFAULT });
+    let mut cluster = Cluster::new(&ClusterSpec { node_count: 2, ..ClusterSpec::DEFAULT });
     cluster.replace_in_config("[Node.B]", "[Node.B]\nRole = learner");
     cluster.start_all();
     let image = take_image(&mut cluster, 1);
@@ -110,21 +112,21 @@ fn kill_witness_after_its_election(check: impl FnOnce(&mut Cluster)) {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 1);
     cluster.node(1).shut_down();
-    let taps = FaultInjector::default();
-    taps.set_drop_rule(Some(DropRule::EntriesFor(3)));
-    let listeners = [1, 3].map(|id| {
+    let injector = FaultInjector::default();
+    injector.set_drop_rule(Some(DropRule::EntriesFor(3)));
+    let proxies = [1, 3].map(|id| {
         let (host, port) = (cluster.address(id).0, cluster.allocate_port());
-        let tap = taps.start_proxy(cluster.address(id), (host, port));
+        let proxy = injector.start_proxy(cluster.address(id), (host, port));
         cluster.start_node_with(
             id,
             &["--set", &format!("Node.{}.Listen={host}:{port}", node_label(id))],
         );
-        tap
+        proxy
     });
-    wait_until("node 1 to send entries", || taps.dropped_sender() == Some(1));
+    wait_until("node 1 to send entries", || injector.dropped_sender() == Some(1));
     cluster.node(1).kill();
     cluster.node(3).kill();
-    drop(listeners);
+    drop(proxies);
     wait_until("the taps to close", || {
         [1, 3].iter().all(|id| TcpStream::connect(cluster.address(*id)).is_err())
     });
@@ -153,19 +155,19 @@ fn recover_works_when_the_surviving_majority_lacks_a_reported_commit() {
 #[test]
 #[ignore = "needs the git history"]
 fn node_marked_regressed_by_0_10_recovers_in_rolling_upgrade() {
-    let old_program =
+    let old_build =
         ReleaseCheckout::built_since(Release::V0_10).find(|build| build.release == Release::V0_10);
-    let old_program =
-        old_program.expect("after a newer release, this test needs --full").raft_binary();
-    for order in [[3, 1, 2], [1, 2, 3]] {
+    let old_binary =
+        old_build.expect("after a newer release, this test needs --full").raft_binary();
+    for upgrade_order in [[3, 1, 2], [1, 2, 3]] {
         let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
-        let current_program = std::mem::replace(&mut cluster.node_binary, old_program.clone());
+        let current_binary = std::mem::replace(&mut cluster.node_binary, old_binary.clone());
         cluster.start_all();
         roll_back(&mut cluster, 1);
         cluster.start_all();
         cluster.node(3).expect_exit(6, &["regressed"]);
-        cluster.node_binary = current_program;
-        for id in order {
+        cluster.node_binary = current_binary;
+        for id in upgrade_order {
             if cluster.is_running(id) {
                 cluster.node(id).shut_down();
             }

@@ -39,11 +39,11 @@ impl RandomWriter {
         RandomWriter(StdRng::seed_from_u64(1))
     }
 
-    /// Sends `batches` pipelines of random commands. Some pipelines are transactions, and some
+    /// Sends `pipeline_count` pipelines of random commands. Some pipelines are transactions, and some
     /// commands fail.
-    pub(super) fn write(&mut self, redis: &mut Connection, batches: usize) {
+    pub(super) fn write(&mut self, redis: &mut Connection, pipeline_count: usize) {
         let templates: Vec<&str> = WRITE_TEMPLATES.split("; ").collect();
-        for _ in 0..batches {
+        for _ in 0..pipeline_count {
             let mut pipeline = redis::pipe();
             if self.0.random_ratio(1, 3) {
                 pipeline.atomic();
@@ -124,8 +124,8 @@ pub(super) fn dump_keyspace(server: &mut Connection) -> KeyspaceDump {
 fn dump_value(server: &mut Connection, key: &str) -> redis::RedisResult<String> {
     type Bytes = Vec<u8>;
     let command = |template: &str| template.replace('%', key);
-    let kind: String = redis_query(server, &command("TYPE %"))?;
-    let value = match &kind[..] {
+    let key_type: String = redis_query(server, &command("TYPE %"))?;
+    let value = match &key_type[..] {
         "string" => format!("{:?}", redis_query::<Value>(server, &command("GET %"))?),
         "list" => format!("{:?}", redis_query::<Value>(server, &command("LRANGE % 0 -1"))?),
         "set" => {
@@ -158,8 +158,9 @@ fn dump_value(server: &mut Connection, key: &str) -> redis::RedisResult<String> 
                 let consumers: Vec<Fields> = redis_query(server, &command("XINFO CONSUMERS % g"))?;
                 // Redis creates a consumer even if it reads nothing, but doesn't always replicate
                 // that.
-                let is_comparable =
-                    |consumer: &&Fields| consumer["pending"] != Value::Int(0) || is_idle(consumer);
+                let is_comparable = |consumer: &&Fields| {
+                    consumer["pending"] != Value::Int(0) || is_explicitly_created(consumer)
+                };
                 parts.extend(
                     consumers.iter().filter(is_comparable).map(|consumer| consumer["name"].clone()),
                 );
@@ -167,10 +168,10 @@ fn dump_value(server: &mut Connection, key: &str) -> redis::RedisResult<String> 
             format!("{parts:?}")
         }
     };
-    Ok(format!("{kind} {value}"))
+    Ok(format!("{key_type} {value}"))
 }
 
-fn is_idle(consumer: &BTreeMap<String, Value>) -> bool {
+fn is_explicitly_created(consumer: &BTreeMap<String, Value>) -> bool {
     consumer["name"] == Value::BulkString(b"idle".to_vec())
 }
 
@@ -179,8 +180,12 @@ fn is_idle(consumer: &BTreeMap<String, Value>) -> bool {
 #[track_caller]
 pub(super) fn assert_same_keyspace(expected: &KeyspaceDump, actual: &KeyspaceDump) {
     assert_eq!(Vec::from_iter(expected.keys()), Vec::from_iter(actual.keys()));
-    for ((key, (expiry, value)), actual) in expected.iter().zip(actual.values()) {
-        assert!((expiry - actual.0).abs() < 200_000, "{key:?}: {expiry} and {}", actual.0);
-        assert!(*value == actual.1, "{key:?}:\n{value:.3000}\n{:.3000}", actual.1);
+    for ((key, (expiry, value)), actual_entry) in expected.iter().zip(actual.values()) {
+        assert!(
+            (expiry - actual_entry.0).abs() < 200_000,
+            "{key:?}: {expiry} and {}",
+            actual_entry.0
+        );
+        assert!(*value == actual_entry.1, "{key:?}:\n{value:.3000}\n{:.3000}", actual_entry.1);
     }
 }

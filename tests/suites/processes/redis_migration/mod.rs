@@ -48,10 +48,10 @@ impl RedisServer {
 
     /// Sends commands that must succeed, and returns the last reply.
     #[track_caller]
-    fn execute(&mut self, lines: &str) -> Value {
-        lines
+    fn execute(&mut self, commands: &str) -> Value {
+        commands
             .split("; ")
-            .fold(Value::Nil, |_, line| redis_query(&mut self.client, line).expect(line))
+            .fold(Value::Nil, |_, command| redis_query(&mut self.client, command).expect(command))
     }
 
     fn populate(&mut self) {
@@ -70,11 +70,11 @@ impl RedisServer {
     }
 
     fn wait_for_import(&mut self, gate: &Gate, import: &mut Process) {
-        let (marker, mut gate) = (rand::random::<u64>(), gate.connect());
+        let (marker, mut gate_client) = (rand::random::<u64>(), gate.connect());
         self.execute(&format!("SET mark {marker}"));
         wait_until("the import to catch up", || {
             assert!(import.is_running());
-            redis_query(&mut gate, "GET mark") == Ok(Some(marker))
+            redis_query(&mut gate_client, "GET mark") == Ok(Some(marker))
         });
     }
 }
@@ -96,15 +96,15 @@ fn import_and_export_preserve_types_databases_and_ttls() {
 
     // This setting is stored under an internal key, which must not be exported to Redis.
     assert_eq!(redis_query(&mut gate.connect(), "CONFIG SET notify-keyspace-events Ex"), Ok(()));
-    let commands = cluster.directory().join("commands");
+    let commands_path = cluster.directory().join("commands");
     let mut export = cluster.ctl_command("export --format redis");
-    run(export.stdout(File::create(&commands).unwrap())).expect_code(0);
+    run(export.stdout(File::create(&commands_path).unwrap())).expect_code(0);
     let mut target = RedisServer::start(&cluster, "--enable-debug-command yes");
     target.execute("SET large:list replaced");
-    let mut load = Command::new("redis-cli");
-    load.args(["-u", &format!("redis://{}", target.address), "--pipe"]);
+    let mut redis_cli = Command::new("redis-cli");
+    redis_cli.args(["-u", &format!("redis://{}", target.address), "--pipe"]);
     assert_contains(
-        &run(load.stdin(File::open(commands).unwrap())).expect_code(0),
+        &run(redis_cli.stdin(File::open(commands_path).unwrap())).expect_code(0),
         &["errors: 0,"],
     );
     assert_same_keyspace(&expected, &dump_keyspace(&mut target.client));
@@ -172,14 +172,14 @@ fn unsupported_data_is_reported_before_anything_is_written() {
     redis::cmd("EVAL").arg(script).arg(0).exec(&mut redis.client).unwrap();
     redis::cmd("RPUSH").arg("late").arg(vec![7_u8; 17 << 20]).exec(&mut redis.client).unwrap();
     redis.execute("SELECT 17; SET far 1");
-    let import = format!("import --from redis://{}", redis.address);
-    let output = cluster.try_ctl(&import);
+    let import_command = format!("import --from redis://{}", redis.address);
+    let output = cluster.try_ctl(&import_command);
     let expected_errors =
         ["\"kkkk", "\"long\"", "\"late\"", "name=tools", "no database 17", "GEOADD"];
     assert_contains(&output.stderr, &expected_errors);
     output.expect_code(6);
     assert!(dump_keyspace(&mut gate.connect()).is_empty());
-    cluster.ctl(&format!("{import} --skip-unsupported"));
+    cluster.ctl(&format!("{import_command} --skip-unsupported"));
     assert_eq!(
         redis_query(&mut gate.connect(), "KEYS *"),
         Ok(["good", "places"].map(String::from))
@@ -243,13 +243,16 @@ fn hyperloglogs_are_followed_and_compared_regardless_of_cache_and_encoding() {
         redis::cmd("PFADD").arg(key).arg(Vec::from_iter(0..count)).exec(&mut redis.client).unwrap();
     }
     redis.execute("PFADD copied eve; PFMERGE merged copied some");
-    let lines = ["PFCOUNT copied", "PFCOUNT some", "PFCOUNT many", "PFCOUNT merged"];
-    let counts = lines.map(|line| redis.execute(line));
+    let count_commands = ["PFCOUNT copied", "PFCOUNT some", "PFCOUNT many", "PFCOUNT merged"];
+    let counts = count_commands.map(|command| redis.execute(command));
     redis.wait_for_import(&gate, &mut import);
     import.signal(Signal::TERM);
     import.expect_exit(0, &[]);
     assert!(!import.output().contains("PFADD"), "{}", import.output());
-    assert_eq!(lines.map(|line| redis_query::<Value>(&mut gate.connect(), line).unwrap()), counts);
+    assert_eq!(
+        count_commands.map(|command| redis_query::<Value>(&mut gate.connect(), command).unwrap()),
+        counts
+    );
 
     redis.execute("PFADD copied joe");
     let output = cluster.try_ctl(&format!("import --from redis://{} --compare", redis.address));

@@ -16,15 +16,15 @@ fn start_valkey(cluster: &Cluster) -> RedisServer {
 }
 
 /// A request rewrite that removes the `Keyspace` section from the reply to `INFO`.
-const NO_KEYSPACE: (&str, &str) = ("\r\ndefault\r\n", "\r\nclients\r\n");
+const HIDE_KEYSPACE_INFO: (&str, &str) = ("\r\ndefault\r\n", "\r\nclients\r\n");
 
 /// A request rewrite that makes every `SELECT` succeed without any effect.
-const NO_SELECT: (&str, &str) = ("$6\r\nSELECT\r\n", "$5\r\nWATCH\r\n");
+const IGNORE_SELECT: (&str, &str) = ("$6\r\nSELECT\r\n", "$5\r\nWATCH\r\n");
 
-type Replacements = &'static [(&'static str, &'static str)];
+type RequestRewrites = &'static [(&'static str, &'static str)];
 
 /// Starts a proxy, and returns its address.
-fn start_proxy(cluster: &Cluster, redis: &RedisServer, replacements: Replacements) -> String {
+fn start_proxy(cluster: &Cluster, redis: &RedisServer, rewrites: RequestRewrites) -> String {
     let listener = TcpListener::bind((cluster.address(1).0, 0)).expect("a port is free");
     let address = listener.local_addr().expect("the listener is bound").to_string();
     let target = redis.address.clone();
@@ -32,10 +32,10 @@ fn start_proxy(cluster: &Cluster, redis: &RedisServer, replacements: Replacement
         loop {
             let client = listener.accept()?.0;
             let server = TcpStream::connect(&target)?;
-            let mut replies = server.try_clone()?;
+            let mut from_server = server.try_clone()?;
             let mut to_client = client.try_clone()?;
-            thread::spawn(move || io::copy(&mut replies, &mut to_client));
-            thread::spawn(move || forward_requests(client, server, replacements));
+            thread::spawn(move || io::copy(&mut from_server, &mut to_client));
+            thread::spawn(move || forward_requests(client, server, rewrites));
         }
     });
     address
@@ -44,12 +44,12 @@ fn start_proxy(cluster: &Cluster, redis: &RedisServer, replacements: Replacement
 fn forward_requests(
     mut client: TcpStream,
     mut server: TcpStream,
-    replacements: Replacements,
+    rewrites: RequestRewrites,
 ) -> io::Result<()> {
     let mut buffer = [0; 4096];
     while let length @ 1.. = client.read(&mut buffer)? {
         let mut requests = String::from_utf8_lossy(&buffer[..length]).into_owned();
-        for (from, to) in replacements {
+        for (from, to) in rewrites {
             requests = requests.replace(from, to);
         }
         server.write_all(requests.as_bytes())?;
@@ -74,14 +74,14 @@ fn valkey_import_reports_hash_with_field_ttl_and_copies_other_keys() {
 fn dry_run_warns_if_redis_evicts_keys() {
     let (cluster, _gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut redis = RedisServer::start(&cluster, "");
-    for (max_memory, policy, evicts) in
+    for (max_memory, policy, should_warn) in
         [("1gb", "allkeys-lru", true), ("1gb", "noeviction", false), ("0", "allkeys-lru", false)]
     {
         redis.execute(&format!(
             "SET k v; CONFIG SET maxmemory {max_memory} maxmemory-policy {policy}"
         ));
         let output = cluster.try_ctl(&format!("import --from redis://{} --dry-run", redis.address));
-        assert_eq!(output.stderr.contains("warning: Redis evicts keys"), evicts, "{output:?}");
+        assert_eq!(output.stderr.contains("warning: Redis evicts keys"), should_warn, "{output:?}");
         output.expect_code(0);
     }
 }
@@ -92,8 +92,8 @@ fn server_that_does_not_list_its_databases_is_still_scanned() {
     let (cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut redis = RedisServer::start(&cluster, "--databases 4");
     redis.execute("SET a 0; SELECT 3; RPUSH b 3; ACL SETUSER default -psync");
-    let proxy = start_proxy(&cluster, &redis, &[NO_KEYSPACE]);
-    let output = cluster.try_ctl(&format!("import --from redis://{proxy}"));
+    let proxy_addr = start_proxy(&cluster, &redis, &[HIDE_KEYSPACE_INFO]);
+    let output = cluster.try_ctl(&format!("import --from redis://{proxy_addr}"));
     assert_contains(&output.stderr, &["only databases below 4 were read"]);
     output.expect_code(0);
     let mut client = gate.connect();
@@ -108,7 +108,7 @@ fn only_one_database_is_imported_if_proxy_ignores_select() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let mut redis = RedisServer::start(&cluster, "--databases 4");
     redis.execute("SET a 0; ACL SETUSER default -psync");
-    let proxy = start_proxy(&cluster, &redis, &[NO_KEYSPACE, NO_SELECT]);
-    cluster.ctl(&format!("import --from redis://{proxy}"));
+    let proxy_addr = start_proxy(&cluster, &redis, &[HIDE_KEYSPACE_INFO, IGNORE_SELECT]);
+    cluster.ctl(&format!("import --from redis://{proxy_addr}"));
     assert_eq!(cluster.ctl("export").lines().count(), 1);
 }

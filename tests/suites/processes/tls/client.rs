@@ -17,11 +17,11 @@ use raft_wire::{FillStopReason, HelloReply, HelloResult, ReplyBody, RequestBody,
 
 pub(crate) struct FallbackClient {
     options: Options,
-    finder: LeaderFinder,
+    leader_finder: LeaderFinder,
     credentials: Credentials,
     connection: Option<NodeConnection>,
     last_request_id: u64,
-    start: Instant,
+    created_at: Instant,
 }
 
 /// A connection to a node.
@@ -38,25 +38,25 @@ impl<S: Read + Write + Send> Socket for S {}
 
 impl FallbackClient {
     pub(crate) fn new(options: Options, credentials: Credentials) -> FallbackClient {
-        let finder = LeaderFinder::new(options.endpoints.clone(), options.fixed, 7);
+        let leader_finder = LeaderFinder::new(options.endpoints.clone(), options.fixed, 7);
         FallbackClient {
             options,
-            finder,
+            leader_finder,
             credentials,
             connection: None,
             last_request_id: 0,
-            start: Instant::now(),
+            created_at: Instant::now(),
         }
     }
 
     pub(crate) fn put(&mut self, key: &str, value: &str) -> Result<(), ClientError> {
         let operation = Operation::Put { key: key.as_bytes(), value: value.as_bytes() };
         let request = ClientRequest::command(&Command::Change { session: None, operation })?;
-        self.run(request).map(drop)
+        self.send_request(request).map(drop)
     }
 
     pub(crate) fn status(&mut self) -> Result<StatusReply, ClientError> {
-        match self.run(ClientRequest::status())? {
+        match self.send_request(ClientRequest::status())? {
             ReplyBody::Status(status) => Ok(*status),
             other => panic!("not a status: {other:?}"),
         }
@@ -73,16 +73,17 @@ impl FallbackClient {
     }
 
     fn now(&self) -> Time {
-        Time::ZERO + self.start.elapsed()
+        Time::ZERO + self.created_at.elapsed()
     }
 
-    fn run(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
+    fn send_request(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
         let now = self.now();
-        let (mut call, mut action) = Call::begin(request, &self.options, &mut self.finder, now);
+        let (mut call, mut action) =
+            Call::begin(request, &self.options, &mut self.leader_finder, now);
         loop {
             let event = match action {
                 CallAction::Connect { endpoint, until: deadline } => {
-                    self.connect(&endpoint, self.start + deadline.since(Time::ZERO))
+                    self.connect(&endpoint, self.created_at + deadline.since(Time::ZERO))
                 }
                 CallAction::Send { .. } => self.exchange(&call),
                 CallAction::Pause { until: deadline } => {
@@ -92,7 +93,7 @@ impl FallbackClient {
                 CallAction::End(result) => return result,
             };
             let now = self.now();
-            action = call.handle(&mut self.finder, now, event);
+            action = call.handle(&mut self.leader_finder, now, event);
         }
     }
 
@@ -104,7 +105,7 @@ impl FallbackClient {
         {
             return CallEvent::Connected;
         }
-        match NodeConnection::new(endpoint, &self.credentials, deadline) {
+        match NodeConnection::connect(endpoint, &self.credentials, deadline) {
             Ok((connection, hello_reply)) => match hello_reply.verdict {
                 HelloResult::Accepted { .. } => {
                     self.connection = Some(connection);
@@ -140,23 +141,23 @@ impl FallbackClient {
 
 impl NodeConnection {
     /// Connects to `endpoint`, with TLS if the node supports it.
-    pub(crate) fn new(
+    pub(crate) fn connect(
         endpoint: &Endpoint,
         credentials: &Credentials,
         deadline: Instant,
     ) -> io::Result<(NodeConnection, HelloReply)> {
-        let connect = || -> io::Result<TcpStream> {
+        let open_socket = || -> io::Result<TcpStream> {
             let socket = dial(&endpoint.address, deadline)?;
             socket.set_read_timeout(Some(Duration::from_secs(20)))?;
             Ok(socket)
         };
-        let expected = ExpectedPeer::new(Some("test"), endpoint.node)
+        let expected_peer = ExpectedPeer::new(Some("test"), endpoint.node)
             .expect("the cluster name is a valid DNS name");
-        let mut stream = tls::TlsStream::new(credentials.connect(&expected), connect()?);
+        let mut stream = tls::TlsStream::new(credentials.connect(&expected_peer), open_socket()?);
         let (socket, is_encrypted): (Box<dyn Socket>, _) = match stream.complete_handshake() {
             Ok(()) => (Box::new(stream), true),
             Err(error) if tls::TlsError::from_io(&error) == Some(&tls::TlsError::NoTls) => {
-                (Box::new(connect()?), false)
+                (Box::new(open_socket()?), false)
             }
             Err(error) => return Err(error),
         };

@@ -6,20 +6,20 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use raft_client::Endpoint;
-use raft_ops::daemon::raise_file_limit;
+use raft_ops::daemon::raise_fd_limit;
 use raft_wire::HelloResult;
 
 use super::client::NodeConnection;
 use super::*;
 
 /// How many clients connect at once.
-const CLIENTS: usize = 2000;
+const CLIENT_COUNT: usize = 2000;
 
 /// Connects to `endpoint`, retrying until the node accepts the connection.
 fn connect_with_retry(endpoint: &Endpoint, credentials: &Credentials) -> NodeConnection {
     let mut backoff_ms = 100;
     loop {
-        match NodeConnection::new(endpoint, credentials, Instant::now() + WAIT_TIMEOUT) {
+        match NodeConnection::connect(endpoint, credentials, Instant::now() + WAIT_TIMEOUT) {
             Ok((mut connection, hello_reply)) => {
                 let is_accepted = matches!(hello_reply.verdict, HelloResult::Accepted { .. });
                 if is_accepted && connection.ping().is_ok() {
@@ -39,11 +39,11 @@ fn connect_with_retry(endpoint: &Endpoint, credentials: &Credentials) -> NodeCon
 
 /// Waits until all clients have connected. The timeout restarts with each new connection, because
 /// on a busy host the total time may exceed a single wait's timeout.
-fn wait_until_all_connected(connected: &AtomicUsize) {
+fn wait_until_all_connected(connected_count: &AtomicUsize) {
     let mut last_count = 0;
-    while last_count < CLIENTS {
+    while last_count < CLIENT_COUNT {
         last_count = wait_for("another client to connect", || {
-            Some(connected.load(Ordering::Relaxed)).filter(|count| *count > last_count)
+            Some(connected_count.load(Ordering::Relaxed)).filter(|count| *count > last_count)
         });
     }
 }
@@ -51,7 +51,7 @@ fn wait_until_all_connected(connected: &AtomicUsize) {
 #[test]
 #[ignore = "needs tools/test"]
 fn connection_storm_causes_no_election() {
-    raise_file_limit();
+    raise_fd_limit();
     let mut cluster = tls_cluster(&ClusterSpec::STABLE_LEADER, &TestCa::new("CA"), "require");
     cluster.append_config("[Client]\nMaxConnections = 3000");
     cluster.start_all();
@@ -65,26 +65,29 @@ fn connection_storm_causes_no_election() {
     load.wait_for_writes();
     let endpoint = cluster.client_options([leader_and_term.0.number()]).endpoints.remove(0);
     let credentials = load_credentials(&cluster, "client");
-    let shared = Arc::new((Barrier::new(CLIENTS), AtomicUsize::new(0)));
+    let shared = Arc::new((Barrier::new(CLIENT_COUNT), AtomicUsize::new(0)));
     let spawn_client = |_| {
         let (endpoint, credentials, shared) =
             (endpoint.clone(), credentials.clone(), shared.clone());
-        let client = move || {
-            let (barrier, connected) = &*shared;
+        let run_client = move || {
+            let (barrier, connected_count) = &*shared;
             barrier.wait();
             let connection = connect_with_retry(&endpoint, &credentials);
-            connected.fetch_add(1, Ordering::Relaxed);
+            connected_count.fetch_add(1, Ordering::Relaxed);
             connection
         };
-        thread::Builder::new().stack_size(256 << 10).spawn(client).expect("a thread can be started")
+        thread::Builder::new()
+            .stack_size(256 << 10)
+            .spawn(run_client)
+            .expect("a thread can be started")
     };
-    let clients: Vec<JoinHandle<NodeConnection>> = (0..CLIENTS).map(spawn_client).collect();
+    let clients: Vec<JoinHandle<NodeConnection>> = (0..CLIENT_COUNT).map(spawn_client).collect();
     wait_until_all_connected(&shared.1);
-    let connected: Vec<NodeConnection> = clients
+    let connections: Vec<NodeConnection> = clients
         .into_iter()
         .map(|client| client.join().expect("a client thread panicked"))
         .collect();
-    assert_eq!(connected.len(), CLIENTS);
+    assert_eq!(connections.len(), CLIENT_COUNT);
     load.wait_for_writes();
     load.stop();
     let status = observer.status().expect("the status request failed");

@@ -9,9 +9,9 @@ const NODE_NAME: &str = "node-1.test.raft.internal";
 
 /// Returns a single-node cluster that hasn't been started, and an address for its HTTP listener.
 fn single_node_cluster(authority: &TestCa) -> (Cluster, (IpAddr, u16)) {
-    let cluster = tls_cluster(&ClusterSpec { nodes: 1, ..SHAPE }, authority, "require");
-    let address = (cluster.address(1).0, cluster.allocate_port());
-    (cluster, address)
+    let cluster = tls_cluster(&ClusterSpec { node_count: 1, ..BASE_SPEC }, authority, "require");
+    let http_addr = (cluster.address(1).0, cluster.allocate_port());
+    (cluster, http_addr)
 }
 
 fn start_with_http(cluster: &mut Cluster, (host, port): (IpAddr, u16)) {
@@ -28,49 +28,52 @@ pub(super) fn unix_seconds(time: SystemTime) -> u64 {
 #[test]
 fn expiring_intermediate_ca_warns_then_fails_readiness() {
     let root = TestCa::new("root");
-    let (mut cluster, address) = single_node_cluster(&root);
+    let (mut cluster, http_addr) = single_node_cluster(&root);
     let directory = cluster.directory().join("tls");
-    let certify_until = |expiry| {
+    let issue_chain_until = |expiry| {
         let intermediate = TestCa::valid_until("intermediate", expiry, Some(&root));
         let mut cert = intermediate.issue(NODE_NAME, 1);
         cert.certificate += &intermediate.pem();
         cert.write(&directory, "node-1");
     };
     let expiry = SystemTime::now() + 9 * DAY + DAY / 2;
-    certify_until(expiry);
-    start_with_http(&mut cluster, address);
+    issue_chain_until(expiry);
+    start_with_http(&mut cluster, http_addr);
     let (code, health) = try_ctl(&cluster, "health --json");
     assert!(code == 1 && health.contains("\"certificate_ends\""), "{health}");
     assert!(health.contains("node-1.pem: its intermediate CA expires in 9 days"), "{health}");
     cluster.node(1).wait_for_output(" certificate_ends ");
     let metric =
         format!("raft_certificate_end_timestamp_seconds{{node=\"1\"}} {}\n", unix_seconds(expiry));
-    for metrics in [http_request(address, "GET /metrics", ""), ctl(&cluster, "metrics")] {
+    for metrics in [http_request(http_addr, "GET /metrics", ""), ctl(&cluster, "metrics")] {
         assert!(metrics.contains(&metric), "{metrics}");
     }
 
-    certify_until(SystemTime::now() - DAY);
-    assert!(reload(&mut cluster, 1));
+    issue_chain_until(SystemTime::now() - DAY);
+    assert!(try_reload(&mut cluster, 1));
     assert_ne!(try_ctl(&cluster, "ping").0, 0, "no client can connect");
-    let ready = http_request(address, "GET /readyz", "");
-    assert!(ready.contains(" 503 ") && ready.contains("intermediate CA has expired"), "{ready}");
+    let readiness = http_request(http_addr, "GET /readyz", "");
+    assert!(
+        readiness.contains(" 503 ") && readiness.contains("intermediate CA has expired"),
+        "{readiness}"
+    );
 
-    certify_until(SystemTime::now() + 365 * DAY);
-    assert!(reload(&mut cluster, 1));
-    assert!(http_request(address, "GET /readyz", "").contains(" 200 "));
+    issue_chain_until(SystemTime::now() + 365 * DAY);
+    assert!(try_reload(&mut cluster, 1));
+    assert!(http_request(http_addr, "GET /readyz", "").contains(" 200 "));
     assert!(!try_ctl(&cluster, "health").1.contains("certificate"));
 }
 
 #[test]
 fn short_lived_certificates_leave_the_cluster_healthy() {
     let authority = TestCa::new("CA");
-    let (mut cluster, address) = single_node_cluster(&authority);
+    let (mut cluster, http_addr) = single_node_cluster(&authority);
     let now = SystemTime::now();
     for (name, file) in [(NODE_NAME, "node-1"), ("user-alice.test.raft.internal", "client")] {
         let cert = authority.issue_between(name, 1, now - Duration::from_secs(60), now + DAY);
         cert.write(&cluster.directory().join("tls"), file);
     }
-    start_with_http(&mut cluster, address);
+    start_with_http(&mut cluster, http_addr);
     let (_, health) = try_ctl(&cluster, "health");
     assert!(!health.contains("certificate"), "{health}");
     ctl(&cluster, "tls show");
@@ -79,11 +82,11 @@ fn short_lived_certificates_leave_the_cluster_healthy() {
 #[test]
 fn client_and_node_both_warn_of_expiring_client_certificate() {
     let authority = TestCa::new("CA");
-    let (mut cluster, address) = single_node_cluster(&authority);
+    let (mut cluster, http_addr) = single_node_cluster(&authority);
     let expiry = SystemTime::now() + 9 * DAY + DAY / 2;
     let cert = authority.issue_until("user-alice.test.raft.internal", 7, expiry);
     cert.write(&cluster.directory().join("tls"), "client");
-    start_with_http(&mut cluster, address);
+    start_with_http(&mut cluster, http_addr);
     let warning = "client.pem: its certificate expires in 9 days: renew it";
     assert!(ctl(&cluster, "put a 1").contains(warning));
     let (code, health) = try_ctl(&cluster, "health --json");

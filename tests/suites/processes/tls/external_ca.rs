@@ -10,16 +10,16 @@ use redis::Commands;
 use super::*;
 use crate::gate::Gate;
 
-const BILLING: ClusterSpec = ClusterSpec { name: "billing", ..SHAPE };
+const BILLING_SPEC: ClusterSpec = ClusterSpec { name: "billing", ..BASE_SPEC };
 
 /// The code blocks of the section "Your company's CA" in docs/security.md.
 struct GuideSnippets {
     settings: String,
     make_ca: String,
-    trust: String,
-    issue: String,
+    trust_ca: String,
+    issue_certs: String,
     permissions: String,
-    both_names: String,
+    transition_settings: String,
 }
 
 impl GuideSnippets {
@@ -29,27 +29,28 @@ impl GuideSnippets {
         let mut blocks = section.split("```").skip(1).step_by(2).map(|block| {
             block.lines().skip(1).map(|line| format!("{}\n", line.trim())).collect::<String>()
         });
-        let [settings, make_ca, trust, issue, permissions, both_names] =
+        let [settings, make_ca, trust_ca, issue_certs, permissions, transition_settings] =
             std::array::from_fn(|_| blocks.next().expect("code block not found"));
-        GuideSnippets { settings, make_ca, trust, issue, permissions, both_names }
+        GuideSnippets { settings, make_ca, trust_ca, issue_certs, permissions, transition_settings }
     }
 
     /// Runs shell commands that may call the guide's `issue` function.
     #[track_caller]
     fn run(&self, cluster: &Cluster, commands: &str) {
-        let (function, _) = self.issue.split_once("\nfor ").expect("a loop follows the function");
+        let (function, _) =
+            self.issue_certs.split_once("\nfor ").expect("a loop follows the function");
         run_shell(cluster, &format!("{function}\n{commands}"));
     }
 
     /// Creates a cluster with the guide's settings and files. No node is started.
-    fn create_cluster(&self, shape: &ClusterSpec) -> Cluster {
-        let cluster = Cluster::new(shape);
+    fn create_cluster(&self, spec: &ClusterSpec) -> Cluster {
+        let cluster = Cluster::new(spec);
         cluster.append_config(&self.settings);
-        let issue = match shape.nodes {
-            1 => self.issue.replace("1 2 3", "1"),
-            _ => self.issue.clone(),
+        let issue = match spec.node_count {
+            1 => self.issue_certs.replace("1 2 3", "1"),
+            _ => self.issue_certs.clone(),
         };
-        let output = run_shell(&cluster, &[&self.make_ca[..], &self.trust, &issue].concat());
+        let output = run_shell(&cluster, &[&self.make_ca[..], &self.trust_ca, &issue].concat());
         assert_contains(&output, &["node 1", "user admin", "user invoices"]);
         cluster
     }
@@ -83,7 +84,7 @@ fn assert_ctl_fails(cluster: &Cluster, args: &str, code: i32, texts: &[&str]) {
 #[ignore = "needs openssl"]
 fn documented_external_ca_setup_works() {
     let guide = GuideSnippets::read();
-    let mut cluster = guide.create_cluster(&BILLING);
+    let mut cluster = guide.create_cluster(&BILLING_SPEC);
     cluster.start_all();
     run_shell(&cluster, &guide.permissions);
     assert_ctl_fails(&cluster, "--cert tls/invoices.pem put other 1", 6, &["invoices"]);
@@ -110,7 +111,7 @@ fn documented_external_ca_setup_works() {
 #[ignore = "needs openssl"]
 fn certificates_matching_no_name_rule_are_rejected() {
     let guide = GuideSnippets::read();
-    let mut cluster = guide.create_cluster(&ClusterSpec { nodes: 1, ..BILLING });
+    let mut cluster = guide.create_cluster(&ClusterSpec { node_count: 1, ..BILLING_SPEC });
     cluster.start_all();
     for name in [
         "DNS:www.example.com",
@@ -134,7 +135,7 @@ fn certificates_matching_no_name_rule_are_rejected() {
         watch.output().contains("seen")
     });
     cluster.replace_in_config("billing/{user}", "sales/{user}");
-    assert!(reload(&mut cluster, 1));
+    assert!(try_reload(&mut cluster, 1));
     cluster.node(1).wait_for_output("is no longer one of user invoices");
     watch.kill();
     assert_ctl_fails(
@@ -146,7 +147,7 @@ fn certificates_matching_no_name_rule_are_rejected() {
 
     cluster.replace_in_config("DNS:raft-{node}", "DNS:db-{node}");
     assert_ctl_fails(&cluster, "get key", 6, &["dialed node 1", "DNS:raft-1.example.com"]);
-    assert!(!reload(&mut cluster, 1), "the node's own certificate would match no rule");
+    assert!(!try_reload(&mut cluster, 1), "the node's own certificate would match no rule");
     cluster.node(1).wait_for_output("use its own certificate, with DNS:db-1.example.com");
 }
 
@@ -154,11 +155,11 @@ fn certificates_matching_no_name_rule_are_rejected() {
 #[ignore = "needs openssl"]
 fn node_accepts_common_name_types_and_key_formats() {
     let guide = GuideSnippets::read();
-    let mut cluster = guide.create_cluster(&ClusterSpec { nodes: 1, ..BILLING });
+    let mut cluster = guide.create_cluster(&ClusterSpec { node_count: 1, ..BILLING_SPEC });
     let (host, config) = (cluster.address(1).0, cluster.config());
     let sign = "openssl req -x509 -key tls/node-1.key -out tls/node-1.pem -CA company/issuing.pem \
                 -CAkey company/issuing.key -addext basicConstraints=CA:FALSE";
-    let chain = "cat company/issuing.pem >> tls/node-1.pem";
+    let append_chain = "cat company/issuing.pem >> tls/node-1.pem";
     for (rule, commands) in [
         ("IP:{host}", format!("issue node-1 DNS:x.example.com,IP:{host} serverAuth,clientAuth")),
         // RSA in PKCS #1, no subject, and no extended key usage.
@@ -166,7 +167,7 @@ fn node_accepts_common_name_types_and_key_formats() {
             "URI:spiffe://example.com/raft/{node}",
             format!(
                 "openssl genrsa -traditional -out tls/node-1.key 2048
-                 {sign} -subj / -addext subjectAltName=critical,URI:spiffe://example.com/raft/1; {chain}"
+                 {sign} -subj / -addext subjectAltName=critical,URI:spiffe://example.com/raft/1; {append_chain}"
             ),
         ),
         // RSA in PKCS #8, no alternative name, and the whole chain without line breaks at the ends.
@@ -204,39 +205,41 @@ fn node_accepts_common_name_types_and_key_formats() {
 #[ignore = "needs openssl"]
 fn running_cluster_switches_to_external_ca_without_failed_requests() {
     let guide = GuideSnippets::read();
-    let mut cluster = cluster_with_permissions(&BILLING);
+    let mut cluster = cluster_with_permissions(&BILLING_SPEC);
     let (original_config, mut gate) = (cluster.config(), Gate::start(&cluster));
     let term = |cluster: &Cluster| number_after(&ctl(cluster, "status --json"), "\"term\":");
     let (first_term, mut redis) = (term(&cluster), gate.connect());
-    let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
-    let (should_stop, writer_count) = (stop.clone(), count.clone());
+    let (stop, write_count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
+    let (should_stop, shared_count) = (stop.clone(), write_count.clone());
     let writer = thread::spawn(move || {
         while !should_stop.load(Ordering::Relaxed) {
-            assert_eq!(redis.incr("n", 1), Ok(writer_count.fetch_add(1, Ordering::Relaxed) + 1));
+            assert_eq!(redis.incr("n", 1), Ok(shared_count.fetch_add(1, Ordering::Relaxed) + 1));
         }
     });
-    let mut finish_step = |cluster: &mut Cluster| {
-        assert!(cluster.ids().all(|id| reload(cluster, id)));
+    let mut reload_all_under_load = |cluster: &mut Cluster| {
+        assert!(cluster.ids().all(|id| try_reload(cluster, id)));
         let reload_count = |gate: &Gate| gate.process.output().matches(" reloaded ").count();
         let previous_reloads = reload_count(&gate);
         gate.process.signal(Signal::HUP);
         wait_until("the gate to reload", || reload_count(&gate) > previous_reloads);
-        let target = count.load(Ordering::Relaxed) + 20;
-        wait_until("writes", || writer.is_finished() || count.load(Ordering::Relaxed) >= target);
+        let target = write_count.load(Ordering::Relaxed) + 20;
+        wait_until("writes", || {
+            writer.is_finished() || write_count.load(Ordering::Relaxed) >= target
+        });
     };
 
     run_shell(&cluster, &format!("{}cp tls/client.* company", guide.make_ca));
-    cluster.append_config(&guide.both_names);
-    finish_step(&mut cluster);
-    run_shell(&cluster, &guide.trust);
-    finish_step(&mut cluster);
-    run_shell(&cluster, &guide.issue);
-    finish_step(&mut cluster);
+    cluster.append_config(&guide.transition_settings);
+    reload_all_under_load(&mut cluster);
+    run_shell(&cluster, &guide.trust_ca);
+    reload_all_under_load(&mut cluster);
+    run_shell(&cluster, &guide.issue_certs);
+    reload_all_under_load(&mut cluster);
     ctl(&cluster, "--cert company/client.pem user ls");
     let (_, names) = guide.settings.split_once("require\n").expect("the names follow the mode");
     cluster.write_config(&format!("{original_config}{names}"));
     run_shell(&cluster, "cp tls/ca.pem company/both.pem; cp company/root.pem tls/ca.pem");
-    finish_step(&mut cluster);
+    reload_all_under_load(&mut cluster);
 
     stop.store(true, Ordering::Relaxed);
     writer.join().expect("each increment was applied once");

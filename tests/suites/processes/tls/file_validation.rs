@@ -9,7 +9,7 @@ use super::*;
 
 /// Shell functions for the test cases. `sign NAME ISSUER EXTENSIONS [OPTION...]` creates `NAME.pem`
 /// for `NAME.key`.
-const PRELUDE: &str = r#"
+const SHELL_PRELUDE: &str = r#"
 set -e; umask 077; rm -rf tls; mkdir tls; cd tls
 CA='basicConstraints=critical,CA:TRUE'
 NAME='subjectAltName=DNS:node-1.test.raft.internal'
@@ -27,11 +27,11 @@ chain() { sec1 sub; sign sub ca "$1"; sign node-1 sub "$NAME"; cat sub.pem >> no
 sec1 ca; root ca; sec1 node-1
 "#;
 
-fn generate_files(cluster: &Cluster, case: &str) {
+fn generate_files(cluster: &Cluster, script: &str) {
     let mut shell = Command::new("sh");
-    shell.current_dir(cluster.directory()).arg("-c").arg(format!("{PRELUDE}{case}"));
+    shell.current_dir(cluster.directory()).arg("-c").arg(format!("{SHELL_PRELUDE}{script}"));
     let output = run(&mut shell);
-    assert_eq!(output.code, 0, "this test needs openssl 3; {case}: {output:?}");
+    assert_eq!(output.code, 0, "this test needs openssl 3; {script}: {output:?}");
 }
 
 /// Runs `raft --check-config` with the extra `args`. Returns its exit code and stderr.
@@ -44,7 +44,7 @@ fn check_config(cluster: &Cluster, args: &[&str]) -> (i32, String) {
 
 fn single_node_cluster() -> Cluster {
     let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-    set_mode(&cluster, "require");
+    write_tls_mode(&cluster, "require");
     cluster
 }
 
@@ -52,7 +52,7 @@ fn single_node_cluster() -> Cluster {
 #[ignore = "needs openssl"]
 fn startup_check_config_and_tls_show_accept_the_same_files() {
     let mut cluster = single_node_cluster();
-    for case in [
+    for script in [
         "node",
         "sec1 node-1 secp384r1; node",
         "pkcs1 node-1; node",
@@ -60,11 +60,11 @@ fn startup_check_config_and_tls_show_accept_the_same_files() {
         "pkcs1 ca; root ca; node",
         "chain $CA",
     ] {
-        generate_files(&cluster, case);
-        let (code, text) = check_config(&cluster, &[]);
-        assert_eq!(code, 0, "{case}: {text}");
-        let (code, text) = try_ctl(&cluster, "tls show");
-        assert_eq!(code, 0, "{case}: {text}");
+        generate_files(&cluster, script);
+        let (code, output) = check_config(&cluster, &[]);
+        assert_eq!(code, 0, "{script}: {output}");
+        let (code, output) = try_ctl(&cluster, "tls show");
+        assert_eq!(code, 0, "{script}: {output}");
         cluster.start_node(1);
         // A node's certificate is also valid as a client certificate.
         ctl(&cluster, "--cert tls/node-1.pem put key value");
@@ -76,7 +76,7 @@ fn startup_check_config_and_tls_show_accept_the_same_files() {
 #[ignore = "needs openssl"]
 fn startup_check_config_and_tls_show_report_the_same_errors() {
     let mut cluster = single_node_cluster();
-    for (case, expected) in [
+    for (script, expected_error) in [
         ("node; rm ca.pem", "can't be read: No such file"),
         ("node; rm node-1.key", "can't be read: No such file"),
         ("node; chmod 644 node-1.key", "others may read this private key"),
@@ -106,16 +106,16 @@ fn startup_check_config_and_tls_show_report_the_same_errors() {
             "an intermediate CA must follow",
         ),
     ] {
-        generate_files(&cluster, case);
+        generate_files(&cluster, script);
         cluster.start_node(1);
         let startup_result = (cluster.node(1).wait(), cluster.node(1).output());
         let show_result = try_ctl(&cluster, "tls show --json");
-        for ((code, text), expected_code) in
+        for ((code, output), expected_code) in
             [(startup_result, 78), (check_config(&cluster, &[]), 78), (show_result, 1)]
         {
             assert!(
-                code == expected_code && text.contains(expected),
-                "{case}: exit {code}: {text}"
+                code == expected_code && output.contains(expected_error),
+                "{script}: exit {code}: {output}"
             );
         }
     }
@@ -125,22 +125,25 @@ fn startup_check_config_and_tls_show_report_the_same_errors() {
 #[ignore = "needs openssl"]
 fn check_config_requires_files_of_named_node_or_all_local_nodes() {
     let cluster = Cluster::new(&ClusterSpec::default());
-    set_mode(&cluster, "require");
+    write_tls_mode(&cluster, "require");
     assert_eq!(check_config(&cluster, &[]).0, 78, "there are no files");
     assert_eq!(check_config(&cluster, &["--set", "Tls.Mode=off"]).0, 0);
     generate_files(&cluster, "node");
     assert_eq!(check_config(&cluster, &["-n", "1"]).0, 0);
-    let (code, text) = check_config(&cluster, &[]);
-    assert!(code == 78 && text.contains("node-2.pem") && text.contains("node-3.pem"), "{text}");
+    let (code, output) = check_config(&cluster, &[]);
+    assert!(
+        code == 78 && output.contains("node-2.pem") && output.contains("node-3.pem"),
+        "{output}"
+    );
 }
 
 #[test]
 #[ignore = "needs openssl"]
 fn certificates_with_openssl_keys_can_be_renewed() {
     let cluster = single_node_cluster();
-    for keys in ["true", "pkcs1 ca; root ca; pkcs1 node-1", "sec1 node-1 secp384r1"] {
-        generate_files(&cluster, &format!("{keys}; node; : > revoked.pem"));
+    for key_script in ["true", "pkcs1 ca; root ca; pkcs1 node-1", "sec1 node-1 secp384r1"] {
+        generate_files(&cluster, &format!("{key_script}; node; : > revoked.pem"));
         ctl(&cluster, "tls renew");
-        assert_eq!(check_config(&cluster, &[]).0, 0, "{keys}");
+        assert_eq!(check_config(&cluster, &[]).0, 0, "{key_script}");
     }
 }

@@ -11,7 +11,7 @@ use super::expiry::unix_seconds;
 use super::*;
 use crate::gate::Gate;
 
-const SINGLE_NODE: ClusterSpec = ClusterSpec { nodes: 1, ..SHAPE };
+const SINGLE_NODE: ClusterSpec = ClusterSpec { node_count: 1, ..BASE_SPEC };
 
 impl Gate {
     /// Starts a gate, and waits until it has reached the cluster.
@@ -52,12 +52,12 @@ fn cluster_with_gate_user() -> (Cluster, String) {
     let cluster = cluster_with_permissions(&SINGLE_NODE);
     ctl(&cluster, "role set all --read= --write=");
     ctl(&cluster, "user add gate --role all");
-    let id = issue_token(&cluster, "gate");
-    (cluster, id)
+    let token_id = issue_token(&cluster, "gate");
+    (cluster, token_id)
 }
 
 #[test]
-fn a_gate_uses_a_new_token_without_a_restart() {
+fn gate_uses_new_token_without_restart() {
     let (cluster, old_token_id) = cluster_with_gate_user();
     let gate = Gate::start_and_wait(&cluster, &["--token-file", "token"]);
     let mut redis = gate.connect();
@@ -127,17 +127,24 @@ fn gate_warns_before_its_certificates_expire() {
     cluster.start_all();
     let (directory, expiry) = (cluster.directory().join("tls"), SystemTime::now() + 10 * DAY);
     let mut gate = Gate::start_and_wait(&cluster, &[]);
-    let metrics = |gate: &Gate| {
-        let redis = redis::cmd("RAFT.METRICS").query(&mut gate.connect());
-        [redis.expect("RAFT.METRICS failed"), http_request(gate.etcd_addr(), "GET /metrics", "")]
+    let fetch_metrics = |gate: &Gate| {
+        let redis_metrics = redis::cmd("RAFT.METRICS").query(&mut gate.connect());
+        [
+            redis_metrics.expect("RAFT.METRICS failed"),
+            http_request(gate.etcd_addr(), "GET /metrics", ""),
+        ]
     };
-    assert!(metrics(&gate).iter().all(|text| text.contains("\nraft_gate_ending_certificates 0\n")));
+    assert!(
+        fetch_metrics(&gate)
+            .iter()
+            .all(|text| text.contains("\nraft_gate_ending_certificates 0\n"))
+    );
     authority.issue_until("user-alice.test.raft.internal", 7, expiry).write(&directory, "client");
     gate.process
         .wait_for_output("certificate_ends detail=\"tls/client.pem: its certificate expires");
     let metric =
         format!("raft_gate_client_certificate_end_timestamp_seconds {}\n", unix_seconds(expiry));
-    for text in metrics(&gate) {
+    for text in fetch_metrics(&gate) {
         assert!(text.contains(&metric) && text.contains("ending_certificates 1\n"), "{text}");
     }
 
@@ -145,12 +152,12 @@ fn gate_warns_before_its_certificates_expire() {
     let mut gate = Gate::start_and_wait(&cluster, &["--server-cert", "tls/gate.pem"]);
     gate.process.wait_for_output("certificate_ends detail=\"tls/gate.pem: its certificate expires");
     // The project's TLS client accepts only servers whose certificate names a node.
-    let expected =
+    let expected_peer =
         ExpectedPeer::new(Some("test"), None).expect("the cluster name is a valid DNS name");
-    let socket = TcpStream::connect((gate.host, gate.port)).expect("the gate listens");
+    let socket = TcpStream::connect((gate.host, gate.redis_port)).expect("the gate listens");
     socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("failed to set the read timeout");
     let mut stream =
-        TlsStream::new(load_credentials(&cluster, "client").connect(&expected), socket);
+        TlsStream::new(load_credentials(&cluster, "client").connect(&expected_peer), socket);
     stream.write_all(b"RAFT.METRICS\r\nQUIT\r\n").expect("failed to send the commands");
     read_until(&mut BufReader::new(stream), &metric.replace("client", "server"));
 }

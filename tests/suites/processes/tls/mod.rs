@@ -29,7 +29,7 @@ use rustix::process::Signal;
 use self::certificates::{TestCa, write_private_file};
 use self::client::FallbackClient;
 
-const SHAPE: ClusterSpec = ClusterSpec::STABLE_LEADER;
+const BASE_SPEC: ClusterSpec = ClusterSpec::STABLE_LEADER;
 
 /// Writes the certificates of the nodes, and of the user alice.
 fn write_certificates(cluster: &Cluster, authority: &TestCa) {
@@ -45,10 +45,10 @@ fn write_certificates(cluster: &Cluster, authority: &TestCa) {
 
 /// Returns a cluster with the TLS `mode` and certificates issued by `authority`. No node is
 /// started.
-fn tls_cluster(shape: &ClusterSpec, authority: &TestCa, mode: &str) -> Cluster {
-    let cluster = Cluster::new(shape);
+fn tls_cluster(spec: &ClusterSpec, authority: &TestCa, mode: &str) -> Cluster {
+    let cluster = Cluster::new(spec);
     write_certificates(&cluster, authority);
-    set_mode(&cluster, mode);
+    write_tls_mode(&cluster, mode);
     cluster
 }
 
@@ -73,10 +73,10 @@ fn tls_client(cluster: &Cluster) -> FallbackClient {
 }
 
 /// Sets the TLS mode in raft.ini.
-fn set_mode(cluster: &Cluster, mode: &str) {
+fn write_tls_mode(cluster: &Cluster, mode: &str) {
     let text = cluster.config();
-    let (before, _) = text.split_once("\n[Tls]").unwrap_or((&text, ""));
-    let text = format!("{before}\n[Tls]\nMode = {mode}\nDirectory = tls\n");
+    let (other_sections, _) = text.split_once("\n[Tls]").unwrap_or((&text, ""));
+    let text = format!("{other_sections}\n[Tls]\nMode = {mode}\nDirectory = tls\n");
     cluster.write_config(&text);
 }
 
@@ -88,16 +88,16 @@ fn try_ctl(cluster: &Cluster, args: &str) -> (i32, String) {
 
 #[track_caller]
 fn ctl(cluster: &Cluster, args: &str) -> String {
-    let (code, text) = try_ctl(cluster, args);
-    assert_eq!(code, 0, "{args}: {text}");
-    text
+    let (code, output) = try_ctl(cluster, args);
+    assert_eq!(code, 0, "{args}: {output}");
+    output
 }
 
 /// Starts a cluster with TLS and permissions, set up as the manual describes. `client.pem` belongs
 /// to an admin.
-fn cluster_with_permissions(shape: &ClusterSpec) -> Cluster {
-    let mut cluster = Cluster::new(shape);
-    set_mode(&cluster, "require");
+fn cluster_with_permissions(spec: &ClusterSpec) -> Cluster {
+    let mut cluster = Cluster::new(spec);
+    write_tls_mode(&cluster, "require");
     ctl(&cluster, "tls init");
     cluster.start_all();
     for command in ["role set root --admin", "user add admin --role root", "user enable admin"] {
@@ -136,16 +136,16 @@ fn http_request(address: (IpAddr, u16), request: &str, body: &str) -> String {
 }
 
 /// Makes node `id` reload raft.ini. Returns whether the node accepted the new configuration.
-fn reload(cluster: &mut Cluster, id: u16) -> bool {
+fn try_reload(cluster: &mut Cluster, id: u16) -> bool {
     let node = cluster.node(id);
-    let count =
+    let count_reloads =
         |text: &str| [" reloaded ", " not_reloaded "].map(|event| text.matches(event).count());
     // SIGHUP would kill a process that hasn't installed its signal handlers yet.
     node.wait_for_output("listening on");
-    let before = count(&node.output());
+    let before = count_reloads(&node.output());
     node.signal(Signal::HUP);
     wait_for("the node to reload raft.ini", || {
-        let after = count(&node.output());
+        let after = count_reloads(&node.output());
         (after != before).then_some(after[0] > before[0])
     })
 }
@@ -156,31 +156,31 @@ fn change_mode(cluster: &mut Cluster, mode: &str) {
 }
 
 fn change_mode_on(cluster: &mut Cluster, ids: impl IntoIterator<Item = u16>, mode: &str) {
-    set_mode(cluster, mode);
+    write_tls_mode(cluster, mode);
     for id in ids {
         // Retry, because connections that the new mode forbids may not have been replaced yet.
-        wait_until("the mode to change", || reload(cluster, id));
+        wait_until("the mode to change", || try_reload(cluster, id));
     }
 }
 
 /// A background thread that writes continuously and panics if a write fails.
 struct WriteLoad {
-    stop: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     write_count: Arc<AtomicU32>,
-    reconnect: Arc<AtomicBool>,
+    should_reconnect: Arc<AtomicBool>,
     writer: JoinHandle<bool>,
 }
 
 impl WriteLoad {
     fn start(mut client: FallbackClient) -> WriteLoad {
-        let (stop, reconnect) =
+        let (should_stop, should_reconnect) =
             (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         let write_count = Arc::new(AtomicU32::new(0));
-        let (should_stop, should_reconnect, count) =
-            (stop.clone(), reconnect.clone(), write_count.clone());
+        let (stop_flag, reconnect_flag, count) =
+            (should_stop.clone(), should_reconnect.clone(), write_count.clone());
         let writer = thread::spawn(move || {
-            while !should_stop.load(Ordering::Relaxed) {
-                if should_reconnect.swap(false, Ordering::Relaxed) {
+            while !stop_flag.load(Ordering::Relaxed) {
+                if reconnect_flag.swap(false, Ordering::Relaxed) {
                     client.disconnect();
                 }
                 let value = count.load(Ordering::Relaxed).to_string();
@@ -189,7 +189,7 @@ impl WriteLoad {
             }
             client.uses_tls()
         });
-        WriteLoad { stop, write_count, reconnect, writer }
+        WriteLoad { should_stop, write_count, should_reconnect, writer }
     }
 
     /// Waits until some more writes have succeeded.
@@ -203,28 +203,28 @@ impl WriteLoad {
 
     /// Makes the client reconnect.
     fn reconnect(&self) {
-        self.reconnect.store(true, Ordering::Relaxed);
+        self.should_reconnect.store(true, Ordering::Relaxed);
         self.wait_for_writes();
     }
 
     /// Stops the load. Returns whether the last write was encrypted.
     fn stop(self) -> bool {
-        self.stop.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         self.writer.join().expect("a write failed")
     }
 }
 
 #[test]
 fn running_cluster_enables_and_disables_tls_without_failed_requests() {
-    let mut cluster = Cluster::start(&SHAPE);
+    let mut cluster = Cluster::start(&BASE_SPEC);
     write_certificates(&cluster, &TestCa::new("CA"));
     let leader_status = cluster.wait_for_leader_status();
     let load = WriteLoad::start(tls_client(&cluster));
     load.wait_for_writes();
 
     change_mode(&mut cluster, "allow");
-    set_mode(&cluster, "require");
-    assert!(!reload(&mut cluster, 1), "node 1 still has inbound plaintext connections");
+    write_tls_mode(&cluster, "require");
+    assert!(!try_reload(&mut cluster, 1), "node 1 still has inbound plaintext connections");
     let output = cluster.node(1).output();
     assert!(output.contains("node 2 is connected to this node without TLS"), "{output}");
     assert!(output.contains("Set Mode = prefer on all nodes"), "{output}");
@@ -256,7 +256,7 @@ fn running_cluster_enables_and_disables_tls_without_failed_requests() {
 
 #[test]
 fn nodes_enable_tls_while_waiting_to_bootstrap() {
-    let mut cluster = tls_cluster(&SHAPE, &TestCa::new("CA"), "allow");
+    let mut cluster = tls_cluster(&BASE_SPEC, &TestCa::new("CA"), "allow");
     (1..=2).for_each(|id| cluster.start_node(id));
     // Once both nodes wait only for node 3, they are connected to each other.
     (1..=2).for_each(|id| cluster.node(id).wait_for_output("waiting_to_form detail=\"node 3 at "));
@@ -282,10 +282,12 @@ fn tls_cluster_bootstraps_and_survives_leader_crash() {
     cluster.node(leader).kill();
     put(&mut client, "two");
     cluster.start_node(leader);
-    let mut restarted =
+    let mut restarted_client =
         FallbackClient::new(cluster.client_options([leader]), load_credentials(&cluster, "client"));
     wait_for("the restarted node to catch up", || {
-        let (behind, ahead) = (restarted.status().ok()?, client.status().ok()?);
-        (behind.applied >= ahead.commit && behind.leader.is_some()).then_some(())
+        let (restarted_status, cluster_status) =
+            (restarted_client.status().ok()?, client.status().ok()?);
+        (restarted_status.applied >= cluster_status.commit && restarted_status.leader.is_some())
+            .then_some(())
     });
 }

@@ -8,8 +8,8 @@ use super::*;
 /// plaintext.
 #[track_caller]
 fn assert_dials_node_3_without_tls(cluster: &mut Cluster) {
-    set_mode(cluster, "require");
-    assert!(!reload(cluster, 1), "node 3 doesn't speak TLS");
+    write_tls_mode(cluster, "require");
+    assert!(!try_reload(cluster, 1), "node 3 doesn't speak TLS");
     let output = cluster.node(1).output();
     assert!(output.contains("this node is connected to node 3 without TLS"), "{output}");
 }
@@ -18,7 +18,7 @@ fn assert_dials_node_3_without_tls(cluster: &mut Cluster) {
 #[ignore = "needs the git history and --full"]
 fn cluster_with_0_1_node_enables_tls_without_failed_requests() {
     let old_build = ReleaseCheckout::built(Release::V0_1);
-    let mut cluster = Cluster::new(&SHAPE);
+    let mut cluster = Cluster::new(&BASE_SPEC);
     write_certificates(&cluster, &TestCa::new("CA"));
     for id in cluster.ids() {
         cluster.start_node_with_binary(id, &old_build.raft_binary());
@@ -37,11 +37,11 @@ fn cluster_with_0_1_node_enables_tls_without_failed_requests() {
     for mode in ["allow", "prefer"] {
         change_mode_on(&mut cluster, [1, 2], mode);
         load.reconnect();
-        let commit = cluster.wait_for_status(1).commit;
-        wait_for("node 3 to follow", || (cluster.status(3)?.applied >= commit).then_some(()));
+        let commit_index = cluster.wait_for_status(1).commit;
+        wait_for("node 3 to follow", || (cluster.status(3)?.applied >= commit_index).then_some(()));
     }
     assert_dials_node_3_without_tls(&mut cluster);
-    set_mode(&cluster, "prefer");
+    write_tls_mode(&cluster, "prefer");
     cluster.node(3).shut_down();
     cluster.start_node(3);
     change_mode(&mut cluster, "require");
@@ -53,7 +53,7 @@ fn cluster_with_0_1_node_enables_tls_without_failed_requests() {
 
 #[test]
 fn connection_is_encrypted_soon_after_peer_enables_tls() {
-    let mut cluster = Cluster::start(&SHAPE);
+    let mut cluster = Cluster::start(&BASE_SPEC);
     write_certificates(&cluster, &TestCa::new("CA"));
     let leader_status = cluster.wait_for_leader_status();
     let load = WriteLoad::start(tls_client(&cluster));

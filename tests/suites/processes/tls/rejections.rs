@@ -34,11 +34,12 @@ fn rejection_reason(cluster: &Cluster, issuer: &str, cert: Option<&CertifiedKeyP
     if let Some(cert) = cert {
         cert.write(&directory, "other");
     }
-    let own = cert.map(|_| (directory.join("other.pem"), directory.join("other.key")));
-    let files = TlsFiles { ca: directory.join("both.pem"), own, ..ca_only_files(cluster) };
+    let cert_and_key = cert.map(|_| (directory.join("other.pem"), directory.join("other.key")));
+    let files =
+        TlsFiles { ca: directory.join("both.pem"), own: cert_and_key, ..ca_only_files(cluster) };
     let credentials = Credentials::load(&files).expect("failed to load the credentials");
     let endpoint = cluster.client_options([1]).endpoints.remove(0);
-    match NodeConnection::new(&endpoint, &credentials, Instant::now() + WAIT_TIMEOUT) {
+    match NodeConnection::connect(&endpoint, &credentials, Instant::now() + WAIT_TIMEOUT) {
         Ok((_, reply)) => match reply.verdict {
             HelloResult::Refused { text, .. } => text,
             HelloResult::Accepted { .. } => panic!("the client was accepted"),
@@ -71,20 +72,20 @@ fn rejected_client_learns_what_is_wrong_with_its_certificate() {
 }
 
 /// Sends a hello that claims to come from node 7, using a certificate issued for `name`.
-fn hello_as_node_7(cluster: &Cluster, authority: &TestCa, name: &str) -> HelloResult {
+fn send_hello_as_node_7(cluster: &Cluster, authority: &TestCa, name: &str) -> HelloResult {
     authority.issue(name, 7).write(&cluster.directory().join("tls"), "seven");
     let Endpoint { address, node, .. } = cluster.client_options([1]).endpoints.remove(0);
     let socket = dial(&address, Instant::now() + WAIT_TIMEOUT);
-    let expected =
+    let expected_peer =
         ExpectedPeer::new(Some("test"), node).expect("the cluster name is a valid DNS name");
-    let session = load_credentials(cluster, "seven").connect(&expected);
+    let session = load_credentials(cluster, "seven").connect(&expected_peer);
     let mut stream = TlsStream::new(session, socket.expect("the node listens"));
     let member = Member { id: NodeId::new(7).expect("not 0"), incarnation: Incarnation(7) };
-    let bytes = client_hello_with(|hello| {
+    let hello_bytes = client_hello_with(|hello| {
         (hello.purpose, hello.party.member) = (ConnectionKind::Peer, Some(member));
         hello.party.cluster_name = "test".to_owned();
     });
-    std::io::Write::write_all(&mut stream, &bytes).expect("failed to send the hello");
+    std::io::Write::write_all(&mut stream, &hello_bytes).expect("failed to send the hello");
     let mut reader = FrameReader::outbound(ConnectionKind::Peer);
     loop {
         let fill_result = reader.fill(&mut stream, 1).expect("failed to read the hello reply");
@@ -104,14 +105,14 @@ fn peer_certificate_must_match_node_id() {
         ("node-7.elsewhere.raft.internal", "names node-7.elsewhere"),
         ("user-alice.test.raft.internal", "names user-alice"),
     ] {
-        match hello_as_node_7(&cluster, &authority, name) {
+        match send_hello_as_node_7(&cluster, &authority, name) {
             HelloResult::Refused { text, .. } => assert!(text.contains(expected), "{text}"),
             HelloResult::Accepted { .. } => panic!("{name} was accepted"),
         }
     }
     // With the right certificate, node 7 may still be rejected, but not because of the certificate.
     if let HelloResult::Refused { text, .. } =
-        hello_as_node_7(&cluster, &authority, "node-7.test.raft.internal")
+        send_hello_as_node_7(&cluster, &authority, "node-7.test.raft.internal")
     {
         assert!(!text.contains("certificate"), "{text}");
     }
@@ -119,7 +120,7 @@ fn peer_certificate_must_match_node_id() {
 
 #[test]
 fn sender_without_certificate_cannot_stop_a_node() {
-    let mut cluster = tls_cluster(&SHAPE, &TestCa::new("CA"), "require");
+    let mut cluster = tls_cluster(&BASE_SPEC, &TestCa::new("CA"), "require");
     cluster.start_all();
     let mut client = tls_client(&cluster);
     wait_for("a write", || client.put("key", "value").ok());
@@ -133,13 +134,13 @@ fn sender_without_certificate_cannot_stop_a_node() {
     wait_for("node 1 to lose its leader", || {
         node_1_client.status().ok()?.leader.is_none().then_some(())
     });
-    let bytes = client_hello_with(|hello| {
+    let hello_bytes = client_hello_with(|hello| {
         (hello.purpose, hello.party.member) = (ConnectionKind::Peer, member_2);
         (hello.party.cluster, hello.party.epoch) = (status.cluster, status.epoch.next());
         hello.party.cluster_name = "test".to_owned();
     });
     let mut stream = raw::connect(&cluster, 1);
-    std::io::Write::write_all(&mut stream, &bytes).expect("failed to send the hello");
+    std::io::Write::write_all(&mut stream, &hello_bytes).expect("failed to send the hello");
     let text = raw::read_hello_reply(&mut stream).expect_err("the hello should be rejected");
     assert!(text.contains("accepts only TLS connections"), "{text}");
     node_1_client.status().expect("the node still runs");
@@ -151,19 +152,19 @@ fn anonymous_credentials(cluster: &Cluster) -> Credentials {
 }
 
 #[test]
-fn a_client_without_a_certificate_is_disconnected_when_one_is_required() {
+fn anonymous_client_is_disconnected_once_certificates_are_required() {
     let authority = TestCa::new("CA");
     let mut cluster = tls_cluster(&ClusterSpec::SINGLE_NODE, &authority, "prefer");
     cluster.start_all();
     let anonymous = anonymous_credentials(&cluster);
     let endpoint = cluster.client_options([1]).endpoints.remove(0);
     let mut connection = wait_for("a connection", || {
-        NodeConnection::new(&endpoint, &anonymous, Instant::now() + WAIT_TIMEOUT).ok()
+        NodeConnection::connect(&endpoint, &anonymous, Instant::now() + WAIT_TIMEOUT).ok()
     })
     .0;
     connection.ping().expect("the client should be accepted");
-    set_mode(&cluster, "require");
-    assert!(reload(&mut cluster, 1));
+    write_tls_mode(&cluster, "require");
+    assert!(try_reload(&mut cluster, 1));
     match connection.next_event() {
         Ok(ChannelEvent::Goodbye(text)) => assert!(text.contains("with a certificate"), "{text}"),
         other => panic!("{other:?}"),
@@ -207,21 +208,21 @@ fn token_client_stays_connected_across_reload() {
         }
         other => panic!("{other:?}"),
     }
-    assert!(reload(&mut cluster, 1));
+    assert!(try_reload(&mut cluster, 1));
     connection.channel.queue_request(1, WAIT_TIMEOUT, RequestBody::Ping);
     let reply = next_event(&mut connection);
     assert!(matches!(reply, ChannelEvent::Reply(_)), "{reply:?}");
 }
 
 #[test]
-fn a_connection_is_closed_when_its_certificate_is_revoked() {
+fn connection_is_closed_when_its_certificate_is_revoked() {
     let authority = TestCa::new("CA");
     let mut cluster = start_single_node(&authority);
     let endpoint = cluster.client_options([1]).endpoints.remove(0);
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let connect = |name| {
         let credentials = load_credentials(&cluster, name);
-        NodeConnection::new(&endpoint, &credentials, deadline)
+        NodeConnection::connect(&endpoint, &credentials, deadline)
             .expect("the client should be accepted")
             .0
     };
@@ -265,7 +266,7 @@ fn health_warns_while_changed_certificates_cannot_be_loaded() {
         wait_until("the warning", || health_codes(&mut client) == ["certificates_not_loaded"]);
         write_private_file(&file, &valid_pem);
         if should_reload {
-            assert!(reload(&mut cluster, 1));
+            assert!(try_reload(&mut cluster, 1));
         }
         wait_until("the warning to clear", || health_codes(&mut client).is_empty());
     }
@@ -277,8 +278,8 @@ fn health_warns_before_certificate_expires() {
     let cluster = start_single_node(&authority);
     let mut client = tls_client(&cluster);
     assert_eq!(health_codes(&mut client), Vec::<String>::new());
-    let soon = SystemTime::now() + 20 * DAY;
-    let cert = authority.issue_until("node-1.test.raft.internal", 2, soon);
+    let expiry = SystemTime::now() + 20 * DAY;
+    let cert = authority.issue_until("node-1.test.raft.internal", 2, expiry);
     cert.write(&cluster.directory().join("tls"), "node-1");
     wait_until("the warning", || health_codes(&mut client) == ["certificate_ends"]);
 }

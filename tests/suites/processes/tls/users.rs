@@ -8,8 +8,8 @@ use crate::members::node_address;
 const JOIN_ARGS: [&str; 5] = ["--join", "--set", "Tls.Mode=require", "--set", "Tls.Directory=tls"];
 
 #[test]
-fn an_admin_with_a_token_adds_and_replaces_members() {
-    let mut cluster = cluster_with_permissions(&ClusterSpec { spares: 1, ..SHAPE });
+fn admin_with_token_adds_and_replaces_members() {
+    let mut cluster = cluster_with_permissions(&ClusterSpec { spare_count: 1, ..BASE_SPEC });
     ctl(&cluster, "tls issue node-4");
     issue_token(&cluster, "admin");
     cluster.start_node_with(4, &JOIN_ARGS);
@@ -28,7 +28,8 @@ fn an_admin_with_a_token_adds_and_replaces_members() {
 
 #[test]
 fn unverified_token_gets_only_status_until_node_joins() {
-    let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, spares: 1, ..SHAPE });
+    let mut cluster =
+        cluster_with_permissions(&ClusterSpec { node_count: 1, spare_count: 1, ..BASE_SPEC });
     ctl(&cluster, "tls issue node-2");
     ctl(&cluster, "put key secret");
     cluster.start_node_with(2, &JOIN_ARGS);
@@ -51,28 +52,30 @@ fn unverified_token_gets_only_status_until_node_joins() {
 
 #[test]
 fn new_node_that_rejects_admin_is_not_reported_as_down() {
-    let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, spares: 1, ..SHAPE });
+    let mut cluster =
+        cluster_with_permissions(&ClusterSpec { node_count: 1, spare_count: 1, ..BASE_SPEC });
     let (other_ca, directory) = (TestCa::new("other"), cluster.directory().join("other"));
     fs::create_dir(&directory).expect("failed to create the directory");
     write_private_file(&directory.join("ca.pem"), &other_ca.pem());
     other_ca.issue("node-2.test.raft.internal", 2).write(&directory, "node-2");
     cluster.start_node_with(2, &[&JOIN_ARGS[..4], &["Tls.Directory=other"]].concat());
-    let (code, text) =
+    let (code, output) =
         try_ctl(&cluster, &format!("--json members add {}", node_address(&cluster, 2)));
-    assert!(code != 0 && text.contains("the new node is running"), "{text}");
-    assert!(text.contains("compare [Tls]") && !text.contains("start it"), "{text}");
+    assert!(code != 0 && output.contains("the new node is running"), "{output}");
+    assert!(output.contains("compare [Tls]") && !output.contains("start it"), "{output}");
 }
 
 /// A node that is catching up doesn't know the admin's token yet. In this test the admin doesn't
 /// trust the node's CA instead, which has the same effect but is permanent.
 #[test]
 fn adding_a_node_can_be_repeated_while_only_the_leader_can_reach_it() {
-    let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, spares: 1, ..SHAPE });
+    let mut cluster =
+        cluster_with_permissions(&ClusterSpec { node_count: 1, spare_count: 1, ..BASE_SPEC });
     let (other_ca, directory) = (TestCa::new("other"), cluster.directory().join("tls"));
     let first_ca = fs::read_to_string(directory.join("ca.pem")).expect("failed to read ca.pem");
     write_private_file(&directory.join("first-ca"), &first_ca);
     write_private_file(&directory.join("ca.pem"), &(first_ca + &other_ca.pem()));
-    assert!(reload(&mut cluster, 1));
+    assert!(try_reload(&mut cluster, 1));
     other_ca.issue("node-2.test.raft.internal", 2).write(&directory, "node-2");
     cluster.start_node_with(2, &JOIN_ARGS);
     let add_command = format!("members add {}", node_address(&cluster, 2));
@@ -82,16 +85,23 @@ fn adding_a_node_can_be_repeated_while_only_the_leader_can_reach_it() {
 
 #[test]
 fn node_that_ignores_permissions_is_reported_until_restart() {
-    let mut cluster = cluster_with_permissions(&ClusterSpec { nodes: 1, ..SHAPE });
+    let mut cluster = cluster_with_permissions(&ClusterSpec { node_count: 1, ..BASE_SPEC });
     for (flags, ignored_by) in [(&["--ignore-permissions"][..], "[1]"), (&[], "[]")] {
         cluster.node(1).kill();
         cluster.start_node_with(1, flags);
-        let is_ignored = !flags.is_empty();
-        assert_eq!(ctl(&cluster, "user ls").contains("node 1 runs with --ignore"), is_ignored);
+        let ignores_permissions = !flags.is_empty();
+        assert_eq!(
+            ctl(&cluster, "user ls").contains("node 1 runs with --ignore"),
+            ignores_permissions
+        );
         let users_json = ctl(&cluster, "user ls --json");
         assert!(users_json.contains(&format!("\"ignored_by\":{ignored_by}")), "{users_json}");
         let (code, health) = try_ctl(&cluster, "health --json");
-        assert_eq!(health.contains("\"permissions_ignored\",\"node\":1"), is_ignored, "{health}");
-        assert!(code == 1 || !is_ignored, "{health}");
+        assert_eq!(
+            health.contains("\"permissions_ignored\",\"node\":1"),
+            ignores_permissions,
+            "{health}"
+        );
+        assert!(code == 1 || !ignores_permissions, "{health}");
     }
 }

@@ -75,7 +75,7 @@ fn documented_names<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
 /// `tests/suites/tidy/main.rs` checks that the programs log the events that the current docs list.
 #[test]
 #[ignore = "needs the git history"]
-fn the_events_of_nodes_and_gates_keep_their_names() {
+fn node_and_gate_events_keep_their_names() {
     let current = include_str!("../../../../docs/monitoring.md");
     for old_build in ReleaseCheckout::unpacked_since(Release::V0_4) {
         let released = old_build.read_source("docs/monitoring.md");
@@ -122,12 +122,12 @@ fn compare_options(programs: [&Path; 2], command: &[&str]) -> usize {
 
 #[test]
 #[ignore = "needs the git history"]
-fn the_programs_keep_their_commands_and_options() {
+fn programs_keep_their_commands_and_options() {
     for old_build in ReleaseCheckout::built_since(Release::V0_1) {
         compare_options([&old_build.raft_binary(), &binary_path("raft")], &[]);
-        let ctl = old_build.raft_binary().with_file_name("raft-ctl");
-        let commands = compare_options([&ctl, &binary_path("raft-ctl")], &[]);
-        assert!(commands > 50, "only {commands} commands were found");
+        let old_ctl = old_build.raft_binary().with_file_name("raft-ctl");
+        let command_count = compare_options([&old_ctl, &binary_path("raft-ctl")], &[]);
+        assert!(command_count > 50, "only {command_count} commands were found");
         if old_build.release > Release::V0_1 {
             compare_options([&old_build.gate_binary(), &binary_path("raft-gate")], &[]);
         }
@@ -136,7 +136,7 @@ fn the_programs_keep_their_commands_and_options() {
 
 /// Commands without side effects, so that the old and the current `raft-ctl` can both run them on
 /// the same cluster.
-const QUERIES: &[&str] = &[
+const QUERIES_SINCE_0_1: &[&str] = &[
     "get greeting nothing",
     "get",
     "put greeting hello --dry-run",
@@ -239,8 +239,8 @@ pub(crate) fn json_keys(json: &str) -> BTreeSet<&str> {
 /// Like `json_keys`, but skips the placeholders that an old release prints for entries of later
 /// feature levels.
 fn known_json_keys(json: &str) -> BTreeSet<&str> {
-    let known = json.lines().filter(|line| !line.contains("\"known\":false"));
-    known.flat_map(json_keys).filter(|name| !name.starts_with("kind ")).collect()
+    let known_lines = json.lines().filter(|line| !line.contains("\"known\":false"));
+    known_lines.flat_map(json_keys).filter(|name| !name.starts_with("kind ")).collect()
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
         let cluster = Cluster::start(&ClusterSpec::SINGLE_NODE);
         cluster.client().put_until_acked("greeting", "hello");
         let mut setup_commands = vec!["--client-id job --seq 1 incr counted"];
-        let mut queries = QUERIES.to_vec();
+        let mut queries = QUERIES_SINCE_0_1.to_vec();
         if old_build.release > Release::V0_1 {
             setup_commands.extend([
                 "role set all --admin",

@@ -63,20 +63,21 @@ fn documented_downgrade_survives_reloads_without_false_rollback_alarm() {
 fn upgrade_and_downgrade(old_build: &ReleaseCheckout) {
     let level = old_build.release.feature_level();
     let cluster = Cluster::new(&ClusterSpec::DEFAULT);
-    let start = |binary: &std::path::Path, id: u16| {
+    let start_node = |binary: &std::path::Path, id: u16| {
         let mut command = isolated_command(binary);
         command.args(["-c", "raft.ini", "-n", &id.to_string()]);
         command.env("RAFT_CLUSTER_MAXFEATURELEVEL", level.to_string());
         cluster.launch(command, &format!("node {id}"))
     };
-    let mut nodes: Vec<_> = cluster.ids().map(|id| start(&old_build.raft_binary(), id)).collect();
+    let mut nodes: Vec<_> =
+        cluster.ids().map(|id| start_node(&old_build.raft_binary(), id)).collect();
     let load = Load::start_and_warm_up(&cluster);
     for binary in [binary_path("raft"), old_build.raft_binary()] {
         for (id, node) in cluster.ids().zip(&mut nodes) {
             node.shut_down();
             let output = node.output();
             assert!(!output.contains(" regressed ") && !output.contains(" suspended "), "{output}");
-            *node = start(&binary, id);
+            *node = start_node(&binary, id);
             make_leader(&cluster, id);
             node.signal(Signal::HUP);
             node.wait_for_output("reloaded");

@@ -13,7 +13,7 @@ use raft_test_cluster::harness::{
 use raft_wire::RejectionCode;
 
 use crate::bootstrap::wait_for_feature_level;
-use crate::collections::{self, ALL_TYPES, export, import};
+use crate::collections::{self, ALL_TYPES_EXPORT, export, import};
 use crate::load::Load;
 
 /// A transaction that needs a higher feature level than version 0.1 has.
@@ -89,14 +89,14 @@ fn assert_newer_commands_rejected(cluster: &Cluster) {
 /// so far.
 #[track_caller]
 pub(crate) fn assert_same_state(cluster: &Cluster) {
-    let commit = cluster.wait_for_leader_status().commit;
+    let commit_index = cluster.wait_for_leader_status().commit;
     let hashes = wait_for("all nodes to reach the same checkpoint", || {
         // Triggering a snapshot appends a checkpoint.
         cluster.try_ctl("snapshot trigger");
         let statuses: Vec<_> = cluster.ids().map(|id| cluster.wait_for_status(id)).collect();
-        let checkpoint = statuses[0].state_hash_index;
-        let is_reached = checkpoint >= commit
-            && statuses.iter().all(|status| status.state_hash_index == checkpoint);
+        let checkpoint_index = statuses[0].state_hash_index;
+        let is_reached = checkpoint_index >= commit_index
+            && statuses.iter().all(|status| status.state_hash_index == checkpoint_index);
         is_reached.then(|| statuses.iter().map(|status| status.state_hash).collect::<Vec<_>>())
     });
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "the states differ: {hashes:x?}");
@@ -104,7 +104,7 @@ pub(crate) fn assert_same_state(cluster: &Cluster) {
 
 /// The two versions of `raft`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Version {
+enum NodeVersion {
     Old,
     Current,
 }
@@ -116,7 +116,7 @@ fn restart_from_snapshot(
     cluster: &mut Cluster,
     old_client: &OldClient<'_>,
     id: u16,
-    version: Version,
+    version: NodeVersion,
     leader: u16,
 ) {
     make_leader(cluster, leader);
@@ -131,8 +131,8 @@ fn restart_from_snapshot(
         (cluster.status(leader)?.first > last_index.next()).then_some(())
     });
     match version {
-        Version::Old => cluster.start_node_with_binary(id, &old_client.build.raft_binary()),
-        Version::Current => cluster.start_node(id),
+        NodeVersion::Old => cluster.start_node_with_binary(id, &old_client.build.raft_binary()),
+        NodeVersion::Current => cluster.start_node(id),
     }
     cluster.node(id).wait_for_output("snapshot_installed");
     cluster.wait_until_all_respond();
@@ -160,11 +160,11 @@ fn check_rolling_upgrade(build: &ReleaseCheckout) {
 
     // Until the last node is upgraded, any node can be downgraded.
     for (id, version, leader) in [
-        (1, Version::Current, 3),
-        (2, Version::Old, 1),
-        (1, Version::Old, 3),
-        (1, Version::Current, 2),
-        (2, Version::Current, 3),
+        (1, NodeVersion::Current, 3),
+        (2, NodeVersion::Old, 1),
+        (1, NodeVersion::Old, 3),
+        (1, NodeVersion::Current, 2),
+        (2, NodeVersion::Current, 3),
     ] {
         restart_from_snapshot(&mut cluster, &old_client, id, version, leader);
         for leader in [id, 3] {
@@ -183,7 +183,7 @@ fn check_rolling_upgrade(build: &ReleaseCheckout) {
             }
         }
     }
-    restart_from_snapshot(&mut cluster, &old_client, 3, Version::Current, 1);
+    restart_from_snapshot(&mut cluster, &old_client, 3, NodeVersion::Current, 1);
     wait_for_feature_level(&cluster, FEATURE_LEVEL);
     wait_until("the new commands", || try_newer_write(&cluster).is_none());
     run_newer_txn(&cluster).expect_code(0);
@@ -230,7 +230,7 @@ fn mixed_version_cluster_bootstraps_at_older_feature_level() {
 #[test]
 #[ignore = "needs the git history and --full"]
 fn node_that_does_not_support_feature_level_is_not_added() {
-    let releases = ReleaseCheckout::unpacked_since(Release::V0_1).map(|past| past.release);
+    let releases = ReleaseCheckout::unpacked_since(Release::V0_1).map(|checkout| checkout.release);
     let outdated = releases.filter(|release| release.feature_level() < FEATURE_LEVEL);
     for build in outdated.map(ReleaseCheckout::built) {
         let mut cluster = Cluster::new(&ClusterSpec::default());
@@ -265,8 +265,8 @@ fn old_client_gets_no_response_it_cannot_decode() {
         .transact(&outer.transaction().expect("the transaction is within the size limit"))
         .expect("the transaction failed");
     let outcomes = ["1", "2"].map(|seq| {
-        let mut outcome = build.raft_ctl(&cluster);
-        run(outcome.args(["--client-id", "newer", "--seq", seq, "outcome", "--json"])).stdout
+        let mut command = build.raft_ctl(&cluster);
+        run(command.args(["--client-id", "newer", "--seq", seq, "outcome", "--json"])).stdout
     });
     let is_unsupported = |outcome: &String| outcome.contains("\"code\":\"unsupported\"");
     assert_eq!(
@@ -281,7 +281,7 @@ fn old_client_gets_no_response_it_cannot_decode() {
 fn an_old_client_reads_a_collection_as_an_empty_value() {
     for build in [Release::V0_1, Release::V0_4].map(ReleaseCheckout::built) {
         let cluster = collections::start_single_node();
-        import(&cluster, ALL_TYPES).expect_code(0);
+        import(&cluster, ALL_TYPES_EXPORT).expect_code(0);
         let old_client = OldClient { build, write_count: 0 };
         let exported = old_client.ctl(&cluster, &["export"]);
         for key in ["hash", "list", "set", "zset", "stream"] {
@@ -289,6 +289,6 @@ fn an_old_client_reads_a_collection_as_an_empty_value() {
             assert_contains(&exported, &[&format!(r#"{{"key":"{key}","value":"","#)]);
             assert_eq!(run(build.raft_ctl(&cluster).args(["incr", key])).code, 2);
         }
-        assert_eq!(export(&cluster), ALL_TYPES);
+        assert_eq!(export(&cluster), ALL_TYPES_EXPORT);
     }
 }

@@ -23,8 +23,8 @@ fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     vectors.filter(|(name, _)| *name != "entry")
 }
 
-fn vector(wanted: &str) -> Vec<u8> {
-    let (_, bytes) = vectors().find(|(name, _)| *name == wanted).expect("no such vector");
+fn vector(vector_name: &str) -> Vec<u8> {
+    let (_, bytes) = vectors().find(|(name, _)| *name == vector_name).expect("no such vector");
     bytes
 }
 
@@ -67,11 +67,11 @@ fn both_directions_of_clients_and_peers_are_recognised() {
     }
 }
 
-fn delete_command(key: &[u8]) -> Vec<u8> {
+fn encode_delete(key: &[u8]) -> Vec<u8> {
     [&[2, 0][..], &(key.len() as u32).to_le_bytes(), key].concat()
 }
 
-fn redis_command(line: &'static str) -> Vec<u8> {
+fn encode_redis_command(line: &'static str) -> Vec<u8> {
     let args = line.split(' ').map(Into::into).collect();
     let call = Call { commands: vec![args], ..Call::default() };
     [vec![12, 0], Batch { calls: vec![call], ..Batch::default() }.encode()].concat()
@@ -81,13 +81,13 @@ fn redis_command(line: &'static str) -> Vec<u8> {
 fn command_shows_only_name_and_truncated_escaped_first_key() {
     let etcd_put = b"\x0e\0\x0a\x0a\x12\x08\x12\x06\x0a\x01k\x12\x01v\x18\x01";
     for (command, expected) in [
-        (delete_command("größe".as_bytes()), "del key=größe"),
-        (delete_command(b"a\n\x1b[2J\xff\xe2\x80\xae"), r"del key=a\n\u{1b}[2J\xff\u{202e}"),
-        (delete_command(b"a b=\"c"), r#"del key="a b=\"c""#),
-        (delete_command(&[b'k'; 65]), &format!("del key={}...", "k".repeat(64))),
-        (redis_command("EVALSHA secret 1 k secret"), "redis calls=1 call=evalsha key=k"),
-        (redis_command("secret secret"), "redis calls=1"),
-        (redis_command("ZUNIONSTORE"), "redis calls=1"),
+        (encode_delete("größe".as_bytes()), "del key=größe"),
+        (encode_delete(b"a\n\x1b[2J\xff\xe2\x80\xae"), r"del key=a\n\u{1b}[2J\xff\u{202e}"),
+        (encode_delete(b"a b=\"c"), r#"del key="a b=\"c""#),
+        (encode_delete(&[b'k'; 65]), &format!("del key={}...", "k".repeat(64))),
+        (encode_redis_command("EVALSHA secret 1 k secret"), "redis calls=1 call=evalsha key=k"),
+        (encode_redis_command("secret secret"), "redis calls=1"),
+        (encode_redis_command("ZUNIONSTORE"), "redis calls=1"),
         (etcd_put.to_vec(), "etcd call=put key=k"),
     ] {
         let frame = request_frame(&[vec![1], command].concat());
@@ -117,7 +117,7 @@ fn invalid_bytes_are_explained_after_the_valid_messages() {
 }
 
 #[test]
-fn a_message_from_a_pipe_is_printed_before_the_next_one_arrives() {
+fn piped_message_is_printed_before_next_one_arrives() {
     let mut command = isolated_command(&binary_path("raft-ctl"));
     command.args(["log", "wire", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();

@@ -9,7 +9,7 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, assert_cont
 use super::{decode_capture, ping_frame, request_frame};
 
 /// Sends a hello and all of `bytes` without reading. Then returns the node's last message, decoded.
-fn last_message(cluster: &Cluster, bytes: &[u8]) -> String {
+fn last_message_after(cluster: &Cluster, bytes: &[u8]) -> String {
     let mut stream = raw::connect_with_hello(cluster, 1);
     stream.set_write_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
     stream.write_all(bytes).expect("the node should keep reading");
@@ -46,7 +46,7 @@ fn goodbye_describes_error_before_and_after_bootstrap() {
     ] {
         for cluster in [&bootstrapped, &bootstrapping] {
             assert_contains(
-                &last_message(cluster, &frame),
+                &last_message_after(cluster, &frame),
                 &["goodbye", &location, expected_error],
             );
         }
@@ -56,9 +56,13 @@ fn goodbye_describes_error_before_and_after_bootstrap() {
 #[test]
 fn goodbye_reaches_client_whose_pipeline_exceeds_socket_buffers() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-    let put = request_frame(b"\x01\x01\0\x01\0\0\0k\x01\0\0\0v");
-    let pipeline = [ping_frame().repeat(2_000), request_frame(&[99]), put.repeat(500_000)].concat();
-    assert_contains(&last_message(&cluster, &pipeline), &["goodbye", "operation at offset 22"]);
+    let put_frame = request_frame(b"\x01\x01\0\x01\0\0\0k\x01\0\0\0v");
+    let pipeline =
+        [ping_frame().repeat(2_000), request_frame(&[99]), put_frame.repeat(500_000)].concat();
+    assert_contains(
+        &last_message_after(&cluster, &pipeline),
+        &["goodbye", "operation at offset 22"],
+    );
     assert_eq!(
         cluster.client().get("k"),
         None,

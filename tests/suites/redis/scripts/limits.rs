@@ -22,10 +22,10 @@ fn balances(store: &mut LocalExecutor) -> [Reply; 2] {
 
 /// Runs a script that needs much of its time limit, and retries if a busy host makes it time out.
 fn eval_retrying_timeouts(store: &mut LocalExecutor, script: &str) -> Reply {
-    let completed = (0..10)
+    let final_reply = (0..10)
         .map(|_| eval(store, script))
         .find(|reply| *reply != Reply::Error(TIMEOUT_ERROR.into()));
-    completed.unwrap_or_else(|| panic!("{script} timed out on every attempt"))
+    final_reply.unwrap_or_else(|| panic!("{script} timed out on every attempt"))
 }
 
 /// Runs each snippet between the debit and the credit of a money transfer. Asserts that the script
@@ -52,7 +52,7 @@ fn assert_aborted(expected: &str, snippets: &[impl AsRef<str>]) {
 
 #[test]
 fn timeout_cannot_be_caught() {
-    let endless = [
+    let endless_loops = [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
         "local function loop() while true do end end while true do xpcall(loop, loop) end",
@@ -64,7 +64,7 @@ fn timeout_cannot_be_caught() {
         "while true do load(function() return ' ' end) end",
         "loadstring('local a return ' .. ('a or '):rep(1e5) .. 'a')",
     ];
-    assert_aborted(TIMEOUT_ERROR, &endless);
+    assert_aborted(TIMEOUT_ERROR, &endless_loops);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn out_of_memory_cannot_be_caught() {
 
 #[test]
 fn out_of_memory_in_library_function_aborts_script() {
-    let fill =
+    let fill_script =
         "local s, t = ('x'):rep(1e5), {} local m = s..s..s..s..s redis.call('set', 'long', m..m)
         repeat t[#t + 1] = m .. #t until collectgarbage('count') > 63 * 1024";
     let snippets = [
@@ -103,7 +103,9 @@ fn out_of_memory_in_library_function_aborts_script() {
     ];
     assert_aborted(
         OUT_OF_MEMORY_ERROR,
-        &snippets.map(|snippet| format!("{fill} for i = 1, 100 do t[#t + 1] = {{{snippet}}} end")),
+        &snippets.map(|snippet| {
+            format!("{fill_script} for i = 1, 100 do t[#t + 1] = {{{snippet}}} end")
+        }),
     );
 }
 
@@ -143,8 +145,8 @@ fn exceeding_size_or_depth_limits_aborts_script() {
 
 #[test]
 fn script_failing_on_redis_only_feature_has_no_effect() {
-    let unknown = ["redis.call('nosuch')", "do return redis.pcall('nosuch') end"];
-    assert_aborted("Unknown Redis command called from script: 'nosuch'", &unknown);
+    let unknown_commands = ["redis.call('nosuch')", "do return redis.pcall('nosuch') end"];
+    assert_aborted("Unknown Redis command called from script: 'nosuch'", &unknown_commands);
     assert_aborted("a key has 1 to 4096 bytes", &["redis.call('set', '', 1)"]);
     // A script can still probe for a command with `pcall` and continue without it.
     let mut store = store_with_account();
@@ -166,8 +168,8 @@ fn script_error_does_not_roll_back_writes_like_redis() {
 #[test]
 fn scripts_in_transaction_share_one_time_limit() {
     let mut store = store_with_account();
-    let slow = ["EVALSHA", "local t = os.clock() while os.clock() < t + 0.01 do end", "0"];
-    let mut commands = vec![&slow[..]; 100];
+    let slow_command = ["EVALSHA", "local t = os.clock() while os.clock() < t + 0.01 do end", "0"];
+    let mut commands = vec![&slow_command[..]; 100];
     commands[0] = &["DECRBY", "a", "30"];
     let reply = execute(&mut store, &build_batch(&commands));
     assert_eq!(reply, Reply::Array(vec![Reply::Error(TIMEOUT_ERROR.into()); 100]));
@@ -277,17 +279,18 @@ fn script_exceeding_remaining_node_memory_has_no_effect() {
 }
 
 #[test]
-fn a_long_queue_is_emptied_with_little_memory() {
-    const JOBS: i64 = 10_000;
-    let fill = format!(
-        "for id = 1, {JOBS} do redis.call('rpush', 'q', id) redis.call('hset', 'job:' .. id, 'f', 'v') end"
+fn long_queue_is_emptied_with_little_memory() {
+    const JOB_COUNT: i64 = 10_000;
+    let fill_script = format!(
+        "for id = 1, {JOB_COUNT} do redis.call('rpush', 'q', id) redis.call('hset', 'job:' .. \
+         id, 'f', 'v') end"
     );
     let rq_script = "while true do local id = redis.call('lpop', 'q') if not id then break end redis.call('del', 'job:' .. id) end";
     let bullmq_script = "for _, id in ipairs(redis.call('lrange', 'q', 0, -1)) do redis.call('del', 'job:' .. id) end redis.call('del', 'q')";
     for (snippet, min_script_bytes) in [(rq_script, 0), (bullmq_script, 7 << 20), ("", 0)] {
         let mut store = store_with_lua();
-        eval(&mut store, &fill);
-        assert_eq!(store.call(&["DBSIZE"]), Reply::Integer(JOBS + 1));
+        eval(&mut store, &fill_script);
+        assert_eq!(store.call(&["DBSIZE"]), Reply::Integer(JOB_COUNT + 1));
         // A tenth of what a full node has for 100,000 jobs.
         store.env.memory_bytes = 1800 << 10;
         store.env.min_script_bytes = min_script_bytes;

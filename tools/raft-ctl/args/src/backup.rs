@@ -13,7 +13,7 @@ use super::{KeyRangeArgs, datetime, parse};
 
 /// Keep a continuous backup for point-in-time recovery.
 #[derive(Subcommand, Debug)]
-#[command(after_long_help = HELP)]
+#[command(after_long_help = BACKUP_HELP)]
 pub enum BackupCommand {
     /// Archive all committed entries, until stopped
     ///
@@ -48,7 +48,7 @@ pub enum BackupCommand {
     Verify(BackupVerifyArgs),
 }
 
-const HELP: &str = "\
+const BACKUP_HELP: &str = "\
 TARGET is a directory, or s3://BUCKET/PREFIX. S3 needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
 and AWS_REGION or AWS_ENDPOINT_URL in the environment. Only follow and base need the cluster.";
 
@@ -201,10 +201,10 @@ fn parse_retention(text: &str) -> Result<Retention, String> {
     if let Ok(number) = text.parse::<u64>() {
         return Err(format!("give a unit, as in {number}d or {number}h"));
     }
-    let time = parse::long_duration(text)?;
+    let duration = parse::long_duration(text)?;
     let is_ambiguous = text.trim_end().ends_with('M');
     Ok(Retention {
-        duration: if is_ambiguous { time * MINUTES_PER_MONTH } else { time },
+        duration: if is_ambiguous { duration * MINUTES_PER_MONTH } else { duration },
         is_ambiguous,
     })
 }

@@ -66,7 +66,7 @@ pub struct BenchArgs {
     #[arg(long, value_name = "N", default_value = "100k", value_parser = parse::count)]
     pub keys: u64,
     /// Choose keys from a Zipf distribution with this exponent (default: uniform)
-    #[arg(long, value_name = "S", value_parser = parse::exponent)]
+    #[arg(long, value_name = "S", value_parser = parse::zipf_exponent)]
     pub zipf: Option<f64>,
     /// Measure for this many seconds
     #[arg(long, value_name = "N", default_value_t = 10,

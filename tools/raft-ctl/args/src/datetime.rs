@@ -75,9 +75,10 @@ fn parse_with_separate_zone(text: &str) -> Option<Timestamp> {
     let position = words.iter().position(|word| is_offset(word) || is_utc(word))?;
     let zone = words.remove(position);
     let offset = if is_utc(zone) { "Z" } else { zone };
-    let rest = words.join(" ");
-    let local = LAYOUTS.iter().find_map(|layout| DateTime::strptime(layout, &rest).ok())?;
-    format!("{local}{offset}").parse().ok()
+    let without_zone = words.join(" ");
+    let local_time =
+        LAYOUTS.iter().find_map(|layout| DateTime::strptime(layout, &without_zone).ok())?;
+    format!("{local_time}{offset}").parse().ok()
 }
 
 fn is_offset(word: &str) -> bool {

@@ -97,24 +97,28 @@ pub(super) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
         .ok_or_else(|| format!("expected an index, or {}", datetime::EXPECTED_FORMATS))
 }
 
-/// Warns about indexes that are beyond `last`, or that were probably meant as Unix timestamps. The
-/// log holds the entries after `base`.
-pub fn warn_if_out_of_range(points: [Option<RestorePoint>; 2], base: Index, last: Index) {
+/// Warns about indexes that are beyond `last_index`, or that were probably meant as Unix timestamps. The
+/// log holds the entries after `base_index`.
+pub fn warn_if_out_of_range(
+    points: [Option<RestorePoint>; 2],
+    base_index: Index,
+    last_index: Index,
+) {
     let warning = |point| match point {
         // After a restore, all indexes exceed the Unix time in seconds.
-        RestorePoint::Entry(index) if index <= base => unix_time_hint(point),
-        _ => beyond_end_warning(point, last),
+        RestorePoint::Entry(index) if index <= base_index => unix_time_hint(point),
+        _ => beyond_end_warning(point, last_index),
     };
     for text in points.into_iter().flatten().filter_map(warning) {
         log::warn!("{text}");
     }
 }
 
-fn beyond_end_warning(point: RestorePoint, last: Index) -> Option<String> {
-    if !matches!(point, RestorePoint::Entry(index) if index > last) {
+fn beyond_end_warning(point: RestorePoint, last_index: Index) -> Option<String> {
+    if !matches!(point, RestorePoint::Entry(index) if index > last_index) {
         return None;
     }
-    let warning = format!("{point} is beyond the end, which is entry {last}");
+    let warning = format!("{point} is beyond the end, which is entry {last_index}");
     Some(match unix_time_hint(point) {
         Some(hint) => format!("{warning}; {hint}"),
         None => warning,

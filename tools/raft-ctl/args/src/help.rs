@@ -20,24 +20,24 @@ pub(super) fn group_subcommands(command: Command) -> Command {
     let styles = command.get_styles();
     let header = *styles.get_header();
     let literal = *styles.get_literal();
-    let mut list = String::new();
-    for (group, names) in GROUPS {
-        list += &format!("{header}{group}:{header:#}\n");
+    let mut command_list = String::new();
+    for (heading, names) in GROUPS {
+        command_list += &format!("{header}{heading}:{header:#}\n");
         for name in names.split(' ') {
             let subcommand =
                 command.find_subcommand(name).expect("GROUPS lists only existing commands");
             let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
-            list += &format!("  {literal}{name:<15}{literal:#}  {about}");
+            command_list += &format!("  {literal}{name:<15}{literal:#}  {about}");
             for alias in subcommand.get_visible_aliases() {
-                list += &format!(" [alias: {alias}]");
+                command_list += &format!(" [alias: {alias}]");
             }
-            list.push('\n');
+            command_list.push('\n');
         }
-        list.push('\n');
+        command_list.push('\n');
     }
     command.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n\
-         {list}{header}Options of every command:{header:#}\n{{options}}{{after-help}}"
+         {command_list}{header}Options of every command:{header:#}\n{{options}}{{after-help}}"
     ))
 }
 

@@ -356,7 +356,7 @@ pub enum Command {
 mod tests {
     use super::*;
 
-    fn assert_help_fits(command: &mut clap::Command, path: &str) {
+    fn assert_no_shadowing(command: &mut clap::Command, path: &str) {
         for help in [command.render_help(), command.render_long_help()] {
             for line in help.to_string().lines() {
                 assert!(line.chars().count() <= 80, "{path}: {line}");
@@ -364,7 +364,7 @@ mod tests {
         }
         for subcommand in command.get_subcommands_mut() {
             let path = format!("{path} {}", subcommand.get_name());
-            assert_help_fits(subcommand, &path);
+            assert_no_shadowing(subcommand, &path);
         }
     }
 
@@ -372,12 +372,12 @@ mod tests {
     fn all_help_texts_fit_in_80_columns() {
         let mut command = command();
         command.build();
-        assert_help_fits(&mut command, "raft-ctl");
+        assert_no_shadowing(&mut command, "raft-ctl");
     }
 
     #[test]
     fn no_argument_shadows_a_global_option() {
-        fn assert_help_fits(command: &clap::Command, global_ids: &[String]) {
+        fn assert_no_shadowing(command: &clap::Command, global_ids: &[String]) {
             for argument in command.get_arguments().filter(|argument| !argument.is_global_set()) {
                 let id = argument.get_id().as_str();
                 assert!(
@@ -388,14 +388,14 @@ mod tests {
             }
             command
                 .get_subcommands()
-                .for_each(|subcommand| assert_help_fits(subcommand, global_ids));
+                .for_each(|subcommand| assert_no_shadowing(subcommand, global_ids));
         }
         let command = command();
         let global_ids = command.get_arguments().filter(|argument| argument.is_global_set());
         let global_ids: Vec<String> =
             global_ids.map(|argument| argument.get_id().to_string()).collect();
         assert!(global_ids.iter().any(|id| id == "node"), "{global_ids:?}");
-        assert_help_fits(&command, &global_ids);
+        assert_no_shadowing(&command, &global_ids);
     }
 
     #[test]

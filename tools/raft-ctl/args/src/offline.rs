@@ -103,10 +103,10 @@ impl LogShowArgs {
     /// Resolves the positional arguments; a single argument is the index. clap's built-in support
     /// for omitting the first argument fails if an option comes between the two.
     pub fn dir_and_index(&self) -> Option<(Option<&Path>, u64)> {
-        let first = self.dir.as_deref()?;
+        let first_arg = self.dir.as_deref()?;
         match self.index {
-            Some(index) => Some((Some(first), index)),
-            None => Some((None, first.to_str()?.parse().ok()?)),
+            Some(index) => Some((Some(first_arg), index)),
+            None => Some((None, first_arg.to_str()?.parse().ok()?)),
         }
     }
 }

@@ -119,7 +119,7 @@ pub(super) fn fraction(text: &str) -> Result<f64, String> {
 }
 
 /// Parses the exponent of a Zipf distribution. 0 gives a uniform distribution.
-pub(super) fn exponent(text: &str) -> Result<f64, String> {
+pub(super) fn zipf_exponent(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(exponent) if (0.0..=10.0).contains(&exponent) => Ok(exponent),
         _ => Err("expected an exponent from 0 to 10, for example 0.99".to_owned()),
@@ -162,9 +162,9 @@ mod tests {
         for invalid in ["", "1.1", "-0.1", "NaN", "half"] {
             assert!(fraction(invalid).is_err(), "{invalid}");
         }
-        assert_eq!(exponent("0.99"), Ok(0.99));
+        assert_eq!(zipf_exponent("0.99"), Ok(0.99));
         for invalid in ["", "-1", "11", "NaN", "steep"] {
-            assert!(exponent(invalid).is_err(), "{invalid}");
+            assert!(zipf_exponent(invalid).is_err(), "{invalid}");
         }
     }
 }

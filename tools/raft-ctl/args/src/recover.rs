@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 /// Recover a cluster that has permanently lost its majority.
 #[derive(Subcommand, Debug)]
-#[command(after_long_help = HELP)]
+#[command(after_long_help = RECOVER_HELP)]
 pub enum RecoverCommand {
     /// Summarize the data of a surviving node
     ///
@@ -31,7 +31,7 @@ pub enum RecoverCommand {
     Apply(RecoverApplyArgs),
 }
 
-const HELP: &str = "\
+const RECOVER_HELP: &str = "\
 Starts a new epoch (generation) of the cluster, with the surviving nodes as its voters. They must be \
 stopped. Acknowledged writes are lost if no surviving node holds them. The lost nodes can't \
 rejoin with their old data.

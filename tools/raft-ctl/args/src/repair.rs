@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 /// Repair the damaged log of a stopped node with entries from the other nodes.
 #[derive(Subcommand, Debug)]
-#[command(after_long_help = HELP)]
+#[command(after_long_help = REPAIR_HELP)]
 pub enum RepairCommand {
     /// Show the damage, and which nodes hold the lost entries
     ///
@@ -29,7 +29,7 @@ pub enum RepairCommand {
     },
 }
 
-const HELP: &str = "\
+const REPAIR_HELP: &str = "\
 A node repairs itself in the same way when it starts, unless it runs with --no-repair. These \
 commands first show what they would do. A node's identity, term and vote can't be repaired, since \
 no other node has them.";

@@ -9,7 +9,7 @@ use super::parse;
 
 /// Take, list and save snapshots of the state, and read their files.
 #[derive(Subcommand, Debug)]
-#[command(after_long_help = HELP)]
+#[command(after_long_help = SNAPSHOT_HELP)]
 pub enum SnapshotCommand {
     /// Take a snapshot on every node now
     ///
@@ -48,7 +48,7 @@ pub enum SnapshotCommand {
     Verify(SnapshotFileArgs),
 }
 
-const HELP: &str = "\
+const SNAPSHOT_HELP: &str = "\
 A snapshot is a file with the whole state after one log entry. With the key-value store, all \
 nodes that take one after the same entry write the same bytes.";
 

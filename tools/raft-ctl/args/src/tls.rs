@@ -8,7 +8,7 @@ use super::parse;
 
 /// Issue and renew the certificates that authenticate nodes and clients.
 #[derive(Subcommand, Debug)]
-#[command(after_help = HELP)]
+#[command(after_help = TLS_HELP)]
 pub enum TlsCommand {
     /// Create all certificates for the cluster in raft.ini
     ///
@@ -64,7 +64,7 @@ pub enum TlsCommand {
     Show,
 }
 
-const HELP: &str = "\
+const TLS_HELP: &str = "\
 NAME is the name of a certificate's file: node-3 for node 3, user-alice for the
 user alice, client for the user admin, gate-redis.example.com for a gate whose
 clients reach it at this host, and ca for the CA. The files are where [Tls] in

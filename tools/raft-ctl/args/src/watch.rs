@@ -9,7 +9,7 @@ use super::parse;
 #[derive(Args, Debug)]
 #[command(
     override_usage = "raft-ctl watch [OPTIONS] [PREFIX] [-- COMMAND [ARGUMENTS]...]",
-    after_help = HELP
+    after_help = WATCH_HELP
 )]
 pub struct WatchArgs {
     /// Only keys with this prefix
@@ -35,7 +35,7 @@ pub struct WatchArgs {
     pub command: Vec<OsString>,
 }
 
-const HELP: &str = "\
+const WATCH_HELP: &str = "\
 COMMAND runs once for each change, in log order. Its environment holds RAFT_EVENT (put, \
 deleted or expired), RAFT_KEY, RAFT_INDEX, and after a put RAFT_VALUE and RAFT_VERSION; the \
 value is also its standard input. A variable is omitted if it would contain a NUL byte or more \

@@ -53,7 +53,7 @@ impl ClientCache {
 
     /// Takes the cached client if it was created with the same settings, or else creates a new one.
     pub(crate) fn checkout(&self, context: &Context) -> ClientGuard {
-        let options = context.options();
+        let options = context.client_options();
         let config = context.global.config.clone();
         let auth_files = context.global.auth_files();
         let key =

@@ -37,9 +37,9 @@ pub struct Context {
 impl Context {
     /// Resolves the options, and loads the configuration unless only `--endpoints` is given.
     pub fn new(global: GlobalArgs) -> Result<Context, CliError> {
-        let explicit = parse_endpoints(&global.endpoints)?;
+        let explicit_endpoints = parse_endpoints(&global.endpoints)?;
         // With --endpoints, no configuration is needed.
-        let needs_config = global.config.is_some() || explicit.is_empty();
+        let needs_config = global.config.is_some() || explicit_endpoints.is_empty();
         let loaded = needs_config.then(|| load_config(&global)).transpose()?;
         let has_cluster_name = |loaded: &&LoadedConfig| loaded.is_set("Cluster", "Name");
         let cluster_name = loaded
@@ -47,9 +47,9 @@ impl Context {
             .filter(has_cluster_name)
             .map(|loaded| loaded.config.cluster.name.clone());
         let tls = loaded.as_ref().map(LoadedConfig::tls);
-        let names =
+        let certificate_names =
             config::CertificateNames::from_config_and_flag(tls, global.node_names.as_deref());
-        let auth = global.auth_files().load_with(tls, names.map_err(CliError::usage)?);
+        let auth = global.auth_files().load_with(tls, certificate_names.map_err(CliError::usage)?);
         let auth = auth.map_err(|error| {
             CliError::new(ErrorCode::Configuration, error.to_string())
                 .hint("see --ca, --cert and --token-file, and [Tls] in raft.ini; nothing was sent")
@@ -61,20 +61,20 @@ impl Context {
         }
         let config = loaded.map(|loaded| loaded.config);
         let auth = auth.cluster_id(config.as_ref().and_then(|config| config.cluster.cluster_id));
-        let configured =
+        let configured_endpoints =
             config.as_ref().map_or(Vec::new(), |config| Options::from_config(config).endpoints);
         // Look up the node ids and labels of explicit endpoints in the configuration.
-        let with_node_info = |explicit: Endpoint| {
-            configured
+        let with_node_info = |endpoint: Endpoint| {
+            configured_endpoints
                 .iter()
-                .find(|configured| configured.address == explicit.address)
+                .find(|known| known.address == endpoint.address)
                 .cloned()
-                .unwrap_or(explicit)
+                .unwrap_or(endpoint)
         };
-        let candidates = if explicit.is_empty() {
-            configured
+        let candidates = if explicit_endpoints.is_empty() {
+            configured_endpoints
         } else {
-            explicit.into_iter().map(with_node_info).collect()
+            explicit_endpoints.into_iter().map(with_node_info).collect()
         };
         let (endpoints, fixed_endpoints) = match &global.node {
             Some(node) => (vec![select_endpoint(node, &candidates, config.as_ref())?], true),
@@ -92,7 +92,7 @@ impl Context {
         is_configured.then(|| Context::new(global)).transpose()
     }
 
-    pub fn options(&self) -> Options {
+    pub fn client_options(&self) -> Options {
         Options {
             fixed: self.fixed_endpoints,
             cluster: self.cluster_name.clone(),
@@ -104,7 +104,7 @@ impl Context {
 
     /// Returns client options that use only `endpoints` and don't retry.
     pub(crate) fn direct_options(&self, endpoints: Vec<Endpoint>, timeout: Duration) -> Options {
-        Options { endpoints, timeout, fixed: true, patient: false, ..self.options() }
+        Options { endpoints, timeout, fixed: true, patient: false, ..self.client_options() }
     }
 
     /// Creates a client for a single node, with [`Context::direct_options`].
@@ -116,7 +116,7 @@ impl Context {
 
     /// Returns the options and credentials for a new connection.
     pub fn client_setup(&self) -> ClientSetup {
-        self.options().with_auth(&self.auth)
+        self.client_options().with_auth(&self.auth)
     }
 
     /// Returns a client for this context, reusing the cached one if possible.

@@ -90,7 +90,7 @@ fn format_attempts(attempts: &[Attempt]) -> Vec<String> {
 
 /// Queries the status of all nodes, and builds an error that explains why there is no leader.
 pub fn no_leader_error(context: &Context) -> CliError {
-    let options = Options { timeout: STATUS_TIMEOUT, ..context.options() };
+    let options = Options { timeout: STATUS_TIMEOUT, ..context.client_options() };
     let responses = survey_with(&options, &context.auth);
     let statuses: Vec<&StatusReply> =
         responses.iter().filter_map(|(_, response)| response.as_deref().ok()).collect();
@@ -106,9 +106,9 @@ pub fn no_leader_error(context: &Context) -> CliError {
     let is_bootstrapping = |status: &StatusReply| status.role == StatusRole::Forming;
     let statuses: Vec<&StatusReply> =
         statuses.into_iter().filter(|status| !is_bootstrapping(status)).collect();
-    let voters = statuses.iter().map(|status| status.configuration.members().len()).max();
-    let voters = voters.unwrap_or(responses.len()).max(statuses.len());
-    let quorum = voters / 2 + 1;
+    let voter_count = statuses.iter().map(|status| status.configuration.members().len()).max();
+    let voter_count = voter_count.unwrap_or(responses.len()).max(statuses.len());
+    let quorum = voter_count / 2 + 1;
     let summaries: Vec<String> = statuses
         .iter()
         .map(|status| {
@@ -119,29 +119,29 @@ pub fn no_leader_error(context: &Context) -> CliError {
         format!("no leader: {}", summaries.join("; "))
     } else {
         format!(
-            "no leader: {} of {voters} voters responded ({}); {quorum} are needed",
+            "no leader: {} of {voter_count} voters responded ({}); {quorum} are needed",
             statuses.len(),
             summaries.join("; ")
         )
     };
     let details = responses.iter().filter_map(|(endpoint, response)| match response {
-        Err(failure) => Some(format!("{endpoint}  {}", short_reason(failure))),
+        Err(client_error) => Some(format!("{endpoint}  {}", short_reason(client_error))),
         Ok(status) if is_bootstrapping(status) => {
             Some(format!("{endpoint}  has lost its data or is new, so it has no vote"))
         }
         Ok(_) => None,
     });
-    let down = responses.iter().filter(|(_, response)| response.is_err());
-    let down_names: Vec<String> = down
+    let unreachable = responses.iter().filter(|(_, response)| response.is_err());
+    let unreachable_names: Vec<String> = unreachable
         .map(|(target, _)| target.node.map_or_else(|| target.to_string(), |id| id.to_string()))
         .collect();
     let mut reasons = statuses.iter().flat_map(|status| &status.reasons);
     let votes_missing = reasons.find(|reason| reason.code == "votes_missing");
-    let hint = match (votes_missing, statuses.len() >= quorum, &down_names[..]) {
+    let hint = match (votes_missing, statuses.len() >= quorum, &unreachable_names[..]) {
         (Some(reason), ..) => reason.message.clone(),
         (None, false, [name]) => format!("start raft on node {name}, then `raft-ctl status`"),
-        (None, false, [others @ .., last]) => {
-            format!("start raft on nodes {} or {last}, then `raft-ctl status`", others.join(", "))
+        (None, false, [rest @ .., last]) => {
+            format!("start raft on nodes {} or {last}, then `raft-ctl status`", rest.join(", "))
         }
         (None, false, []) if responses.len() > statuses.len() => {
             "most voters have lost their data: see docs/lost-majority.md".to_owned()

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::diagnose::{self, short_reason};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{GOOD, Output, VERSION, styled};
+use crate::output::{GOOD, JSON_VERSION, Output, styled};
 
 /// Fails as the command would if the user lacks a permission.
 pub fn check_permission(intent: IntendedAction, context: &Context) -> Result<(), CliError> {
@@ -23,9 +23,9 @@ pub fn check_command_permissions(
     commands: &[Command<'_>],
     context: &Context,
 ) -> Result<(), CliError> {
-    let session =
+    let open_session =
         context.global.client_id.as_ref().map(|name| open_session_command(name.as_bytes()));
-    check_intents(commands.iter().chain(&session).map(write_intent).collect(), context)
+    check_intents(commands.iter().chain(&open_session).map(to_write_intent).collect(), context)
 }
 
 /// Fails only if access is denied. Any other error, such as an unreachable cluster, is logged as a
@@ -52,7 +52,7 @@ fn is_access_denied(error: &ClientError) -> bool {
 }
 
 /// Wraps `command` in an intent, which the node checks without applying it.
-pub fn write_intent(command: &Command<'_>) -> IntendedAction {
+pub fn to_write_intent(command: &Command<'_>) -> IntendedAction {
     let mut encoded = Vec::new();
     command.encode(&mut encoded);
     IntendedAction::Write(encoded.into())
@@ -78,7 +78,7 @@ pub const fn open_session_command(name: &[u8]) -> Command<'_> {
 pub fn print_would_send(op: &str, subject: &str, out: &mut Output) -> Result<Exit, CliError> {
     if out.is_json() {
         out.print_json(
-            &serde_json::json!({ "v": VERSION, "outcome": "ok", "dry_run": true, "op": op }),
+            &serde_json::json!({ "v": JSON_VERSION, "outcome": "ok", "dry_run": true, "op": op }),
         )?
     } else {
         out.print_line(format!("{} {op} {subject}", styled(GOOD, "would send")).trim_end())?

@@ -70,17 +70,17 @@ impl<R: BufRead> Utf8Reader<R> {
     /// Transcodes the next chunk of input. Returns `false` at the end of the input.
     fn transcode_chunk(&mut self, decode_unit: fn([u8; 2]) -> u16) -> io::Result<bool> {
         let chunk = self.inner.fill_buf()?;
-        let length = chunk.len();
+        let chunk_len = chunk.len();
         self.pending.extend_from_slice(chunk);
-        self.inner.consume(length);
-        self.bytes_read += length as u64;
+        self.inner.consume(chunk_len);
+        self.bytes_read += chunk_len as u64;
         self.pos = 0;
         self.decoded = Vec::with_capacity(self.pending.len());
         let (pairs, odd_byte) = self.pending.as_chunks::<2>();
         let mut code_units: Vec<u16> = pairs.iter().map(|pair| decode_unit(*pair)).collect();
         let mut pending_len = odd_byte.len();
         // Hold back a trailing high surrogate until the low surrogate arrives.
-        if length > 0 && code_units.pop_if(|last| (0xd800..0xdc00).contains(last)).is_some() {
+        if chunk_len > 0 && code_units.pop_if(|last| (0xd800..0xdc00).contains(last)).is_some() {
             pending_len += 2;
         }
         for ch in char::decode_utf16(code_units) {
@@ -92,11 +92,11 @@ impl<R: BufRead> Utf8Reader<R> {
             }
         }
         self.pending.drain(..self.pending.len() - pending_len);
-        if length == 0 && !self.pending.is_empty() {
+        if chunk_len == 0 && !self.pending.is_empty() {
             self.pending.clear();
             self.decoded.push(INVALID_BYTE);
         }
-        Ok(length > 0 || !self.decoded.is_empty())
+        Ok(chunk_len > 0 || !self.decoded.is_empty())
     }
 }
 

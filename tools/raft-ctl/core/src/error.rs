@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::codes::ErrorCode;
 use crate::exit::Exit;
 use crate::output::{
-    BAD, BOLD, VERSION, print_note, sanitize_json, stderr_width, styled, wrap_text,
+    BAD, BOLD, JSON_VERSION, print_note, sanitize_json, stderr_width, styled, wrap_text,
 };
 
 /// The error returned by a failed command.
@@ -22,7 +22,7 @@ pub struct CliError {
     hint: Option<String>,
     /// Whether the reader has closed standard output. In that case nothing is printed, and the
     /// command counts as successful.
-    silent: bool,
+    is_broken_pipe: bool,
 }
 
 /// The object that `--json` prints for a failed command.
@@ -46,7 +46,13 @@ struct ErrorObject<'a> {
 
 impl CliError {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> CliError {
-        CliError { code, message: message.into(), details: Vec::new(), hint: None, silent: false }
+        CliError {
+            code,
+            message: message.into(),
+            details: Vec::new(),
+            hint: None,
+            is_broken_pipe: false,
+        }
     }
 
     /// Creates an error for an invalid command line.
@@ -87,8 +93,8 @@ impl CliError {
     /// Creates an error for a failed write to standard output. A reader that closes the pipe, as
     /// `head` does, is not a failure.
     pub fn stdout_io(error: io::Error) -> CliError {
-        let silent = error.kind() == io::ErrorKind::BrokenPipe;
-        CliError { silent, ..CliError::local_io("standard output can't be written", error) }
+        let is_broken_pipe = error.kind() == io::ErrorKind::BrokenPipe;
+        CliError { is_broken_pipe, ..CliError::local_io("standard output can't be written", error) }
             .hint("the command itself was executed; only its output is lost")
     }
 
@@ -127,7 +133,7 @@ impl CliError {
     }
 
     pub fn exit_code(&self) -> Exit {
-        if self.silent { Exit::Success } else { self.code.exit_code() }
+        if self.is_broken_pipe { Exit::Success } else { self.code.exit_code() }
     }
 
     pub fn message(&self) -> &str {
@@ -146,7 +152,7 @@ impl CliError {
     /// Prints the error to standard error. If `json` is set, also prints it to standard output as a
     /// JSON object.
     pub fn report(&self, json: bool) {
-        if self.silent {
+        if self.is_broken_pipe {
             return;
         }
         let mut lines = vec![format!("{} {}", styled(BAD, "error:"), self.message)];
@@ -166,8 +172,8 @@ impl CliError {
 
     /// The object that `--json` prints.
     pub fn to_json(&self) -> String {
-        let object = ErrorEnvelope {
-            v: VERSION,
+        let envelope = ErrorEnvelope {
+            v: JSON_VERSION,
             outcome: self.code.outcome(),
             exit: self.exit_code().code(),
             error: ErrorObject {
@@ -178,7 +184,7 @@ impl CliError {
                 retry_safe: self.code.is_retry_safe(),
             },
         };
-        let json = serde_json::to_string(&object).expect("strings and numbers always serialize");
+        let json = serde_json::to_string(&envelope).expect("strings and numbers always serialize");
         sanitize_json(&json).into_owned()
     }
 }
@@ -209,7 +215,7 @@ mod tests {
     #[test]
     fn broken_pipe_is_not_a_failure() {
         let broken_pipe = CliError::stdout_io(io::Error::from(io::ErrorKind::BrokenPipe));
-        assert!(broken_pipe.silent);
+        assert!(broken_pipe.is_broken_pipe);
         assert_eq!(broken_pipe.exit_code(), Exit::Success);
         let disk_full = CliError::stdout_io(io::Error::from(io::ErrorKind::StorageFull));
         assert_eq!(disk_full.exit_code(), Exit::LocalIo);

@@ -161,8 +161,8 @@ mod tests {
     fn key_length_is_validated() {
         assert_eq!(parse_key(OsStr::new("k")).unwrap(), b"k");
         assert_eq!(parse_key(OsStr::new("")).unwrap_err().code(), ErrorCode::Usage);
-        let long = OsString::from("x".repeat(MAX_KEY_BYTES as usize + 1));
-        assert_eq!(parse_key(&long).unwrap_err().code(), ErrorCode::TooLarge);
+        let oversized_key = OsString::from("x".repeat(MAX_KEY_BYTES as usize + 1));
+        assert_eq!(parse_key(&oversized_key).unwrap_err().code(), ErrorCode::TooLarge);
     }
 
     #[test]

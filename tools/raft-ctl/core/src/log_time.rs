@@ -13,27 +13,27 @@ const MIN_REPORTED_SKEW: Duration = Duration::from_secs(60);
 
 /// Prints how far an entry's timestamp, in nanoseconds, is from the local clock. The entry may
 /// really be that old, or log time may be skewed; only a running node can distinguish the two.
-pub(crate) fn report_entry_skew(index: u64, time: u64) {
-    if let Some(skew) = format_skew(time, now_nanos()) {
-        let entry = output::format_count(index);
+pub(crate) fn report_entry_skew(index: u64, log_time_ns: u64) {
+    if let Some(skew) = format_skew(log_time_ns, now_nanos()) {
+        let index_text = output::format_count(index);
         output::print_note(&format!(
-            "note: log time isn't wall time: the time of entry {entry} is {skew} this clock"
+            "note: log time isn't wall time: the time of entry {index_text} is {skew} this clock"
         ));
     }
 }
 
 /// Prints how far a cluster's current log time, in nanoseconds, is from the local clock.
-pub fn report_current_skew(time: u64) {
-    if let Some(skew) = format_skew(time, now_nanos()) {
+pub fn report_current_skew(log_time_ns: u64) {
+    if let Some(skew) = format_skew(log_time_ns, now_nanos()) {
         output::print_note(&format!("note: log time isn't wall time: it is now {skew} this clock"));
     }
 }
 
-/// Formats the distance of `time` from `now`, for example `30d 0h behind`. Returns `None` if it is
+/// Formats the distance of `log_time_ns` from `now_ns`, for example `30d 0h behind`. Returns `None` if it is
 /// negligible.
-fn format_skew(time: u64, now: u64) -> Option<String> {
-    let skew = Duration::from_nanos(time.abs_diff(now));
-    let direction = if time < now { "behind" } else { "ahead of" };
+fn format_skew(log_time_ns: u64, now_ns: u64) -> Option<String> {
+    let skew = Duration::from_nanos(log_time_ns.abs_diff(now_ns));
+    let direction = if log_time_ns < now_ns { "behind" } else { "ahead of" };
     (skew >= MIN_REPORTED_SKEW).then(|| format!("{} {direction}", output::format_duration(skew)))
 }
 

@@ -35,15 +35,18 @@ pub fn parse(text: &str) -> Result<ParsedTransaction, CliError> {
     let mut parser = Parser { text, pos: 0, parsed: ParsedTransaction::default() };
     let Err(expected) = parser.parse_transaction() else { return Ok(parser.parsed) };
     let consumed = &text[..parser.pos];
-    let line =
-        LINE_TERMINATORS.map(|end| consumed.matches(end).count()).into_iter().max().unwrap_or(0)
-            + 1;
+    let line_number = LINE_TERMINATORS
+        .map(|terminator| consumed.matches(terminator).count())
+        .into_iter()
+        .max()
+        .unwrap_or(0)
+        + 1;
     let rest = text[parser.pos..].lines().next().unwrap_or_default().trim();
     let found = match rest {
         "" => "the end".to_owned(),
         rest => output::quote_truncated(rest.as_bytes(), 40),
     };
-    Err(CliError::usage(format!("line {line}: expected {expected}, found {found}"))
+    Err(CliError::usage(format!("line {line_number}: expected {expected}, found {found}"))
         .details(parser.parsed.warnings)
         .hint("`raft-ctl txn --help` shows the syntax; nothing was sent"))
 }
@@ -79,13 +82,13 @@ impl<'a> Parser<'a> {
             if self.rest().is_empty() {
                 return Ok(());
             }
-            let next = [("if", Clause::If), ("then", Clause::Then), ("else", Clause::Else)]
+            let next_clause = [("if", Clause::If), ("then", Clause::Then), ("else", Clause::Else)]
                 .into_iter()
-                .find(|(word, _)| self.is_at_keyword(word));
-            match next {
-                Some((word, next)) if next > clause => {
-                    clause = next;
-                    self.pos += word.len();
+                .find(|(keyword, _)| self.is_at_keyword(keyword));
+            match next_clause {
+                Some((keyword, next_clause)) if next_clause > clause => {
+                    clause = next_clause;
+                    self.pos += keyword.len();
                     continue;
                 }
                 Some(_) => return Err("`if`, `then` and `else` once each, in this order"),
@@ -120,13 +123,13 @@ impl<'a> Parser<'a> {
             return Ok(());
         }
         let operator_pos = self.pos;
-        let sign = self.parse_operator()?;
+        let operator = self.parse_operator()?;
         if subject == "keys" {
             let count = self.expect("a whole number from 0 to 1000", |parser| {
                 parser.parse_bare_word().parse().ok().filter(|count| *count <= MAX_KEY_COUNT)
             })?;
             return self
-                .require_key_count(key, sign, count)
+                .require_key_count(key, operator, count)
                 .inspect_err(|_| self.pos = operator_pos);
         }
         let value;
@@ -139,28 +142,33 @@ impl<'a> Parser<'a> {
             "version" => Comparand::Version(self.parse_number("a version")?),
             _ => Comparand::ModIndex(Index(self.parse_number("an index")?)),
         };
-        self.parsed.builder.require(&Condition { key, sign, operand });
+        self.parsed.builder.require(&Condition { key, sign: operator, operand });
         Ok(())
     }
 
     /// Adds conditions that compare the number of keys under `prefix` with `count`.
-    fn require_key_count(&mut self, prefix: &[u8], sign: CompareOp, count: u32) -> ParseResult<()> {
+    fn require_key_count(
+        &mut self,
+        prefix: &[u8],
+        operator: CompareOp,
+        count: u32,
+    ) -> ParseResult<()> {
         let range = KeyRange::prefix(prefix);
-        let to = range.end().unwrap_or_default();
-        let mut require = |sign, keys| {
-            let operand = Comparand::Range { to, keys, newest: Index::ZERO };
-            self.parsed.builder.require(&Condition { key: prefix, sign, operand });
+        let range_end = range.end().unwrap_or_default();
+        let mut require = |operator, key_count| {
+            let operand = Comparand::Range { to: range_end, keys: key_count, newest: Index::ZERO };
+            self.parsed.builder.require(&Condition { key: prefix, sign: operator, operand });
         };
         // The cluster compares the count together with the newest index, which is 0 only if there
         // are no keys. So only the operators used below depend on the count alone.
-        let next = count + 1;
-        match sign {
-            CompareOp::Less | CompareOp::AtLeast => require(sign, count),
-            CompareOp::AtMost => require(CompareOp::Less, next),
-            CompareOp::Greater => require(CompareOp::AtLeast, next),
+        let next_count = count + 1;
+        match operator {
+            CompareOp::Less | CompareOp::AtLeast => require(operator, count),
+            CompareOp::AtMost => require(CompareOp::Less, next_count),
+            CompareOp::Greater => require(CompareOp::AtLeast, next_count),
             CompareOp::Equal if count > 0 => {
                 require(CompareOp::AtLeast, count);
-                require(CompareOp::Less, next);
+                require(CompareOp::Less, next_count);
             }
             CompareOp::Equal => require(CompareOp::Equal, 0),
             _ => return Err("=, <, <=, > or >= after keys(PREFIX)"),
@@ -170,7 +178,7 @@ impl<'a> Parser<'a> {
 
     fn parse_step(
         &mut self,
-        add: impl FnOnce(&mut TransactionBuilder, &Action<'_>),
+        add_step: impl FnOnce(&mut TransactionBuilder, &Action<'_>),
     ) -> ParseResult<()> {
         let expected = "get KEY, put KEY VALUE, del KEY, incr KEY or ttl KEY TIME";
         let verb = self.parse_keyword(&["get", "put", "del", "incr", "ttl"], expected)?;
@@ -178,17 +186,17 @@ impl<'a> Parser<'a> {
         let value;
         let operation = match verb {
             "get" => {
-                add(&mut self.parsed.builder, &Action::Get { key });
+                add_step(&mut self.parsed.builder, &Action::Get { key });
                 return Ok(());
             }
             "del" => Operation::Delete { key },
             "incr" => {
-                let by = if self.is_at_end_of_statement() {
+                let delta = if self.is_at_end_of_statement() {
                     1
                 } else {
                     self.parse_number("a whole number")?
                 };
-                Operation::Increment { key, by }
+                Operation::Increment { key, by: delta }
             }
             "ttl" => Operation::SetLifetime { key, lifetime: self.parse_expiry()? },
             _ => {
@@ -200,7 +208,7 @@ impl<'a> Parser<'a> {
                 }
             }
         };
-        add(&mut self.parsed.builder, &Action::Change(operation));
+        add_step(&mut self.parsed.builder, &Action::Change(operation));
         Ok(())
     }
 
@@ -243,15 +251,15 @@ impl<'a> Parser<'a> {
         self.expect("a key of 1 to 4096 bytes", |parser| parser.parse_string().filter(is_key))
     }
 
-    /// Parses one of the `known` keywords, ignoring case.
+    /// Parses one of the `keywords` keywords, ignoring case.
     fn parse_keyword(
         &mut self,
-        known: &[&'static str],
+        keywords: &[&'static str],
         expected: &'static str,
     ) -> ParseResult<&'static str> {
         self.expect(expected, |parser| {
             let word = parser.parse_bare_word();
-            known.iter().copied().find(|known| known.eq_ignore_ascii_case(word))
+            keywords.iter().copied().find(|keyword| keyword.eq_ignore_ascii_case(word))
         })
     }
 
@@ -316,17 +324,18 @@ impl<'a> Parser<'a> {
     }
 
     /// Consumes the keyword if it comes next.
-    fn eat_keyword(&mut self, word: &str) -> bool {
+    fn eat_keyword(&mut self, keyword: &str) -> bool {
         self.skip_while(is_inline_whitespace);
-        let is_next = self.is_at_keyword(word);
-        self.pos += if is_next { word.len() } else { 0 };
+        let is_next = self.is_at_keyword(keyword);
+        self.pos += if is_next { keyword.len() } else { 0 };
         is_next
     }
 
     /// Whether the keyword comes next, ignoring case.
-    fn is_at_keyword(&self, word: &str) -> bool {
-        let Some((head, tail)) = self.rest().split_at_checked(word.len()) else { return false };
-        head.eq_ignore_ascii_case(word) && tail.chars().next().is_none_or(|ch| ch.is_whitespace())
+    fn is_at_keyword(&self, keyword: &str) -> bool {
+        let Some((head, tail)) = self.rest().split_at_checked(keyword.len()) else { return false };
+        head.eq_ignore_ascii_case(keyword)
+            && tail.chars().next().is_none_or(|ch| ch.is_whitespace())
     }
 
     fn skip_while(&mut self, predicate: impl Fn(char) -> bool) {

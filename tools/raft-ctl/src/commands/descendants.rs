@@ -102,16 +102,16 @@ pub(super) fn terminate_all() {
 pub(super) fn kill_all() {
     let deadline = Instant::now() + KILL_TIMEOUT;
     loop {
-        reap(|_, _| {});
-        let remaining = list_running();
-        if remaining.is_empty() {
+        reap_children(|_, _| {});
+        let remaining_pids = list_running();
+        if remaining_pids.is_empty() {
             return;
         }
         // This process becomes the parent of a killed process's children, so the next round finds
         // them.
-        let denied = |pid: &Pid| kill_process(*pid, Signal::KILL) == Err(Errno::PERM);
-        let denied = remaining.iter().filter(|pid| denied(pid)).count();
-        if denied == remaining.len() && Instant::now() >= deadline {
+        let is_kill_denied = |pid: &Pid| kill_process(*pid, Signal::KILL) == Err(Errno::PERM);
+        let denied_count = remaining_pids.iter().filter(|pid| is_kill_denied(pid)).count();
+        if denied_count == remaining_pids.len() && Instant::now() >= deadline {
             output::print_note(
                 "the command runs as another user and can't be killed: it is still running",
             );
@@ -122,7 +122,7 @@ pub(super) fn kill_all() {
 }
 
 /// Collects the exit status of each child that has exited.
-pub(super) fn reap(mut on_exit: impl FnMut(Pid, ExitStatus)) {
+pub(super) fn reap_children(mut on_exit: impl FnMut(Pid, ExitStatus)) {
     loop {
         match wait(WaitOptions::NOHANG) {
             Ok(Some((pid, status))) => on_exit(pid, ExitStatus::from_raw(status.as_raw())),

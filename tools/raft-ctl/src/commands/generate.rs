@@ -10,7 +10,7 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::Output;
 use raft_ops::daemon::render_man_page;
 
-pub(super) fn completions(args: &CompletionsArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run_completions(args: &CompletionsArgs, out: &mut Output) -> Result<Exit, CliError> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "raft-ctl", &mut script);
     let script = String::from_utf8(script).expect("commands and options have ASCII names");
@@ -20,7 +20,7 @@ pub(super) fn completions(args: &CompletionsArgs, out: &mut Output) -> Result<Ex
     Ok(Exit::Success)
 }
 
-pub(super) fn man(args: &ManArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run_man(args: &ManArgs, out: &mut Output) -> Result<Exit, CliError> {
     let mut command = Cli::command();
     command.build();
     match &args.dir {

@@ -10,7 +10,7 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
-use raft_ctl_core::output::{self, Blob, Output, VERSION};
+use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output};
 use raft_ctl_core::staleness::Staleness;
 use raft_model::Index;
 use raft_state::kv::{MAX_KEY_BYTES, Scan};
@@ -56,12 +56,12 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
     }
     let mut exit = Exit::Success;
     let mut remaining_keys = &keys[..];
-    let mut oldest_age: Option<Staleness> = None;
+    let mut max_staleness: Option<Staleness> = None;
     while !remaining_keys.is_empty() {
         let batch = &remaining_keys[..remaining_keys.len().min(MAX_KEYS_PER_REQUEST)];
         let response = context.request(|client| client.get(batch))?;
-        let age = Staleness::from_response(&response, context);
-        oldest_age = age.map(|age| age.max_with(oldest_age));
+        let staleness = Staleness::from_response(&response, context);
+        max_staleness = staleness.map(|staleness| staleness.max_with(max_staleness));
         for (key, value) in batch.iter().zip(&response.answer) {
             // A plain read returns a collection as an empty value.
             let is_empty = value.as_ref().is_some_and(|value| value.value.is_empty());
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
                     read_index: response.read_index,
                 }
             };
-            print_lookup(key, &lookup, age, args, out)?;
+            print_lookup(key, &lookup, staleness, args, out)?;
             if lookup.value.is_none() {
                 exit = Exit::NegativeResult;
             }
@@ -82,9 +82,9 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
         // If the values are large, the response covers only the first keys.
         remaining_keys = &remaining_keys[response.answer.len()..];
     }
-    if let Some(age) = oldest_age.filter(|_| !out.is_json()) {
+    if let Some(staleness) = max_staleness.filter(|_| !out.is_json()) {
         out.flush()?;
-        age.print();
+        staleness.print();
     }
     Ok(exit)
 }
@@ -117,7 +117,7 @@ fn run_at_index(
 fn print_lookup(
     key: &[u8],
     lookup: &KeyLookup,
-    age: Option<Staleness>,
+    staleness: Option<Staleness>,
     args: &GetArgs,
     out: &mut Output,
 ) -> Result<(), CliError> {
@@ -125,14 +125,14 @@ fn print_lookup(
     if out.is_json() {
         let string = if lookup.collection.is_some() { None } else { value };
         return out.print_json(&GetJson {
-            v: VERSION,
+            v: JSON_VERSION,
             key: Blob(key),
             value: string.map(|string| Blob(&string.value)),
             collection: lookup.collection.as_ref().map(CollectionObject::with_elements),
             version: value.map(|value| value.version),
             mod_index: value.map(|value| value.mod_index.0),
             read_index: lookup.read_index.0,
-            age_seconds: age,
+            age_seconds: staleness,
         });
     }
     match &lookup.collection {
@@ -193,9 +193,9 @@ fn print_collection(
     }
     match collection.length.saturating_sub(displayed.len() as u64) {
         0 => Ok(()),
-        omitted => out.print_line(format!(
+        omitted_count => out.print_line(format!(
             "... {} more; `raft-ctl export` prints all",
-            output::format_count(omitted)
+            output::format_count(omitted_count)
         )),
     }
 }

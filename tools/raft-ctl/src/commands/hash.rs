@@ -8,7 +8,7 @@ use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, GOOD, Output, Table, VERSION, WARN, styled};
+use raft_ctl_core::output::{self, BAD, GOOD, JSON_VERSION, Output, Table, WARN, styled};
 use serde::Serialize;
 
 /// How often the nodes are polled until all have reported a hash for the same log index.
@@ -38,12 +38,12 @@ pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     let deadline = Instant::now() + context.timeout();
     let mut hashes_by_node = HashesByNode::new();
     let comparison = loop {
-        let nodes = ClusterStatus::query_reachable(context)?;
-        for status in nodes.live_statuses() {
+        let cluster = ClusterStatus::query_reachable(context)?;
+        for status in cluster.live_statuses() {
             let node_hashes = hashes_by_node.entry(status.node.id.number()).or_default();
             node_hashes.insert(status.state_hash_index.0, status.state_hash);
         }
-        let comparison = compare_hashes(&nodes, &hashes_by_node);
+        let comparison = compare_hashes(&cluster, &hashes_by_node);
         if comparison.index.is_some() || Instant::now() + POLL_INTERVAL >= deadline {
             break comparison;
         }
@@ -54,7 +54,7 @@ pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
 }
 
 /// Compares the hashes at the highest log index that all nodes have reported.
-fn compare_hashes(nodes: &ClusterStatus, hashes_by_node: &HashesByNode) -> HashComparison {
+fn compare_hashes(cluster: &ClusterStatus, hashes_by_node: &HashesByNode) -> HashComparison {
     let is_common =
         |index: &u64| hashes_by_node.values().all(|node_hashes| node_hashes.contains_key(index));
     let index = hashes_by_node
@@ -79,22 +79,27 @@ fn compare_hashes(nodes: &ClusterStatus, hashes_by_node: &HashesByNode) -> HashC
             state_hash_index: selected.map(|(index, _)| *index),
         }
     };
-    HashComparison { v: VERSION, agree, index, nodes: nodes.nodes.iter().map(node_json).collect() }
+    HashComparison {
+        v: JSON_VERSION,
+        agree,
+        index,
+        nodes: cluster.nodes.iter().map(node_json).collect(),
+    }
 }
 
 fn print_text(comparison: &HashComparison, out: &mut Output) -> Result<(), CliError> {
     let mut table = Table::new(&["NODE", ">ENTRY", "STATE HASH"]);
     for node in &comparison.nodes {
-        let entry = output::or_dash(node.state_hash_index, output::format_count);
+        let index_cell = output::or_dash(node.state_hash_index, output::format_count);
         let hash = if node.up { node.state_hash.as_deref().unwrap_or("-") } else { "down" };
-        let cells = vec![output::node_cell(node.id), entry, hash.to_owned()];
+        let cells = vec![output::node_cell(node.id), index_cell, hash.to_owned()];
         table.add_row(cells, (!node.up).then_some(BAD));
     }
     out.print_table(&table)?;
     let index = comparison.index.map_or_else(String::new, output::format_count);
-    let reporting_nodes = comparison.nodes.iter().filter(|node| node.state_hash.is_some()).count();
+    let reporting_count = comparison.nodes.iter().filter(|node| node.state_hash.is_some()).count();
     out.print_line(match comparison.agree {
-        Some(true) if reporting_nodes == 1 => {
+        Some(true) if reporting_count == 1 => {
             format!("{}: only one node responds", styled(WARN, "not compared"))
         }
         Some(true) => format!("{} at entry {index}", styled(GOOD, "equal")),

@@ -13,7 +13,7 @@ use raft_ctl_core::commands::exclusion::ExclusionReason;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, DIM, GOOD, Output, Seconds, VERSION, WARN, styled};
+use raft_ctl_core::output::{self, BAD, DIM, GOOD, JSON_VERSION, Output, Seconds, WARN, styled};
 use raft_wire::StatusRole;
 use serde::Serialize;
 
@@ -60,31 +60,31 @@ struct HealthJson<'a> {
 
 /// Printed if nodes accept connections without TLS. It isn't a health issue, because it may be
 /// intentional.
-const NO_TLS_NOTICE: &str = "no TLS: anyone who can reach the nodes can read and change all data";
+const NO_TLS_REMINDER: &str = "no TLS: anyone who can reach the nodes can read and change all data";
 
 pub(crate) fn run(
     args: &HealthArgs,
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let nodes = ClusterStatus::query_reachable(context)?;
-    let mut issues = all_issues(&nodes, context);
+    let cluster = ClusterStatus::query_reachable(context)?;
+    let mut issues = all_issues(&cluster, context);
     issues.extend(args.backups.as_deref().and_then(check_backups));
-    let healthy = issues.is_empty();
-    let archive_age = archive_age(&nodes, context);
+    let is_healthy = issues.is_empty();
+    let archive_age = archive_age(&cluster, context);
     if out.is_json() {
         let archive_age_seconds = archive_age.map(Seconds);
-        let tls = uses_tls(&nodes);
+        let tls = uses_tls(&cluster);
         out.print_json(&HealthJson {
-            v: VERSION,
-            healthy,
+            v: JSON_VERSION,
+            healthy: is_healthy,
             reasons: &issues,
             tls,
-            max_feature_level: feature_level_cap(&nodes),
+            max_feature_level: feature_level_cap(&cluster),
             archive_age_seconds,
         })?;
-    } else if healthy {
-        let (voters, _up) = nodes.voters();
+    } else if is_healthy {
+        let (voters, _up) = cluster.voters();
         let voters = voters.len();
         out.print_line(format!(
             "{}  {voters} voters up, all of them follow",
@@ -99,39 +99,39 @@ pub(crate) fn run(
     if let Some(age) = archive_age.filter(|_| !out.is_json()) {
         out.print_line(format!("age of the continuous backup: {}", output::format_duration(age)))?;
     }
-    print_notices(&nodes, out)?;
-    Ok(if healthy { Exit::Success } else { Exit::NegativeResult })
+    print_reminders(&cluster, out)?;
+    Ok(if is_healthy { Exit::Success } else { Exit::NegativeResult })
 }
 
 /// Whether all responding nodes used TLS. A node that didn't accepts any client.
-pub(super) fn uses_tls(nodes: &ClusterStatus) -> bool {
-    nodes.nodes.iter().all(|node| node.status().is_none() || node.certificate.is_some())
+pub(super) fn uses_tls(cluster: &ClusterStatus) -> bool {
+    cluster.nodes.iter().all(|node| node.status().is_none() || node.certificate.is_some())
 }
 
 /// Prints reminders about settings that are easily forgotten. They may be intentional, so they
 /// aren't health issues.
-pub(super) fn print_notices(nodes: &ClusterStatus, out: &mut Output) -> Result<(), CliError> {
+pub(super) fn print_reminders(cluster: &ClusterStatus, out: &mut Output) -> Result<(), CliError> {
     if out.is_json() {
         return Ok(());
     }
-    if let Some(level) = feature_level_cap(nodes) {
-        let capped_nodes = nodes.nodes.iter().filter(|node| node.info.held_level.is_some());
+    if let Some(level) = feature_level_cap(cluster) {
+        let capped_nodes = cluster.nodes.iter().filter(|node| node.info.held_level.is_some());
         let capped_nodes = capped_nodes.map(QueriedNode::name).collect::<Vec<_>>().join(", ");
-        let notice = format!(
+        let reminder = format!(
             "MaxFeatureLevel = {level} keeps newer features off: remove it at {capped_nodes} \
              once you no longer need to downgrade"
         );
-        out.print_wrapped(&styled(WARN, notice), 0)?;
+        out.print_wrapped(&styled(WARN, reminder), 0)?;
     }
-    if !uses_tls(nodes) {
-        out.print_wrapped(&styled(DIM, NO_TLS_NOTICE), 0)?;
+    if !uses_tls(cluster) {
+        out.print_wrapped(&styled(DIM, NO_TLS_REMINDER), 0)?;
     }
     Ok(())
 }
 
 /// The lowest `MaxFeatureLevel` that holds the cluster back.
-pub(super) fn feature_level_cap(nodes: &ClusterStatus) -> Option<u32> {
-    nodes.nodes.iter().filter_map(|node| node.info.held_level).min()
+pub(super) fn feature_level_cap(cluster: &ClusterStatus) -> Option<u32> {
+    cluster.nodes.iter().filter_map(|node| node.info.held_level).min()
 }
 
 /// Formats an issue as a line of text.
@@ -141,8 +141,8 @@ pub(super) fn format_issue(issue: &HealthIssue) -> String {
 
 /// The cluster's issues, followed by those of the local host, where other programs may use the same
 /// client certificate as this command.
-pub(super) fn all_issues(nodes: &ClusterStatus, context: &Context) -> Vec<HealthIssue> {
-    let mut issues = cluster_issues(nodes);
+pub(super) fn all_issues(cluster: &ClusterStatus, context: &Context) -> Vec<HealthIssue> {
+    let mut issues = cluster_issues(cluster);
     let validity = context.auth.validity();
     if let Some(message) = validity.and_then(|validity| validity.warning(SystemTime::now())) {
         issues.push(HealthIssue::new("client_certificate_ends", None, message));
@@ -151,86 +151,90 @@ pub(super) fn all_issues(nodes: &ClusterStatus, context: &Context) -> Vec<Health
 }
 
 /// The cluster's issues, most serious first.
-pub(super) fn cluster_issues(nodes: &ClusterStatus) -> Vec<HealthIssue> {
+pub(super) fn cluster_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
     let mut issues = Vec::new();
-    check_quorum_and_members(nodes, &mut issues);
-    check_state_hashes(nodes, &mut issues);
-    for node in &nodes.nodes {
-        let mut add = |code, message| issues.push(HealthIssue::new(code, node.raw_id(), message));
+    check_quorum_and_members(cluster, &mut issues);
+    check_state_hashes(cluster, &mut issues);
+    for node in &cluster.nodes {
+        let mut add_issue =
+            |code, message| issues.push(HealthIssue::new(code, node.raw_id(), message));
         let name = node.name();
         let Some(status) = node.status() else {
             // The configuration file may still list a node that was removed.
-            if nodes.may_be_member(node.id()) {
-                let error = node.down_reason().unwrap_or_default();
+            if cluster.may_be_member(node.id()) {
+                let reason = node.down_reason().unwrap_or_default();
                 let code = match node.exclusion {
                     None => "node_down",
                     Some(ExclusionReason::LostData(_)) => "data_lost",
                     Some(ExclusionReason::OtherCluster) => continue,
                 };
-                add(code, format!("{name} {}: {error}", node.endpoint.address));
+                add_issue(code, format!("{name} {}: {reason}", node.endpoint.address));
             }
             continue;
         };
         if !status.disk_ok {
-            add("disk_bad", format!("{name}: its disk is full or doesn't respond"));
+            add_issue("disk_bad", format!("{name}: its disk is full or doesn't respond"));
         }
         if let Some(sync_p99) = status.sync_p99.filter(|sync_p99| *sync_p99 > SLOW_SYNC_THRESHOLD) {
             let sync_p99 = output::format_duration(sync_p99);
-            add("slow_sync", format!("{name}: 1 of 100 syncs takes {sync_p99} or longer"));
+            add_issue("slow_sync", format!("{name}: 1 of 100 syncs takes {sync_p99} or longer"));
         }
-        let (lag_entries, lag_time) = nodes.lag(status);
+        let (lag_entries, lag_time) = cluster.lag(status);
         if lag_entries > MAX_LAG_ENTRIES && lag_time > MAX_LAG_TIME {
             let lag_entries = output::format_count(lag_entries);
             let lag_time = output::format_duration(lag_time);
-            add("lagging", format!("{name} is {lag_entries} entries and {lag_time} behind"));
+            add_issue("lagging", format!("{name} is {lag_entries} entries and {lag_time} behind"));
         }
     }
-    add_node_reported_issues(nodes, &mut issues);
+    add_node_reported_issues(cluster, &mut issues);
     issues
 }
 
-fn check_quorum_and_members(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
-    let mut add = |code, message| issues.push(HealthIssue::new(code, None, message));
-    if let Some(message) = nodes.describe_cluster_conflict() {
-        add("other_cluster", message);
+fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
+    let mut add_issue = |code, message| issues.push(HealthIssue::new(code, None, message));
+    if let Some(message) = cluster.describe_cluster_conflict() {
+        add_issue("other_cluster", message);
     }
-    if nodes.live_statuses().next().is_some()
-        && nodes.live_statuses().all(|status| status.role == StatusRole::Forming)
+    if cluster.live_statuses().next().is_some()
+        && cluster.live_statuses().all(|status| status.role == StatusRole::Forming)
     {
-        let missing_nodes = nodes.live_statuses().flat_map(|status| &status.waits_for);
+        let missing_nodes = cluster.live_statuses().flat_map(|status| &status.waits_for);
         let missing_list: BTreeSet<_> =
             missing_nodes.map(|member| format!("node {} ({})", member.id, member.why)).collect();
         let missing_list = Vec::from_iter(missing_list).join(", ");
-        return add(
+        return add_issue(
             "not_formed",
             format!("the cluster hasn't formed yet; it waits for {missing_list}"),
         );
     }
-    let (voters, voters_up) = nodes.voters();
-    match nodes.leader().map(|leader| leader.node.id) {
+    let (voters, voters_up) = cluster.voters();
+    match cluster.leader().map(|leader| leader.node.id) {
         None => {
             let voters_up = voters_up.len();
             let voters = voters.len();
-            let unreachable = nodes.unreachable_leader().map(|leader| leader.message());
+            let unreachable_message = cluster.unreachable_leader().map(|leader| leader.message());
             let no_leader_message =
                 || format!("there is no leader; {voters_up} of {voters} voters answer");
-            add("no_leader", unreachable.unwrap_or_else(no_leader_message));
+            add_issue("no_leader", unreachable_message.unwrap_or_else(no_leader_message));
         }
-        Some(id) if !nodes.has_quorum() => {
-            add("no_quorum", format!("node {id} leads, but no majority of the voters follows it"));
+        Some(id) if !cluster.has_quorum() => {
+            add_issue(
+                "no_quorum",
+                format!("node {id} leads, but no majority of the voters follows it"),
+            );
         }
         Some(_) => {}
     }
-    let members = nodes.members();
+    let members = cluster.members();
     for member in members.iter().filter(|member| member.incarnation.is_none()) {
         let id = member.id;
         let address = &member.address;
         let advice = "start it while there is a leader, from which it gets its vote";
-        add("never_seen", format!("node {id} {address} has never joined: {advice}"));
+        add_issue("never_seen", format!("node {id} {address} has never joined: {advice}"));
     }
     let has_joined =
         |id| members.iter().any(|member| member.id == id && member.incarnation.is_some());
-    let is_up = |id| nodes.live_statuses().any(|status| status.node.id == id);
+    let is_up = |id| cluster.live_statuses().any(|status| status.node.id == id);
     // A node that responds with a voter's id, but isn't counted as that voter, is its replacement.
     for id in voters.difference(&voters_up).copied().filter(|id| has_joined(*id) && is_up(*id)) {
         let message = format!("node {id} replaces a lost member, and votes once it has caught up");
@@ -264,15 +268,15 @@ fn newest_backup_age(directory: &Path) -> io::Result<Option<Duration>> {
 }
 
 /// Reports nodes whose state hashes differ at the same log index.
-fn check_state_hashes(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
+fn check_state_hashes(cluster: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
     let mut hashes: BTreeMap<u64, Vec<(u16, u128)>> = BTreeMap::new();
-    for status in nodes.live_statuses().filter(|status| status.state_hash_index.0 > 0) {
+    for status in cluster.live_statuses().filter(|status| status.state_hash_index.0 > 0) {
         let hashes_at_index = hashes.entry(status.state_hash_index.0).or_default();
         hashes_at_index.push((status.node.id.number(), status.state_hash));
     }
-    for (index, states) in hashes {
-        if states.iter().any(|(_, hash)| *hash != states[0].1) {
-            let ids: Vec<String> = states.iter().map(|(id, _)| id.to_string()).collect();
+    for (index, node_hashes) in hashes {
+        if node_hashes.iter().any(|(_, hash)| *hash != node_hashes[0].1) {
+            let ids: Vec<String> = node_hashes.iter().map(|(id, _)| id.to_string()).collect();
             let message =
                 format!("nodes {} have different states at entry {index}", ids.join(", "));
             issues.push(HealthIssue::new("state_differs", None, message));
@@ -281,19 +285,19 @@ fn check_state_hashes(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
 }
 
 /// Adds the issues that the nodes report themselves, skipping duplicates.
-fn add_node_reported_issues(nodes: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
-    for reported in nodes.live_statuses().flat_map(|status| &status.reasons) {
-        let node = reported.node.map(|node| node.number());
+fn add_node_reported_issues(cluster: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
+    for reason in cluster.live_statuses().flat_map(|status| &status.reasons) {
+        let node = reason.node.map(|node| node.number());
         // A cluster-wide issue subsumes a per-node issue with the same code.
         let is_duplicate = |issue: &HealthIssue| {
-            issue.code == reported.code && (issue.node == node || issue.node.is_none())
+            issue.code == reason.code && (issue.node == node || issue.node.is_none())
         };
         if !issues.iter().any(is_duplicate) {
             let prefix = node.map_or(String::new(), |node| format!("node {node}: "));
             issues.push(HealthIssue::new(
-                &reported.code,
+                &reason.code,
                 node,
-                format!("{prefix}{}", reported.message),
+                format!("{prefix}{}", reason.message),
             ));
         }
     }

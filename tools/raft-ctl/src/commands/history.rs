@@ -9,7 +9,7 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
-use raft_ctl_core::output::{self, Blob, DIM, Output, VERSION, styled};
+use raft_ctl_core::output::{self, Blob, DIM, JSON_VERSION, Output, styled};
 use raft_model::Index;
 use serde::Serialize;
 
@@ -37,7 +37,7 @@ pub(crate) fn run(
     }
     if out.is_json() {
         out.print_json(&SummaryJson {
-            v: VERSION,
+            v: JSON_VERSION,
             end: true,
             changes: changes.len(),
             known_since: known_since.0,

@@ -17,7 +17,7 @@ use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
-use raft_ctl_core::output::{self, Blob, DIM, Output, VERSION, styled};
+use raft_ctl_core::output::{self, Blob, DIM, JSON_VERSION, Output, styled};
 use raft_ctl_core::signals;
 use raft_state::kv::Operation;
 use serde_json::json;
@@ -28,11 +28,15 @@ use super::watchdog::{GRACE_PERIOD, SupervisedCommand};
 const POSSIBLE_LOSS_CAUSES: &str =
     "its key was deleted, the cluster wasn't reached in time, or this process was paused";
 
-pub(crate) fn lock(args: &LockArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+pub(crate) fn run_lock(
+    args: &LockArgs,
+    context: &Context,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
     acquire_and_run(&args.name, b"", &args.options, context, out)
 }
 
-pub(crate) fn elect(
+pub(crate) fn run_elect(
     args: &ElectArgs,
     context: &Context,
     out: &mut Output,
@@ -52,7 +56,7 @@ fn print_elected(name: &OsString, context: &Context, out: &mut Output) -> Result
     let name = input::parse_key(name)?;
     let Some(record) = context.request(|client| holder(client, name))? else {
         if out.is_json() {
-            out.print_json(&json!({ "v": VERSION, "elected": null, "token": null }))?
+            out.print_json(&json!({ "v": JSON_VERSION, "elected": null, "token": null }))?
         } else {
             output::print_note("no candidate is elected")
         }
@@ -61,7 +65,7 @@ fn print_elected(name: &OsString, context: &Context, out: &mut Output) -> Result
     let value = record.value.unwrap_or_default();
     if out.is_json() {
         out.print_json(
-            &json!({ "v": VERSION, "elected": Blob(&value), "token": record.mod_index.0 }),
+            &json!({ "v": JSON_VERSION, "elected": Blob(&value), "token": record.mod_index.0 }),
         )?
     } else {
         let token = styled(DIM, format!("token {}", record.mod_index));
@@ -82,7 +86,7 @@ fn acquire_and_run(
         context.request(|client| holder(client, name))?;
         let key = &[name, b"/lock-"].concat();
         dry_run::check_permission(
-            dry_run::write_intent(&dry_run::sessionless_command(Operation::Delete { key })),
+            dry_run::to_write_intent(&dry_run::sessionless_command(Operation::Delete { key })),
             context,
         )?;
         return dry_run::print_would_send("lock", &output::quote(name), out);
@@ -109,7 +113,7 @@ fn acquire_and_run(
         return Err(CliError::new(ErrorCode::LockHeld, message).hint("nothing was run"));
     }
     if out.is_json() {
-        out.print_json(&json!({ "v": VERSION, "outcome": "ok", "token": lock.token() }))?;
+        out.print_json(&json!({ "v": JSON_VERSION, "outcome": "ok", "token": lock.token() }))?;
     } else if options.command.is_empty() {
         out.print_line(format!("held  {}", styled(DIM, format!("token {}", lock.token()))))?;
     }
@@ -122,7 +126,7 @@ fn acquire_and_run(
         None => Ok(hold_until_stopped(&mut held_lock, &stop_requested)),
     };
     let mut lock = held_lock.lock;
-    let was_held = !matches!(run_result, Ok(None)) && is_held(&mut lock);
+    let was_held = !matches!(run_result, Ok(None)) && confirm_held(&mut lock);
     if Instant::now() < lock.alive_until() || was_held {
         // Release even a lost lock: if its key was overwritten, the key still exists and blocks
         // other clients.
@@ -176,7 +180,7 @@ fn queue_position_lost_error() -> CliError {
 }
 
 /// Whether the lock is still held. It may have been lost while this process was paused.
-fn is_held(lock: &mut Lock) -> bool {
+fn confirm_held(lock: &mut Lock) -> bool {
     match lock.renew() {
         Ok(()) => true,
         Err(error) => !error.is_session_ended() && Instant::now() < lock.alive_until(),
@@ -277,14 +281,14 @@ impl HeldLock {
             if remaining.is_zero() {
                 return None;
             }
-            if exit_deadline.is_none() && self.is_lost() {
+            if exit_deadline.is_none() && self.check_lost() {
                 exit_deadline = Some(deadline.min(Instant::now() + GRACE_PERIOD));
             }
             thread::sleep(POLL_INTERVAL);
         }
     }
 
-    fn is_lost(&mut self) -> bool {
+    fn check_lost(&mut self) -> bool {
         self.is_key_gone.load(Ordering::Relaxed)
             || self.lock.needs_renewal()
                 && self.lock.renew().is_err_and(|error| error.is_session_ended())

@@ -7,7 +7,7 @@ use raft_ctl_core::diagnose::{self, short_reason};
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{BAD, Output, Table, VERSION, node_cell};
+use raft_ctl_core::output::{BAD, JSON_VERSION, Output, Table, node_cell};
 use raft_wire::{AdminRequest, IntendedAction};
 use serde::Serialize;
 
@@ -31,7 +31,7 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let nodes = ClusterStatus::query_reachable(context)?;
+    let cluster = ClusterStatus::query_reachable(context)?;
     let spec = args.spec.as_ref().map(ToString::to_string);
     let new_levels = spec.or(args.reset.then(String::new));
     if let Some(levels) = new_levels.as_ref().filter(|_| context.global.dry_run) {
@@ -39,7 +39,7 @@ pub(crate) fn run(
         return dry_run::print_would_send("log_level", levels, out);
     }
     let request = AdminRequest::LogLevels { set: new_levels };
-    let responses = nodes.request_each(context, |client| client.admin_request(&request));
+    let responses = cluster.request_each(context, |client| client.admin_request(&request));
     // If all nodes fail, the cause is most likely the same, so report only the first error.
     if let Some(Err(first_error)) = responses.iter().flatten().next()
         && responses.iter().flatten().all(Result::is_err)
@@ -47,7 +47,7 @@ pub(crate) fn run(
         return Err(diagnose::to_cli_error(first_error, context));
     }
     let all_succeeded = responses.iter().flatten().all(Result::is_ok);
-    let rows = nodes.nodes.iter().zip(responses).map(|(node, response)| {
+    let rows = cluster.nodes.iter().zip(responses).map(|(node, response)| {
         let request_error = response.as_ref().and_then(|response| response.as_ref().err());
         NodeJson {
             id: node.raw_id(),
@@ -57,7 +57,7 @@ pub(crate) fn run(
         }
     });
     if out.is_json() {
-        out.print_json(&LogLevelJson { v: VERSION, nodes: rows.collect() })?;
+        out.print_json(&LogLevelJson { v: JSON_VERSION, nodes: rows.collect() })?;
     } else {
         let mut table = Table::new(&["NODE", "LOG"]);
         for row in rows {

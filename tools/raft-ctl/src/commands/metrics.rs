@@ -15,8 +15,8 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{Output, Seconds};
 use raft_model::NodeId;
 use raft_ops::metrics::{
-    ARCHIVE_AGE, CERTIFICATE_EXPIRY, CLIENT_CERTIFICATE_EXPIRY, Labels, Metric, MetricValue,
-    NODE_METRICS, NodeObservation, PROBLEM, Sample, UP, VERSION, problem_samples,
+    ARCHIVE_AGE, CERTIFICATE_EXPIRY, CLIENT_CERTIFICATE_EXPIRY, HEALTH_PROBLEM, Labels, Metric,
+    MetricValue, NODE_METRICS, NodeObservation, Sample, UP, VERSION_INFO, problem_samples,
 };
 use serde::{Serialize, Serializer};
 
@@ -39,70 +39,74 @@ fn as_number<S: Serializer>(value: &MetricValue, serializer: S) -> Result<S::Ok,
 
 /// Prints metrics even if no node responds, since alerts depend on them in exactly that case.
 pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let nodes = ClusterStatus::query(context);
-    for (metric, samples) in collect_metrics(&nodes, context) {
+    let cluster = ClusterStatus::query(context);
+    for (metric, samples) in collect_metrics(&cluster, context) {
         print_metric(metric, samples, out)?;
     }
-    nodes.require_reachable()?;
+    cluster.require_reachable()?;
     Ok(Exit::Success)
 }
 
 /// All metrics that have samples.
 pub(super) fn collect_metrics(
-    nodes: &ClusterStatus,
+    cluster: &ClusterStatus,
     context: &Context,
 ) -> Vec<(Metric, Vec<Sample>)> {
     let is_up = |node: &QueriedNode| MetricValue::Integer(u64::from(node.status().is_some()));
     let up_samples =
-        nodes.nodes.iter().map(|node| UP.sample(node_labels(nodes, node), is_up(node)));
+        cluster.nodes.iter().map(|node| UP.sample(node_labels(cluster, node), is_up(node)));
     let mut metrics = vec![(UP, Vec::from_iter(up_samples))];
     for family in NODE_METRICS {
-        let node_samples = nodes.nodes.iter().filter_map(|node| {
+        let node_samples = cluster.nodes.iter().filter_map(|node| {
             let status = node.status()?;
             let round_trip =
-                nodes.peer_report(Some(status.node.id)).and_then(|peer| peer.round_trip);
-            let observation = NodeObservation { status, lag: nodes.lag(status), round_trip };
-            Some(family.metric.sample(node_labels(nodes, node), (family.value)(&observation)?))
+                cluster.peer_report(Some(status.node.id)).and_then(|peer| peer.round_trip);
+            let observation = NodeObservation { status, lag: cluster.lag(status), round_trip };
+            Some(
+                family
+                    .metric
+                    .sample(node_labels(cluster, node), (family.extract_value)(&observation)?),
+            )
         });
         metrics.push((family.metric, node_samples.collect()));
     }
-    metrics.push((CERTIFICATE_EXPIRY, certificate_expiry_samples(nodes).collect()));
+    metrics.push((CERTIFICATE_EXPIRY, certificate_expiry_samples(cluster).collect()));
     let client_expiry = context.auth.validity().as_ref().and_then(expiry_timestamp);
     let client_expiry =
         client_expiry.map(|expiry| CLIENT_CERTIFICATE_EXPIRY.sample(Labels::default(), expiry));
     metrics.push((CLIENT_CERTIFICATE_EXPIRY, Vec::from_iter(client_expiry)));
-    let age = archive_age(nodes, context);
+    let age = archive_age(cluster, context);
     let age = age.map(|age| ARCHIVE_AGE.sample(Labels::default(), MetricValue::Duration(age)));
     metrics.push((ARCHIVE_AGE, Vec::from_iter(age)));
-    metrics.push((VERSION, version_samples(nodes).collect()));
-    let issues = health::all_issues(nodes, context).into_iter();
+    metrics.push((VERSION_INFO, version_samples(cluster).collect()));
+    let issues = health::all_issues(cluster, context).into_iter();
     let issues = issues.map(|issue| (issue.code, issue.node.and_then(NodeId::new)));
-    metrics.push((PROBLEM, problem_samples(issues).collect()));
+    metrics.push((HEALTH_PROBLEM, problem_samples(issues).collect()));
     metrics.retain(|(_, samples)| !samples.is_empty());
     metrics
 }
 
-fn node_labels(nodes: &ClusterStatus, node: &QueriedNode) -> Labels {
+fn node_labels(cluster: &ClusterStatus, node: &QueriedNode) -> Labels {
     let address = node.endpoint.address.to_string();
     let node_label = node.id().map_or_else(|| address.clone(), |id| id.to_string());
     let labels = Labels::default().with("node", node_label);
-    if owns_node_id(nodes, node) { labels } else { labels.with("address", address) }
+    if is_node_id_owner(cluster, node) { labels } else { labels.with("address", address) }
 }
 
 /// Whether this node's samples are labelled with its id alone. A node that is being replaced shares
 /// its id with its replacement, but no two samples may have the same name and labels.
-fn owns_node_id(nodes: &ClusterStatus, node: &QueriedNode) -> bool {
+fn is_node_id_owner(cluster: &ClusterStatus, node: &QueriedNode) -> bool {
     let nodes_with_id =
-        nodes.nodes.iter().filter(|other| other.id().is_some() && other.id() == node.id());
+        cluster.nodes.iter().filter(|other| other.id().is_some() && other.id() == node.id());
     // Ties go to the first node.
     let owner = nodes_with_id.rev().max_by_key(|node| node.status().map(|status| status.voter));
     owner.is_none_or(|owner| std::ptr::eq(owner, node))
 }
 
-fn certificate_expiry_samples(nodes: &ClusterStatus) -> impl Iterator<Item = Sample> {
-    nodes.nodes.iter().filter_map(|node| {
+fn certificate_expiry_samples(cluster: &ClusterStatus) -> impl Iterator<Item = Sample> {
+    cluster.nodes.iter().filter_map(|node| {
         let expiry = expiry_timestamp(node.certificate.as_ref()?.validity())?;
-        Some(CERTIFICATE_EXPIRY.sample(node_labels(nodes, node), expiry))
+        Some(CERTIFICATE_EXPIRY.sample(node_labels(cluster, node), expiry))
     })
 }
 
@@ -110,10 +114,10 @@ fn expiry_timestamp(validity: &Validity) -> Option<MetricValue> {
     Some(MetricValue::Integer(validity.expires_at().duration_since(UNIX_EPOCH).ok()?.as_secs()))
 }
 
-fn version_samples(nodes: &ClusterStatus) -> impl Iterator<Item = Sample> {
-    nodes.nodes.iter().filter_map(|node| {
-        let labels = node_labels(nodes, node).with("version", &node.status()?.version);
-        Some(VERSION.sample(labels, MetricValue::Integer(1)))
+fn version_samples(cluster: &ClusterStatus) -> impl Iterator<Item = Sample> {
+    cluster.nodes.iter().filter_map(|node| {
+        let labels = node_labels(cluster, node).with("version", &node.status()?.version);
+        Some(VERSION_INFO.sample(labels, MetricValue::Integer(1)))
     })
 }
 

@@ -57,8 +57,8 @@ pub(crate) fn run(
         Command::Increment(args) => write::increment(args, &context()?, out),
         Command::Txn(args) => txn::run(args, &context()?, out),
         Command::Ttl(args) => ttl::run(args, &context()?, out),
-        Command::Lock(args) => lock::lock(args, &context()?, out),
-        Command::Elect(args) => lock::elect(args, &context()?, out),
+        Command::Lock(args) => lock::run_lock(args, &context()?, out),
+        Command::Elect(args) => lock::run_elect(args, &context()?, out),
         Command::Scan(args) => scan::run(args, &context()?, out),
         Command::Du(args) => du::run(args, &context()?, out),
         Command::Import(args) => import::run(args, &context()?, out),
@@ -94,7 +94,7 @@ pub(crate) fn run(
         Command::Report(args) => report::run(args, cli.global, out),
         Command::Tls(command) => tls::run(command, &cli.global, out),
         Command::Shell(args) => shell::run(args, &cli.global),
-        Command::Completions(args) => generate::completions(args, out),
-        Command::Man(args) => generate::man(args, out),
+        Command::Completions(args) => generate::run_completions(args, out),
+        Command::Man(args) => generate::run_man(args, out),
     }
 }

@@ -17,7 +17,7 @@ use raft_ctl_core::diagnose;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, Blob, Output, Table, VERSION, WARN, styled};
+use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output, Table, WARN, styled};
 use raft_state::kv::{
     AccessRight, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES_PER_USER,
     PermissionChange, PermissionRejection, Permissions, Privilege, Role, TokenHash, User,
@@ -37,7 +37,7 @@ const PERMISSIONS_OFF_MESSAGE: &str =
 const TOKEN_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The health reason of a node that runs with `--ignore-permissions`.
-const PERMISSIONS_IGNORED: &str = "permissions_ignored";
+const PERMISSIONS_IGNORED_CODE: &str = "permissions_ignored";
 
 const TOKEN_BYTES: usize = 32;
 
@@ -169,7 +169,7 @@ fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, Cl
     wait_until_applied(index, context);
     if out.is_json() {
         out.print_json(&json!({
-            "v": VERSION, "outcome": "ok", "index": index, "user": user, "token": secret,
+            "v": JSON_VERSION, "outcome": "ok", "index": index, "user": user, "token": secret,
             "id": token_hash.id(),
         }))?
     } else {
@@ -183,17 +183,17 @@ fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, Cl
 fn wait_until_applied(index: u64, context: &Context) {
     let deadline = Instant::now() + TOKEN_PROPAGATION_TIMEOUT;
     loop {
-        let nodes = ClusterStatus::query_with_timeout(context, STATUS_POLL_TIMEOUT);
+        let cluster = ClusterStatus::query_with_timeout(context, STATUS_POLL_TIMEOUT);
         let is_lagging =
             |node: &&QueriedNode| node.status().is_some_and(|status| status.applied.0 < index);
-        let lagging: Vec<String> =
-            nodes.nodes.iter().filter(is_lagging).map(QueriedNode::name).collect();
-        if lagging.is_empty() {
+        let lagging_nodes: Vec<String> =
+            cluster.nodes.iter().filter(is_lagging).map(QueriedNode::name).collect();
+        if lagging_nodes.is_empty() {
             return;
         }
         if Instant::now() >= deadline {
-            let lagging = lagging.join(", ");
-            log::warn!("{lagging} will accept the token only after catching up");
+            let lagging_nodes = lagging_nodes.join(", ");
+            log::warn!("{lagging_nodes} will accept the token only after catching up");
             return;
         }
         thread::sleep(LEADER_POLL_INTERVAL);
@@ -212,7 +212,7 @@ fn apply_and_print(
     }
     let index = apply_change(change, context)?;
     if out.is_json() {
-        out.print_json(&json!({ "v": VERSION, "outcome": "ok", "index": index }))?
+        out.print_json(&json!({ "v": JSON_VERSION, "outcome": "ok", "index": index }))?
     } else {
         out.print_wrapped(message, 0)?
     }
@@ -268,7 +268,7 @@ fn whoami(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let identity = context.request(|client| client.known_users(&[]))?.answer;
     if out.is_json() {
         out.print_json(
-            &json!({ "v": VERSION, "user": identity.client, "enabled": identity.is_enabled }),
+            &json!({ "v": JSON_VERSION, "user": identity.client, "enabled": identity.is_enabled }),
         )?;
     } else if let Some(user) = &identity.client {
         out.print_line(user)?;
@@ -297,7 +297,7 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
             |(name, user)| json!({ "user": name, "roles": user.roles, "tokens": token_ids(user) }),
         );
         out.print_json(&json!({
-            "v": VERSION, "enabled": permissions.is_enabled(), "users": users.collect::<Vec<_>>(),
+            "v": JSON_VERSION, "enabled": permissions.is_enabled(), "users": users.collect::<Vec<_>>(),
             "ignored_by": ignoring_nodes,
         }))?;
         return Ok(Exit::Success);
@@ -330,11 +330,11 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
 
 /// The nodes that run with `--ignore-permissions`.
 fn nodes_ignoring_permissions(context: &Context) -> Vec<u16> {
-    let nodes = ClusterStatus::query(context);
+    let cluster = ClusterStatus::query(context);
     let ignores_permissions = |status: &&StatusReply| {
-        status.reasons.iter().any(|reason| reason.code == PERMISSIONS_IGNORED)
+        status.reasons.iter().any(|reason| reason.code == PERMISSIONS_IGNORED_CODE)
     };
-    nodes
+    cluster
         .live_statuses()
         .filter(ignores_permissions)
         .map(|status| status.node.id.number())
@@ -352,14 +352,14 @@ fn list_roles(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     if out.is_json() {
         let roles = permissions.roles().map(|(name, role)| {
             let prefixes = |right| role.prefixes(right).map(|prefix| json!(Blob(prefix))).collect();
-            let read: Vec<Value> = prefixes(AccessRight::Read);
-            let write: Vec<Value> = prefixes(AccessRight::Write);
+            let read_prefixes: Vec<Value> = prefixes(AccessRight::Read);
+            let write_prefixes: Vec<Value> = prefixes(AccessRight::Write);
             json!({
                 "role": name, "admin": role.is_admin(), "monitor": role.has_privilege(Privilege::Monitor),
-                "backup": role.has_privilege(Privilege::Backup), "read": read, "write": write,
+                "backup": role.has_privilege(Privilege::Backup), "read": read_prefixes, "write": write_prefixes,
             })
         });
-        out.print_json(&json!({ "v": VERSION, "roles": roles.collect::<Vec<_>>() }))?;
+        out.print_json(&json!({ "v": JSON_VERSION, "roles": roles.collect::<Vec<_>>() }))?;
         return Ok(Exit::Success);
     }
     let mut table = Table::new(&["ROLE", "PERMITS"]);

@@ -9,7 +9,7 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose::{short_reason, unreachable_hint};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, Output, Seconds, Table, VERSION};
+use raft_ctl_core::output::{self, BAD, JSON_VERSION, Output, Seconds, Table};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -33,7 +33,7 @@ struct NodeJson {
 }
 
 pub(crate) fn run(args: &PingArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let results = query_each_node(&context.options(), &context.auth, |client| {
+    let results = query_each_node(&context.client_options(), &context.auth, |client| {
         measure_round_trips(client, args.count)
     });
     if results.iter().all(|(_, result)| result.is_err()) {
@@ -49,7 +49,7 @@ pub(crate) fn run(args: &PingArgs, context: &Context, out: &mut Output) -> Resul
     }
     let nodes = results.iter().map(|(endpoint, result)| node_json(endpoint, result));
     if out.is_json() {
-        out.print_json(&PingJson { v: VERSION, count: args.count, nodes: nodes.collect() })?;
+        out.print_json(&PingJson { v: JSON_VERSION, count: args.count, nodes: nodes.collect() })?;
         return Ok(Exit::Success);
     }
     let mut table = Table::new(&["NODE", "LABEL", "ADDRESS", ">MIN", ">MEDIAN", ">MAX", ""]);

@@ -14,7 +14,7 @@ use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
 use raft_ctl_core::log_time;
-use raft_ctl_core::output::{self, Blob, Output, Table, VERSION};
+use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output, Table};
 use raft_model::LogTime;
 use raft_state::kv::{Command, MAX_KEYS, SessionState, Settings};
 use serde_json::json;
@@ -28,14 +28,17 @@ pub(crate) fn run(
         SessionCommand::Open { name, .. } if context.global.dry_run => {
             let name = input::parse_session_name(name)?;
             dry_run::check_permission(
-                dry_run::write_intent(&dry_run::open_session_command(name)),
+                dry_run::to_write_intent(&dry_run::open_session_command(name)),
                 context,
             )?;
             dry_run::print_would_send("session_open", &output::quote(name), out)?;
         }
         SessionCommand::Close { name } if context.global.dry_run => {
             let id = dry_run::placeholder_session(input::parse_session_name(name)?);
-            dry_run::check_permission(dry_run::write_intent(&Command::CloseSession(id)), context)?;
+            dry_run::check_permission(
+                dry_run::to_write_intent(&Command::CloseSession(id)),
+                context,
+            )?;
             dry_run::print_would_send("session_close", &output::quote(id.name), out)?;
         }
         SessionCommand::Open { name, session_timeout } => {
@@ -62,7 +65,7 @@ fn open_session(
     let granted_ttl = requested_ttl.unwrap_or(max_ttl);
     if out.is_json() {
         return out.print_json(&json!({
-            "v": VERSION, "outcome": "ok", "session": Blob(name), "existed": was_open,
+            "v": JSON_VERSION, "outcome": "ok", "session": Blob(name), "existed": was_open,
             "timeout_seconds": granted_ttl.as_secs_f64(),
         }));
     }
@@ -81,7 +84,7 @@ fn close_session(name: &[u8], context: &Context, out: &mut Output) -> Result<(),
     let was_open = context.request(|client| client.end_session(name))?;
     if out.is_json() {
         return out.print_json(&json!({
-            "v": VERSION, "outcome": "ok", "session": Blob(name), "existed": was_open,
+            "v": JSON_VERSION, "outcome": "ok", "session": Blob(name), "existed": was_open,
         }));
     }
     out.print_line(if was_open { "closed" } else { "there is no such session" })
@@ -151,13 +154,14 @@ pub(crate) fn run_outcome(context: &Context, out: &mut Output) -> Result<Exit, C
     };
     // The client can't decode the response to a batch of Redis commands, so that case is tried
     // first.
-    let encoded = context.request(|client| client.encoded_outcome(name.as_bytes(), seq))?;
-    if let Some(WriteResponse { id, answer: result }) = encoded.answer
+    let encoded_response =
+        context.request(|client| client.encoded_outcome(name.as_bytes(), seq))?;
+    if let Some(WriteResponse { id, answer: result }) = encoded_response.answer
         && let Some((replies, text)) = redis_replies::format_batch_response(&result)
     {
         if out.is_json() {
             out.print_json(&json!({
-                "v": VERSION, "outcome": "ok", "read_index": encoded.read_index.0, "state": "done",
+                "v": JSON_VERSION, "outcome": "ok", "read_index": encoded_response.read_index.0, "state": "done",
                 "index": id.index.0, "term": id.term.0, "answer": { "replies": replies },
             }))?
         } else {
@@ -166,7 +170,8 @@ pub(crate) fn run_outcome(context: &Context, out: &mut Output) -> Result<Exit, C
         return Ok(Exit::Success);
     }
     let response = context.request(|client| client.outcome(name.as_bytes(), seq))?;
-    let mut fields = json!({ "v": VERSION, "outcome": "ok", "read_index": response.read_index.0 });
+    let mut fields =
+        json!({ "v": JSON_VERSION, "outcome": "ok", "read_index": response.read_index.0 });
     let (state, text, exit) = match &response.answer {
         SequenceOutcome::Done(completed_write) => {
             let (result, text) = match &completed_write.answer {

@@ -11,7 +11,7 @@ use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, BOLD, GOOD, Output, Seconds, VERSION, WARN, styled};
+use raft_ctl_core::output::{self, BAD, BOLD, GOOD, JSON_VERSION, Output, Seconds, WARN, styled};
 use raft_ctl_core::signals;
 use raft_model::Epoch;
 use raft_wire::StorageKind;
@@ -98,36 +98,36 @@ pub(crate) fn run(
     let mut has_printed = false;
     loop {
         let start = Instant::now();
-        let nodes = ClusterStatus::query(context);
+        let cluster = ClusterStatus::query(context);
         if out.is_terminal() {
             out.clear_screen()?;
         } else if has_printed && !out.is_json() {
             out.print_line("")?;
         }
         has_printed = true;
-        let commit = nodes.commit_index().map(|commit| commit.0);
+        let commit = cluster.commit_index().map(|commit| commit.0);
         let commit_rate =
             previous_sample.zip(commit).map(|((sampled_at, old_commit), new_commit)| {
                 new_commit.saturating_sub(old_commit) as f64 / sampled_at.elapsed().as_secs_f64()
             });
-        print_status(&nodes, commit_rate, context, out)?;
+        print_status(&cluster, commit_rate, context, out)?;
         previous_sample = commit.map(|commit| (start, commit));
         out.sleep(interval.saturating_sub(start.elapsed()))?;
     }
 }
 
 fn print_status(
-    nodes: &ClusterStatus,
+    cluster: &ClusterStatus,
     commit_rate: Option<f64>,
     context: &Context,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let issues = health::all_issues(nodes, context);
+    let issues = health::all_issues(cluster, context);
     if out.is_json() {
-        return out.print_json(&status_json(nodes, issues.is_empty()));
+        return out.print_json(&status_json(cluster, issues.is_empty()));
     }
-    let commit_rate = commit_rate.or_else(|| measure_commit_rate(nodes, context));
-    for line in overview_lines(nodes, commit_rate, issues.is_empty(), out.width()) {
+    let commit_rate = commit_rate.or_else(|| measure_commit_rate(cluster, context));
+    for line in overview_lines(cluster, commit_rate, issues.is_empty(), out.width()) {
         out.print_line(line)?;
     }
     for issue in &issues {
@@ -136,62 +136,62 @@ fn print_status(
             health::MESSAGE_INDENT,
         )?;
     }
-    health::print_notices(nodes, out)
+    health::print_reminders(cluster, out)
 }
 
 /// Renders the heading and the node table.
 pub(super) fn overview_lines(
-    nodes: &ClusterStatus,
+    cluster: &ClusterStatus,
     commit_rate: Option<f64>,
-    healthy: bool,
+    is_healthy: bool,
     width: usize,
 ) -> Vec<String> {
-    let (table, version) = build_table(nodes, width);
-    let mut lines = heading_lines(nodes, commit_rate, version, healthy, width);
+    let (table, version) = build_table(cluster, width);
+    let mut lines = heading_lines(cluster, commit_rate, version, is_healthy, width);
     lines.extend(table.lines());
     lines
 }
 
 /// Measures the current number of commits per second.
-fn measure_commit_rate(nodes: &ClusterStatus, context: &Context) -> Option<f64> {
-    let leader = nodes.leader()?;
-    let node = nodes.nodes.iter().find(|node| node.id() == Some(leader.node.id))?;
+fn measure_commit_rate(cluster: &ClusterStatus, context: &Context) -> Option<f64> {
+    let leader = cluster.leader()?;
+    let node = cluster.nodes.iter().find(|node| node.id() == Some(leader.node.id))?;
     let endpoints = vec![node.endpoint.clone()];
     let timeout = context.timeout().min(RATE_TIMEOUT);
-    let options = Options { endpoints, timeout, fixed: true, ..context.options() };
+    let options = Options { endpoints, timeout, fixed: true, ..context.client_options() };
     let mut client = Client::from_setup(options.with_auth(&context.auth));
-    let first = client.status().ok()?;
+    let first_status = client.status().ok()?;
     let start = Instant::now();
     thread::sleep(RATE_SAMPLE_INTERVAL);
-    let second = client.status().ok()?;
-    let entries = second.commit.0.saturating_sub(first.commit.0);
-    Some(entries as f64 / start.elapsed().as_secs_f64())
+    let second_status = client.status().ok()?;
+    let committed_count = second_status.commit.0.saturating_sub(first_status.commit.0);
+    Some(committed_count as f64 / start.elapsed().as_secs_f64())
 }
 
 /// Renders the summary, wrapped to `width`: `cluster 6f1d2c  leader 2 "B" since 3d 4h (term 7)
 /// voters 3/3 up  commit 883,410 (2,114/s)`.
 pub(super) fn heading_lines(
-    nodes: &ClusterStatus,
+    cluster: &ClusterStatus,
     commit_rate: Option<f64>,
     version: Option<&str>,
-    healthy: bool,
+    is_healthy: bool,
     width: usize,
 ) -> Vec<String> {
     let mut parts = Vec::new();
-    let best_status = nodes.most_up_to_date();
+    let latest_status = cluster.most_up_to_date();
     parts.push(
-        match best_status
-            .map(|status| (status.cluster.map(|cluster| cluster.to_string()), status.epoch))
+        match latest_status
+            .map(|status| (status.cluster.map(|cluster_id| cluster_id.to_string()), status.epoch))
         {
             // A prefix of the id is enough for human readers.
-            Some((Some(cluster), Epoch(0 | 1))) => format!("cluster {cluster:.6}"),
+            Some((Some(cluster_id), Epoch(0 | 1))) => format!("cluster {cluster_id:.6}"),
             // The cluster was recovered after losing its majority.
-            Some((Some(cluster), epoch)) => format!("cluster {cluster:.6} epoch {epoch}"),
+            Some((Some(cluster_id), epoch)) => format!("cluster {cluster_id:.6} epoch {epoch}"),
             Some((None, _)) => "cluster not formed".to_owned(),
             None => styled(BAD, "no node answers"),
         },
     );
-    match nodes.leader() {
+    match cluster.leader() {
         Some(leader) => parts.push(format!(
             "leader {} \"{}\" since {} (term {})",
             styled(BOLD, leader.node.id),
@@ -199,25 +199,26 @@ pub(super) fn heading_lines(
             output::format_elapsed(leader.role_for),
             leader.term
         )),
-        None => parts.push(match nodes.unreachable_leader() {
+        None => parts.push(match cluster.unreachable_leader() {
             Some(leader) => styled(BAD, format!("{} leads, unreachable", leader.node.name())),
             None => styled(BAD, "no leader"),
         }),
     }
-    let (voters, up) = nodes.voters();
-    let up_text = format!("voters {}/{} up", up.len(), voters.len());
-    parts.push(if up.len() == voters.len() { up_text } else { styled(WARN, up_text) });
-    if let Some(commit) = nodes.commit_index() {
+    let (voters, voters_up) = cluster.voters();
+    let up_text = format!("voters {}/{} up", voters_up.len(), voters.len());
+    parts.push(if voters_up.len() == voters.len() { up_text } else { styled(WARN, up_text) });
+    if let Some(commit) = cluster.commit_index() {
         let commit_rate = commit_rate.map_or_else(String::new, |commit_rate| {
             format!(" ({}/s)", output::format_count(commit_rate.round() as u64))
         });
         parts.push(format!("commit {}{commit_rate}", output::format_count(commit.0)));
     }
-    let storage =
-        best_status.map(|status| status.storage).filter(|storage| *storage != StorageKind::Synced);
+    let storage = latest_status
+        .map(|status| status.storage)
+        .filter(|storage| *storage != StorageKind::Synced);
     parts.extend(storage.map(|storage| styled(WARN, storage.name())));
     parts.extend(version.map(|version| format!("version {version}")));
-    parts.push(if healthy { styled(GOOD, "healthy") } else { styled(BAD, "unhealthy") });
+    parts.push(if is_healthy { styled(GOOD, "healthy") } else { styled(BAD, "unhealthy") });
     // If the heading doesn't fit on one line, prefer to break it before the voter count.
     let lines = output::wrap_parts(&parts, width);
     let two_lines = [parts[..2].join("  "), parts[2..].join("  ")];
@@ -228,38 +229,40 @@ pub(super) fn heading_lines(
     }
 }
 
-pub(super) fn status_json(nodes: &ClusterStatus, healthy: bool) -> StatusJson {
-    let best_status = nodes.most_up_to_date();
-    let bootstrapped = best_status.filter(|status| status.cluster.is_some());
+pub(super) fn status_json(cluster: &ClusterStatus, is_healthy: bool) -> StatusJson {
+    let latest_status = cluster.most_up_to_date();
+    let bootstrapped = latest_status.filter(|status| status.cluster.is_some());
     StatusJson {
-        v: VERSION,
-        cluster: best_status.and_then(|status| status.cluster).map(|cluster| cluster.to_string()),
-        cluster_name: best_status.map(|status| status.cluster_name.clone()),
+        v: JSON_VERSION,
+        cluster: latest_status
+            .and_then(|status| status.cluster)
+            .map(|cluster_id| cluster_id.to_string()),
+        cluster_name: latest_status.map(|status| status.cluster_name.clone()),
         epoch: bootstrapped.map(|status| status.epoch.0),
-        leader: nodes.leader().map(|leader| leader.node.id.number()),
-        term: nodes.live_statuses().map(|status| status.term.0).max(),
-        commit: nodes.commit_index().map(|commit| commit.0),
-        healthy,
-        nodes: nodes.nodes.iter().map(|node| node_json(nodes, node)).collect(),
-        tls: health::uses_tls(nodes),
-        max_feature_level: health::feature_level_cap(nodes),
+        leader: cluster.leader().map(|leader| leader.node.id.number()),
+        term: cluster.live_statuses().map(|status| status.term.0).max(),
+        commit: cluster.commit_index().map(|commit| commit.0),
+        healthy: is_healthy,
+        nodes: cluster.nodes.iter().map(|node| node_json(cluster, node)).collect(),
+        tls: health::uses_tls(cluster),
+        max_feature_level: health::feature_level_cap(cluster),
     }
 }
 
-fn node_json(nodes: &ClusterStatus, node: &QueriedNode) -> NodeJson {
+fn node_json(cluster: &ClusterStatus, node: &QueriedNode) -> NodeJson {
     let base = NodeJson {
         id: node.raw_id(),
         label: node.label().map(str::to_owned),
         address: node.endpoint.address.to_string(),
         up: node.status().is_some(),
         error: node.down_reason(),
-        matched: match_index(nodes, node).map(|matched| matched.0),
-        round_trip_seconds: round_trip_time(nodes, node).map(Seconds),
+        matched: match_index(cluster, node).map(|matched| matched.0),
+        round_trip_seconds: round_trip_time(cluster, node).map(Seconds),
         ..NodeJson::default()
     };
     // A node that has lost its data counts as down, but still responds.
     let Ok(status) = &node.response else { return base };
-    let (behind, behind_time) = nodes.lag(status);
+    let (lag_entries, lag_time) = cluster.lag(status);
     NodeJson {
         role: Some(status.role.name()),
         term: Some(status.term.0),
@@ -268,8 +271,8 @@ fn node_json(nodes: &ClusterStatus, node: &QueriedNode) -> NodeJson {
         last: Some(status.last.0),
         durable: Some(status.durable.0),
         first: Some(status.first.0),
-        behind: Some(behind),
-        behind_seconds: Some(Seconds(behind_time)),
+        behind: Some(lag_entries),
+        behind_seconds: Some(Seconds(lag_time)),
         snapshot: Some(status.snapshot.0),
         log_bytes: Some(status.log_bytes),
         state_hash: Some(format!("{:032x}", status.state_hash)),

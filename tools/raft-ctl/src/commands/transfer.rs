@@ -14,7 +14,7 @@ use raft_ctl_core::diagnose;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{GOOD, Output, VERSION, styled};
+use raft_ctl_core::output::{GOOD, JSON_VERSION, Output, styled};
 use raft_model::{MemberRole, NodeId, Term};
 use raft_wire::{IntendedAction, StatusReply};
 use serde::Serialize;
@@ -46,7 +46,7 @@ pub(crate) fn run(
         let term = term.0;
         let target = target.map(NodeId::number);
         out.print_json(&TransferJson {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
             dry_run,
             leader,
@@ -72,19 +72,19 @@ fn transfer_leadership(
     context: &Context,
 ) -> Result<(NodeId, Term), CliError> {
     let deadline = Instant::now() + context.timeout();
-    let nodes = ClusterStatus::query(context);
-    let old_leader = nodes.leader().map(|leader| leader.node.id);
+    let cluster = ClusterStatus::query(context);
+    let old_leader = cluster.leader().map(|leader| leader.node.id);
     // Retries give a follower time to catch up. A leader without other members needs none.
-    let is_single_node = old_leader.is_some() && nodes.members().len() == 1;
-    let mut options = Options { patient: !is_single_node, ..context.options() };
+    let is_single_node = old_leader.is_some() && cluster.members().len() == 1;
+    let mut options = Options { patient: !is_single_node, ..context.client_options() };
     if is_single_node {
-        let leader = nodes.nodes.iter().filter(|node| node.id() == old_leader);
+        let leader = cluster.nodes.iter().filter(|node| node.id() == old_leader);
         options.endpoints = leader.map(|node| node.endpoint.clone()).collect();
     }
     match Client::from_setup(options.with_auth(&context.auth)).transfer_leadership(target) {
         Ok(new_leader) => Ok(new_leader),
         // The target is already the leader.
-        Err(_) if target.is_some() && target == old_leader => Ok(nodes
+        Err(_) if target.is_some() && target == old_leader => Ok(cluster
             .leader()
             .map(|leader| (leader.node.id, leader.term))
             .expect("the target was the leader")),
@@ -99,14 +99,14 @@ fn transfer_leadership(
         }
         Err(error) => {
             let cli_error = diagnose::to_cli_error(&error, context);
-            Err(target.and_then(|target| non_member_error(target, &nodes)).unwrap_or(cli_error))
+            Err(target.and_then(|target| non_member_error(target, &cluster)).unwrap_or(cli_error))
         }
     }
 }
 
 /// Returns an error if `target` isn't a member of the cluster.
-fn non_member_error(target: NodeId, nodes: &ClusterStatus) -> Option<CliError> {
-    let members = nodes.most_up_to_date()?.configuration.members();
+fn non_member_error(target: NodeId, cluster: &ClusterStatus) -> Option<CliError> {
+    let members = cluster.most_up_to_date()?.configuration.members();
     if members.is_empty() || members.iter().any(|member| member.id == target) {
         return None;
     }
@@ -123,9 +123,9 @@ fn non_member_error(target: NodeId, nodes: &ClusterStatus) -> Option<CliError> {
 /// Waits for a leader that a quorum follows.
 fn wait_for_leader(deadline: Instant, context: &Context) -> Option<(NodeId, Term)> {
     while Instant::now() < deadline {
-        let nodes = ClusterStatus::query_with_timeout(context, STATUS_POLL_TIMEOUT);
-        if nodes.has_quorum()
-            && let Some(leader) = nodes.leader()
+        let cluster = ClusterStatus::query_with_timeout(context, STATUS_POLL_TIMEOUT);
+        if cluster.has_quorum()
+            && let Some(leader) = cluster.leader()
         {
             return Some((leader.node.id, leader.term));
         }
@@ -136,9 +136,9 @@ fn wait_for_leader(deadline: Instant, context: &Context) -> Option<(NodeId, Term
 
 /// Resolves a node id or label.
 fn resolve_target(name: &str, context: &Context) -> Result<NodeId, CliError> {
-    let configured = context.config.as_ref().and_then(|config| config.node(name));
+    let configured_node = context.config.as_ref().and_then(|config| config.node(name));
     let parse_id = || name.parse().ok().and_then(NodeId::new);
-    configured.map(|node| node.id).or_else(parse_id).ok_or_else(|| {
+    configured_node.map(|node| node.id).or_else(parse_id).ok_or_else(|| {
         CliError::usage(format!("there is no node {name}"))
             .hint("give its id, or its label with --config; nothing was changed")
     })
@@ -154,11 +154,11 @@ fn can_lead(target: NodeId, leader: &StatusReply) -> bool {
 
 /// Checks that a transfer is possible. Returns the current leader and its term.
 fn check_transfer(target: Option<NodeId>, context: &Context) -> Result<(NodeId, Term), CliError> {
-    let nodes = ClusterStatus::query(context);
-    nodes.require_reachable()?;
-    let leader = nodes.leader().ok_or_else(|| diagnose::no_leader_error(context))?;
+    let cluster = ClusterStatus::query(context);
+    cluster.require_reachable()?;
+    let leader = cluster.leader().ok_or_else(|| diagnose::no_leader_error(context))?;
     dry_run::check_permission(IntendedAction::Transfer, context)?;
-    if let Some(error) = target.and_then(|target| non_member_error(target, &nodes)) {
+    if let Some(error) = target.and_then(|target| non_member_error(target, &cluster)) {
         return Err(error);
     }
     if let Some(target) = target.filter(|target| !can_lead(*target, leader)) {

@@ -8,7 +8,7 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
-use raft_ctl_core::output::{self, Blob, GOOD, Output, VERSION, styled};
+use raft_ctl_core::output::{self, Blob, GOOD, JSON_VERSION, Output, styled};
 use raft_model::LogTime;
 use raft_state::kv::{ExpiryPolicy, Operation};
 use serde_json::json;
@@ -44,7 +44,7 @@ fn print_ttl(key: &[u8], context: &Context, out: &mut Output) -> Result<bool, Cl
     let exists = response.answer.is_some();
     if out.is_json() {
         out.print_json(&json!({
-            "v": VERSION, "key": Blob(key), "exists": exists, "ttl_seconds": ttl_seconds,
+            "v": JSON_VERSION, "key": Blob(key), "exists": exists, "ttl_seconds": ttl_seconds,
             "session": session, "read_index": response.read_index.0,
         }))?;
     } else if exists {
@@ -83,7 +83,7 @@ fn set_ttl(
     let existed = response.answer;
     if out.is_json() {
         out.print_json(&json!({
-            "v": VERSION,
+            "v": JSON_VERSION,
             "outcome": "ok",
             "key": Blob(key),
             "index": response.id.index.0,

@@ -9,7 +9,7 @@ use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
-use raft_ctl_core::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
+use raft_ctl_core::output::{self, Blob, GOOD, JSON_VERSION, Output, WARN, styled};
 use raft_ctl_core::transaction::{self, ParsedTransaction};
 use raft_state::kv::{Action, Command, Transaction, TransactionBuilder};
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result
         let formatted = transaction::format_transaction(&txn);
         if out.is_json() {
             out.print_json(&json!({
-                "v": VERSION, "outcome": "ok", "dry_run": true, "op": "txn", "text": formatted,
+                "v": JSON_VERSION, "outcome": "ok", "dry_run": true, "op": "txn", "text": formatted,
             }))?
         } else {
             out.print_line(format!("{} txn {formatted}", styled(GOOD, "would send")))?
@@ -55,12 +55,12 @@ fn print_result(
     out: &mut Output,
 ) -> Result<(), CliError> {
     let matched = response.answer.matched;
-    let steps = txn.actions(matched).zip(&response.answer.answers);
+    let action_results = txn.actions(matched).zip(&response.answer.answers);
     if out.is_json() {
-        let results: Vec<Value> = steps
-            .map(|(step, result)| {
+        let results: Vec<Value> = action_results
+            .map(|(action, result)| {
                 let mut fields = kv_format::result_json(result);
-                fields["key"] = match step {
+                fields["key"] = match action {
                     Action::Get { key } => json!(Blob(key)),
                     Action::Change(operation) => json!(Blob(operation.key())),
                     _ => unreachable!("the parser makes no other action"),
@@ -69,7 +69,7 @@ fn print_result(
             })
             .collect();
         return out.print_json(&json!({
-            "v": VERSION,
+            "v": JSON_VERSION,
             "outcome": "ok",
             "index": response.id.index.0,
             "term": response.id.term.0,
@@ -83,10 +83,10 @@ fn print_result(
         (false, _) => styled(WARN, "the conditions don't hold"),
     };
     out.print_line(format!("{summary}  {}", kv_format::format_log_id(response.id)))?;
-    for (step, result) in steps {
+    for (action, result) in action_results {
         out.print_line(format!(
             "  {}: {}",
-            transaction::format_action(&step),
+            transaction::format_action(&action),
             kv_format::result_text(result)
         ))?;
     }

@@ -6,7 +6,7 @@ use raft_ctl_core::commands::cluster_status::ClusterStatus;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, Output, VERSION};
+use raft_ctl_core::output::{self, JSON_VERSION, Output};
 use raft_wire::StatusReply;
 use serde::Serialize;
 
@@ -21,26 +21,26 @@ struct WaitJson {
 }
 
 pub(crate) fn run(args: &WaitArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let is_done = |nodes: &ClusterStatus| match args.applied {
-        Some(index) => min_applied_index(nodes).is_some_and(|applied| applied >= index),
+    let is_condition_met = |cluster: &ClusterStatus| match args.applied {
+        Some(index) => min_applied_index(cluster).is_some_and(|applied| applied >= index),
         // A single node can only report which leader it follows.
         None if context.fixed_endpoints => {
-            nodes.live_statuses().any(|status| status.leader.is_some())
+            cluster.live_statuses().any(|status| status.leader.is_some())
         }
-        None => nodes.has_quorum(),
+        None => cluster.has_quorum(),
     };
-    let nodes = ClusterStatus::poll_until(context, is_done);
-    if !is_done(&nodes) {
-        nodes.require_reachable()?;
-        return Err(timeout_error(&nodes, args, context));
+    let cluster = ClusterStatus::poll_until(context, is_condition_met);
+    if !is_condition_met(&cluster) {
+        cluster.require_reachable()?;
+        return Err(timeout_error(&cluster, args, context));
     }
-    let applied = min_applied_index(&nodes);
+    let applied = min_applied_index(&cluster);
     let reported_leader =
-        nodes.live_statuses().find_map(|status| Some((status.leader?, status.term)));
-    let leader = nodes.leader().map(|leader| (leader.node.id, leader.term)).or(reported_leader);
+        cluster.live_statuses().find_map(|status| Some((status.leader?, status.term)));
+    let leader = cluster.leader().map(|leader| (leader.node.id, leader.term)).or(reported_leader);
     if out.is_json() {
         out.print_json(&WaitJson {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
             leader: leader.map(|(id, _)| id.number()),
             term: leader.map(|(_, term)| term.0),
@@ -58,21 +58,21 @@ pub(crate) fn run(args: &WaitArgs, context: &Context, out: &mut Output) -> Resul
 
 /// The lowest applied index of all members, or `None` if a member doesn't respond. A removed node
 /// that the configuration file still lists is ignored, since it no longer applies entries.
-fn min_applied_index(nodes: &ClusterStatus) -> Option<u64> {
-    let members = nodes.nodes.iter().filter(|node| nodes.may_be_member(node.id()));
+fn min_applied_index(cluster: &ClusterStatus) -> Option<u64> {
+    let members = cluster.nodes.iter().filter(|node| cluster.may_be_member(node.id()));
     let applied = members.map(|node| Some(node.status()?.applied.0));
     applied.collect::<Option<Vec<u64>>>()?.into_iter().min()
 }
 
-fn timeout_error(nodes: &ClusterStatus, args: &WaitArgs, context: &Context) -> CliError {
+fn timeout_error(cluster: &ClusterStatus, args: &WaitArgs, context: &Context) -> CliError {
     let timeout = output::format_exact_duration(context.timeout());
-    let lines = nodes.nodes.iter().map(|node| match node.status() {
+    let lines = cluster.nodes.iter().map(|node| match node.status() {
         Some(StatusReply { role, term, applied, .. }) => {
             format!("{}  {}, term {term}, applied {applied}", node.name(), role.name())
         }
         None => format!("{}  {}", node.name(), node.down_reason().unwrap_or_default()),
     });
-    let message = match (args.applied, nodes.unreachable_leader()) {
+    let message = match (args.applied, cluster.unreachable_leader()) {
         (Some(index), _) => format!("entry {index} isn't applied everywhere within {timeout}"),
         (None, Some(leader)) => leader.message(),
         (None, None) => format!("no leader within {timeout}"),

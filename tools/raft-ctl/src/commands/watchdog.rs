@@ -60,7 +60,7 @@ impl SupervisedCommand {
     pub(super) fn spawn(
         program: &OsStr,
         args: &[OsString],
-        token: u64,
+        fencing_token: u64,
         is_json: bool,
     ) -> Result<SupervisedCommand, CliError> {
         // If the watchdog is killed, its children become children of this process.
@@ -68,7 +68,7 @@ impl SupervisedCommand {
         let mut command = Command::new(CURRENT_EXE);
         command.arg0(WATCHDOG_NAME).arg(process::id().to_string());
         command.arg(if is_json { "json" } else { "text" });
-        command.arg(program).args(args).env("RAFT_LOCK_TOKEN", token.to_string());
+        command.arg(program).args(args).env("RAFT_LOCK_TOKEN", fencing_token.to_string());
         if !has_terminal() {
             // A signal to the group of raft-ctl doesn't reach the watchdog then.
             command.process_group(0);
@@ -110,19 +110,19 @@ pub(crate) fn run() -> Option<ExitCode> {
     if args.next()? != WATCHDOG_NAME {
         return None;
     }
-    let parent = args.next()?.to_str()?.parse().ok().and_then(Pid::from_raw)?;
+    let parent_pid = args.next()?.to_str()?.parse().ok().and_then(Pid::from_raw)?;
     let is_json = args.next()? == "json";
     let program = args.next()?;
     let args: Vec<OsString> = args.collect();
-    let exit = supervise(parent, &program, &args).unwrap_or_else(|error| {
+    let exit = supervise(parent_pid, &program, &args).unwrap_or_else(|error| {
         error.report(is_json);
         error.exit_code()
     });
     Some(exit.into())
 }
 
-/// Runs the command, and terminates it if `parent` sends SIGTERM or exits.
-fn supervise(parent: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit, CliError> {
+/// Runs the command, and terminates it if `parent_pid` sends SIGTERM or exits.
+fn supervise(parent_pid: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit, CliError> {
     // Sets the name that `killall` and `ps` see. If that fails, they see `exe`, the last part of
     // the path by which this process was started.
     let _ = fs::write("/proc/self/comm", WATCHDOG_NAME);
@@ -130,7 +130,7 @@ fn supervise(parent: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit, Cl
     let mut signals = Signals::new(filter_for_nohup(CAUGHT_SIGNALS)).map_err(spawn_error)?;
     set_parent_process_death_signal(Some(Signal::TERM)).map_err(spawn_error)?;
     set_child_subreaper(Some(getpid())).map_err(spawn_error)?;
-    let is_orphaned = || getppid() != Some(parent);
+    let is_orphaned = || getppid() != Some(parent_pid);
     if is_orphaned() {
         // raft-ctl was killed before the parent-death signal was set.
         return Ok(Exit::UnknownOutcome);
@@ -140,13 +140,13 @@ fn supervise(parent: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit, Cl
     if !has_terminal() {
         command.process_group(0);
     }
-    let command = Pid::from_child(&child::spawn(&mut command)?);
+    let command_pid = Pid::from_child(&child::spawn(&mut command)?);
     let mut exit = None;
     let mut is_terminating = false;
     loop {
         let mut reap = || {
-            descendants::reap(|pid, status| {
-                if pid == command {
+            descendants::reap_children(|pid, status| {
+                if pid == command_pid {
                     exit = Some(exit_from_status(status));
                 }
             });

@@ -10,7 +10,7 @@ use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
-use raft_ctl_core::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
+use raft_ctl_core::output::{self, Blob, GOOD, JSON_VERSION, Output, WARN, styled};
 use raft_model::Index;
 use raft_state::kv::{ExpectedState, ExpiryPolicy, Operation};
 use serde::Serialize;
@@ -180,8 +180,8 @@ pub(crate) fn increment(
     let key = input::parse_key(&args.key)?;
     if context.global.dry_run {
         let increment = Operation::Increment { key, by: args.by };
-        let by = format!("by {}", args.by);
-        return dry_run_writes("incr", &[increment], &by, context, out);
+        let detail = format!("by {}", args.by);
+        return dry_run_writes("incr", &[increment], &detail, context, out);
     }
     let response = send_write(context, |client| client.increment(key, args.by))?;
     let incremented = response.answer;
@@ -221,7 +221,7 @@ fn print_result<T>(
         let index = response.id.index.0;
         let term = response.id.term.0;
         return out.print_json(&WriteJson {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
             key,
             index,
@@ -246,7 +246,7 @@ pub(super) fn dry_run_writes(
     for key in operations.iter().map(Operation::key) {
         if out.is_json() {
             let key = Blob(key);
-            out.print_json(&DryRunJson { v: VERSION, outcome: "ok", dry_run: true, op, key })?;
+            out.print_json(&DryRunJson { v: JSON_VERSION, outcome: "ok", dry_run: true, op, key })?;
         } else {
             let line =
                 format!("{} {op} {} {detail}", styled(GOOD, "would send"), output::quote(key));

@@ -26,11 +26,11 @@ impl CertificateAuthority {
     /// Creates a cluster's CA. Its name has a random part, so that successive CAs of one cluster
     /// have different names.
     pub(crate) fn create(
-        cluster: &str,
+        cluster_name: &str,
         key: KeyPair,
         validity: Duration,
     ) -> Result<CertificateAuthority, CliError> {
-        let name = format!("raft {cluster} CA {:08x}", rand::random::<u32>());
+        let name = format!("raft {cluster_name} CA {:08x}", rand::random::<u32>());
         let mut params =
             base_params(&name, CertificateSerial::generate(), SystemTime::now() + validity);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -68,15 +68,15 @@ impl CertificateAuthority {
         }];
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let server = ExtendedKeyUsagePurpose::ServerAuth;
-        let client = ExtendedKeyUsagePurpose::ClientAuth;
+        let server_auth = ExtendedKeyUsagePurpose::ServerAuth;
+        let client_auth = ExtendedKeyUsagePurpose::ClientAuth;
         params.extended_key_usages = match subject {
             Subject::Member(name) => match name.subject() {
                 // Nodes also connect to each other.
-                CertificateSubject::Node(_) => vec![server, client],
-                CertificateSubject::User(_) => vec![client],
+                CertificateSubject::Node(_) => vec![server_auth, client_auth],
+                CertificateSubject::User(_) => vec![client_auth],
             },
-            Subject::Gate(_) => vec![server],
+            Subject::Gate(_) => vec![server_auth],
         };
         let certificate = params.signed_by(key, &self.issuer).map_err(generation_error)?;
         Ok(parse_generated(certificate.der()))

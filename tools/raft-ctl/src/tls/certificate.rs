@@ -131,7 +131,7 @@ impl CertificateSerial {
     /// Returns this serial number and those of all certificates that it succeeds.
     pub(crate) fn with_predecessors(&self) -> Vec<CertificateSerial> {
         match self.to_parts() {
-            Some((subject_id, last)) => (0..=last)
+            Some((subject_id, last_renewal)) => (0..=last_renewal)
                 .map(|renewal| CertificateSerial::from_parts(subject_id, renewal))
                 .collect(),
             None => vec![self.clone()],

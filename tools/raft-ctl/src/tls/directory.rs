@@ -62,16 +62,16 @@ impl TlsDirectory {
     }
 
     /// Returns the path of `NAME.pem`.
-    pub(crate) fn pem_path(&self, name: &str) -> PathBuf {
-        match name {
+    pub(crate) fn pem_path(&self, stem: &str) -> PathBuf {
+        match stem {
             CA_STEM => self.ca_path.clone(),
             REVOKED_STEM => self.revoked_path.clone(),
-            _ => self.path.join(format!("{name}.pem")),
+            _ => self.path.join(format!("{stem}.pem")),
         }
     }
 
-    pub(crate) fn key_path(&self, name: &str) -> PathBuf {
-        self.path.join(format!("{name}.key"))
+    pub(crate) fn key_path(&self, stem: &str) -> PathBuf {
+        self.path.join(format!("{stem}.key"))
     }
 
     /// Formats a path relative to the directory, or in full if the file is elsewhere.
@@ -132,37 +132,37 @@ impl TlsDirectory {
     /// Reads the certificates in `NAME.pem`, if the file exists. The list is never empty.
     pub(crate) fn read_certificates(
         &self,
-        name: &str,
+        stem: &str,
     ) -> Result<Option<Vec<Certificate>>, CliError> {
-        parse_file(&self.pem_path(name), Certificate::parse_pem)
+        parse_file(&self.pem_path(stem), Certificate::parse_pem)
     }
 
     /// Reads the key in `NAME.key`, if the file exists.
-    pub(crate) fn read_key(&self, name: &str) -> Result<Option<KeyPair>, CliError> {
-        parse_file(&self.key_path(name), key::parse_pem)
+    pub(crate) fn read_key(&self, stem: &str) -> Result<Option<KeyPair>, CliError> {
+        parse_file(&self.key_path(stem), key::parse_pem)
     }
 
     /// Generates a key, and writes it to `NAME.key`. An existing key is never reused: it may have
     /// been stolen, and its certificate removed for that reason.
-    pub(crate) fn create_key(&self, name: &str, if_exists: IfExists) -> Result<KeyPair, CliError> {
+    pub(crate) fn create_key(&self, stem: &str, if_exists: IfExists) -> Result<KeyPair, CliError> {
         let key = generate_key()?;
-        self.write_file(&self.key_path(name), &key.serialize_pem(), PRIVATE_MODE, if_exists)?;
+        self.write_file(&self.key_path(stem), &key.serialize_pem(), PRIVATE_MODE, if_exists)?;
         Ok(key)
     }
 
-    pub(crate) fn replace_key(&self, name: &str, key: &KeyPair) -> Result<(), CliError> {
-        self.write_file(&self.key_path(name), &key.serialize_pem(), PRIVATE_MODE, IfExists::Replace)
+    pub(crate) fn replace_key(&self, stem: &str, key: &KeyPair) -> Result<(), CliError> {
+        self.write_file(&self.key_path(stem), &key.serialize_pem(), PRIVATE_MODE, IfExists::Replace)
     }
 
     /// Writes `NAME.pem`.
     pub(crate) fn write_certificates(
         &self,
-        name: &str,
+        stem: &str,
         certificates: &[Certificate],
         if_exists: IfExists,
     ) -> Result<(), CliError> {
         let text: String = certificates.iter().map(Certificate::to_pem).collect();
-        self.write_file(&self.pem_path(name), &text, PUBLIC_MODE, if_exists)
+        self.write_file(&self.pem_path(stem), &text, PUBLIC_MODE, if_exists)
     }
 
     /// Reads the revocation lists, if the file exists.

@@ -22,10 +22,10 @@ const ENV_VARS: &[(&str, &str)] = &[
 ];
 
 /// Runs `raft-ctl`, and returns its exit code and standard output.
-fn run_with_env(cluster: &FakeCluster, variables: &[(&str, &str)], args: &[&str]) -> (i32, String) {
+fn run_with_env(cluster: &FakeCluster, env_vars: &[(&str, &str)], args: &[&str]) -> (i32, String) {
     let mut command = raft_ctl_command(args);
     command.env("RAFT_ENDPOINTS", cluster.endpoint());
-    command.envs(variables.iter().copied());
+    command.envs(env_vars.iter().copied());
     let output = command.output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
 }
@@ -34,32 +34,32 @@ fn run_with_env(cluster: &FakeCluster, variables: &[(&str, &str)], args: &[&str]
 fn env_vars_never_conflict_with_arguments() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     cluster.run_ok("put k v");
-    for variable in ENV_VARS {
-        let run = |args: &[&str]| run_with_env(&cluster, &[*variable], args);
-        assert_eq!(run(&["get", "k", "--raw"]), (0, "v".to_owned()), "{variable:?}");
-        assert_eq!(run(&["get", "k", "-o", "text"]), (0, "v\n".to_owned()), "{variable:?}");
+    for env_var in ENV_VARS {
+        let run = |args: &[&str]| run_with_env(&cluster, &[*env_var], args);
+        assert_eq!(run(&["get", "k", "--raw"]), (0, "v".to_owned()), "{env_var:?}");
+        assert_eq!(run(&["get", "k", "-o", "text"]), (0, "v\n".to_owned()), "{env_var:?}");
         for json_args in [&["--json", "get", "k"][..], &["get", "k", "--json"]] {
             let (code, stdout) = run(json_args);
-            assert!(code == 0 && stdout.starts_with("{\"v\":1"), "{variable:?}: {stdout}");
+            assert!(code == 0 && stdout.starts_with("{\"v\":1"), "{env_var:?}: {stdout}");
         }
         let sequenced_put = ["put", "n", "v", "--client-id", "a", "--seq", "1"];
-        assert_eq!(run(&sequenced_put).0, 0, "{variable:?}");
+        assert_eq!(run(&sequenced_put).0, 0, "{env_var:?}");
     }
 }
 
 #[test]
 fn env_vars_supply_missing_options() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    let session = [("RAFT_CLIENT_ID", "job")];
+    let client_id_only = [("RAFT_CLIENT_ID", "job")];
     for _ in 0..2 {
         // The request takes effect once, and each retry gets the same response.
-        let (code, stdout) = run_with_env(&cluster, &session, &["incr", "n", "--seq", "1"]);
+        let (code, stdout) = run_with_env(&cluster, &client_id_only, &["incr", "n", "--seq", "1"]);
         assert_eq!((code, stdout.as_str()), (0, "1\n"));
     }
     // A script that has lost its sequence number must not write without one.
     let missing_seq = [("RAFT_CLIENT_ID", "job"), ("RAFT_SEQ", "")];
     assert_eq!(run_with_env(&cluster, &missing_seq, &["incr", "n"]).0, 2);
-    assert_eq!(run_with_env(&cluster, &session, &["get", "n"]), (0, "1\n".to_owned()));
+    assert_eq!(run_with_env(&cluster, &client_id_only, &["get", "n"]), (0, "1\n".to_owned()));
     let (code, stdout) = run_with_env(&cluster, &[("RAFT_JSON", "1")], &["get", "n"]);
     assert!(code == 0 && stdout.starts_with("{\"v\":1"), "{stdout}");
     let (code, stdout) = run_with_env(&cluster, &[("RAFT_TIMEOUT", "5")], &["get", "n", "--json"]);

@@ -98,10 +98,10 @@ fn shell_script_shares_connection_and_stops_at_first_failure() {
         .expect_code(1);
     assert_eq!(output.stdout.lines().count(), 6, "{}", output.stdout);
     assert!(output.stdout.lines().all(|line| line.starts_with("{\"v\":1,")), "{}", output.stdout);
-    let before = cluster.connection_count();
+    let connections_before = cluster.connection_count();
     let output = cluster.run_with_input(&["shell"], b"get n\nincr n\nscan n\nexit\nget gone");
     assert_eq!((output.code, output.stdout.as_str()), (0, "10\n11\n\"n\" = \"11\"\n"));
-    assert_eq!(cluster.connection_count(), before + 1);
+    assert_eq!(cluster.connection_count(), connections_before + 1);
 }
 
 #[test]

@@ -172,12 +172,13 @@ fn lock_queue_ignores_keys_without_open_session() {
 fn locks_whose_names_nest_do_not_block_each_other() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     let endpoint = cluster.endpoint();
-    let inner = |name| [RAFT_CTL_BIN, "-e", &endpoint, "lock", name, "--wait", "0s", "--"];
-    for (outer, name, code) in
+    let inner_lock_args =
+        |name| [RAFT_CTL_BIN, "-e", &endpoint, "lock", name, "--wait", "0s", "--"];
+    for (outer_name, name, code) in
         [("l/m", "l", 0), ("l/lock-a", "l", 0), ("l", "l/lock-a", 0), ("l", "l", 4)]
     {
         cluster
-            .run(&[&["lock", outer, "--"], &inner(name)[..], &["true"]].concat())
+            .run(&[&["lock", outer_name, "--"], &inner_lock_args(name)[..], &["true"]].concat())
             .expect_code(code);
     }
 }
@@ -202,9 +203,9 @@ fn elected_candidate_is_visible_while_command_runs() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     cluster.run_line("elect chair").expect_code(1);
     let raft_ctl = format!("{RAFT_CTL_BIN} -e {}", cluster.endpoint());
-    let inner = format!("{raft_ctl} elect chair; {raft_ctl} lock chair --wait 0s -- true");
+    let script = format!("{raft_ctl} elect chair; {raft_ctl} lock chair --wait 0s -- true");
     let stdout =
-        cluster.run(&["elect", "chair", "ann", "--", "sh", "-c", &inner]).expect_code(4).stdout;
+        cluster.run(&["elect", "chair", "ann", "--", "sh", "-c", &script]).expect_code(4).stdout;
     assert!(stdout.starts_with("\"ann\"  token "), "{stdout}");
     cluster.run_line("elect chair").expect_code(1);
 }
@@ -280,9 +281,9 @@ fn command_does_not_outlive_lock_when_its_parent_is_killed() {
     let script = "echo $$; exec sleep 600";
     let (mut holder, pid) =
         spawn_and_read_line(&cluster, &[], &["lock", "l", "--", "sh", "-c", script]);
-    let (_, parent) = process_state(&pid).unwrap();
-    assert_ne!(parent, Pid::from_child(&holder));
-    kill_process(parent, Signal::KILL).unwrap();
+    let (_, watchdog) = process_state(&pid).unwrap();
+    assert_ne!(watchdog, Pid::from_child(&holder));
+    kill_process(watchdog, Signal::KILL).unwrap();
     assert_eq!(holder.wait().unwrap().code(), Some(137));
     assert_eq!(process_state(&pid), None, "the command is still running without the lock");
 }
@@ -362,11 +363,12 @@ fn read_until(terminal: &mut File, text: &str) {
     let mut screen = Vec::new();
     while !String::from_utf8_lossy(&screen).contains(text) {
         let timeout = Timespec { tv_sec: 60, tv_nsec: 0 };
-        let ready = poll(&mut [PollFd::new(&*terminal, PollFlags::IN)], Some(&timeout)).unwrap();
+        let ready_count =
+            poll(&mut [PollFd::new(&*terminal, PollFlags::IN)], Some(&timeout)).unwrap();
         let mut buffer = [0; 1024];
-        let length = if ready > 0 { terminal.read(&mut buffer).unwrap_or(0) } else { 0 };
-        assert!(length > 0, "{text:?} didn't appear: {:?}", String::from_utf8_lossy(&screen));
-        screen.extend(&buffer[..length]);
+        let bytes_read = if ready_count > 0 { terminal.read(&mut buffer).unwrap_or(0) } else { 0 };
+        assert!(bytes_read > 0, "{text:?} didn't appear: {:?}", String::from_utf8_lossy(&screen));
+        screen.extend(&buffer[..bytes_read]);
     }
 }
 

@@ -23,14 +23,17 @@ fn unit_values(unit: &str, key: &str) -> Vec<String> {
 
 #[test]
 fn singleton_unit_mounts_directory_updated_by_client_tls_unit() {
-    let (singleton, copier) = ("raft-singleton@.service", "raft-client-tls.service");
-    let copy_dir = format!("/run/{}", unit_values(copier, "RuntimeDirectory")[0]);
-    assert_eq!(unit_values(singleton, "BindReadOnlyPaths"), [format!("{copy_dir}:/etc/raft/tls")]);
+    let (singleton_unit, tls_copy_unit) = ("raft-singleton@.service", "raft-client-tls.service");
+    let copy_dir = format!("/run/{}", unit_values(tls_copy_unit, "RuntimeDirectory")[0]);
+    assert_eq!(
+        unit_values(singleton_unit, "BindReadOnlyPaths"),
+        [format!("{copy_dir}:/etc/raft/tls")]
+    );
     let command = ["/usr/libexec/raft-client-tls", "/etc/raft/tls", &copy_dir];
-    assert_eq!(unit_values(copier, "ExecStartPre"), command);
-    assert!(unit_values(copier, "ExecStart").join(" ").contains(&command.join(" ")));
+    assert_eq!(unit_values(tls_copy_unit, "ExecStartPre"), command);
+    assert!(unit_values(tls_copy_unit, "ExecStart").join(" ").contains(&command.join(" ")));
     for key in ["Wants", "After"] {
-        assert!(unit_values(singleton, key).contains(&copier.to_owned()), "{key}");
+        assert!(unit_values(singleton_unit, key).contains(&tls_copy_unit.to_owned()), "{key}");
     }
 }
 
@@ -127,6 +130,6 @@ fn services_stop_on_package_removal_but_not_on_upgrade() {
 }
 
 #[test]
-fn node_survives_oom_kill_of_its_interpreter() {
+fn node_survives_oom_kill_of_lua_interpreter() {
     assert_eq!(unit_values("../raft-node/raft@.service", "OOMPolicy"), ["continue"]);
 }

@@ -281,13 +281,13 @@ fn transfer_leader_fails_without_valid_target() {
 
 #[test]
 fn non_numeric_arguments_are_named_in_error() {
-    let endpoint = ["-e", "127.0.0.1:1"];
+    let endpoint_args = ["-e", "127.0.0.1:1"];
     for (args, expected) in [
         (&["incr", "k", "many"][..], "'[BY]': expected a whole number from -9223372036854775808"),
         (&["wait", "--applied", "x"], "'--applied <INDEX>': expected a whole number"),
         (&["log", "show", "/nowhere", "x"], "'[INDEX]': expected a whole number"),
     ] {
-        raft_ctl(&[&endpoint, args].concat(), b"").expect_code(2).expect_stderr(expected);
+        raft_ctl(&[&endpoint_args, args].concat(), b"").expect_code(2).expect_stderr(expected);
     }
 }
 
@@ -301,8 +301,8 @@ fn failed_import_reports_where_to_resume() {
     let cluster = FakeCluster::start(NodeBehavior::DisconnectAfter(3));
     let output = cluster.run(&["-t", "1s", "import", "--clients", "1", &file, "--json"]);
     assert!([4, 5].contains(&output.code), "{output:?}");
-    let quoted = format!("'{}' | raft-ctl import -", file.replace('\'', "'\\''"));
-    assert!(output.stderr.contains(&quoted), "{}", output.stderr);
+    let resume_command = format!("'{}' | raft-ctl import -", file.replace('\'', "'\\''"));
+    assert!(output.stderr.contains(&resume_command), "{}", output.stderr);
     assert!(output.stderr.contains("lines are done, all before line "), "{}", output.stderr);
     let cluster = FakeCluster::start(NodeBehavior::DisconnectAfter(3));
     let args = ["-t", "1s", "import", "--clients", "1", "-"];

@@ -209,16 +209,16 @@ fn metrics_use_prometheus_text_format() {
 
 #[test]
 fn nodes_with_same_id_have_distinct_samples() {
-    let (old, new) =
+    let (old_node, new_node) =
         (FakeCluster::start(NodeBehavior::Healthy), FakeCluster::start(NodeBehavior::Leaderless));
-    let endpoints = format!("127.0.0.1:{},127.0.0.1:{}", old.port, new.port);
+    let endpoints = format!("127.0.0.1:{},127.0.0.1:{}", old_node.port, new_node.port);
     let output = raft_ctl(&["-e", &endpoints, "metrics"], b"");
     let mut samples = BTreeSet::new();
     for line in output.stdout.lines().filter(|line| !line.starts_with('#')) {
-        let (labels, _) = line.rsplit_once(' ').unwrap();
-        assert!(samples.insert(labels), "duplicate sample {labels}");
+        let (series, _) = line.rsplit_once(' ').unwrap();
+        assert!(samples.insert(series), "duplicate sample {series}");
     }
-    let new_node_sample = format!("raft_up{{address=\"127.0.0.1:{}\",node=\"1\"}}", new.port);
+    let new_node_sample = format!("raft_up{{address=\"127.0.0.1:{}\",node=\"1\"}}", new_node.port);
     assert!(
         samples.contains("raft_up{node=\"1\"}") && samples.contains(&*new_node_sample),
         "{}",
@@ -295,9 +295,9 @@ fn ping_reports_round_trip_time() {
 fn bench_json_has_documented_keys() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     for operation in ["put", "get", "mixed"] {
-        let load = "--clients 4 --depth 4 --keys 100 --seconds 1 --warm-up 0";
+        let load_args = "--clients 4 --depth 4 --keys 100 --seconds 1 --warm-up 0";
         let output = cluster
-            .run_line(&format!("bench {operation} {load} --no-limits --json"))
+            .run_line(&format!("bench {operation} {load_args} --no-limits --json"))
             .expect_code(0);
         let prefix = format!(
             "{{\"v\":1,\"system\":\"raft\",\"version\":\"{}\",\"op\":\"{operation}\",\"nodes\":1,",
@@ -333,8 +333,9 @@ fn bench_verifies_acknowledged_writes_and_plots_latencies() {
 #[test]
 fn open_loop_bench_does_not_exceed_its_rate() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    let load = "--clients 2 --depth 8 --rate 500 --seconds 2 --warm-up 0";
-    let output = cluster.run_line(&format!("bench put {load} --no-limits --json")).expect_code(0);
+    let load_args = "--clients 2 --depth 8 --rate 500 --seconds 2 --warm-up 0";
+    let output =
+        cluster.run_line(&format!("bench put {load_args} --no-limits --json")).expect_code(0);
     let rate = output.stdout.split("\"ops_per_second\":").nth(1).unwrap();
     let rate: f64 = rate.split(',').next().unwrap().parse().unwrap();
     // A busy host can lower the rate, but never raise it.

@@ -15,7 +15,7 @@ fn waiting_command_prints_endpoints_being_tried() {
         (&["watch"], "no answer yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
         (&["members", "rm", "1"], "no leader yet; asking 127.0.0.1:1, 127.0.0.1:2\n"),
     ];
-    let check = |command: &[&str], notice: &str| {
+    let assert_notice = |command: &[&str], notice: &str| {
         let args = [&unreachable_args[..], command].concat();
         let output = raft_ctl(&args, b"").expect_code(3);
         assert!(
@@ -29,7 +29,7 @@ fn waiting_command_prints_endpoints_being_tried() {
     // Run the cases in parallel, since each waits for its full timeout.
     std::thread::scope(|scope| {
         for (command, notice) in cases {
-            scope.spawn(move || check(command, notice));
+            scope.spawn(move || assert_notice(command, notice));
         }
     });
 }
@@ -79,23 +79,31 @@ fn members_add_waits_for_new_node_to_start() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     drop(listener);
-    let (leader, new_addr) = (cluster.endpoint(), format!("127.0.0.1:{port}"));
-    let mut child =
-        raft_ctl_command(&["-e", &leader, "-t", "60s", "members", "add", &new_addr, "--no-wait"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+    let (leader_addr, new_addr) = (cluster.endpoint(), format!("127.0.0.1:{port}"));
+    let mut child = raft_ctl_command(&[
+        "-e",
+        &leader_addr,
+        "-t",
+        "60s",
+        "members",
+        "add",
+        &new_addr,
+        "--no-wait",
+    ])
+    .stdin(Stdio::null())
+    .stdout(Stdio::piped())
+    .stderr(Stdio::piped())
+    .spawn()
+    .unwrap();
     let mut stderr = BufReader::new(child.stderr.take().unwrap());
     let mut line = String::new();
     stderr.read_line(&mut line).unwrap();
     assert_eq!(line, format!("waiting for the new node to respond at {new_addr}\n"));
     let _new_node = FakeCluster::joining(port, 2);
     let add_output = child.wait_with_output().unwrap();
-    let mut rest = String::new();
-    stderr.read_to_string(&mut rest).unwrap();
-    assert_eq!(add_output.status.code(), Some(0), "{rest}");
+    let mut remaining_stderr = String::new();
+    stderr.read_to_string(&mut remaining_stderr).unwrap();
+    assert_eq!(add_output.status.code(), Some(0), "{remaining_stderr}");
     assert!(String::from_utf8(add_output.stdout).unwrap().contains(&new_addr));
 
     let output = cluster.run_line("-t 200ms members add 127.0.0.1:1");

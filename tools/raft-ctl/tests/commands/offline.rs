@@ -34,7 +34,7 @@ pub(crate) fn create_data_dir() -> (tempfile::TempDir, PathBuf) {
         value: b"v2",
     };
     let increment = Operation::Increment { key: b"n", by: -2 };
-    let mut last = LogId::new(Term(0), Index(1));
+    let mut last_id = LogId::new(Term(0), Index(1));
     let mut index = 1;
     for (seq, operations) in [(1, vec![put, cas]), (2, vec![increment])] {
         for operation in operations {
@@ -50,11 +50,11 @@ pub(crate) fn create_data_dir() -> (tempfile::TempDir, PathBuf) {
                 vote: Some(member(2)),
                 ..HardState::default()
             }),
-            prev: last,
+            prev: last_id,
             batches: vec![batch.take().unwrap()],
         };
         storage.writer.perform(work).unwrap();
-        last = LogId::new(Term(7), Index(index));
+        last_id = LogId::new(Term(7), Index(index));
     }
     storage.writer.perform(LogWork::Stop).unwrap();
     (parent, path)
@@ -392,14 +392,15 @@ fn events_of_stopped_node_are_read_without_config() {
     assert_eq!((output.code, &output.stdout[..]), (0, ""));
     assert!(output.stderr.contains("a version that didn't record them"), "{output:?}");
 
-    let older = [event_line(1, "voted"), event_line(2, "leader")].concat();
-    let torn = &event_line(4, "leader_lost")[..70];
-    fs::write(path.join("events.old.jsonl"), &older).unwrap();
-    fs::write(path.join("events.jsonl"), format!("{}{torn}", event_line(3, "caught_up"))).unwrap();
+    let older_events = [event_line(1, "voted"), event_line(2, "leader")].concat();
+    let torn_line = &event_line(4, "leader_lost")[..70];
+    fs::write(path.join("events.old.jsonl"), &older_events).unwrap();
+    fs::write(path.join("events.jsonl"), format!("{}{torn_line}", event_line(3, "caught_up")))
+        .unwrap();
     let output = run_events(&["--json"]);
     assert_eq!(
         (output.code, output.stdout, output.stderr),
-        (0, older + &event_line(3, "caught_up"), String::new())
+        (0, older_events + &event_line(3, "caught_up"), String::new())
     );
     let text = "2026-11-23T13:05:17.001Z info  C 7 follower  voted\n";
     assert!(run_events(&[]).stdout.starts_with(text));

@@ -73,20 +73,21 @@ fn plan_is_identified_by_hash_and_applied_once() {
 fn survey_substitutes_for_directory_and_files_are_never_overwritten() {
     let (parent, path) = create_data_dir();
     let path = path_string(&path);
-    let [survey, plan] =
+    let [survey_file, plan_file] =
         ["survey.json", "plan.json"].map(|name| path_string(&parent.path().join(name)));
-    run_recover(&["survey", &path, "--save", &survey]).expect_code(0);
-    let rejected = run_recover(&["survey", &path, "--save", &survey, "--json"]);
+    run_recover(&["survey", &path, "--save", &survey_file]).expect_code(0);
+    let rejected = run_recover(&["survey", &path, "--save", &survey_file, "--json"]);
     assert_eq!((rejected.code, json_string_field(&rejected.stdout, "code")), (6, "file_exists"));
     let from_directory = run_recover(&["plan", "--no-probe", "--json", &path]);
-    let from_survey = run_recover(&["plan", "--no-probe", "--json", &survey, "--save", &plan]);
+    let from_survey =
+        run_recover(&["plan", "--no-probe", "--json", &survey_file, "--save", &plan_file]);
     assert_eq!(from_survey.stdout, from_directory.stdout);
     let hash = json_string_field(&from_survey.stdout, "hash").to_owned();
-    let apply_args = ["apply", "--no-probe", "--plan", &hash, "--from", &plan, &path];
+    let apply_args = ["apply", "--no-probe", "--plan", &hash, "--from", &plan_file, &path];
     run_recover(&apply_args).expect_code(0);
     // Neither of the two files is accepted in place of the other.
-    run_recover(&["plan", "--no-probe", &plan]).expect_code(2);
-    run_recover(&["apply", "--plan", &hash, "--from", &survey, &path]).expect_code(2);
+    run_recover(&["plan", "--no-probe", &plan_file]).expect_code(2);
+    run_recover(&["apply", "--plan", &hash, "--from", &survey_file, &path]).expect_code(2);
 }
 
 #[test]

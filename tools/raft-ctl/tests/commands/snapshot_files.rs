@@ -54,10 +54,10 @@ impl SnapshotSource for GarbageSource {
     }
 }
 
-/// Returns a state machine that has applied `entries` puts, each of a new key with `value`.
-fn populated_machine(entries: u64, value: &[u8]) -> Machine {
+/// Returns a state machine that has applied `put_count` puts, each of a new key with `value`.
+fn populated_machine(put_count: u64, value: &[u8]) -> Machine {
     let mut machine = Machine::new();
-    for index in 1..=entries {
+    for index in 1..=put_count {
         let key = format!("key {index:06}");
         let mut payload = Vec::new();
         let operation = Operation::Put { key: key.as_bytes(), value };
@@ -75,10 +75,10 @@ fn log_time_at(index: u64) -> LogTime {
     LogTime((1_795_431_917 + index) * 1_000_000_000)
 }
 
-/// Writes a snapshot of the state after `entries` puts, each of a new key with `value`.
-pub(crate) fn create_snapshot(entries: u64, value: &[u8]) -> SnapshotFixture {
-    let image = populated_machine(entries, value).image();
-    write_snapshot(entries, Box::new(ImageSource(image)))
+/// Writes a snapshot of the state after `put_count` puts, each of a new key with `value`.
+pub(crate) fn create_snapshot(put_count: u64, value: &[u8]) -> SnapshotFixture {
+    let image = populated_machine(put_count, value).image();
+    write_snapshot(put_count, Box::new(ImageSource(image)))
 }
 
 fn write_snapshot(index: u64, source: Box<dyn SnapshotSource>) -> SnapshotFixture {
@@ -172,9 +172,11 @@ fn verify_accepts_intact_file_and_summarizes_content() {
 fn verify_detects_bit_flips_and_truncation() {
     let snapshot = create_snapshot(200, &[b'v'; 1000]);
     let original = snapshot.read_bytes();
-    let last = original.len() - 1;
+    let last_offset = original.len() - 1;
     // Offsets in the header, in the first and the last chunk, and in the footer.
-    for (offset, chunk_offset) in [(20, 0), (5000, 4096), (last - 100, 0x2e000), (last, 0)] {
+    for (offset, chunk_offset) in
+        [(20, 0), (5000, 4096), (last_offset - 100, 0x2e000), (last_offset, 0)]
+    {
         let mut bytes = original.to_vec();
         bytes[offset] ^= 0x10;
         fs::write(&snapshot.path, &bytes).unwrap();
@@ -215,7 +217,7 @@ fn verify_detects_bit_flips_and_truncation() {
 fn verify_reports_offset_of_each_corruption() {
     let snapshot = create_snapshot(200, &[b'v'; 1000]);
     let original = snapshot.read_bytes();
-    let last = original.len() - 1;
+    let last_offset = original.len() - 1;
     let corrupt_and_verify = |offsets: &[usize]| {
         let mut bytes = original.to_vec();
         offsets.iter().for_each(|offset| bytes[*offset] ^= 0x10);
@@ -223,14 +225,14 @@ fn verify_reports_offset_of_each_corruption() {
         run_with_path(&["snapshot", "verify"], &snapshot.path)
     };
     // The first chunk, the last chunk, and the footer.
-    let output = corrupt_and_verify(&[5000, last - 100, last]);
+    let output = corrupt_and_verify(&[5000, last_offset - 100, last_offset]);
     assert_eq!(output.code, 7, "{output:?}");
     let reported_offsets: Vec<&str> = output
         .stdout
         .lines()
         .filter_map(|line| line.split("  offset ").nth(1)?.split(' ').next())
         .collect();
-    let footer_offset = format!("{:#x}", last + 1 - 64);
+    let footer_offset = format!("{:#x}", last_offset + 1 - 64);
     assert_eq!(reported_offsets, ["0x1000", "0x2e000", &footer_offset], "{}", output.stdout);
     assert_eq!(output.stdout.matches("\ndamaged: ").count(), 1, "{}", output.stdout);
     let output = run_with_path(&["snapshot", "verify", "--json"], &snapshot.path);

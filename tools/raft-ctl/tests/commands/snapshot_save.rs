@@ -55,19 +55,19 @@ impl SaveTarget {
         exit_code: i32,
         error_code: &str,
     ) -> ProcessOutput {
-        let before = self.file_names();
+        let files_before = self.file_names();
         let output = self.save(nodes, &[extra_args, &["--json"]].concat());
         assert_eq!(output.code, exit_code, "{output:?}");
         assert!(output.stdout.contains(&format!("\"code\":\"{error_code}\"")), "{}", output.stdout);
         assert!(output.stderr.contains("  hint: "), "{}", output.stderr);
-        assert_eq!(self.file_names(), before, "the failed save left a file behind");
+        assert_eq!(self.file_names(), files_before, "the failed save left a file behind");
         output
     }
 }
 
 fn sample_snapshot() -> (RetainedSnapshot, Bytes) {
-    let stored = create_snapshot(200, &[b'v'; 1000]);
-    (stored.metadata, stored.read_bytes())
+    let fixture = create_snapshot(200, &[b'v'; 1000]);
+    (fixture.metadata, fixture.read_bytes())
 }
 
 fn start_leader(snapshot: &(RetainedSnapshot, Bytes), fault: TransferFault) -> FakeCluster {
@@ -91,8 +91,8 @@ fn start_follower(snapshot: &(RetainedSnapshot, Bytes)) -> FakeCluster {
 #[test]
 fn saves_newest_snapshot_from_leader() {
     let (snapshot, target) = (sample_snapshot(), SaveTarget::new());
-    let older = create_snapshot(100, b"v");
-    let snapshots = [snapshot.clone(), (older.metadata, older.read_bytes())];
+    let older_snapshot = create_snapshot(100, b"v");
+    let snapshots = [snapshot.clone(), (older_snapshot.metadata, older_snapshot.read_bytes())];
     let (leader, follower) = (
         FakeCluster::with_snapshot_files(1, NodeBehavior::Healthy, &snapshots, TransferFault::None),
         start_follower(&snapshot),
@@ -115,7 +115,7 @@ fn saves_newest_snapshot_from_leader() {
     let target = SaveTarget::new();
     let output = target.save(&[&follower, &leader], &["--index", "100"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert_eq!(fs::read(&target.path).unwrap(), older.read_bytes());
+    assert_eq!(fs::read(&target.path).unwrap(), older_snapshot.read_bytes());
     assert!(output.stdout.starts_with("saved 100@4 from node 1  "), "{}", output.stdout);
     assert!(output.stdout.ends_with(", verified\n"), "{}", output.stdout);
     let path = target.path.display().to_string();
@@ -184,8 +184,8 @@ fn snapshot_deleted_during_download_leaves_no_file() {
     let (snapshot, target) = (sample_snapshot(), SaveTarget::new());
     let leader = start_leader(&snapshot, TransferFault::DeletedFrom(CHUNK_BYTES * 3 / 2));
     // The follower has only an older snapshot.
-    let older = create_snapshot(100, b"v");
-    let snapshots = [(older.metadata, older.read_bytes())];
+    let older_snapshot = create_snapshot(100, b"v");
+    let snapshots = [(older_snapshot.metadata, older_snapshot.read_bytes())];
     let follower = FakeCluster::with_snapshot_files(
         2,
         NodeBehavior::Leaderless,
@@ -290,8 +290,9 @@ fn corrupt_download_is_rejected() {
         "corrupt",
     );
     // The file is valid, but it isn't the snapshot that the node listed.
-    let different = create_snapshot(200, &[b'w'; 1000]);
-    let mismatched_node = start_leader(&(snapshot.0, different.read_bytes()), TransferFault::None);
+    let other_snapshot = create_snapshot(200, &[b'w'; 1000]);
+    let mismatched_node =
+        start_leader(&(snapshot.0, other_snapshot.read_bytes()), TransferFault::None);
     target.assert_save_fails(&[&mismatched_node], &[], 7, "corrupt");
     fs::write(&target.path, "before").unwrap();
     target.assert_save_fails(&[&mismatched_node], &["--force"], 7, "corrupt");
@@ -340,14 +341,14 @@ fn save_fails_if_snapshot_does_not_exist() {
 #[test]
 fn save_fails_if_snapshots_at_same_index_differ() {
     let (snapshot, target) = (sample_snapshot(), SaveTarget::new());
-    let different = create_snapshot(200, &[b'w'; 1000]);
+    let other_snapshot = create_snapshot(200, &[b'w'; 1000]);
     let leader = start_leader(&snapshot, TransferFault::None);
-    let follower = start_follower(&(different.metadata, different.read_bytes()));
+    let follower = start_follower(&(other_snapshot.metadata, other_snapshot.read_bytes()));
     let output = target.assert_save_fails(&[&leader, &follower], &[], 6, "snapshots_differ");
     assert!(output.stderr.contains("node 2  200@4  206.3 KiB  hash "), "{}", output.stderr);
     // With --node, the user has chosen a snapshot.
     assert_eq!(target.save(&[&follower], &["--node", "2"]).code, 0);
-    assert_eq!(fs::read(&target.path).unwrap(), different.read_bytes());
+    assert_eq!(fs::read(&target.path).unwrap(), other_snapshot.read_bytes());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::support::{
     terminal_output,
 };
 
-const HASH: u128 = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
+const SNAPSHOT_HASH: u128 = 0x0011_2233_4455_6677_8899_aabb_ccdd_eeff;
 
 /// Runs the program against several nodes.
 fn run_against(nodes: &[&FakeCluster], args: &[&str]) -> ProcessOutput {
@@ -27,7 +27,7 @@ fn trigger_requests_snapshot_from_leader() {
     let leader = FakeCluster::with_snapshots(
         2,
         NodeBehavior::Healthy,
-        vec![retained_snapshot(120_000, 1_300_000_000, HASH)],
+        vec![retained_snapshot(120_000, 1_300_000_000, SNAPSHOT_HASH)],
     );
     let output = leader.run(&["snapshot", "trigger", "--json"]);
     assert_eq!(output.code, 0, "{output:?}");
@@ -103,7 +103,7 @@ fn trigger_timeout_hints_that_snapshot_may_still_finish() {
 #[test]
 fn ls_lists_snapshots_of_every_node() {
     let snapshots =
-        vec![retained_snapshot(120_000, 4096, HASH), retained_snapshot(60_000, 4096, 7)];
+        vec![retained_snapshot(120_000, 4096, SNAPSHOT_HASH), retained_snapshot(60_000, 4096, 7)];
     let leader = FakeCluster::with_snapshots(1, NodeBehavior::Healthy, snapshots.clone());
     let other_node = FakeCluster::with_snapshots(2, NodeBehavior::Healthy, snapshots[1..].to_vec());
     let empty_node = FakeCluster::with_snapshots(3, NodeBehavior::Healthy, Vec::new());
@@ -136,12 +136,12 @@ fn ls_needs_no_leader_and_lists_down_nodes() {
     let rejecting_node = FakeCluster::with_snapshots(
         3,
         NodeBehavior::RejectRequests(RejectionCode::NotFormed),
-        vec![retained_snapshot(120_000, 4096, HASH)],
+        vec![retained_snapshot(120_000, 4096, SNAPSHOT_HASH)],
     );
     let leaderless_node = FakeCluster::with_snapshots(
         1,
         NodeBehavior::Leaderless,
-        vec![retained_snapshot(120_000, 4096, HASH)],
+        vec![retained_snapshot(120_000, 4096, SNAPSHOT_HASH)],
     );
     let endpoints = format!("{},127.0.0.1:1", endpoints(&[&rejecting_node, &leaderless_node]));
     let output = raft_ctl(&["-e", &endpoints, "snapshot", "ls"], b"");
@@ -167,7 +167,7 @@ fn ls_fails_if_snapshots_at_same_index_differ() {
             vec![retained_snapshot(120_000, 1_300_000_000, hash)],
         )
     };
-    let (first, second) = (start_node(1, HASH), start_node(2, HASH + 1));
+    let (first, second) = (start_node(1, SNAPSHOT_HASH), start_node(2, SNAPSHOT_HASH + 1));
     let output = run_against(&[&first, &second], &["snapshot", "ls"]);
     assert_eq!(output.code, 1, "{output:?}");
     assert_eq!(output.stdout.matches("  DIFFERENT\n").count(), 2, "{}", output.stdout);

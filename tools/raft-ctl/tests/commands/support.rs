@@ -100,7 +100,7 @@ struct NodeState {
     /// Set once the node is listening.
     port: Arc<OnceLock<u16>>,
     machine: Machine,
-    index: u64,
+    last_index: u64,
     /// The encoded watch events. Those of the first entry count as compacted.
     events: Vec<u8>,
     /// The log filter, as set by `log-level`.
@@ -262,14 +262,14 @@ impl NodeState {
             transfer_fault: TransferFault::None,
             port: Arc::default(),
             machine: Machine::new(),
-            index: 0,
+            last_index: 0,
             events: Vec::new(),
             log_levels: "info".to_owned(),
         }
     }
 
     /// Counts a request, if the node serves only a limited number of them.
-    fn count_down(&mut self, request: &Request) {
+    fn consume_request_budget(&mut self, request: &Request) {
         if let NodeBehavior::DisconnectAfter(remaining @ 1..)
         | NodeBehavior::DiskFullAfter(remaining @ 1..) = &mut self.behavior
             && request.body != RequestBody::Status
@@ -283,7 +283,7 @@ impl NodeState {
         if behavior == NodeBehavior::SlowLeaderless {
             thread::sleep(Duration::from_millis(100));
         }
-        self.count_down(request);
+        self.consume_request_budget(request);
         Reaction::Reply(match (behavior, &request.body) {
             (_, RequestBody::Status) => ReplyBody::Status(Box::new(self.status())),
             (NodeBehavior::DisconnectAfter(0), _) => return Reaction::Disconnect,
@@ -318,7 +318,7 @@ impl NodeState {
             }
             (_, RequestBody::Watch { .. }) => {
                 let events = Bytes::copy_from_slice(&self.events);
-                ReplyBody::Events { through: Index(self.index), events }
+                ReplyBody::Events { through: Index(self.last_index), events }
             }
             (_, RequestBody::Transfer(to)) => ReplyBody::Transferred {
                 leader: to.unwrap_or(NodeId::new(2).unwrap()),
@@ -361,8 +361,8 @@ impl NodeState {
             self.machine.query(query, &mut out).unwrap();
         }
         ReplyBody::Answer {
-            read_index: Index(self.index),
-            log_time: log_time_at(self.index + 1),
+            read_index: Index(self.last_index),
+            log_time: log_time_at(self.last_index + 1),
             heard_ago: Some(Duration::from_millis(if is_stale { 1500 } else { 0 })),
             answer: out.freeze(),
         }
@@ -390,7 +390,8 @@ impl NodeState {
 
     fn handle_chunk_request(&mut self, snapshot: SnapshotId, offset: u64) -> Reaction {
         let snapshot_gone = || Reaction::Reply(rejection(RejectionCode::SnapshotGone));
-        let Some(position) = self.snapshots.iter().position(|kept| kept.id == snapshot) else {
+        let Some(position) = self.snapshots.iter().position(|retained| retained.id == snapshot)
+        else {
             return snapshot_gone();
         };
         let file = &self.snapshot_files[position];
@@ -438,9 +439,9 @@ impl NodeState {
             };
             return rejection_with_text(code, error.to_string());
         }
-        self.index += 1;
-        let id = LogId::new(Term(7), Index(self.index));
-        let header = EntryHeader { kind, id, time: log_time_at(self.index) };
+        self.last_index += 1;
+        let id = LogId::new(Term(7), Index(self.last_index));
+        let header = EntryHeader { kind, id, time: log_time_at(self.last_index) };
         let mut entry = BytesMut::new();
         header.encode(command, &mut entry);
         let mut response = BytesMut::new();
@@ -481,7 +482,7 @@ impl NodeState {
                 | NodeBehavior::SlowLeaderless
                 | NodeBehavior::Follower
         );
-        let index = Index(self.index);
+        let index = Index(self.last_index);
         let node = member(self.id);
         let members =
             if is_bootstrapping { Vec::new() } else { [&[local_member], &self.peers[..]].concat() };
@@ -503,8 +504,8 @@ impl NodeState {
             durable: index,
             commit: index,
             applied: index,
-            applied_time: log_time_at(self.index),
-            log_time: log_time_at(self.index),
+            applied_time: log_time_at(self.last_index),
+            log_time: log_time_at(self.last_index),
             state_hash_index: index,
             keys: self.machine.key_count(),
             configuration_index: Index(u64::from(!is_bootstrapping)),

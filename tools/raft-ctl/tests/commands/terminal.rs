@@ -62,14 +62,14 @@ fn log_entries_fit_terminal() {
     assert_fits_terminal(&screen, 80);
     assert!(screen.contains("index    term  date                      type  data\n"), "{screen}");
     assert!(screen.contains("put   \"user:1\" = \"ann\"\n"), "{screen}");
-    let wide = terminal_output(160, &["log", "tail", &path]);
-    assert!(wide.contains("segment:offset") && wide.contains("crc"), "{wide}");
-    for full in [
+    let wide_screen = terminal_output(160, &["log", "tail", &path]);
+    assert!(wide_screen.contains("segment:offset") && wide_screen.contains("crc"), "{wide_screen}");
+    for full_output in [
         terminal_output(80, &["log", "dump", "--full", &path]),
         raft_ctl(&["log", "dump", &path], b"").stdout,
     ] {
-        assert!(full.contains("segment:offset"), "{full}");
-        assert!(full.contains("1 10.0.0.1:3111, 2 10.0.0.2:3111"), "{full}");
+        assert!(full_output.contains("segment:offset"), "{full_output}");
+        assert!(full_output.contains("1 10.0.0.1:3111, 2 10.0.0.2:3111"), "{full_output}");
     }
     for index in ["1", "2"] {
         assert_fits_terminal(&terminal_output(80, &["log", "show", &path, index]), 80);

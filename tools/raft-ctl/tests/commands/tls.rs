@@ -103,7 +103,7 @@ fn init_creates_only_missing_certificates() {
     }
     assert_eq!(host.problems(), (0, vec![]));
 
-    let before =
+    let contents_before =
         ["tls/ca.pem", "tls/node-1.pem", "tls/node-1.key"].map(|file| read_file(&host.path(file)));
     fs::remove_file(host.path("tls/node-2.pem")).unwrap();
     // The leftover key may have been stolen, so no new certificate is issued for it.
@@ -113,9 +113,9 @@ fn init_creates_only_missing_certificates() {
     assert_eq!(json.matches("\"file\"").count(), 1, "{json}");
     assert!(json.contains("\"file\":\"node-2.pem\",\"node\":2,\"user\":null"), "{json}");
     assert!(json.contains("\"host\":\"node-2.example.raft.internal\""), "{json}");
-    let after =
+    let contents_after =
         ["tls/ca.pem", "tls/node-1.pem", "tls/node-1.key"].map(|file| read_file(&host.path(file)));
-    assert!(before == after);
+    assert!(contents_before == contents_after);
     assert_eq!(host.problems(), (0, vec![]));
 
     // The CA key should be kept elsewhere, so its absence isn't a problem.

@@ -294,9 +294,9 @@ mod tests {
 
     #[test]
     fn help_shows_config_file_defaults() {
-        let file = b"[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = 3111\n";
+        let ini = b"[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = 3111\n";
         let environment: [(&str, &str); 0] = [];
-        let loaded = config::parse("raft.ini", file, &Overrides::default(), environment).unwrap();
+        let loaded = config::parse("raft.ini", ini, &Overrides::default(), environment).unwrap();
         let effective = loaded.effective();
         let (_, section) = effective.split_once("[Gate]\n").unwrap();
         let (section, _) = section.split_once("\n\n").unwrap();

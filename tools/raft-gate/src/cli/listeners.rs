@@ -11,7 +11,7 @@ use raft_ops::config::GateConfig;
 use socket2::SockRef;
 
 use crate::exit::ExitReason;
-use crate::server::{BACKLOG, Listener};
+use crate::server::{LISTEN_BACKLOG, Listener};
 
 /// The listening sockets that the process left open when it re-executed itself.
 #[derive(Default)]
@@ -35,16 +35,17 @@ impl InheritedSockets {
 
     /// Takes the first socket that is bound to `address`. Port 0 matches any port.
     fn take_tcp(&mut self, address: SocketAddr) -> Option<TcpListener> {
-        let is_match =
-            |bound: SocketAddr| bound == address || SocketAddr::new(bound.ip(), 0) == address;
+        let is_match = |local_addr: SocketAddr| {
+            local_addr == address || SocketAddr::new(local_addr.ip(), 0) == address
+        };
         let index = self.tcp.iter().position(|socket| socket.local_addr().is_ok_and(is_match))?;
         Some(self.tcp.remove(index))
     }
 
     fn take_unix(&mut self, path: &Path) -> Option<Listener> {
         let socket = self.unix.pop()?;
-        let bound = socket.local_addr().ok()?;
-        (bound.as_pathname() == Some(path)).then(|| Listener::from_inherited(socket, path))
+        let local_addr = socket.local_addr().ok()?;
+        (local_addr.as_pathname() == Some(path)).then(|| Listener::from_inherited(socket, path))
     }
 }
 
@@ -98,7 +99,7 @@ impl Listeners {
 fn listen_tcp(address: SocketAddr, option: &'static str) -> Result<TcpListener, ExitReason> {
     let bind = || {
         let listener = TcpListener::bind(address)?;
-        SockRef::from(&listener).listen(BACKLOG)?;
+        SockRef::from(&listener).listen(LISTEN_BACKLOG)?;
         Ok(listener)
     };
     bind().map_err(|error| ExitReason::Listen { address, error, option })
@@ -116,9 +117,13 @@ fn listen_for_etcd(
 ) -> Result<Option<TcpListener>, ExitReason> {
     let serves_redis = config.redis.is_some() || config.redis_socket.is_some();
     let Some(address) = config.etcd else {
-        let text = "there is nothing to serve: Redis and Etcd are off. Give an address with \
+        let message = "there is nothing to serve: Redis and Etcd are off. Give an address with \
                     --redis or --etcd";
-        return if serves_redis { Ok(None) } else { Err(ExitReason::InvalidConfig(text.into())) };
+        return if serves_redis {
+            Ok(None)
+        } else {
+            Err(ExitReason::InvalidConfig(message.into()))
+        };
     };
     match listen_tcp(address, "--etcd") {
         Err(ExitReason::Listen { error, .. }) if serves_redis && !is_requested => {

@@ -41,19 +41,20 @@ pub fn run() -> ExitCode {
     let args = GateArgs::parse();
     let inherited = InheritedSockets::from_env();
     let mut restart = None;
-    let code = daemon::run(args.log_format, |output| match run_gate(&args, inherited, output) {
-        Ok(handle) => {
-            restart = Some(handle);
-            CLEAN
-        }
-        Err(code) => code,
-    });
+    let exit_code =
+        daemon::run(args.log_format, |output| match run_gate(&args, inherited, output) {
+            Ok(handle) => {
+                restart = Some(handle);
+                CLEAN
+            }
+            Err(exit_code) => exit_code,
+        });
     // The restart must wait until here, when the log has been flushed.
     match restart.map(RestartHandle::exec) {
         Some(Err(error)) => {
             daemon::run(args.log_format, |output| report_error(&ExitReason::Restart(error), output))
         }
-        _ => code,
+        _ => exit_code,
     }
 }
 
@@ -92,9 +93,9 @@ fn run_gate(
         return Err(check_files(args, loaded.as_ref()).map_or_else(fail, |()| CLEAN));
     }
     // SIGHUP reloads the configuration, but only from a regular file: a pipe can't be read twice.
-    let file = path.filter(|path| path.is_file()).zip(loaded.clone());
+    let config_file = path.filter(|path| path.is_file()).zip(loaded.clone());
     let node_names = args.node_names.clone();
-    let file = file.map(|(path, loaded)| ConfigFile { path, loaded, node_names });
+    let config_file = config_file.map(|(path, loaded)| ConfigFile { path, loaded, node_names });
     let log = LogHandle::start(
         output,
         LogOptions {
@@ -105,7 +106,7 @@ fn run_gate(
             is_terse: false,
         },
     );
-    let reason = match serve(args, (loaded.as_ref(), file), inherited, signals) {
+    let reason = match serve(args, (loaded.as_ref(), config_file), inherited, signals) {
         Ok(Some(restart)) => return Ok(restart),
         Ok(None) => ExitReason::Clean,
         Err(reason) => reason,
@@ -170,8 +171,8 @@ fn load_auth(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<ClientAut
     let names = config::CertificateNames::from_config_and_flag(tls, args.node_names.as_deref());
     let auth = args.auth_files().load_with(tls, names.map_err(ExitReason::InvalidConfig)?);
     let auth = auth.map_err(|error| ExitReason::InvalidConfig(error.to_string()))?;
-    let cluster = loaded.and_then(|loaded| loaded.config.cluster.cluster_id);
-    Ok(auth.cluster_id(cluster).history(daemon::supervisor_history_id()))
+    let cluster_id = loaded.and_then(|loaded| loaded.config.cluster.cluster_id);
+    Ok(auth.cluster_id(cluster_id).history(daemon::supervisor_history_id()))
 }
 
 /// Checks that the files to which the configuration refers can be loaded.
@@ -185,12 +186,12 @@ fn check_files(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<(), Exi
 /// Serves clients until a signal requests a shutdown or a restart.
 fn serve(
     args: &GateArgs,
-    (loaded, file): (Option<&LoadedConfig>, Option<ConfigFile>),
+    (loaded, config_file): (Option<&LoadedConfig>, Option<ConfigFile>),
     inherited: InheritedSockets,
     (signals, sighup, mut restart): (Signals, SighupReceiver, RestartHandle),
 ) -> Result<Option<RestartHandle>, ExitReason> {
     let mut gate_config = effective_gate_config(args, loaded);
-    daemon::raise_file_limit();
+    daemon::raise_fd_limit();
     let certificate = load_server_certificate(&gate_config)?;
     let is_etcd_requested =
         args.etcd.is_some() || loaded.is_some_and(|loaded| loaded.is_set("Gate", "Etcd"));
@@ -212,9 +213,9 @@ fn serve(
         daemon::disable_core_dumps();
     }
     GateCredentials { auth: auth.clone(), certificate: certificate.clone() }
-        .spawn_watcher(sighup, file)?;
-    let level = if etcd.is_some() { cluster::ETCD_LEVEL } else { cluster::REDIS_LEVEL };
-    let cluster = Arc::new(ClusterInfo::new(level));
+        .spawn_watcher(sighup, config_file)?;
+    let required_level = if etcd.is_some() { cluster::ETCD_LEVEL } else { cluster::REDIS_LEVEL };
+    let cluster = Arc::new(ClusterInfo::new(required_level));
     let client_setup = (&options, &auth);
     // etcd clients get the file descriptors that neither the gate nor its Redis clients need.
     let used_fds = reserved_fds + if listeners.is_empty() { 0 } else { gate_config.max_clients };
@@ -297,18 +298,18 @@ fn load_server_certificate(
     gate_config: &GateConfig,
 ) -> Result<Option<ServerCertificate>, ExitReason> {
     let Some((certificate, key)) = gate_config.certificate_files() else {
-        let text = match (&gate_config.key, &gate_config.client_ca) {
+        let message = match (&gate_config.key, &gate_config.client_ca) {
             (None, None) => return Ok(None),
             (Some(_), _) => "there is a Key in [Gate], but no Certificate that it belongs to",
             (None, Some(_)) => "there is a ClientCa in [Gate], but no Certificate, which TLS needs",
         };
-        return Err(ExitReason::InvalidConfig(text.to_owned()));
+        return Err(ExitReason::InvalidConfig(message.to_owned()));
     };
     if !gate_config.etcd_urls.is_empty()
         && gate_config.etcd_urls.iter().all(|url| url.starts_with("http:"))
     {
-        let text = "EtcdUrls in [Gate] has only http URLs, and a gate with a Certificate serves only https";
-        return Err(ExitReason::InvalidConfig(text.to_owned()));
+        let message = "EtcdUrls in [Gate] has only http URLs, and a gate with a Certificate serves only https";
+        return Err(ExitReason::InvalidConfig(message.to_owned()));
     }
     let ca = gate_config.client_ca.clone();
     let names = gate_config.client_names.clone();

@@ -15,86 +15,87 @@ use crate::redis::gate::SentinelSettings;
 
 const MAX_PASSWORD_FILE_BYTES: usize = 1024;
 
-/// Validates and builds the settings. `redis` and `sentinel` are the gate's listen addresses.
+/// Validates and builds the settings. `redis_addr` and `sentinel_addr` are the gate's listen addresses.
 pub(super) fn build_settings(
     config: &GateConfig,
-    redis: Option<SocketAddr>,
-    sentinel: Option<SocketAddr>,
+    redis_addr: Option<SocketAddr>,
+    sentinel_addr: Option<SocketAddr>,
 ) -> Result<SentinelSettings, ExitReason> {
-    if sentinel.is_some() && redis.is_none() {
-        let text = "Sentinel in [Gate] sends clients to the Redis port, which is off";
-        return Err(ExitReason::InvalidConfig(text.to_owned()));
+    if sentinel_addr.is_some() && redis_addr.is_none() {
+        let message = "Sentinel in [Gate] sends clients to the Redis port, which is off";
+        return Err(ExitReason::InvalidConfig(message.to_owned()));
     }
     let is_public = |address: SocketAddr| !address.ip().is_loopback();
-    if sentinel.is_some_and(is_public) && redis.is_some_and(|redis| is_loopback_only(config, redis))
+    if sentinel_addr.is_some_and(is_public)
+        && redis_addr.is_some_and(|redis_addr| is_loopback_only(config, redis_addr))
     {
-        let text = "Sentinel in [Gate] would send clients of other hosts to a loopback address: change Redis, or set SentinelAddress";
-        return Err(ExitReason::InvalidConfig(text.to_owned()));
+        let message = "Sentinel in [Gate] would send clients of other hosts to a loopback address: change Redis, or set SentinelAddress";
+        return Err(ExitReason::InvalidConfig(message.to_owned()));
     }
     Ok(SentinelSettings {
         master_names: config.sentinel_names.clone(),
         address: config.sentinel_address.clone(),
         is_disabled_on_data_port: !config.sentinel_on_redis_port,
-        password: config.sentinel_password_file.as_deref().map(read_password).transpose()?,
-        announcement: redis
-            .zip(sentinel)
-            .map(|(redis, sentinel)| build_announcement(config, redis, sentinel)),
+        password: config.sentinel_password_file.as_deref().map(read_password_hash).transpose()?,
+        announcement: redis_addr.zip(sentinel_addr).map(|(redis_addr, sentinel_addr)| {
+            build_announcement(config, redis_addr, sentinel_addr)
+        }),
     })
 }
 
 fn build_announcement(
     config: &GateConfig,
-    redis: SocketAddr,
-    sentinel: SocketAddr,
+    redis_addr: SocketAddr,
+    sentinel_addr: SocketAddr,
 ) -> GateAnnouncement {
     let data_address = config.sentinel_address.clone();
     let default_sentinel_address =
-        data_address.clone().map(|data| Address { port: sentinel.port(), ..data });
+        data_address.clone().map(|data| Address { port: sentinel_addr.port(), ..data });
     let local_gate = GateInfo {
         id: rand::random(),
-        data: announced_port(data_address, redis),
-        sentinel: announced_port(
+        data: announced_endpoint(data_address, redis_addr),
+        sentinel: announced_endpoint(
             config.sentinel_announce.clone().or(default_sentinel_address),
-            sentinel,
+            sentinel_addr,
         ),
     };
-    let mut name = config.sentinel_names[0].clone();
-    if is_loopback_only(config, redis) {
+    let mut group_name = config.sentinel_names[0].clone();
+    if is_loopback_only(config, redis_addr) {
         // Form a separate group per host. If this gate became the master for gates on other hosts,
         // their clients would be sent to whatever listens on their own loopback address.
-        name += "@";
-        name += &fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        group_name += "@";
+        group_name += &fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     }
-    let hash = Sha256::digest(name);
+    let hash = Sha256::digest(group_name);
     let group = u64::from_le_bytes(*hash.first_chunk().expect("a SHA-256 hash has 32 bytes"));
     GateAnnouncement { group, rank: GateAnnouncement::UNRANKED, gate: local_gate }
 }
 
 /// Whether only clients on the gate's own host can reach its Redis port.
-const fn is_loopback_only(config: &GateConfig, redis: SocketAddr) -> bool {
-    redis.ip().is_loopback() && config.sentinel_address.is_none()
+const fn is_loopback_only(config: &GateConfig, redis_addr: SocketAddr) -> bool {
+    redis_addr.ip().is_loopback() && config.sentinel_address.is_none()
 }
 
-fn announced_port(public: Option<Address>, bound: SocketAddr) -> GateEndpoint {
-    match public {
+fn announced_endpoint(public_addr: Option<Address>, bound_addr: SocketAddr) -> GateEndpoint {
+    match public_addr {
         Some(Address { host, port }) => GateEndpoint { host, port },
-        None if bound.ip().is_unspecified() => {
-            GateEndpoint { host: String::new(), port: bound.port() }
+        None if bound_addr.ip().is_unspecified() => {
+            GateEndpoint { host: String::new(), port: bound_addr.port() }
         }
-        None => GateEndpoint { host: bound.ip().to_string(), port: bound.port() },
+        None => GateEndpoint { host: bound_addr.ip().to_string(), port: bound_addr.port() },
     }
 }
 
-fn read_password(path: &Path) -> Result<TokenHash, ExitReason> {
+fn read_password_hash(path: &Path) -> Result<TokenHash, ExitReason> {
     let config_error = |reason| {
         ExitReason::InvalidConfig(format!("SentinelPasswordFile {} {reason}", path.display()))
     };
-    let mut text = Vec::new();
+    let mut contents = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(MAX_PASSWORD_FILE_BYTES as u64 + 1).read_to_end(&mut text))
+        .and_then(|file| file.take(MAX_PASSWORD_FILE_BYTES as u64 + 1).read_to_end(&mut contents))
         .map_err(|error| config_error(format!("can't be read: {error}")))?;
-    let password = text.trim_ascii();
-    if password.is_empty() || text.len() > MAX_PASSWORD_FILE_BYTES {
+    let password = contents.trim_ascii();
+    if password.is_empty() || contents.len() > MAX_PASSWORD_FILE_BYTES {
         return Err(config_error(format!("must have 1 to {MAX_PASSWORD_FILE_BYTES} bytes")));
     }
     Ok(TokenHash::from_token(password))

@@ -24,19 +24,19 @@ const CLUSTER_EMPTIED_DETAIL: &str = "the cluster has a shorter log than before:
 #[derive(Default)]
 pub(super) struct DataLossDetector {
     /// The index of the latest read. It never decreases unless the cluster has lost data.
-    read_index: Index,
+    last_read_index: Index,
     /// Whether `cluster_replaced` was logged since the cluster last responded.
     is_replaced: bool,
 }
 
 impl DataLossDetector {
     /// Records that a probe succeeded at this read index.
-    pub(super) fn on_probe_success(&mut self, read_index: Index) {
-        if read_index < self.read_index {
-            let before = self.read_index.0;
-            error!(index = read_index.0, before, detail = CLUSTER_EMPTIED_DETAIL; "cluster_emptied");
+    pub(super) fn on_probe_success(&mut self, last_read_index: Index) {
+        if last_read_index < self.last_read_index {
+            let before = self.last_read_index.0;
+            error!(index = last_read_index.0, before, detail = CLUSTER_EMPTIED_DETAIL; "cluster_emptied");
         }
-        *self = DataLossDetector { read_index, is_replaced: false };
+        *self = DataLossDetector { last_read_index, is_replaced: false };
     }
 
     /// Records a failed probe. `RejectionReason::Door` means that a node rejected the handshake.

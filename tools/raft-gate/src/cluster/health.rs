@@ -95,7 +95,7 @@ pub(crate) struct ClusterHealth(Mutex<ProbeState>);
 
 #[derive(Debug, Default)]
 struct ProbeState {
-    has_succeeded: bool,
+    has_reached_leader: bool,
     /// `None` unless the last probe has failed.
     outage: Option<Outage>,
 }
@@ -114,7 +114,7 @@ struct Outage {
 impl ClusterHealth {
     /// Succeeds if a client can write through this gate now.
     pub(crate) fn check_writable(&self) -> Result<(), HealthError> {
-        self.evaluate(|outage| Some(outage.unhealthy_at))
+        self.check_outage(|outage| Some(outage.unhealthy_at))
     }
 
     /// Succeeds if a load balancer should keep using this gate. A load balancer that dropped all
@@ -122,7 +122,7 @@ impl ClusterHealth {
     /// the script.
     pub(crate) fn check_ready(&self) -> Result<(), HealthError> {
         self.check_leader_contact()?;
-        self.evaluate(|outage| match outage.error {
+        self.check_outage(|outage| match outage.error {
             HealthError::DiskFull => Some(outage.unhealthy_at),
             _ => Some(outage.unhealthy_at + STALL_GRACE_PERIOD),
         })
@@ -130,29 +130,33 @@ impl ClusterHealth {
 
     /// Succeeds if the gate reaches the leader, so that no other gate would serve a client better.
     pub(crate) fn check_leader_contact(&self) -> Result<(), HealthError> {
-        self.evaluate(|outage| outage.contact_lost_at)
+        self.check_outage(|outage| outage.contact_lost_at)
     }
 
-    fn evaluate(&self, fails_at: impl Fn(&Outage) -> Option<Instant>) -> Result<(), HealthError> {
-        let is_due = |outage: &Outage| fails_at(outage).is_some_and(|time| time <= Instant::now());
+    fn check_outage(
+        &self,
+        fails_at: impl Fn(&Outage) -> Option<Instant>,
+    ) -> Result<(), HealthError> {
+        let is_past_deadline =
+            |outage: &Outage| fails_at(outage).is_some_and(|time| time <= Instant::now());
         match &self.lock_state().outage {
-            Some(outage) if is_due(outage) => Err(outage.error.clone()),
+            Some(outage) if is_past_deadline(outage) => Err(outage.error.clone()),
             _ => Ok(()),
         }
     }
 
     /// Whether the gate has found a working leader since its start.
-    pub(crate) fn has_succeeded(&self) -> bool {
-        self.lock_state().has_succeeded
+    pub(crate) fn has_reached_leader(&self) -> bool {
+        self.lock_state().has_reached_leader
     }
 
-    pub(crate) fn metric(&self) -> Metric {
+    pub(crate) fn writable_metric(&self) -> Metric {
         let is_writable = self.check_writable().is_ok();
         ("writable", "Whether a client can write through the gate.", u64::from(is_writable))
     }
 
     pub(super) fn record_success(&self) {
-        *self.lock_state() = ProbeState { has_succeeded: true, outage: None };
+        *self.lock_state() = ProbeState { has_reached_leader: true, outage: None };
     }
 
     /// Records a failed probe. `deadline` is when a command that started together with the probe

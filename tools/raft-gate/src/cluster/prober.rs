@@ -84,9 +84,9 @@ impl Prober {
             audit::log_summary_if_due();
             let deadline = Instant::now() + self.timeout;
             match self.probe() {
-                Ok(leader) => {
-                    self.handle_success(&leader);
-                    thread::sleep(self.next_probe_delay(&leader));
+                Ok(leader_status) => {
+                    self.handle_success(&leader_status);
+                    thread::sleep(self.next_probe_delay(&leader_status));
                 }
                 Err(error) => {
                     self.handle_failure(error, deadline);
@@ -129,10 +129,10 @@ impl Prober {
         Ok(())
     }
 
-    fn handle_success(&mut self, leader: &StatusReply) {
+    fn handle_success(&mut self, leader_status: &StatusReply) {
         self.cluster.health.record_success();
         if self.cluster.is_level_known() {
-            self.log_if_changed(&leader.cluster_name);
+            self.log_availability_change(&leader_status.cluster_name);
         }
         if let Some(admin_check) = &mut self.admin_check {
             admin_check.run_if_due(&mut self.client);
@@ -152,7 +152,7 @@ impl Prober {
 
     /// Logs whether the cluster is recent enough for the gate, if that has changed. `name` is the
     /// cluster name that the leader reported.
-    fn log_if_changed(&mut self, name: &str) {
+    fn log_availability_change(&mut self, name: &str) {
         let level = self.cluster.level();
         let needed = self.cluster.required_level;
         let availability =
@@ -172,9 +172,10 @@ impl Prober {
         }
     }
 
-    fn next_probe_delay(&self, leader: &StatusReply) -> Duration {
-        let has_disconnected_member = leader.peers.iter().any(|peer| !peer.connected);
-        let may_change_address = has_disconnected_member && has_host_names(&leader.configuration);
+    fn next_probe_delay(&self, leader_status: &StatusReply) -> Duration {
+        let has_disconnected_member = leader_status.peers.iter().any(|peer| !peer.connected);
+        let may_change_address =
+            has_disconnected_member && has_host_names(&leader_status.configuration);
         if may_change_address || !self.cluster.has_level(FEATURE_LEVEL) {
             FAST_PROBE_INTERVAL
         } else {

@@ -78,7 +78,7 @@ impl ApiState {
     /// Must be called from within a tokio runtime.
     pub(super) fn new(
         (options, auth): (&Options, &ClientAuth),
-        settings: &config::GateConfig,
+        gate_config: &config::GateConfig,
         cluster: Arc<ClusterInfo>,
         local_url: String,
     ) -> Arc<ApiState> {
@@ -87,11 +87,11 @@ impl ApiState {
             cluster,
             upstreams: UserUpstreams::new(options, auth),
             terms: TermTracker::default(),
-            members: MemberDirectory::new(local_url, &settings.etcd_urls),
+            members: MemberDirectory::new(local_url, &gate_config.etcd_urls),
             candidates: Quota::unlimited(),
             downloads: Quota::new(MAX_DOWNLOADS),
-            requires_login: settings.require_login,
-            txn_limit: TxnLimit::new(settings.max_txn_ops),
+            requires_login: gate_config.require_login,
+            txn_limit: TxnLimit::new(gate_config.max_txn_ops),
         })
     }
 

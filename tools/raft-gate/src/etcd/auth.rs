@@ -54,7 +54,7 @@ impl ApiState {
 impl CallContext {
     /// Creates a cluster client for the call's user, with a dedicated connection and no session.
     pub(super) async fn dedicated_client(&self) -> Result<AsyncClient, EtcdError> {
-        Ok(self.api.upstreams.connect(&self.upstream().await?.access))
+        Ok(self.api.upstreams.connect(&self.upstream().await?.auth))
     }
 
     /// Returns the upstream that all calls of this user share, creating it if necessary.
@@ -79,7 +79,7 @@ impl CallContext {
             UserIdentity::Gate => return Ok(Arc::clone(gate_upstream)),
             UserIdentity::Token(token) => {
                 let auth =
-                    gate_upstream.access.clone().token(token.as_bytes()).map_err(|_| BAD_TOKEN)?;
+                    gate_upstream.auth.clone().token(token.as_bytes()).map_err(|_| BAD_TOKEN)?;
                 let name = self.look_up_token(token).await?.name.ok_or(BAD_TOKEN)?;
                 // The process now holds a valid token in memory, so core dumps must be disabled.
                 daemon::disable_core_dumps();
@@ -88,21 +88,21 @@ impl CallContext {
             // The nodes decide for each request whether the gate may act as this user.
             UserIdentity::Certificate(name) => (
                 name.to_string(),
-                gate_upstream.access.clone().on_behalf_of(name).map_err(|_| DENIED)?,
+                gate_upstream.auth.clone().on_behalf_of(name).map_err(|_| DENIED)?,
             ),
         };
         self.api.upstreams.add(&self.user, name, auth)
     }
 
     async fn look_up_token(&self, token: &str) -> Result<TokenOwner, EtcdError> {
-        let (_, users) = self.known_users(vec![TokenHash::from_token(token.as_bytes())]).await?;
+        let (_, users) = self.query_users(vec![TokenHash::from_token(token.as_bytes())]).await?;
         let name = users.owners.into_iter().next().flatten();
         Ok(TokenOwner { name, is_auth_enabled: users.is_enabled })
     }
 
     /// Looks up the owners of these tokens as the gate's own user, and also returns the read index.
     /// This is a linearizable read that needs no permission.
-    pub(super) async fn known_users(
+    pub(super) async fn query_users(
         &self,
         tokens: Vec<TokenHash>,
     ) -> Result<(Index, UserQueryResponse), EtcdError> {

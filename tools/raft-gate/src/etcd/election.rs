@@ -166,14 +166,14 @@ impl CallContext {
         self,
         name: Bytes,
     ) -> Result<MessageStream<LeaderResponse>, EtcdError> {
-        let first = self.retry_during_outage(|| self.wait_for_leader(&name)).await?;
+        let initial_response = self.retry_during_outage(|| self.wait_for_leader(&name)).await?;
         // There is no key only if the watch was compacted. `observe` then starts over with a new read.
-        let Some(leader) = &first.kv else { return Ok(stream::empty().boxed()) };
+        let Some(leader) = &initial_response.kv else { return Ok(stream::empty().boxed()) };
         let proclamations = self
-            .watch_events(single_key_range(&leader.key), &first.header)
+            .watch_events(single_key_range(&leader.key), &initial_response.header)
             .try_take_while(|(_, event)| ready(Ok(event.r#type() == EventType::Put)))
             .map_ok(|(header, event)| LeaderResponse { header, kv: event.kv });
-        Ok(stream::iter([Ok(first)]).chain(proclamations).boxed())
+        Ok(stream::iter([Ok(initial_response)]).chain(proclamations).boxed())
     }
 
     /// Puts a candidate's key, and waits until it is the oldest. `lost_message` is the error
@@ -369,8 +369,8 @@ impl CallContext {
     /// Reads the current leader. The response has no key if there is no candidate.
     async fn current_leader(&self, name: &[u8]) -> Result<LeaderResponse, EtcdError> {
         let success = vec![get_op(candidate_range(name, SortOrder::Ascend))];
-        let mut outcome = self.execute_txn(TxnRequest { success, ..TxnRequest::default() }).await?;
-        Ok(LeaderResponse { header: outcome.header, kv: outcome.kvs.pop().flatten() })
+        let mut result = self.execute_txn(TxnRequest { success, ..TxnRequest::default() }).await?;
+        Ok(LeaderResponse { header: result.header, kv: result.kvs.pop().flatten() })
     }
 
     /// Reads the current leader, or waits for the first candidate. The response lacks a key only if
@@ -452,14 +452,14 @@ impl CallContext {
                 _ => Ok(false),
             })
         };
-        let events = |WatchResponse { header, events, .. }| {
+        let to_event_stream = |WatchResponse { header, events, .. }| {
             stream::iter(events).map(move |event: Event| {
                 let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
                 Ok((header.clone().map(|header| ResponseHeader { revision, ..header }), event))
             })
         };
         let responses = self.clone().watch(stream::iter([Ok(request)]).boxed());
-        responses.try_take_while(should_continue).map_ok(events).try_flatten().boxed()
+        responses.try_take_while(should_continue).map_ok(to_event_stream).try_flatten().boxed()
     }
 }
 
@@ -478,8 +478,8 @@ where
     None
 }
 
-fn election_error(text: &'static str) -> EtcdError {
-    EtcdError::new(Code::Unknown, text)
+fn election_error(message: &'static str) -> EtcdError {
+    EtcdError::new(Code::Unknown, message)
 }
 
 fn single_key_range(key: &Bytes) -> RangeRequest {

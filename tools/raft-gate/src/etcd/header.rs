@@ -83,7 +83,7 @@ impl CallContext {
 
     async fn fetch_term(&self) -> Option<u64> {
         // Unlike a read of keys, this linearizable read needs no permission.
-        let (read_index, _) = self.known_users(Vec::new()).await.ok()?;
+        let (read_index, _) = self.query_users(Vec::new()).await.ok()?;
         let status = self.node_status(&self.api.upstreams.gate_user).await.ok()?;
         // The status may come from a different node that is lagging. Also, a candidate's term may
         // never get a leader.

@@ -65,9 +65,9 @@ impl CallContext {
     ) -> Result<Bytes, EtcdError> {
         let returns_list =
             request.lists_leases || request.lease.as_ref().is_some_and(|query| query.keys);
-        let is_long = returns_list || request.txn.as_ref().is_some_and(has_ranges);
+        let is_bulk_read = returns_list || request.txn.as_ref().is_some_and(has_ranges);
         // A long response would delay all other responses on its connection.
-        let client = if is_long { &upstream.bulk_client } else { &upstream.client };
+        let client = if is_bulk_read { &upstream.bulk_client } else { &upstream.client };
         let build_request = || ClientRequest::etcd_read(request, Consistency::Linearizable);
         // A node responds to pings while it works on a long read, so the client keeps waiting for
         // it.
@@ -146,10 +146,11 @@ impl CallContext {
         let upstream = self.upstream().await?;
         let size = RequestSize::from_len(value.len());
         let reply = self.write_with_retry(&upstream, &build_request, &mut None, size).await;
-        let ReplyBody::Done { at, .. } = reply.map_err(|error| self.map_error(error))? else {
+        let ReplyBody::Done { at: position, .. } = reply.map_err(|error| self.map_error(error))?
+        else {
             return Err(invalid_response_error());
         };
-        let header = self.response_header(at.index.0.cast_signed(), at.term.0).await;
+        let header = self.response_header(position.index.0.cast_signed(), position.term.0).await;
         Ok(PutResponse { header, prev_kv: None })
     }
 

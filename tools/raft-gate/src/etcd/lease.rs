@@ -190,7 +190,9 @@ impl CallContext {
         let command = command.map_err(|error| self.map_error(error))?;
         let reply = self.send_with_retry(&upstream.client, || Ok(command.clone()), size).await;
         Ok(reply.map(|reply| match reply {
-            ReplyBody::Done { at, .. } => self.header(at.index.0.cast_signed(), at.term.0),
+            ReplyBody::Done { at: position, .. } => {
+                self.header(position.index.0.cast_signed(), position.term.0)
+            }
             _ => None,
         }))
     }

@@ -70,8 +70,9 @@ impl GateAddresses {
         local: &Arc<str>,
         authority: Option<&str>,
     ) -> GateAddresses {
-        let other = authority.filter(|authority| **authority != **local).map(Arc::from);
-        match (protocol, other) {
+        let distinct_authority =
+            authority.filter(|authority| **authority != **local).map(Arc::from);
+        match (protocol, distinct_authority) {
             (Protocol::Json, Some(primary)) => GateAddresses { primary, alternate: None },
             (_, alternate) => GateAddresses { primary: Arc::clone(local), alternate },
         }
@@ -197,13 +198,13 @@ impl CallContext {
         let nodes = status.configuration.members();
         let leader =
             status.leader.map(|id| self.api.members.leader_id(&self.gate_addrs, id, nodes));
-        let bytes = i64::try_from(status.state_bytes).unwrap_or(i64::MAX);
+        let db_size = i64::try_from(status.state_bytes).unwrap_or(i64::MAX);
         Ok(StatusResponse {
             raft_term: header.as_ref().map_or(0, |header| header.raft_term),
             header,
             version: ETCD_VERSION.to_owned(),
-            db_size: bytes,
-            db_size_in_use: bytes,
+            db_size,
+            db_size_in_use: db_size,
             leader: leader.unwrap_or_default(),
             raft_index: status.commit.0,
             raft_applied_index: status.applied.0,
@@ -212,9 +213,9 @@ impl CallContext {
 
     pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, EtcdError> {
         if request.action != AlarmAction::Get as i32 {
-            let text = "an alarm can't be set or disarmed: it ends by itself when the nodes have \
+            let message = "an alarm can't be set or disarmed: it ends by itself when the nodes have \
                         disk and memory again, and `raft-ctl health` says what they lack";
-            return Err(EtcdError::new(Code::Unimplemented, text));
+            return Err(EtcdError::new(Code::Unimplemented, message));
         }
         let header = self.current_header().await?;
         let is_full = is_out_of_space(&self.leader_status().await?);
@@ -234,7 +235,7 @@ impl CallContext {
     pub(super) fn check_ready(&self) -> Result<(), EtcdError> {
         let health = &self.api.cluster.health;
         health.check_ready().map_err(unavailable)?;
-        if !health.has_succeeded() {
+        if !health.has_reached_leader() {
             return Err(unavailable("the gate hasn't reached the leader yet"));
         }
         self.check_feature_level()

@@ -36,27 +36,27 @@ impl EtcdMetrics {
     }
 
     pub(crate) fn collect(&self) -> [Metric; 6] {
-        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let connections = self.connections.in_use();
-        let watches = self.api.watches.count();
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let connection_count = self.connections.in_use();
+        let watch_count = self.api.watches.count();
         [
-            ("etcd_connections", "Open connections of etcd clients.", connections as u64),
-            ("etcd_watches", "Watches of etcd clients.", watches as u64),
+            ("etcd_connections", "Open connections of etcd clients.", connection_count as u64),
+            ("etcd_watches", "Watches of etcd clients.", watch_count as u64),
             (
                 "etcd_connections_total",
                 "Connections of etcd clients that were accepted.",
-                count(&self.accepted_connections),
+                load(&self.accepted_connections),
             ),
             (
                 "etcd_refused_connections_total",
                 "Connections of etcd clients that were rejected because there were too many.",
-                count(&self.rejected_connections),
+                load(&self.rejected_connections),
             ),
-            ("etcd_requests_total", "Requests of etcd clients.", count(&self.requests)),
+            ("etcd_requests_total", "Requests of etcd clients.", load(&self.requests)),
             (
                 "etcd_errors_total",
                 "Requests of etcd clients that failed with an error.",
-                count(&self.errors),
+                load(&self.errors),
             ),
         ]
     }

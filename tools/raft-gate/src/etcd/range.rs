@@ -55,10 +55,10 @@ impl CallContext {
         else {
             return Err(invalid_response_error());
         };
-        let (response, start) =
+        let (response, prefix) =
             EtcdResponse::parse_range(response).ok_or_else(invalid_response_error)?;
         let header = self.finalize_response(response).await?.header;
-        let RangeResponsePrefix { bytes: received, remaining_bytes, .. } = start;
+        let RangeResponsePrefix { bytes: received, remaining_bytes, .. } = prefix;
         let remainder = RangeRemainder { remaining_bytes, parts };
         Ok(EncodedRange { head: HeaderOnlyResponse { header }, received, remainder })
     }

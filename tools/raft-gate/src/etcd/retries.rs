@@ -78,10 +78,10 @@ impl RetryState {
         let deadline = call.deadline.filter(|_| !call.requires_leader);
         // The last attempt must finish in time, since its error is more informative than a missed
         // deadline.
-        let last_start =
+        let latest_start =
             deadline.and_then(|deadline| deadline.checked_sub(client.options().timeout));
-        let retry_until =
-            last_start.map_or(started_at, |last_start| last_start.min(started_at + MAX_RETRY_TIME));
+        let retry_until = latest_start
+            .map_or(started_at, |latest_start| latest_start.min(started_at + MAX_RETRY_TIME));
         RetryState { size, started_at, retry_until, unknown_outcome: None }
     }
 
@@ -162,13 +162,13 @@ impl CallContext {
         attempt: impl Fn(ClientRequest) -> F,
         size: RequestSize,
     ) -> Result<T, ClientError> {
-        let mut retries = RetryState::new(self, client, size);
+        let mut retry_state = RetryState::new(self, client, size);
         loop {
             let error = match attempt(build_request()?).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            retries.back_off(error).await?;
+            retry_state.back_off(error).await?;
         }
     }
 
@@ -181,12 +181,12 @@ impl CallContext {
         seq: &mut Option<SequenceGuard>,
         size: RequestSize,
     ) -> Result<ReplyBody, ClientError> {
-        let mut retries = RetryState::new(self, &upstream.client, size);
+        let mut retry_state = RetryState::new(self, &upstream.client, size);
         loop {
             let result = match seq.as_ref() {
                 // With a new sequence number, a write that may have taken effect could be applied
                 // twice.
-                Some(seq) if retries.unknown_outcome.is_some() => {
+                Some(seq) if retry_state.unknown_outcome.is_some() => {
                     let request = build_request(Some(seq.part()))?;
                     Box::pin(upstream.client.execute(request)).await
                 }
@@ -197,7 +197,7 @@ impl CallContext {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            retries.back_off(error).await?;
+            retry_state.back_off(error).await?;
         }
     }
 }

@@ -115,7 +115,7 @@ impl EtcdServer {
     pub(crate) fn start(
         (listener, certificate): (std::net::TcpListener, Option<ServerCertificate>),
         (options, auth): (&Options, &ClientAuth),
-        (settings, spare_fds): (&config::GateConfig, u64),
+        (gate_config, spare_fds): (&config::GateConfig, u64),
         cluster: Arc<ClusterInfo>,
     ) -> Result<EtcdServer, ExitReason> {
         let system_error = |error| ExitReason::System { action: "wait for events", error };
@@ -127,7 +127,7 @@ impl EtcdServer {
         let local_url = format!("{scheme}://{}", listener.local_addr().map_err(system_error)?);
         listener.set_nonblocking(true).map_err(system_error)?;
         let listener = TcpListener::from_std(listener).map_err(system_error)?;
-        let api = ApiState::new((options, auth), settings, cluster, local_url);
+        let api = ApiState::new((options, auth), gate_config, cluster, local_url);
         let max_connections = MIN_CONNECTIONS.saturating_add(spare_fds).min(MAX_CONNECTIONS);
         let shared = Arc::new(ServerState {
             certificate,
@@ -136,8 +136,8 @@ impl EtcdServer {
                 Arc::clone(&api),
             )),
             api,
-            client_timeout: CLIENT_TIMEOUT.min(settings.timeout * 10),
-            watch_head_timeout: WATCH_HEAD_TIMEOUT.min(settings.timeout),
+            client_timeout: CLIENT_TIMEOUT.min(gate_config.timeout * 10),
+            watch_head_timeout: WATCH_HEAD_TIMEOUT.min(gate_config.timeout),
             pending_rejections: Quota::new(MAX_PENDING_REJECTIONS),
             call_memory: Quota::new(CALL_MEMORY_LIMIT),
             small_message_memory: Quota::new(SMALL_MESSAGE_MEMORY_LIMIT),
@@ -184,7 +184,7 @@ impl EtcdServer {
 /// connection writes once for all responses that are ready. A shared runtime would run the
 /// connection's task after each response.
 fn spawn_runtimes() -> io::Result<Vec<Handle>> {
-    let start = |_| -> io::Result<Handle> {
+    let spawn_runtime = |_| -> io::Result<Handle> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         // The runtime runs the tasks spawned on it until the process exits.
@@ -192,8 +192,8 @@ fn spawn_runtimes() -> io::Result<Vec<Handle>> {
         thread::Builder::new().name("etcd".to_owned()).spawn(run)?;
         Ok(handle)
     };
-    let cpus = thread::available_parallelism().map_or(1, usize::from);
-    (0..(cpus / 2).clamp(1, MAX_THREADS)).map(start).collect()
+    let cpu_count = thread::available_parallelism().map_or(1, usize::from);
+    (0..(cpu_count / 2).clamp(1, MAX_THREADS)).map(spawn_runtime).collect()
 }
 
 impl ServerState {

@@ -39,8 +39,8 @@ struct SnapshotDownload {
 
 impl CallContext {
     pub(super) fn snapshot(self) -> MessageStream<SnapshotResponse> {
-        let messages = |download| stream::try_unfold(download, SnapshotDownload::next_message);
-        SnapshotDownload::start(self).map_ok(messages).try_flatten_stream().boxed()
+        let into_stream = |download| stream::try_unfold(download, SnapshotDownload::next_message);
+        SnapshotDownload::start(self).map_ok(into_stream).try_flatten_stream().boxed()
     }
 }
 
@@ -49,16 +49,16 @@ impl SnapshotDownload {
         let upstream = call.upstream().await?;
         let permit = call.api.downloads.try_acquire().ok_or(BUSY)?;
         let options = Options { timeout: SNAPSHOT_TIMEOUT, ..upstream.client.options().clone() };
-        let client = AsyncClient::from_setup(options.with_auth(&upstream.access));
-        let snapshots = client
+        let client = AsyncClient::from_setup(options.with_auth(&upstream.auth));
+        let reply = client
             .execute(ClientRequest::take_snapshot())
             .await
             .map_err(|error| call.map_error(error))?;
-        let ReplyBody::Snapshots(snapshots) = snapshots else {
+        let ReplyBody::Snapshots(snapshots) = reply else {
             return Err(invalid_response_error());
         };
         let id = snapshots.first().ok_or_else(invalid_response_error)?.id;
-        let padded_len = id.bytes + etcd_trailer::padding(id.bytes).len() as u64;
+        let padded_len = id.bytes + etcd_trailer::padding_and_marker(id.bytes).len() as u64;
         Ok(SnapshotDownload {
             call,
             client,
@@ -75,7 +75,7 @@ impl SnapshotDownload {
     ) -> Result<Option<(SnapshotResponse, SnapshotDownload)>, EtcdError> {
         let blob = match self.offset {
             offset if offset < self.id.bytes => self.next_chunk().await?,
-            offset if offset == self.id.bytes => etcd_trailer::padding(offset).into(),
+            offset if offset == self.id.bytes => etcd_trailer::padding_and_marker(offset).into(),
             offset if offset == self.padded_len => {
                 mem::take(&mut self.hasher).finalize().to_vec().into()
             }

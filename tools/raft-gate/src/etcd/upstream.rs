@@ -68,7 +68,7 @@ pub(super) struct Upstream {
     /// Empty for the gate's own user.
     user_name: String,
     /// The credentials with which the clients connect.
-    pub(super) access: ClientAuth,
+    pub(super) auth: ClientAuth,
     /// Used for writes, which go through the session, and for short reads.
     pub(super) client: AsyncClient,
     /// Used for range reads, whose responses would delay all other responses.
@@ -105,7 +105,7 @@ impl UserUpstreams {
             _ => self.lock_by_user().get(user).cloned(),
         };
         match existing {
-            Some(upstream) if active_calls(&upstream) > MAX_CALLS_PER_USER => Err(BUSY),
+            Some(upstream) if active_call_count(&upstream) > MAX_CALLS_PER_USER => Err(BUSY),
             existing => Ok(existing),
         }
     }
@@ -123,7 +123,7 @@ impl UserUpstreams {
     pub(super) fn add(
         &self,
         user: &UserIdentity,
-        name: String,
+        user_name: String,
         auth: ClientAuth,
     ) -> Result<Arc<Upstream>, EtcdError> {
         let mut by_user = self.lock_by_user();
@@ -134,7 +134,8 @@ impl UserUpstreams {
         let mut session = WriteSession::new();
         if by_user.len() >= MAX_USERS {
             // The cache lists the most recently used first.
-            let oldest_idle = by_user.iter().rfind(|(_, upstream)| active_calls(upstream) == 0);
+            let oldest_idle =
+                by_user.iter().rfind(|(_, upstream)| active_call_count(upstream) == 0);
             let (idle_user, upstream) = oldest_idle.ok_or(BUSY)?;
             // The new user reuses the name of the evicted session, so that the new session replaces
             // it. Otherwise sessions would pile up: the cluster retains even a closed session for
@@ -144,7 +145,7 @@ impl UserUpstreams {
             let idle_user = idle_user.clone();
             by_user.pop(&idle_user);
         }
-        let upstream = Upstream::new(&self.options, name, auth, session);
+        let upstream = Upstream::new(&self.options, user_name, auth, session);
         by_user.put(user.clone(), Arc::clone(&upstream));
         Ok(upstream)
     }
@@ -159,7 +160,7 @@ impl UserUpstreams {
         let by_user = self.lock_by_user();
         let upstreams = by_user.iter().map(|(_, upstream)| upstream).chain([&self.gate_user]);
         let opened = upstreams.filter(|upstream| upstream.session.open_count() > 0);
-        opened.map(|upstream| (upstream.access.clone(), upstream.session.name.clone())).collect()
+        opened.map(|upstream| (upstream.auth.clone(), upstream.session.name.clone())).collect()
     }
 
     fn lock_by_user(&self) -> MutexGuard<'_, LruCache<UserIdentity, Arc<Upstream>>> {
@@ -168,7 +169,7 @@ impl UserUpstreams {
 }
 
 /// How many calls use an upstream.
-fn active_calls(upstream: &Arc<Upstream>) -> usize {
+fn active_call_count(upstream: &Arc<Upstream>) -> usize {
     // One reference belongs to `UserUpstreams`, and each of the others to a call.
     Arc::strong_count(upstream) - 1
 }
@@ -183,7 +184,7 @@ impl Upstream {
     ) -> Arc<Upstream> {
         let client = AsyncClient::from_setup(options.clone().with_auth(&auth));
         let bulk_client = AsyncClient::from_setup(options.clone().with_auth(&auth));
-        Arc::new(Upstream { user_name, access: auth, client, bulk_client, session })
+        Arc::new(Upstream { user_name, auth, client, bulk_client, session })
     }
 
     /// Sends a write that takes effect once, even if its response is lost and it is resent.

@@ -27,8 +27,8 @@ pub(crate) struct ScriptCache {
 
 impl ScriptCache {
     /// Caches a script sent with `EVAL`.
-    pub(crate) fn insert_from_eval(&mut self, text: &[u8]) -> Result<Script, ArgError> {
-        let script = self.find_or_create(text)?;
+    pub(crate) fn insert_from_eval(&mut self, source: &[u8]) -> Result<Script, ArgError> {
+        let script = self.find_or_create(source)?;
         if self.from_load.get(&script.digest).is_none() {
             self.from_eval.insert(&script);
         }
@@ -36,8 +36,8 @@ impl ScriptCache {
     }
 
     /// Caches a script sent with `SCRIPT LOAD`.
-    pub(crate) fn insert_from_load(&mut self, text: &[u8]) -> Result<Script, ArgError> {
-        let script = self.find_or_create(text)?;
+    pub(crate) fn insert_from_load(&mut self, source: &[u8]) -> Result<Script, ArgError> {
+        let script = self.find_or_create(source)?;
         self.from_eval.remove(&script.digest);
         self.from_load.insert(&script);
         Ok(script)
@@ -45,13 +45,13 @@ impl ScriptCache {
 
     /// Checks the length of a script's source, and pairs it with its digest. A cached script is
     /// shared instead of copied.
-    fn find_or_create(&mut self, text: &[u8]) -> Result<Script, ArgError> {
-        if text.len() > MAX_SCRIPT_BYTES {
-            let text = format!("a script can have at most {MAX_SCRIPT_BYTES} bytes");
-            return Err(ArgError::Formatted(text));
+    fn find_or_create(&mut self, source: &[u8]) -> Result<Script, ArgError> {
+        if source.len() > MAX_SCRIPT_BYTES {
+            let message = format!("a script can have at most {MAX_SCRIPT_BYTES} bytes");
+            return Err(ArgError::Formatted(message));
         }
-        let digest = Bytes::from(Sha1::from(text).digest().to_string());
-        Ok(self.find(&digest).unwrap_or_else(|| Script { digest, text: text.to_vec().into() }))
+        let digest = Bytes::from(Sha1::from(source).digest().to_string());
+        Ok(self.find(&digest).unwrap_or_else(|| Script { digest, text: source.to_vec().into() }))
     }
 
     /// The script with this digest, in upper or lower case.
@@ -72,12 +72,12 @@ impl ScriptCache {
 struct ScriptLru {
     scripts: LruCache<Bytes, Script>,
     /// The total size of the script sources.
-    bytes: usize,
+    total_bytes: usize,
 }
 
 impl Default for ScriptLru {
     fn default() -> ScriptLru {
-        ScriptLru { scripts: LruCache::unbounded(), bytes: 0 }
+        ScriptLru { scripts: LruCache::unbounded(), total_bytes: 0 }
     }
 }
 
@@ -88,17 +88,17 @@ impl ScriptLru {
 
     fn insert(&mut self, script: &Script) {
         self.remove(&script.digest);
-        self.bytes += script.text.len();
+        self.total_bytes += script.text.len();
         self.scripts.put(script.digest.clone(), script.clone());
-        while self.scripts.len() > MAX_SCRIPTS || self.bytes > MAX_TOTAL_BYTES {
+        while self.scripts.len() > MAX_SCRIPTS || self.total_bytes > MAX_TOTAL_BYTES {
             let Some((_, oldest)) = self.scripts.pop_lru() else { break };
-            self.bytes -= oldest.text.len();
+            self.total_bytes -= oldest.text.len();
         }
     }
 
     fn remove(&mut self, digest: &[u8]) {
         if let Some(script) = self.scripts.pop(digest) {
-            self.bytes -= script.text.len();
+            self.total_bytes -= script.text.len();
         }
     }
 }

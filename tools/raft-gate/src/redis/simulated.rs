@@ -161,18 +161,18 @@ impl<S: Read + Write + Debug> RedisGate<S> {
     }
 
     /// Queues bytes that have arrived from a client.
-    pub fn receive(&mut self, client: u64, bytes: &[u8]) {
-        let Some(inbox) = self.inboxes.get_mut(&client) else { return };
+    pub fn receive(&mut self, client_id: u64, bytes: &[u8]) {
+        let Some(inbox) = self.inboxes.get_mut(&client_id) else { return };
         inbox.bytes.extend(bytes);
-        self.ready_clients.insert(client);
+        self.ready_clients.insert(client_id);
     }
 
     /// Reports that a client has closed its connection.
-    pub fn on_hangup(&mut self, client: u64) {
-        let Some(inbox) = self.inboxes.get_mut(&client) else { return };
+    pub fn on_hangup(&mut self, client_id: u64) {
+        let Some(inbox) = self.inboxes.get_mut(&client_id) else { return };
         inbox.has_hung_up = true;
         self.gate.on_hangup(inbox.slot);
-        self.ready_clients.insert(client);
+        self.ready_clients.insert(client_id);
     }
 
     /// Reports the result of a dial request.
@@ -193,12 +193,15 @@ impl<S: Read + Write + Debug> RedisGate<S> {
             // A time in the past requests an immediate iteration.
             return Some(Time::ZERO);
         }
-        let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
-        upstreams.chain(self.gate.next_deadline()).chain(self.links.deadline(&self.gate)).min()
+        let upstream_deadlines = self.upstreams.iter().filter_map(Upstream::deadline);
+        upstream_deadlines
+            .chain(self.gate.next_deadline())
+            .chain(self.links.deadline(&self.gate))
+            .min()
     }
 
     /// The number of write batches that the gate has sent.
-    pub const fn sent_batches(&self) -> u64 {
+    pub const fn sent_batch_count(&self) -> u64 {
         self.gate.counters.write_batches
     }
 
@@ -224,16 +227,16 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         self.handle_timeouts(now);
 
         // Then start the clients' requests, send their batches, and write the replies.
-        self.ready_clients.extend(self.gate.woken.drain(..).map(|client| client.serial));
-        let served = take(&mut self.ready_clients);
-        for client in &served {
-            self.read_client(*client, now);
+        self.ready_clients.extend(self.gate.woken.drain(..).map(|client_id| client_id.serial));
+        let served_clients = take(&mut self.ready_clients);
+        for client_id in &served_clients {
+            self.read_client(*client_id, now);
         }
         while let Some((index, work)) = self.upstreams.next_work(&mut self.gate) {
             self.with_upstream(index, now, |upstream, io| upstream.start_work(work, io));
         }
-        for client in &served {
-            self.write_client(*client);
+        for client_id in &served_clients {
+            self.write_client(*client_id);
         }
 
         // Finally, notify the leader of the clients that have blocked or subscribed in this
@@ -302,11 +305,11 @@ impl<S: Read + Write + Debug> RedisGate<S> {
     }
 
     /// Reads once from a client, and starts its requests.
-    fn read_client(&mut self, client: u64, now: ClockReading) {
-        let Some(inbox) = self.inboxes.get_mut(&client) else { return };
+    fn read_client(&mut self, client_id: u64, now: ClockReading) {
+        let Some(inbox) = self.inboxes.get_mut(&client_id) else { return };
         let slot = inbox.slot;
         if self.gate.clients[slot].is_killed {
-            return self.close_client(client, slot);
+            return self.close_client(client_id, slot);
         }
         if inbox.is_readable() && self.gate.wants_input(slot) {
             let read_result = self.gate.receive(slot, inbox, &mut [0; MAX_READ_BYTES], now);
@@ -319,34 +322,34 @@ impl<S: Read + Write + Debug> RedisGate<S> {
     }
 
     /// Sends a client's replies, and closes its connection if it is finished.
-    fn write_client(&mut self, client: u64) {
-        let Some(inbox) = self.inboxes.get(&client) else { return };
+    fn write_client(&mut self, client_id: u64) {
+        let Some(inbox) = self.inboxes.get(&client_id) else { return };
         let slot = inbox.slot;
-        let connection = &mut self.gate.clients[slot];
-        let length = connection.output.len();
+        let client = &mut self.gate.clients[slot];
+        let length = client.output.len();
         if length > 0 {
             self.outputs
-                .push(GateOutput::Send(client, connection.output.take_front(length).freeze()));
+                .push(GateOutput::Send(client_id, client.output.take_front(length).freeze()));
         }
         if !inbox.is_readable() {
             // All input is read and all replies are written, so the client's pipeline may end here.
-            connection.on_caught_up();
+            client.on_caught_up();
         }
-        if connection.is_closing && connection.is_drained() {
-            return self.close_client(client, slot);
+        if client.is_closing && client.is_drained() {
+            return self.close_client(client_id, slot);
         }
         let can_read = inbox.is_readable() && self.gate.wants_input(slot);
         if can_read || self.gate.has_ready_requests(slot) {
-            self.ready_clients.insert(client);
+            self.ready_clients.insert(client_id);
         }
         // This updates the gate's memory accounting. The simulated budget is never exceeded.
         self.gate.update_memory_usage(slot);
     }
 
-    fn close_client(&mut self, client: u64, slot: usize) {
-        self.inboxes.remove(&client);
+    fn close_client(&mut self, client_id: u64, slot: usize) {
+        self.inboxes.remove(&client_id);
         self.gate.disconnect(slot);
-        self.outputs.push(GateOutput::Close(client));
+        self.outputs.push(GateOutput::Close(client_id));
     }
 }
 

@@ -92,12 +92,12 @@ impl RedisSocket {
         }
         let mut total_written = 0;
         while total_written < MAX_WRITE_BYTES && !output.is_empty() {
-            let count = session.write(&mut self.stream, &[IoSlice::new(output)])?;
-            if count == 0 {
+            let written = session.write(&mut self.stream, &[IoSlice::new(output)])?;
+            if written == 0 {
                 break;
             }
-            output.consume(count);
-            total_written += count;
+            output.consume(written);
+            total_written += written;
         }
         // This also sends pending handshake messages and other TLS records.
         session.flush(&mut self.stream)?;
@@ -117,10 +117,10 @@ impl RedisSocket {
             return Ok(0);
         }
         match self.stream.write(chunk) {
-            Ok(count) => {
-                self.blocked_since = (count < chunk.len()).then_some(now);
-                output.consume(count);
-                Ok(count)
+            Ok(written) => {
+                self.blocked_since = (written < chunk.len()).then_some(now);
+                output.consume(written);
+                Ok(written)
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 self.blocked_since.get_or_insert(now);
@@ -157,20 +157,20 @@ impl Read for RedisSocket {
     /// socket is drained.
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let Some(session) = &mut self.tls else { return self.stream.read(buf) };
-        let mut count = 0;
-        while count < buf.len() {
-            match session.read(&mut self.stream, &mut buf[count..]) {
-                Ok(len @ 1..) => count += len,
+        let mut total_read = 0;
+        while total_read < buf.len() {
+            match session.read(&mut self.stream, &mut buf[total_read..]) {
+                Ok(len @ 1..) => total_read += len,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock && count > 0 => break,
+                Err(error) if error.kind() == ErrorKind::WouldBlock && total_read > 0 => break,
                 // The session has closed or failed, which the next read reports again.
-                _ if count > 0 => {
+                _ if total_read > 0 => {
                     self.is_read_closed = true;
                     break;
                 }
                 result => return result,
             }
         }
-        Ok(count)
+        Ok(total_read)
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use mio::Token;
 
 use super::listener::AcceptedConnection;
-use super::{FIRST_CLIENT_TOKEN, LOG_INTERVAL, Server, now};
+use super::{ERROR_LOG_INTERVAL, FIRST_CLIENT_TOKEN, Server, now};
 use crate::redis::socket::RedisSocket;
 
 const MAX_ACCEPTS_PER_ITERATION: usize = 64;
@@ -17,13 +17,13 @@ impl Server {
         }
     }
 
-    fn accept_from(&mut self, listener: usize) {
-        let is_sentinel = self.listeners[listener].is_sentinel;
+    fn accept_from(&mut self, listener_index: usize) {
+        let is_sentinel = self.listeners[listener_index].is_sentinel;
         if is_sentinel && self.gate.is_awaiting_roster() {
             return;
         }
         for _ in 0..MAX_ACCEPTS_PER_ITERATION {
-            match self.listeners[listener].accept() {
+            match self.listeners[listener_index].accept() {
                 Ok(accepted) => self.admit_client(accepted, is_sentinel),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -36,7 +36,10 @@ impl Server {
 
     fn log_accept_error(&mut self, error: &io::Error) {
         let now = now().time;
-        if self.accept_error_logged_at.is_none_or(|last| now.since(last) >= LOG_INTERVAL) {
+        if self
+            .accept_error_logged_at
+            .is_none_or(|logged_at| now.since(logged_at) >= ERROR_LOG_INTERVAL)
+        {
             self.accept_error_logged_at = Some(now);
             log::warn!(reason:% = error; "accept_failed");
         }

@@ -17,7 +17,7 @@ use crate::keepalive::TCP_KEEPALIVE_TIME;
 
 /// How many connections the kernel queues until they are accepted. All clients may connect at once
 /// after a restart.
-pub(crate) const BACKLOG: i32 = 1024;
+pub(crate) const LISTEN_BACKLOG: i32 = 1024;
 
 /// The gate's own user and group may connect to its Unix socket.
 const SOCKET_MODE: u32 = 0o660;
@@ -64,7 +64,7 @@ impl Listener {
         let listener = Listener::from_unix_socket(socket, path);
         // Nobody can connect before `listen`.
         fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
-        listener.socket.listen(BACKLOG)?;
+        listener.socket.listen(LISTEN_BACKLOG)?;
         Ok(listener)
     }
 

@@ -37,9 +37,9 @@ impl Poller {
         let fds = [&self.main, &self.clients];
         let mut fds = fds.map(|poll| PollFd::new(poll.registry(), PollFlags::IN));
         // While the cluster is busy, only the first poll, `main`, may end the wait.
-        let count = if is_cluster_busy { 1 } else { fds.len() };
+        let fd_count = if is_cluster_busy { 1 } else { fds.len() };
         let timeout = if is_cluster_busy { timeout.min(CLIENT_POLL_INTERVAL) } else { timeout };
-        match poll(&mut fds[..count], Timespec::try_from(timeout).ok().as_ref()) {
+        match poll(&mut fds[..fd_count], Timespec::try_from(timeout).ok().as_ref()) {
             // A signal is an event, too.
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -66,10 +66,10 @@ mod tests {
         let mut poller = Poller::new().unwrap();
         let mut events = [(); 2].map(|()| Events::with_capacity(8));
         for (index, is_cluster_busy) in [false, true].into_iter().enumerate() {
-            let (mut client, gate) = unix::net::UnixStream::pair().unwrap();
-            let mut gate = UnixStream::from_std(gate);
+            let (mut client, gate_socket) = unix::net::UnixStream::pair().unwrap();
+            let mut gate_socket = UnixStream::from_std(gate_socket);
             let registry = poller.clients.registry();
-            registry.register(&mut gate, Token(index), Interest::READABLE).unwrap();
+            registry.register(&mut gate_socket, Token(index), Interest::READABLE).unwrap();
             client.write_all(b"PING\r\n").unwrap();
             poller.wait(&mut events, Duration::from_secs(60), is_cluster_busy).unwrap();
             let tokens: Vec<Token> = events.iter().flatten().map(|event| event.token()).collect();

@@ -20,7 +20,7 @@ pub(super) const SHUTDOWN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long the connections that were accepted just before a restart have to send their first
 /// commands.
-const RESTART_GRACE: Duration = Duration::from_millis(250);
+const RESTART_GRACE_PERIOD: Duration = Duration::from_millis(250);
 
 impl Server {
     /// The first signal starts a graceful shutdown. A later one makes the process exit immediately.
@@ -69,9 +69,11 @@ impl Server {
                 self.service_manager.notify_reloading();
                 self.etcd.iter().for_each(EtcdServer::stop_accepting);
                 self.restarting_since = Some(now.time);
-                self.next_check = now.time + RESTART_GRACE;
+                self.next_check_at = now.time + RESTART_GRACE_PERIOD;
             }
-            Some(since) if now.time.since(since) >= RESTART_GRACE => self.start_draining(now),
+            Some(since) if now.time.since(since) >= RESTART_GRACE_PERIOD => {
+                self.start_draining(now)
+            }
             Some(_) => {}
         }
     }
@@ -86,7 +88,7 @@ impl Server {
         self.gate.unblock_all();
         self.etcd.iter().for_each(EtcdServer::start_shutdown);
         self.stopping_since = Some(now.time);
-        self.next_check = now.time;
+        self.next_check_at = now.time;
         for slot in 0..self.sockets.len() {
             if let Some(socket) = &mut self.sockets[slot] {
                 socket.is_readable = true;

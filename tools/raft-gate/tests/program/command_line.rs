@@ -5,10 +5,10 @@ use std::net::TcpListener;
 use crate::support::gate_command;
 
 #[track_caller]
-fn assert_start_fails(args: &[&str], code: i32, expected: &str) {
+fn assert_start_fails(args: &[&str], exit_code: i32, expected: &str) {
     let output = gate_command(args).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(code), "{stderr}");
+    assert_eq!(output.status.code(), Some(exit_code), "{stderr}");
     assert!(stderr.contains(expected), "{stderr}");
 }
 

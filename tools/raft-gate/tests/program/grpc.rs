@@ -75,10 +75,10 @@ pub(crate) fn encode_frame(message: &impl Message) -> Vec<u8> {
     [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat()
 }
 
-pub(crate) fn put_request(key: &'static str, length: usize) -> Vec<u8> {
+pub(crate) fn put_request(key: &'static str, value_len: usize) -> Vec<u8> {
     encode_frame(&PutRequest {
         key: key.into(),
-        value: vec![7; length].into(),
+        value: vec![7; value_len].into(),
         ..Default::default()
     })
 }
@@ -154,10 +154,10 @@ async fn range_of_any_size_is_one_message_with_one_header() {
     let mut gate = GateProcess::start_for_etcd(&start_cluster().0).wait_until_serving();
     let mut client = GrpcClient::connect(&mut gate).await;
     let keys = ["a", "b", "c", "d", "e", "f", "g"];
-    for (key, length) in keys.into_iter().zip([1].into_iter().chain([1_000_000; 6])) {
-        assert_eq!(client.call(PUT, put_request(key, length)).await.1, "0");
+    for (key, value_len) in keys.into_iter().zip([1].into_iter().chain([1_000_000; 6])) {
+        assert_eq!(client.call(PUT, put_request(key, value_len)).await.1, "0");
     }
-    for (key, limit, count, returned) in
+    for (key, limit, total_count, returned_count) in
         [("x", 0, 0, 0), ("a", 1, 7, 1), ("a", 6, 7, 6), ("a", 0, 7, 7)]
     {
         let range =
@@ -166,10 +166,10 @@ async fn range_of_any_size_is_one_message_with_one_header() {
         assert_eq!((messages.len(), &*status), (1, "0"));
         let response = RangeResponse::decode(messages[0].clone()).unwrap();
         assert!(response.encode_to_vec() == messages[0], "no field may be encoded twice");
-        assert_eq!((response.count, response.more), (count, limit > 0));
+        assert_eq!((response.count, response.more), (total_count, limit > 0));
         assert_eq!(
             response.kvs.iter().map(|kv| &kv.key).collect::<Vec<_>>(),
-            keys[..returned].iter().collect::<Vec<_>>()
+            keys[..returned_count].iter().collect::<Vec<_>>()
         );
         let header = response.header.unwrap();
         assert!(
@@ -199,7 +199,7 @@ async fn burst_of_tiny_frames_is_served() {
 /// than the cluster responds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bursts_on_several_watch_streams_are_served() {
-    const REQUESTS: usize = 12_000;
+    const REQUESTS_PER_STREAM: usize = 12_000;
     let mut gate = GateProcess::start_for_etcd(&start_cluster().0).wait_until_serving();
     let mut client = GrpcClient::connect(&mut gate).await;
     let mut streams = Vec::new();
@@ -208,7 +208,7 @@ async fn bursts_on_several_watch_streams_are_served() {
         streams.push((response.await.unwrap().into_body(), requests));
     }
     gate.freeze();
-    for _ in 0..REQUESTS {
+    for _ in 0..REQUESTS_PER_STREAM {
         for (_, requests) in &mut streams {
             requests.send_data(CREATE_WATCH.into(), false).unwrap();
         }
@@ -216,7 +216,7 @@ async fn bursts_on_several_watch_streams_are_served() {
     gate.signal(Signal::CONT);
     for (responses, _) in &mut streams {
         let mut buffer = Vec::new();
-        for _ in 0..REQUESTS {
+        for _ in 0..REQUESTS_PER_STREAM {
             while first_message_len(&buffer).is_none() {
                 let chunk = responses.data().await.unwrap().unwrap();
                 responses.flow_control().release_capacity(chunk.len()).unwrap();
@@ -225,7 +225,7 @@ async fn bursts_on_several_watch_streams_are_served() {
             buffer.drain(..first_message_len(&buffer).unwrap());
         }
     }
-    assert_eq!(etcd_metric(&mut gate, "watches"), 4 * REQUESTS as u64);
+    assert_eq!(etcd_metric(&mut gate, "watches"), 4 * REQUESTS_PER_STREAM as u64);
 }
 
 /// The length of the first message including its prefix, if the message is complete.
@@ -334,9 +334,9 @@ async fn unread_stream_does_not_close_connection() {
     cluster.put(b"a", &vec![7; 200_000]).unwrap();
     let mut received_bytes = body.data().await.unwrap().unwrap().len();
     // By the time that this client has missed its deadline, the stream would have missed its own.
-    let mut slow = gate.connect();
-    slow.send("POST /v3/kv/put HTTP/1.1\r\nContent-Length: 1\r\n\r\n");
-    assert_eq!(slow.read_to_end(), b"");
+    let mut slow_client = gate.connect();
+    slow_client.send("POST /v3/kv/put HTTP/1.1\r\nContent-Length: 1\r\n\r\n");
+    assert_eq!(slow_client.read_to_end(), b"");
     while received_bytes < 200_000 {
         let used = body.flow_control().used_capacity();
         body.flow_control().release_capacity(used).unwrap();

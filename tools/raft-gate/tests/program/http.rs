@@ -175,7 +175,7 @@ fn slow_clients_are_disconnected_but_idle_ones_are_not() {
 
 #[test]
 fn file_descriptor_limit_bounds_connections() {
-    raft_ops::daemon::raise_file_limit();
+    raft_ops::daemon::raise_fd_limit();
     // The descriptors that the gate always reserves are enough for 1,000 connections.
     let mut gate = GateProcess::start_for_etcd_with_setup("ulimit -n 1466", &start_cluster().0);
     let mut clients: Vec<_> = (0..1003).map(|_| gate.connect()).collect();

@@ -18,7 +18,7 @@ use crate::support::{GateProcess, WAIT_TIMEOUT, config_text, post_request, start
 const VALUE_BYTES: usize = 1_000_000;
 
 /// A range with this many keys is large enough to be streamed.
-const LARGE_RANGE_KEYS: usize = 6;
+const LARGE_KEY_COUNT: usize = 6;
 
 /// The range of all keys, in JSON.
 const FULL_RANGE_JSON: &str = r#"{"key":"aw==","range_end":"bA=="}"#;
@@ -62,7 +62,7 @@ async fn assert_keys(response: Response<RecvStream>, key_count: usize) {
     assert_eq!((messages.len(), &*status), (1, "0"));
     let range = RangeResponse::decode(messages.remove(0)).unwrap();
     assert_eq!(range.kvs.len(), key_count);
-    assert!(range.kvs.iter().enumerate().all(|(index, key)| key.value == test_value(index)));
+    assert!(range.kvs.iter().enumerate().all(|(index, kv)| kv.value == test_value(index)));
 }
 
 fn json_range(gate: &mut GateProcess) -> (u16, String) {
@@ -82,7 +82,7 @@ fn peak_rss_mib(gate: &GateProcess) -> usize {
 /// Starts a relay to the node that stalls each connection partway through a large range. The
 /// receiver then yields the relay's socket to the gate.
 fn spawn_stalling_relay(node: SocketAddr) -> (SocketAddr, Receiver<TcpStream>) {
-    const FORWARDED_BYTES: u64 = ((LARGE_RANGE_KEYS + 1) * VALUE_BYTES) as u64;
+    const FORWARDED_BYTES: u64 = ((LARGE_KEY_COUNT + 1) * VALUE_BYTES) as u64;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let (sender, stalled_sockets) = channel();
@@ -115,14 +115,14 @@ async fn assert_disconnected(response: Response<RecvStream>) {
 
 #[tokio::test]
 async fn range_over_256_mib_uses_little_memory() {
-    const KEYS: usize = 270;
-    let mut gate = start_gate(start_node_with_keys(KEYS));
+    const KEY_COUNT: usize = 270;
+    let mut gate = start_gate(start_node_with_keys(KEY_COUNT));
     let mut client = GrpcClient::connect(&mut gate).await;
     let peak_before = peak_rss_mib(&gate);
-    assert_keys(start_range(&mut client, KEYS).await, KEYS).await;
+    assert_keys(start_range(&mut client, KEY_COUNT).await, KEY_COUNT).await;
     assert!(json_range(&mut gate).1.contains("at most 256 MiB"));
-    let growth = peak_rss_mib(&gate) - peak_before;
-    assert!(growth < KEYS / 3, "{growth} MiB");
+    let growth_mib = peak_rss_mib(&gate) - peak_before;
+    assert!(growth_mib < KEY_COUNT / 3, "{growth_mib} MiB");
 }
 
 #[tokio::test]
@@ -130,7 +130,7 @@ async fn concurrent_ranges_can_be_read_in_any_order() {
     let mut gate = start_gate(start_node_with_keys(30));
     let mut client = GrpcClient::connect(&mut gate).await;
     let mut calls = Vec::new();
-    for key_count in [30, 1, LARGE_RANGE_KEYS, 3, 20, 2] {
+    for key_count in [30, 1, LARGE_KEY_COUNT, 3, 20, 2] {
         calls.push((send_range(&mut client, key_count).await, key_count));
     }
     for (response, key_count) in calls.into_iter().rev() {
@@ -141,36 +141,36 @@ async fn concurrent_ranges_can_be_read_in_any_order() {
 #[tokio::test]
 async fn range_is_buffered_for_json_or_when_permits_are_exhausted() {
     const MAX_STREAMED_RANGES: usize = 64;
-    let mut gate = start_gate(start_node_with_keys(LARGE_RANGE_KEYS));
+    let mut gate = start_gate(start_node_with_keys(LARGE_KEY_COUNT));
     let mut client = GrpcClient::connect(&mut gate).await;
     let mut unread_responses = Vec::new();
     for _ in 0..MAX_STREAMED_RANGES {
-        unread_responses.push(start_range(&mut client, LARGE_RANGE_KEYS).await);
+        unread_responses.push(start_range(&mut client, LARGE_KEY_COUNT).await);
     }
-    assert_keys(start_range(&mut client, LARGE_RANGE_KEYS).await, LARGE_RANGE_KEYS).await;
-    assert_eq!(json_range(&mut gate).1.matches("mod_revision").count(), LARGE_RANGE_KEYS);
+    assert_keys(start_range(&mut client, LARGE_KEY_COUNT).await, LARGE_KEY_COUNT).await;
+    assert_eq!(json_range(&mut gate).1.matches("mod_revision").count(), LARGE_KEY_COUNT);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn canceled_range_closes_node_connection() {
-    let (relay, stalled_sockets) = spawn_stalling_relay(start_node_with_keys(2 * LARGE_RANGE_KEYS));
+    let (relay, stalled_sockets) = spawn_stalling_relay(start_node_with_keys(2 * LARGE_KEY_COUNT));
     let mut gate = start_gate(relay);
     let mut client = GrpcClient::connect(&mut gate).await;
-    drop(start_range(&mut client, 2 * LARGE_RANGE_KEYS).await);
+    drop(start_range(&mut client, 2 * LARGE_KEY_COUNT).await);
     let mut to_gate = stalled_sockets.recv_timeout(WAIT_TIMEOUT).unwrap();
     to_gate.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     if let Err(error) = to_gate.read_to_end(&mut Vec::new()) {
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
     }
-    assert_keys(start_range(&mut client, LARGE_RANGE_KEYS).await, LARGE_RANGE_KEYS).await;
+    assert_keys(start_range(&mut client, LARGE_KEY_COUNT).await, LARGE_KEY_COUNT).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn node_failure_mid_range_closes_client_connection() {
-    let (relay, stalled_sockets) = spawn_stalling_relay(start_node_with_keys(2 * LARGE_RANGE_KEYS));
+    let (relay, stalled_sockets) = spawn_stalling_relay(start_node_with_keys(2 * LARGE_KEY_COUNT));
     let mut gate = start_gate(relay);
     let mut client = GrpcClient::connect(&mut gate).await;
-    assert_disconnected(start_range(&mut client, 2 * LARGE_RANGE_KEYS).await).await;
+    assert_disconnected(start_range(&mut client, 2 * LARGE_KEY_COUNT).await).await;
     gate.wait_for_output("a node hasn't finished a long range: timed out");
 
     // From now on, the relay closes the connection instead of stalling.
@@ -178,8 +178,8 @@ async fn node_failure_mid_range_closes_client_connection() {
         stalled_sockets.iter().for_each(|socket| drop(socket.shutdown(Shutdown::Write)))
     });
     let mut client = GrpcClient::connect(&mut gate).await;
-    assert_disconnected(start_range(&mut client, 2 * LARGE_RANGE_KEYS).await).await;
+    assert_disconnected(start_range(&mut client, 2 * LARGE_KEY_COUNT).await).await;
     assert!(json_range(&mut gate).1.contains("request timed out"));
     let mut client = GrpcClient::connect(&mut gate).await;
-    assert_keys(start_range(&mut client, LARGE_RANGE_KEYS).await, LARGE_RANGE_KEYS).await;
+    assert_keys(start_range(&mut client, LARGE_KEY_COUNT).await, LARGE_KEY_COUNT).await;
 }

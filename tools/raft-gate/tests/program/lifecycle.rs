@@ -101,12 +101,13 @@ fn accept_as_old_node(listener: &TcpListener) -> TcpStream {
         reader.read_hello().unwrap()
     });
     let member = Some(Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(2) });
-    let party =
+    let peer_info =
         PeerInfo { member, features: VersionRange { lowest: 0, highest: 1 }, ..hello.party };
-    let verdict = HelloResult::Accepted { protocol: 1, feature_level: 1 };
-    let to = Recipient { id: NodeId::new(1), incarnation: None };
+    let result = HelloResult::Accepted { protocol: 1, feature_level: 1 };
+    let recipient = Recipient { id: NodeId::new(1), incarnation: None };
     let mut reply_bytes = BytesMut::new();
-    HelloReply { party, to, purpose: hello.purpose, verdict }.encode(&mut reply_bytes);
+    HelloReply { party: peer_info, to: recipient, purpose: hello.purpose, verdict: result }
+        .encode(&mut reply_bytes);
     stream.write_all(&reply_bytes).unwrap();
     stream
 }

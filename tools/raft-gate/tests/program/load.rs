@@ -130,16 +130,16 @@ fn resident_bytes(gate: &GateProcess) -> usize {
 #[test]
 #[ignore = "needs 10,000 open files"]
 fn five_thousand_connections_work_and_idle_ones_take_little_memory() {
-    const CLIENTS: usize = 5_000;
+    const CLIENT_COUNT: usize = 5_000;
     let limit = getrlimit(Resource::Nofile);
-    let is_enough = limit.maximum.is_none_or(|max| max >= 2 * CLIENTS as u64);
-    assert!(is_enough, "this test needs {} open files: raise `ulimit -Hn`", 2 * CLIENTS);
+    let is_enough = limit.maximum.is_none_or(|max| max >= 2 * CLIENT_COUNT as u64);
+    assert!(is_enough, "this test needs {} open files: raise `ulimit -Hn`", 2 * CLIENT_COUNT);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
     let mut gate = start_gate();
-    let mut first = gate.connect();
-    assert_eq!(first.call("SET k v"), "+OK");
+    let mut first_client = gate.connect();
+    assert_eq!(first_client.call("SET k v"), "+OK");
     let baseline = resident_bytes(&gate);
-    let mut clients: Vec<TestClient> = (0..CLIENTS).map(|_| gate.connect()).collect();
+    let mut clients: Vec<TestClient> = (0..CLIENT_COUNT).map(|_| gate.connect()).collect();
     for _ in 0..2 {
         clients.iter_mut().for_each(|client| client.send("INCR n\nGET k\n"));
         let mut numbers: Vec<usize> = clients
@@ -151,10 +151,10 @@ fn five_thousand_connections_work_and_idle_ones_take_little_memory() {
             })
             .collect();
         numbers.sort_unstable();
-        let first = numbers[0];
-        assert!(numbers.into_iter().eq(first..first + CLIENTS));
+        let lowest = numbers[0];
+        assert!(numbers.into_iter().eq(lowest..lowest + CLIENT_COUNT));
     }
-    let bytes_per_client = resident_bytes(&gate).saturating_sub(baseline) / CLIENTS;
+    let bytes_per_client = resident_bytes(&gate).saturating_sub(baseline) / CLIENT_COUNT;
     println!("an idle connection takes {bytes_per_client} bytes");
     assert!(bytes_per_client < 8 << 10, "an idle connection takes {bytes_per_client} bytes");
 }

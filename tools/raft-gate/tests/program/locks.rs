@@ -37,11 +37,11 @@ pub(crate) fn spawn_relay(node: SocketAddr, [drop_requests, drop_replies]: [Drop
 /// too.
 fn spawn_forwarder(mut from: TcpStream, mut to: TcpStream, drop_switch: DropSwitch) {
     thread::spawn(move || {
-        let (mut bytes, mut is_broken) = ([0; 4096], false);
-        while let Ok(count @ 1..) = from.read(&mut bytes) {
+        let (mut buffer, mut is_broken) = ([0; 4096], false);
+        while let Ok(count @ 1..) = from.read(&mut buffer) {
             is_broken = is_broken
                 || drop_switch.load(Ordering::Relaxed)
-                || to.write_all(&bytes[..count]).is_err();
+                || to.write_all(&buffer[..count]).is_err();
         }
         let _ = to.shutdown(Shutdown::Both);
     });

@@ -63,38 +63,41 @@ fn try_request<S: Read + Write>(
 #[test]
 fn restarts_serve_every_new_connection_and_apply_each_write_once() {
     let (mut gate, directory) = start_gate();
-    let redis = gate.address();
+    let redis_addr = gate.address();
     let output = gate.output();
-    let etcd = output.split(' ').find_map(|word| word.strip_prefix("etcd="));
-    let etcd: SocketAddr = etcd.unwrap().parse().unwrap();
-    let socket = directory.join("socket");
-    let restarts = thread::spawn(move || {
+    let etcd_addr = output.split(' ').find_map(|word| word.strip_prefix("etcd="));
+    let etcd_addr: SocketAddr = etcd_addr.unwrap().parse().unwrap();
+    let socket_path = directory.join("socket");
+    let restart_thread = thread::spawn(move || {
         for _ in 0..3 {
             request_restart(&mut gate, "cluster_serves");
         }
         gate
     });
-    let iterations = || (0..).take_while(|_| !restarts.is_finished());
-    let over_tcp = || try_request(|| TcpStream::connect(redis), "INCR n\n", ":");
-    let over_unix = || try_request(|| UnixStream::connect(&socket), "INCR n\n", ":");
+    let iterations = || (0..).take_while(|_| !restart_thread.is_finished());
+    let over_tcp = || try_request(|| TcpStream::connect(redis_addr), "INCR n\n", ":");
+    let over_unix = || try_request(|| UnixStream::connect(&socket_path), "INCR n\n", ":");
     let put = || {
         try_request(
-            || TcpStream::connect(etcd),
+            || TcpStream::connect(etcd_addr),
             &post_request("kv/put", "", PUT_BODY),
             "HTTP/1.1 200",
         )
     };
     let workloads: [&(dyn Fn() -> bool + Sync); 3] = [&over_tcp, &over_unix, &put];
-    let counts = thread::scope(|scope| {
+    let served_counts = thread::scope(|scope| {
         let threads = workloads
             .map(|workload| scope.spawn(move || iterations().filter(|_| workload()).count()));
         threads.map(|thread| thread.join().unwrap())
     });
-    assert!(!counts.contains(&0));
-    let mut gate = restarts.join().unwrap();
-    assert_eq!(gate.connect().call("INCRBY n 0"), format!(":{}", counts[0] + counts[1]));
+    assert!(!served_counts.contains(&0));
+    let mut gate = restart_thread.join().unwrap();
+    assert_eq!(
+        gate.connect().call("INCRBY n 0"),
+        format!(":{}", served_counts[0] + served_counts[1])
+    );
     gate.shut_down();
-    assert!(!socket.exists());
+    assert!(!socket_path.exists());
 }
 
 #[test]

@@ -12,12 +12,12 @@ use crate::support::{GateProcess, PUT_BODY, post_request, start_cluster};
 #[test]
 fn writes_succeed_after_cluster_ends_gate_sessions() {
     let (config, mut cluster) = start_cluster();
-    let mut redis = GateProcess::start(&config, &[]).wait_until_serving();
-    let mut etcd = GateProcess::start_for_etcd(&config).wait_until_serving();
-    let mut client = redis.connect();
+    let mut redis_gate = GateProcess::start(&config, &[]).wait_until_serving();
+    let mut etcd_gate = GateProcess::start_for_etcd(&config).wait_until_serving();
+    let mut client = redis_gate.connect();
     for expected in [":1", ":2"] {
         assert_eq!(client.call("INCR counter"), expected);
-        let mut etcd_client = etcd.connect();
+        let mut etcd_client = etcd_gate.connect();
         etcd_client.send(&post_request("kv/put", "", PUT_BODY));
         assert_eq!(etcd_client.read_line(), "HTTP/1.1 200 OK");
         let sessions = cluster.sessions(b"").unwrap().answer;

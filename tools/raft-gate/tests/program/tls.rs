@@ -20,8 +20,8 @@ const SERVER_NAME: &str = "node-1.test.raft.internal";
 
 /// Writes `gate.pem`, a certificate issued by a new CA. Returns the credentials of a client that
 /// trusts this CA.
-fn issue_gate_certificate(authority: &str, serial: u64, directory: &Path) -> Credentials {
-    let (authority, ca) = (TestCa::new(authority), directory.join("ca.pem"));
+fn issue_gate_certificate(ca_name: &str, serial: u64, directory: &Path) -> Credentials {
+    let (authority, ca) = (TestCa::new(ca_name), directory.join("ca.pem"));
     authority.issue(SERVER_NAME, serial).write(directory, "gate");
     certificates::write_private_file(&ca, &authority.pem());
     let files = TlsFiles { ca, own: None, revoked: None, revoked_may_be_missing: true };
@@ -115,12 +115,12 @@ fn start_etcd_gate() -> (GateProcess, Credentials, Client) {
 }
 
 /// The headers of an etcd client that closes its connection after one request.
-const HEADERS: &str = "Host: gate:2379\r\nConnection: close\r\n";
+const ONE_SHOT_HEADERS: &str = "Host: gate:2379\r\nConnection: close\r\n";
 
 #[test]
 fn etcd_clients_use_tls_if_there_is_a_certificate() {
     let (mut gate, credentials, _) = start_etcd_gate();
-    let request = post_request("cluster/member/list", HEADERS, "{}");
+    let request = post_request("cluster/member/list", ONE_SHOT_HEADERS, "{}");
     let response = round_trip(connect(&mut gate, &credentials), request.as_bytes());
     assert!(response.contains("\"clientURLs\":[\"https://gate:2379\"]"), "{response}");
 }
@@ -132,7 +132,7 @@ fn resumed_gate_skips_requests_abandoned_by_tls_clients() {
     let mut stream = connect(&mut gate, &credentials);
     stream.complete_handshake().unwrap();
     gate.freeze();
-    stream.write_all(post_request("kv/put", HEADERS, PUT_BODY).as_bytes()).unwrap();
+    stream.write_all(post_request("kv/put", ONE_SHOT_HEADERS, PUT_BODY).as_bytes()).unwrap();
     let (session, socket) = stream.parts_mut();
     session.close(socket).unwrap();
     gate.signal(Signal::CONT);
@@ -184,7 +184,7 @@ fn etcd_clients_may_use_tls_1_2_and_their_certificates_are_checked() {
     let section = format!("[Gate]\nCertificate = {path}/gate.pem\nClientCa = {path}/ca.pem\n");
     let mut gate =
         GateProcess::start_for_etcd(&(start_cluster().0 + &section)).wait_until_serving();
-    let request = format!("GET /version HTTP/1.1\r\n{HEADERS}\r\n");
+    let request = format!("GET /version HTTP/1.1\r\n{ONE_SHOT_HEADERS}\r\n");
     for (options, is_served) in [
         (&[][..], true),
         (&["-cert", "ann.pem", "-key", "ann.key"], true),

@@ -1,7 +1,7 @@
 //! Formats the operations of a history for violation reports.
 
 use super::history::{
-    CallCompletion, History, Operation, RecordedRequest, SwapCondition, WriteOp, WriteResult,
+    CallCompletion, History, RecordedCall, RecordedRequest, SwapCondition, WriteOp, WriteResult,
 };
 use super::values::{InternedValue, KeyId, KeyObservation, ObservedValue, QuotedBytes};
 use super::{CheckKind, CheckReport, HistoryViolation};
@@ -13,7 +13,7 @@ impl CheckReport {
         history: &History,
         check: CheckKind,
         key: Option<KeyId>,
-        text: &str,
+        message: &str,
         call_ids: &[usize],
     ) {
         let mut call_ids = call_ids.to_vec();
@@ -22,18 +22,18 @@ impl CheckReport {
         self.violations.push(HistoryViolation {
             check,
             key: key.map(|key| history.keys.resolve(key.0).to_vec()),
-            message: text.to_owned(),
+            message: message.to_owned(),
             operations: call_ids
                 .iter()
-                .map(|call_id| history.format_operation(&history.operations[*call_id]))
+                .map(|call_id| history.format_call(&history.calls[*call_id]))
                 .collect(),
         });
     }
 }
 
 impl History {
-    fn format_operation(&self, operation: &Operation) -> String {
-        let Operation { client, called_us, returned_us, request, outcome } = operation;
+    fn format_call(&self, call: &RecordedCall) -> String {
+        let RecordedCall { client, called_us, returned_us, request, outcome } = call;
         let start = format_seconds(*called_us);
         let end = returned_us.map_or_else(|| "...".to_owned(), format_seconds);
         let request = self.format_request(request);
@@ -62,17 +62,17 @@ impl History {
     fn format_write(&self, key: KeyId, op: WriteOp) -> String {
         let key = self.format_key(key);
         match op {
-            WriteOp::Put(content) => format!("put {key} {}", self.format_value(content)),
+            WriteOp::Put(put_value) => format!("put {key} {}", self.format_value(put_value)),
             WriteOp::Delete => format!("delete {key}"),
             WriteOp::Swap { expected, value } => {
                 let expected = match expected {
                     SwapCondition::Absent => "nothing".to_owned(),
-                    SwapCondition::Value(content) => self.format_value(content),
+                    SwapCondition::Value(expected_value) => self.format_value(expected_value),
                     SwapCondition::Version(version) => format!("version {version}"),
                 };
                 format!("swap {key} from {expected} to {}", self.format_value(value))
             }
-            WriteOp::Increment(by) => format!("increment {key} by {by}"),
+            WriteOp::Increment(delta) => format!("increment {key} by {delta}"),
         }
     }
 
@@ -114,7 +114,7 @@ impl History {
             KeyObservation::Absent => "absent".to_owned(),
             KeyObservation::Present { observed, version, mod_index } => {
                 let observed = match observed {
-                    ObservedValue::Full(content) => self.format_value(content),
+                    ObservedValue::Full(value) => self.format_value(value),
                     ObservedValue::Length(length) => format!("{length} bytes"),
                     ObservedValue::Omitted => "present".to_owned(),
                 };

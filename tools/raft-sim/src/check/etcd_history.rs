@@ -56,7 +56,7 @@ pub(crate) enum EtcdObservation {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EtcdHistory {
     /// Each write that a client sent, keyed by session and sequence number.
-    pub(crate) sent: BTreeMap<RequestId, Request>,
+    pub(crate) sent_writes: BTreeMap<RequestId, Request>,
     /// The index of the last write that was acknowledged to a client.
     pub(crate) last_write_index: Index,
     /// The observations, keyed by the index of the entry that they refer to.
@@ -119,22 +119,22 @@ impl EtcdHistory {
         let revision = index.0.cast_signed();
         let new_keys = keys_by_revision.last().expect("an entry was just applied");
         let lease_session = |lease| replay.store.session(&lease_session_name(lease));
-        let is_open = |lease| {
+        let lease_exists = |lease| {
             lease_session(lease).is_some_and(|session| session.lowest != CLOSED_SESSION_SEQ)
         };
-        let model = |keys| EtcdModel {
+        let model_with_keys = |keys| EtcdModel {
             keys,
             revision,
             keys_by_revision,
-            lease_exists: &is_open,
+            lease_exists: &lease_exists,
             may_lack_space,
         };
         let executed = self.executed_request(entry);
         // A write is checked against the response stored in its entry, even if the client never
         // received that response.
         if let Some((id, response)) = &executed {
-            let mut model = model(old_keys);
-            model.check(&self.sent[id], response)?;
+            let mut model = model_with_keys(old_keys);
+            model.check(&self.sent_writes[id], response)?;
             check_equal("the state after a write", new_keys, &model.keys)?;
         }
         self.observations.get(&index).into_iter().flatten().try_for_each(|observation| {
@@ -144,9 +144,11 @@ impl EtcdHistory {
                     check_equal("the reply", &Some((id, response)), &logged)
                 }
                 EtcdObservation::Read(request, response) => {
-                    model(new_keys.clone()).check(request, response)
+                    model_with_keys(new_keys.clone()).check(request, response)
                 }
-                EtcdObservation::Polled(poll, changes) => replay.check_poll(poll, changes),
+                EtcdObservation::Polled(poll, poll_response) => {
+                    replay.check_poll(poll, poll_response)
+                }
                 EtcdObservation::Watched(delivery) => delivery.check(&replay.events_by_revision),
             }
         })
@@ -157,7 +159,7 @@ impl EtcdHistory {
     fn executed_request(&self, entry: EntryRef<'_>) -> Option<(RequestId, EtcdResponse)> {
         let executed = ExecutedCommand::from_entry(entry)?;
         let id = executed.session.map(|session| (session.id.name.to_vec(), session.number));
-        let id = id.filter(|id| self.sent.contains_key(id))?;
+        let id = id.filter(|id| self.sent_writes.contains_key(id))?;
         Some((id, EtcdResponse::parse(Bytes::copy_from_slice(executed.response))?))
     }
 }
@@ -215,27 +217,27 @@ impl ReplayState {
     /// Checks a poll response from a node that has applied as many entries as the replay. The
     /// response either claims to contain all changes of the entries `from..=through`, or reports
     /// "compacted".
-    fn check_poll(&self, poll: &PollRequest, changes: &PollResponse) -> Result<(), String> {
-        let PollResponse { from, through, compact_revision, .. } = *changes;
+    fn check_poll(&self, poll: &PollRequest, response: &PollResponse) -> Result<(), String> {
+        let PollResponse { from, through, compact_revision, .. } = *response;
         if compact_revision != 0 {
             // A node may drop any revision, so "compacted" is valid whenever the poll starts before
             // `compact_revision`.
-            let is_valid = compact_revision > poll.from && changes.events.is_empty();
+            let is_valid = compact_revision > poll.from && response.events.is_empty();
             return check_equal("whether a poll is compacted", &true, &is_valid);
         }
         let subject =
             format!("a poll from entry {}, served from {from} through {through},", poll.from);
         // A node that has no new entry responds with this empty range.
         let is_empty = through + 1 == from;
-        let entries = self.events_by_revision.get(from as usize..=through as usize);
-        let Some(entries) = entries.or(is_empty.then_some(&[])) else {
+        let entry_events = self.events_by_revision.get(from as usize..=through as usize);
+        let Some(entry_events) = entry_events.or(is_empty.then_some(&[])) else {
             return Err(format!("{subject} is ahead of what the node has applied"));
         };
         // A poll from 0 starts at the earliest entry whose changes the node still has.
         if poll.from != 0 && poll.from != from {
             return Err(format!("{subject} starts at the wrong entry"));
         }
-        check_polled_changes(&subject, poll, &changes.events, entries)
+        check_polled_changes(&subject, poll, &response.events, entry_events)
     }
 }
 
@@ -257,25 +259,25 @@ fn check_polled_changes(
         return Err(format!("{subject} has its changes out of order"));
     }
     // The changes of one entry may come in any order.
-    let mut sorted = polled.to_vec();
-    sorted.sort_by_key(revision_and_key);
+    let mut sorted_events = polled.to_vec();
+    sorted_events.sort_by_key(revision_and_key);
 
     // Previous values come from the node's change journal, which may lack the oldest changes of the
     // keys that share a first byte. But once a change has its previous value, so must all later
     // changes to keys with the same first byte, whichever client made them. This maps each first
     // byte to the revision of the earliest such change.
     let mut journaled_since: BTreeMap<u8, i64> = BTreeMap::new();
-    for actual in sorted {
+    for actual in sorted_events {
         let (revision, key) = revision_and_key(&actual);
         let is_journaled = journaled_since.get(&key[0]).is_some_and(|since| *since < revision);
         if actual.prev_kv.is_some() {
             journaled_since.entry(key[0]).or_insert(revision);
         }
-        let has_previous = poll.prev_kv && (is_journaled || actual.prev_kv.is_some());
+        let expects_prev_kv = poll.prev_kv && (is_journaled || actual.prev_kv.is_some());
         let next_expected = expected
             .next()
             .cloned()
-            .map(|change| Event { prev_kv: change.prev_kv.filter(|_| has_previous), ..change });
+            .map(|change| Event { prev_kv: change.prev_kv.filter(|_| expects_prev_kv), ..change });
         check_equal(&format!("a change of {subject}"), &Some(actual), &next_expected)?;
     }
     check_equal(&format!("the change after the last one of {subject}"), &None, &expected.next())

@@ -85,11 +85,12 @@ impl EtcdModel<'_> {
     /// Runs a transaction. The only comparison that clients send is "`mod_revision` equals". As in
     /// etcd, the `mod_revision` of an absent key is 0.
     fn execute_txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, EtcdError> {
-        let get_mod_revision = |key| self.keys.get::<Bytes>(key).map_or(0, |kv| kv.mod_revision);
+        let current_mod_revision =
+            |key| self.keys.get::<Bytes>(key).map_or(0, |kv| kv.mod_revision);
         let succeeded = txn
             .compare
             .iter()
-            .all(|compare| get_mod_revision(&compare.key) == compare.mod_revision);
+            .all(|compare| current_mod_revision(&compare.key) == compare.mod_revision);
         let operations = if succeeded { &txn.success } else { &txn.failure };
         let responses = operations
             .iter()

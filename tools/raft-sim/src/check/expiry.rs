@@ -32,9 +32,9 @@ pub(crate) struct ExpiryChecker {
 
 impl ExpiryChecker {
     /// Records that a node starts to write these entries. Only the first write of an entry counts.
-    pub(crate) fn record_write(&mut self, batch: &Batch, now: u64) {
+    pub(crate) fn record_write(&mut self, batch: &Batch, now_nanos: u64) {
         for entry in batch.iter() {
-            self.write_times.entry(entry.id()).or_insert((entry.time(), now));
+            self.write_times.entry(entry.id()).or_insert((entry.time(), now_nanos));
         }
     }
 
@@ -51,29 +51,29 @@ impl ExpiryChecker {
     ) -> Result<(), String> {
         // The skew is how far a log time is ahead of the fastest permitted clock. The module's rule
         // then becomes: skew(B, when written) <= skew(A, when requested).
-        let skew = |time: LogTime, sim_time: u64| {
+        let skew = |log_time: LogTime, sim_time: u64| {
             let fastest_clock = i128::from(sim_time) * (MILLION + i128::from(drift_ppm)) / MILLION;
-            i128::from(time.0) - fastest_clock
+            i128::from(log_time.0) - fastest_clock
         };
         // The smallest skew among the acknowledged entries so far, which limits all later entries,
         // and the id of that entry.
-        let mut strictest: Option<(i128, LogId)> = None;
-        for (&id, &(time, written_at)) in
+        let mut min_skew: Option<(i128, LogId)> = None;
+        for (&id, &(log_time, written_at)) in
             self.write_times.iter().filter(|(id, _)| is_committed(**id))
         {
             // Each entry is checked as B, and then becomes an A for the entries after it.
-            if let Some((max_skew, granting_entry)) = strictest
-                && skew(time, written_at) > max_skew + TOLERANCE_NANOS
+            if let Some((max_skew, granting_entry)) = min_skew
+                && skew(log_time, written_at) > max_skew + TOLERANCE_NANOS
             {
-                let early_by = Duration::from_nanos((skew(time, written_at) - max_skew) as u64);
+                let early_by = Duration::from_nanos((skew(log_time, written_at) - max_skew) as u64);
                 return Err(format!(
                     "nothing expires early: entry {id} would expire a TTL granted by entry \
                      {granting_entry} {early_by:?} too early"
                 ));
             }
             if let Some(&called_at) = self.call_times.get(&id) {
-                let limit = (skew(time, called_at), id);
-                strictest = Some(strictest.map_or(limit, |earlier| earlier.min(limit)));
+                let limit = (skew(log_time, called_at), id);
+                min_skew = Some(min_skew.map_or(limit, |earlier| earlier.min(limit)));
             }
         }
         Ok(())
@@ -89,7 +89,7 @@ mod tests {
     const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
     /// A lock is requested at 100 s and gets the log time 50 s. The next entry is written at 110 s.
-    fn check(next_log_seconds: u64, drift_ppm: u64) -> Result<(), String> {
+    fn check_next_entry(next_log_seconds: u64, drift_ppm: u64) -> Result<(), String> {
         let mut checker = ExpiryChecker::default();
         for (index, log_seconds, sim_seconds) in [(1, 50, 101), (2, next_log_seconds, 110)] {
             let id = LogId::new(Term(1), Index(index));
@@ -104,9 +104,9 @@ mod tests {
 
     #[test]
     fn log_time_may_lag_but_not_run_ahead_of_the_fastest_clock() {
-        assert_eq!(check(55, 0), Ok(()));
-        assert_eq!(check(60, 0), Ok(()));
-        assert!(check(61, 0).unwrap_err().contains("1s too early"));
-        assert_eq!(check(61, 100_000), Ok(()));
+        assert_eq!(check_next_entry(55, 0), Ok(()));
+        assert_eq!(check_next_entry(60, 0), Ok(()));
+        assert!(check_next_entry(61, 0).unwrap_err().contains("1s too early"));
+        assert_eq!(check_next_entry(61, 100_000), Ok(()));
     }
 }

@@ -99,7 +99,7 @@ pub(crate) enum OperationResult {
     /// The queue had no job.
     Empty,
     /// The operation was executed and returns no value.
-    Done,
+    Executed,
     /// The operation wasn't executed, and never will be.
     NoEffect,
     /// The operation may have been executed, or may still be.
@@ -146,7 +146,7 @@ pub(crate) struct PendingOperation {
 /// The last value of each counter that one connection observed. A connection's commands take effect
 /// in order, so its next reply must not contain a lower value, even within one pipeline.
 #[derive(Debug, Default)]
-pub(crate) struct ConnectionCounts([u64; CounterKind::ALL.len()]);
+pub(crate) struct ConnectionCounters([u64; CounterKind::ALL.len()]);
 
 /// What is known about the outcome of pushing a job or publishing a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -173,11 +173,11 @@ pub(crate) struct GateHistory {
 #[derive(Debug, Default)]
 pub(crate) struct FinalState {
     /// The value of each counter, in the order of [`CounterKind::ALL`].
-    counts: [u64; CounterKind::ALL.len()],
+    counter_values: [u64; CounterKind::ALL.len()],
     /// The jobs remaining in each queue.
     jobs: [Vec<u64>; QUEUE_KEYS.len()],
     /// The published messages, in log order.
-    published: Vec<u64>,
+    published_messages: Vec<u64>,
 }
 
 impl GateHistory {
@@ -211,13 +211,13 @@ impl GateHistory {
     }
 
     /// Records the outcome of an operation. Fails if no correct server could have produced that
-    /// outcome. `connection_counts` belongs to the client's connection.
+    /// outcome. `connection_counters` belongs to the client's connection.
     pub(crate) fn finish(
         &mut self,
         pending: PendingOperation,
         outcome: OperationResult,
         now: u64,
-        connection_counts: &mut ConnectionCounts,
+        connection_counters: &mut ConnectionCounters,
     ) -> Result<(), String> {
         let operation = pending.operation;
         match outcome {
@@ -230,7 +230,7 @@ impl GateHistory {
         }
         let result = match (operation, outcome) {
             (_, OperationResult::Count(count)) => {
-                self.record_count(pending, count, connection_counts)
+                self.record_count(pending, count, connection_counters)
             }
             (
                 GateOperation::Pop { queue } | GateOperation::BlockingPop { queue, .. },
@@ -286,7 +286,7 @@ impl GateHistory {
         &mut self,
         pending: PendingOperation,
         count: u64,
-        connection_counts: &mut ConnectionCounts,
+        connection_counters: &mut ConnectionCounters,
     ) -> Result<(), String> {
         let counter = pending.operation.counter().ok_or("it has no counter")? as usize;
         if let GateOperation::IncrementWatched { expected } = pending.operation
@@ -295,8 +295,8 @@ impl GateHistory {
             return Err("the watched key had changed".to_owned());
         }
         // The counter had reached this value before the operation took effect.
-        let min_count = pending.min_count.max(connection_counts.0[counter]);
-        connection_counts.0[counter] = count;
+        let min_count = pending.min_count.max(connection_counters.0[counter]);
+        connection_counters.0[counter] = count;
         match pending.operation.incremented_counter() {
             Some(_) => self.counters[counter].record_increment(count, min_count),
             None => self.counters[counter].record_read(count, min_count),
@@ -308,8 +308,9 @@ impl GateHistory {
         // The search starts at a different queue after each token. A client may be blocked on one
         // queue while its `BLPOP` for the other is later in the pipeline, so always choosing the
         // same queue could starve the client.
-        let first = self.last_token as usize;
-        let mut queues = (first..first + QUEUE_KEYS.len()).map(|queue| queue % QUEUE_KEYS.len());
+        let first_queue = self.last_token as usize;
+        let mut queues =
+            (first_queue..first_queue + QUEUE_KEYS.len()).map(|queue| queue % QUEUE_KEYS.len());
         queues.find(|queue| self.queues[*queue].blocked_pops > 0)
     }
 
@@ -333,7 +334,7 @@ impl GateHistory {
     /// mismatch.
     pub(crate) fn check(&self, final_state: &FinalState) -> Result<(), String> {
         for counter in CounterKind::ALL {
-            let count = final_state.counts[counter as usize];
+            let count = final_state.counter_values[counter as usize];
             let history = &self.counters[counter as usize];
             let result = history.check_bounds(count, history.highest_observed);
             result.map_err(|reason| {
@@ -344,7 +345,7 @@ impl GateHistory {
             let result = self.queues[queue].check(&final_state.jobs[queue]);
             result.map_err(|reason| format!("the queue {key}: {reason}"))?;
         }
-        self.messages.check(&final_state.published)
+        self.messages.check(&final_state.published_messages)
     }
 }
 
@@ -361,12 +362,12 @@ impl FinalState {
         if read_counter(&["GET", PAIR_KEYS[1]])? != pair_count {
             return Err("gates: a transaction was partially applied".to_owned());
         }
-        let counts = [
+        let counter_values = [
             read_counter(&["GET", STRING_KEY])?,
             read_counter(&["HGET", HASH_KEY, "count"])?,
             pair_count,
         ];
-        let mut final_state = FinalState { counts, ..FinalState::default() };
+        let mut final_state = FinalState { counter_values, ..FinalState::default() };
         for (jobs, key) in final_state.jobs.iter_mut().zip(QUEUE_KEYS) {
             *jobs = read_numbers(state, &["LRANGE", key, "0", "-1"])?;
         }
@@ -374,7 +375,7 @@ impl FinalState {
             log.filter_map(ExecutedCommand::from_entry).flat_map(|executed| executed.effects())
         {
             if let Effect::Publish(message) = effect {
-                final_state.published.push(parse_number(message)?);
+                final_state.published_messages.push(parse_number(message)?);
             }
         }
         Ok(final_state)

@@ -8,7 +8,7 @@ use raft_state::kv::{self, CommandRejection, Item, Response, Scan, SessionId};
 use super::expiry::ExpiryChecker;
 use super::records::{collect_reads, collect_writes};
 #[cfg(feature = "store")]
-use super::redis_batches::BatchHistory;
+use super::redis_batches::RedisBatchHistory;
 use super::values::{InternedValue, Interner, KeyId, KeyObservation};
 use super::{
     CheckKind, CheckReport, LeaderKeyHistory, PaymentHistory, index_order, linearizability, sums,
@@ -37,7 +37,7 @@ use super::{
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    pub(super) operations: Vec<Operation>,
+    pub(super) calls: Vec<RecordedCall>,
     pub(super) keys: Interner,
     pub(super) texts: Interner,
     request_ids: BTreeMap<(Vec<u8>, LogTime, u64), u32>,
@@ -47,7 +47,7 @@ pub struct History {
     pub leader_key: LeaderKeyHistory,
     /// The history of Redis command batches, which has its own check.
     #[cfg(feature = "store")]
-    pub(crate) batches: BatchHistory,
+    pub(crate) redis_batches: RedisBatchHistory,
     /// The timing of log entries, used to check that nothing expires early.
     pub(crate) expiry: ExpiryChecker,
 }
@@ -103,7 +103,7 @@ pub enum Freshness {
 
 /// A call and its outcome.
 #[derive(Clone, Debug)]
-pub(super) struct Operation {
+pub(super) struct RecordedCall {
     pub(super) client: u32,
     pub(super) called_us: u64,
     /// When the call returned, if it has.
@@ -200,13 +200,13 @@ impl History {
     /// The number of calls.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.operations.len()
+        self.calls.len()
     }
 
     /// Whether there are no calls.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.operations.is_empty()
+        self.calls.is_empty()
     }
 
     /// Records that a client starts a call.
@@ -230,10 +230,15 @@ impl History {
             }
         };
         let outcome = CallCompletion::Unknown;
-        let operation =
-            Operation { client, called_us: time_us, returned_us: None, request: recorded, outcome };
-        self.operations.push(operation);
-        let position = self.operations.len() - 1;
+        let call = RecordedCall {
+            client,
+            called_us: time_us,
+            returned_us: None,
+            request: recorded,
+            outcome,
+        };
+        self.calls.push(call);
+        let position = self.calls.len() - 1;
         CallId(u32::try_from(position).expect("a history has fewer than 2^32 calls"))
     }
 
@@ -245,7 +250,7 @@ impl History {
         entry_id: LogId,
         response: &Response<'_>,
     ) {
-        let request = &self.operations[call_id.as_usize()].request;
+        let request = &self.calls[call_id.as_usize()].request;
         let outcome = match self.intern_write_result(request.clone(), response) {
             Some(result) => CallCompletion::Applied { entry_id: Some(entry_id), result },
             None => CallCompletion::Mismatched(format!("{response:?}")),
@@ -261,7 +266,7 @@ impl History {
         index: Index,
         response: &Response<'_>,
     ) {
-        let request = self.operations[call_id.as_usize()].request.clone();
+        let request = self.calls[call_id.as_usize()].request.clone();
         let outcome = match (&request, response) {
             (RecordedRequest::Get { keys, .. }, Response::Values(items))
                 if (1..=keys.len()).contains(&items.len()) =>
@@ -330,7 +335,7 @@ impl History {
                 KeyObservation::from_item(Some(item), &mut self.texts),
             ));
         }
-        self.operations.push(Operation {
+        self.calls.push(RecordedCall {
             client: 0,
             called_us: time_us,
             returned_us: Some(time_us),
@@ -356,8 +361,8 @@ impl History {
     }
 
     fn check_response_shapes(&self, report: &mut CheckReport) {
-        for (call_id, operation) in self.operations.iter().enumerate() {
-            if let CallCompletion::Mismatched(_) = operation.outcome {
+        for (call_id, call) in self.calls.iter().enumerate() {
+            if let CallCompletion::Mismatched(_) = call.outcome {
                 let message = "the response doesn't match the request";
                 report.add_violation(self, CheckKind::ResponseShape, None, message, &[call_id]);
             }
@@ -365,11 +370,11 @@ impl History {
     }
 
     fn record_return(&mut self, call_id: CallId, time_us: u64, outcome: CallCompletion) {
-        let operation = &mut self.operations[call_id.as_usize()];
-        assert!(operation.returned_us.is_none(), "the call has already returned");
-        assert!(operation.called_us <= time_us, "the call returned before it started");
-        operation.returned_us = Some(time_us);
-        operation.outcome = outcome;
+        let call = &mut self.calls[call_id.as_usize()];
+        assert!(call.returned_us.is_none(), "the call has already returned");
+        assert!(call.called_us <= time_us, "the call returned before it started");
+        call.returned_us = Some(time_us);
+        call.outcome = outcome;
     }
 
     fn intern_key(&mut self, key: &[u8]) -> KeyId {

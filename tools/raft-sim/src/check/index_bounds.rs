@@ -61,8 +61,8 @@ impl IndexBounds {
         let ceiling = |operation: &IndexedOperation| {
             (operation.called_us, operation.index.saturating_sub(u64::from(operation.is_write)))
         };
-        let fresh = operations.iter().filter(|operation| !operation.is_stale);
-        let mut ceilings: Vec<(u64, u64)> = fresh.map(ceiling).collect();
+        let fresh_operations = operations.iter().filter(|operation| !operation.is_stale);
+        let mut ceilings: Vec<(u64, u64)> = fresh_operations.map(ceiling).collect();
         ceilings.sort_unstable();
         let mut lowest = u64::MAX;
         for (_, index) in ceilings.iter_mut().rev() {
@@ -78,15 +78,17 @@ impl IndexBounds {
     }
 
     fn floor_with_call_id(&self, called_us: u64) -> Option<(u64, usize)> {
-        let count = self.floors.partition_point(|(returned_us, ..)| *returned_us < called_us);
-        let (_, index, call_id) = self.floors.get(count.checked_sub(1)?)?;
+        let earlier_count =
+            self.floors.partition_point(|(returned_us, ..)| *returned_us < called_us);
+        let (_, index, call_id) = self.floors.get(earlier_count.checked_sub(1)?)?;
         Some((*index, *call_id))
     }
 
     /// Returns the highest possible index of a write that returned at `returned_us`.
     pub(super) fn ceiling(&self, returned_us: u64) -> u64 {
-        let count = self.ceilings.partition_point(|(called_us, _)| *called_us <= returned_us);
-        self.ceilings.get(count).map_or(u64::MAX, |(_, index)| *index)
+        let earlier_count =
+            self.ceilings.partition_point(|(called_us, _)| *called_us <= returned_us);
+        self.ceilings.get(earlier_count).map_or(u64::MAX, |(_, index)| *index)
     }
 
     /// Checks that later operations have higher indexes.

@@ -14,12 +14,12 @@ use super::history::{History, RecordedRequest, WriteOp, WriteResult};
 use super::index_bounds::IndexBounds;
 use super::normalize::MentionedTexts;
 use super::placement::{
-    DeadEnd, MAX_STEPS, Placement, PlacementResult, find_placements, resolve_conflicts,
+    DeadEnd, MAX_PLACEMENT_STEPS, Placement, PlacementResult, find_placements, resolve_conflicts,
 };
 use super::records::{ReadRecord, WriteAck, WriteRecord};
 use super::timeline::{
     KeyTimeline, OccupiedIndexes, RejectedWrite, TimelineEvent, TimelineEventKind,
-    UNJUSTIFIED_REJECTION, UnknownWrite, UnknownWriteClass,
+    UNJUSTIFIED_REJECTION_MESSAGE, UnknownWrite, UnknownWriteClass,
 };
 use super::values::{InternedValue, KeyId, KeyObservation, ObservedValue};
 use super::{CheckKind, CheckReport, UndecidedCheck};
@@ -29,7 +29,7 @@ use super::{CheckKind, CheckReport, UndecidedCheck};
 pub(super) struct IndexOrder {
     /// The indexes assigned to writes whose responses name no entry, keyed by call id. A write that
     /// is missing here isn't needed to explain the responses.
-    pub(super) indexes: BTreeMap<usize, u64>,
+    pub(super) assigned_indexes: BTreeMap<usize, u64>,
     /// The keys that the order doesn't explain.
     pub(super) unexplained_keys: BTreeSet<KeyId>,
 }
@@ -94,15 +94,17 @@ impl<'a> KnownEntries<'a> {
     }
 
     fn record_writes(&mut self, writes: &[WriteRecord], report: &mut CheckReport) {
-        let mut ids: Vec<(LogId, usize)> = Vec::new();
+        let mut entries_and_calls: Vec<(LogId, usize)> = Vec::new();
         for write in writes {
             let Some(WriteAck { entry_id: Some(entry_id), result, .. }) = write.ack else {
                 continue;
             };
             let (key, call_id) = (write.key, write.call_id);
-            ids.push((entry_id, call_id));
+            entries_and_calls.push((entry_id, call_id));
             let stored = match (result, write.op) {
-                (WriteResult::Put { version }, WriteOp::Put(content)) => Some((version, content)),
+                (WriteResult::Put { version }, WriteOp::Put(put_value)) => {
+                    Some((version, put_value))
+                }
                 (WriteResult::Swapped { version }, WriteOp::Swap { value, .. }) => {
                     Some((version, value))
                 }
@@ -126,8 +128,8 @@ impl<'a> KnownEntries<'a> {
                 self.report_violation(key, &message, &[existing.call_id, call_id], report);
             }
         }
-        ids.sort_unstable_by_key(|(id, _)| (id.index, id.term));
-        for pair in ids.windows(2) {
+        entries_and_calls.sort_unstable_by_key(|(id, _)| (id.index, id.term));
+        for pair in entries_and_calls.windows(2) {
             if pair[0].0.term > pair[1].0.term {
                 let call_ids = [pair[0].1, pair[1].1];
                 let message = "a later entry has an earlier term";
@@ -219,7 +221,7 @@ fn build_timelines(
     let mut rejected_writes: Vec<Vec<RejectedWrite>> = vec![Vec::new(); history.keys.len()];
     let mut unknown_writes: Vec<BTreeMap<WriteOp, Vec<UnknownWrite>>> =
         vec![BTreeMap::new(); history.keys.len()];
-    let mentioned = MentionedTexts::new(writes, reads);
+    let mentioned_texts = MentionedTexts::new(writes, reads);
     for write in writes {
         let WriteRecord { key, op, called_us, ack, call_id } = *write;
         let (key, floor) = (key.0 as usize, bounds.floor(called_us));
@@ -235,7 +237,7 @@ fn build_timelines(
                 rejected_writes[key].push(rejected);
             }
             None => {
-                let class = unknown_writes[key].entry(mentioned.normalize(op)).or_default();
+                let class = unknown_writes[key].entry(mentioned_texts.normalize(op)).or_default();
                 class.push(UnknownWrite { call_id, called_us, floor });
             }
         }
@@ -306,7 +308,7 @@ fn place_all_writes(
         order.unexplained_keys.extend(unresolved.iter().map(|timeline| timeline.key));
         Vec::new()
     });
-    order.indexes =
+    order.assigned_indexes =
         resolved.into_iter().map(|placement| (placement.call_id, placement.index)).collect();
     order
 }
@@ -337,7 +339,9 @@ fn report_dead_end(
             event.violation_message(dead_end.state),
             event.call_id,
         ),
-        None => (CheckKind::Indexes, UNJUSTIFIED_REJECTION, timeline.rejected_writes[0].call_id),
+        None => {
+            (CheckKind::Indexes, UNJUSTIFIED_REJECTION_MESSAGE, timeline.rejected_writes[0].call_id)
+        }
     };
     let call_ids: Vec<usize> = dead_end.witness_call.into_iter().chain([call_id]).collect();
     report.add_violation(history, check, Some(timeline.key), message, &call_ids);
@@ -345,11 +349,15 @@ fn report_dead_end(
 
 fn report_undecided(history: &History, key: KeyId, report: &mut CheckReport) {
     let key = history.keys.resolve(key.0).to_vec();
-    report.undecided.push(UndecidedCheck { check: CheckKind::Indexes, key, steps: MAX_STEPS });
+    report.undecided.push(UndecidedCheck {
+        check: CheckKind::Indexes,
+        key,
+        step_count: MAX_PLACEMENT_STEPS,
+    });
 }
 
 fn check_kind_for_call(history: &History, call_id: usize) -> CheckKind {
-    match history.operations[call_id].request {
+    match history.calls[call_id].request {
         RecordedRequest::FinalState => CheckKind::FinalState,
         _ => CheckKind::Indexes,
     }

@@ -10,7 +10,7 @@ use raft_model::{Index, LogTime};
 #[derive(Clone, Debug, Default)]
 pub struct LeaderKeyHistory {
     tenures: BTreeMap<LeaderIdentity, Tenure>,
-    observations: Vec<Observation>,
+    observations: Vec<LeaderObservation>,
 }
 
 /// Identifies a leader by the index of the entry that created the key, and the client name stored
@@ -29,7 +29,7 @@ struct Tenure {
 
 /// The holder of the leader key after one entry.
 #[derive(Clone, Debug)]
-struct Observation {
+struct LeaderObservation {
     index: Index,
     log_time: LogTime,
     leader: Option<LeaderIdentity>,
@@ -43,7 +43,7 @@ impl LeaderKeyHistory {
         log_time: LogTime,
         leader: Option<LeaderIdentity>,
     ) {
-        self.observations.push(Observation { index, log_time, leader });
+        self.observations.push(LeaderObservation { index, log_time, leader });
     }
 
     /// Records that a client knew itself to be the leader after the entry at `index`, with a lease
@@ -114,7 +114,7 @@ mod tests {
     /// Whether an observation is a violation, given that client `a` became the leader at entry 5,
     /// confirmed that after entry 8, and has a lease until log time 100.
     fn has_violation(
-        resigns: bool,
+        has_resigned: bool,
         index: u64,
         log_time: u64,
         observed_leader: Option<(u64, &str)>,
@@ -123,7 +123,7 @@ mod tests {
             |(create_index, name): (u64, &str)| (Index(create_index), name.as_bytes().to_vec());
         let mut history = LeaderKeyHistory::default();
         history.record_leadership(leader((5, "a")), Index(8), LogTime(100));
-        if resigns {
+        if has_resigned {
             history.record_resignation(&leader((5, "a")));
         }
         history.record_observation(Index(index), LogTime(log_time), observed_leader.map(leader));

@@ -13,7 +13,7 @@ use super::values::KeyId;
 use super::{CheckKind, CheckReport, UndecidedCheck};
 
 /// The number of operations that the search examines before it gives up on a key.
-const MAX_STEPS: u64 = 20_000_000;
+const MAX_SEARCH_STEPS: u64 = 20_000_000;
 
 /// A step with its call id and its log position `(index, is_read)`, by which a read sorts after the
 /// write at the same index. A write with an unknown outcome that the index order doesn't need has
@@ -28,16 +28,16 @@ pub(super) fn check(
     report: &mut CheckReport,
 ) {
     let mut steps_by_key: Vec<Vec<OrderedStep>> = vec![Vec::new(); history.keys.len()];
-    let mentioned = MentionedTexts::new(writes, reads);
+    let mentioned_texts = MentionedTexts::new(writes, reads);
     for write in writes {
         let kind = match write.ack {
             Some(ack) => StepKind::Write(write.op, ack.result),
-            None => StepKind::UnknownWrite(mentioned.normalize(write.op)),
+            None => StepKind::UnknownWrite(mentioned_texts.normalize(write.op)),
         };
         let returned_us = write.ack.map(|ack| ack.returned_us);
         let step = Step { called_us: write.called_us, returned_us, kind };
         let acked_index = write.ack.and_then(|ack| ack.entry_id).map(|entry_id| entry_id.index.0);
-        let index = acked_index.or_else(|| order.indexes.get(&write.call_id).copied());
+        let index = acked_index.or_else(|| order.assigned_indexes.get(&write.call_id).copied());
         let log_position = index.map(|index| (index, false));
         steps_by_key[write.key.0 as usize].push((write.call_id, log_position, step));
     }
@@ -69,7 +69,7 @@ fn is_index_order_valid(steps: &mut [OrderedStep]) -> bool {
 
 fn check_key(history: &History, key: KeyId, steps: &[OrderedStep], report: &mut CheckReport) {
     let bare_steps: Vec<Step> = steps.iter().map(|(.., step)| *step).collect();
-    match find_linearization(&bare_steps, MAX_STEPS) {
+    match find_linearization(&bare_steps, MAX_SEARCH_STEPS) {
         SearchResult::Linearizable => {}
         SearchResult::NotLinearizable { last_steps, failed_step } => {
             let step_ids = last_steps.into_iter().chain([failed_step]);
@@ -80,11 +80,7 @@ fn check_key(history: &History, key: KeyId, steps: &[OrderedStep], report: &mut 
         }
         SearchResult::Undecided(step_count) => {
             let key = history.keys.resolve(key.0).to_vec();
-            report.undecided.push(UndecidedCheck {
-                check: CheckKind::RealTime,
-                key,
-                steps: step_count,
-            });
+            report.undecided.push(UndecidedCheck { check: CheckKind::RealTime, key, step_count });
         }
     }
 }

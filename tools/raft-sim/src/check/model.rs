@@ -19,26 +19,27 @@ pub(super) fn apply_with_result(
     op: WriteOp,
     result: WriteResult,
 ) -> Option<KeyState> {
-    let next = apply(state, op);
+    let next_state = apply(state, op);
     let is_valid = match result {
         WriteResult::Put { version } | WriteResult::Swapped { version } => {
-            next.is_some_and(|versioned| {
-                versioned.is_some_and(|versioned| versioned.version == version)
+            next_state.is_some_and(|new_state| {
+                new_state.is_some_and(|versioned| versioned.version == version)
             })
         }
         WriteResult::Deleted { existed } => existed == state.is_some(),
         WriteResult::NotSwapped(observation) => {
-            next.is_none() && matches_observation(observation, state)
+            next_state.is_none() && matches_observation(observation, state)
         }
         WriteResult::Incremented { value, version } => {
-            next == Some(Some(VersionedValue { value: InternedValue::Number(value), version }))
+            next_state
+                == Some(Some(VersionedValue { value: InternedValue::Number(value), version }))
         }
         WriteResult::NotANumber => {
             state.is_some_and(|versioned| counter_value(Some(versioned)).is_none())
         }
-        WriteResult::Overflow => next.is_none() && counter_value(state).is_some(),
+        WriteResult::Overflow => next_state.is_none() && counter_value(state).is_some(),
     };
-    is_valid.then_some(next.unwrap_or(state))
+    is_valid.then_some(next_state.unwrap_or(state))
 }
 
 /// Returns the state after a write, or `None` if the write has no effect.
@@ -48,7 +49,9 @@ pub(super) fn apply(state: KeyState, op: WriteOp) -> Option<KeyState> {
         WriteOp::Put(new_value) => new_value,
         WriteOp::Delete => return state.map(|_| None),
         WriteOp::Swap { expected, value } => is_condition_met(expected, state).then_some(value)?,
-        WriteOp::Increment(by) => InternedValue::Number(counter_value(state)?.checked_add(by)?),
+        WriteOp::Increment(delta) => {
+            InternedValue::Number(counter_value(state)?.checked_add(delta)?)
+        }
     };
     Some(Some(VersionedValue { value: new_value, version }))
 }

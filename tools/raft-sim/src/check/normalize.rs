@@ -9,13 +9,13 @@ use super::values::{InternedValue, KeyObservation, ObservedValue};
 
 /// The text values, and value lengths, that occur in a response or a swap condition.
 pub(super) struct MentionedTexts {
-    texts: BTreeSet<u32>,
+    text_ids: BTreeSet<u32>,
     lengths: BTreeSet<u32>,
 }
 
 impl MentionedTexts {
     pub(super) fn new(writes: &[WriteRecord], reads: &[ReadRecord]) -> MentionedTexts {
-        let mut mentioned = MentionedTexts { texts: BTreeSet::new(), lengths: BTreeSet::new() };
+        let mut mentioned = MentionedTexts { text_ids: BTreeSet::new(), lengths: BTreeSet::new() };
         for write in writes {
             if let WriteOp::Swap { expected: SwapCondition::Value(value), .. } = write.op {
                 mentioned.add_value(value);
@@ -45,7 +45,7 @@ impl MentionedTexts {
 
     fn add_value(&mut self, value: InternedValue) {
         if let InternedValue::Text { id, .. } = value {
-            self.texts.insert(id);
+            self.text_ids.insert(id);
         }
     }
 
@@ -54,7 +54,7 @@ impl MentionedTexts {
     pub(super) fn normalize(&self, op: WriteOp) -> WriteOp {
         let normalize_value = |original| match original {
             InternedValue::Text { id, length }
-                if !self.texts.contains(&id) && !self.lengths.contains(&length) =>
+                if !self.text_ids.contains(&id) && !self.lengths.contains(&length) =>
             {
                 InternedValue::Unobserved
             }

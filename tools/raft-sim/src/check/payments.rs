@@ -26,9 +26,9 @@ const EXPIRING_KEY: &[u8] = b"u";
 pub struct PaymentHistory {
     /// The number of requested payments that are not known to be applied or rejected.
     unknown_count: u64,
-    applied: Vec<AppliedPayment>,
+    applied_payments: Vec<AppliedPayment>,
     /// The indexes of the entries whose responses don't match the payments that they executed.
-    mismatched: Vec<Index>,
+    mismatched_indexes: Vec<Index>,
     /// The session name and sequence number of the last payment that was sent in a session.
     pub(crate) last_session_seq: Option<(Vec<u8>, u64)>,
 }
@@ -171,7 +171,7 @@ impl PaymentHistory {
         if payment_response
             .is_none_or(|response| !self.try_record(number, times_us, index, response))
         {
-            self.mismatched.push(index);
+            self.mismatched_indexes.push(index);
         }
     }
 
@@ -213,7 +213,7 @@ impl PaymentHistory {
         }
         // A read of accounts that haven't been opened yet provides no information.
         if total_writes > 0 {
-            self.applied.push(AppliedPayment {
+            self.applied_payments.push(AppliedPayment {
                 called_us,
                 returned_us,
                 index,
@@ -229,20 +229,20 @@ impl PaymentHistory {
     /// Returns a description of the first violation, if any.
     #[must_use]
     pub fn check(&self) -> Option<String> {
-        if let Some(index) = self.mismatched.first() {
+        if let Some(index) = self.mismatched_indexes.first() {
             return Some(format!("the response of entry {index} doesn't match its payment"));
         }
-        let mut applied = self.applied.clone();
-        applied.sort_by_key(|applied| applied.index);
+        let mut applied = self.applied_payments.clone();
+        applied.sort_by_key(|payment| payment.index);
         if let Some(invalid) =
-            applied.iter().find(|applied| applied.total_balance != 4 * INITIAL_BALANCE)
+            applied.iter().find(|payment| payment.total_balance != 4 * INITIAL_BALANCE)
         {
             return Some(format!(
                 "after the payment at index {}, the total balance is {}",
                 invalid.index, invalid.total_balance
             ));
         }
-        if let Some(invalid) = applied.iter().find(|applied| applied.payer_balance < 0) {
+        if let Some(invalid) = applied.iter().find(|payment| payment.payer_balance < 0) {
             return Some(format!(
                 "the payment at index {} overdrew its account: {}",
                 invalid.index, invalid.payer_balance
@@ -262,20 +262,20 @@ impl PaymentHistory {
             }
         }
         let mut latest_call_us = 0;
-        for applied in &applied {
-            if applied.returned_us < latest_call_us {
+        for payment in &applied {
+            if payment.returned_us < latest_call_us {
                 return Some(format!(
                     "the payment at index {} returned before a payment with a lower index was \
                      requested",
-                    applied.index
+                    payment.index
                 ));
             }
-            latest_call_us = latest_call_us.max(applied.called_us);
+            latest_call_us = latest_call_us.max(payment.called_us);
         }
         let last = applied.last()?;
         let executed_count = (last.total_writes - ACCOUNTS.len() as u64) / 2;
         // One of the requested payments may have opened the accounts.
-        let requested_count = applied.iter().filter(|applied| applied.write_count > 0).count()
+        let requested_count = applied.iter().filter(|payment| payment.write_count > 0).count()
             as u64
             + self.unknown_count;
         (executed_count > requested_count).then(|| {
@@ -326,22 +326,31 @@ mod tests {
     fn only_correct_payment_histories_pass() {
         const INITIAL_BALANCES: [&str; 4] = ["100", "100", "100", "100"];
         const BALANCES_AFTER_PAYMENT: [&str; 4] = ["95", "105", "100", "100"];
-        let [first, second] = [[2, 2, 1, 1], [3, 3, 1, 1]];
+        let [first_versions, second_versions] = [[2, 2, 1, 1], [3, 3, 1, 1]];
         assert_eq!(
-            check(&[(1, 2, 5, BALANCES_AFTER_PAYMENT, first), (3, 4, 6, INITIAL_BALANCES, second)]),
+            check(&[
+                (1, 2, 5, BALANCES_AFTER_PAYMENT, first_versions),
+                (3, 4, 6, INITIAL_BALANCES, second_versions)
+            ]),
             None
         );
         for (payments, expected) in [
-            (vec![(1, 2, 5, ["95", "100", "100", "100"], first)], "the total balance is 395"),
+            (
+                vec![(1, 2, 5, ["95", "100", "100", "100"], first_versions)],
+                "the total balance is 395",
+            ),
             (
                 vec![
-                    (1, 2, 5, BALANCES_AFTER_PAYMENT, first),
-                    (3, 4, 6, BALANCES_AFTER_PAYMENT, first),
+                    (1, 2, 5, BALANCES_AFTER_PAYMENT, first_versions),
+                    (3, 4, 6, BALANCES_AFTER_PAYMENT, first_versions),
                 ],
                 "doesn't see",
             ),
             (
-                vec![(5, 6, 5, BALANCES_AFTER_PAYMENT, first), (1, 2, 6, INITIAL_BALANCES, second)],
+                vec![
+                    (5, 6, 5, BALANCES_AFTER_PAYMENT, first_versions),
+                    (1, 2, 6, INITIAL_BALANCES, second_versions),
+                ],
                 "returned before",
             ),
             (

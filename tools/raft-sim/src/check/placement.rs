@@ -61,7 +61,7 @@ pub(super) struct DeadEnd {
 
 /// The current position of the search.
 #[derive(Clone, Copy, Debug)]
-struct Cursor {
+struct SearchCursor {
     timeline: usize,
     event: usize,
     state: Option<IndexedValue>,
@@ -73,7 +73,7 @@ struct Cursor {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Choice {
+enum SearchChoice {
     /// Accept the next event, which is consistent with the current state.
     AcceptEvent,
     /// Apply an unknown write of this class at `index`.
@@ -86,9 +86,9 @@ enum Choice {
 
 /// A point to backtrack to, with the choices that haven't been tried there yet.
 struct ChoicePoint {
-    cursor: Cursor,
+    cursor: SearchCursor,
     placement_count: usize,
-    remaining: Vec<Choice>,
+    untried_choices: Vec<SearchChoice>,
 }
 
 /// Identifies a search state: the cursor's fields, the placed count of each class, and the
@@ -96,7 +96,7 @@ struct ChoicePoint {
 type VisitedKey = (usize, usize, Option<IndexedValue>, u64, bool, Vec<usize>, Vec<Placement>);
 
 /// The number of choices that a search tries before it gives up.
-pub(super) const MAX_STEPS: u64 = 500_000;
+pub(super) const MAX_PLACEMENT_STEPS: u64 = 500_000;
 
 /// Searches for placements that explain all of `timelines`.
 pub(super) fn find_placements(
@@ -127,31 +127,33 @@ pub(super) fn resolve_conflicts(
 ) -> Option<Vec<Placement>> {
     placements.sort_unstable();
     if placements.iter().any(|placement| placement.returned_us.is_some()) {
-        let mut pairs =
-            (0..placements.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
-        let all_compatible =
-            pairs.all(|(first, second)| are_compatible(&placements[first], &placements[second]));
+        let mut pairs = (0..placements.len())
+            .flat_map(|second| (0..second).map(move |next_index| (next_index, second)));
+        let all_compatible = pairs.all(|(next_index, second)| {
+            are_compatible(&placements[next_index], &placements[second])
+        });
         return all_compatible.then_some(placements);
     }
     let (mut resolved, movable): (Vec<Placement>, Vec<Placement>) =
         placements.into_iter().partition(|placement| placement.index == placement.max_index);
-    let mut taken: BTreeSet<u64> = resolved.iter().map(|placement| placement.index).collect();
-    if taken.len() < resolved.len() {
+    let mut taken_indexes: BTreeSet<u64> =
+        resolved.iter().map(|placement| placement.index).collect();
+    if taken_indexes.len() < resolved.len() {
         return None;
     }
     let mut upcoming = movable.into_iter().peekable();
     let mut eligible: BinaryHeap<Reverse<(u64, Placement)>> = BinaryHeap::new();
     let mut index = 0;
     loop {
-        let first = upcoming.peek().map_or(u64::MAX, |placement| placement.index);
-        if eligible.is_empty() && first == u64::MAX {
+        let next_index = upcoming.peek().map_or(u64::MAX, |placement| placement.index);
+        if eligible.is_empty() && next_index == u64::MAX {
             break;
         }
-        index = if eligible.is_empty() { first } else { occupied.next_free_after(index) };
+        index = if eligible.is_empty() { next_index } else { occupied.next_free_after(index) };
         while let Some(placement) = upcoming.next_if(|placement| placement.index <= index) {
             eligible.push(Reverse((placement.max_index, placement)));
         }
-        if taken.insert(index)
+        if taken_indexes.insert(index)
             && let Some(Reverse((max_index, placement))) = eligible.pop()
         {
             if max_index < index {
@@ -186,35 +188,39 @@ struct PlacementSearch<'a> {
 
 impl PlacementSearch<'_> {
     fn run(mut self) -> PlacementResult {
-        let mut cursor = self.advance(Cursor::at_timeline_start(0));
+        let mut cursor = self.advance(SearchCursor::at_timeline_start(0));
         let mut stack: Vec<ChoicePoint> = Vec::new();
-        let mut budget = MAX_STEPS;
+        let mut budget = MAX_PLACEMENT_STEPS;
         loop {
             if cursor.timeline == self.timelines.len() {
                 return PlacementResult::Found(
-                    self.placements.into_iter().map(|(_, placed)| placed).collect(),
+                    self.placements.into_iter().map(|(_, placement)| placement).collect(),
                 );
             }
-            let mut remaining =
+            let mut untried_choices =
                 if self.mark_visited(&cursor) { self.choices(&cursor) } else { Vec::new() };
-            remaining.reverse();
-            stack.push(ChoicePoint { cursor, placement_count: self.placements.len(), remaining });
+            untried_choices.reverse();
+            stack.push(ChoicePoint {
+                cursor,
+                placement_count: self.placements.len(),
+                untried_choices,
+            });
             cursor = loop {
-                let Some(remaining) = budget.checked_sub(1) else {
+                let Some(remaining_budget) = budget.checked_sub(1) else {
                     return PlacementResult::Undecided;
                 };
-                budget = remaining;
+                budget = remaining_budget;
                 let Some(point) = stack.last_mut() else {
                     return PlacementResult::Impossible(
                         self.furthest_dead_end.expect("a failed search has recorded a dead end"),
                     );
                 };
-                let (origin, placed) = (point.cursor, point.placement_count);
-                let Some(choice) = point.remaining.pop() else {
+                let (origin, placement_count) = (point.cursor, point.placement_count);
+                let Some(choice) = point.untried_choices.pop() else {
                     stack.pop();
                     continue;
                 };
-                self.truncate_placements(placed);
+                self.truncate_placements(placement_count);
                 let next = self.apply_choice(origin, choice);
                 break self.advance(next);
             };
@@ -222,7 +228,7 @@ impl PlacementSearch<'_> {
     }
 
     /// Advances the cursor until the search has to make a choice.
-    fn advance(&mut self, mut cursor: Cursor) -> Cursor {
+    fn advance(&mut self, mut cursor: SearchCursor) -> SearchCursor {
         while let Some(timeline) = self.timelines.get(cursor.timeline) {
             let event = timeline.events.get(cursor.event);
             let next_state = match event {
@@ -246,15 +252,17 @@ impl PlacementSearch<'_> {
 
     fn step_past_event(
         &self,
-        cursor: Cursor,
+        cursor: SearchCursor,
         event: Option<&TimelineEvent>,
         state: Option<IndexedValue>,
-    ) -> Cursor {
-        let Some(event) = event else { return Cursor::at_timeline_start(cursor.timeline + 1) };
+    ) -> SearchCursor {
+        let Some(event) = event else {
+            return SearchCursor::at_timeline_start(cursor.timeline + 1);
+        };
         let witness_call =
             if state == cursor.state { cursor.witness_call } else { Some(event.call_id) };
         let floor = event.max_preceding_index().max(cursor.floor);
-        Cursor {
+        SearchCursor {
             event: cursor.event + 1,
             state,
             floor,
@@ -264,7 +272,7 @@ impl PlacementSearch<'_> {
         }
     }
 
-    fn record_dead_end(&mut self, cursor: Cursor) {
+    fn record_dead_end(&mut self, cursor: SearchCursor) {
         let position = (cursor.timeline, cursor.event);
         if self.furthest_dead_end.is_none_or(|furthest| furthest.position < position) {
             self.furthest_dead_end =
@@ -273,7 +281,7 @@ impl PlacementSearch<'_> {
     }
 
     /// Marks the current search state as visited. Returns `false` if it had been visited before.
-    fn mark_visited(&mut self, cursor: &Cursor) -> bool {
+    fn mark_visited(&mut self, cursor: &SearchCursor) -> bool {
         let is_multi_key = self.timelines.len() > 1;
         let mut placements: Vec<Placement> = Vec::new();
         if is_multi_key || !self.timelines[cursor.timeline].rejected_writes.is_empty() {
@@ -292,7 +300,7 @@ impl PlacementSearch<'_> {
         ))
     }
 
-    fn floor(&self, timeline_id: usize, write: WriteRef) -> Option<u64> {
+    fn write_floor(&self, timeline_id: usize, write: WriteRef) -> Option<u64> {
         let timeline = self.timelines[timeline_id];
         match write {
             WriteRef::Unknown(class) => Some(
@@ -324,7 +332,8 @@ impl PlacementSearch<'_> {
         let max_index = index;
         let placement = Placement { index, max_index, call_id, called_us, returned_us, write };
         let mut existing = self.placements.iter().map(|(_, other)| other);
-        let is_above_floor = self.floor(timeline_id, write).is_some_and(|floor| floor < index);
+        let is_above_floor =
+            self.write_floor(timeline_id, write).is_some_and(|floor| floor < index);
         (is_above_floor && existing.all(|other| are_compatible(&placement, other)))
             .then_some(placement)
     }
@@ -341,7 +350,7 @@ impl PlacementSearch<'_> {
     }
 
     /// Whether an unplaced rejected write may lie between the cursor and the next event.
-    fn may_place_rejection(&self, cursor: &Cursor) -> bool {
+    fn may_place_rejection(&self, cursor: &SearchCursor) -> bool {
         let timeline = self.timelines[cursor.timeline];
         let max_index =
             timeline.events.get(cursor.event).map_or(u64::MAX, TimelineEvent::max_preceding_index);
@@ -352,10 +361,10 @@ impl PlacementSearch<'_> {
         })
     }
 
-    fn apply_choice(&mut self, cursor: Cursor, choice: Choice) -> Cursor {
+    fn apply_choice(&mut self, cursor: SearchCursor, choice: SearchChoice) -> SearchCursor {
         let event = self.timelines[cursor.timeline].events.get(cursor.event);
         let (write, index) = match choice {
-            Choice::AcceptEvent => {
+            SearchChoice::AcceptEvent => {
                 let state = event.and_then(|event| event.apply(cursor.state));
                 return self.step_past_event(
                     cursor,
@@ -363,42 +372,44 @@ impl PlacementSearch<'_> {
                     state.expect("an accepted event is consistent with the state"),
                 );
             }
-            Choice::PlaceUnknown { class, index } => (WriteRef::Unknown(class), index),
-            Choice::MatchInferred { class } => {
+            SearchChoice::PlaceUnknown { class, index } => (WriteRef::Unknown(class), index),
+            SearchChoice::MatchInferred { class } => {
                 (WriteRef::Unknown(class), event.expect("an inferred write has an event").index)
             }
-            Choice::PlaceRejected { position, index } => (WriteRef::Rejected(position), index),
+            SearchChoice::PlaceRejected { position, index } => {
+                (WriteRef::Rejected(position), index)
+            }
         };
         let placement =
             self.try_place(cursor.timeline, write, index).expect("a candidate index is free");
         let max_index = match choice {
-            Choice::AcceptEvent | Choice::MatchInferred { .. } => index,
-            Choice::PlaceUnknown { .. } => {
+            SearchChoice::AcceptEvent | SearchChoice::MatchInferred { .. } => index,
+            SearchChoice::PlaceUnknown { .. } => {
                 event.map_or(u64::MAX, TimelineEvent::max_preceding_index)
             }
-            Choice::PlaceRejected { position, .. } => {
+            SearchChoice::PlaceRejected { position, .. } => {
                 let ceiling = self.timelines[cursor.timeline].rejected_writes[position].ceiling;
                 event.map_or(u64::MAX, TimelineEvent::max_preceding_index).min(ceiling)
             }
         };
         self.placements.push((cursor.timeline, Placement { max_index, ..placement }));
-        let cursor = Cursor { floor: index, is_first_in_gap: false, ..cursor };
+        let cursor = SearchCursor { floor: index, is_first_in_gap: false, ..cursor };
         let WriteRef::Unknown(class) = write else {
-            return Cursor { is_first_in_gap: true, ..cursor };
+            return SearchCursor { is_first_in_gap: true, ..cursor };
         };
         self.placed_counts[cursor.timeline][class] += 1;
         let op = self.timelines[cursor.timeline].unknown_classes[class].op;
         let state = apply_write(cursor.state, op, index).expect("a chosen write has an effect");
         let witness_call = Some(placement.call_id);
         match choice {
-            Choice::MatchInferred { .. } => Cursor {
+            SearchChoice::MatchInferred { .. } => SearchCursor {
                 event: cursor.event + 1,
                 state,
                 is_first_in_gap: true,
                 witness_call,
                 ..cursor
             },
-            _ => Cursor { state, witness_call, ..cursor },
+            _ => SearchCursor { state, witness_call, ..cursor },
         }
     }
 
@@ -411,9 +422,9 @@ impl PlacementSearch<'_> {
     }
 }
 
-impl Cursor {
-    const fn at_timeline_start(timeline: usize) -> Cursor {
-        Cursor {
+impl SearchCursor {
+    const fn at_timeline_start(timeline: usize) -> SearchCursor {
+        SearchCursor {
             timeline,
             event: 0,
             state: None,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use raft_model::{Index, LogId};
 
 use super::history::{
-    CallCompletion, Freshness, History, Operation, ReadCoverage, RecordedRequest, WriteOp,
+    CallCompletion, Freshness, History, ReadCoverage, RecordedCall, RecordedRequest, WriteOp,
     WriteResult,
 };
 use super::values::{KeyId, KeyObservation};
@@ -52,43 +52,42 @@ pub(super) struct ReadRecord {
 pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec<WriteRecord> {
     let mut writes: Vec<WriteRecord> = Vec::new();
     let mut positions_by_request: BTreeMap<u32, usize> = BTreeMap::new();
-    for (call_id, operation) in history.operations.iter().enumerate() {
-        let RecordedRequest::Write { key, op, request_id } = operation.request else { continue };
-        let ack = match operation.outcome {
+    for (call_id, call) in history.calls.iter().enumerate() {
+        let RecordedRequest::Write { key, op, request_id } = call.request else { continue };
+        let ack = match call.outcome {
             CallCompletion::Unknown => None,
             CallCompletion::Applied { entry_id, result } => {
-                let returned_us =
-                    operation.returned_us.expect("an applied write has a return time");
+                let returned_us = call.returned_us.expect("an applied write has a return time");
                 Some(WriteAck { returned_us, entry_id, result })
             }
             CallCompletion::Rejected
             | CallCompletion::Read { .. }
             | CallCompletion::Mismatched(_) => continue,
         };
-        let write = WriteRecord { key, op, called_us: operation.called_us, ack, call_id };
-        let first =
+        let write = WriteRecord { key, op, called_us: call.called_us, ack, call_id };
+        let position =
             request_id.and_then(|request_id| positions_by_request.get(&request_id).copied());
-        let Some(first) = first else {
+        let Some(position) = position else {
             if let Some(request_id) = request_id {
                 positions_by_request.insert(request_id, writes.len());
             }
             writes.push(write);
             continue;
         };
-        let first = &mut writes[first];
-        first.called_us = first.called_us.min(write.called_us);
-        if (first.key, first.op) != (key, op) {
+        let merged_write = &mut writes[position];
+        merged_write.called_us = merged_write.called_us.min(write.called_us);
+        if (merged_write.key, merged_write.op) != (key, op) {
             let message = "two different writes have the same sequence number";
             report.add_violation(
                 history,
                 CheckKind::SequenceNumbers,
                 Some(key),
                 message,
-                &[first.call_id, call_id],
+                &[merged_write.call_id, call_id],
             );
             continue;
         }
-        match (first.ack, ack) {
+        match (merged_write.ack, ack) {
             (Some(first_ack), Some(retry_ack))
                 if (first_ack.entry_id, first_ack.result)
                     != (retry_ack.entry_id, retry_ack.result) =>
@@ -99,13 +98,13 @@ pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec
                     CheckKind::SequenceNumbers,
                     Some(key),
                     message,
-                    &[first.call_id, call_id],
+                    &[merged_write.call_id, call_id],
                 );
             }
             (Some(first_ack), Some(retry_ack))
                 if first_ack.returned_us <= retry_ack.returned_us => {}
             (_, None) => {}
-            (_, Some(_)) => (first.ack, first.call_id) = (ack, call_id),
+            (_, Some(_)) => (merged_write.ack, merged_write.call_id) = (ack, call_id),
         }
     }
     writes
@@ -113,18 +112,16 @@ pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec
 
 /// Returns all reads, in call order.
 pub(super) fn collect_reads(history: &History) -> Vec<ReadRecord> {
-    let operations = history.operations.iter().enumerate();
-    operations
-        .filter_map(|(call_id, operation)| to_read_record(history, call_id, operation))
-        .collect()
+    let calls = history.calls.iter().enumerate();
+    calls.filter_map(|(call_id, call)| to_read_record(history, call_id, call)).collect()
 }
 
-fn to_read_record(history: &History, call_id: usize, operation: &Operation) -> Option<ReadRecord> {
-    let CallCompletion::Read { index, observations, coverage } = &operation.outcome else {
+fn to_read_record(history: &History, call_id: usize, call: &RecordedCall) -> Option<ReadRecord> {
+    let CallCompletion::Read { index, observations, coverage } = &call.outcome else {
         return None;
     };
     let full_range: (&[u8], &[u8]) = (&[], &[]);
-    let (freshness, range) = match &operation.request {
+    let (freshness, range) = match &call.request {
         RecordedRequest::Get { freshness, .. } => (*freshness, None),
         RecordedRequest::Scan { page, freshness } => {
             (*freshness, Some((&*page.prefix, &*page.from)))
@@ -138,12 +135,12 @@ fn to_read_record(history: &History, call_id: usize, operation: &Operation) -> O
     };
     Some(ReadRecord {
         call_id,
-        called_us: operation.called_us,
-        returned_us: operation.returned_us.expect("a completed read has a return time"),
+        called_us: call.called_us,
+        returned_us: call.returned_us.expect("a completed read has a return time"),
         index: *index,
         observations,
         is_fresh: freshness == Freshness::Fresh,
-        is_final_state: matches!(operation.request, RecordedRequest::FinalState),
+        is_final_state: matches!(call.request, RecordedRequest::FinalState),
     })
 }
 
@@ -157,13 +154,15 @@ fn expand_range_read(
     from: &[u8],
 ) -> Vec<(KeyId, KeyObservation)> {
     let returned: BTreeMap<KeyId, KeyObservation> = observations.iter().copied().collect();
-    let is_covered = |name: &[u8]| match coverage {
+    let is_covered = |key_bytes: &[u8]| match coverage {
         ReadCoverage::NamedKeys => false,
-        ReadCoverage::FullRange => name.starts_with(prefix),
-        ReadCoverage::Below(cursor) => name.starts_with(prefix) && name < cursor.as_slice(),
+        ReadCoverage::FullRange => key_bytes.starts_with(prefix),
+        ReadCoverage::Below(cursor) => {
+            key_bytes.starts_with(prefix) && key_bytes < cursor.as_slice()
+        }
     };
     let covered_keys =
-        history.keys.iter_from(from.max(prefix)).filter(|(name, _)| is_covered(name));
+        history.keys.iter_from(from.max(prefix)).filter(|(key_bytes, _)| is_covered(key_bytes));
     let observe = |(_, id)| {
         let key = KeyId(id);
         (key, returned.get(&key).copied().unwrap_or(KeyObservation::Absent))

@@ -2,8 +2,8 @@
 //! a list of `Call`s, each a command or a transaction, and its response has one `CallOutcome` per
 //! executed call.
 //!
-//! During a simulation, the workers record their requests and responses in a [`BatchHistory`]. At
-//! the end, [`BatchHistory::check`] replays the requests of the committed entries in log order on
+//! During a simulation, the workers record their requests and responses in a [`RedisBatchHistory`]. At
+//! the end, [`RedisBatchHistory::check`] replays the requests of the committed entries in log order on
 //! the [`RedisModel`]. Each response that a worker received must equal the model's response at that
 //! entry.
 
@@ -44,11 +44,11 @@ pub(crate) enum RedisObservation {
 
 /// The requests that the workers sent and the responses that they received.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct BatchHistory {
+pub(crate) struct RedisBatchHistory {
     /// The calls of each write batch that a worker sent.
-    pub(crate) sent: BTreeMap<RequestId, Vec<Call>>,
+    pub(crate) sent_batches: BTreeMap<RequestId, Vec<Call>>,
     /// The requests that were rejected. No entry may execute them.
-    pub(crate) rejected: BTreeSet<RequestId>,
+    pub(crate) rejected_requests: BTreeSet<RequestId>,
     /// The lists on which exactly one worker is blocked. Other workers push to them to test that it
     /// is woken.
     pub(crate) mailboxes: Vec<Bytes>,
@@ -65,7 +65,7 @@ struct ReplayState {
     last_seqs: BTreeMap<Vec<u8>, u64>,
 }
 
-impl BatchHistory {
+impl RedisBatchHistory {
     pub(crate) fn record(&mut self, index: Index, observation: RedisObservation) {
         self.observations.entry(index).or_default().push(observation);
     }
@@ -162,18 +162,18 @@ impl BatchHistory {
                 format_request_id(&id)
             ));
         }
-        if self.rejected.contains(&id) {
+        if self.rejected_requests.contains(&id) {
             return Err(format!(
                 "{} was executed although it was rejected",
                 format_request_id(&id)
             ));
         }
         let is_from_gate = session.id.name.starts_with(GATE_SESSION_PREFIX);
-        if self.etcd.sent.contains_key(&id) || is_from_gate {
+        if self.etcd.sent_writes.contains_key(&id) || is_from_gate {
             return Ok(None);
         }
         let calls = self
-            .sent
+            .sent_batches
             .get(&id)
             .ok_or_else(|| format!("no worker sent {}", format_request_id(&id)))?;
         // The entry contains the response so that the session can cache it for retries.

@@ -20,7 +20,7 @@ pub(super) struct RedisModel {
     keys: BTreeMap<Bytes, ModelValue>,
     /// The entry that is being replayed, and its log time.
     index: Index,
-    time: LogTime,
+    log_time: LogTime,
 }
 
 /// A list uses only `jobs`. A string, or a hash with its one field, is a counter and uses only `count`.
@@ -35,10 +35,10 @@ struct ModelValue {
 
 impl RedisModel {
     /// Moves the model to an entry, or to the time of a read, and drops the keys that have expired by then.
-    pub(super) fn advance(&mut self, index: Index, time: LogTime) {
+    pub(super) fn advance(&mut self, index: Index, log_time: LogTime) {
         self.index = index;
-        self.time = self.time.max(time);
-        self.keys.retain(|_, value| value.expires_at.is_none_or(|expiry| expiry > self.time));
+        self.log_time = self.log_time.max(log_time);
+        self.keys.retain(|_, value| value.expires_at.is_none_or(|expiry| expiry > self.log_time));
     }
 
     pub(super) fn contains_key(&self, key: &[u8]) -> bool {
@@ -105,7 +105,7 @@ impl RedisModel {
             b"PEXPIRE" => {
                 let ttl_ms =
                     String::from_utf8_lossy(&args[2]).parse().expect("the TTL is a number");
-                let expiry = self.time + Duration::from_millis(ttl_ms);
+                let expiry = self.log_time + Duration::from_millis(ttl_ms);
                 let Some(value) = self.keys.get_mut(key) else { return Ok(Reply::Integer(0)) };
                 value.expires_at = Some(expiry);
                 Reply::Integer(1)

@@ -35,7 +35,7 @@ pub struct UndecidedCheck {
     /// The key that was checked.
     pub key: Vec<u8>,
     /// The number of steps that the check took.
-    pub steps: u64,
+    pub step_count: u64,
 }
 
 /// Identifies one of the history checks.
@@ -92,8 +92,8 @@ impl fmt::Display for HistoryViolation {
 
 impl fmt::Display for UndecidedCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let UndecidedCheck { check, key, steps } = self;
-        write!(f, "{check}, key {}: not decided within {steps} steps", QuotedBytes(key))
+        let UndecidedCheck { check, key, step_count } = self;
+        write!(f, "{check}, key {}: not decided within {step_count} steps", QuotedBytes(key))
     }
 }
 

@@ -63,7 +63,7 @@ struct LinearizationSearch<'a> {
     return_positions: Vec<Option<usize>>,
     linearized: StepSet,
     /// The number of completed operations that aren't linearized yet.
-    remaining: usize,
+    unlinearized_count: usize,
     state: KeyState,
     /// The linearized operations, each with the state before it.
     stack: Vec<(usize, KeyState)>,
@@ -73,7 +73,7 @@ struct LinearizationSearch<'a> {
 }
 
 /// The number of trailing steps of the longest prefix to report.
-const REPORTED_STEPS: usize = 5;
+const MAX_REPORTED_STEPS: usize = 5;
 
 /// Searches for a linearization, examining operations at most `budget` times.
 pub(super) fn find_linearization(steps: &[Step], budget: u64) -> SearchResult {
@@ -130,16 +130,16 @@ impl<'a> LinearizationSearch<'a> {
             }
             entries.push((step_id, is_return));
         }
-        let count = entries.len();
+        let entry_count = entries.len();
         LinearizationSearch {
             identical_predecessors: find_identical_predecessors(steps),
             entries,
-            next: (1..=count).collect(),
-            prev: (0..=count).map(|position| position.saturating_sub(1)).collect(),
+            next: (1..=entry_count).collect(),
+            prev: (0..=entry_count).map(|position| position.saturating_sub(1)).collect(),
             call_positions,
             return_positions,
             linearized: vec![0; steps.len().div_ceil(64)].into(),
-            remaining: steps.iter().filter(|step| step.returned_us.is_some()).count(),
+            unlinearized_count: steps.iter().filter(|step| step.returned_us.is_some()).count(),
             state: None,
             stack: Vec::new(),
             longest_prefix: None,
@@ -149,11 +149,11 @@ impl<'a> LinearizationSearch<'a> {
 
     fn run(mut self, budget: u64) -> SearchResult {
         let mut visited: HashSet<(StepSet, KeyState)> = HashSet::new();
-        let mut step_count = 0;
+        let mut iteration_count = 0;
         let mut position = self.next[HEAD];
-        while self.remaining > 0 {
-            step_count += 1;
-            if step_count > budget {
+        while self.unlinearized_count > 0 {
+            iteration_count += 1;
+            if iteration_count > budget {
                 return SearchResult::Undecided(budget);
             }
             let (step_id, is_return) = self.entries[position];
@@ -203,7 +203,7 @@ impl<'a> LinearizationSearch<'a> {
         self.unlink(self.call_positions[step_id]);
         if let Some(position) = self.return_positions[step_id] {
             self.unlink(position);
-            self.remaining -= 1;
+            self.unlinearized_count -= 1;
         }
     }
 
@@ -213,10 +213,10 @@ impl<'a> LinearizationSearch<'a> {
         self.linearized[step_id / 64] &= !(1 << (step_id % 64));
         self.state = state;
         if let Some(position) = self.return_positions[step_id] {
-            self.link(position);
-            self.remaining += 1;
+            self.relink(position);
+            self.unlinearized_count += 1;
         }
-        self.link(self.call_positions[step_id]);
+        self.relink(self.call_positions[step_id]);
         Some(self.next[self.call_positions[step_id]])
     }
 
@@ -226,7 +226,7 @@ impl<'a> LinearizationSearch<'a> {
         self.prev[next] = prev;
     }
 
-    fn link(&mut self, position: usize) {
+    fn relink(&mut self, position: usize) {
         let (prev, next) = (self.prev[position], self.next[position]);
         self.next[prev] = position;
         self.prev[next] = position;
@@ -235,7 +235,7 @@ impl<'a> LinearizationSearch<'a> {
     fn record_dead_end(&mut self, step_id: usize) {
         let depth = self.stack.len();
         if self.longest_prefix.as_ref().is_none_or(|(max_depth, ..)| depth > *max_depth) {
-            let last_steps = self.stack[depth.saturating_sub(REPORTED_STEPS)..].iter();
+            let last_steps = self.stack[depth.saturating_sub(MAX_REPORTED_STEPS)..].iter();
             self.longest_prefix =
                 Some((depth, last_steps.map(|(step_id, _)| *step_id).collect(), step_id));
         }

@@ -28,13 +28,13 @@ pub(super) fn check(
     for write in writes {
         let counter = counters.entry(write.key).or_default();
         match (write.op, write.ack.map(|ack| ack.result)) {
-            (WriteOp::Increment(by), Some(WriteResult::Incremented { .. })) => {
-                counter.acked_sum += i128::from(by);
+            (WriteOp::Increment(delta), Some(WriteResult::Incremented { .. })) => {
+                counter.acked_sum += i128::from(delta);
                 counter.acked_count += 1;
             }
-            (WriteOp::Increment(by), None) => {
-                counter.unknown_sum_range.0 += i128::from(by.min(0));
-                counter.unknown_sum_range.1 += i128::from(by.max(0));
+            (WriteOp::Increment(delta), None) => {
+                counter.unknown_sum_range.0 += i128::from(delta.min(0));
+                counter.unknown_sum_range.1 += i128::from(delta.max(0));
                 counter.unknown_count += 1;
             }
             _ => counter.has_other_writes = true,

@@ -146,8 +146,8 @@ pub(super) fn apply_write(
     op: WriteOp,
     index: u64,
 ) -> Option<Option<IndexedValue>> {
-    let next = model::apply(state.map(|value| value.versioned), op)?;
-    Some(next.map(|versioned| IndexedValue { versioned, mod_index: index }))
+    let next_state = model::apply(state.map(|value| value.versioned), op)?;
+    Some(next_state.map(|versioned| IndexedValue { versioned, mod_index: index }))
 }
 
 impl TimelineEvent {
@@ -192,10 +192,10 @@ impl TimelineEvent {
         let TimelineEventKind::InferredWrite { version, observed } = &self.kind else {
             return None;
         };
-        let next = apply_write(state, op, self.index)?;
-        let VersionedValue { value, version: new_version } = next?.versioned;
+        let next_state = apply_write(state, op, self.index)?;
+        let VersionedValue { value, version: new_version } = next_state?.versioned;
         (new_version == *version && observed.iter().all(|observed| observed.matches(value)))
-            .then_some(next)
+            .then_some(next_state)
     }
 
     /// Returns what unknown writes must achieve to make this event possible.
@@ -234,9 +234,9 @@ impl TimelineEvent {
         };
         let (target_value, target_version) = match &self.kind {
             TimelineEventKind::Write(
-                WriteOp::Increment(by),
+                WriteOp::Increment(delta),
                 WriteResult::Incremented { value, version },
-            ) => (i128::from(*value) - i128::from(*by), version.checked_sub(1)?),
+            ) => (i128::from(*value) - i128::from(*delta), version.checked_sub(1)?),
             TimelineEventKind::InferredWrite { version, observed } => {
                 let number = observed.iter().find_map(|observed| match observed {
                     ObservedValue::Full(InternedValue::Number(number)) => Some(*number),
@@ -293,13 +293,14 @@ impl TimelineEvent {
                 read_violation_message(observation, state, self.index.saturating_sub(1))
             }
             WriteResult::NotSwapped(_) => "a value wasn't swapped although it was the expected one",
-            WriteResult::NotANumber | WriteResult::Overflow => UNJUSTIFIED_REJECTION,
+            WriteResult::NotANumber | WriteResult::Overflow => UNJUSTIFIED_REJECTION_MESSAGE,
         }
     }
 }
 
 /// The violation message for an increment that was rejected without cause.
-pub(super) const UNJUSTIFIED_REJECTION: &str = "an increment was rejected although it was valid";
+pub(super) const UNJUSTIFIED_REJECTION_MESSAGE: &str =
+    "an increment was rejected although it was valid";
 
 fn matches_observation(observation: KeyObservation, state: Option<IndexedValue>) -> bool {
     let mod_index_matches = match (observation, state) {
@@ -349,11 +350,11 @@ impl OccupiedIndexes {
 
     /// Returns the first free index after `index`.
     pub(super) fn next_free_after(&self, index: u64) -> u64 {
-        let next = index.saturating_add(1);
-        let position = self.runs.partition_point(|(_, last)| *last < next);
+        let next_index = index.saturating_add(1);
+        let position = self.runs.partition_point(|(_, last)| *last < next_index);
         match self.runs.get(position) {
-            Some((first, last)) if *first <= next => *last + 1,
-            _ => next,
+            Some((first, last)) if *first <= next_index => *last + 1,
+            _ => next_index,
         }
     }
 }

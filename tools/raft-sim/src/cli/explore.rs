@@ -31,16 +31,18 @@ pub(super) fn explore(args: &ExploreArgs) -> CommandResult {
             .map(|named_scope| format!("{:18} {}", named_scope.name, named_scope.description));
         return Ok(exit_code_after_print(print_lines(lines), EXIT_OK));
     }
-    let (mut results, mut code) = (Vec::new(), EXIT_OK);
+    let (mut results, mut exit_code) = (Vec::new(), EXIT_OK);
     for NamedScope { name, scope, .. } in &scopes {
         let started_at = Instant::now();
-        let progress = |report: &ExploreReport| {
-            if !args.json && report.visited > 0 {
+        let print_progress = |report: &ExploreReport| {
+            if !args.json && report.visited_states > 0 {
                 eprintln!("{name}: {}", format_report(report, started_at));
             }
         };
-        let result =
-            explore_one(scope, &ExploreOptions { max_states: args.states, on_progress: &progress });
+        let result = explore_one(
+            scope,
+            &ExploreOptions { max_states: args.states, on_progress: &print_progress },
+        );
         if args.json {
             results.push(result_to_json(name, &result));
         } else {
@@ -55,11 +57,14 @@ pub(super) fn explore(args: &ExploreArgs) -> CommandResult {
             }
         }
         if result.is_err() {
-            code = EXIT_VIOLATION;
+            exit_code = EXIT_VIOLATION;
             break;
         }
     }
-    Ok(exit_code_after_print(print_lines(args.json.then(|| json!({ "scopes": results }))), code))
+    Ok(exit_code_after_print(
+        print_lines(args.json.then(|| json!({ "scopes": results }))),
+        exit_code,
+    ))
 }
 
 pub(super) fn run_script_file(args: &ScriptArgs) -> CommandResult {
@@ -106,20 +111,20 @@ impl ScopeArgs {
     /// Overrides the limits of `scope` that were given on the command line.
     fn apply_to(&self, scope: &mut Scope) {
         let limits = [
-            (self.elections, &mut scope.elections),
-            (self.closed_ports, &mut scope.closed_ports),
-            (self.entries, &mut scope.entries),
-            (self.losses, &mut scope.losses),
-            (self.doubles, &mut scope.duplicates),
-            (self.reorderings, &mut scope.reorderings),
-            (self.heartbeats, &mut scope.heartbeats),
-            (self.crashes, &mut scope.crashes),
-            (self.reads, &mut scope.reads),
-            (self.transfers, &mut scope.transfers),
-            (self.changes, &mut scope.membership_changes),
-            (self.stalls, &mut scope.stalls),
-            (self.full_disks, &mut scope.full_disks),
-            (self.snapshots, &mut scope.snapshots),
+            (self.elections, &mut scope.max_elections),
+            (self.closed_ports, &mut scope.max_closed_ports),
+            (self.entries, &mut scope.max_entries),
+            (self.losses, &mut scope.max_losses),
+            (self.doubles, &mut scope.max_duplicates),
+            (self.reorderings, &mut scope.max_reorderings),
+            (self.heartbeats, &mut scope.max_heartbeats),
+            (self.crashes, &mut scope.max_crashes),
+            (self.reads, &mut scope.max_reads),
+            (self.transfers, &mut scope.max_transfers),
+            (self.changes, &mut scope.max_membership_changes),
+            (self.stalls, &mut scope.max_stalls),
+            (self.full_disks, &mut scope.max_full_disks),
+            (self.snapshots, &mut scope.max_snapshots),
         ];
         for (override_value, limit) in limits {
             *limit = override_value.unwrap_or(*limit);
@@ -129,11 +134,17 @@ impl ScopeArgs {
 }
 
 fn format_report(report: &ExploreReport, started_at: Instant) -> String {
-    let ExploreReport { states, visited, steps, node_states, core_runs } = report;
+    let ExploreReport {
+        reached_states,
+        visited_states,
+        transition_count,
+        node_state_count,
+        core_runs,
+    } = report;
     let total_suffix =
-        if report.is_complete() { String::new() } else { format!(" of at least {states}") };
+        if report.is_complete() { String::new() } else { format!(" of at least {reached_states}") };
     format!(
-        "{visited}{total_suffix} states, {steps} steps, {node_states} node states, {core_runs} \
+        "{visited_states}{total_suffix} states, {transition_count} steps, {node_state_count} node states, {core_runs} \
          core runs, {:.1} s",
         started_at.elapsed().as_secs_f64()
     )
@@ -145,10 +156,10 @@ fn result_to_json(name: &str, result: &Result<ExploreReport, Counterexample>) ->
             "scope": name,
             "finding": null,
             "is_complete": report.is_complete(),
-            "states": report.states,
-            "visited": report.visited,
-            "steps": report.steps,
-            "node_states": report.node_states,
+            "states": report.reached_states,
+            "visited": report.visited_states,
+            "steps": report.transition_count,
+            "node_states": report.node_state_count,
             "core_runs": report.core_runs,
         }),
         Err(Counterexample { message, script }) => {

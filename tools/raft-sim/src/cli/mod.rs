@@ -23,7 +23,7 @@ use self::parse::{Seed, SeedRange};
 
 /// A hash of the sources. It is printed with each seed, because a seed reproduces a run only with
 /// the same sources.
-pub(crate) const VERSION_TAG: &str = env!("RAFT_SIM_TAG");
+pub(crate) const SOURCE_HASH: &str = env!("RAFT_SIM_TAG");
 
 /// No violation was found.
 pub(crate) const EXIT_OK: u8 = 0;
@@ -273,11 +273,11 @@ pub(crate) struct WorkerArgs {
 impl OverrideArgs {
     pub(crate) fn to_overrides(&self) -> ScenarioOverrides {
         ScenarioOverrides {
-            nodes: self.nodes.map(usize::from),
-            clients: self.clients.map(usize::from),
+            node_count: self.nodes.map(usize::from),
+            client_count: self.clients.map(usize::from),
             duration: self.time,
             faults: self.faults.clone().map(|list| list.0),
-            no_atlas: self.no_atlas,
+            allows_any_data_loss: self.no_atlas,
         }
     }
 }
@@ -286,10 +286,10 @@ impl OverrideArgs {
 pub(crate) fn overrides_to_args(overrides: &ScenarioOverrides) -> Vec<String> {
     let mut args = Vec::new();
     let mut push_flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
-    if let Some(nodes) = overrides.nodes {
+    if let Some(nodes) = overrides.node_count {
         push_flag("nodes", nodes.to_string());
     }
-    if let Some(clients) = overrides.clients {
+    if let Some(clients) = overrides.client_count {
         push_flag("clients", clients.to_string());
     }
     if let Some(time) = overrides.duration {
@@ -299,7 +299,7 @@ pub(crate) fn overrides_to_args(overrides: &ScenarioOverrides) -> Vec<String> {
         let names: Vec<String> = faults.iter().map(|fault| fault.name()).collect();
         push_flag("faults", if names.is_empty() { "none".to_owned() } else { names.join(",") });
     }
-    if overrides.no_atlas {
+    if overrides.allows_any_data_loss {
         args.push("--no-atlas".to_owned());
     }
     args
@@ -316,7 +316,7 @@ pub(crate) fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    let code = match cli.command {
+    let result = match cli.command {
         Command::Run(args) => Ok(run::run(&args)),
         Command::Replay(args) => Ok(run::replay(&args)),
         Command::Sweep(args) => sweep::sweep(&args),
@@ -326,5 +326,5 @@ pub(crate) fn main() -> ExitCode {
         Command::Mutants(args) => mutants::run_mutants(&args).map_err(|error| error.to_string()),
         Command::Worker(args) => Ok(worker::run_worker(&args)),
     };
-    ExitCode::from(code.inspect_err(|message| output::print_error(message)).unwrap_or(EXIT_USAGE))
+    ExitCode::from(result.inspect_err(|message| output::print_error(message)).unwrap_or(EXIT_USAGE))
 }

@@ -26,23 +26,23 @@ pub(super) fn run_mutants(args: &MutantsArgs) -> Result<u8, MutantError> {
     }
     let reports = evaluate_all(args, &root, &work_dir, mutants)?;
     let text = if args.json { format_json(&reports) } else { format_text(&reports) };
-    let all_detected = reports.iter().all(|report| report.result.is_found());
+    let all_killed = reports.iter().all(|report| report.result.is_killed());
     Ok(exit_code_after_print(
         print_lines([text]),
-        if all_detected { EXIT_OK } else { EXIT_VIOLATION },
+        if all_killed { EXIT_OK } else { EXIT_VIOLATION },
     ))
 }
 
 /// Updates the patches that no longer apply, and lists those whose changed lines can't be located.
 fn refresh_all(root: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
-    let (mut lines, mut code) = (Vec::new(), EXIT_OK);
+    let (mut lines, mut exit_code) = (Vec::new(), EXIT_OK);
     for mutant in mutants {
         let name = mutant.full_name();
         match refresh(root, mutant)? {
             RefreshResult::UpToDate => {}
             RefreshResult::Rewritten => lines.push(format!("{name}: rewritten")),
             RefreshResult::Conflict(change) => {
-                code = EXIT_VIOLATION;
+                exit_code = EXIT_VIOLATION;
                 lines.push(format!(
                     "{name}: these lines have changed: {change}\n    Make the change by hand, put \
                      the output of git diff below the patch's first lines, and undo the change"
@@ -50,7 +50,7 @@ fn refresh_all(root: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
             }
         }
     }
-    Ok(exit_code_after_print(print_lines(lines), code))
+    Ok(exit_code_after_print(print_lines(lines), exit_code))
 }
 
 /// Runs the model checker on each mutant of the consensus core, and saves the scripts that expose
@@ -58,29 +58,29 @@ fn refresh_all(root: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
 fn explore_all(root: &Path, work_dir: &Path, mutants: &[Mutant]) -> Result<u8, MutantError> {
     let scripts_dir = work_dir.join("explored");
     let file_error = |error| MutantError::with_path(&scripts_dir)(error);
-    let bench = MutantHarness::prepare(root, work_dir, BuildConfig::default())?;
+    let harness = MutantHarness::prepare(root, work_dir, BuildConfig::default())?;
     fs::create_dir_all(&scripts_dir).map_err(file_error)?;
-    let mut code = EXIT_OK;
+    let mut exit_code = EXIT_OK;
     for mutant in mutants {
         if !mutant.is_in_core()? {
             continue;
         }
         let name = mutant.full_name();
-        let line = match bench.explore(mutant)? {
+        let line = match harness.explore(mutant)? {
             ExplorationResult::Found { scope, violation, script } => {
                 fs::write(scripts_dir.join(format!("{name}.txt")), script).map_err(file_error)?;
                 format!("{name}: {scope}, {}", violation.replace('\n', "; "))
             }
             other => {
-                code = EXIT_VIOLATION;
+                exit_code = EXIT_VIOLATION;
                 format!("{name}: {other:?}")
             }
         };
         if let Err(error) = print_lines([line]) {
-            return Ok(exit_code_after_print(Err(error), code));
+            return Ok(exit_code_after_print(Err(error), exit_code));
         }
     }
-    Ok(code)
+    Ok(exit_code)
 }
 
 fn evaluate_all(
@@ -93,9 +93,9 @@ fn evaluate_all(
         new_progress_bar(mutants.len() as u64, "{pos} of {len} tested  {elapsed}  {msg}");
     progress_bar.enable_steady_tick(Duration::from_secs(1));
     progress_bar.set_message("building the simulator with all mutants");
-    let bench = MutantHarness::prepare(root, work_dir, BuildConfig::default())?;
-    let cache = ResultCache::open(work_dir.join("judged.jsonl"), bench.source_tag()?)?;
-    let limits = MutantLimits { seeds: args.seeds, jobs: args.jobs };
+    let harness = MutantHarness::prepare(root, work_dir, BuildConfig::default())?;
+    let cache = ResultCache::open(work_dir.join("judged.jsonl"), harness.source_hash()?)?;
+    let limits = MutantLimits { max_seeds: args.seeds, jobs: args.jobs };
     let mut reports = Vec::new();
     for mutant in mutants {
         progress_bar.set_message(mutant.full_name());
@@ -104,14 +104,14 @@ fn evaluate_all(
             Some(cached) => cached,
             None => {
                 let started_at = Instant::now();
-                let result = bench.evaluate(&mutant, limits)?;
+                let result = harness.evaluate(&mutant, limits)?;
                 let report = MutantReport { mutant, result, elapsed: started_at.elapsed() };
                 cache.insert(&report)?;
                 report
             }
         };
         if args.record
-            && let MutantResult::Found { seed, .. } = report.result
+            && let MutantResult::Killed { seed, .. } = report.result
         {
             report.mutant.record_seed(seed)?;
         }

@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use raft_sim::simulation::Fault;
 
 use super::output::print_error;
-use super::{FaultList, VERSION_TAG};
+use super::{FaultList, SOURCE_HASH};
 
 /// A seed, and the tag of the version that printed it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,9 +19,9 @@ pub(crate) struct Seed {
 impl Seed {
     /// Warns if the seed was printed by another version.
     pub(crate) fn warn_on_version_mismatch(&self) {
-        if let Some(tag) = self.tag.as_ref().filter(|tag| *tag != VERSION_TAG) {
+        if let Some(tag) = self.tag.as_ref().filter(|tag| *tag != SOURCE_HASH) {
             print_error(&format!(
-                "seed {} was printed by version {tag}, but this is version {VERSION_TAG}: the \
+                "seed {} was printed by version {tag}, but this is version {SOURCE_HASH}: the \
                  simulation may differ",
                 self.number
             ));

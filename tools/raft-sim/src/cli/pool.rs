@@ -21,13 +21,13 @@ use super::worker::SeedReport;
 use super::{EXIT_VIOLATION, overrides_to_args};
 
 /// The maximum time for which [`WorkerPool::poll_report`] blocks.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The seeds that a pool simulates, and how it runs them.
 pub(super) struct PoolConfig {
     pub(super) seeds: RangeInclusive<u64>,
     /// The number of workers that run concurrently.
-    pub(super) jobs: u16,
+    pub(super) worker_count: u16,
     pub(super) overrides: ScenarioOverrides,
     /// A seed that takes longer than this is considered hung.
     pub(super) seed_timeout: Duration,
@@ -62,7 +62,7 @@ struct Worker {
 impl PoolConfig {
     /// Returns the seed that the same worker simulates after `seed`, if any.
     fn seed_after(&self, seed: u64) -> Option<u64> {
-        seed.checked_add(self.jobs.into()).filter(|next| self.seeds.contains(next))
+        seed.checked_add(self.worker_count.into()).filter(|next| self.seeds.contains(next))
     }
 }
 
@@ -84,7 +84,9 @@ impl WorkerPool {
     pub(super) fn start(config: PoolConfig) -> io::Result<WorkerPool> {
         let (sender, receiver) = channel();
         let mut pool = WorkerPool { config, workers: Vec::new(), sender, receiver };
-        for (slot, seed) in pool.config.seeds.clone().take(pool.config.jobs.into()).enumerate() {
+        for (slot, seed) in
+            pool.config.seeds.clone().take(pool.config.worker_count.into()).enumerate()
+        {
             pool.workers.push(Some(pool.spawn_worker(slot, seed)?));
         }
         Ok(pool)
@@ -106,7 +108,7 @@ impl WorkerPool {
                 worker.child.kill()?;
             }
         }
-        match self.receiver.recv_timeout(MAX_WAIT) {
+        match self.receiver.recv_timeout(POLL_TIMEOUT) {
             Ok((slot, WorkerEvent::Report(report))) => Ok(self.handle_report(slot, report)),
             Ok((slot, WorkerEvent::EndOfOutput)) => self.handle_exit(slot),
             Err(_) => Ok(None),
@@ -159,9 +161,9 @@ impl WorkerPool {
 
     /// Spawns a worker that starts at `seed`.
     fn spawn_worker(&self, slot: usize, seed: u64) -> io::Result<Worker> {
-        let PoolConfig { seeds, jobs, overrides, detach_workers, .. } = &self.config;
+        let PoolConfig { seeds, worker_count, overrides, detach_workers, .. } = &self.config;
         let mut command = Command::new(env::current_exe()?);
-        let range_args = [seed, *seeds.end(), u64::from(*jobs)];
+        let range_args = [seed, *seeds.end(), u64::from(*worker_count)];
         command.arg("worker").args(range_args.map(|number| number.to_string()));
         command.args(overrides_to_args(overrides));
         if *detach_workers {

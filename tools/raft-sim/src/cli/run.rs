@@ -4,7 +4,7 @@ use raft_sim::simulation::{RunReport, Scenario, run as run_simulation};
 
 use super::output::{exit_code_after_print, json_string, json_string_array, print_lines};
 use super::worker::{self, cpu_time_ms};
-use super::{EXIT_OK, EXIT_VIOLATION, ReplayArgs, RunArgs, VERSION_TAG, overrides_to_args};
+use super::{EXIT_OK, EXIT_VIOLATION, ReplayArgs, RunArgs, SOURCE_HASH, overrides_to_args};
 
 pub(super) fn run(args: &RunArgs) -> u8 {
     args.seed.warn_on_version_mismatch();
@@ -16,7 +16,7 @@ pub(super) fn run(args: &RunArgs) -> u8 {
         // If printing fails, the exit code still reports the violation.
         drop(if is_json {
             print_lines([format!(
-                "{{\"seed\":{seed},\"tag\":\"{VERSION_TAG}\",\"finding\":{}}}",
+                "{{\"seed\":{seed},\"tag\":\"{SOURCE_HASH}\",\"finding\":{}}}",
                 json_string(message)
             )])
         } else {
@@ -50,18 +50,18 @@ pub(super) fn replay(args: &ReplayArgs) -> u8 {
 }
 
 fn format_header(scenario: &Scenario) -> String {
-    format!("seed {}@{VERSION_TAG}: {scenario}", scenario.seed)
+    format!("seed {}@{SOURCE_HASH}: {scenario}", scenario.seed)
 }
 
 fn format_summary(report: &RunReport) -> String {
     let mut text = format!(
         "trace {:016x}, {} steps in {:.1} simulated s and {:.1} s of CPU time, {} entries \
          committed, {} calls completed\n",
-        report.hash,
+        report.trace_hash,
         report.steps,
         report.simulated_time.as_secs_f64(),
         cpu_time_ms() as f64 / 1000.0,
-        report.commits,
+        report.commit_count,
         report.response_count
     );
     for undecided in &report.undecided_checks {
@@ -81,7 +81,7 @@ fn exit_code(report: &RunReport) -> u8 {
 /// Returns the command line that runs a seed again.
 pub(super) fn rerun_command(command: &str, seed: u64, args: &[String]) -> String {
     let args: String = args.iter().map(|arg| format!(" {arg}")).collect();
-    format!("raft-sim {command} --seed {seed}@{VERSION_TAG}{args}")
+    format!("raft-sim {command} --seed {seed}@{SOURCE_HASH}{args}")
 }
 
 fn format_json(report: &RunReport) -> String {
@@ -89,12 +89,12 @@ fn format_json(report: &RunReport) -> String {
     let found_at =
         report.violation.as_ref().map(|violation| format!("{:.6}", violation.at.as_secs_f64()));
     format!(
-        "{{\"seed\":{},\"tag\":\"{VERSION_TAG}\",\"trace\":\"{:016x}\",\"steps\":{},\"simulated_s\":{:.6},\"commits\":{},\"answered\":{},\"undecided\":{},\"finding\":{},\"found_at_s\":{}}}",
+        "{{\"seed\":{},\"tag\":\"{SOURCE_HASH}\",\"trace\":\"{:016x}\",\"steps\":{},\"simulated_s\":{:.6},\"commits\":{},\"answered\":{},\"undecided\":{},\"finding\":{},\"found_at_s\":{}}}",
         report.seed,
-        report.hash,
+        report.trace_hash,
         report.steps,
         report.simulated_time.as_secs_f64(),
-        report.commits,
+        report.commit_count,
         report.response_count,
         json_string_array(&report.undecided_checks),
         violation.as_deref().unwrap_or("null"),
@@ -113,12 +113,12 @@ mod tests {
     fn passing_report() -> RunReport {
         RunReport {
             seed: 7,
-            hash: 1,
+            trace_hash: 1,
             violation: None,
             undecided_checks: Vec::new(),
             steps: 2,
             simulated_time: Duration::from_secs(3),
-            commits: 4,
+            commit_count: 4,
             response_count: 5,
             markers: Default::default(),
             timeline: Vec::new(),

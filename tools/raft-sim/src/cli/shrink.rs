@@ -9,7 +9,7 @@ use raft_sim::simulation::{Fault, Scenario, ScenarioOverrides};
 use super::output::{exit_code_after_print, json_string, json_string_array, print_lines};
 use super::run::rerun_command;
 use super::subprocess::{SeedFailure, run_in_subprocess};
-use super::{CommandResult, EXIT_OK, EXIT_VIOLATION, RunArgs, VERSION_TAG, overrides_to_args};
+use super::{CommandResult, EXIT_OK, EXIT_VIOLATION, RunArgs, SOURCE_HASH, overrides_to_args};
 
 /// The minimum duration to try, unless a shorter one still covers the time of the failure.
 const MIN_DURATION: Duration = Duration::from_millis(100);
@@ -49,9 +49,9 @@ pub(super) fn shrink(args: &RunArgs) -> CommandResult {
 
 fn report_no_failure(args: &RunArgs, scenario: &Scenario) -> u8 {
     let text = if args.json {
-        format!("{{\"seed\":{},\"tag\":\"{VERSION_TAG}\",\"finding\":null}}", scenario.seed)
+        format!("{{\"seed\":{},\"tag\":\"{SOURCE_HASH}\",\"finding\":null}}", scenario.seed)
     } else {
-        format!("seed {}@{VERSION_TAG}: {scenario}\nnothing was found", scenario.seed)
+        format!("seed {}@{SOURCE_HASH}: {scenario}\nnothing was found", scenario.seed)
     };
     exit_code_after_print(print_lines([text]), EXIT_OK)
 }
@@ -62,7 +62,7 @@ fn minimize(args: &RunArgs, mut smallest: FailingCase) -> io::Result<io::Result<
     let seed = args.seed.number;
     let print_progress = |text: String| if args.json { Ok(()) } else { print_lines([text]) };
     let mut print_result = print_progress(format!(
-        "seed {seed}@{VERSION_TAG}: {}\nFOUND {}",
+        "seed {seed}@{SOURCE_HASH}: {}\nFOUND {}",
         smallest.scenario, smallest.failure.message
     ));
     let signature: Vec<String> =
@@ -112,7 +112,8 @@ fn candidate_reductions(case: &FailingCase) -> Vec<Reduction> {
     reductions.extend([4, 2].map(|divisor| Reduction::Time(scenario.duration / divisor)));
     reductions.extend([1, 3].map(Reduction::Nodes));
     reductions.extend(
-        [1, scenario.clients / 2, scenario.clients.saturating_sub(1)].map(Reduction::Clients),
+        [1, scenario.client_count / 2, scenario.client_count.saturating_sub(1)]
+            .map(Reduction::Clients),
     );
     reductions.extend(scenario.faults.iter().copied().map(Reduction::RemoveFault));
     reductions.push(Reduction::Time(scenario.duration * 3 / 4));
@@ -134,10 +135,10 @@ impl FailingCase {
                 (time < scenario.duration && is_long_enough)
                     .then_some(ScenarioOverrides { duration: Some(time), ..overrides })
             }
-            Reduction::Nodes(nodes) => (nodes < scenario.nodes)
-                .then_some(ScenarioOverrides { nodes: Some(nodes), ..overrides }),
-            Reduction::Clients(clients) => (clients < scenario.clients)
-                .then_some(ScenarioOverrides { clients: Some(clients), ..overrides }),
+            Reduction::Nodes(nodes) => (nodes < scenario.initial_nodes)
+                .then_some(ScenarioOverrides { node_count: Some(nodes), ..overrides }),
+            Reduction::Clients(clients) => (clients < scenario.client_count)
+                .then_some(ScenarioOverrides { client_count: Some(clients), ..overrides }),
             Reduction::RemoveFault(fault) => {
                 let remaining = scenario.faults.iter().copied().filter(|other| *other != fault);
                 let is_enabled = scenario.has_fault(fault);
@@ -151,11 +152,11 @@ impl FailingCase {
         let FailingCase { scenario, failure, .. } = self;
         let faults: Vec<String> = scenario.faults.iter().map(|fault| fault.name()).collect();
         format!(
-            "{{\"seed\":{},\"tag\":\"{VERSION_TAG}\",\"finding\":{},\"tries\":{attempts},\"nodes\":{},\"clients\":{},\"time_ms\":{},\"faults\":{},\"command\":{}}}",
+            "{{\"seed\":{},\"tag\":\"{SOURCE_HASH}\",\"finding\":{},\"tries\":{attempts},\"nodes\":{},\"clients\":{},\"time_ms\":{},\"faults\":{},\"command\":{}}}",
             scenario.seed,
             json_string(&failure.message),
-            scenario.nodes,
-            scenario.clients,
+            scenario.initial_nodes,
+            scenario.client_count,
             scenario.duration.as_millis(),
             json_string_array(&faults),
             json_string(command)
@@ -168,8 +169,11 @@ mod tests {
     use super::*;
 
     fn failing_case(failed_at: Option<Duration>) -> FailingCase {
-        let overrides =
-            ScenarioOverrides { nodes: Some(5), clients: Some(4), ..ScenarioOverrides::default() };
+        let overrides = ScenarioOverrides {
+            node_count: Some(5),
+            client_count: Some(4),
+            ..ScenarioOverrides::default()
+        };
         let scenario = Scenario::generate(17, &overrides);
         assert!(!scenario.faults.is_empty());
         FailingCase {
@@ -182,21 +186,21 @@ mod tests {
     #[test]
     fn each_reduction_makes_simulation_smaller() {
         let case = failing_case(Some(Duration::from_millis(40)));
-        let mut count = 0;
+        let mut reduction_count = 0;
         for overrides in candidate_reductions(&case)
             .into_iter()
             .filter_map(|reduction| case.reduced_overrides(reduction))
         {
-            let Scenario { nodes, clients, duration, faults, .. } =
+            let Scenario { initial_nodes, client_count, duration, faults, .. } =
                 Scenario::generate(17, &overrides);
-            let is_smaller = nodes < case.scenario.nodes
-                || clients < case.scenario.clients
+            let is_smaller = initial_nodes < case.scenario.initial_nodes
+                || client_count < case.scenario.client_count
                 || duration < case.scenario.duration
                 || faults.len() < case.scenario.faults.len();
             assert!(is_smaller, "{overrides:?}");
-            count += 1;
+            reduction_count += 1;
         }
-        assert!(count > case.scenario.faults.len() + 5, "{count}");
+        assert!(reduction_count > case.scenario.faults.len() + 5, "{reduction_count}");
     }
 
     #[test]
@@ -215,7 +219,7 @@ mod tests {
         let failure = SeedFailure { message: "it".to_owned(), failed_at: None };
         let case = FailingCase { overrides: no_faults, scenario, failure };
         assert_eq!(case.reduced_overrides(Reduction::RemoveFault(Fault::Cuts)), None);
-        assert_eq!(case.reduced_overrides(Reduction::Nodes(case.scenario.nodes)), None);
+        assert_eq!(case.reduced_overrides(Reduction::Nodes(case.scenario.initial_nodes)), None);
         assert_eq!(case.reduced_overrides(Reduction::Time(Duration::from_millis(1))), None);
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn run_in_subprocess(
     let (seeds, overrides) = (seed..=seed, overrides.clone());
     let mut pool = WorkerPool::start(PoolConfig {
         seeds,
-        jobs: 1,
+        worker_count: 1,
         overrides,
         seed_timeout: SIMULATION_TIMEOUT,
         detach_workers: false,
@@ -53,12 +53,12 @@ impl SeedFailure {
         let is_word = |word: &&str| {
             !word.is_empty() && word.chars().all(|letter| letter.is_ascii_lowercase())
         };
-        words.filter(is_word).take(SIGNATURE_WORDS).collect()
+        words.filter(is_word).take(SIGNATURE_WORD_COUNT).collect()
     }
 }
 
 /// The number of words in a failure's signature.
-const SIGNATURE_WORDS: usize = 4;
+const SIGNATURE_WORD_COUNT: usize = 4;
 
 #[cfg(test)]
 mod tests {

@@ -16,17 +16,17 @@ use super::pool::{PoolConfig, WorkerPool};
 use super::run::rerun_command;
 use super::worker::SeedReport;
 use super::{
-    CommandResult, EXIT_INTERRUPTED, EXIT_OK, EXIT_VIOLATION, SweepArgs, VERSION_TAG,
+    CommandResult, EXIT_INTERRUPTED, EXIT_OK, EXIT_VIOLATION, SOURCE_HASH, SweepArgs,
     overrides_to_args,
 };
 
 /// The accumulated results of the finished seeds.
 #[derive(Default)]
 struct SweepSummary {
-    seeds: u64,
-    steps: u64,
+    seed_count: u64,
+    step_count: u64,
     simulated_us: u64,
-    commits: u64,
+    commit_count: u64,
     completed_calls: u64,
     cpu_ms: u64,
     /// For each marker (a counter of a rare state): how often it was reached, and in how many
@@ -34,9 +34,9 @@ struct SweepSummary {
     markers: BTreeMap<String, (u64, u64)>,
     violations: Vec<(u64, String)>,
     /// The seeds in `violations` whose simulation died or timed out.
-    unfinished: Vec<u64>,
+    unfinished_seeds: Vec<u64>,
     /// The seeds with undecided checks, each with the number of such checks.
-    undecided: Vec<(u64, usize)>,
+    undecided_seeds: Vec<(u64, usize)>,
 }
 
 pub(super) fn sweep(args: &SweepArgs) -> CommandResult {
@@ -51,7 +51,7 @@ pub(super) fn sweep(args: &SweepArgs) -> CommandResult {
     let (mut summary, started_at) = (SweepSummary::default(), Instant::now());
     let config = PoolConfig {
         seeds: args.seeds.start..=args.seeds.end - 1,
-        jobs: args.jobs.unwrap_or(cpu_count),
+        worker_count: args.jobs.unwrap_or(cpu_count),
         overrides: args.overrides.to_overrides(),
         seed_timeout: Duration::from_secs(300),
         detach_workers: true,
@@ -70,14 +70,14 @@ pub(super) fn sweep(args: &SweepArgs) -> CommandResult {
         if let Some((seed, report)) = pool.poll_report().map_err(spawn_error)? {
             summary.add_report(seed, report);
         }
-        progress_bar.set_position(summary.seeds);
+        progress_bar.set_position(summary.seed_count);
         progress_bar.set_message(summary.progress_message());
     }
     let is_interrupted = has_more_work(&pool, &summary);
     drop(pool);
     progress_bar.finish_and_clear();
     summary.violations.sort();
-    summary.undecided.sort_unstable();
+    summary.undecided_seeds.sort_unstable();
     let mut text =
         if args.json { summary.to_json() } else { summary.to_text(started_at.elapsed(), args) };
     if is_interrupted && !args.json {
@@ -95,21 +95,21 @@ pub(super) fn sweep(args: &SweepArgs) -> CommandResult {
 
 impl SweepSummary {
     fn add_report(&mut self, seed: u64, report: SeedReport) {
-        self.seeds += 1;
-        self.steps += report.steps;
+        self.seed_count += 1;
+        self.step_count += report.steps;
         self.simulated_us += report.simulated_time.as_micros() as u64;
         self.cpu_ms += report.cpu_ms;
-        self.commits += report.commits;
+        self.commit_count += report.commits;
         self.completed_calls += report.completed_calls;
         for (name, count) in report.markers {
             let (total_hits, seed_count) = self.markers.entry(name).or_default();
             (*total_hits, *seed_count) = (*total_hits + count, *seed_count + 1);
         }
         if report.undecided > 0 {
-            self.undecided.push((seed, report.undecided));
+            self.undecided_seeds.push((seed, report.undecided));
         }
         if report.is_unfinished {
-            self.unfinished.push(seed);
+            self.unfinished_seeds.push(seed);
         }
         if let Some(violation) = report.violation {
             self.violations.push((seed, violation.replace('\n', "; ")));
@@ -126,20 +126,20 @@ impl SweepSummary {
     }
 
     fn to_text(&self, elapsed: Duration, args: &SweepArgs) -> String {
-        let hours = self.simulated_us as f64 / 3.6e9;
+        let simulated_hours = self.simulated_us as f64 / 3.6e9;
         let mut text = format!(
             "{} seeds in {:.1} s ({:.1} per second), {:.2} simulated hours, {} steps\nper \
              minute of CPU time: {:.2} simulated hours, {:.0} calls completed, {:.0} entries \
              committed\nper second of CPU time: {:.0} steps\n",
-            self.seeds,
+            self.seed_count,
             elapsed.as_secs_f64(),
-            self.seeds as f64 / elapsed.as_secs_f64().max(0.001),
-            hours,
-            self.steps,
-            self.per_cpu_minute(hours),
+            self.seed_count as f64 / elapsed.as_secs_f64().max(0.001),
+            simulated_hours,
+            self.step_count,
+            self.per_cpu_minute(simulated_hours),
             self.per_cpu_minute(self.completed_calls as f64),
-            self.per_cpu_minute(self.commits as f64),
-            self.per_cpu_minute(self.steps as f64) / 60.0,
+            self.per_cpu_minute(self.commit_count as f64),
+            self.per_cpu_minute(self.step_count as f64) / 60.0,
         );
         for (name, count) in self.marker_counts().filter(|(_, count)| *count > 0) {
             text += &format!("{count:>12}  {name}\n");
@@ -148,18 +148,20 @@ impl SweepSummary {
             text += &format!("       never  {name}\n");
         }
         text += "seeds that could detect a mutant, for mutants that need a rare state:\n";
-        for (mutant, marker, seeds) in self.mutant_coverage() {
-            let seeds = if seeds > 0 { seeds.to_string() } else { "none".to_owned() };
-            text += &format!("{seeds:>12}  {mutant} ({marker})\n");
+        for (mutant, marker, seed_count) in self.mutant_coverage() {
+            let seed_count =
+                if seed_count > 0 { seed_count.to_string() } else { "none".to_owned() };
+            text += &format!("{seed_count:>12}  {mutant} ({marker})\n");
         }
-        for (seed, checks) in &self.undecided {
+        for (seed, check_count) in &self.undecided_seeds {
             text += &format!(
-                "UNDECIDED seed {seed}@{VERSION_TAG}: {checks} checks reached their step limit\n"
+                "UNDECIDED seed {seed}@{SOURCE_HASH}: {check_count} checks reached their step \
+                 limit\n"
             );
         }
         if self.violations.is_empty() {
             return text
-                + if self.undecided.is_empty() {
+                + if self.undecided_seeds.is_empty() {
                     "nothing was found"
                 } else {
                     "nothing was found, but some checks are undecided"
@@ -167,7 +169,7 @@ impl SweepSummary {
         }
         let override_args = overrides_to_args(&args.overrides.to_overrides());
         for (seed, violation) in &self.violations {
-            text += &format!("FOUND seed {seed}@{VERSION_TAG}: {violation}\n");
+            text += &format!("FOUND seed {seed}@{SOURCE_HASH}: {violation}\n");
         }
         text + "replay the first with: "
             + &rerun_command("replay", self.violations[0].0, &override_args)
@@ -182,7 +184,7 @@ impl SweepSummary {
     }
 
     fn progress_message(&self) -> String {
-        match self.undecided.len() {
+        match self.undecided_seeds.len() {
             0 => format!("{} found", self.violations.len()),
             undecided => format!("{} found, {undecided} undecided", self.violations.len()),
         }
@@ -190,29 +192,30 @@ impl SweepSummary {
 
     fn to_json(&self) -> String {
         let violation_json = |(seed, message): &(u64, String)| {
-            let is_unfinished = self.unfinished.contains(seed);
+            let is_unfinished = self.unfinished_seeds.contains(seed);
             format!(
                 "{{\"seed\":{seed},\"text\":{},\"is_unfinished\":{is_unfinished}}}",
                 json_string(message)
             )
         };
         let violations: Vec<String> = self.violations.iter().map(violation_json).collect();
-        let undecided_json =
-            |(seed, checks): &(u64, usize)| format!("{{\"seed\":{seed},\"checks\":{checks}}}");
-        let undecided: Vec<String> = self.undecided.iter().map(undecided_json).collect();
+        let undecided_json = |(seed, check_count): &(u64, usize)| {
+            format!("{{\"seed\":{seed},\"checks\":{check_count}}}")
+        };
+        let undecided: Vec<String> = self.undecided_seeds.iter().map(undecided_json).collect();
         let marker_json = |(name, count): (&str, u64)| format!("{}:{count}", json_string(name));
         let markers: Vec<String> = self.marker_counts().map(marker_json).collect();
         let coverage = self
             .mutant_coverage()
-            .map(|(mutant, _, seeds)| format!("{}:{seeds}", json_string(mutant)));
+            .map(|(mutant, _, seed_count)| format!("{}:{seed_count}", json_string(mutant)));
         let coverage: Vec<String> = coverage.collect();
         format!(
-            "{{\"tag\":\"{VERSION_TAG}\",\"seeds\":{},\"steps\":{},\"simulated_s\":{:.3},\"cpu_ms\":{},\"commits\":{},\"answered\":{},\"markers\":{{{}}},\"could_find\":{{{}}},\"undecided\":[{}],\"findings\":[{}]}}",
-            self.seeds,
-            self.steps,
+            "{{\"tag\":\"{SOURCE_HASH}\",\"seeds\":{},\"steps\":{},\"simulated_s\":{:.3},\"cpu_ms\":{},\"commits\":{},\"answered\":{},\"markers\":{{{}}},\"could_find\":{{{}}},\"undecided\":[{}],\"findings\":[{}]}}",
+            self.seed_count,
+            self.step_count,
             self.simulated_us as f64 / 1e6,
             self.cpu_ms,
-            self.commits,
+            self.commit_count,
             self.completed_calls,
             markers.join(","),
             coverage.join(","),

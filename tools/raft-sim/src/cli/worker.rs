@@ -44,7 +44,7 @@ pub(super) fn run_worker(args: &WorkerArgs) -> u8 {
             steps: report.steps,
             simulated_time: report.simulated_time,
             cpu_ms: cpu_time_ms().saturating_sub(start_cpu_ms),
-            commits: report.commits,
+            commits: report.commit_count,
             completed_calls: report.response_count,
             undecided: report.undecided_checks.len(),
             markers: report.markers.into_iter().map(|(name, count)| (name.into(), count)).collect(),

@@ -31,7 +31,9 @@ impl DiskState {
             file.busy_until = file.busy_until.min(now);
             (file.map_count, file.handle_count) = (0, 0);
             has_unsynced |= file.has_unsynced_changes();
-            for page in file.pages.iter_mut().filter(|page| page.stale != 0 && page.dirty == 0) {
+            for page in
+                file.pages.iter_mut().filter(|page| page.stale_mask != 0 && page.dirty_mask == 0)
+            {
                 // A cache may drop clean pages at any time.
                 if file.pending_lengths.is_empty() && self.rng.below(4) == 0 {
                     page.drop_cache();
@@ -60,7 +62,7 @@ impl DiskState {
             let mut keep_len = 0;
             if entry.start <= now {
                 match &entry.undo {
-                    UndoAction::Write { old_bytes, grew: false, .. } => {
+                    UndoAction::Write { old_bytes, extends_file: false, .. } => {
                         keep_len = self.rng.below(old_bytes.len() as u64 + 1) as usize;
                         self.markers.hit(DiskMarker::CrashInWrite);
                     }
@@ -98,7 +100,7 @@ impl DiskState {
         for index in 0..self.directories.len() {
             self.apply_power_loss_to_directory(index, entry_mode, &files_with_loss);
         }
-        self.read_only = false;
+        self.is_read_only = false;
         self.misdirect_target = None;
         self.collect_garbage();
     }
@@ -115,24 +117,24 @@ impl DiskState {
     fn apply_power_loss_to_file(&mut self, file: &mut FileState, mode: SurvivalMode) -> bool {
         let mut has_loss = false;
         let pending_count = file.pending_lengths.len() as u64;
-        let kept = match mode {
+        let surviving_count = match mode {
             SurvivalMode::LoseAll => 0,
             SurvivalMode::KeepAll => pending_count,
             SurvivalMode::Random => self.rng.below(pending_count + 1),
         };
-        if kept < pending_count {
+        if surviving_count < pending_count {
             self.markers.hit(DiskMarker::LengthLost);
             has_loss = true;
         }
-        file.apply_pending_lengths(kept as usize);
+        file.apply_pending_lengths(surviving_count as usize);
         file.len = file.device_len;
         let page_count = file.len.div_ceil(PAGE_SIZE as u64);
         for page_index in file.dirty_pages_in(0, u64::MAX / 2) {
             if u64::from(page_index) >= page_count {
                 continue;
             }
-            let dirty_sectors = file.pages[page_index as usize].dirty;
-            let kept = match mode {
+            let dirty_sectors = file.pages[page_index as usize].dirty_mask;
+            let surviving_sectors = match mode {
                 SurvivalMode::LoseAll => 0,
                 SurvivalMode::KeepAll => dirty_sectors,
                 SurvivalMode::Random => match self.rng.below(4) {
@@ -141,15 +143,15 @@ impl DiskState {
                     _ => dirty_sectors & self.rng.next_u64() as u8,
                 },
             };
-            self.markers.hit(match kept {
+            self.markers.hit(match surviving_sectors {
                 0 => DiskMarker::PageLost,
-                kept if kept == dirty_sectors => DiskMarker::PageKept,
+                sectors if sectors == dirty_sectors => DiskMarker::PageKept,
                 _ => DiskMarker::PageTorn,
             });
-            has_loss |= kept != dirty_sectors;
+            has_loss |= surviving_sectors != dirty_sectors;
             let page = &mut file.pages[page_index as usize];
-            page.write_back(kept);
-            self.maybe_garble_sector(page, dirty_sectors & !kept);
+            page.write_back(surviving_sectors);
+            self.maybe_garble_sector(page, dirty_sectors & !surviving_sectors);
         }
         for page in &mut file.pages {
             page.drop_cache();
@@ -163,13 +165,13 @@ impl DiskState {
     }
 
     /// Randomly simulates that the power failed while the device was writing the first of the
-    /// `unwritten` sectors, which then has neither the old nor the new content.
-    fn maybe_garble_sector(&mut self, page: &mut Page, unwritten: u8) {
-        if unwritten == 0 || !self.rng.per_million(self.faults.garble_ppm) {
+    /// `unwritten_sectors` sectors, which then has neither the old nor the new content.
+    fn maybe_garble_sector(&mut self, page: &mut Page, unwritten_sectors: u8) {
+        if unwritten_sectors == 0 || !self.rng.per_million(self.faults.garble_ppm) {
             return;
         }
         self.markers.hit(DiskMarker::SectorGarbled);
-        let first_sector = unwritten & unwritten.wrapping_neg();
+        let first_sector = unwritten_sectors & unwritten_sectors.wrapping_neg();
         for range in sector_ranges(first_sector) {
             for byte in &mut page.device_mut()[range] {
                 *byte = self.rng.next_u64() as u8;
@@ -184,12 +186,12 @@ impl DiskState {
         files_with_loss: &[u32],
     ) {
         let mut directory = std::mem::take(&mut self.directories[index]);
-        let (lost_count, kept_changes) = directory.lose_power(&mut || self.survives(mode));
+        let (lost_count, surviving_changes) = directory.lose_power(&mut || self.survives(mode));
         self.directories[index] = directory;
         for _ in 0..lost_count {
             self.markers.hit(DiskMarker::NameLost);
         }
-        for change in kept_changes {
+        for change in surviving_changes {
             self.markers.hit(DiskMarker::NameKept);
             if linked_files(&change).any(|file_id| files_with_loss.contains(file_id)) {
                 self.markers.hit(DiskMarker::NameBeforeData);

@@ -18,9 +18,9 @@ pub(super) struct DirState {
     /// The entries that programs see.
     pub(super) entries: DirEntries,
     /// The entries on the device.
-    pub(super) durable: DirEntries,
+    pub(super) durable_entries: DirEntries,
     /// Changes that no sync has made durable, in order.
-    pub(super) pending: Vec<DirChange>,
+    pub(super) pending_changes: Vec<DirChange>,
     /// The time until which earlier operations keep the directory busy.
     pub(super) busy_until: u64,
 }
@@ -36,7 +36,7 @@ impl DirState {
             change.iter().map(|(name, _)| (name.clone(), self.entries.get(name).copied()));
         let inverse = inverse.collect();
         apply_change(&mut self.entries, &change);
-        self.pending.push(change);
+        self.pending_changes.push(change);
         inverse
     }
 
@@ -48,20 +48,20 @@ impl DirState {
         survives: &mut dyn FnMut() -> bool,
     ) -> (u64, Vec<DirChange>) {
         let mut lost_names: BTreeSet<String> = BTreeSet::new();
-        let mut kept = Vec::new();
+        let mut surviving_changes = Vec::new();
         let mut lost_count = 0;
-        for change in std::mem::take(&mut self.pending) {
+        for change in std::mem::take(&mut self.pending_changes) {
             let depends_on_lost = change.iter().any(|(name, _)| lost_names.contains(name));
             if depends_on_lost || !survives() {
                 lost_names.extend(change.into_iter().map(|(name, _)| name));
                 lost_count += 1;
                 continue;
             }
-            apply_change(&mut self.durable, &change);
-            kept.push(change);
+            apply_change(&mut self.durable_entries, &change);
+            surviving_changes.push(change);
         }
-        self.entries = self.durable.clone();
-        (lost_count, kept)
+        self.entries = self.durable_entries.clone();
+        (lost_count, surviving_changes)
     }
 }
 

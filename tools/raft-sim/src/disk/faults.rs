@@ -37,7 +37,7 @@ pub(crate) struct DiskFaults {
     /// old nor the new content.
     pub(crate) garble_ppm: u32,
     /// Whether reads can bypass the cache.
-    pub(crate) direct_reads: bool,
+    pub(crate) supports_direct_reads: bool,
 }
 
 impl Default for DiskFaults {
@@ -57,7 +57,7 @@ impl Default for DiskFaults {
             no_space_ppm: 0,
             capacity_bytes: u64::MAX,
             garble_ppm: 0,
-            direct_reads: true,
+            supports_direct_reads: true,
         }
     }
 }

@@ -16,11 +16,11 @@ pub(super) struct Page {
     /// The content on the device; `None` means zeros.
     pub(super) device: Option<PageBuffer>,
     /// Sectors that were written and may not be on the device.
-    pub(super) dirty: u8,
+    pub(super) dirty_mask: u8,
     /// Sectors that are marked as clean although the cache and the device differ.
-    pub(super) stale: u8,
+    pub(super) stale_mask: u8,
     /// Sectors that were reported as durable, but whose data on the device is wrong.
-    pub(super) corrupt: u8,
+    pub(super) corrupt_mask: u8,
     /// Whether the cache holds the page.
     pub(super) is_resident: bool,
 }
@@ -53,16 +53,16 @@ impl Page {
             }
             self.cache = Some(cache);
         }
-        self.dirty &= !sectors;
-        self.stale &= !sectors;
-        self.corrupt &= !sectors;
+        self.dirty_mask &= !sectors;
+        self.stale_mask &= !sectors;
+        self.corrupt_mask &= !sectors;
     }
 
     /// Removes the page from the cache.
     pub(super) fn drop_cache(&mut self) {
         self.cache = None;
-        self.dirty = 0;
-        self.stale = 0;
+        self.dirty_mask = 0;
+        self.stale_mask = 0;
         self.is_resident = false;
     }
 
@@ -70,12 +70,12 @@ impl Page {
     pub(super) fn corrupt_sectors(&mut self, sectors: u8, bytes: &[u8; PAGE_SIZE]) {
         if self.is_resident {
             self.cache_mut();
-            self.stale |= sectors & !self.dirty;
+            self.stale_mask |= sectors & !self.dirty_mask;
         }
         let device = self.device_mut();
         sector_ranges(sectors)
             .for_each(|range| device[range.clone()].copy_from_slice(&bytes[range]));
-        self.corrupt |= sectors;
+        self.corrupt_mask |= sectors;
     }
 }
 
@@ -126,12 +126,12 @@ impl FileState {
             let (page_index, start) = (position / PAGE_SIZE, position % PAGE_SIZE);
             let chunk_len = remaining.len().min(PAGE_SIZE - start);
             let page = self.page_mut(page_index);
-            let was_dirty = page.dirty != 0;
+            let was_dirty = page.dirty_mask != 0;
             page.cache_mut()[start..start + chunk_len].copy_from_slice(&remaining[..chunk_len]);
             // The kernel writes whole pages, so sectors that are wrongly marked as clean are
             // written too.
-            page.dirty |= sector_mask(start, start + chunk_len) | page.stale;
-            page.stale = 0;
+            page.dirty_mask |= sector_mask(start, start + chunk_len) | page.stale_mask;
+            page.stale_mask = 0;
             if !was_dirty {
                 self.dirty_pages.push(page_index as u32);
             }
@@ -178,8 +178,8 @@ impl FileState {
             let start = if page_index == first_page { offset_in_page } else { 0 };
             page.cache_mut()[start..].fill(0);
             let truncated_sectors = sector_mask(start.next_multiple_of(SECTOR_SIZE), PAGE_SIZE);
-            page.dirty &= !truncated_sectors;
-            page.stale &= !truncated_sectors;
+            page.dirty_mask &= !truncated_sectors;
+            page.stale_mask &= !truncated_sectors;
         }
     }
 
@@ -205,7 +205,7 @@ impl FileState {
             } else if let Some(device) = &mut page.device {
                 device[start..].fill(0);
             }
-            page.corrupt &= !sector_mask(start.next_multiple_of(SECTOR_SIZE), PAGE_SIZE);
+            page.corrupt_mask &= !sector_mask(start.next_multiple_of(SECTOR_SIZE), PAGE_SIZE);
         }
     }
 
@@ -217,7 +217,7 @@ impl FileState {
             .iter()
             .copied()
             .filter(|page_index| (first_page..end_page).contains(&u64::from(*page_index)))
-            .filter(|page_index| self.pages[*page_index as usize].dirty != 0)
+            .filter(|page_index| self.pages[*page_index as usize].dirty_mask != 0)
             .collect();
         page_indexes.sort_unstable();
         page_indexes.dedup();
@@ -227,7 +227,7 @@ impl FileState {
     /// Removes the pages that have become clean from `dirty_pages`.
     pub(super) fn prune_dirty_pages(&mut self) {
         let pages = &self.pages;
-        self.dirty_pages.retain(|page_index| pages[*page_index as usize].dirty != 0);
+        self.dirty_pages.retain(|page_index| pages[*page_index as usize].dirty_mask != 0);
     }
 
     pub(super) fn has_unsynced_changes(&self) -> bool {
@@ -235,6 +235,6 @@ impl FileState {
     }
 
     pub(super) fn has_dirty_pages(&self) -> bool {
-        self.dirty_pages.iter().any(|page_index| self.pages[*page_index as usize].dirty != 0)
+        self.dirty_pages.iter().any(|page_index| self.pages[*page_index as usize].dirty_mask != 0)
     }
 }

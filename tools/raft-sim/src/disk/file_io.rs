@@ -21,14 +21,14 @@ impl DiskState {
         let len = self.files[file_id as usize].len;
         let (span, bytes, result) = match self.simulate_file_io(IoKind::Write, file_id) {
             Ok(span) => (span, bytes, Ok(())),
-            Err(error) if self.read_only || bytes.is_empty() => return Err(error),
+            Err(error) if self.is_read_only || bytes.is_empty() => return Err(error),
             Err(error) => {
                 let partial_len = self.rng.below(bytes.len() as u64) as usize;
                 (TimeSpan { start: self.now - 1, end: self.now }, &bytes[..partial_len], Err(error))
             }
         };
-        let grew = result.is_ok() && end > len;
-        if grew {
+        let extends_file = result.is_ok() && end > len;
+        if extends_file {
             if self.is_out_of_space(end - len) {
                 return Err(no_space_error());
             }
@@ -36,7 +36,7 @@ impl DiskState {
         } else if result.is_err() && end > len {
             return result;
         }
-        self.write_to_cache(file_id, span, offset, bytes, grew);
+        self.write_to_cache(file_id, span, offset, bytes, extends_file);
         if self.rng.per_million(self.faults.writeback_ppm) {
             self.write_back_random_page(file_id, span);
         }
@@ -52,7 +52,7 @@ impl DiskState {
         span: TimeSpan,
         offset: u64,
         bytes: &[u8],
-        grew: bool,
+        extends_file: bool,
     ) {
         if bytes.is_empty() {
             return;
@@ -64,21 +64,24 @@ impl DiskState {
         let pages = start / PAGE_SIZE..end.div_ceil(PAGE_SIZE);
         let masks = pages.map(|page_index| {
             let page = file.page_mut(page_index);
-            (page.dirty, page.stale)
+            (page.dirty_mask, page.stale_mask)
         });
         let masks = masks.collect();
         file.write_at(offset, bytes);
-        self.record_undo(span, UndoAction::Write { file_id, offset, old_bytes, masks, grew });
+        self.record_undo(
+            span,
+            UndoAction::Write { file_id, offset, old_bytes, masks, extends_file },
+        );
     }
 
     fn pick_dirty_page(&mut self, file_id: u32) -> Option<u32> {
         let file = &self.files[file_id as usize];
-        let device_pages = file.device_len.div_ceil(PAGE_SIZE as u64);
-        let dirty = file.dirty_pages_in(0, device_pages * PAGE_SIZE as u64);
-        if dirty.is_empty() {
+        let device_page_count = file.device_len.div_ceil(PAGE_SIZE as u64);
+        let dirty_pages = file.dirty_pages_in(0, device_page_count * PAGE_SIZE as u64);
+        if dirty_pages.is_empty() {
             return None;
         }
-        Some(dirty[self.rng.below(dirty.len() as u64) as usize])
+        Some(dirty_pages[self.rng.below(dirty_pages.len() as u64) as usize])
     }
 
     fn save_pages_for_undo(&mut self, file_id: u32, span: TimeSpan, page_indexes: &[u32]) {
@@ -96,7 +99,7 @@ impl DiskState {
         let Some(page_index) = self.pick_dirty_page(file_id) else { return };
         self.save_pages_for_undo(file_id, span, &[page_index]);
         let page = self.files[file_id as usize].page_mut(page_index as usize);
-        page.write_back(page.dirty);
+        page.write_back(page.dirty_mask);
         self.markers.hit(DiskMarker::Writeback);
     }
 
@@ -107,7 +110,7 @@ impl DiskState {
         let file = &mut self.files[file_id as usize];
         file.has_writeback_error = true;
         let page = file.page_mut(page_index as usize);
-        page.stale |= std::mem::take(&mut page.dirty);
+        page.stale_mask |= std::mem::take(&mut page.dirty_mask);
         self.markers.hit(DiskMarker::WritebackFailed);
     }
 
@@ -120,8 +123,8 @@ impl DiskState {
             return Err(io_error());
         }
         let page_indexes = self.files[file_id as usize].dirty_pages_in(start, end);
-        let misdirected = self.pick_misdirected_page(file_id, &page_indexes);
-        self.make_durable(file_id, span, &page_indexes, misdirected);
+        let misdirected_page = self.pick_misdirected_page(file_id, &page_indexes);
+        self.make_durable(file_id, span, &page_indexes, misdirected_page);
         if self.files[file_id as usize].has_writeback_error {
             self.markers.hit(DiskMarker::LateErrorReported);
             self.save_pages_for_undo(file_id, span, &[]);
@@ -136,39 +139,42 @@ impl DiskState {
         file_id: u32,
         span: TimeSpan,
         page_indexes: &[u32],
-        misdirected: Option<u32>,
+        misdirected_page: Option<u32>,
     ) {
         let file = &mut self.files[file_id as usize];
-        let misdirected =
-            misdirected.map(|page_index| (page_index, file.pages[page_index as usize].clone()));
-        if !file.pending_lengths.is_empty() || misdirected.is_some() {
+        let misdirected_page = misdirected_page
+            .map(|page_index| (page_index, file.pages[page_index as usize].clone()));
+        if !file.pending_lengths.is_empty() || misdirected_page.is_some() {
             let before = Box::new(file.clone());
             file.apply_pending_lengths(file.pending_lengths.len());
             self.record_undo(span, UndoAction::FileUpdate { file_id, before });
         } else {
-            let mut device = Vec::new();
+            let mut old_device_bytes = Vec::new();
             let mut masks = Vec::with_capacity(page_indexes.len());
             for page_index in page_indexes {
                 let page = &file.pages[*page_index as usize];
-                masks.push((*page_index, [page.dirty, page.corrupt]));
+                masks.push((*page_index, [page.dirty_mask, page.corrupt_mask]));
                 let device_bytes = page.device_bytes();
-                sector_ranges(page.dirty)
-                    .for_each(|range| device.extend_from_slice(&device_bytes[range]));
+                sector_ranges(page.dirty_mask)
+                    .for_each(|range| old_device_bytes.extend_from_slice(&device_bytes[range]));
             }
-            self.record_undo(span, UndoAction::FileSync { file_id, masks, device_bytes: device });
+            self.record_undo(
+                span,
+                UndoAction::FileSync { file_id, masks, device_bytes: old_device_bytes },
+            );
         }
         let file = &mut self.files[file_id as usize];
         let mut overwrote_corruption = false;
         for page_index in page_indexes {
             let page = &mut file.pages[*page_index as usize];
-            overwrote_corruption |= page.corrupt & page.dirty != 0;
-            page.write_back(page.dirty);
+            overwrote_corruption |= page.corrupt_mask & page.dirty_mask != 0;
+            page.write_back(page.dirty_mask);
         }
         file.prune_dirty_pages();
         if overwrote_corruption {
             self.markers.hit(DiskMarker::DamageHealed);
         }
-        if let Some((page_index, before)) = misdirected {
+        if let Some((page_index, before)) = misdirected_page {
             self.misdirect(file_id, page_index, &before);
         }
     }
@@ -182,9 +188,9 @@ impl DiskState {
             let is_within_device_len = u64::from(page_index) * (PAGE_SIZE as u64) < file.device_len;
             let page = file.page_mut(page_index as usize);
             if reaches_device && is_within_device_len {
-                page.write_back(page.dirty);
+                page.write_back(page.dirty_mask);
             } else if keeps_cache {
-                page.stale |= std::mem::take(&mut page.dirty);
+                page.stale_mask |= std::mem::take(&mut page.dirty_mask);
             } else {
                 revert_dirty_sectors(page);
             }
@@ -198,7 +204,7 @@ impl DiskState {
 
     pub(super) fn maybe_become_read_only(&mut self) {
         if self.rng.per_million(self.faults.read_only_after_error_ppm) {
-            self.read_only = true;
+            self.is_read_only = true;
             self.markers.hit(DiskMarker::BecameReadOnly);
         }
     }
@@ -213,15 +219,15 @@ impl DiskState {
     /// Writes a page to the wrong location. `before` is the page's state before the sync.
     fn misdirect(&mut self, file_id: u32, page_index: u32, before: &Page) {
         let page_count = self.files[file_id as usize].device_len / PAGE_SIZE as u64;
-        let victim = if page_count > 1 { self.rng.below(page_count) } else { 0 };
-        if page_count < 2 || victim == u64::from(page_index) {
+        let victim_page = if page_count > 1 { self.rng.below(page_count) } else { 0 };
+        if page_count < 2 || victim_page == u64::from(page_index) {
             return;
         }
         let file = &mut self.files[file_id as usize];
         let page = file.page_mut(page_index as usize);
-        let written = *page.device_bytes();
-        page.corrupt_sectors(before.dirty, before.device_bytes());
-        file.page_mut(victim as usize).corrupt_sectors(before.dirty, &written);
+        let written_bytes = *page.device_bytes();
+        page.corrupt_sectors(before.dirty_mask, before.device_bytes());
+        file.page_mut(victim_page as usize).corrupt_sectors(before.dirty_mask, &written_bytes);
         self.markers.hit(DiskMarker::Misdirected);
         self.misdirected_files.push(file_id);
     }
@@ -239,7 +245,7 @@ impl DiskState {
         let Some(end) = end.filter(|end| *end <= file.len) else {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };
-        let mut from_device = bypass_cache && self.faults.direct_reads;
+        let mut from_device = bypass_cache && self.faults.supports_direct_reads;
         if from_device && file.has_unsynced_changes() {
             // A direct read first writes back the dirty pages in its range. If a length change
             // hasn't reached the device yet, the read uses the cache instead.
@@ -250,7 +256,7 @@ impl DiskState {
                 let file = &mut self.files[file_id as usize];
                 for page_index in page_indexes {
                     let page = file.page_mut(page_index as usize);
-                    page.write_back(page.dirty);
+                    page.write_back(page.dirty_mask);
                 }
                 file.prune_dirty_pages();
             }
@@ -267,7 +273,7 @@ impl DiskState {
             (start as usize / PAGE_SIZE, (end as usize).div_ceil(PAGE_SIZE));
         let mut read_corruption = false;
         for page in self.files[file_id as usize].pages.iter_mut().take(end_page).skip(first_page) {
-            read_corruption |= (from_device || !page.is_resident) && page.corrupt != 0;
+            read_corruption |= (from_device || !page.is_resident) && page.corrupt_mask != 0;
             page.is_resident |= !from_device;
         }
         if read_corruption {
@@ -282,15 +288,15 @@ impl DiskState {
         if file.map_count > 0 || !file.pending_lengths.is_empty() {
             return Ok(());
         }
-        let stale: Vec<u32> = (0..file.pages.len() as u32)
-            .filter(|page_index| file.pages[*page_index as usize].stale != 0)
+        let stale_pages: Vec<u32> = (0..file.pages.len() as u32)
+            .filter(|page_index| file.pages[*page_index as usize].stale_mask != 0)
             .collect();
-        if !stale.is_empty() {
-            self.save_pages_for_undo(file_id, span, &stale);
+        if !stale_pages.is_empty() {
+            self.save_pages_for_undo(file_id, span, &stale_pages);
             self.markers.hit(DiskMarker::StalePageDropped);
         }
         for page in &mut self.files[file_id as usize].pages {
-            if page.dirty == 0 {
+            if page.dirty_mask == 0 {
                 page.drop_cache();
             }
         }
@@ -300,7 +306,7 @@ impl DiskState {
 
 /// Replaces the dirty sectors in the cache with their contents on the device.
 fn revert_dirty_sectors(page: &mut Page) {
-    let sectors = std::mem::take(&mut page.dirty);
+    let sectors = std::mem::take(&mut page.dirty_mask);
     if let Some(mut cache) = page.cache.take() {
         let device_bytes = page.device_bytes();
         sector_ranges(sectors)

@@ -53,10 +53,10 @@ impl Disk for SimulatedDisk {
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         let mut state = self.lock_state();
-        let mut missing: Vec<&Path> =
+        let mut missing_dirs: Vec<&Path> =
             path.ancestors().filter(|path| state.find_directory(path).is_err()).collect();
-        missing.reverse();
-        for path in missing {
+        missing_dirs.reverse();
+        for path in missing_dirs {
             let span = state.simulate_io(IoKind::WriteMetadata, 0, 1)?;
             let dir_id = state.directories.len() as u32;
             state.directories.push(DirState::new(path.to_owned()));

@@ -113,7 +113,7 @@ impl SimulatedDisk {
 
     /// Whether the file system has become read-only, which lasts until the next power loss.
     pub(crate) fn is_read_only(&self) -> bool {
-        self.lock_state().read_only
+        self.lock_state().is_read_only
     }
 
     /// Permanently deletes everything on the disk. No process may be using the disk.
@@ -128,7 +128,7 @@ impl SimulatedDisk {
         state.locks.clear();
         state.misdirected_files.clear();
         state.misdirect_target = None;
-        state.read_only = false;
+        state.is_read_only = false;
     }
 
     /// Creates a disk with a fully durable copy of all files as programs see them at `now`.
@@ -148,8 +148,8 @@ impl SimulatedDisk {
             *file = file::FileState { pages, len, device_len: len, ..Default::default() };
         }
         for directory in &mut copy.directories {
-            directory.durable = directory.entries.clone();
-            directory.pending.clear();
+            directory.durable_entries = directory.entries.clone();
+            directory.pending_changes.clear();
         }
         copy.collect_garbage();
         SimulatedDisk { state: Arc::new(Mutex::new(copy)) }
@@ -171,8 +171,8 @@ impl SimulatedDisk {
         let (directory, name) = state.split_path(path)?;
         let directory = &mut state.directories[directory as usize];
         directory.entries.remove(&name).ok_or(io::ErrorKind::NotFound)?;
-        directory.durable.remove(&name);
-        for change in &mut directory.pending {
+        directory.durable_entries.remove(&name);
+        for change in &mut directory.pending_changes {
             change.retain(|(changed_name, _)| *changed_name != name);
         }
         state.collect_garbage();
@@ -183,9 +183,10 @@ impl SimulatedDisk {
     /// nor been reported as failed. Only names for which `name_filter` returns true are considered.
     pub(crate) fn find_unsynced_file(&self, name_filter: impl Fn(&str) -> bool) -> Option<PathBuf> {
         let state = self.lock_state();
-        let is_dirty = |file: u32| state.files[file as usize].has_dirty_pages();
-        let dirty_file =
-            state.visible_files().find(|(_, name, file)| name_filter(name) && is_dirty(*file));
+        let is_dirty = |file_id: u32| state.files[file_id as usize].has_dirty_pages();
+        let dirty_file = state
+            .visible_files()
+            .find(|(_, name, file_id)| name_filter(name) && is_dirty(*file_id));
         dirty_file.map(|(directory, name, _)| directory.join(name))
     }
 
@@ -193,8 +194,8 @@ impl SimulatedDisk {
     /// at `now`.
     pub(crate) fn flip_bit(&self, path: &Path, now: u64, offset: u64, bit: u8) -> io::Result<()> {
         let mut state = self.lock_state();
-        let file = state.find_on_device(path, now / NANOS_PER_MICRO)?;
-        state.flip_bit(file, offset * 8 + u64::from(bit % 8));
+        let file_id = state.find_on_device(path, now / NANOS_PER_MICRO)?;
+        state.flip_bit(file_id, offset * 8 + u64::from(bit % 8));
         Ok(())
     }
 
@@ -202,8 +203,8 @@ impl SimulatedDisk {
     /// never been written. The writes were reported as successful.
     pub(crate) fn lose_range(&self, path: &Path, now: u64, range: Range<u64>) -> io::Result<()> {
         let mut state = self.lock_state();
-        let file = state.find_on_device(path, now / NANOS_PER_MICRO)?;
-        state.lose_range(file, range.start, range.end);
+        let file_id = state.find_on_device(path, now / NANOS_PER_MICRO)?;
+        state.lose_range(file_id, range.start, range.end);
         Ok(())
     }
 
@@ -216,22 +217,24 @@ impl SimulatedDisk {
 
     /// Returns the path of the affected file for each misdirected write since the last call, or
     /// `None` if that file has been unlinked.
-    pub(crate) fn take_misdirected(&self) -> Vec<Option<PathBuf>> {
+    pub(crate) fn take_misdirected_files(&self) -> Vec<Option<PathBuf>> {
         let mut state = self.lock_state();
-        let files = std::mem::take(&mut state.misdirected_files);
-        let name = |file| state.visible_files().find(|(.., linked_file)| *linked_file == file);
-        files
+        let file_ids = std::mem::take(&mut state.misdirected_files);
+        let find_entry =
+            |file_id| state.visible_files().find(|(.., linked_file)| *linked_file == file_id);
+        file_ids
             .into_iter()
-            .map(|file| name(file).map(|(parent, name, _)| parent.join(name)))
+            .map(|file_id| find_entry(file_id).map(|(parent, name, _)| parent.join(name)))
             .collect()
     }
 
     /// Returns the files that programs see, with their lengths.
     pub(crate) fn files(&self) -> Vec<(PathBuf, u64)> {
         let state = self.lock_state();
-        let file_len = |file: u32| state.files[file as usize].len;
-        let files =
-            state.visible_files().map(|(parent, name, file)| (parent.join(name), file_len(file)));
+        let file_len = |file_id: u32| state.files[file_id as usize].len;
+        let files = state
+            .visible_files()
+            .map(|(parent, name, file_id)| (parent.join(name), file_len(file_id)));
         let mut sorted: Vec<(PathBuf, u64)> = files.collect();
         sorted.sort();
         sorted
@@ -244,8 +247,8 @@ impl SimulatedDisk {
         let state = self.lock_state();
         let mut files = Vec::new();
         for directory in state.directories_at(now / NANOS_PER_MICRO) {
-            for (name, file) in &directory.durable {
-                let len = state.file_at(*file, now / NANOS_PER_MICRO).device_len;
+            for (name, file_id) in &directory.durable_entries {
+                let len = state.file_at(*file_id, now / NANOS_PER_MICRO).device_len;
                 files.push((directory.path.join(name), len));
             }
         }

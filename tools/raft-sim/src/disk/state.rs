@@ -52,7 +52,7 @@ pub(super) struct DiskState {
     /// Whether the current sequence includes any operation.
     pub(super) has_performed_io: bool,
     pub(super) stalled_until: u64,
-    pub(super) read_only: bool,
+    pub(super) is_read_only: bool,
     /// The file whose next sync misdirects a page.
     pub(super) misdirect_target: Option<u32>,
     /// The affected file of each misdirected write.
@@ -88,7 +88,7 @@ impl DiskState {
             now: 0,
             has_performed_io: false,
             stalled_until: 0,
-            read_only: false,
+            is_read_only: false,
             misdirect_target: None,
             misdirected_files: Vec::new(),
             trace_hash: seed,
@@ -132,7 +132,8 @@ impl DiskState {
         let name = path.file_name().and_then(|name| name.to_str());
         let directories = self.directories_at(now);
         let parent = directories.iter().find(|parent| path.parent() == Some(parent.path.as_path()));
-        let file_id = parent.zip(name).and_then(|(parent, name)| parent.durable.get(name).copied());
+        let file_id =
+            parent.zip(name).and_then(|(parent, name)| parent.durable_entries.get(name).copied());
         file_id.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
@@ -166,7 +167,7 @@ impl DiskState {
         self.now = end;
         self.update_trace_hash(kind as u64 ^ target_id << 8);
         self.update_trace_hash(end);
-        if self.read_only && !matches!(kind, IoKind::Read | IoKind::ReadMetadata) {
+        if self.is_read_only && !matches!(kind, IoKind::Read | IoKind::ReadMetadata) {
             return Err(io::Error::from_raw_os_error(EROFS));
         }
         if self.rng.per_million(error_ppm) {
@@ -247,10 +248,10 @@ impl DiskState {
     pub(super) fn sync_entries(&mut self, dir_id: u32, span: TimeSpan) {
         let directory = &mut self.directories[dir_id as usize];
         directory.busy_until = span.end;
-        if !directory.pending.is_empty() {
-            let durable = directory.durable.clone();
-            let pending = std::mem::take(&mut directory.pending);
-            pending.iter().for_each(|change| apply_change(&mut directory.durable, change));
+        if !directory.pending_changes.is_empty() {
+            let durable = directory.durable_entries.clone();
+            let pending = std::mem::take(&mut directory.pending_changes);
+            pending.iter().for_each(|change| apply_change(&mut directory.durable_entries, change));
             self.record_undo(span, UndoAction::DirSync { dir_id, durable, pending });
         }
     }
@@ -268,10 +269,12 @@ impl DiskState {
     /// back.
     pub(super) fn collect_garbage(&mut self) {
         let mut is_live: Vec<bool> = self.files.iter().map(|file| file.handle_count > 0).collect();
-        let mut mark_live = |file: &u32| is_live[*file as usize] = true;
+        let mut mark_live = |file_id: &u32| is_live[*file_id as usize] = true;
         for directory in &self.directories {
-            let linked = directory.entries.values().chain(directory.durable.values());
-            linked.chain(directory.pending.iter().flat_map(linked_files)).for_each(&mut mark_live);
+            let linked = directory.entries.values().chain(directory.durable_entries.values());
+            linked
+                .chain(directory.pending_changes.iter().flat_map(linked_files))
+                .for_each(&mut mark_live);
         }
         for entry in &self.undo_log {
             match &entry.undo {
@@ -289,10 +292,10 @@ impl DiskState {
             }
         }
         self.free_file_ids.iter().for_each(mark_live);
-        for (file, is_live) in is_live.into_iter().enumerate() {
+        for (file_id, is_live) in is_live.into_iter().enumerate() {
             if !is_live {
-                self.files[file] = FileState::default();
-                self.free_file_ids.push(file as u32);
+                self.files[file_id] = FileState::default();
+                self.free_file_ids.push(file_id as u32);
             }
         }
     }

@@ -15,7 +15,13 @@ pub(super) struct UndoEntry {
 pub(super) enum UndoAction {
     /// Bytes were written to the cache. `masks` holds the previous `(dirty, stale)` masks of each
     /// touched page.
-    Write { file_id: u32, offset: u64, old_bytes: Vec<u8>, masks: Vec<(u8, u8)>, grew: bool },
+    Write {
+        file_id: u32,
+        offset: u64,
+        old_bytes: Vec<u8>,
+        masks: Vec<(u8, u8)>,
+        extends_file: bool,
+    },
     /// Dirty sectors were written to the device, or pages were changed in another way.
     PageUpdate { file_id: u32, before: Vec<(u32, Page)>, had_writeback_error: bool },
     /// A cheaper form of `PageUpdate` for an ordinary sync. It saves only the previous
@@ -60,16 +66,16 @@ impl UndoAction {
         keep_len: usize,
     ) {
         match self {
-            UndoAction::Write { file_id, offset, old_bytes, masks, grew } => {
+            UndoAction::Write { file_id, offset, old_bytes, masks, extends_file } => {
                 let file = &mut files[file_id as usize];
-                let keep_len = if grew { 0 } else { keep_len.min(old_bytes.len()) };
+                let keep_len = if extends_file { 0 } else { keep_len.min(old_bytes.len()) };
                 undo_write(file, offset, &old_bytes, &masks, keep_len);
             }
             UndoAction::PageUpdate { file_id, before, had_writeback_error } => {
                 let file = &mut files[file_id as usize];
                 file.has_writeback_error = had_writeback_error;
                 for (page_index, page) in before {
-                    if page.dirty != 0 {
+                    if page.dirty_mask != 0 {
                         file.dirty_pages.push(page_index);
                     }
                     *file.page_mut(page_index as usize) = page;
@@ -77,15 +83,15 @@ impl UndoAction {
             }
             UndoAction::FileSync { file_id, masks, device_bytes } => {
                 let file = &mut files[file_id as usize];
-                let mut saved = &device_bytes[..];
+                let mut saved_bytes = &device_bytes[..];
                 for (page_index, [dirty, corrupt]) in masks {
                     let page = file.page_mut(page_index as usize);
-                    (page.dirty, page.corrupt) = (dirty, corrupt);
+                    (page.dirty_mask, page.corrupt_mask) = (dirty, corrupt);
                     let target = page.device_mut();
                     for range in super::file::sector_ranges(dirty) {
-                        let (sector, rest) = saved.split_at(range.len());
+                        let (sector, rest) = saved_bytes.split_at(range.len());
                         target[range].copy_from_slice(sector);
-                        saved = rest;
+                        saved_bytes = rest;
                     }
                     file.dirty_pages.push(page_index);
                 }
@@ -99,12 +105,12 @@ impl UndoAction {
             UndoAction::DirUpdate { dir_id, before } => {
                 let directory = &mut directories[dir_id as usize];
                 super::directory::apply_change(&mut directory.entries, &before);
-                directory.pending.pop();
+                directory.pending_changes.pop();
             }
             UndoAction::DirSync { dir_id, durable, pending } => {
                 let directory = &mut directories[dir_id as usize];
-                directory.durable = durable;
-                directory.pending = pending;
+                directory.durable_entries = durable;
+                directory.pending_changes = pending;
             }
             UndoAction::CreateDir { dir_id } => directories[dir_id as usize].exists = false,
         }
@@ -129,7 +135,7 @@ fn undo_write(
             [restore_start - page_index * PAGE_SIZE..chunk_end - page_index * PAGE_SIZE]
             .copy_from_slice(&old_bytes[restore_start - start..chunk_end - start]);
         if restore_start == chunk_start {
-            (page.dirty, page.stale) = (*dirty, *stale);
+            (page.dirty_mask, page.stale_mask) = (*dirty, *stale);
         }
     }
     file.prune_dirty_pages();

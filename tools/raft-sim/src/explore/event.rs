@@ -51,7 +51,7 @@ pub(super) enum ModelEvent {
     /// A leadership transfer to this node is requested.
     TransferLeadership(u8),
     /// A membership change to this bit mask of voters is requested. Bit 0 is node 1.
-    ChangeMembers(u8),
+    ChangeMembership(u8),
     /// The disk has been busy for an election timeout.
     DiskStall,
     /// The node takes a snapshot.
@@ -111,7 +111,7 @@ impl ModelEvent {
             ModelEvent::Propose => LimitKind::Entry,
             ModelEvent::Read(_) => LimitKind::Read,
             ModelEvent::TransferLeadership(_) => LimitKind::Transfer,
-            ModelEvent::ChangeMembers(_) => LimitKind::MembershipChange,
+            ModelEvent::ChangeMembership(_) => LimitKind::MembershipChange,
             ModelEvent::DiskStall => LimitKind::Stall,
             ModelEvent::PersistHardState => LimitKind::FullDisk,
             ModelEvent::TakeSnapshot => LimitKind::Snapshot,
@@ -155,7 +155,7 @@ impl ModelEvent {
                 host.handle_port_closed(followed_leader(host).expect("the node follows a leader"))
             }
             ModelEvent::Persist(count) => host.persist(usize::from(count)),
-            ModelEvent::PersistHardState => host.persist_votes(),
+            ModelEvent::PersistHardState => host.persist_hard_state(),
             ModelEvent::Restart { durable_writes, keeps_next_hard_state } => {
                 host.crash(usize::from(durable_writes), keeps_next_hard_state);
                 host.start_with_default_seed();
@@ -172,10 +172,11 @@ impl ModelEvent {
                 let to = NodeId::new(to.into());
                 host.handle(Input::TransferLeadership { token, to, reason: "asked for" });
             }
-            ModelEvent::ChangeMembers(mask) => {
+            ModelEvent::ChangeMembership(voter_mask) => {
                 let expected_index = host.raft().configuration().0;
-                let members =
-                    node_ids_in_mask(mask).map(|id| member_info(id, MemberRole::Voter)).collect();
+                let members = node_ids_in_mask(voter_mask)
+                    .map(|id| member_info(id, MemberRole::Voter))
+                    .collect();
                 host.handle(Input::ChangeMembership { token, expected_index, members });
             }
             ModelEvent::DiskStall => host.handle(Input::DiskWaiting(host.config.election_timeout)),

@@ -47,14 +47,14 @@ const HEARTBEAT_FIELDS: &[&str] = &["last_advanced_at"];
 
 /// Returns the names of the fields that have no effect in this scope.
 pub(super) fn ignored_fields(scope: &Scope) -> Vec<&'static str> {
-    let has_changes = scope.membership_changes > 0 || scope.setup.contains("members");
-    let has_changes = has_changes || scope.transfers > 0 || scope.stalls > 0;
+    let has_changes = scope.max_membership_changes > 0 || scope.setup.contains("members");
+    let has_changes = has_changes || scope.max_transfers > 0 || scope.max_stalls > 0;
     let groups = [
         (ALWAYS_IGNORED_FIELDS, true),
         (LEASE_FIELDS, !scope.setup.contains("leases=on")),
         (TRANSFER_AND_MEMBERSHIP_FIELDS, !has_changes),
-        (READ_FIELDS, scope.reads == 0),
-        (HEARTBEAT_FIELDS, scope.heartbeats == 0),
+        (READ_FIELDS, scope.max_reads == 0),
+        (HEARTBEAT_FIELDS, scope.max_heartbeats == 0),
     ];
     groups
         .iter()
@@ -65,7 +65,7 @@ pub(super) fn ignored_fields(scope: &Scope) -> Vec<&'static str> {
 }
 
 /// Returns the fingerprint of a node. All of its outputs must have been processed.
-pub(super) fn hash_host(host: &ScriptHost, ignored: &[&str]) -> u128 {
+pub(super) fn hash_host(host: &ScriptHost, ignored_fields: &[&str]) -> u128 {
     let ScriptHost {
         disk,
         pending_writes,
@@ -74,7 +74,7 @@ pub(super) fn hash_host(host: &ScriptHost, ignored: &[&str]) -> u128 {
         entries,
         base,
         released_through,
-        last_read,
+        last_read_ranges,
         ..
     } = host;
     let ScriptDisk {
@@ -111,23 +111,23 @@ pub(super) fn hash_host(host: &ScriptHost, ignored: &[&str]) -> u128 {
             .as_ref()
             .map(|partial_snapshot| (partial_snapshot.snapshot, partial_snapshot.bytes.len()))
     ));
-    append(format_args!("{:?} {base:?} {:?} ", state_machine.last, entry_digests(entries)));
-    append(format_args!("{released_through:?} {last_read:?}"));
-    hash_normalized(&text, ignored, host.now, host.config.election_timeout)
+    append(format_args!("{:?} {base:?} {:?} ", state_machine.last_applied, entry_digests(entries)));
+    append(format_args!("{released_through:?} {last_read_ranges:?}"));
+    hash_normalized(&text, ignored_fields, host.now, host.config.election_timeout)
 }
 
 /// Returns the fingerprint of arbitrary `Debug` output whose times are from the clock of `host`.
-pub(super) fn hash_text(text: &str, ignored: &[&str], host: &ScriptHost) -> u128 {
-    hash_normalized(text, ignored, host.now, host.config.election_timeout)
+pub(super) fn hash_text(text: &str, ignored_fields: &[&str], host: &ScriptHost) -> u128 {
+    hash_normalized(text, ignored_fields, host.now, host.config.election_timeout)
 }
 
-pub(super) fn hash_packet(packet: &[Message], ignored: &[&str]) -> u128 {
-    let fingerprints = packet.iter().map(|message| hash_message(message, ignored));
+pub(super) fn hash_packet(packet: &[Message], ignored_fields: &[&str]) -> u128 {
+    let fingerprints = packet.iter().map(|message| hash_message(message, ignored_fields));
     let combine = |hasher: Hash128, fingerprint: u128| hasher.bytes(&fingerprint.to_le_bytes());
     fingerprints.fold(Hash128::new(), combine).finish()
 }
 
-fn hash_message(message: &Message, ignored: &[&str]) -> u128 {
+fn hash_message(message: &Message, ignored_fields: &[&str]) -> u128 {
     let mut text = format!("{message:?}");
     // The `Debug` output of a batch includes only its first and last entry.
     if let MessageBody::Append(AppendEntries { batch: Some(batch), .. }) = &message.body {
@@ -137,7 +137,7 @@ fn hash_message(message: &Message, ignored: &[&str]) -> u128 {
                 .expect("writing to a String cannot fail");
         }
     }
-    hash_normalized(&text, ignored, Time::ZERO, Duration::ZERO)
+    hash_normalized(&text, ignored_fields, Time::ZERO, Duration::ZERO)
 }
 
 /// Returns the id and the payload hash of each entry.
@@ -146,7 +146,12 @@ fn entry_digests(entries: &[StoredEntry]) -> Vec<(LogId, u128)> {
     entries.iter().map(|entry| (entry.header.id, hash(&entry.payload))).collect()
 }
 
-fn hash_normalized(text: &str, ignored: &[&str], now: Time, election_timeout: Duration) -> u128 {
+fn hash_normalized(
+    text: &str,
+    ignored_fields: &[&str],
+    now: Time,
+    election_timeout: Duration,
+) -> u128 {
     let mut normalized = Vec::with_capacity(text.len());
     let mut input = text.bytes().peekable();
     let mut token = String::new();
@@ -165,7 +170,7 @@ fn hash_normalized(text: &str, ignored: &[&str], now: Time, election_timeout: Du
         while let Some(byte) = input.next_if(is_token_byte) {
             token.push(char::from(byte));
         }
-        if input.peek() == Some(&b':') && ignored.contains(&token.as_str()) {
+        if input.peek() == Some(&b':') && ignored_fields.contains(&token.as_str()) {
             skip_value(&mut input);
         } else if let Some(time) = parse_timestamp(&token) {
             normalized.extend(relative_time(time, now, election_timeout).to_le_bytes());
@@ -219,9 +224,9 @@ fn is_log_time(token: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn fingerprint_at(text: &str, now: u64) -> u128 {
-        let now = Time::from_nanos(1_000_000_000_000_000_000 + now);
-        hash_normalized(text, &["random"], now, Duration::from_nanos(100))
+    fn fingerprint_at(text: &str, elapsed_nanos: u64) -> u128 {
+        let elapsed_nanos = Time::from_nanos(1_000_000_000_000_000_000 + elapsed_nanos);
+        hash_normalized(text, &["random"], elapsed_nanos, Duration::from_nanos(100))
     }
 
     #[test]

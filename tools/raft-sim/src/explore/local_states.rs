@@ -35,7 +35,7 @@ pub(super) struct TransitionEffect {
 }
 
 pub(super) struct LocalStateCache {
-    pub(super) nodes: NodeStateCache,
+    pub(super) node_states: NodeStateCache,
     inboxes: Interner<Vec<u32>>,
     states: Vec<(NodeStateId, u32)>,
     ids: HashMap<(NodeStateId, u32), LocalStateId>,
@@ -65,9 +65,9 @@ fn inbox_after(inbox: &[u32], event: ModelEvent) -> Vec<u32> {
 }
 
 impl LocalStateCache {
-    pub(super) fn new(scope: Scope, cut: BTreeSet<(u16, u16)>) -> LocalStateCache {
+    pub(super) fn new(scope: Scope, cut_links: BTreeSet<(u16, u16)>) -> LocalStateCache {
         LocalStateCache {
-            nodes: NodeStateCache::new(scope, cut),
+            node_states: NodeStateCache::new(scope, cut_links),
             inboxes: Interner::default(),
             states: Vec::new(),
             ids: HashMap::default(),
@@ -76,8 +76,8 @@ impl LocalStateCache {
         }
     }
 
-    pub(super) fn node_state_id(&self, local_id: LocalStateId) -> NodeStateId {
-        self.states[local_id as usize].0
+    pub(super) fn node_state_id(&self, state_id: LocalStateId) -> NodeStateId {
+        self.states[state_id as usize].0
     }
 
     /// Returns the id of the local state with this node state and inbox, after discarding obsolete
@@ -87,7 +87,7 @@ impl LocalStateCache {
         node_state_id: NodeStateId,
         mut inbox: Vec<u32>,
     ) -> LocalStateId {
-        inbox.retain(|packet_id| !self.nodes.is_obsolete(node_state_id, *packet_id));
+        inbox.retain(|packet_id| !self.node_states.is_obsolete(node_state_id, *packet_id));
         let key = (node_state_id, self.inboxes.intern(inbox));
         let next_id = self.states.len() as LocalStateId;
         let id = *self.ids.entry(key).or_insert(next_id);
@@ -100,53 +100,54 @@ impl LocalStateCache {
 
     /// Adds the packets of an outbox that are addressed to this node to its inbox, and returns the
     /// new local state.
-    pub(super) fn enqueue(&mut self, local_id: LocalStateId, outbox_id: u32) -> LocalStateId {
-        if let Some(cached) = self.enqueue_cache.get(&(local_id, outbox_id)) {
+    pub(super) fn enqueue(&mut self, state_id: LocalStateId, outbox_id: u32) -> LocalStateId {
+        if let Some(cached) = self.enqueue_cache.get(&(state_id, outbox_id)) {
             return *cached;
         }
-        let (node_state_id, inbox_id) = self.states[local_id as usize];
-        let recipient = self.nodes.host(node_state_id).local_member();
+        let (node_state_id, inbox_id) = self.states[state_id as usize];
+        let recipient = self.node_states.host(node_state_id).local_member();
         let mut inbox = self.inboxes.get(inbox_id).to_vec();
-        let is_for_recipient = |packet_id: &&u32| self.nodes.packet(**packet_id)[0].to == recipient;
-        inbox.extend(self.nodes.outbox(outbox_id).iter().filter(is_for_recipient));
-        inbox.sort_by_key(|packet_id| self.nodes.packet(*packet_id)[0].from);
+        let is_for_recipient =
+            |packet_id: &&u32| self.node_states.packet(**packet_id)[0].to == recipient;
+        inbox.extend(self.node_states.outbox(outbox_id).iter().filter(is_for_recipient));
+        inbox.sort_by_key(|packet_id| self.node_states.packet(*packet_id)[0].from);
         let next = self.intern(node_state_id, inbox);
-        self.enqueue_cache.insert((local_id, outbox_id), next);
+        self.enqueue_cache.insert((state_id, outbox_id), next);
         next
     }
 
     /// Returns all messages in the inboxes of these local states.
-    pub(super) fn in_flight(&self, local_ids: &[LocalStateId]) -> Vec<Message> {
+    pub(super) fn messages_in_flight(&self, state_ids: &[LocalStateId]) -> Vec<Message> {
         let inboxes =
-            local_ids.iter().map(|local_id| self.inboxes.get(self.states[*local_id as usize].1));
+            state_ids.iter().map(|state_id| self.inboxes.get(self.states[*state_id as usize].1));
         let packets = inboxes.flat_map(|inbox| inbox.iter());
-        packets.flat_map(|packet| self.nodes.packet(*packet).iter().cloned()).collect()
+        packets.flat_map(|packet_id| self.node_states.packet(*packet_id).iter().cloned()).collect()
     }
 
     /// Returns the transitions from a local state that have any effect. If several events have the
     /// same effect, only the first is kept.
-    pub(super) fn transitions(&mut self, local_id: LocalStateId) -> Rc<[Transition]> {
-        if let Some(cached) = &self.transitions[local_id as usize] {
+    pub(super) fn transitions(&mut self, state_id: LocalStateId) -> Rc<[Transition]> {
+        if let Some(cached) = &self.transitions[state_id as usize] {
             return Rc::clone(cached);
         }
-        let (node_state_id, inbox) = self.states[local_id as usize];
-        let inbox = Rc::clone(self.inboxes.get(inbox));
+        let (node_state_id, inbox_id) = self.states[state_id as usize];
+        let inbox = Rc::clone(self.inboxes.get(inbox_id));
         let mut transitions: Vec<Transition> = Vec::new();
-        for event in self.nodes.enabled_events(node_state_id, &inbox) {
-            let limit_kind = event.limit_kind(self.nodes.host(node_state_id));
-            let outcome = match self.nodes.transition(node_state_id, event) {
-                Ok(step) => {
-                    let next = self.intern(step.next, inbox_after(&inbox, event));
+        for event in self.node_states.enabled_events(node_state_id, &inbox) {
+            let limit_kind = event.limit_kind(self.node_states.host(node_state_id));
+            let outcome = match self.node_states.transition(node_state_id, event) {
+                Ok(node_transition) => {
+                    let next = self.intern(node_transition.next, inbox_after(&inbox, event));
                     Ok(TransitionEffect {
                         next,
-                        outbox_id: step.outbox_id,
-                        reads_id: step.reads_id,
+                        outbox_id: node_transition.outbox_id,
+                        reads_id: node_transition.reads_id,
                     })
                 }
                 Err(violation) => Err(violation),
             };
             let has_effect =
-                outcome != Ok(TransitionEffect { next: local_id, outbox_id: 0, reads_id: 0 });
+                outcome != Ok(TransitionEffect { next: state_id, outbox_id: 0, reads_id: 0 });
             let is_duplicate = transitions
                 .iter()
                 .any(|existing| existing.limit_kind == limit_kind && existing.outcome == outcome);
@@ -155,7 +156,7 @@ impl LocalStateCache {
             }
         }
         let transitions: Rc<[Transition]> = transitions.into();
-        self.transitions[local_id as usize] = Some(Rc::clone(&transitions));
+        self.transitions[state_id as usize] = Some(Rc::clone(&transitions));
         transitions
     }
 }

@@ -35,13 +35,13 @@ pub struct ExploreOptions<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ExploreReport {
     /// The number of cluster states that were reached.
-    pub states: usize,
+    pub reached_states: usize,
     /// The number of reached states in which every possible event was tried.
-    pub visited: usize,
+    pub visited_states: usize,
     /// The number of transitions taken between cluster states.
-    pub steps: u64,
+    pub transition_count: u64,
     /// The number of distinct states of individual nodes.
-    pub node_states: usize,
+    pub node_state_count: usize,
     /// The number of times that the core was run.
     pub core_runs: usize,
 }
@@ -50,7 +50,7 @@ impl ExploreReport {
     /// Whether all reachable states were visited.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
-        self.visited == self.states
+        self.visited_states == self.reached_states
     }
 }
 

@@ -54,17 +54,17 @@ fn setup_script(cluster_args: &str, commands: &[&[&str]]) -> String {
 /// Returns all predefined scopes.
 #[must_use]
 pub fn predefined_scopes() -> Vec<NamedScope> {
-    let fresh = Scope::two_elections();
+    let new_cluster = Scope::two_elections();
     let with_leader = Scope {
-        elections: 1,
+        max_elections: 1,
         setup: setup_script("3 pre-vote=off", &[ELECT_LEADER]),
-        ..fresh.clone()
+        ..new_cluster.clone()
     };
     [
-        election_scopes(&fresh, &with_leader),
+        election_scopes(&new_cluster, &with_leader),
         closed_port_scopes(),
         request_scopes(&with_leader),
-        membership_scopes(&fresh, &with_leader),
+        membership_scopes(&new_cluster, &with_leader),
         snapshot_scopes(&with_leader),
         rollback_scopes(),
     ]
@@ -73,68 +73,77 @@ pub fn predefined_scopes() -> Vec<NamedScope> {
 
 /// Scopes in which a node restarts from an old disk image, to test the rollback protocol.
 fn rollback_scopes() -> Vec<NamedScope> {
-    let base =
-        Scope { elections: 1, crashes: 1, recovery_interval: 5, ..Scope::with_setup("cluster 3") };
+    let base = Scope {
+        max_elections: 1,
+        max_crashes: 1,
+        recovery_interval: 5,
+        ..Scope::with_setup("cluster 3")
+    };
     vec![
         NamedScope {
             name: "rollback",
             description: "a node restarts from an old disk image, and the only witness has restarted",
-            scope: Scope { rollback_terms: Some(0), elections: 2, ..base.clone() },
+            scope: Scope { rollback_terms: Some(0), max_elections: 2, ..base.clone() },
         },
         NamedScope {
             name: "rollback-one-term",
             description: "the image lacks a vote, so a term may get two leaders",
-            scope: Scope { rollback_terms: Some(1), entries: 1, ..base.clone() },
+            scope: Scope { rollback_terms: Some(1), max_entries: 1, ..base.clone() },
         },
         NamedScope {
             name: "rollback-two-terms",
             description: "the witness may return with a higher term than the majority's",
-            scope: Scope { rollback_terms: Some(2), heartbeats: 1, ..base },
+            scope: Scope { rollback_terms: Some(2), max_heartbeats: 1, ..base },
         },
     ]
 }
 
 /// Scopes for elections, crashes and diverging logs.
-fn election_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
+fn election_scopes(new_cluster: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
     vec![
         NamedScope {
             name: "elections",
             description: "three elections, including concurrent candidates",
-            scope: Scope { elections: 3, ..fresh.clone() },
+            scope: Scope { max_elections: 3, ..new_cluster.clone() },
         },
         NamedScope {
             name: "split-votes",
             description: "nodes whose clocks run in step, so that only randomness resolves a split vote",
-            scope: Scope { recovery_interval: 5, ..fresh.clone() },
+            scope: Scope { recovery_interval: 5, ..new_cluster.clone() },
         },
         NamedScope {
             name: "crashes",
             description: "two elections and a crash",
-            scope: Scope { crashes: 1, ..fresh.clone() },
+            scope: Scope { max_crashes: 1, ..new_cluster.clone() },
         },
         NamedScope {
             name: "entries",
             description: "two elections and an entry, with a message that arrives twice or out of order",
-            scope: Scope { entries: 1, duplicates: 1, reorderings: 1, ..with_leader.clone() },
+            scope: Scope {
+                max_entries: 1,
+                max_duplicates: 1,
+                max_reorderings: 1,
+                ..with_leader.clone()
+            },
         },
         NamedScope {
             name: "logs",
             description: "two elections after a leader has written unreplicated entries",
             scope: Scope {
-                elections: 2,
+                max_elections: 2,
                 recovery_interval: 5,
                 setup: setup_script("3 pre-vote=off", &[ELECT_LEADER, APPEND_UNREPLICATED]),
-                ..fresh.clone()
+                ..new_cluster.clone()
             },
         },
         NamedScope {
             name: "pre-vote",
             description: "nodes that run a pre-vote before they campaign",
             scope: Scope {
-                elections: 2,
+                max_elections: 2,
                 recovery_interval: 20,
                 setup: setup_script("3", &[ELECT_LEADER, APPEND_UNREPLICATED]),
-                ..fresh.clone()
+                ..new_cluster.clone()
             },
         },
     ]
@@ -145,7 +154,7 @@ fn election_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
 fn closed_port_scopes() -> Vec<NamedScope> {
     let connect_followers: &[&str] = &["connect 2 3", "connect 3 2"];
     let scope = |cluster_args| Scope {
-        closed_ports: 2,
+        max_closed_ports: 2,
         recovery_interval: 50,
         ..Scope::with_setup(&setup_script(cluster_args, &[ELECT_LEADER, connect_followers]))
     };
@@ -158,7 +167,7 @@ fn closed_port_scopes() -> Vec<NamedScope> {
         NamedScope {
             name: "leases",
             description: "like closed-ports, with followers that have granted leases",
-            scope: Scope { elections: 1, ..scope("3 leases=on") },
+            scope: Scope { max_elections: 1, ..scope("3 leases=on") },
         },
     ]
 }
@@ -169,27 +178,33 @@ fn request_scopes(with_leader: &Scope) -> Vec<NamedScope> {
         NamedScope {
             name: "reads",
             description: "a read at any node, while a leader is replaced",
-            scope: Scope { reads: 1, entries: 1, ..with_leader.clone() },
+            scope: Scope { max_reads: 1, max_entries: 1, ..with_leader.clone() },
         },
         NamedScope {
             name: "reads-and-crashes",
             description: "two reads at nodes that crash",
-            scope: Scope { elections: 0, reads: 2, entries: 1, crashes: 1, ..with_leader.clone() },
+            scope: Scope {
+                max_elections: 0,
+                max_reads: 2,
+                max_entries: 1,
+                max_crashes: 1,
+                ..with_leader.clone()
+            },
         },
         NamedScope {
             name: "full-disks",
             description: "nodes that have disk space for the term and vote, but initially not for entries",
-            scope: Scope { full_disks: 1, entries: 1, ..with_leader.clone() },
+            scope: Scope { max_full_disks: 1, max_entries: 1, ..with_leader.clone() },
         },
         NamedScope {
             name: "transfers",
             description: "a leader that transfers its leadership, or should because its disk is stalled",
             scope: Scope {
-                elections: 0,
-                transfers: 1,
-                stalls: 1,
-                entries: 1,
-                heartbeats: 1,
+                max_elections: 0,
+                max_transfers: 1,
+                max_stalls: 1,
+                max_entries: 1,
+                max_heartbeats: 1,
                 recovery_interval: 500,
                 ..with_leader.clone()
             },
@@ -198,15 +213,15 @@ fn request_scopes(with_leader: &Scope) -> Vec<NamedScope> {
 }
 
 /// Scopes for membership changes.
-fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
+fn membership_scopes(new_cluster: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
     vec![
         NamedScope {
             name: "members",
             description: "a membership change that replaces one of three voters",
             scope: Scope {
-                membership_changes: 1,
+                max_membership_changes: 1,
                 voter_sets: vec![0b1011, 0b1110],
-                elections: 0,
+                max_elections: 0,
                 recovery_interval: 100,
                 setup: setup_script("3 spare=1 pre-vote=off", &[ELECT_LEADER]),
                 ..with_leader.clone()
@@ -216,7 +231,7 @@ fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
             name: "two-changes",
             description: "membership changes by two leaders in a cluster of four nodes",
             scope: Scope {
-                membership_changes: 2,
+                max_membership_changes: 2,
                 voter_sets: vec![0b0111, 0b1110],
                 setup: setup_script("4 pre-vote=off", &[ELECT_LEADER]),
                 ..with_leader.clone()
@@ -226,29 +241,29 @@ fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
             name: "joint",
             description: "each step of a membership change, with the leader or another node down",
             scope: Scope {
-                elections: 0,
+                max_elections: 0,
                 recovery_interval: 1,
                 setup: setup_script("3 spare=1 pre-vote=off", &[ELECT_LEADER, REPLACE_FOLLOWER]),
-                ..fresh.clone()
+                ..new_cluster.clone()
             },
         },
         NamedScope {
             name: "leaving",
             description: "a leader that crashes while it is being removed",
             scope: Scope {
-                elections: 0,
-                crashes: 1,
+                max_elections: 0,
+                max_crashes: 1,
                 recovery_interval: 500,
                 setup: setup_script("3 spare=1 pre-vote=off", &[ELECT_LEADER, REPLACE_LEADER]),
-                ..fresh.clone()
+                ..new_cluster.clone()
             },
         },
         NamedScope {
             name: "last-voter",
             description: "a leader of two nodes that removes itself, and crashes",
             scope: Scope {
-                elections: 2,
-                crashes: 1,
+                max_elections: 2,
+                max_crashes: 1,
                 recovery_interval: 1,
                 setup: setup_script(
                     "2 pre-vote=off",
@@ -261,12 +276,12 @@ fn membership_scopes(fresh: &Scope, with_leader: &Scope) -> Vec<NamedScope> {
             name: "replaced-change",
             description: "a membership change that another leader replaces with its own",
             scope: Scope {
-                elections: 2,
-                heartbeats: 1,
-                membership_changes: 1,
+                max_elections: 2,
+                max_heartbeats: 1,
+                max_membership_changes: 1,
                 voter_sets: vec![0b1110],
                 setup: setup_script("4 pre-vote=off", &[ELECT_LEADER, PARTITION_DURING_REMOVAL]),
-                ..fresh.clone()
+                ..new_cluster.clone()
             },
         },
     ]
@@ -291,10 +306,10 @@ fn snapshot_scopes(with_leader: &Scope) -> Vec<NamedScope> {
             name: "compaction",
             description: "nodes that compact their logs and crash",
             scope: Scope {
-                elections: 0,
-                entries: 1,
-                heartbeats: 1,
-                crashes: 1,
+                max_elections: 0,
+                max_entries: 1,
+                max_heartbeats: 1,
+                max_crashes: 1,
                 recovery_interval: 500,
                 setup: setup_script(
                     "3 pre-vote=off inflight=1600",

@@ -34,10 +34,10 @@ pub(super) struct NodeView {
     pub(super) is_leader: bool,
     pub(super) log: PackedLog,
     pub(super) durable_log: PackedLog,
-    pub(super) commit: Index,
+    pub(super) commit_index: Index,
     /// Bit masks of the outgoing and the incoming voters of the active configuration. Bit 0 is
     /// node 1.
-    pub(super) voters: [u8; 2],
+    pub(super) voter_masks: [u8; 2],
 }
 
 /// The result of applying an event to a node state.
@@ -200,9 +200,9 @@ impl NodeStateCache {
         let effects = apply_event(self.host(state_id), event, &self.packets);
         let transition = match effects {
             Ok((host, sent, reads)) => {
-                let (outbox_id, reads) =
+                let (outbox_id, reads_id) =
                     (self.intern_outbox(sent), self.read_outcomes.intern(reads));
-                Ok(NodeTransition { next: self.intern_state(host), outbox_id, reads_id: reads })
+                Ok(NodeTransition { next: self.intern_state(host), outbox_id, reads_id })
             }
             Err(violation) => Err(violation.into()),
         };
@@ -238,8 +238,9 @@ impl NodeStateCache {
         let mut events = Vec::new();
         for (position, &packet_id) in inbox.iter().enumerate() {
             let sender = |packet_id: u32| self.packet(packet_id)[0].from;
-            let is_next = position == 0 || sender(inbox[position - 1]) != sender(packet_id);
-            let modes = if is_next {
+            let is_oldest_from_sender =
+                position == 0 || sender(inbox[position - 1]) != sender(packet_id);
+            let modes = if is_oldest_from_sender {
                 &[DeliveryMode::InOrder, DeliveryMode::Duplicated][..]
             } else {
                 &[DeliveryMode::Reordered]
@@ -256,14 +257,14 @@ impl NodeStateCache {
                     mode,
                 }));
             }
-            events.extend(is_next.then_some(ModelEvent::Lose(packet_id)));
+            events.extend(is_oldest_from_sender.then_some(ModelEvent::Lose(packet_id)));
         }
         events.push(ModelEvent::Timeout);
         events.extend(followed_leader(host).map(|_| ModelEvent::PortClosed));
-        let pending_writes = host.pending_writes.len() as u8;
-        events.extend((1..=pending_writes).map(ModelEvent::Persist));
-        events.extend((pending_writes > 0).then_some(ModelEvent::PersistHardState));
-        for durable_writes in 0..=pending_writes {
+        let pending_write_count = host.pending_writes.len() as u8;
+        events.extend((1..=pending_write_count).map(ModelEvent::Persist));
+        events.extend((pending_write_count > 0).then_some(ModelEvent::PersistHardState));
+        for durable_writes in 0..=pending_write_count {
             let next_write =
                 host.pending_writes.get(usize::from(durable_writes)).map(|pending| pending.request);
             let has_hard_state_and_entries = next_write.is_some_and(|next_write| {
@@ -283,14 +284,15 @@ impl NodeStateCache {
             events.extend(
                 members.map(|member| ModelEvent::TransferLeadership(member.id.number() as u8)),
             );
-            events.extend(self.scope.voter_sets.iter().copied().map(ModelEvent::ChangeMembers));
-            events.extend((pending_writes > 0).then_some(ModelEvent::DiskStall));
+            events.extend(self.scope.voter_sets.iter().copied().map(ModelEvent::ChangeMembership));
+            events.extend((pending_write_count > 0).then_some(ModelEvent::DiskStall));
         }
         events.push(ModelEvent::TakeSnapshot);
         events.extend((!host.file_work.compactions.is_empty()).then_some(ModelEvent::Compact));
-        events.extend((!host.file_work.reads.is_empty()).then_some(ModelEvent::ReadChunk));
-        events.extend((!host.file_work.stores.is_empty()).then_some(ModelEvent::StoreChunk));
-        events.extend(host.file_work.loading.map(|_| ModelEvent::LoadSnapshot));
+        events.extend((!host.file_work.chunk_reads.is_empty()).then_some(ModelEvent::ReadChunk));
+        events
+            .extend((!host.file_work.chunks_to_store.is_empty()).then_some(ModelEvent::StoreChunk));
+        events.extend(host.file_work.snapshot_to_load.map(|_| ModelEvent::LoadSnapshot));
         events.retain(|event| event.limit_kind(host).is_none_or(|kind| self.scope.limit(kind) > 0));
         events
     }
@@ -400,11 +402,12 @@ fn check_closed_port(before: &ScriptHost, after: &ScriptHost) {
 
 /// Checks that a member becomes a voter only after it has replicated the log up to the
 /// configuration that added it.
-fn check_new_voters(leader: &ScriptHost, next: &Configuration) {
+fn check_new_voters(leader: &ScriptHost, new_configuration: &Configuration) {
     let status = leader.raft().status();
     let join_index = leader.raft().committed_configuration().0;
-    let is_new_voter =
-        |member| next.member(member).is_some_and(|info| info.standing == MemberRole::Incoming);
+    let is_new_voter = |member| {
+        new_configuration.member(member).is_some_and(|info| info.standing == MemberRole::Incoming)
+    };
     for peer in status.peers.iter().filter(|peer| is_new_voter(peer.member)) {
         assert!(
             peer.match_index >= join_index,
@@ -437,8 +440,8 @@ fn build_view(host: &ScriptHost) -> NodeView {
         is_leader: raft.leadership_term().is_some(),
         log: PackedLog::new(compacted(host.base.index).chain(log)),
         durable_log: PackedLog::new(compacted(host.disk.base.index).chain(durable_log)),
-        commit: raft.commit_index(),
-        voters: [
+        commit_index: raft.commit_index(),
+        voter_masks: [
             voter_mask(raft.configuration().1, MemberRole::votes_in_outgoing),
             voter_mask(raft.configuration().1, MemberRole::votes_in_incoming),
         ],

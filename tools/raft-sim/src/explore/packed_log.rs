@@ -51,10 +51,12 @@ impl PackedLog {
     /// Matching property: Raft paper, figure 3).
     pub(super) fn satisfies_log_matching(self, other: PackedLog) -> bool {
         let min_last_index = self.last_index().min(other.last_index());
-        let common = (1..=min_last_index.0)
+        let last_common_index = (1..=min_last_index.0)
             .map(Index)
             .rfind(|index| self.term_at(*index) == other.term_at(*index));
-        common.is_none_or(|common| self.prefix(common) == other.prefix(common))
+        last_common_index.is_none_or(|last_common_index| {
+            self.prefix(last_common_index) == other.prefix(last_common_index)
+        })
     }
 }
 

@@ -41,10 +41,10 @@ impl SafetyHistory {
     pub(super) fn from_nodes(nodes: &[&NodeView]) -> SafetyHistory {
         let mut history = SafetyHistory::default();
         for node in nodes {
-            let committed = node.log.prefix(node.commit);
+            let committed = node.log.prefix(node.commit_index);
             if committed.starts_with(history.committed) {
                 history.committed = committed;
-                history.commit_index_by_term[node.term.0 as usize] = node.commit.0 as u8;
+                history.commit_index_by_term[node.term.0 as usize] = node.commit_index.0 as u8;
             }
             if node.is_leader {
                 history.leader_by_term[node.term.0 as usize] = node.node_index + 1;
@@ -70,15 +70,15 @@ impl SafetyHistory {
 
     /// Checks that each completed read includes all entries that were committed before it was
     /// requested.
-    pub(super) fn check_read_results(&mut self, results: &[ReadOutcome]) -> Result<(), String> {
-        for (read_id, index) in results {
+    pub(super) fn check_read_outcomes(&mut self, outcomes: &[ReadOutcome]) -> Result<(), String> {
+        for (read_id, read_index) in outcomes {
             let read = &mut self.reads[usize::from(*read_id) - 1];
             let previous = std::mem::replace(read, ReadStatus::Completed);
-            if let (ReadStatus::Pending(committed), Some(index)) = (previous, index)
-                && index.0 < committed.into()
+            if let (ReadStatus::Pending(commit_index), Some(read_index)) = (previous, read_index)
+                && read_index.0 < commit_index.into()
             {
                 return Err(format!(
-                    "a read was served at entry {index}, although entry {committed} was \
+                    "a read was served at entry {read_index}, although entry {commit_index} was \
                      committed before the client requested it"
                 ));
             }
@@ -111,17 +111,21 @@ impl SafetyHistory {
             }
             *leader = node_id;
             let earlier_commit = self.commit_index_by_term[..after.term.0 as usize].iter().max();
-            let before = earlier_commit.map_or(PackedLog::default(), |last_index| {
+            let committed_earlier = earlier_commit.map_or(PackedLog::default(), |last_index| {
                 self.committed.prefix(Index((*last_index).into()))
             });
-            if !after.log.starts_with(before) {
+            if !after.log.starts_with(committed_earlier) {
                 return Err(format!(
                     "node {node_id} leads term {} without an entry that was committed before",
                     after.term
                 ));
             }
         }
-        if after.commit > before.commit { self.check_commit(before, after, nodes) } else { Ok(()) }
+        if after.commit_index > before.commit_index {
+            self.check_commit(before, after, nodes)
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks and records that a node's commit index has advanced.
@@ -131,23 +135,23 @@ impl SafetyHistory {
         after: &NodeView,
         nodes: &[&NodeView],
     ) -> Result<(), String> {
-        let (node_id, commit) = (after.node_index + 1, after.commit);
-        let prefix = after.log.prefix(commit);
+        let (node_id, commit_index) = (after.node_index + 1, after.commit_index);
+        let prefix = after.log.prefix(commit_index);
         if self.committed.starts_with(prefix) {
             return Ok(());
         }
         if !prefix.starts_with(self.committed) {
             return Err(format!(
-                "node {node_id} commits entries up to {commit} that conflict with entries \
+                "node {node_id} commits entries up to {commit_index} that conflict with entries \
                  committed before"
             ));
         }
         let holders = nodes.iter().filter(|node| node.durable_log.starts_with(prefix));
-        let holders = holders.fold(0_u8, |mask, node| mask | 1 << node.node_index);
-        for voters in before.voters {
-            if (holders & voters).count_ones() * 2 <= voters.count_ones() {
+        let holder_mask = holders.fold(0_u8, |mask, node| mask | 1 << node.node_index);
+        for voter_mask in before.voter_masks {
+            if (holder_mask & voter_mask).count_ones() * 2 <= voter_mask.count_ones() {
                 return Err(format!(
-                    "node {node_id} commits entry {commit} without a quorum of disks"
+                    "node {node_id} commits entry {commit_index} without a quorum of disks"
                 ));
             }
         }
@@ -157,12 +161,12 @@ impl SafetyHistory {
         if let Some(later_leader) = later_leader {
             let (leader, term) = (later_leader.node_index + 1, later_leader.term);
             return Err(format!(
-                "node {node_id} commits entry {commit}, which the leader of term {term}, node \
+                "node {node_id} commits entry {commit_index}, which the leader of term {term}, node \
                  {leader}, lacks"
             ));
         }
         self.committed = prefix;
-        self.commit_index_by_term[after.term.0 as usize] = commit.0 as u8;
+        self.commit_index_by_term[after.term.0 as usize] = commit_index.0 as u8;
         Ok(())
     }
 }
@@ -173,14 +177,20 @@ mod tests {
 
     use super::*;
 
-    fn node_view(node_index: u8, term: u64, is_leader: bool, log: &[u64], commit: u64) -> NodeView {
+    fn node_view(
+        node_index: u8,
+        term: u64,
+        is_leader: bool,
+        log: &[u64],
+        commit_index: u64,
+    ) -> NodeView {
         let ids = log.iter().zip(1..).map(|(term, index)| LogId::new(Term(*term), Index(index)));
         let log = PackedLog::new(ids);
-        let (term, commit, voters) = (Term(term), Index(commit), [0b111; 2]);
-        NodeView { node_index, term, is_leader, log, durable_log: log, commit, voters }
+        let (term, commit_index, voter_masks) = (Term(term), Index(commit_index), [0b111; 2]);
+        NodeView { node_index, term, is_leader, log, durable_log: log, commit_index, voter_masks }
     }
 
-    fn check(
+    fn check_step(
         history: &mut SafetyHistory,
         before: &NodeView,
         nodes: &[NodeView],
@@ -198,10 +208,10 @@ mod tests {
         let followers = [0, 1, 2].map(|node_index| node_view(node_index, 1, false, &[0], 0));
         let mut first = followers;
         first[0] = node_view(0, 1, true, &[0, 1], 0);
-        assert_eq!(check(&mut history, &followers[0], &first), Ok(()));
+        assert_eq!(check_step(&mut history, &followers[0], &first), Ok(()));
         let mut second = followers;
         second[2] = node_view(2, 1, true, &[0, 1], 0);
-        let violation = check(&mut history, &followers[2], &second).unwrap_err();
+        let violation = check_step(&mut history, &followers[2], &second).unwrap_err();
         assert_eq!(violation, "nodes 1 and 3 both lead term 1");
     }
 
@@ -212,17 +222,17 @@ mod tests {
             [0, 1, 2].map(|node_index| node_view(node_index, 1, node_index == 0, &[0, 1, 1], 0));
         (nodes[1].durable_log, nodes[2].durable_log) = (PackedLog::default(), PackedLog::default());
         let before = nodes[0];
-        nodes[0].commit = Index(3);
-        let violation = check(&mut history.clone(), &before, &nodes).unwrap_err();
+        nodes[0].commit_index = Index(3);
+        let violation = check_step(&mut history.clone(), &before, &nodes).unwrap_err();
         assert_eq!(violation, "node 1 commits entry 3 without a quorum of disks");
         nodes[1].durable_log = nodes[1].log;
-        assert_eq!(check(&mut history, &before, &nodes), Ok(()));
+        assert_eq!(check_step(&mut history, &before, &nodes), Ok(()));
         let follower = node_view(2, 2, false, &[0, 1], 0);
         nodes[2] = node_view(2, 2, true, &[0, 1, 2], 0);
-        let violation = check(&mut history.clone(), &follower, &nodes).unwrap_err();
+        let violation = check_step(&mut history.clone(), &follower, &nodes).unwrap_err();
         assert_eq!(violation, "node 3 leads term 2 without an entry that was committed before");
         nodes[2] = node_view(2, 2, false, &[0, 1, 2], 3);
-        let violation = check(&mut history, &follower, &nodes).unwrap_err();
+        let violation = check_step(&mut history, &follower, &nodes).unwrap_err();
         assert_eq!(
             violation,
             "node 3 commits entries up to 3 that conflict with entries committed before"
@@ -233,10 +243,10 @@ mod tests {
     fn read_must_include_entries_committed_before_it() {
         let mut history = SafetyHistory::from_nodes(&[&node_view(0, 1, true, &[0, 1, 1], 3)]);
         history.record_event(LimitKind::Read);
-        assert_eq!(history.clone().check_read_results(&[(1, Some(Index(3)))]), Ok(()));
-        assert_eq!(history.clone().check_read_results(&[(1, None)]), Ok(()));
+        assert_eq!(history.clone().check_read_outcomes(&[(1, Some(Index(3)))]), Ok(()));
+        assert_eq!(history.clone().check_read_outcomes(&[(1, None)]), Ok(()));
         assert!(
-            history.check_read_results(&[(1, Some(Index(2)))]).unwrap_err().contains("entry 3")
+            history.check_read_outcomes(&[(1, Some(Index(2)))]).unwrap_err().contains("entry 3")
         );
     }
 }

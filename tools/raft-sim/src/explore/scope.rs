@@ -17,40 +17,40 @@ pub struct Scope {
     pub setup: String,
     /// The maximum number of election timeouts. Each term has at most one election, so this also
     /// limits the terms.
-    pub elections: u8,
+    pub max_elections: u8,
     /// The maximum number of times that a follower loses the connection to its leader and finds the
     /// leader's port closed.
-    pub closed_ports: u8,
+    pub max_closed_ports: u8,
     /// Whether the messages that one node sends to another in one event loop iteration are
     /// delivered or lost together. They then count as one message.
     pub batch_messages: bool,
     /// The maximum number of lost messages. A link that stalls forever doesn't count towards it.
-    pub losses: u8,
+    pub max_losses: u8,
     /// The maximum number of duplicated messages.
-    pub duplicates: u8,
+    pub max_duplicates: u8,
     /// The maximum number of messages that overtake earlier ones from the same sender.
-    pub reorderings: u8,
+    pub max_reorderings: u8,
     /// The maximum number of entries that clients propose.
-    pub entries: u8,
+    pub max_entries: u8,
     /// The maximum number of heartbeats, not counting each leader's first.
-    pub heartbeats: u8,
+    pub max_heartbeats: u8,
     /// The maximum number of crashes, each followed by a restart.
-    pub crashes: u8,
+    pub max_crashes: u8,
     /// The maximum number of client reads.
-    pub reads: u8,
+    pub max_reads: u8,
     /// The maximum number of leadership transfer requests.
-    pub transfers: u8,
+    pub max_transfers: u8,
     /// The maximum number of requests to change the membership to one of `voter_sets`.
-    pub membership_changes: u8,
+    pub max_membership_changes: u8,
     /// The voter sets that may be requested, as bit masks. Bit 0 is node 1.
     pub voter_sets: Vec<u8>,
     /// The maximum number of times that a leader's disk stalls for an election timeout.
-    pub stalls: u8,
+    pub max_stalls: u8,
     /// The maximum number of times that a disk has space for the term and vote, but not for
     /// entries.
-    pub full_disks: u8,
+    pub max_full_disks: u8,
     /// The maximum number of snapshots.
-    pub snapshots: u8,
+    pub max_snapshots: u8,
     /// The interval, in states, at which to check that the cluster recovers, both with all nodes
     /// and with one node down. Zero disables the check.
     pub recovery_interval: u32,
@@ -71,25 +71,25 @@ impl Scope {
     /// Creates a scope with two elections in a new three-node cluster.
     #[must_use]
     pub fn two_elections() -> Scope {
-        Scope { elections: 2, ..Scope::with_setup("cluster 3 election=40ms pre-vote=off") }
+        Scope { max_elections: 2, ..Scope::with_setup("cluster 3 election=40ms pre-vote=off") }
     }
 
     pub(super) const fn limit(&self, kind: LimitKind) -> u8 {
         match kind {
-            LimitKind::Loss => self.losses,
-            LimitKind::Duplicate => self.duplicates,
-            LimitKind::Reordering => self.reorderings,
-            LimitKind::Election => self.elections,
-            LimitKind::ClosedPort => self.closed_ports,
-            LimitKind::Entry => self.entries,
-            LimitKind::Heartbeat => self.heartbeats,
-            LimitKind::Crash => self.crashes,
-            LimitKind::Read => self.reads,
-            LimitKind::Transfer => self.transfers,
-            LimitKind::MembershipChange => self.membership_changes,
-            LimitKind::Stall => self.stalls,
-            LimitKind::FullDisk => self.full_disks,
-            LimitKind::Snapshot => self.snapshots,
+            LimitKind::Loss => self.max_losses,
+            LimitKind::Duplicate => self.max_duplicates,
+            LimitKind::Reordering => self.max_reorderings,
+            LimitKind::Election => self.max_elections,
+            LimitKind::ClosedPort => self.max_closed_ports,
+            LimitKind::Entry => self.max_entries,
+            LimitKind::Heartbeat => self.max_heartbeats,
+            LimitKind::Crash => self.max_crashes,
+            LimitKind::Read => self.max_reads,
+            LimitKind::Transfer => self.max_transfers,
+            LimitKind::MembershipChange => self.max_membership_changes,
+            LimitKind::Stall => self.max_stalls,
+            LimitKind::FullDisk => self.max_full_disks,
+            LimitKind::Snapshot => self.max_snapshots,
         }
     }
 
@@ -107,12 +107,14 @@ impl Scope {
             return Err("the script must leave one to five nodes, all running".to_owned());
         }
         let max_over_nodes = |value: fn(&Raft) -> u64| running.iter().map(|raft| value(raft)).max();
-        let new_terms: u64 =
-            [self.elections, self.closed_ports, self.transfers].map(u64::from).iter().sum();
+        let new_terms: u64 = [self.max_elections, self.max_closed_ports, self.max_transfers]
+            .map(u64::from)
+            .iter()
+            .sum();
         let max_term =
             max_over_nodes(|raft| raft.hard_state().term.0).unwrap_or_default() + new_terms;
         let new_entries =
-            u64::from(self.entries) + 3 * u64::from(self.membership_changes) + new_terms;
+            u64::from(self.max_entries) + 3 * u64::from(self.max_membership_changes) + new_terms;
         let max_index =
             max_over_nodes(|raft| raft.last_log_id().index.0).unwrap_or_default() + new_entries;
         if max_term > MAX_TERM as u64 || max_index > MAX_ENTRIES {

@@ -43,11 +43,11 @@ struct StateSearch<const N: usize> {
     /// For each state, the index of the state from which it was first reached.
     parents: Vec<u32>,
     /// A hash set of the reached states, stored as indexes into `reached`.
-    index: HashTable<u32>,
+    reached_set: HashTable<u32>,
     hasher: RandomState,
-    steps: u64,
+    transition_count: u64,
     /// The combinations of node states from which recovery has already been checked.
-    recovered: HashSet<[NodeStateId; N]>,
+    liveness_checked: HashSet<[NodeStateId; N]>,
 }
 
 /// Searches all states that are reachable from `initial`.
@@ -62,10 +62,10 @@ pub(super) fn search<const N: usize>(
         histories: Interner::default(),
         reached: Vec::new(),
         parents: Vec::new(),
-        index: HashTable::new(),
+        reached_set: HashTable::new(),
         hasher: RandomState::default(),
-        steps: 0,
-        recovered: HashSet::default(),
+        transition_count: 0,
+        liveness_checked: HashSet::default(),
     };
     search.add_initial_state(initial);
     let mut state_index = 0;
@@ -94,30 +94,30 @@ fn leads_other_voters(host: &ScriptHost) -> bool {
 
 impl<const N: usize> StateSearch<N> {
     fn add_initial_state(&mut self, initial: ScriptRunner) {
-        let outbox_id = self.local_states.nodes.intern_outbox(initial.network);
+        let outbox_id = self.local_states.node_states.intern_outbox(initial.network);
         let local_ids: Vec<LocalStateId> = initial
             .hosts
             .into_values()
             .map(|host| {
-                let node_state_id = self.local_states.nodes.intern_state(host);
+                let node_state_id = self.local_states.node_states.intern_state(host);
                 let local_id = self.local_states.intern(node_state_id, Vec::new());
                 self.local_states.enqueue(local_id, outbox_id)
             })
             .collect();
         let view = |local_id: &LocalStateId| {
-            self.local_states.nodes.view(self.local_states.node_state_id(*local_id))
+            self.local_states.node_states.view(self.local_states.node_state_id(*local_id))
         };
         let history = SafetyHistory::from_nodes(&local_ids.iter().map(view).collect::<Vec<_>>());
-        let history = self.histories.intern(history);
+        let history_id = self.histories.intern(history);
         let local_ids = local_ids.try_into().expect("there are N nodes");
-        self.add_state(ClusterState { local_ids, history_id: history }, 0);
+        self.add_state(ClusterState { local_ids, history_id }, 0);
     }
 
     fn add_state(&mut self, cluster: ClusterState<N>, parent: u32) {
         let (hasher, reached) = (&self.hasher, &self.reached);
         let hash = |state_index: &u32| hasher.hash_one(reached[*state_index as usize]);
         let is_same = |state_index: &u32| reached[*state_index as usize] == cluster;
-        let entry = self.index.entry(hasher.hash_one(cluster), is_same, hash);
+        let entry = self.reached_set.entry(hasher.hash_one(cluster), is_same, hash);
         if let Entry::Vacant(entry) = entry {
             entry.insert(reached.len() as u32);
             self.reached.push(cluster);
@@ -128,14 +128,14 @@ impl<const N: usize> StateSearch<N> {
     /// Takes every possible transition from a state.
     fn expand(&mut self, state_index: u32) -> Result<(), Counterexample> {
         let cluster = self.reached[state_index as usize];
-        for node in self.nodes_to_step(state_index) {
-            for transition in self.local_states.transitions(cluster.local_ids[node]).iter() {
-                let next = self.successor(&cluster, node, transition);
-                let failing_step = FailingStep::Event(node, transition.event);
+        for node_index in self.nodes_to_step(state_index) {
+            for transition in self.local_states.transitions(cluster.local_ids[node_index]).iter() {
+                let next = self.successor(&cluster, node_index, transition);
+                let failing_step = FailingStep::Event(node_index, transition.event);
                 if let Some(next) = next.map_err(|message| {
                     self.build_counterexample(state_index, failing_step, message)
                 })? {
-                    self.steps += 1;
+                    self.transition_count += 1;
                     self.add_state(next, state_index);
                 }
             }
@@ -154,7 +154,7 @@ impl<const N: usize> StateSearch<N> {
     fn successor(
         &mut self,
         cluster: &ClusterState<N>,
-        node: usize,
+        node_index: usize,
         transition: &Transition,
     ) -> Result<Option<ClusterState<N>>, String> {
         let old_history = Rc::clone(self.histories.get(cluster.history_id));
@@ -171,22 +171,27 @@ impl<const N: usize> StateSearch<N> {
         let TransitionEffect { next, outbox_id, reads_id } =
             transition.outcome.clone().map_err(|message| message.to_string())?;
         let mut local_ids = cluster.local_ids;
-        local_ids[node] = next;
+        local_ids[node_index] = next;
         if outbox_id != 0 {
-            for (other, local_id) in local_ids.iter_mut().enumerate() {
-                if other != node {
+            for (peer_index, local_id) in local_ids.iter_mut().enumerate() {
+                if peer_index != node_index {
                     *local_id = self.local_states.enqueue(*local_id, outbox_id);
                 }
             }
         }
-        let view =
-            |local_id| self.local_states.nodes.view(self.local_states.node_state_id(local_id));
-        history.check_read_results(self.local_states.nodes.read_outcomes(reads_id))?;
-        history.check_step(view(cluster.local_ids[node]), view(next), &local_ids.map(view))?;
+        let view = |local_id| {
+            self.local_states.node_states.view(self.local_states.node_state_id(local_id))
+        };
+        history.check_read_outcomes(self.local_states.node_states.read_outcomes(reads_id))?;
+        history.check_step(
+            view(cluster.local_ids[node_index]),
+            view(next),
+            &local_ids.map(view),
+        )?;
         let is_unchanged = history == *old_history;
-        let history =
+        let history_id =
             if is_unchanged { cluster.history_id } else { self.histories.intern(history) };
-        Ok(Some(ClusterState { local_ids, history_id: history }))
+        Ok(Some(ClusterState { local_ids, history_id }))
     }
 
     /// Checks that an isolated leader notices its isolation, and that the cluster recovers if no
@@ -194,11 +199,12 @@ impl<const N: usize> StateSearch<N> {
     /// down and its in-flight messages lost.
     fn check_liveness(&mut self, state_index: u32) -> Result<(), Counterexample> {
         let local_ids = self.reached[state_index as usize].local_ids;
-        let nodes = local_ids.map(|local_id| self.local_states.node_state_id(local_id));
-        if !self.recovered.insert(nodes) {
+        let node_state_ids = local_ids.map(|local_id| self.local_states.node_state_id(local_id));
+        if !self.liveness_checked.insert(node_state_ids) {
             return Ok(());
         }
-        let hosts = nodes.map(|node| self.local_states.nodes.host(node).clone());
+        let hosts =
+            node_state_ids.map(|state_id| self.local_states.node_states.host(state_id).clone());
         for host in hosts.iter().filter(|host| leads_other_voters(host)) {
             if catch_panic(|| stays_leader_when_isolated(&mut host.clone())) != Ok(false) {
                 let violation =
@@ -208,7 +214,7 @@ impl<const N: usize> StateSearch<N> {
                 return Err(self.build_counterexample(state_index, failing_step, violation));
             }
         }
-        let in_flight = self.local_states.in_flight(&local_ids);
+        let in_flight = self.local_states.messages_in_flight(&local_ids);
         self.check_recovery(state_index, &hosts, in_flight.clone(), "recover".to_owned())?;
         for down_id in (1..=N as u16).filter(|_| N > 2) {
             let mut degraded_hosts = hosts.clone();
@@ -255,41 +261,46 @@ impl<const N: usize> StateSearch<N> {
         let mut trace_steps: Vec<TraceStep> = Vec::new();
         for pair in path.windows(2) {
             let (from, to) = (self.reached[pair[0] as usize], self.reached[pair[1] as usize]);
-            let step = (0..N).find_map(|node| {
-                let transitions = self.local_states.transitions(from.local_ids[node]);
+            let step = (0..N).find_map(|node_index| {
+                let transitions = self.local_states.transitions(from.local_ids[node_index]);
                 let reaches_target = |transition: &&Transition| {
-                    self.successor(&from, node, transition) == Ok(Some(to))
+                    self.successor(&from, node_index, transition) == Ok(Some(to))
                 };
-                transitions.iter().find(reaches_target).map(|transition| (node, transition.event))
+                transitions
+                    .iter()
+                    .find(reaches_target)
+                    .map(|transition| (node_index, transition.event))
             });
-            let (node, event) = step.expect("the state was reached from its parent");
-            trace_steps.push(self.trace_step(node, event));
+            let (node_index, event) = step.expect("the state was reached from its parent");
+            trace_steps.push(self.trace_step(node_index, event));
         }
         let mut command = None;
         match failing_step {
-            FailingStep::Event(node, event) => trace_steps.push(self.trace_step(node, event)),
-            FailingStep::Command(failing_step) => command = Some(failing_step),
+            FailingStep::Event(node_index, event) => {
+                trace_steps.push(self.trace_step(node_index, event))
+            }
+            FailingStep::Command(last_command) => command = Some(last_command),
         }
         Counterexample { message, script: trace_to_script(&self.scope, &trace_steps, command) }
     }
 
-    fn trace_step(&self, node: usize, event: ModelEvent) -> TraceStep {
-        let packet_id = match event {
+    fn trace_step(&self, node_index: usize, event: ModelEvent) -> TraceStep {
+        let packet = match event {
             ModelEvent::Deliver { packet_id, .. } | ModelEvent::Lose(packet_id) => {
-                Some(Rc::clone(self.local_states.nodes.packet(packet_id)))
+                Some(Rc::clone(self.local_states.node_states.packet(packet_id)))
             }
             _ => None,
         };
-        TraceStep { node_id: node as u16 + 1, event, packet: packet_id }
+        TraceStep { node_id: node_index as u16 + 1, event, packet }
     }
 
-    fn report(&self, visited: usize) -> ExploreReport {
+    fn report(&self, visited_states: usize) -> ExploreReport {
         ExploreReport {
-            states: self.reached.len(),
-            visited,
-            steps: self.steps,
-            node_states: self.local_states.nodes.len(),
-            core_runs: self.local_states.nodes.core_runs(),
+            reached_states: self.reached.len(),
+            visited_states,
+            transition_count: self.transition_count,
+            node_state_count: self.local_states.node_states.len(),
+            core_runs: self.local_states.node_states.core_runs(),
         }
     }
 }

@@ -31,8 +31,9 @@ pub(super) fn trace_to_script(
         writer.emit(command.to_owned());
     }
     for (position, step) in steps.iter().enumerate() {
-        if let Err(command) = catch_panic(|| writer.write_step(step, &steps[position + 1..])) {
-            let last_command = writer.commands.pop().unwrap_or(command);
+        if let Err(panic_message) = catch_panic(|| writer.write_step(step, &steps[position + 1..]))
+        {
+            let last_command = writer.commands.pop().unwrap_or(panic_message);
             return format!("{}\n{last_command}\n", run(&writer.commands.join("\n\n")));
         }
     }
@@ -55,7 +56,7 @@ impl ScriptWriter {
     }
 
     /// Writes the commands for one step. `later` holds the steps that follow it.
-    fn write_step(&mut self, step: &TraceStep, later: &[TraceStep]) {
+    fn write_step(&mut self, step: &TraceStep, later_steps: &[TraceStep]) {
         let TraceStep { node_id, event, packet } = step;
         let command = match event {
             ModelEvent::Deliver { after_leader_timeout, .. } => {
@@ -63,8 +64,9 @@ impl ScriptWriter {
                     self.emit(format!("wait {node_id}"));
                 }
                 let packet = packet.as_ref().expect("a delivery has a packet");
-                let mut later = later.iter().filter_map(|later_step| later_step.packet.as_ref());
-                if later
+                let mut later_packets =
+                    later_steps.iter().filter_map(|later_step| later_step.packet.as_ref());
+                if later_packets
                     .any(|other| self.packet_fingerprint(other) == self.packet_fingerprint(packet))
                 {
                     self.emit(format!("double {}", self.packet_selector(packet)));
@@ -97,10 +99,10 @@ impl ScriptWriter {
             ModelEvent::Propose => format!("propose {node_id} x"),
             ModelEvent::Read(_) => format!("read {node_id}"),
             ModelEvent::TransferLeadership(to) => format!("transfer {node_id} {to}"),
-            ModelEvent::ChangeMembers(voter_set) => {
-                let voter_set: Vec<String> =
+            ModelEvent::ChangeMembership(voter_set) => {
+                let voter_ids: Vec<String> =
                     node_ids_in_mask(*voter_set).map(|id| id.to_string()).collect();
-                format!("members {node_id} voters={}", voter_set.join(","))
+                format!("members {node_id} voters={}", voter_ids.join(","))
             }
             ModelEvent::DiskStall => {
                 let election_timeout = self.runner.hosts[node_id].config.election_timeout;

@@ -16,7 +16,7 @@ use super::{ExplorationResult, Mutant, MutantError, PatchError, SourceTree, read
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MutantResult {
     /// A seed fails with the mutant and passes without it.
-    Found {
+    Killed {
         /// The failing seed.
         seed: u64,
         /// How many seeds were tried.
@@ -25,28 +25,28 @@ pub enum MutantResult {
         violation: String,
     },
     /// A scope of the model checker fails with the mutant and passes without it.
-    FoundInScope {
+    KilledInScope {
         /// The name of the scope.
         scope: String,
         /// The violation that the model checker reported.
         violation: String,
     },
     /// No seed found the mutant.
-    NotFound {
+    Survived {
         /// How many seeds were tried.
         seeds_tried: u64,
     },
     /// The patch doesn't apply to the source tree.
     NotApplied(String),
     /// The patch can't be put behind a switch.
-    NotBuilt(String),
+    NotSwitchable(String),
 }
 
 impl MutantResult {
     /// Whether the mutant was found.
     #[must_use]
-    pub const fn is_found(&self) -> bool {
-        matches!(self, MutantResult::Found { .. } | MutantResult::FoundInScope { .. })
+    pub const fn is_killed(&self) -> bool {
+        matches!(self, MutantResult::Killed { .. } | MutantResult::KilledInScope { .. })
     }
 }
 
@@ -74,7 +74,7 @@ impl Default for BuildConfig {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MutantLimits {
     /// The number of seeds to try, starting at 0.
-    pub seeds: u64,
+    pub max_seeds: u64,
     /// The number of parallel processes.
     pub jobs: u16,
 }
@@ -117,12 +117,12 @@ impl MutantHarness {
     }
 
     /// Returns the hash that identifies the simulator's sources.
-    pub fn source_tag(&self) -> Result<String, MutantError> {
+    pub fn source_hash(&self) -> Result<String, MutantError> {
         let sweep_output =
             self.run_simulator(None, &["sweep", "--seeds", "0..1", "--time", "1ms", "--json"])?;
         let report: Value = serde_json::from_slice(&sweep_output.stdout).unwrap_or_default();
-        let tag = report["tag"].as_str().map(str::to_owned);
-        tag.ok_or_else(|| command_error("a sweep without mutants", &sweep_output))
+        let hash = report["tag"].as_str().map(str::to_owned);
+        hash.ok_or_else(|| command_error("a sweep without mutants", &sweep_output))
     }
 
     /// Searches for a mutant, first with the scope or seed recorded in its patch, then with all
@@ -134,7 +134,9 @@ impl MutantHarness {
     ) -> Result<MutantResult, MutantError> {
         match self.original_tree.find_patch_error(mutant)? {
             Some(PatchError::NotApplied(reason)) => return Ok(MutantResult::NotApplied(reason)),
-            Some(PatchError::NotBuilt(reason)) => return Ok(MutantResult::NotBuilt(reason)),
+            Some(PatchError::NotSwitchable(reason)) => {
+                return Ok(MutantResult::NotSwitchable(reason));
+            }
             None => {}
         }
         if let Some(name) = &mutant.scope
@@ -142,19 +144,19 @@ impl MutantHarness {
                 self.explore_scopes(Some(mutant), &[name])?
             && self.explore_scopes(None, &[name])? == ExplorationResult::NotFound
         {
-            return Ok(MutantResult::FoundInScope { scope, violation });
+            return Ok(MutantResult::KilledInScope { scope, violation });
         }
         if let Some(recorded_seed) = mutant.seed
             && let Some((seed, violation)) =
                 self.find_failing_seed(mutant, single_seed(recorded_seed), 1)?
         {
-            return Ok(MutantResult::Found { seed, seeds_tried: 1, violation });
+            return Ok(MutantResult::Killed { seed, seeds_tried: 1, violation });
         }
-        Ok(match self.find_failing_seed(mutant, 0..limits.seeds, limits.jobs)? {
+        Ok(match self.find_failing_seed(mutant, 0..limits.max_seeds, limits.jobs)? {
             Some((seed, violation)) => {
-                MutantResult::Found { seed, seeds_tried: seed + 1, violation }
+                MutantResult::Killed { seed, seeds_tried: seed + 1, violation }
             }
-            None => MutantResult::NotFound { seeds_tried: limits.seeds },
+            None => MutantResult::Survived { seeds_tried: limits.max_seeds },
         })
     }
 
@@ -216,18 +218,22 @@ fn lock_work_dir(work_dir: &Path) -> Result<fs::File, MutantError> {
     Ok(directory)
 }
 
-fn build_simulator(config: &BuildConfig, tree: &Path, target: &Path) -> Result<(), MutantError> {
+fn build_simulator(
+    config: &BuildConfig,
+    tree_dir: &Path,
+    target_dir: &Path,
+) -> Result<(), MutantError> {
     let (program, args) =
         config.build_command.split_first().expect("the build command isn't empty");
     let mut command = Command::new(program);
-    command.args(args).env("CARGO_TARGET_DIR", target).current_dir(tree);
+    command.args(args).env("CARGO_TARGET_DIR", target_dir).current_dir(tree_dir);
     let build_output = run_command(&mut command)?;
     if build_output.status.success() {
         return Ok(());
     }
     // Any patch may be the cause, and only the compiler's messages show which.
     let messages = String::from_utf8_lossy(&build_output.stderr);
-    Err(MutantError::new(tree.display(), format!("the build failed:\n{messages}")))
+    Err(MutantError::new(tree_dir.display(), format!("the build failed:\n{messages}")))
 }
 
 /// Checks that a seed that found the mutant reaches the marker that the mutant is declared to

@@ -33,7 +33,7 @@ impl Mutant {
 impl MutantHarness {
     /// Explores all named scopes with the mutant enabled.
     pub fn explore(&self, mutant: &Mutant) -> Result<ExplorationResult, MutantError> {
-        if let Some(PatchError::NotApplied(reason) | PatchError::NotBuilt(reason)) =
+        if let Some(PatchError::NotApplied(reason) | PatchError::NotSwitchable(reason)) =
             self.original_tree.find_patch_error(mutant)?
         {
             return Ok(ExplorationResult::Inapplicable(reason));
@@ -41,13 +41,13 @@ impl MutantHarness {
         self.explore_scopes(Some(mutant), &[])
     }
 
-    /// Explores the scopes in `names`, or all scopes if `names` is empty.
+    /// Explores the scopes in `scope_names`, or all scopes if `scope_names` is empty.
     pub(super) fn explore_scopes(
         &self,
         mutant: Option<&Mutant>,
-        names: &[&str],
+        scope_names: &[&str],
     ) -> Result<ExplorationResult, MutantError> {
-        let output = self.run_simulator(mutant, &[&["explore", "--json"], names].concat())?;
+        let output = self.run_simulator(mutant, &[&["explore", "--json"], scope_names].concat())?;
         if output.status.success() {
             return Ok(ExplorationResult::NotFound);
         }

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 pub const PATCH_DIRECTORY: &str = "tools/raft-sim/mutants";
 
 /// The prefixes of the optional lines in a patch header.
-const SCOPE_FIELD: &str = "Scope: ";
-const SEED_FIELD: &str = "Seed: ";
+const SCOPE_PREFIX: &str = "Scope: ";
+const SEED_PREFIX: &str = "Seed: ";
 
 /// A deliberate bug, defined by a patch.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,33 +90,34 @@ impl Mutant {
             ));
         };
         let fields: Vec<&str> =
-            header.lines().filter(|line| !line.starts_with(SEED_FIELD)).collect();
-        let text = format!("{}\n{SEED_FIELD}{seed}\n\n{diff}", fields.join("\n"));
+            header.lines().filter(|line| !line.starts_with(SEED_PREFIX)).collect();
+        let text = format!("{}\n{SEED_PREFIX}{seed}\n\n{diff}", fields.join("\n"));
         fs::write(&self.path, text).map_err(MutantError::with_path(&self.path))
     }
 
     fn read(path: PathBuf) -> Result<Mutant, MutantError> {
         let text = fs::read_to_string(&path).map_err(MutantError::with_path(&path))?;
-        let invalid = |message: String| MutantError::new(path.display(), message);
+        let header_error = |message: String| MutantError::new(path.display(), message);
         let mut lines = text.lines();
-        let mut field = |name: &str| {
+        let mut required_field = |name: &str| {
             let line = lines.next().and_then(|line| line.strip_prefix(name));
             let value = line.and_then(|rest| rest.strip_prefix(": ")).map(str::to_owned);
             value.ok_or_else(|| {
-                invalid(format!("the header line \"{name}: ...\" is missing or out of order"))
+                header_error(format!("the header line \"{name}: ...\" is missing or out of order"))
             })
         };
         let (catalogue_id, broken_behavior, user_impact) =
-            (field("Row")?, field("Breaks")?, field("Loses")?);
-        let optional_field = |field| text.lines().find_map(|line| line.strip_prefix(field));
-        let scope = optional_field(SCOPE_FIELD).map(str::to_owned);
-        let seed = optional_field(SEED_FIELD).map(str::parse);
-        let seed = seed.transpose().map_err(|_| invalid("the seed isn't a number".to_owned()))?;
+            (required_field("Row")?, required_field("Breaks")?, required_field("Loses")?);
+        let optional_field = |prefix| text.lines().find_map(|line| line.strip_prefix(prefix));
+        let scope = optional_field(SCOPE_PREFIX).map(str::to_owned);
+        let seed = optional_field(SEED_PREFIX).map(str::parse);
+        let seed =
+            seed.transpose().map_err(|_| header_error("the seed isn't a number".to_owned()))?;
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         let Some(name) =
             stem.strip_prefix(catalogue_id.as_str()).and_then(|rest| rest.strip_prefix('-'))
         else {
-            return Err(invalid(format!(
+            return Err(header_error(format!(
                 "the file name doesn't match row {catalogue_id} in the header"
             )));
         };

@@ -100,25 +100,35 @@ fn parse_hunk(lines: &[&str], first_line: usize) -> Vec<PatchEdit> {
     let lines_with_prefix = |lines: &[&str], prefix: char| -> Vec<String> {
         lines.iter().filter_map(|line| line.strip_prefix(prefix)).map(str::to_owned).collect()
     };
-    let (mut edits, mut start) = (Vec::new(), 0);
-    while let Some(from) = lines[start..].iter().position(is_change).map(|offset| start + offset) {
-        let end =
-            lines[from..].iter().position(|line| !is_change(line)).map(|offset| from + offset);
-        let end = end.unwrap_or(lines.len());
-        let next =
-            lines[end..].iter().position(is_change).map_or(lines.len(), |offset| end + offset);
-        let added = lines[..from].iter().filter(|line| line.starts_with('+')).count();
+    let (mut edits, mut context_start) = (Vec::new(), 0);
+    while let Some(edit_start) =
+        lines[context_start..].iter().position(is_change).map(|offset| context_start + offset)
+    {
+        let edit_end = lines[edit_start..]
+            .iter()
+            .position(|line| !is_change(line))
+            .map(|offset| edit_start + offset);
+        let edit_end = edit_end.unwrap_or(lines.len());
+        let next_edit_start = lines[edit_end..]
+            .iter()
+            .position(is_change)
+            .map_or(lines.len(), |offset| edit_end + offset);
+        let added_line_count =
+            lines[..edit_start].iter().filter(|line| line.starts_with('+')).count();
         edits.push(PatchEdit {
-            start_line: first_line + from - added,
+            start_line: first_line + edit_start - added_line_count,
             context_before: lines_with_prefix(
-                &lines[start.max(from.saturating_sub(MAX_CONTEXT_LINES))..from],
+                &lines[context_start.max(edit_start.saturating_sub(MAX_CONTEXT_LINES))..edit_start],
                 ' ',
             ),
-            old_lines: lines_with_prefix(&lines[from..end], '-'),
-            new_lines: lines_with_prefix(&lines[from..end], '+'),
-            context_after: lines_with_prefix(&lines[end..next.min(end + MAX_CONTEXT_LINES)], ' '),
+            old_lines: lines_with_prefix(&lines[edit_start..edit_end], '-'),
+            new_lines: lines_with_prefix(&lines[edit_start..edit_end], '+'),
+            context_after: lines_with_prefix(
+                &lines[edit_end..next_edit_start.min(edit_end + MAX_CONTEXT_LINES)],
+                ' ',
+            ),
         });
-        start = end;
+        context_start = edit_end;
     }
     edits
 }
@@ -154,11 +164,11 @@ impl PatchEdit {
     /// lines and the most context.
     fn find_position(&self, text: &str) -> Option<usize> {
         let lines: Vec<&str> = text.lines().collect();
-        let mut contexts: Vec<(usize, usize)> = (0..=self.context_before.len())
+        let mut context_lens: Vec<(usize, usize)> = (0..=self.context_before.len())
             .flat_map(|before| (0..=self.context_after.len()).map(move |after| (before, after)))
             .collect();
-        contexts.sort_by_key(|(before, after)| std::cmp::Reverse((before + after, *before)));
-        for (before, after) in contexts {
+        context_lens.sort_by_key(|(before, after)| std::cmp::Reverse((before + after, *before)));
+        for (before, after) in context_lens {
             let pattern: Vec<&str> = self.context_before[self.context_before.len() - before..]
                 .iter()
                 .chain(&self.old_lines)

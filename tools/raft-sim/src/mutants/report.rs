@@ -28,22 +28,26 @@ impl MutantReport {
     #[must_use]
     pub fn to_text(&self) -> String {
         let (seeds_tried, detail) = match &self.result {
-            MutantResult::Found { seed, seeds_tried, violation } => {
+            MutantResult::Killed { seed, seeds_tried, violation } => {
                 (seeds_tried.to_string(), format!("seed {seed}, {violation}"))
             }
-            MutantResult::FoundInScope { scope, violation } => {
+            MutantResult::KilledInScope { scope, violation } => {
                 ("-".to_owned(), format!("scope {scope}, {violation}"))
             }
-            MutantResult::NotFound { seeds_tried } => {
+            MutantResult::Survived { seeds_tried } => {
                 (format!("> {seeds_tried}"), "NOT FOUND".to_owned())
             }
-            MutantResult::NotApplied(text) => ("-".to_owned(), format!("DOESN'T APPLY: {text}")),
-            MutantResult::NotBuilt(text) => ("-".to_owned(), format!("CAN'T BE PLANTED: {text}")),
+            MutantResult::NotApplied(reason) => {
+                ("-".to_owned(), format!("DOESN'T APPLY: {reason}"))
+            }
+            MutantResult::NotSwitchable(reason) => {
+                ("-".to_owned(), format!("CAN'T BE PLANTED: {reason}"))
+            }
         };
-        let (name, elapsed) = (self.mutant.full_name(), self.elapsed.as_secs());
+        let (name, elapsed_secs) = (self.mutant.full_name(), self.elapsed.as_secs());
         format!(
-            "{name:NAME_COLUMN_WIDTH$} {seeds_tried:>7} seeds {elapsed:>5} s\n    {}",
-            truncate(&detail, MAX_LINE_WIDTH - 4)
+            "{name:NAME_COLUMN_WIDTH$} {seeds_tried:>7} seeds {elapsed_secs:>5} s\n    {}",
+            truncate_to_line(&detail, MAX_LINE_WIDTH - 4)
         )
     }
 
@@ -51,16 +55,16 @@ impl MutantReport {
     #[must_use]
     pub fn to_json(&self) -> Value {
         let (verdict, seed, seeds_tried, text) = match &self.result {
-            MutantResult::Found { seed, seeds_tried, violation } => {
+            MutantResult::Killed { seed, seeds_tried, violation } => {
                 ("found", Some(*seed), Some(*seeds_tried), Some(violation))
             }
-            MutantResult::FoundInScope { violation, .. } => ("found", None, None, Some(violation)),
-            MutantResult::NotFound { seeds_tried } => ("not_found", None, Some(*seeds_tried), None),
+            MutantResult::KilledInScope { violation, .. } => ("found", None, None, Some(violation)),
+            MutantResult::Survived { seeds_tried } => ("not_found", None, Some(*seeds_tried), None),
             MutantResult::NotApplied(text) => ("not_applied", None, None, Some(text)),
-            MutantResult::NotBuilt(text) => ("not_built", None, None, Some(text)),
+            MutantResult::NotSwitchable(text) => ("not_built", None, None, Some(text)),
         };
         let scope = match &self.result {
-            MutantResult::FoundInScope { scope, .. } => Some(scope),
+            MutantResult::KilledInScope { scope, .. } => Some(scope),
             _ => None,
         };
         json!({
@@ -78,7 +82,7 @@ impl MutantReport {
 }
 
 /// Joins `text` into one line of at most `width` characters.
-fn truncate(text: &str, width: usize) -> String {
+fn truncate_to_line(text: &str, width: usize) -> String {
     let line = text.replace('\n', "; ");
     if line.chars().count() > width {
         line.chars().take(width - 3).chain("...".chars()).collect()
@@ -91,16 +95,16 @@ fn truncate(text: &str, width: usize) -> String {
 #[must_use]
 pub fn format_text(reports: &[MutantReport]) -> String {
     let text: String = reports.iter().map(|report| report.to_text() + "\n").collect();
-    let found = reports.iter().filter(|report| report.result.is_found()).count();
-    text + &format!("{found} of {} found", reports.len())
+    let killed_count = reports.iter().filter(|report| report.result.is_killed()).count();
+    text + &format!("{killed_count} of {} found", reports.len())
 }
 
 /// Formats all reports as one JSON object.
 #[must_use]
 pub fn format_json(reports: &[MutantReport]) -> String {
     let mutants: Vec<Value> = reports.iter().map(MutantReport::to_json).collect();
-    let found = reports.iter().filter(|report| report.result.is_found()).count();
-    json!({ "mutants": mutants, "found": found, "of": reports.len() }).to_string()
+    let killed_count = reports.iter().filter(|report| report.result.is_killed()).count();
+    json!({ "mutants": mutants, "found": killed_count, "of": reports.len() }).to_string()
 }
 
 #[cfg(test)]
@@ -123,9 +127,9 @@ mod tests {
     #[test]
     fn text_report_fits_terminal_width() {
         let violation = "something that takes many words to say".repeat(9);
-        let found = sample_report(MutantResult::Found { seed: 3, seeds_tried: 4, violation });
+        let killed = sample_report(MutantResult::Killed { seed: 3, seeds_tried: 4, violation });
         let text =
-            format_text(&[found, sample_report(MutantResult::NotFound { seeds_tried: 5000 })]);
+            format_text(&[killed, sample_report(MutantResult::Survived { seeds_tried: 5000 })]);
         assert!(text.lines().all(|line| line.chars().count() <= MAX_LINE_WIDTH), "{text}");
         assert!(text.contains("      4 seeds    61 s\n    seed 3, something"), "{text}");
         assert!(text.contains(" > 5000 seeds    61 s\n    NOT FOUND\n1 of 2 found"), "{text}");

@@ -14,7 +14,7 @@ use syn::visit::Visit;
 pub(super) const MUTANT_ENV_VAR: &str = "RAFT_SIM_BUG";
 
 /// The file to which `is_mutant_enabled` is appended. Every other crate depends on its crate.
-pub(super) const LIBRARY_ROOT: &str = "src/model/lib.rs";
+pub(super) const SWITCH_FILE: &str = "src/model/lib.rs";
 
 /// A change that a patch makes to a file. `function_index` is the zero-based position of a function
 /// in the original file.
@@ -111,23 +111,21 @@ pub(super) fn apply_changes(
 ) -> Result<String, String> {
     let crate_name = if file.starts_with("src/model") { "crate" } else { "raft_model" };
     let source = SourceFile::parse(original)?;
-    let count = source.functions.len();
-    let mut branches = vec![String::new(); count];
-    let mut additions = vec![String::new(); count + 1];
+    let function_count = source.functions.len();
+    let mut branches = vec![String::new(); function_count];
+    let mut insertions = vec![String::new(); function_count + 1];
     for (mutant_index, change) in changes {
         match change {
-            FunctionChange::ReplaceBody { function_index: function, body } => {
-                branches[*function] +=
+            FunctionChange::ReplaceBody { function_index, body } => {
+                branches[*function_index] +=
                     &format!("if {crate_name}::is_mutant_enabled({mutant_index}) {body} else ");
             }
-            FunctionChange::Insert { function_index: function, text } => {
-                additions[*function] += text
-            }
+            FunctionChange::Insert { function_index, text } => insertions[*function_index] += text,
         }
     }
     let mut text = String::new();
     for (index, function) in source.functions.iter().enumerate() {
-        text += &additions[index];
+        text += &insertions[index];
         if branches[index].is_empty() {
             text += function.head;
             text += function.body;
@@ -136,7 +134,7 @@ pub(super) fn apply_changes(
             text += &format!("{{ {}{} }}", branches[index], function.body);
         }
     }
-    Ok(text + &additions[count] + source.tail)
+    Ok(text + &insertions[function_count] + source.tail)
 }
 
 /// Generates the source of `is_mutant_enabled`. A mutant's index is its position in `names`.

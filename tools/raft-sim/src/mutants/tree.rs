@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::subprocess::{first_error_line, run_command, tracked_files};
-use super::switch::{self, FunctionChange, LIBRARY_ROOT};
+use super::switch::{self, FunctionChange, SWITCH_FILE};
 use super::{Mutant, MutantError};
 
 /// The reason why a mutant can't be inserted.
@@ -16,7 +16,7 @@ pub enum PatchError {
     /// The patch doesn't apply to the source tree.
     NotApplied(String),
     /// The patch can't be put behind a switch.
-    NotBuilt(String),
+    NotSwitchable(String),
 }
 
 /// The changes that a patch makes, each with the path of its file.
@@ -55,23 +55,23 @@ impl SourceTree {
     /// Returns a copy of this tree with all applicable mutants, each behind its switch.
     pub(super) fn with_mutants(&self, mutants: &[Mutant]) -> Result<SourceTree, MutantError> {
         let mut names = Vec::new();
-        let mut by_file: BTreeMap<PathBuf, Vec<(usize, FunctionChange)>> = BTreeMap::new();
+        let mut changes_by_file: BTreeMap<PathBuf, Vec<(usize, FunctionChange)>> = BTreeMap::new();
         for mutant in mutants {
             let Ok(changes) = self.patch_changes(mutant)? else { continue };
             let mutant_index = names.len();
             names.push(mutant.full_name());
             for (file, change) in changes {
-                by_file.entry(file).or_default().push((mutant_index, change));
+                changes_by_file.entry(file).or_default().push((mutant_index, change));
             }
         }
         let mut files = self.0.clone();
-        for (file, changes) in by_file {
+        for (file, changes) in changes_by_file {
             let text = switch::apply_changes(&file, &self.file_text(&file), &changes)
                 .map_err(|reason| MutantError::new(file.display(), reason))?;
             files.insert(file, text.into_bytes());
         }
-        let library = files.entry(LIBRARY_ROOT.into()).or_default();
-        library.extend(switch::switch_source(&names).bytes());
+        let switch_file = files.entry(SWITCH_FILE.into()).or_default();
+        switch_file.extend(switch::switch_source(&names).bytes());
         Ok(SourceTree(files))
     }
 
@@ -104,11 +104,11 @@ impl SourceTree {
         for file in &files {
             write_file(&copy_dir.join(file), self.file_text(file).as_bytes())?;
         }
-        let mut apply = Command::new("git");
-        apply.arg("apply").arg(&mutant.path).current_dir(&copy_dir);
+        let mut git_apply = Command::new("git");
+        git_apply.arg("apply").arg(&mutant.path).current_dir(&copy_dir);
         // The temporary directory may be inside a git working tree, which git must not use.
-        apply.env("GIT_CEILING_DIRECTORIES", scratch.path());
-        let apply_output = run_command(&mut apply)?;
+        git_apply.env("GIT_CEILING_DIRECTORIES", scratch.path());
+        let apply_output = run_command(&mut git_apply)?;
         if !apply_output.status.success() {
             return Ok(Err(PatchError::NotApplied(first_error_line(&apply_output))));
         }
@@ -121,7 +121,10 @@ impl SourceTree {
                     all_changes.extend(changes.into_iter().map(|change| (file.clone(), change)))
                 }
                 Err(reason) => {
-                    return Ok(Err(PatchError::NotBuilt(format!("{}: {reason}", file.display()))));
+                    return Ok(Err(PatchError::NotSwitchable(format!(
+                        "{}: {reason}",
+                        file.display()
+                    ))));
                 }
             }
         }
@@ -151,8 +154,8 @@ fn list_files(tree: &Path, directory: &Path) -> Result<BTreeSet<PathBuf>, Mutant
     for entry in fs::read_dir(&path).map_err(MutantError::with_path(&path))? {
         let entry = entry.map_err(MutantError::with_path(&path))?;
         let name = directory.join(entry.file_name());
-        let kind = entry.file_type().map_err(MutantError::with_path(&entry.path()))?;
-        if kind.is_dir() {
+        let file_type = entry.file_type().map_err(MutantError::with_path(&entry.path()))?;
+        if file_type.is_dir() {
             names.extend(list_files(tree, &name)?);
         } else {
             names.insert(name);

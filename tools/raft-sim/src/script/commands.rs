@@ -48,7 +48,7 @@ pub(crate) struct ScriptRunner {
     pub(crate) network: Vec<Message>,
     /// Links that drop all messages.
     pub(crate) cut_links: BTreeSet<(u16, u16)>,
-    next_token: u64,
+    last_token: u64,
     output: String,
     is_quiet: bool,
 }
@@ -124,12 +124,12 @@ impl ScriptRunner {
             }
             "propose" => self.propose(&args),
             "read" => self.read(&args),
-            "transfer" => self.transfer(&args),
+            "transfer" => self.transfer_leadership(&args),
             "seat" => self.fill_vacancy(&args),
-            "members" => self.change_members(&args),
+            "members" => self.change_membership(&args),
             "disk-waiting" => {
-                let age = parse_duration(args.positional[1]);
-                self.handle_input(args.node_id(), Input::DiskWaiting(age));
+                let wait_time = parse_duration(args.positional[1]);
+                self.handle_input(args.node_id(), Input::DiskWaiting(wait_time));
             }
             "connect" | "disconnect" => self.change_connection(name, &args),
             "port-closed" => {
@@ -138,7 +138,7 @@ impl ScriptRunner {
             }
             "persist" => self.persist(&args),
             "persist-votes" => self.for_each_node(&args, |script_runner, id| {
-                script_runner.with_host(id, ScriptHost::persist_votes)
+                script_runner.with_host(id, ScriptHost::persist_hard_state)
             }),
             "read-log" => self.with_host(args.node_id(), ScriptHost::read_log),
             "deliver" | "drop" | "double" => self.process_messages(name, &args),
@@ -186,20 +186,20 @@ impl ScriptRunner {
     /// 1 to 3 hold the bootstrap entry, and the spare nodes 4 and 5 start with empty disks.
     fn create_cluster(&mut self, args: &CommandArgs<'_>) {
         *self = ScriptRunner::default();
-        let count: u16 = args.node_id();
-        let vacant = args.number_or("vacant", 0);
-        let learner = args.number_or("learner", 0);
-        let members = (1..=count).map(|id| {
-            let role = if id == learner { MemberRole::Learner } else { MemberRole::Voter };
+        let node_count: u16 = args.node_id();
+        let vacant_id = args.number_or("vacant", 0);
+        let learner_id = args.number_or("learner", 0);
+        let members = (1..=node_count).map(|id| {
+            let role = if id == learner_id { MemberRole::Learner } else { MemberRole::Voter };
             let member = member_info(id, role);
-            if id == vacant { MemberInfo { incarnation: None, ..member } } else { member }
+            if id == vacant_id { MemberInfo { incarnation: None, ..member } } else { member }
         });
         let configuration = Configuration::new(members.collect());
-        for id in 1..=count {
+        for id in 1..=node_count {
             self.add_host(id, bootstrapped_disk(&configuration), args);
             self.start(id);
         }
-        for id in count + 1..=count + args.number_or("spare", 0) {
+        for id in node_count + 1..=node_count + args.number_or("spare", 0) {
             self.add_host(id, ScriptDisk::default(), args);
             self.start(id);
         }
@@ -219,8 +219,8 @@ impl ScriptRunner {
         for run in terms.split(',').filter(|run| !run.is_empty()) {
             let (term, count) = run.split_once('x').unwrap_or((run, "1"));
             for _ in 0..parse_number(count) {
-                let id = LogId::new(Term(parse_number(term)), disk.last_id().index.next());
-                disk.entries.push(command_entry(id));
+                let log_id = LogId::new(Term(parse_number(term)), disk.last_id().index.next());
+                disk.entries.push(command_entry(log_id));
             }
         }
         let term = Term(args.number_or("term", disk.last_id().term.0));
@@ -230,9 +230,9 @@ impl ScriptRunner {
 
     fn add_host(&mut self, id: u16, disk: ScriptDisk, args: &CommandArgs<'_>) {
         let mut config = test_config(member(id));
-        let flag = |name| args.named.get(name).is_none_or(|value| *value == "on");
-        config.pre_vote = flag("pre-vote");
-        config.check_quorum = flag("check-quorum");
+        let is_enabled = |name| args.named.get(name).is_none_or(|value| *value == "on");
+        config.pre_vote = is_enabled("pre-vote");
+        config.check_quorum = is_enabled("check-quorum");
         config.lease_reads = args.named.get("leases") == Some(&"on");
         config.election_timeout = args.duration_or("election", config.election_timeout);
         config.max_inflight_bytes = args.number_or("inflight", config.max_inflight_bytes);
@@ -267,8 +267,8 @@ impl ScriptRunner {
         let id = args.node_id();
         let host = self.host_mut(id);
         host.crash(args.number_or("survived", 0), args.named.contains_key("then"));
-        if let Some(part) = &mut host.disk.partial_snapshot {
-            part.bytes.truncate(args.number_or("part", usize::MAX));
+        if let Some(partial) = &mut host.disk.partial_snapshot {
+            partial.bytes.truncate(args.number_or("part", usize::MAX));
         }
         if !args.named.contains_key("late") {
             self.network.retain(|message| message.to != member(id));
@@ -322,21 +322,21 @@ impl ScriptRunner {
 
     /// `tick 1 150ms`: advances the clock of node 1 by this time.
     fn tick(&mut self, args: &CommandArgs<'_>) {
-        let (time, nodes) = args.positional.split_last().expect("a time");
-        for id in nodes.iter().map(|arg| parse_number(arg)) {
-            self.with_host(id, |host| host.advance(parse_duration(time)));
+        let (duration, node_args) = args.positional.split_last().expect("a time");
+        for id in node_args.iter().map(|arg| parse_number(arg)) {
+            self.with_host(id, |host| host.advance(parse_duration(duration)));
         }
     }
 
     /// `propose 1 a b [bytes=100] [count=5]`: proposes these entries in one event loop iteration.
     fn propose(&mut self, args: &CommandArgs<'_>) {
         let id = args.node_id();
-        let bytes: usize = args.number_or("bytes", 0);
+        let min_len: usize = args.number_or("bytes", 0);
         for arg in &args.positional[1..] {
             for suffix in 0..args.number_or("count", 1) {
                 let name = if suffix == 0 { (*arg).to_owned() } else { format!("{arg}{suffix}") };
                 let mut payload = name.into_bytes();
-                payload.resize(payload.len().max(bytes), b'.');
+                payload.resize(payload.len().max(min_len), b'.');
                 let token = self.allocate_token();
                 self.host_mut(id).propose(token, payload);
             }
@@ -345,8 +345,8 @@ impl ScriptRunner {
     }
 
     fn allocate_token(&mut self) -> RequestToken {
-        self.next_token += 1;
-        RequestToken(self.next_token)
+        self.last_token += 1;
+        RequestToken(self.last_token)
     }
 
     /// `read 1 [count=3]`: a client reads from node 1. `read 1 lease` allows a lease read.
@@ -361,7 +361,7 @@ impl ScriptRunner {
 
     /// `transfer 1 [3]`: asks node 1 to transfer leadership to node 3, or to any node if none is
     /// given.
-    fn transfer(&mut self, args: &CommandArgs<'_>) {
+    fn transfer_leadership(&mut self, args: &CommandArgs<'_>) {
         let to = args.positional.get(1).map(|arg| NodeId::new(parse_number(arg)).expect("not 0"));
         let token = self.allocate_token();
         self.handle_input(
@@ -383,7 +383,7 @@ impl ScriptRunner {
     /// `members 1 voters=1,2,4 [learners=5] [expect=7] [incarnation=3:13]
     /// [address=4:host4:9]`: requests a membership change from node 1. `incarnation` sets a node's incarnation. `expect`
     /// defaults to the index of the current configuration.
-    fn change_members(&mut self, args: &CommandArgs<'_>) {
+    fn change_membership(&mut self, args: &CommandArgs<'_>) {
         let id = args.node_id();
         let option = |name| args.named.get(name).copied().unwrap_or_default();
         let ids = |name| option(name).split(',').filter(|arg| !arg.is_empty()).map(parse_number);
@@ -430,12 +430,12 @@ impl ScriptRunner {
     /// writes, reads and snapshot work, until nothing is left to do.
     fn stabilize(&mut self, args: &CommandArgs<'_>) {
         let runs_file_work = args.named.get("files") != Some(&"off");
-        let nodes = self.selected_node_ids(args);
+        let node_ids = self.selected_node_ids(args);
         for _ in 0..1000 {
             let mut made_progress = false;
-            for id in nodes.clone() {
+            for id in node_ids.clone() {
                 let is_deliverable = |message: &Message| {
-                    message.to == member(id) && nodes.contains(&message.from.id.number())
+                    message.to == member(id) && node_ids.contains(&message.from.id.number())
                 };
                 while let Some(position) = self.network.iter().position(is_deliverable) {
                     let message = self.network.remove(position);

@@ -109,7 +109,7 @@ pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String
             let token = token.map_or(String::new(), |token| format!(" #{}", token.0));
             let members = configuration
                 .as_ref()
-                .map(|value| format!(" {}", self::format_configuration(value)));
+                .map(|proposed| format!(" {}", self::format_configuration(proposed)));
             format!("proposed{token} {} {kind}{}", header.id, members.unwrap_or_default())
         }
         Output::Rejected { token, reason } => {
@@ -125,8 +125,8 @@ pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String
         Output::ReadLog { peer, first, last, max_bytes, .. } => {
             format!("read log {first}..{last} for {peer}, {max_bytes} bytes")
         }
-        Output::Apply(entries) => {
-            let parts: Vec<String> = (entries.first.0..=entries.last.0)
+        Output::Apply(range) => {
+            let parts: Vec<String> = (range.first.0..=range.last.0)
                 .filter_map(|index| host.entry(raft_model::Index(index)))
                 .map(format_entry)
                 .collect();
@@ -165,7 +165,7 @@ pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String
                 retained.iter().map(|retained| retained.last.to_string()).collect();
             format!("keep snapshots {}", retained.join(" "))
         }
-        Output::Event(value) => format_event(value),
+        Output::Event(event) => format_event(event),
     })
 }
 
@@ -180,8 +180,8 @@ fn format_write(write: &WriteRequest) -> String {
                 .expect("writing to a String can't fail");
         }
     }
-    if let Some(entries) = write.range {
-        write!(line, " keep={} entries={}", write.last_kept, format_range(entries))
+    if let Some(range) = write.range {
+        write!(line, " keep={} entries={}", write.last_kept, format_range(range))
             .expect("writing to a String can't fail");
     }
     if let Some(base) = write.reset {
@@ -270,7 +270,7 @@ pub(crate) fn role_name(role: RoleKind) -> &'static str {
 /// Formats the members and their roles.
 pub(crate) fn format_configuration(configuration: &Configuration) -> String {
     let members = configuration.members().iter().map(|info| {
-        let vacant = if info.incarnation.is_none() { "?" } else { "" };
+        let vacant_suffix = if info.incarnation.is_none() { "?" } else { "" };
         let role = match info.standing {
             MemberRole::Learner => " learner",
             MemberRole::Voter => "",
@@ -285,7 +285,7 @@ pub(crate) fn format_configuration(configuration: &Configuration) -> String {
         let new_address =
             (info.address != format!("host{}:3111", info.id)).then_some(&info.address);
         let new_address = new_address.map_or(String::new(), |address| format!(" at {address}"));
-        format!("{}{incarnation_suffix}{vacant}{role}{new_address}", info.id)
+        format!("{}{incarnation_suffix}{vacant_suffix}{role}{new_address}", info.id)
     });
     let removed = configuration.removed().iter();
     let removed: Vec<String> = removed
@@ -304,10 +304,10 @@ fn format_incarnation(id: u16, incarnation: Option<Incarnation>) -> String {
     later_incarnation.map_or(String::new(), |incarnation| format!("'{}", incarnation.0))
 }
 
-fn format_entry(stored: &StoredEntry) -> String {
-    let id = stored.header.id;
-    if stored.header.kind == EntryKind::COMMAND && stored.payload.len() < 32 {
-        format!("{id}={}", String::from_utf8_lossy(&stored.payload))
+fn format_entry(entry: &StoredEntry) -> String {
+    let id = entry.header.id;
+    if entry.header.kind == EntryKind::COMMAND && entry.payload.len() < 32 {
+        format!("{id}={}", String::from_utf8_lossy(&entry.payload))
     } else {
         id.to_string()
     }
@@ -315,7 +315,7 @@ fn format_entry(stored: &StoredEntry) -> String {
 
 /// Formats the whole log as runs of entries with the same term.
 pub(crate) fn format_log(host: &ScriptHost) -> String {
-    let ids: Vec<LogId> = host.entries.iter().map(|stored| stored.header.id).collect();
+    let ids: Vec<LogId> = host.entries.iter().map(|entry| entry.header.id).collect();
     let runs = ids.chunk_by(|a, b| a.term == b.term).map(|run| match run {
         [first, .., last] => format!("{}..{last}", first.index),
         _ => run[0].to_string(),

@@ -109,9 +109,10 @@ impl ScriptDisk {
     fn initial_state(&self) -> InitialState {
         let mut runs: Vec<TermRun> = Vec::new();
         let newest = self.snapshots.first();
-        let (last, last_time) = newest.map_or((LogId::ORIGIN, LogTime(0)), |newest| {
-            (newest.id.last, newest.state_machine.time)
-        });
+        let (snapshot_last_id, snapshot_time) = newest
+            .map_or((LogId::ORIGIN, LogTime(0)), |newest| {
+                (newest.id.last, newest.state_machine.time)
+            });
         let mut configurations =
             newest.map_or_else(Vec::new, |newest| vec![newest.configuration.clone()]);
         for entry in &self.entries {
@@ -119,7 +120,7 @@ impl ScriptDisk {
             if runs.last().is_none_or(|run| run.term < term) {
                 runs.push(TermRun { term, first: index });
             }
-            if index > last.index
+            if index > snapshot_last_id.index
                 && let Some(configuration) = decode_configuration(entry)
             {
                 configurations.push((index, configuration));
@@ -130,14 +131,14 @@ impl ScriptDisk {
             base: self.base,
             runs,
             last: self.last_id().index,
-            last_time: self.entries.last().map_or(last_time, |entry| entry.header.time),
+            last_time: self.entries.last().map_or(snapshot_time, |entry| entry.header.time),
             configurations,
-            applied: last.index,
+            applied: snapshot_last_id.index,
             snapshots: self.snapshots.iter().map(|stored| stored.id).collect(),
             receiving: self
                 .partial_snapshot
                 .as_ref()
-                .map(|part| (part.snapshot, part.bytes.len() as u64)),
+                .map(|partial| (partial.snapshot, partial.bytes.len() as u64)),
             boot: self.boot,
         }
     }
@@ -190,7 +191,7 @@ pub struct ScriptHost {
     /// Entries up to this index aren't in memory.
     pub(crate) released_through: Index,
     /// The entries that were last read for each peer.
-    pub(crate) last_read: BTreeMap<Member, IndexRange>,
+    pub(crate) last_read_ranges: BTreeMap<Member, IndexRange>,
     /// The configuration that was in effect when the outputs were last processed. Entries that the
     /// next outputs report as committed were committed under it.
     pub active_configuration: Configuration,
@@ -213,7 +214,7 @@ impl ScriptHost {
             base: LogId::ORIGIN,
             proposals: BTreeMap::new(),
             released_through: Index::ZERO,
-            last_read: BTreeMap::new(),
+            last_read_ranges: BTreeMap::new(),
             active_configuration: Configuration::default(),
         }
     }
@@ -259,7 +260,7 @@ impl ScriptHost {
         self.file_work = PendingFileWork::default();
         self.outbox.clear();
         self.proposals.clear();
-        self.last_read.clear();
+        self.last_read_ranges.clear();
     }
 
     /// Returns the Raft core.
@@ -326,15 +327,15 @@ impl ScriptHost {
 
     /// Persists the term and vote of all pending writes, and notifies the core. The entries stay
     /// pending, as if the disk were full.
-    pub(crate) fn persist_votes(&mut self) {
-        let Some(last) = self.pending_writes.back().map(|pending| pending.request.seq) else {
+    pub(crate) fn persist_hard_state(&mut self) {
+        let Some(last_seq) = self.pending_writes.back().map(|pending| pending.request.seq) else {
             return;
         };
         for pending in &mut self.pending_writes {
             self.disk.hard_state =
                 pending.request.hard_state.take().unwrap_or(self.disk.hard_state);
         }
-        self.handle(Input::HardStatePersisted(last));
+        self.handle(Input::HardStatePersisted(last_seq));
     }
 
     /// Completes all writes, and one pending operation of each other kind.
@@ -350,19 +351,19 @@ impl ScriptHost {
     pub fn read_log(&mut self) {
         let Some(read) = self.pending_reads.pop_front() else { return };
         let mut entry_sizes = Vec::new();
-        let mut total = 0;
+        let mut total_bytes = 0;
         for index in read.first.0..=read.last.0 {
             // The entries may have been removed since the read was requested.
             let Some(entry) = self.entry(Index(index)) else { break };
-            total += entry.encoded_len();
-            if total > read.max_bytes && !entry_sizes.is_empty() {
+            total_bytes += entry.encoded_len();
+            if total_bytes > read.max_bytes && !entry_sizes.is_empty() {
                 break;
             }
             entry_sizes.push(entry.encoded_len() as u32);
         }
         if !entry_sizes.is_empty() {
             let last = Index(read.first.0 + entry_sizes.len() as u64 - 1);
-            self.last_read.insert(read.peer, IndexRange { first: read.first, last });
+            self.last_read_ranges.insert(read.peer, IndexRange { first: read.first, last });
         }
         let (peer, ticket, first) = (read.peer, read.ticket, read.first);
         self.handle(Input::LogRead { peer, ticket, first, entry_sizes });
@@ -410,20 +411,20 @@ impl ScriptHost {
                         range.first > self.released_through,
                         "the entries to write aren't in memory"
                     );
-                    self.slice(range).to_vec()
+                    self.entries_in(range).to_vec()
                 });
                 self.pending_writes.push_back(PendingWrite { request, entries });
             }
             Output::Send(message) => self.outbox.push_back(message),
             Output::SendAppendEntries { to, term, prev_log_id, leader_commit, range } => {
-                let read = self.last_read.get(&to);
+                let read = self.last_read_ranges.get(&to);
                 let was_read =
                     read.is_some_and(|read| read.first <= range.first && range.last <= read.last);
                 assert!(
                     range.first > self.released_through || was_read,
                     "{range:?} is neither in memory nor in the last read"
                 );
-                let batch = Some(build_batch(self.slice(range)));
+                let batch = Some(build_batch(self.entries_in(range)));
                 let body = MessageBody::Append(AppendEntries {
                     prev: prev_log_id,
                     commit: leader_commit,
@@ -435,10 +436,15 @@ impl ScriptHost {
                 self.pending_reads.push_back(PendingRead { peer, ticket, first, last, max_bytes });
             }
             Output::Apply(range) => {
-                for entry in self.slice(range).to_vec() {
+                for entry in self.entries_in(range).to_vec() {
                     let id = entry.header.id;
-                    assert_eq!(id.index, self.state_machine.last.index.next(), "applied in order");
-                    (self.state_machine.last, self.state_machine.time) = (id, entry.header.time);
+                    assert_eq!(
+                        id.index,
+                        self.state_machine.last_applied.index.next(),
+                        "applied in order"
+                    );
+                    (self.state_machine.last_applied, self.state_machine.time) =
+                        (id, entry.header.time);
                     self.state_machine.applied.push((id, entry.payload));
                 }
                 self.handle(Input::Applied(range.last));
@@ -462,7 +468,7 @@ impl ScriptHost {
         self.entries.get(position as usize)
     }
 
-    fn slice(&self, range: IndexRange) -> &[StoredEntry] {
+    fn entries_in(&self, range: IndexRange) -> &[StoredEntry] {
         let first_index = self.base.index.0 + 1;
         &self.entries
             [(range.first.0 - first_index) as usize..=(range.last.0 - first_index) as usize]

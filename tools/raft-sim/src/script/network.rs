@@ -16,7 +16,7 @@ impl ScriptRunner {
     /// `deliver 1->2 [skip=2] [count=1]`: delivers messages from node 1 to node 2. `drop` discards
     /// the messages instead, and `double` duplicates them. `deliver 2` delivers all messages to
     /// node 2, and `deliver 2 turn=one` does so in one event loop iteration.
-    pub(super) fn process_messages(&mut self, name: &str, args: &CommandArgs<'_>) {
+    pub(super) fn process_messages(&mut self, command: &str, args: &CommandArgs<'_>) {
         for arg in &args.positional {
             let (from, to) = match arg.split_once("->") {
                 Some((from, to)) => (Some(member(parse_number(from))), member(parse_number(to))),
@@ -25,16 +25,16 @@ impl ScriptRunner {
             let is_match = |message: &Message| {
                 message.to == to && from.is_none_or(|from| message.from == from)
             };
-            let total = self.network.iter().filter(|message| is_match(message)).count();
+            let match_count = self.network.iter().filter(|message| is_match(message)).count();
             let skip: usize = args.number_or("at", 1) - 1;
-            let count = args.number_or("count", usize::MAX).min(total.saturating_sub(skip));
+            let count = args.number_or("count", usize::MAX).min(match_count.saturating_sub(skip));
             for processed in 0..count {
                 let mut messages = self.network.iter().enumerate();
                 // Delivering or dropping a message shifts the next one into its position.
-                let skip = if name == "double" { skip + processed } else { skip };
+                let skip = if command == "double" { skip + processed } else { skip };
                 let position = messages.by_ref().filter(|(_, message)| is_match(message)).nth(skip);
                 let Some((position, _)) = position else { break };
-                match name {
+                match command {
                     "deliver" => {
                         let message = self.network.remove(position);
                         let is_batched = args.named.contains_key("turn");
@@ -61,9 +61,10 @@ impl ScriptRunner {
             to.incarnation = Incarnation(parse_number(incarnation));
         }
         let term = Term(args.number_or("term", 1));
-        let id = |name: &str| args.named.get(name).map_or(LogId::ORIGIN, |text| parse_log_id(text));
+        let log_id_arg =
+            |name: &str| args.named.get(name).map_or(LogId::ORIGIN, |text| parse_log_id(text));
         let body = match args.positional[1] {
-            "vote" => MessageBody::Vote { last: id("last"), transfer: false },
+            "vote" => MessageBody::Vote { last: log_id_arg("last"), transfer: false },
             "vote-reply" => MessageBody::VoteReply { granted: true },
             "refusal" => MessageBody::VoteReply { granted: false },
             "pre-vote-reply" => {
@@ -97,7 +98,7 @@ impl ScriptRunner {
                 MessageBody::Piece(snapshot.chunk(offset, bytes))
             }
             "append" => {
-                let prev = id("prev");
+                let prev = log_id_arg("prev");
                 let terms = args.named.get("terms").copied().unwrap_or_default();
                 let entries: Vec<StoredEntry> = terms
                     .split(',')
@@ -131,7 +132,7 @@ impl ScriptRunner {
 
     /// `cut 1-2 1->3`: breaks links, in both directions or in one. `cut 1` breaks all links of node
     /// 1. `heal` repairs links in the same way.
-    pub(super) fn change_links(&mut self, name: &str, args: &CommandArgs<'_>) {
+    pub(super) fn change_links(&mut self, command: &str, args: &CommandArgs<'_>) {
         let node_ids: Vec<u16> = self.hosts.keys().copied().collect();
         let mut links = Vec::new();
         for arg in &args.positional {
@@ -148,7 +149,7 @@ impl ScriptRunner {
             }
         }
         for link in links {
-            if name == "cut" {
+            if command == "cut" {
                 self.cut_links.insert(link);
                 self.network
                     .retain(|message| (message.from.id.number(), message.to.id.number()) != link);

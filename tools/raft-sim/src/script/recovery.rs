@@ -71,11 +71,11 @@ fn has_converged(hosts: &[ScriptHost], target_index: Index) -> bool {
     let is_running = |member: Member| running().any(|host| host.local_member() == member);
     let all_running =
         configuration.members().iter().filter_map(MemberInfo::identity).all(is_running);
-    let last = status.last_log_id;
+    let last_id = status.last_log_id;
     (!all_running || status.is_voter && status.membership_change.is_none())
-        && last.index >= target_index
+        && last_id.index >= target_index
         && running().filter(|host| is_member(host.local_member())).all(|host| {
-            host.raft().last_log_id() == last && host.raft().commit_index() == last.index
+            host.raft().last_log_id() == last_id && host.raft().commit_index() == last_id.index
         })
 }
 
@@ -102,10 +102,10 @@ mod tests {
 
     #[test]
     fn isolated_leader_steps_down_unless_sole_voter() {
-        for (nodes, expected) in [("cluster 3", false), ("cluster 1", true)] {
-            let (mut hosts, _) = build_cluster(&[nodes, "campaign 1", "stabilize"]);
+        for (cluster_command, stays_leader) in [("cluster 3", false), ("cluster 1", true)] {
+            let (mut hosts, _) = build_cluster(&[cluster_command, "campaign 1", "stabilize"]);
             assert!(hosts[0].raft().leadership_term().is_some());
-            assert_eq!(stays_leader_when_isolated(&mut hosts[0]), expected);
+            assert_eq!(stays_leader_when_isolated(&mut hosts[0]), stays_leader);
         }
     }
 }

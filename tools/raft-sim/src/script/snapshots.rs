@@ -16,7 +16,7 @@ use super::host::ScriptHost;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordingMachine {
     /// The last entry that was applied.
-    pub last: LogId,
+    pub last_applied: LogId,
     /// The log time of the last applied entry.
     pub time: LogTime,
     /// The id and payload of each entry.
@@ -24,9 +24,9 @@ pub struct RecordingMachine {
 }
 
 impl RecordingMachine {
-    /// Creates a state that stands for the result of applying all entries up to `last`.
-    pub const fn new(last: LogId) -> RecordingMachine {
-        RecordingMachine { last, time: LogTime(0), applied: Vec::new() }
+    /// Creates a state that stands for the result of applying all entries up to `last_applied`.
+    pub const fn new(last_applied: LogId) -> RecordingMachine {
+        RecordingMachine { last_applied, time: LogTime(0), applied: Vec::new() }
     }
 }
 
@@ -45,32 +45,37 @@ pub struct ScriptSnapshot {
 impl ScriptSnapshot {
     /// Takes a snapshot of `state_machine`.
     pub fn new(
-        machine: &RecordingMachine,
+        state_machine: &RecordingMachine,
         configuration: (Index, Configuration),
     ) -> ScriptSnapshot {
         let mut bytes = Vec::new();
-        bytes.put_u64(machine.last.term.0);
-        bytes.put_u64(machine.last.index.0);
-        bytes.put_u64(machine.time.0);
+        bytes.put_u64(state_machine.last_applied.term.0);
+        bytes.put_u64(state_machine.last_applied.index.0);
+        bytes.put_u64(state_machine.time.0);
         bytes.put_u64(configuration.0.0);
         let mut encoded = Vec::new();
         configuration.1.encode(&mut encoded);
         bytes.put_u64(encoded.len() as u64);
         bytes.put_slice(&encoded);
-        for (id, payload) in &machine.applied {
+        for (id, payload) in &state_machine.applied {
             bytes.put_u64(id.term.0);
             bytes.put_u64(id.index.0);
             bytes.put_u64(payload.len() as u64);
             bytes.put_slice(payload);
         }
         let hash = Hash128::new().bytes(&bytes).finish();
-        let id = SnapshotId { last: machine.last, bytes: bytes.len() as u64, hash };
-        ScriptSnapshot { id, configuration, state_machine: machine.clone(), bytes: bytes.into() }
+        let id = SnapshotId { last: state_machine.last_applied, bytes: bytes.len() as u64, hash };
+        ScriptSnapshot {
+            id,
+            configuration,
+            state_machine: state_machine.clone(),
+            bytes: bytes.into(),
+        }
     }
 
     /// Returns at most `bytes` bytes of the file, starting at `offset`.
-    pub(crate) fn chunk(&self, offset: u64, bytes: u64) -> InstallSnapshot {
-        let end = (offset + bytes).min(self.id.bytes);
+    pub(crate) fn chunk(&self, offset: u64, max_bytes: u64) -> InstallSnapshot {
+        let end = (offset + max_bytes).min(self.id.bytes);
         let bytes = self.bytes.slice(offset as usize..end as usize);
         InstallSnapshot { snapshot: self.id, offset, bytes }
     }
@@ -81,7 +86,7 @@ impl ScriptSnapshot {
             return None;
         }
         let mut rest = file;
-        let last = LogId::new(Term(rest.get_u64()), Index(rest.get_u64()));
+        let last_applied = LogId::new(Term(rest.get_u64()), Index(rest.get_u64()));
         let time = LogTime(rest.get_u64());
         let index = Index(rest.get_u64());
         let length = rest.get_u64() as usize;
@@ -95,7 +100,7 @@ impl ScriptSnapshot {
             rest.advance(length);
         }
         let (state_machine, bytes) =
-            (RecordingMachine { last, time, applied }, file.to_vec().into());
+            (RecordingMachine { last_applied, time, applied }, file.to_vec().into());
         Some(ScriptSnapshot { id, configuration: (index, configuration), state_machine, bytes })
     }
 }
@@ -122,23 +127,25 @@ pub(crate) struct PendingChunkRead {
 #[derive(Clone, Default, Debug)]
 pub struct PendingFileWork {
     /// Chunks to read for other members.
-    pub(crate) reads: VecDeque<PendingChunkRead>,
+    pub(crate) chunk_reads: VecDeque<PendingChunkRead>,
     /// Chunks to store.
-    pub(crate) stores: VecDeque<InstallSnapshot>,
+    pub(crate) chunks_to_store: VecDeque<InstallSnapshot>,
     /// The received snapshot to verify and load.
-    pub(crate) loading: Option<SnapshotId>,
+    pub(crate) snapshot_to_load: Option<SnapshotId>,
     /// Compaction requests: the last index that may be removed, and the last index that no other
     /// member needs.
     pub(crate) compactions: VecDeque<(Index, Index)>,
     /// The last snapshot that was loaded, until it is installed.
-    pub loaded: Option<ScriptSnapshot>,
-    last_read: BTreeMap<Member, InstallSnapshot>,
+    pub loaded_snapshot: Option<ScriptSnapshot>,
+    last_read_chunks: BTreeMap<Member, InstallSnapshot>,
 }
 
 impl PendingFileWork {
     /// Whether any work other than compaction is pending.
     pub(crate) fn has_work(&self) -> bool {
-        !self.reads.is_empty() || !self.stores.is_empty() || self.loading.is_some()
+        !self.chunk_reads.is_empty()
+            || !self.chunks_to_store.is_empty()
+            || self.snapshot_to_load.is_some()
     }
 }
 
@@ -147,7 +154,7 @@ impl ScriptHost {
     pub(super) fn process_snapshot_output(&mut self, output: Output) {
         match output {
             Output::ReadChunk { peer, ticket, snapshot, offset, max_bytes } => {
-                self.file_work.reads.push_back(PendingChunkRead {
+                self.file_work.chunk_reads.push_back(PendingChunkRead {
                     peer,
                     ticket,
                     snapshot,
@@ -156,8 +163,11 @@ impl ScriptHost {
                 });
             }
             Output::SendChunk { to, term, snapshot, offset, bytes } => {
-                let chunk =
-                    self.file_work.last_read.remove(&to).expect("a chunk was read for this member");
+                let chunk = self
+                    .file_work
+                    .last_read_chunks
+                    .remove(&to)
+                    .expect("a chunk was read for this member");
                 assert_eq!(
                     (chunk.snapshot, chunk.offset),
                     (snapshot, offset),
@@ -168,17 +178,21 @@ impl ScriptHost {
                 self.outbox.push_back(Message { from: self.local_member(), to, term, body });
             }
             Output::StoreChunk { snapshot, offset, bytes } => {
-                self.file_work.stores.push_back(InstallSnapshot { snapshot, offset, bytes });
+                self.file_work.chunks_to_store.push_back(InstallSnapshot {
+                    snapshot,
+                    offset,
+                    bytes,
+                });
             }
             Output::LoadSnapshot(snapshot) => {
                 assert_eq!(
-                    self.file_work.loading.replace(snapshot),
+                    self.file_work.snapshot_to_load.replace(snapshot),
                     None,
                     "a load is already pending"
                 );
             }
             Output::DiscardSnapshot(snapshot) => {
-                self.file_work.stores.retain(|chunk| chunk.snapshot != snapshot);
+                self.file_work.chunks_to_store.retain(|chunk| chunk.snapshot != snapshot);
                 self.disk.partial_snapshot.take_if(|partial| partial.snapshot == snapshot);
             }
             Output::RestoreSnapshot { snapshot, resets_log } => {
@@ -197,7 +211,7 @@ impl ScriptHost {
     /// Takes a snapshot of the applied state. Returns `None` if nothing was applied since the last
     /// snapshot, or if the last applied entry isn't durable in the log yet.
     pub fn take_snapshot(&mut self) -> Option<SnapshotId> {
-        let last = self.state_machine.last;
+        let last = self.state_machine.last_applied;
         let is_covered = self.disk.snapshots.first().is_some_and(|newest| newest.id.last >= last);
         if is_covered || last.index > self.raft().durable_index() || last == LogId::ORIGIN {
             return None;
@@ -212,24 +226,25 @@ impl ScriptHost {
         Some(id)
     }
 
-    /// Completes the oldest pending chunk read. With `is_lost`, the read fails as if the file were
+    /// Completes the oldest pending chunk read. With `should_fail`, the read fails as if the file were
     /// corrupt.
-    pub fn read_chunk(&mut self, is_lost: bool) {
-        let Some(read) = self.file_work.reads.pop_front() else { return };
+    pub fn read_chunk(&mut self, should_fail: bool) {
+        let Some(read) = self.file_work.chunk_reads.pop_front() else { return };
         let PendingChunkRead { peer, ticket, snapshot, offset, max_bytes } = read;
         let stored = self.disk.snapshots.iter().find(|candidate| candidate.id == snapshot);
-        let Some(file) = stored.filter(|_| !is_lost) else {
+        let Some(file) = stored.filter(|_| !should_fail) else {
             return self.handle(Input::ChunkReadFailed { peer, ticket });
         };
         let chunk = file.chunk(offset, max_bytes);
         let length = chunk.bytes.len() as u64;
-        self.file_work.last_read.insert(peer, chunk);
+        self.file_work.last_read_chunks.insert(peer, chunk);
         self.handle(Input::ChunkRead { peer, ticket, bytes: length });
     }
 
     /// Stores the oldest chunk that has arrived.
     pub fn store_chunk(&mut self) {
-        let Some(InstallSnapshot { snapshot, offset, bytes }) = self.file_work.stores.pop_front()
+        let Some(InstallSnapshot { snapshot, offset, bytes }) =
+            self.file_work.chunks_to_store.pop_front()
         else {
             return;
         };
@@ -240,39 +255,39 @@ impl ScriptHost {
         assert!(offset as usize <= partial.bytes.len(), "gap in the received snapshot");
         partial.bytes.truncate(offset as usize);
         partial.bytes.extend_from_slice(&bytes);
-        let received_bytes = partial.bytes.len() as u64;
+        let stored_bytes = partial.bytes.len() as u64;
         self.disk.partial_snapshot = Some(partial);
-        self.handle(Input::ChunkStored { snapshot, stored_bytes: received_bytes });
+        self.handle(Input::ChunkStored { snapshot, stored_bytes });
     }
 
     /// Verifies a received file and adds it to the stored snapshots. `corrupt_offset` simulates
     /// corruption from that offset on.
     pub fn load_snapshot(&mut self, corrupt_offset: Option<u64>) {
-        let Some(snapshot) = self.file_work.loading.take() else { return };
+        let Some(snapshot) = self.file_work.snapshot_to_load.take() else { return };
         let mut partial = self.disk.partial_snapshot.take().expect("the whole snapshot was stored");
         assert_eq!(partial.snapshot, snapshot);
         match ScriptSnapshot::decode(snapshot, &partial.bytes).filter(|_| corrupt_offset.is_none())
         {
             Some(file) => self.accept_snapshot(file),
             None => {
-                let received_bytes = corrupt_offset.unwrap_or(0);
-                partial.bytes.truncate(received_bytes as usize);
+                let stored_bytes = corrupt_offset.unwrap_or(0);
+                partial.bytes.truncate(stored_bytes as usize);
                 self.disk.partial_snapshot = Some(partial);
-                self.handle(Input::SnapshotLoadFailed { snapshot, stored_bytes: received_bytes });
+                self.handle(Input::SnapshotLoadFailed { snapshot, stored_bytes });
             }
         }
     }
 
     /// Accepts the received file whatever it contains, as if its sender had lied about it.
     pub fn load_snapshot_unchecked(&mut self, configuration: (Index, Configuration)) {
-        let Some(snapshot) = self.file_work.loading.take() else { return };
+        let Some(snapshot) = self.file_work.snapshot_to_load.take() else { return };
         let partial = self.disk.partial_snapshot.take().expect("the whole snapshot was stored");
         let (state_machine, bytes) = (RecordingMachine::new(snapshot.last), partial.bytes.into());
         self.accept_snapshot(ScriptSnapshot { id: snapshot, configuration, state_machine, bytes });
     }
 
     fn accept_snapshot(&mut self, file: ScriptSnapshot) {
-        self.file_work.loaded = Some(file.clone());
+        self.file_work.loaded_snapshot = Some(file.clone());
         self.disk.add_snapshot(file.clone());
         let ScriptSnapshot { id: snapshot, configuration, state_machine, .. } = file;
         self.handle(Input::SnapshotLoaded {
@@ -291,10 +306,10 @@ impl ScriptHost {
 
     /// Replaces the state machine's state with the loaded snapshot, which must be newer.
     pub(crate) fn install_snapshot(&mut self, snapshot: SnapshotId, resets_log: bool) {
-        let loaded = self.file_work.loaded.take().expect("the snapshot was loaded");
+        let loaded = self.file_work.loaded_snapshot.take().expect("the snapshot was loaded");
         assert_eq!(loaded.id, snapshot);
         assert!(
-            loaded.state_machine.last.index > self.state_machine.last.index,
+            loaded.state_machine.last_applied.index > self.state_machine.last_applied.index,
             "the snapshot isn't newer than the applied state"
         );
         self.state_machine = loaded.state_machine;
@@ -305,10 +320,12 @@ impl ScriptHost {
         }
     }
 
-    /// Removes entries from the log up to `to`, or as far as the oldest request allows.
-    pub fn compact(&mut self, to: Option<Index>) {
-        let Some((through, wanted)) = self.file_work.compactions.pop_front() else { return };
-        let base = to.unwrap_or(wanted).min(through);
+    /// Removes entries from the log up to `target_index`, or as far as the oldest request allows.
+    pub fn compact(&mut self, target_index: Option<Index>) {
+        let Some((max_index, preferred_index)) = self.file_work.compactions.pop_front() else {
+            return;
+        };
+        let base = target_index.unwrap_or(preferred_index).min(max_index);
         let old_base = self.disk.base.index.0;
         if base.0 > old_base && self.disk.last_id().index >= base {
             let count = (base.0 - old_base) as usize;
@@ -323,7 +340,7 @@ impl ScriptHost {
             self.base = base;
             self.released_through = self.released_through.max(base.index);
         }
-        self.last_read.retain(|_, range: &mut IndexRange| range.first > base.index);
+        self.last_read_ranges.retain(|_, range: &mut IndexRange| range.first > base.index);
         self.handle(Input::Compacted { base });
     }
 }

@@ -81,7 +81,7 @@ impl Simulation {
         let victim = self.faults.rng.below(3) as usize;
         let witness = (victim + 1 + self.faults.rng.below(2) as usize) % 3;
         let roles = AccidentRoles { victim, witness, absentee: 3 - victim - witness };
-        let result = self.commit_entries().and_then(|()| match accident {
+        let result = self.wait_for_commits().and_then(|()| match accident {
             Accident::Rollback => self.run_rollback(roles),
             Accident::RollbackAfterRestart => self.run_rollback_after_restart(roles),
             Accident::Fork => self.run_fork(roles),
@@ -162,7 +162,7 @@ impl Simulation {
         }
         self.start_process(roles.victim);
         self.start_process(roles.absentee);
-        self.wait_until("the others elect a leader", Simulation::leader_can_commit)?;
+        self.wait_until("the others elect a leader", Simulation::has_ready_leader)?;
         let downtime = self.faults.rng.log_uniform(SECOND, OBSERVATION_NANOS);
         self.run_for(downtime);
         self.reconverge()?;
@@ -221,9 +221,9 @@ impl Simulation {
         self.heal_and_finish();
         let mut foreign = Simulation::new(&self.scenario, false);
         foreign.rng = Random::stream(self.scenario.seed, "second cluster");
-        foreign.commit_entries()?;
+        foreign.wait_for_commits()?;
         // A longer log counts as proof of membership.
-        let local_commit = self.cluster.commit_index();
+        let local_commit = self.checker.commit_index();
         foreign.wait_until("the foreign cluster is ahead", |foreign| {
             foreign.observed[victim].commit > local_commit + ENTRIES_AT_RISK
         })?;
@@ -233,10 +233,10 @@ impl Simulation {
         self.start_process(clone_host);
         self.expect_stable("the two histories stay apart", |sim| {
             let Some(raft) = sim.hosts[clone_host].raft() else { return true };
-            let (_, foreign_members) = raft.configuration();
+            let (_, foreign_config) = raft.configuration();
             let mut admitted =
                 sim.hosts[..3].iter().flat_map(|host| host.process.admission.admitted_members());
-            !admitted.any(|member| foreign_members.member(member).is_some())
+            !admitted.any(|member| foreign_config.member(member).is_some())
                 && !sim.has_leader(clone_host)
         })
     }
@@ -249,7 +249,7 @@ impl Simulation {
         let copy = self.copy_directory(roles.victim);
         self.start_process(roles.victim);
         self.kill_if_alive(roles.absentee, CrashKind::ProcessKill);
-        self.commit_entries()?;
+        self.wait_for_commits()?;
         // The witness learns of the commit from the next heartbeat.
         self.run_for(SECOND);
         self.kill_if_alive(roles.victim, CrashKind::ProcessKill);
@@ -289,9 +289,9 @@ impl Simulation {
     /// `old_member`.
     fn has_replaced_member(&self, host_id: usize, old_member: Option<Member>) -> bool {
         let Some(raft) = self.hosts[host_id].raft() else { return false };
-        let (_, members) = raft.committed_configuration();
+        let (_, configuration) = raft.committed_configuration();
         let new_member = self.ledgers.member(host_id).filter(|member| Some(*member) != old_member);
-        !members.is_joint() && new_member.is_some_and(|member| members.is_voter(member))
+        !configuration.is_joint() && new_member.is_some_and(|member| configuration.is_voter(member))
     }
 
     fn has_leader(&self, host_id: usize) -> bool {
@@ -308,7 +308,7 @@ impl Simulation {
         if (self.is_fault_active(Fault::Accidents) || self.is_fault_active(Fault::Copies))
             && self.faults.rng.flip_coin()
         {
-            let (_, max_sync_us) = self.scenario.sync_us;
+            let (_, max_sync_us) = self.scenario.sync_latency_us;
             let at = starts_at + self.faults.rng.below(30 * 1000 * max_sync_us);
             self.schedule_kill(host_id, at, CrashKind::PowerLoss);
         }
@@ -322,14 +322,19 @@ impl Simulation {
         self.run_to_completion();
     }
 
-    fn commit_entries(&mut self) -> Result<(), CheckError> {
-        let last =
-            self.observed.iter().map(|observed| observed.last.index).max().unwrap_or(Index::ZERO);
+    fn wait_for_commits(&mut self) -> Result<(), CheckError> {
+        let last_index = self
+            .observed
+            .iter()
+            .map(|observed| observed.last_id.index)
+            .max()
+            .unwrap_or(Index::ZERO);
         self.wait_until("entries are committed", |sim| {
             let mut running =
                 (0..sim.node_count()).filter(|host_id| sim.hosts[*host_id].is_alive());
             sim.is_bootstrapped()
-                && running.all(|host_id| sim.observed[host_id].commit > last + ENTRIES_AT_RISK)
+                && running
+                    .all(|host_id| sim.observed[host_id].commit > last_index + ENTRIES_AT_RISK)
         })
     }
 

@@ -7,7 +7,7 @@ use super::process::CrashKind;
 use super::{Fault, Simulation, recorder};
 
 /// The number of initially unused addresses in a simulation where nodes move.
-pub(super) const FREE_ADDRESSES: usize = 2;
+pub(super) const FREE_ADDRESS_COUNT: usize = 2;
 
 impl Simulation {
     /// Moves a host to a free address, or swaps its address with another host's. Only the raft.ini
@@ -15,14 +15,15 @@ impl Simulation {
     pub(super) fn move_host(&mut self, host_id: usize) {
         // During the bootstrap, all raft.ini files must be equal. A node that accepts no inbound
         // connections must be able to dial all its peers, so only that node may move.
-        let firewalled = self.network.borrow().hosts.iter().position(|host| host.is_firewalled);
-        let host_id = firewalled.unwrap_or(host_id);
+        let firewalled_host =
+            self.network.borrow().hosts.iter().position(|host| host.is_firewalled);
+        let host_id = firewalled_host.unwrap_or(host_id);
         if !self.is_bootstrapped() || !self.can_move(host_id) {
             return;
         }
         let node_count = self.node_count() as u64;
         let rng = &mut self.faults.rng;
-        let should_swap = rng.permille(500) && firewalled.is_none();
+        let should_swap = rng.permille(500) && firewalled_host.is_none();
         let other_host = rng.below(node_count) as usize;
         if should_swap && other_host != host_id && self.can_move(other_host) {
             self.crash_and_restart(other_host, CrashKind::ProcessKill);
@@ -35,9 +36,11 @@ impl Simulation {
             self.update_addresses(other_host);
         } else {
             let occupants = self.network.borrow().host_by_address.clone();
-            let free: Vec<usize> =
+            let free_addresses: Vec<usize> =
                 (0..occupants.len()).filter(|index| occupants[*index].is_none()).collect();
-            let Some(address_index) = self.faults.rng.pick(&free).copied() else { return };
+            let Some(address_index) = self.faults.rng.pick(&free_addresses).copied() else {
+                return;
+            };
             self.crash_and_restart(host_id, CrashKind::ProcessKill);
             recorder::mark("world", "moved to another address");
             self.network.borrow_mut().host_by_address[self.hosts[host_id].address_index] = None;
@@ -76,13 +79,13 @@ impl Simulation {
     /// restarts the node, as an operator would after the faults. Such a node couldn't ask to join.
     pub(super) fn fix_joiner_configs(&mut self) {
         for host_id in 0..self.node_count() {
-            let is_empty = self.is_up(host_id) && self.hosts[host_id].driver().is_none();
+            let is_empty = self.is_running(host_id) && self.hosts[host_id].driver().is_none();
             if is_empty && !self.knows_member_address(host_id) {
                 recorder::mark_regression("has an applicant that knows no address");
                 self.log_event(Some(host_id), || "gets the current addresses".to_owned());
                 self.update_addresses(host_id);
                 self.kill(host_id, CrashKind::ProcessKill);
-                self.queue.push(self.now, SimEvent::Start { host_id });
+                self.queue.push(self.now, SimEvent::StartProcess { host_id });
             }
         }
     }
@@ -92,7 +95,7 @@ impl Simulation {
             (0..self.node_count()).filter(|other| *other != host_id && self.is_member(*other));
         members.any(|member| {
             let member = &self.hosts[member];
-            let configured = self.hosts[host_id].config.node_by_id(member.id);
+            let configured = self.hosts[host_id].config.node_by_id(member.node_id);
             configured.is_some_and(|node| node.address().to_string() == member.address())
         })
     }
@@ -100,7 +103,7 @@ impl Simulation {
     pub(super) fn add_free_addresses(&mut self) {
         if self.scenario.has_fault(Fault::Moves) {
             let mut network = self.network.borrow_mut();
-            let count = network.host_by_address.len() + FREE_ADDRESSES;
+            let count = network.host_by_address.len() + FREE_ADDRESS_COUNT;
             network.host_by_address.resize(count, None);
         }
     }

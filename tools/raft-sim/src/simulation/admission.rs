@@ -57,13 +57,13 @@ impl AdmissionChecker {
     pub(crate) fn record_matches(
         &mut self,
         report: &MatchReport<'_>,
-        members: Option<&Configuration>,
+        configuration: Option<&Configuration>,
     ) {
         let MatchReport { term, commit, matches } = *report;
         if commit <= Index(1) {
             return;
         }
-        self.remove_former_members(report, members);
+        self.remove_former_members(report, configuration);
         for PeerMatch { member, matched, boot } in matches.iter().copied() {
             let known = self.matches.entry(member).or_default();
             known.boot = known.boot.max(boot);
@@ -93,14 +93,14 @@ impl AdmissionChecker {
         self.latest_starts.keys().copied()
     }
 
-    /// Whether the process can prove that a member in `term`, with a log up to `last`, has lost
+    /// Whether the process can prove that a member in `term`, with a log up to `last_index`, has lost
     /// state.
-    pub(crate) fn proves_loss(&self, member: Member, term: Term, last: Index) -> bool {
+    pub(crate) fn proves_loss(&self, member: Member, term: Term, last_index: Index) -> bool {
         let known = self.matches.get(&member).filter(|known| known.matched > Index::ZERO);
         known.is_some_and(|known| {
             term < known.term
-                || term == known.term && last < known.matched
-                || last < known.committed_floor
+                || term == known.term && last_index < known.matched
+                || last_index < known.committed_floor
         })
     }
 
@@ -137,7 +137,7 @@ mod tests {
         Member { id: NodeId::new(3).unwrap(), incarnation: Incarnation(9) }
     }
 
-    fn peer_info(boot: u64, start: u64, term: u64, last: u64) -> PeerInfo {
+    fn peer_info(boot: u64, start: u64, term: u64, last_index: u64) -> PeerInfo {
         PeerInfo {
             protocol: VersionRange { lowest: 1, highest: 1 },
             features: VersionRange { lowest: 1, highest: 1 },
@@ -147,7 +147,7 @@ mod tests {
             boot: Boot(boot),
             start: StartNumber(start),
             term: Term(term),
-            last: LogId::new(Term(term), Index(last)),
+            last: LogId::new(Term(term), Index(last_index)),
             nodes_hash: 0,
             cluster_name: String::new(),
             address: String::new(),
@@ -168,8 +168,8 @@ mod tests {
 
     #[test]
     fn admitting_node_behind_reported_progress_is_violation() {
-        let is_violation = |boot, term, last| {
-            checker_with_match().record_admission(&peer_info(boot, 1, term, last)).is_some()
+        let is_violation = |boot, term, last_index| {
+            checker_with_match().record_admission(&peer_info(boot, 1, term, last_index)).is_some()
         };
         assert!(is_violation(3, 5, 20), "an earlier start");
         assert!(is_violation(5, 4, 20), "an earlier term");

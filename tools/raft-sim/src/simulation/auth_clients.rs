@@ -32,7 +32,7 @@ const GUEST_TOKEN: &[u8] = b"the token of guest";
 const GUEST_KEY: &[u8] = b"visited";
 
 /// How long an auth client waits for a response.
-const TIMEOUT_NANOS: u64 = 2_000_000_000;
+const RESPONSE_TIMEOUT_NANOS: u64 = 2_000_000_000;
 
 /// Whether this simulation has users. It has none if committed data may be lost, since permissions
 /// could be lost too.
@@ -59,15 +59,15 @@ fn setup_changes() -> [PermissionChange<'static>; 8] {
         }
         role
     };
-    let token = TokenHash::from_token;
+    let token_hash = TokenHash::from_token;
     [
         PermissionChange::SetRole { name: "admin", role: Role::admin() },
         PermissionChange::SetRole { name: "reader", role: role(&[AccessRight::Read]) },
         PermissionChange::SetRole { name: "writer", role: role(&[AccessRight::Write]) },
         PermissionChange::SetUser { name: "root", roles: ["admin"].into() },
-        PermissionChange::AddToken { user: "root", token: token(ADMIN_TOKEN) },
+        PermissionChange::AddToken { user: "root", token: token_hash(ADMIN_TOKEN) },
         PermissionChange::SetUser { name: "guest", roles: [].into() },
-        PermissionChange::AddToken { user: "guest", token: token(GUEST_TOKEN) },
+        PermissionChange::AddToken { user: "guest", token: token_hash(GUEST_TOKEN) },
         PermissionChange::Enable { by: "root" },
     ]
 }
@@ -80,7 +80,7 @@ pub(super) struct AuthHistory {
     /// The last entry that any node had in its log.
     last_index: Index,
     /// The index of the last acknowledged permission change.
-    acknowledged: Index,
+    last_acked_index: Index,
     responses: Vec<GuestResponse>,
 }
 
@@ -109,10 +109,13 @@ impl AuthHistory {
 
     /// Returns a violation if the guest received a response that contradicts the committed
     /// permissions.
-    pub(super) fn check(&self, is_committed: impl Fn(Index, Term) -> bool) -> Option<String> {
+    pub(super) fn find_violation(
+        &self,
+        is_committed: impl Fn(Index, Term) -> bool,
+    ) -> Option<String> {
         let mut state_machine = Machine::new();
         // The guest's rights over time, as (first index, may read, may write).
-        let mut states = vec![(Index::ZERO, true, true)];
+        let mut rights = vec![(Index::ZERO, true, true)];
         for ((index, term), payload) in &self.changes {
             if !is_committed(*index, *term) {
                 continue;
@@ -124,19 +127,19 @@ impl AuthHistory {
             let entry = EntryRef::read(&entry).expect("it was just encoded");
             state_machine.apply(entry, &mut BytesMut::new()).expect("nodes have applied it");
             let has_right = |right| guest_has_right(state_machine.permissions(), right);
-            states.push((*index, has_right(AccessRight::Read), has_right(AccessRight::Write)));
+            rights.push((*index, has_right(AccessRight::Read), has_right(AccessRight::Write)));
         }
-        let state_at =
-            |index: Index| states.partition_point(|(min_index, ..)| *min_index <= index) - 1;
+        let position_at =
+            |index: Index| rights.partition_point(|(min_index, ..)| *min_index <= index) - 1;
         self.responses.iter().find_map(|response| match *response {
-            GuestResponse::Read(index) if !states[state_at(index)].1 => {
+            GuestResponse::Read(index) if !rights[position_at(index)].1 => {
                 Some(format!("permissions: the guest read the state at {index} without permission"))
             }
-            GuestResponse::Write(index) if !states[state_at(index.previous())].2 => {
+            GuestResponse::Write(index) if !rights[position_at(index.previous())].2 => {
                 Some(format!("permissions: the guest wrote entry {index} without permission"))
             }
             GuestResponse::Denied { min_index, max_index }
-                if states[state_at(min_index)..=state_at(max_index)]
+                if rights[position_at(min_index)..=position_at(max_index)]
                     .iter()
                     .all(|(_, may_read, _)| *may_read) =>
             {
@@ -177,7 +180,7 @@ pub(crate) struct AuthClient {
     node_count: u64,
     rng: Random,
     /// The most recent leader hint from a response.
-    leader: Option<u16>,
+    leader_hint: Option<u16>,
     /// The number of acknowledged changes, which selects the next setup change.
     completed_changes: usize,
     pending: Option<PendingRequest>,
@@ -194,9 +197,9 @@ impl AuthClient {
         let new_client = |offset| AuthClient {
             client_index: first_index + offset,
             is_admin: offset == 0,
-            node_count: scenario.nodes as u64,
+            node_count: scenario.initial_nodes as u64,
             rng: Random::stream(scenario.seed, &format!("visitor {offset}")),
-            leader: None,
+            leader_hint: None,
             completed_changes: 0,
             pending: None,
             timer: Timer::default(),
@@ -208,7 +211,7 @@ impl AuthClient {
     /// Handles the timer: sends a request, or abandons the pending one.
     pub(super) fn handle_timeout(&mut self, network: &SharedNetwork, history: &AuthHistory) {
         if self.pending.take().is_some() {
-            self.leader = None;
+            self.leader_hint = None;
             return self.schedule_next_request(network);
         }
         if self.is_done {
@@ -217,7 +220,7 @@ impl AuthClient {
         let (kind, body) = self.next_request();
         let random_node = self.rng.between(1, self.node_count) as u16;
         let is_read = matches!(kind, AuthRequestKind::Read(_));
-        let node_id = self.leader.filter(|_| !is_read).unwrap_or(random_node);
+        let node_id = self.leader_hint.filter(|_| !is_read).unwrap_or(random_node);
         let auth = token_auth(if self.is_admin { ADMIN_TOKEN } else { GUEST_TOKEN });
         let handshake = HandshakeOptions::new(Some("simulated"), StartNumber(1)).with_auth(&auth);
         let target = endpoint(node_id.into());
@@ -227,34 +230,35 @@ impl AuthClient {
             return self.schedule_next_request(network);
         };
         connection.channel.queue_request(1, Duration::from_secs(1), body);
-        self.pending = Some(PendingRequest { connection, kind, min_index: history.acknowledged });
-        self.timer.set(network.borrow().now + TIMEOUT_NANOS);
+        self.pending =
+            Some(PendingRequest { connection, kind, min_index: history.last_acked_index });
+        self.timer.set(network.borrow().now + RESPONSE_TIMEOUT_NANOS);
     }
 
     fn next_request(&mut self) -> (AuthRequestKind, RequestBody) {
-        let mut command = BytesMut::new();
+        let mut payload = BytesMut::new();
         if self.is_admin {
             let roles = [&[][..], &["reader"], &["writer"], &["reader", "writer"]];
             let roles = roles[self.rng.below(4) as usize].iter().copied().collect();
             let setup_change = setup_changes().into_iter().nth(self.completed_changes);
             let change = setup_change.unwrap_or(PermissionChange::SetUser { name: "guest", roles });
-            change.encode(&mut command);
-            return (AuthRequestKind::ChangePermissions, RequestBody::Write(command.freeze()));
+            change.encode(&mut payload);
+            return (AuthRequestKind::ChangePermissions, RequestBody::Write(payload.freeze()));
         }
         if self.rng.permille(500) {
             let operation = Operation::Put { key: GUEST_KEY, value: b"v" };
-            Command::Change { session: None, operation }.encode(&mut command);
-            return (AuthRequestKind::Write, RequestBody::Write(command.freeze()));
+            Command::Change { session: None, operation }.encode(&mut payload);
+            return (AuthRequestKind::Write, RequestBody::Write(payload.freeze()));
         }
         let consistency = match self.rng.below(4) {
             0 => Consistency::Stale,
             1 => Consistency::Lease,
             _ => Consistency::Linearizable,
         };
-        Query::Get { keys: vec![GUEST_KEY] }.encode(&mut command);
+        Query::Get { keys: vec![GUEST_KEY] }.encode(&mut payload);
         (
             AuthRequestKind::Read(consistency),
-            RequestBody::Read { consistency, query: command.freeze() },
+            RequestBody::Read { consistency, query: payload.freeze() },
         )
     }
 
@@ -277,7 +281,7 @@ impl AuthClient {
                 self.handle_response(kind, min_index, &reply.body, history)
             }
             // The outcome is unknown.
-            Some(ConnectionEvent::Closed(_)) => self.leader = None,
+            Some(ConnectionEvent::Closed(_)) => self.leader_hint = None,
         }
         self.pending = None;
         self.schedule_next_request(network);
@@ -291,11 +295,12 @@ impl AuthClient {
         history: &mut AuthHistory,
     ) {
         if let ReplyBody::Refused { leader, .. } = reply {
-            self.leader = leader.as_ref().map(|leader| leader.id.number()).or(self.leader);
+            self.leader_hint =
+                leader.as_ref().map(|leader| leader.id.number()).or(self.leader_hint);
         }
         match (kind, reply) {
             (AuthRequestKind::ChangePermissions, ReplyBody::Done { at, .. }) => {
-                history.acknowledged = history.acknowledged.max(at.index);
+                history.last_acked_index = history.last_acked_index.max(at.index);
                 self.completed_changes += 1;
             }
             (AuthRequestKind::Write, ReplyBody::Done { at, .. }) => {
@@ -320,8 +325,8 @@ impl AuthClient {
     }
 
     fn schedule_next_request(&mut self, network: &SharedNetwork) {
-        let max_delay = if self.is_admin { 50_000_000 } else { 100_000_000 };
-        let delay = self.rng.between(1_000_000, max_delay);
+        let max_delay_nanos = if self.is_admin { 50_000_000 } else { 100_000_000 };
+        let delay = self.rng.between(1_000_000, max_delay_nanos);
         self.timer.set(network.borrow().now + delay);
     }
 }

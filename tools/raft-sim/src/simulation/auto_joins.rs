@@ -15,7 +15,7 @@ use super::tap::ObservedEvent;
 use super::{Fault, Scenario, Simulation, SimulationPhase, recorder};
 
 /// How long a wiped majority is observed at the end. Bootstrapping with `--form` takes a second.
-const EMPTY_MAJORITY_NANOS: u64 = 5_000_000_000;
+const WIPED_MAJORITY_NANOS: u64 = 5_000_000_000;
 
 /// The probability, in permille, that followers crash when an empty node starts.
 const CRASH_PERMILLE: u64 = 300;
@@ -65,7 +65,7 @@ impl Simulation {
     /// as it is bootstrapped.
     pub(super) fn first_start_window(&self, host_id: usize) -> u64 {
         let scenario = &self.scenario;
-        let is_joiner = scenario.has_fault(Fault::AutoJoins) && host_id >= scenario.nodes;
+        let is_joiner = scenario.has_fault(Fault::AutoJoins) && host_id >= scenario.initial_nodes;
         if is_joiner && Random::stream(scenario.seed, "late applicants").flip_coin() {
             return scenario.duration.as_nanos() as u64 / 2;
         }
@@ -142,14 +142,14 @@ impl Simulation {
         }
         // Drop the events of clients and gates, which would report that they aren't served.
         self.queue = Default::default();
-        let wiped = 0..self.node_count() - 1;
-        wiped.clone().for_each(|host_id| self.wipe_and_restart(host_id));
-        let deadline = self.now + EMPTY_MAJORITY_NANOS;
+        let wiped_hosts = 0..self.node_count() - 1;
+        wiped_hosts.clone().for_each(|host_id| self.wipe_and_restart(host_id));
+        let deadline = self.now + WIPED_MAJORITY_NANOS;
         // The queue must not run empty.
         self.queue.push(deadline, SimEvent::CheckRecovery);
         while self.now < deadline && self.violation.is_none() {
             self.advance();
-            if wiped.clone().any(|host_id| self.hosts[host_id].driver().is_some()) {
+            if wiped_hosts.clone().any(|host_id| self.hosts[host_id].driver().is_some()) {
                 self.report_violation(
                     "empty nodes bootstrapped a second cluster without the node that has data"
                         .to_owned(),
@@ -167,9 +167,9 @@ fn check_automatic_change(
     was_logged: bool,
 ) -> Result<(), CheckError> {
     let members = after.configuration.members();
-    let target = after.configuration.target_members();
+    let target_members = after.configuration.target_members();
     for info in before.configuration.members() {
-        if !target.iter().any(|target_member| target_member.id == info.id) {
+        if !target_members.iter().any(|target_member| target_member.id == info.id) {
             return Err(format!("node {} was removed without a request", info.id));
         }
     }
@@ -197,13 +197,13 @@ fn check_other_voters(
 ) -> Result<(), CheckError> {
     let members = before.configuration.members().iter();
     let other_voters = members.filter(|info| info.id != added && info.standing.votes());
-    let (up, down): (Vec<Member>, Vec<Member>) = other_voters
+    let (reachable, unreachable): (Vec<Member>, Vec<Member>) = other_voters
         .filter_map(MemberInfo::identity)
         .partition(|voter| before.reachable.contains(voter) || after.reachable.contains(voter));
-    if up.len() <= down.len() {
+    if reachable.len() <= unreachable.len() {
         return Err(format!(
             "node {added} is added while {} of the other voters are down",
-            down.len()
+            unreachable.len()
         ));
     }
     Ok(())

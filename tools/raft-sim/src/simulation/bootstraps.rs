@@ -28,7 +28,7 @@ const ISOLATION_NANOS: (u64, u64) = (2_500_000_000, 8_000_000_000);
 const BOOTSTRAP_FAULTS: [Fault; 4] = [Fault::Cuts, Fault::Crashes, Fault::PowerCuts, Fault::Pauses];
 
 /// How an initial member starts with an empty directory.
-pub(super) fn initial_start_mode(scenario: &Scenario) -> BootstrapMode {
+pub(super) fn initial_bootstrap_mode(scenario: &Scenario) -> BootstrapMode {
     if scenario.has_fault(Fault::Bootstraps) {
         BootstrapMode::Quorum
     } else {
@@ -56,7 +56,7 @@ impl Simulation {
         let Some(leader) = self.leader_raft() else { return false };
         let (_, configuration) = leader.configuration();
         let mut vacancies = configuration.members().iter().filter(|info| info.identity().is_none());
-        vacancies.any(|vacancy| vacancy.id == self.hosts[host_id].id)
+        vacancies.any(|vacancy| vacancy.id == self.hosts[host_id].node_id)
     }
 
     /// Schedules up to three faults for the time in which the cluster is bootstrapped.
@@ -76,7 +76,7 @@ impl Simulation {
         if self.phase != SimulationPhase::Faulty {
             return;
         }
-        let host_id = self.faults.rng.below(self.scenario.nodes as u64) as usize;
+        let host_id = self.faults.rng.below(self.scenario.initial_nodes as u64) as usize;
         if let Some(kind) = self.faults.rng.pick(&BOOTSTRAP_FAULTS).copied() {
             self.inject_fault(kind, host_id);
         }
@@ -93,7 +93,7 @@ impl Simulation {
         if self.faults.rng.permille(PAUSE_PERMILLE) {
             return self.inject_fault_for(Fault::Pauses, host_id, duration);
         }
-        let initial_members = self.scenario.nodes;
-        self.isolate(host_id, initial_members, self.now + duration);
+        let member_count = self.scenario.initial_nodes;
+        self.isolate(host_id, member_count, self.now + duration);
     }
 }

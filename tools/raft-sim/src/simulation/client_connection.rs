@@ -12,7 +12,7 @@ use raft_model::NodeId;
 use raft_ops::config::Address;
 use raft_wire::{FillStopReason, HelloResult, Reply};
 
-use super::address_changes::FREE_ADDRESSES;
+use super::address_changes::FREE_ADDRESS_COUNT;
 use super::network::{SocketOwner, socket_addr, to_address_index};
 use super::scenario::{Fault, Scenario};
 use super::sim_io::{SharedNetwork, SimStream};
@@ -70,10 +70,10 @@ fn pinned_endpoint(node_id: usize) -> Endpoint {
 /// All addresses at which a client may find a node.
 pub(super) fn endpoints(scenario: &Scenario) -> Vec<Endpoint> {
     let has_moves = scenario.has_fault(Fault::Moves);
-    let host_count = scenario.nodes + scenario.spares;
+    let host_count = scenario.initial_nodes + scenario.spare_nodes;
     // A node may also move to a free address, or to the address of the clone host.
-    let clone_hosts = usize::from(scenario.has_fault(Fault::Clones));
-    let address_count = host_count + if has_moves { clone_hosts + FREE_ADDRESSES } else { 0 };
+    let clone_count = usize::from(scenario.has_fault(Fault::Clones));
+    let address_count = host_count + if has_moves { clone_count + FREE_ADDRESS_COUNT } else { 0 };
     // If nodes move, any node may respond at any address.
     let make_endpoint = if has_moves { endpoint } else { pinned_endpoint };
     (1..=address_count).map(make_endpoint).collect()
@@ -115,7 +115,7 @@ pub(super) struct ClientConnection {
     pub(super) accepted_by: Option<raft_wire::PeerInfo>,
     /// Why the last socket read stopped. It is acted on only after the frames of that read have
     /// been returned, so that a reply just before the end of the stream isn't lost.
-    last_read: Option<FillStopReason>,
+    read_stop_reason: Option<FillStopReason>,
 }
 
 /// An event on a client connection.
@@ -138,11 +138,11 @@ impl ClientConnection {
     /// Starts connecting to a node. Returns `None` if no host has its address.
     pub(super) fn open(
         network: &SharedNetwork,
-        client: usize,
+        client_index: usize,
         target: Endpoint,
         handshake: &HandshakeOptions,
     ) -> Option<ClientConnection> {
-        let stream = dial(network, SocketOwner::Client(client), &target.address).ok()?;
+        let stream = dial(network, SocketOwner::Client(client_index), &target.address).ok()?;
         // Only the channel is kept, so the connection gets a dummy socket. The peer poses as localhost, since
         // without TLS the client sends its token only there.
         let connection =
@@ -153,7 +153,7 @@ impl ClientConnection {
             channel,
             address: target.address,
             accepted_by: None,
-            last_read: None,
+            read_stop_reason: None,
         })
     }
 
@@ -191,7 +191,7 @@ impl ClientConnection {
 
     /// Writes what the channel has to send, and reads what has arrived.
     fn perform_io(&mut self) -> io::Result<IoProgress> {
-        match self.last_read.take() {
+        match self.read_stop_reason.take() {
             Some(FillStopReason::Closed) => return Err(ErrorKind::UnexpectedEof.into()),
             Some(FillStopReason::Blocked) => return Ok(IoProgress::Blocked),
             Some(FillStopReason::Budget) | None => {}
@@ -200,7 +200,7 @@ impl ClientConnection {
             return Ok(IoProgress::Blocked);
         }
         self.channel.write_to(&mut self.stream)?;
-        self.last_read = Some(self.channel.read_from(&mut self.stream, MAX_READ_BYTES)?);
+        self.read_stop_reason = Some(self.channel.read_from(&mut self.stream, MAX_READ_BYTES)?);
         Ok(IoProgress::Read)
     }
 

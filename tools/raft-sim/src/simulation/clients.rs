@@ -71,7 +71,7 @@ enum CallPurpose {
     CustomMachine { query: Option<Vec<u8>>, min_index: Index },
     /// A worker's request. The response must reflect at least the entry `min_index`.
     #[cfg(feature = "store")]
-    Work { work: WorkerOp, min_index: Index },
+    Worker { op: WorkerOp, min_index: Index },
     /// Transfer leadership.
     TransferLeadership,
     /// Read or change the membership.
@@ -133,11 +133,11 @@ pub(crate) struct SimClient {
     think_nanos: u64,
     pub(super) transfers_leadership: bool,
     /// All nodes that exist.
-    nodes: Vec<NodeId>,
+    node_ids: Vec<NodeId>,
     pub(super) operator: Option<Operator>,
     /// The workload for a custom state machine. If set, the client sends no requests to the
     /// key-value store.
-    pub(super) workload: Option<Rc<RefCell<CustomWorkload>>>,
+    pub(super) custom_workload: Option<Rc<RefCell<CustomWorkload>>>,
     /// If set, the client sends only the worker's Redis or etcd requests to the store.
     #[cfg(feature = "store")]
     worker: Option<Worker>,
@@ -158,7 +158,7 @@ impl SimClient {
     pub(crate) fn new(scenario: &Scenario, index: usize) -> SimClient {
         let mut rng = Random::stream(scenario.seed, &format!("client {index}"));
         let mut payment_rng = Random::stream(scenario.seed, &format!("payments of {index}"));
-        let host_count = scenario.nodes + scenario.spares;
+        let host_count = scenario.initial_nodes + scenario.spare_nodes;
         let endpoints = endpoints(scenario);
         let timeout = Duration::from_millis(rng.log_uniform(500, 10_000));
         let options = Options { timeout, ..Options::new(endpoints.clone()) };
@@ -167,8 +167,8 @@ impl SimClient {
         let think_factor = if rng.permille(300) { rng.between(2, 20) } else { 1 };
         // An older client uses a different handshake, and a Redis worker turns its connection into
         // a gate link, so neither can share a dispatcher.
-        let redis_workers =
-            scenario.clients..scenario.clients + scenario.worker_count_for(Fault::Executions);
+        let redis_workers = scenario.client_count
+            ..scenario.client_count + scenario.worker_count_for(Fault::Executions);
         let may_share = !outcomes.is_old_client && !redis_workers.contains(&index);
         let dispatcher = dispatcher_for_client(scenario, index).filter(|_| may_share);
         SimClient {
@@ -207,12 +207,12 @@ impl SimClient {
             value_bytes: scenario.value_bytes,
             think_nanos: scenario.think_nanos * think_factor,
             transfers_leadership: index == 0 && scenario.has_fault(Fault::Stops),
-            nodes: (1..=host_count).filter_map(|id| NodeId::new(id as u16)).collect(),
+            node_ids: (1..=host_count).filter_map(|id| NodeId::new(id as u16)).collect(),
             // There are two operators, so that their changes conflict.
             operator: (index < 2 && scenario.has_operators()).then(|| Operator::new(scenario)),
-            workload: None,
+            custom_workload: None,
             #[cfg(feature = "store")]
-            worker: (index >= scenario.clients).then(|| Worker::new(scenario, index)),
+            worker: (index >= scenario.client_count).then(|| Worker::new(scenario, index)),
             #[cfg(feature = "store")]
             list_wait: None,
             rng,
@@ -251,7 +251,7 @@ impl SimClient {
     pub(crate) fn handle_timeout(&mut self, network: &SharedNetwork, history: &mut History) {
         let now = network.borrow().now;
         #[cfg(feature = "store")]
-        self.finish_wait(&mut history.batches);
+        self.finish_list_wait(&mut history.redis_batches);
         if self.call.is_some() {
             if self.call_state() == Some(CallState::AwaitingResponse) {
                 // Close the connection, since nobody would read a late response.
@@ -260,8 +260,9 @@ impl SimClient {
             self.handle_event(network, history, CallEvent::TimePassed);
         } else if !self.is_done {
             let (request, purpose) = self.next_request(now, history);
-            let is_new = !request.is_repeatable() || matches!(purpose, CallPurpose::Election);
-            self.call_started_at = is_new.then_some(now);
+            let creates_new_entry =
+                !request.is_repeatable() || matches!(purpose, CallPurpose::Election);
+            self.call_started_at = creates_new_entry.then_some(now);
             let use_random_node =
                 request.can_use_any_node() && self.rng.permille(self.random_node_permille);
             if self.dispatcher.is_some() {
@@ -333,7 +334,7 @@ impl SimClient {
                 #[cfg(feature = "store")]
                 (ConnectionEvent::Reply(reply), None) => {
                     let now = network.borrow().now;
-                    self.handle_link_reply(now, reply, &mut history.batches);
+                    self.handle_link_reply(now, reply, &mut history.redis_batches);
                 }
                 (ConnectionEvent::Closed(event), _) => {
                     self.on_connection_lost(network, history, event)
@@ -356,12 +357,12 @@ impl SimClient {
         event: CallEvent,
     ) {
         self.connection = None;
-        let state = if let CallEvent::Lost(_) = event {
+        let affected_state = if let CallEvent::Lost(_) = event {
             CallState::AwaitingResponse
         } else {
             CallState::Connecting
         };
-        if self.call_state() == Some(state) {
+        if self.call_state() == Some(affected_state) {
             self.handle_event(network, history, event);
         }
     }
@@ -381,11 +382,11 @@ impl SimClient {
     ) {
         match action {
             CallAction::Connect { endpoint, until: deadline } => {
-                self.wait_until(CallState::Connecting, deadline);
+                self.set_call_state(CallState::Connecting, deadline);
                 self.connect(network, history, endpoint);
             }
             CallAction::Send { until: deadline } => {
-                self.wait_until(CallState::AwaitingResponse, deadline);
+                self.set_call_state(CallState::AwaitingResponse, deadline);
                 self.request_id += 1;
                 let (Some((call, _, _)), Some(connection)) = (&self.call, &mut self.connection)
                 else {
@@ -397,7 +398,7 @@ impl SimClient {
                 }
             }
             CallAction::Pause { until: deadline } => {
-                self.wait_until(CallState::BackingOff, deadline)
+                self.set_call_state(CallState::BackingOff, deadline)
             }
             CallAction::End(result) => {
                 let Some((_, purpose, _)) = self.call.take() else { return };
@@ -407,7 +408,7 @@ impl SimClient {
         }
     }
 
-    fn wait_until(&mut self, state: CallState, deadline: Time) {
+    fn set_call_state(&mut self, state: CallState, deadline: Time) {
         if let Some((_, _, current)) = &mut self.call {
             *current = state;
         }
@@ -445,14 +446,16 @@ impl SimClient {
             history.expiry.record_ack(*at, started_at);
         }
         // For a client that rarely sends requests, this may be the only kind of response.
-        if result.as_ref().is_err_and(ClientError::is_session_ended) && self.workload.is_none() {
+        if result.as_ref().is_err_and(ClientError::is_session_ended)
+            && self.custom_workload.is_none()
+        {
             self.last_response_at = now;
             recorder::mark_regression("tells a client that its session has ended");
         }
         match (purpose, result) {
             (CallPurpose::OpenSession, Ok(ReplyBody::Answer { log_time, .. })) => {
                 // With a custom state machine, only commands count as progress.
-                if self.workload.is_none() {
+                if self.custom_workload.is_none() {
                     self.last_response_at = now;
                 }
                 self.start_session(log_time);
@@ -461,8 +464,8 @@ impl SimClient {
                 self.handle_custom_result(now, query, since, result)
             }
             #[cfg(feature = "store")]
-            (CallPurpose::Work { work, min_index }, result) => {
-                self.handle_worker_result(now, work, min_index, result, &mut history.batches);
+            (CallPurpose::Worker { op, min_index }, result) => {
+                self.handle_worker_result(now, op, min_index, result, &mut history.redis_batches);
             }
             (CallPurpose::Recorded(call), result) => {
                 self.record_result(history, now / 1000, call, result)

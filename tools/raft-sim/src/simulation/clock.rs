@@ -14,15 +14,15 @@ pub(crate) struct SimClock {
     /// slower.
     pub(crate) drift_ppm: i64,
     /// The simulation time at which the process started.
-    pub(crate) origin: u64,
+    pub(crate) started_at: u64,
     /// How far the wall time is ahead of true time, in nanoseconds. Negative means behind.
-    pub(crate) wall_offset: i64,
+    pub(crate) wall_offset_nanos: i64,
 }
 
 impl SimClock {
     /// The monotonic time that the process sees.
     pub(crate) const fn monotonic_time(&self, now: u64) -> Time {
-        let elapsed = now.saturating_sub(self.origin);
+        let elapsed = now.saturating_sub(self.started_at);
         Time::from_nanos(apply_drift(elapsed, self.drift_ppm))
     }
 
@@ -30,16 +30,16 @@ impl SimClock {
         LogTime(
             apply_drift(now, self.drift_ppm)
                 .saturating_add(INITIAL_WALL_TIME_NANOS)
-                .saturating_add_signed(self.wall_offset),
+                .saturating_add_signed(self.wall_offset_nanos),
         )
     }
 
     /// Returns the simulation time at which `duration` will have elapsed on this clock, starting at
     /// `now`.
     pub(crate) fn deadline_after(&self, now: u64, duration: Duration) -> u64 {
-        let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        let local_nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let rate_ppm = i128::from(1_000_000 + self.drift_ppm);
-        let sim_nanos = i128::from(nanoseconds) * 1_000_000 / rate_ppm + 1;
+        let sim_nanos = i128::from(local_nanos) * 1_000_000 / rate_ppm + 1;
         now.saturating_add(u64::try_from(sim_nanos).unwrap_or(u64::MAX))
     }
 }
@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn deadline_compensates_for_drift_and_is_never_early() {
         for drift_ppm in [-100_000, -300, 0, 1, 50_000] {
-            let clock = SimClock { drift_ppm, origin: 77, wall_offset: 0 };
+            let clock = SimClock { drift_ppm, started_at: 77, wall_offset_nanos: 0 };
             let start = clock.monotonic_time(1_000_000);
             let deadline = clock.deadline_after(1_000_000, Duration::from_millis(150));
             assert!(

@@ -22,11 +22,11 @@ pub(crate) struct ConfigurationTracker {
 
 impl ConfigurationTracker {
     /// Records that a leader created a configuration, or that a node stored a bootstrap entry.
-    pub(crate) fn record_created(&mut self, id: LogId, members: &Rc<Configuration>) {
+    pub(crate) fn record_created(&mut self, id: LogId, configuration: &Rc<Configuration>) {
         if id != BOOTSTRAP_ID {
-            self.created.entry(id).or_insert_with(|| Rc::clone(members));
-        } else if !self.bootstraps.contains(members) {
-            self.bootstraps.push(Rc::clone(members));
+            self.created.entry(id).or_insert_with(|| Rc::clone(configuration));
+        } else if !self.bootstraps.contains(configuration) {
+            self.bootstraps.push(Rc::clone(configuration));
         }
     }
 
@@ -36,9 +36,9 @@ impl ConfigurationTracker {
         &self,
         id: Option<LogId>,
         index: Index,
-        members: &Configuration,
+        configuration: &Configuration,
     ) -> bool {
-        let is_match = |created: &Rc<Configuration>| created.as_ref() == members;
+        let is_match = |created: &Rc<Configuration>| created.as_ref() == configuration;
         if index == BOOTSTRAP_ID.index {
             return self.bootstraps.iter().any(is_match);
         }
@@ -52,11 +52,11 @@ impl ConfigurationTracker {
     }
 
     /// Records that a node adopted a configuration that isn't known to be committed.
-    pub(crate) fn record_adopted(&mut self, id: LogId, members: &Rc<Configuration>) {
-        let adopted = self.uncommitted.entry(id).or_insert_with(|| Rc::clone(members));
+    pub(crate) fn record_adopted(&mut self, id: LogId, configuration: &Rc<Configuration>) {
+        let adopted = self.uncommitted.entry(id).or_insert_with(|| Rc::clone(configuration));
         if id == BOOTSTRAP_ID {
             // A node that abandons its bootstrap entry adopts another one with the same id.
-            *adopted = Rc::clone(members);
+            *adopted = Rc::clone(configuration);
         }
     }
 
@@ -65,34 +65,34 @@ impl ConfigurationTracker {
         self.uncommitted.insert(BOOTSTRAP_ID, Rc::new(bootstrap.clone()));
     }
 
-    /// Records that all entries up to `commit` are committed. `term_at` returns the term of an
+    /// Records that all entries up to `commit_index` are committed. `term_at` returns the term of an
     /// entry.
     pub(crate) fn advance_commit(
         &mut self,
-        commit: Index,
+        commit_index: Index,
         term_at: impl Fn(Index) -> Option<Term>,
     ) {
-        let decided: Vec<LogId> =
-            self.uncommitted.keys().copied().filter(|id| id.index <= commit).collect();
-        for id in decided {
-            let members = self.uncommitted.remove(&id);
+        let decided_ids: Vec<LogId> =
+            self.uncommitted.keys().copied().filter(|id| id.index <= commit_index).collect();
+        for id in decided_ids {
+            let configuration = self.uncommitted.remove(&id);
             let is_later = self.committed.as_ref().is_none_or(|(index, _)| *index < id.index);
-            if let Some(members) =
-                members.filter(|_| is_later && term_at(id.index) == Some(id.term))
+            if let Some(configuration) =
+                configuration.filter(|_| is_later && term_at(id.index) == Some(id.term))
             {
-                self.committed = Some((id.index, members));
+                self.committed = Some((id.index, configuration));
             }
         }
     }
 
     /// The latest configuration that is known to be committed, and its index.
     pub(crate) fn committed(&self) -> Option<(Index, &Configuration)> {
-        self.committed.as_ref().map(|(index, members)| (*index, members.as_ref()))
+        self.committed.as_ref().map(|(index, configuration)| (*index, configuration.as_ref()))
     }
 
     /// Whether the removal of this member is committed.
     pub(crate) fn was_removed(&self, member: Member) -> bool {
-        self.committed().is_some_and(|(_, members)| members.was_removed(member))
+        self.committed().is_some_and(|(_, configuration)| configuration.was_removed(member))
     }
 
     /// Whether this member is in the committed configuration.
@@ -102,7 +102,7 @@ impl ConfigurationTracker {
 
     /// Returns all configurations that may be in effect.
     pub(crate) fn possibly_active(&self) -> impl Iterator<Item = &Configuration> {
-        let committed = self.committed.iter().map(|(_, members)| members.as_ref());
+        let committed = self.committed.iter().map(|(_, configuration)| configuration.as_ref());
         committed.chain(self.uncommitted.values().map(Rc::as_ref))
     }
 

@@ -21,7 +21,7 @@ impl Simulation {
         let victim = if self.scenario.may_lose_members() {
             self.choose_expendable_host()?
         } else {
-            self.faults.choose_victim()?
+            self.faults.choose_data_loss_host()?
         };
         (!self.hosts[victim].is_retired()).then_some(victim)
     }
@@ -30,7 +30,7 @@ impl Simulation {
         if self.scenario.may_lose_members() {
             self.is_expendable(host_id)
         } else {
-            self.faults.victims.contains(&host_id)
+            self.faults.data_loss_hosts.contains(&host_id)
         }
     }
 
@@ -66,9 +66,9 @@ impl Simulation {
             return;
         }
         let host = &mut self.hosts[host_id];
-        let misdirected = host.disk.take_misdirected_segment_writes();
-        host.misdirected_writes += misdirected;
-        if misdirected > 0 && self.faults.rng.permille(500) {
+        let misdirected_count = host.disk.take_misdirected_segment_writes();
+        host.misdirected_writes += misdirected_count;
+        if misdirected_count > 0 && self.faults.rng.permille(500) {
             let at = self.now + self.faults.rng.below(LAST_WRITE_WINDOW_NANOS);
             self.schedule_kill(host_id, at, CrashKind::ProcessKill);
         }

@@ -64,7 +64,7 @@ pub fn simulate_with<M: Machine>(
     };
     let workload = Rc::new(RefCell::new(workload));
     for client in &mut sim.clients {
-        client.workload = Some(Rc::clone(&workload));
+        client.custom_workload = Some(Rc::clone(&workload));
     }
     let files = StateMachineFiles::new(seed);
     // No host has this id.
@@ -111,24 +111,24 @@ fn summarize(
     sim: Simulation,
     workload: &CustomWorkload,
 ) -> Result<Summary, SimulationError> {
-    let queries =
+    let query_count =
         workload.responses.values().flatten().filter(|recorded| recorded.query.is_some()).count();
     // The recorder counts the nodes' log events by name and reason. Take the counts first, because
     // `into_report` clears them.
     let markers = recorder::take_markers();
-    let count = |event, reason| markers.get(&(event, reason)).copied().unwrap_or_default();
+    let marker_count = |event, reason| markers.get(&(event, reason)).copied().unwrap_or_default();
     let report = sim.into_report();
     let summary = Summary {
         commands: report.response_count,
-        queries: queries as u64,
-        crashes: count("world", "crashed"),
-        lossy_crashes: count("world", "a machine lost writes"),
-        resumes: count("world", "a machine resumed"),
-        partitions: count("world", "partitioned"),
-        snapshots: count("snapshot", ""),
+        queries: query_count as u64,
+        crashes: marker_count("world", "crashed"),
+        lossy_crashes: marker_count("world", "a machine lost writes"),
+        resumes: marker_count("world", "a machine resumed"),
+        partitions: marker_count("world", "partitioned"),
+        snapshots: marker_count("snapshot", ""),
         // An installation is counted with or without a reason.
-        installed_snapshots: count("snapshot_installed", "")
-            + count("snapshot_installed", "nothing was applied"),
+        installed_snapshots: marker_count("snapshot_installed", "")
+            + marker_count("snapshot_installed", "nothing was applied"),
     };
     match report.violation {
         Some(violation) => Err(SimulationError { seed, finding: violation }),
@@ -216,16 +216,16 @@ impl Simulation {
         if self.scenario.runs_store() {
             return Ok(raft_kv_server::KV_STORE);
         }
-        let custom = self.custom_machine.as_ref().expect("`simulate_with` has set the hooks");
-        (custom.open)(&custom.files.directory(host_id))
+        let hooks = self.custom_machine.as_ref().expect("`simulate_with` has set the hooks");
+        (hooks.open)(&hooks.files.directory(host_id))
             .map_err(|error| ExitReason::Panic(format!("can't open the state machine: {error}")))
     }
 
     /// May make the custom state machine's files durable, so that a power loss reverts them to this
     /// moment.
-    pub(super) fn maybe_write_back(&mut self, host_id: usize) {
-        if let Some(custom) = &mut self.custom_machine {
-            custom.files.maybe_write_back(host_id);
+    pub(super) fn maybe_persist_machine_files(&mut self, host_id: usize) {
+        if let Some(hooks) = &mut self.custom_machine {
+            hooks.files.maybe_persist(host_id);
         }
     }
 
@@ -239,11 +239,11 @@ impl Simulation {
         // Any running node has the bootstrap entry, with which the replay starts.
         let driver =
             self.hosts.iter().find_map(|host| host.driver()).expect("the cluster has recovered");
-        let latest = workload.responses.keys().next_back();
-        if let Some(index) = latest.filter(|index| **index > self.cluster.commit_index()) {
+        let latest_index = workload.responses.keys().next_back();
+        if let Some(index) = latest_index.filter(|index| **index > self.checker.commit_index()) {
             return Err(format!("a response reflects entry {index}, which isn't committed"));
         }
-        for entry in driver.bootstrap().batch().iter().chain(self.committed_entries()) {
+        for entry in driver.bootstrap_entry().batch().iter().chain(self.committed_entries()) {
             let index = entry.id().index;
             let replay_error =
                 |error| format!("the replay of the log fails at entry {index}: {error}");
@@ -271,13 +271,13 @@ impl Simulation {
     /// Checks the application's invariant on this host, if the last iteration changed its state.
     pub(super) fn check_custom_invariant(&self, host_id: usize) -> Result<(), CheckError> {
         let driver = self.hosts[host_id].driver();
-        let (Some(custom), Some(driver)) = (&self.custom_machine, driver) else { return Ok(()) };
+        let (Some(hooks), Some(driver)) = (&self.custom_machine, driver) else { return Ok(()) };
         let applied = driver.state().applied();
         let previously_applied = self.observed[host_id].applied;
         if applied == previously_applied || driver.is_loading_in_place() {
             return Ok(());
         }
-        (custom.invariant)(driver).map_err(|message| {
+        (hooks.invariant)(driver).map_err(|message| {
             format!("the invariant fails after entry {}: {message}", applied.index)
         })
     }

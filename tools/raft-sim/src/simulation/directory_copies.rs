@@ -84,30 +84,30 @@ impl Simulation {
         let copy = backup.unwrap_or_else(|| self.copy_directory(host_id));
         let takes_address = self.faults.rng.permille(400);
         self.install_copy(clone_host, host_id, &copy);
-        let SimHost { id, address_index, .. } = self.hosts[host_id];
+        let SimHost { node_id, address_index, .. } = self.hosts[host_id];
         if takes_address {
             self.network.borrow_mut().host_by_address[address_index] = Some(clone_host);
         }
         recorder::mark("world", "copy runs as well");
         self.log_event(Some(clone_host), || {
             let suffix = if takes_address { ", at its address" } else { "" };
-            format!("has a copy of the directory of node {id}{suffix}")
+            format!("has a copy of the directory of node {node_id}{suffix}")
         });
         let delay = self.choose_fault_duration();
-        self.queue.push(self.now + delay, SimEvent::Start { host_id: clone_host });
+        self.queue.push(self.now + delay, SimEvent::StartProcess { host_id: clone_host });
     }
 
     /// Sets up `clone_host` with the directory `copy` and the node id and settings of `host_id`.
     pub(super) fn install_copy(&mut self, clone_host: usize, host_id: usize, copy: &SimulatedDisk) {
-        let SimHost { id, config, start_mode, .. } = &self.hosts[host_id];
-        let (id, config, start_mode) = (*id, config.clone(), start_mode.clone());
+        let SimHost { node_id, config, bootstrap_mode, .. } = &self.hosts[host_id];
+        let (node_id, config, bootstrap_mode) = (*node_id, config.clone(), bootstrap_mode.clone());
         let host = &mut self.hosts[clone_host];
-        if host.is_clone && host.id != id {
+        if host.is_clone && host.node_id != node_id {
             recorder::mark_regression("has copies of two nodes on one machine");
         }
         host.disk.restore_from(copy);
-        (host.id, host.config, host.start_mode, host.state) =
-            (id, config, start_mode, HostState::Stopped);
+        (host.node_id, host.config, host.bootstrap_mode, host.state) =
+            (node_id, config, bootstrap_mode, HostState::Stopped);
         (host.is_clone, host.is_tainted) = (true, true);
         host.directory = DirectoryView::for_copy();
         self.observed[clone_host] = ObservedState::default();
@@ -123,25 +123,25 @@ impl Simulation {
         let Some(raft) = host.raft() else { return Ok(()) };
         let ledger = &mut self.ledgers[host_id];
         let expected = ledger.lost_state().unwrap_or(ledger);
-        let missing = expected.find_missing_state(raft);
-        if missing.is_some() && ledger.lost_state().is_none() {
+        let missing_state = expected.find_missing_state(raft);
+        if missing_state.is_some() && ledger.lost_state().is_none() {
             // A damaged log tail looks like the result of a crash. So a node can't detect that it
             // lacks the last write, or data that a misdirected write overwrote.
             let is_explained = host.misdirected_writes > 0
                 && expected.term() <= raft.status().term
-                && expected.lost_at_most(raft.last_log_id(), 2 * host.misdirected_writes);
+                && expected.has_lost_at_most(raft.last_log_id(), 2 * host.misdirected_writes);
             if !is_explained {
-                return missing.map_or(Ok(()), Err);
+                return missing_state.map_or(Ok(()), Err);
             }
             recorder::mark("world", "the last write is gone");
             ledger.mark_lost();
             host.directory = DirectoryView::for_copy();
         }
-        if missing.is_none() {
+        if missing_state.is_none() {
             self.ledgers[host_id].unmark_lost();
         }
         (host.misdirected_writes, host.has_lost_file) = (0, false);
-        self.hosts[host_id].process.witnesses = self.find_loss_witnesses(host_id);
+        self.hosts[host_id].process.loss_witnesses = self.find_loss_witnesses(host_id);
         Ok(())
     }
 
@@ -157,7 +157,8 @@ impl Simulation {
         };
         let (term, last) = raft.on_disk_position();
         let can_prove_loss = |(_, host): &(usize, &SimHost)| {
-            host.id != member.id && host.process.admission.proves_loss(member, term, last.index)
+            host.node_id != member.id
+                && host.process.admission.proves_loss(member, term, last.index)
         };
         self.hosts
             .iter()
@@ -173,7 +174,7 @@ impl Simulation {
         let Some((raft, member)) = host.raft().zip(self.ledgers.member(host_id)) else {
             return false;
         };
-        host.process.witnesses.contains(&(witness, witness_host.generation))
+        host.process.loss_witnesses.contains(&(witness, witness_host.generation))
             && !host.process.view.has_counted_in_quorum
             && witness_host.process.admission.proves_loss(
                 member,
@@ -239,11 +240,11 @@ impl Simulation {
             if let ObservedEvent::MatchIndexes { term, commit, matches } = event {
                 let SimHost { process, server, .. } = &mut self.hosts[host_id];
                 let driver = server.as_ref().and_then(|server| server.driver());
-                let members = driver.map(|driver| driver.raft().configuration().1);
+                let configuration = driver.map(|driver| driver.raft().configuration().1);
                 apply(
                     &mut process.admission,
                     &MatchReport { term: *term, commit: *commit, matches },
-                    members,
+                    configuration,
                 );
             }
         }
@@ -280,8 +281,8 @@ impl Simulation {
             self.operators().for_each(|operator| operator.on_node_retired(member));
         }
         // If the host had taken over an address, return it to the original.
-        let address = |host: &SimHost| (!host.is_clone).then_some(host.address_index);
-        let addresses: Vec<Option<usize>> = self.hosts.iter().map(address).collect();
+        let original_address = |host: &SimHost| (!host.is_clone).then_some(host.address_index);
+        let addresses: Vec<Option<usize>> = self.hosts.iter().map(original_address).collect();
         for (address, occupant) in self.network.borrow_mut().host_by_address.iter_mut().enumerate()
         {
             if *occupant == Some(host_id) {

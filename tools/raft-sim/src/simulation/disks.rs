@@ -58,7 +58,10 @@ impl SimulatedDisk {
 
     /// How many writes to segments were misdirected since the last call.
     pub(crate) fn take_misdirected_segment_writes(&self) -> usize {
-        self.take_misdirected().iter().filter(|path| path.as_deref().is_none_or(is_segment)).count()
+        self.take_misdirected_files()
+            .iter()
+            .filter(|path| path.as_deref().is_none_or(is_segment))
+            .count()
     }
 
     /// Flips a random bit. In the newest segment, only data that a later block or the durable floor
@@ -109,8 +112,8 @@ impl SimulatedDisk {
     /// Returns the offset up to which the hard state declares the segment durable. `segment` is the
     /// file's content.
     fn durable_floor(&self, path: &Path, segment: &[u8], now: u64) -> Option<u64> {
-        let hard_state = path.parent()?.parent()?.join("hardstate");
-        let hard_state = self.read_device_file(&hard_state, now).ok()?;
+        let hard_state_path = path.parent()?.parent()?.join("hardstate");
+        let hard_state = self.read_device_file(&hard_state_path, now).ok()?;
         let floors = HARD_STATE_OFFSETS.map(|copy_offset| {
             let is_same_segment =
                 read_uint_le(&hard_state, copy_offset + 112, 8) == read_uint_le(segment, 64, 8);
@@ -138,22 +141,22 @@ impl SimulatedDisk {
     /// hold for both copies, since either may be corrupted.
     pub(crate) fn has_durable_vote(&self, now: u64, vote: &GrantedVote) -> bool {
         let path = PathBuf::from(format!("{DATA_DIR}/{}/hardstate", vote.voter.id));
-        let device = self.read_device_file(&path, now).unwrap_or_default();
+        let hard_state = self.read_device_file(&path, now).unwrap_or_default();
         HARD_STATE_OFFSETS.iter().all(|copy_offset| {
-            let term = read_uint_le(&device, copy_offset + 80, 8).unwrap_or_default();
-            let candidate = read_uint_le(&device, copy_offset + 104, 2).unwrap_or_default();
+            let term = read_uint_le(&hard_state, copy_offset + 80, 8).unwrap_or_default();
+            let voted_for = read_uint_le(&hard_state, copy_offset + 104, 2).unwrap_or_default();
             let expected = (vote.term.0, u64::from(vote.candidate.id.number()));
-            term > vote.term.0 || (term, candidate) == expected
+            term > vote.term.0 || (term, voted_for) == expected
         })
     }
 }
 
 fn is_segment(path: &Path) -> bool {
-    path.extension().is_some_and(|name| name == "seg")
+    path.extension().is_some_and(|extension| extension == "seg")
 }
 
 fn is_snapshot(path: &Path) -> bool {
-    path.extension().is_some_and(|name| name == "snap" || name == "part")
+    path.extension().is_some_and(|extension| extension == "snap" || extension == "part")
 }
 
 fn block_offsets(segment: &[u8]) -> Vec<u64> {
@@ -193,9 +196,9 @@ fn seed_and_faults(scenario: &Scenario, host_id: usize) -> (u64, DiskFaults) {
 
 fn generate_disk_faults(scenario: &Scenario, rng: &mut Random) -> DiskFaults {
     let mut faults = DiskFaults {
-        sync_latency_us: scenario.sync_us,
+        sync_latency_us: scenario.sync_latency_us,
         writeback_ppm: rng.log_uniform(1000, 300_000) as u32,
-        direct_reads: rng.permille(800),
+        supports_direct_reads: rng.permille(800),
         ..DiskFaults::default()
     };
     if scenario.has_fault(Fault::SlowDisks) {
@@ -206,14 +209,14 @@ fn generate_disk_faults(scenario: &Scenario, rng: &mut Random) -> DiskFaults {
         faults.garble_ppm = rng.log_uniform(10_000, 1_000_000) as u32;
     }
     if scenario.has_fault(Fault::DiskErrors) {
-        let mut rate = || if rng.permille(500) { rng.log_uniform(10, 2000) as u32 } else { 0 };
-        faults.sync_error_keeps_cache_ppm = rate();
-        faults.sync_error_reverts_cache_ppm = rate();
-        faults.writeback_error_ppm = rate();
-        faults.read_error_ppm = rate();
-        faults.write_error_ppm = rate();
-        faults.metadata_error_ppm = rate();
-        faults.read_only_after_error_ppm = 100 * rate();
+        let mut error_ppm = || if rng.permille(500) { rng.log_uniform(10, 2000) as u32 } else { 0 };
+        faults.sync_error_keeps_cache_ppm = error_ppm();
+        faults.sync_error_reverts_cache_ppm = error_ppm();
+        faults.writeback_error_ppm = error_ppm();
+        faults.read_error_ppm = error_ppm();
+        faults.write_error_ppm = error_ppm();
+        faults.metadata_error_ppm = error_ppm();
+        faults.read_only_after_error_ppm = 100 * error_ppm();
     }
     if scenario.has_fault(Fault::FullDisks) {
         if rng.permille(500) {

@@ -51,10 +51,10 @@ pub(super) struct SharedDispatcher {
     /// Reports the leader to the dispatcher when its current node is unresponsive.
     leader_probe: Arc<SimLeaderProbe>,
     /// The socket that is connecting. Once connected, it is handed to the dispatcher.
-    dialing: Option<SimStream>,
+    dialing_stream: Option<SimStream>,
     /// The number of requests in flight. It is used only for the marker that counts overlapping
     /// requests.
-    pending_requests: usize,
+    in_flight_count: usize,
     /// Fires at or before the dispatcher's next deadline.
     timer: Timer,
 }
@@ -84,8 +84,8 @@ impl SharedDispatcher {
             socket_owner: SocketOwner::Dispatcher(index),
             dispatcher,
             leader_probe,
-            dialing: None,
-            pending_requests: 0,
+            dialing_stream: None,
+            in_flight_count: 0,
             timer: Timer::default(),
         }
     }
@@ -98,9 +98,9 @@ impl SharedDispatcher {
         while let Some(target) = self.dispatcher.send(now) {
             // A request for a new connection means that the dispatcher has abandoned the one being
             // dialed.
-            self.dialing = None;
+            self.dialing_stream = None;
             match dial(network, self.socket_owner, &target.address) {
-                Ok(stream) => self.dialing = Some(stream),
+                Ok(stream) => self.dialing_stream = Some(stream),
                 Err(error) => self.dispatcher.on_dialed(Err(error)),
             }
         }
@@ -108,9 +108,9 @@ impl SharedDispatcher {
 
     /// Passes the socket or the error to the dispatcher once the connection attempt has finished.
     fn finish_dialing(&mut self) {
-        let Some(stream) = self.dialing.take() else { return };
+        let Some(stream) = self.dialing_stream.take() else { return };
         match stream.has_connected() {
-            Ok(false) => self.dialing = Some(stream),
+            Ok(false) => self.dialing_stream = Some(stream),
             // The peer poses as localhost, since without TLS the client sends its token only there.
             Ok(true) => self.dispatcher.on_dialed(Ok((stream, Ipv4Addr::LOCALHOST.into()))),
             Err(error) => self.dispatcher.on_dialed(Err(error)),
@@ -132,8 +132,8 @@ impl Simulation {
             shared.dispatcher.prefer_endpoint(&endpoint);
         }
         shared.dispatcher.submit(request, client, Time::from_nanos(self.now), timeout);
-        shared.pending_requests += 1;
-        if shared.pending_requests > 1 {
+        shared.in_flight_count += 1;
+        if shared.in_flight_count > 1 {
             recorder::mark("world", "requests share a dispatcher");
         }
         self.run_dispatcher(index);
@@ -154,7 +154,7 @@ impl Simulation {
         self.dispatchers[index].run_iteration(&self.network, Time::from_nanos(self.now));
         while let Some((client, result)) = self.dispatchers[index].dispatcher.take_completed() {
             let shared = &mut self.dispatchers[index];
-            shared.pending_requests -= 1;
+            shared.in_flight_count -= 1;
             let node = shared.dispatcher.endpoint().node;
             self.clients[client].on_dispatch_result(self.now, &mut self.history, node, result);
             self.schedule_client(client);

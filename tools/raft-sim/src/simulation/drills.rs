@@ -22,7 +22,7 @@ use super::random::Random;
 use super::{Fault, Scenario, Simulation, SimulationPhase, recorder};
 
 /// The duration of a drill's fault, in election timeouts.
-const FAULT_TIMEOUTS: u64 = 8;
+const FAULT_DURATION_IN_TIMEOUTS: u64 = 8;
 
 /// The minimum time from the end of a fault to the next drill. It is enough to re-establish all
 /// connections.
@@ -71,7 +71,7 @@ struct Drill {
     /// How long it took until a new leader had committed an entry of its own term. `None` while none has.
     failover_nanos: Option<u64>,
     /// The increase in the highest term of any node.
-    elections: u64,
+    election_count: u64,
 }
 
 #[derive(Debug)]
@@ -126,8 +126,8 @@ impl Simulation {
     /// new leader may need that node.
     fn any_node_needs_snapshot(&self) -> bool {
         let Some(leader) = self.leader_raft() else { return false };
-        let nodes = &self.observed[..self.scenario.nodes];
-        nodes.iter().any(|node| leader.log_id_at(node.last.index).is_none())
+        let nodes = &self.observed[..self.scenario.initial_nodes];
+        nodes.iter().any(|node| leader.log_id_at(node.last_id.index).is_none())
     }
 
     /// Finishes the current drill and starts the next one, which is skipped if the cluster isn't
@@ -135,20 +135,25 @@ impl Simulation {
     pub(super) fn start_drill(&mut self) {
         self.drills.completed.extend(self.drills.current.take());
         let now = self.now;
-        let duration = FAULT_TIMEOUTS * self.faults.election_timeout;
+        let duration = FAULT_DURATION_IN_TIMEOUTS * self.faults.election_timeout;
         let has_time = now + duration <= self.scenario.duration.as_nanos() as u64;
-        if self.phase != SimulationPhase::Faulty || !has_time || self.scenario.nodes < 3 {
+        if self.phase != SimulationPhase::Faulty || !has_time || self.scenario.initial_nodes < 3 {
             return;
         }
         self.schedule_drill(duration + RECOVERY_NANOS);
-        let Some(leader) = self.leader_host().filter(|_| self.leader_can_commit()) else { return };
+        let Some(leader) = self.leader_host().filter(|_| self.has_ready_leader()) else { return };
         if self.any_node_needs_snapshot() {
             return;
         }
         let kind = DRILL_KINDS[self.drills.rng.below(DRILL_KINDS.len() as u64) as usize];
         let old_term = self.observed[leader].term.0;
-        self.drills.current =
-            Some(Drill { kind, started_at: now, old_term, failover_nanos: None, elections: 0 });
+        self.drills.current = Some(Drill {
+            kind,
+            started_at: now,
+            old_term,
+            failover_nanos: None,
+            election_count: 0,
+        });
         self.log_event(Some(leader), || format!("leads at the start of the drill {kind:?}"));
         recorder::mark("world", "drill");
         self.inject_drill_fault(kind, leader, now + duration);
@@ -157,7 +162,8 @@ impl Simulation {
     /// Injects the fault of a drill on the host `leader`, from now until `end`.
     fn inject_drill_fault(&mut self, kind: DrillKind, leader: usize, end: u64) {
         let now = self.now;
-        let peers: Vec<usize> = (0..self.scenario.nodes).filter(|node| *node != leader).collect();
+        let peers: Vec<usize> =
+            (0..self.scenario.initial_nodes).filter(|node| *node != leader).collect();
         match kind {
             DrillKind::Crash | DrillKind::Restart | DrillKind::PowerLoss => {
                 // The peers of a killed process see its connections close, whereas a power loss is
@@ -169,7 +175,7 @@ impl Simulation {
                 };
                 self.kill(leader, crash_kind);
                 let restart_at = if kind == DrillKind::Restart { now } else { end };
-                self.queue.push(restart_at, SimEvent::Start { host_id: leader });
+                self.queue.push(restart_at, SimEvent::StartProcess { host_id: leader });
             }
             DrillKind::Firewall => {
                 self.schedule_outages(leader, &peers, now..end, OutageMode::Reject)
@@ -178,8 +184,8 @@ impl Simulation {
             DrillKind::Reset => self.schedule_outages(leader, &peers, now..now, OutageMode::Reject),
             DrillKind::FlappingLink => {
                 let peer = peers[self.drills.rng.below(peers.len() as u64) as usize];
-                let rejects = self.drills.rng.permille(500);
-                let mode = if rejects { OutageMode::Reject } else { OutageMode::Drop };
+                let should_reject = self.drills.rng.permille(500);
+                let mode = if should_reject { OutageMode::Reject } else { OutageMode::Drop };
                 self.schedule_flapping(leader, &[peer], now..end, mode);
             }
             DrillKind::FlappingLeader => {
@@ -250,11 +256,12 @@ impl Simulation {
         let Some(mut drill) = self.drills.current else { return };
         let highest_term =
             self.observed.iter().map(|observed| observed.term.0).max().unwrap_or_default();
-        drill.elections = drill.elections.max(highest_term.saturating_sub(drill.old_term));
+        drill.election_count =
+            drill.election_count.max(highest_term.saturating_sub(drill.old_term));
         let leader_term = self.leader_raft().and_then(|raft| raft.leadership_term());
         let has_new_leader = leader_term.is_some_and(|term| term.0 > drill.old_term);
         let elapsed = self.now - drill.started_at;
-        if drill.failover_nanos.is_none() && has_new_leader && self.leader_can_commit() {
+        if drill.failover_nanos.is_none() && has_new_leader && self.has_ready_leader() {
             drill.failover_nanos = Some(elapsed);
             self.log_event(None, || format!("a new leader commits after {elapsed} ns"));
         }
@@ -268,7 +275,7 @@ impl Simulation {
     /// Returns the term and the current log time of a leader whose links flap. Its log time stops
     /// whenever it loses contact with a quorum. This clones the core, which would be too slow for
     /// every iteration of every simulation.
-    pub(super) fn flapping_log_time(&self, host_id: usize) -> Option<(Term, LogTime)> {
+    pub(super) fn flapping_leader_log_time(&self, host_id: usize) -> Option<(Term, LogTime)> {
         self.drills.current.filter(|drill| drill.kind == DrillKind::FlappingLeader)?;
         let term = self.hosts[host_id].raft()?.leadership_term()?;
         let core = self.probe_core(host_id, self.local_time(host_id), Input::ClockUpdate)?;
@@ -279,7 +286,7 @@ impl Simulation {
     /// clocks stand still during an iteration.
     pub(super) fn check_log_time(&mut self, host_id: usize, before: Option<(Term, LogTime)>) {
         let Some((term_before, before)) = before else { return };
-        let Some((term, after)) = self.flapping_log_time(host_id) else { return };
+        let Some((term, after)) = self.flapping_leader_log_time(host_id) else { return };
         if term == term_before && after > before {
             let jump = Duration::from_nanos(after.0 - before.0);
             self.report_violation(format!(
@@ -300,7 +307,7 @@ impl Simulation {
             DrillKind::FlappingLeader => return None,
             // A majority can still reach the leader.
             DrillKind::Reset | DrillKind::FlappingLink => {
-                return (drill.elections > 0).then_some("a working leader is deposed");
+                return (drill.election_count > 0).then_some("a working leader is deposed");
             }
             // A closed port shows at once that the leader is gone. Only its lease is a reason to wait.
             DrillKind::Crash | DrillKind::Firewall if !has_leases => 0,
@@ -312,9 +319,9 @@ impl Simulation {
         // heartbeat that came up to two intervals before the drill.
         let lease_remaining =
             election_timeout - 2 * self.scenario.heartbeat_interval.as_nanos() as u64;
-        if drill.elections > 1 {
+        if drill.election_count > 1 {
             Some("the failover took more than one election")
-        } else if drill.elections > 0 && has_leases && elapsed < lease_remaining {
+        } else if drill.election_count > 0 && has_leases && elapsed < lease_remaining {
             Some("an election started during the leader's lease")
         } else {
             let is_late =
@@ -332,12 +339,12 @@ mod tests {
     /// Runs a few simulations with the timings of raft.ini, and returns their drills.
     /// `DRILL_SEEDS=100` runs more.
     fn run_drills(lease_reads: bool) -> Vec<Drill> {
-        let seeds =
+        let seed_count =
             std::env::var("DRILL_SEEDS").map_or(2, |value| value.parse().expect("a number"));
         let run = |seed: u64| {
             let scenario = Scenario {
-                nodes: if seed.is_multiple_of(2) { 3 } else { 5 },
-                clients: 2,
+                initial_nodes: if seed.is_multiple_of(2) { 3 } else { 5 },
+                client_count: 2,
                 duration: Duration::from_secs(200),
                 faults: vec![Fault::Drills],
                 election_timeout: Duration::from_millis(500),
@@ -354,19 +361,19 @@ mod tests {
             assert_eq!(sim.violation, None, "seed {seed}");
             sim.drills.completed.clone()
         };
-        (0..seeds).flat_map(run).collect()
+        (0..seed_count).flat_map(run).collect()
     }
 
     /// Returns the median and maximum time until a new leader committed, in milliseconds.
     fn failover_times(drills: &[Drill], kind: DrillKind) -> (u64, u64) {
         let drills: Vec<&Drill> = drills.iter().filter(|drill| drill.kind == kind).collect();
-        let mut times: Vec<u64> =
+        let mut times_ms: Vec<u64> =
             drills.iter().map(|drill| drill.failover_nanos.unwrap_or(0) / 1_000_000).collect();
-        times.sort_unstable();
-        let elections: u64 = drills.iter().map(|drill| drill.elections).sum();
-        let count = times.len();
-        let median = times[count / 2];
-        let max = times[count - 1];
+        times_ms.sort_unstable();
+        let elections: u64 = drills.iter().map(|drill| drill.election_count).sum();
+        let count = times_ms.len();
+        let median = times_ms[count / 2];
+        let max = times_ms[count - 1];
         println!("{kind:?}: {count} drills, {elections} elections, {median} ms, at most {max} ms");
         (median, max)
     }

@@ -50,9 +50,9 @@ impl Simulation {
             }
             DurabilityClaim::Vote => {
                 let durable_vote = ledger.vote(term);
-                let matching =
+                let vote_for_recipient =
                     durable_vote.filter(|member| usize::from(member.id.number()) == to + 1);
-                let Some(candidate) = matching else {
+                let Some(candidate) = vote_for_recipient else {
                     return Err(format!(
                         "durability: voted for node {} in term {term}, but the durable vote is \
                          {durable_vote:?}",
@@ -74,7 +74,7 @@ impl Simulation {
     /// Checks for a second vote in one term. An undetected directory copy may have lost its vote,
     /// which counts as a fork instead.
     fn check_vote(&mut self, vote: GrantedVote) -> Result<(), CheckError> {
-        match self.cluster.record_vote(vote) {
+        match self.checker.record_vote(vote) {
             Err(second_vote) if self.forks.has_undetected_copy_voted => {
                 self.record_fork(&second_vote);
                 Ok(())
@@ -105,7 +105,7 @@ impl Simulation {
         match raft.log_id_at(index) {
             Some(id) if !self.ledgers[host_id].was_ever_durable(id) => Err(format!(
                 "durability: reported {id} as durable, but the durable log ends at {}",
-                self.ledgers[host_id].last()
+                self.ledgers[host_id].last_id()
             )),
             _ => Ok(()),
         }
@@ -116,9 +116,9 @@ impl Simulation {
     fn check_response(&self, response: ObservedResponse) -> Result<(), CheckError> {
         let is_committed = match response {
             ObservedResponse::Write(LogId { term, index }) => {
-                self.cluster.committed_term(index) == Some(term)
+                self.checker.committed_term(index) == Some(term)
             }
-            ObservedResponse::Read(index) => index <= self.cluster.commit_index(),
+            ObservedResponse::Read(index) => index <= self.checker.commit_index(),
         };
         if is_committed {
             Ok(())
@@ -126,7 +126,7 @@ impl Simulation {
             Err(format!(
                 "response before commit: a client received {response:?}, but the commit index \
                  is {}",
-                self.cluster.commit_index()
+                self.checker.commit_index()
             ))
         }
     }
@@ -146,13 +146,13 @@ mod tests {
     /// Returns a fault-free simulation that has committed some entries.
     fn running_simulation() -> Simulation {
         let overrides = ScenarioOverrides {
-            nodes: Some(3),
+            node_count: Some(3),
             faults: Some(Vec::new()),
             duration: Some(Duration::from_secs(60)),
             ..ScenarioOverrides::default()
         };
         let mut sim = Simulation::new(&Scenario::generate(5, &overrides), false);
-        while sim.cluster.commit_index() < Index(30) && sim.violation.is_none() {
+        while sim.checker.commit_index() < Index(30) && sim.violation.is_none() {
             sim.advance();
         }
         assert_eq!(sim.violation, None);
@@ -196,15 +196,17 @@ mod tests {
             term,
             claim: DurabilityClaim::Durable(index),
         };
-        let last = sim.ledgers[follower].last().index;
-        assert_eq!(violation_for(&mut sim, follower, ack(last)), "");
+        let last_index = sim.ledgers[follower].last_id().index;
+        assert_eq!(violation_for(&mut sim, follower, ack(last_index)), "");
         // This node has the term but no entries.
         let hard_state = Some(HardState { term, vote: None, ..HardState::default() });
         let (seq, prev, batches) = (WriteSeq(1), LogId::ORIGIN, Vec::new());
         sim.ledgers[follower] = Default::default();
         sim.ledgers[follower].start_work(&LogWork::Write { seq, hard_state, prev, batches });
         sim.ledgers[follower].finish_work(LogWorkOutcome::Durable);
-        assert!(violation_for(&mut sim, follower, ack(last)).contains("the durable log ends at"));
+        assert!(
+            violation_for(&mut sim, follower, ack(last_index)).contains("the durable log ends at")
+        );
         let beyond_log = ack(Index(1 << 40));
         assert!(violation_for(&mut sim, follower, beyond_log).contains("the leader's log ends at"));
     }
@@ -213,16 +215,16 @@ mod tests {
     fn response_before_commit_is_detected() {
         let mut sim = running_simulation();
         let (leader, _, _) = leader_and_follower(&sim);
-        let committed = sim.cluster.commit_index();
-        let term = sim.cluster.committed_term(committed).expect("the entry is committed");
+        let commit_index = sim.checker.commit_index();
+        let term = sim.checker.committed_term(commit_index).expect("the entry is committed");
         let write =
             |index| ObservedEvent::ResponseSent(ObservedResponse::Write(LogId::new(term, index)));
-        assert_eq!(violation_for(&mut sim, leader, write(committed)), "");
+        assert_eq!(violation_for(&mut sim, leader, write(commit_index)), "");
         assert!(
-            violation_for(&mut sim, leader, write(committed.next()))
+            violation_for(&mut sim, leader, write(commit_index.next()))
                 .contains("response before commit")
         );
-        let read = ObservedEvent::ResponseSent(ObservedResponse::Read(committed.next()));
+        let read = ObservedEvent::ResponseSent(ObservedResponse::Read(commit_index.next()));
         assert!(violation_for(&mut sim, leader, read).contains("response before commit"));
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct DurabilityLedger {
     /// The entry before the log: everything up to it is in a snapshot.
     base: LogId,
     runs: Vec<TermRun>,
-    last: LogId,
+    last_id: LogId,
     /// For each term, the highest index that was ever durable on this node.
     max_durable_by_term: BTreeMap<Term, Index>,
     /// The work that the log thread is executing.
@@ -36,7 +36,7 @@ pub(crate) struct DurabilityLedger {
 
 #[derive(Debug)]
 enum PendingLogWork {
-    Write { hard_state: Option<HardState>, keep: LogId, runs: Vec<TermRun>, last: LogId },
+    Write { hard_state: Option<HardState>, last_kept: LogId, runs: Vec<TermRun>, last_id: LogId },
     Reset { hard_state: Option<HardState>, base: LogId },
     Rebootstrap,
     Other,
@@ -58,7 +58,7 @@ impl DurabilityLedger {
     pub(crate) fn on_process_start(&mut self, raft: &Raft) {
         let (term, last) = raft.on_disk_position();
         let status = raft.status();
-        (self.term, self.last, self.pending) = (term, last, None);
+        (self.term, self.last_id, self.pending) = (term, last, None);
         self.base = raft.log_base();
         if let Some(vote) = status.voted_for.filter(|_| status.term == term) {
             self.votes.insert(term, vote);
@@ -73,9 +73,9 @@ impl DurabilityLedger {
         self.pending = Some(match work {
             LogWork::Write { hard_state, prev, batches, .. } => PendingLogWork::Write {
                 hard_state: *hard_state,
-                keep: *prev,
+                last_kept: *prev,
                 runs: term_runs(batches),
-                last: batches.last().map_or(*prev, Batch::last),
+                last_id: batches.last().map_or(*prev, Batch::last),
             },
             LogWork::Reset { hard_state, base, .. } => {
                 PendingLogWork::Reset { hard_state: *hard_state, base: *base }
@@ -90,11 +90,11 @@ impl DurabilityLedger {
         let pending = self.pending.take();
         match (pending, outcome) {
             (
-                Some(PendingLogWork::Write { hard_state, keep, runs, last }),
+                Some(PendingLogWork::Write { hard_state, last_kept, runs, last_id }),
                 LogWorkOutcome::Durable,
             ) => {
                 self.apply_hard_state(hard_state);
-                self.append(keep, &runs, last);
+                self.append(last_kept, &runs, last_id);
             }
             (
                 Some(
@@ -105,18 +105,18 @@ impl DurabilityLedger {
             ) => {
                 self.apply_hard_state(hard_state);
             }
-            (Some(PendingLogWork::Write { keep, .. }), LogWorkOutcome::Unknown) => {
-                self.assume_truncated(keep)
+            (Some(PendingLogWork::Write { last_kept, .. }), LogWorkOutcome::Unknown) => {
+                self.assume_truncated(last_kept)
             }
             (Some(PendingLogWork::Reset { hard_state, base }), LogWorkOutcome::Durable) => {
                 self.apply_hard_state(hard_state);
                 self.runs.clear();
-                (self.base, self.last) = (base, base);
+                (self.base, self.last_id) = (base, base);
             }
             (Some(PendingLogWork::Rebootstrap), LogWorkOutcome::Durable) => {
                 // Nothing after the old bootstrap entry was committed, so it binds no node.
                 self.runs = vec![TermRun { term: Term::ZERO, first: Index(1) }];
-                self.last = LogId::new(Term::ZERO, Index(1));
+                self.last_id = LogId::new(Term::ZERO, Index(1));
                 self.max_durable_by_term = BTreeMap::from([(Term::ZERO, Index(1))]);
             }
             _ => {}
@@ -155,22 +155,22 @@ impl DurabilityLedger {
     }
 
     pub(crate) fn has_entries(&self) -> bool {
-        self.last.index > Index::ZERO
+        self.last_id.index > Index::ZERO
     }
 
     pub(crate) const fn term(&self) -> Term {
         self.term
     }
 
-    pub(crate) const fn last(&self) -> LogId {
-        self.last
+    pub(crate) const fn last_id(&self) -> LogId {
+        self.last_id
     }
 
     /// Whether the node has this entry on its disk, or had it before it was lost.
     pub(crate) fn contains(&self, id: LogId) -> bool {
-        let count = self.runs.partition_point(|run| run.first <= id.index);
-        let term_matches = count > 0 && self.runs[count - 1].term == id.term;
-        term_matches && id.index <= self.last.index
+        let run_count = self.runs.partition_point(|run| run.first <= id.index);
+        let term_matches = run_count > 0 && self.runs[run_count - 1].term == id.term;
+        term_matches && id.index <= self.last_id.index
             || id.index <= self.base.index
             || self.lost_state().is_some_and(|lost| lost.contains(id))
     }
@@ -210,75 +210,75 @@ impl DurabilityLedger {
             ));
         }
         // A snapshot replaces all entries up to its end.
-        let is_covered = self.last.index < raft.log_base().index;
-        if self.last.index > Index::ZERO
+        let is_covered = self.last_id.index < raft.log_base().index;
+        if self.last_id.index > Index::ZERO
             && !is_covered
-            && raft.log_id_at(self.last.index) != Some(self.last)
+            && raft.log_id_at(self.last_id.index) != Some(self.last_id)
         {
             return Some(format!(
                 "{} was durable, but the node started with {:?} at that index and last entry {}",
-                self.last,
-                raft.log_id_at(self.last.index),
+                self.last_id,
+                raft.log_id_at(self.last_id.index),
                 raft.last_log_id()
             ));
         }
         None
     }
 
-    /// Whether a log that ends at `last` lacks at most the latest `writes` writes.
-    pub(crate) fn lost_at_most(&self, last: LogId, writes: usize) -> bool {
+    /// Whether a log that ends at `last` lacks at most the latest `write_count` writes.
+    pub(crate) fn has_lost_at_most(&self, last: LogId, write_count: usize) -> bool {
         let oldest_allowed = self
             .recent_log_ends
             .len()
-            .checked_sub(writes)
+            .checked_sub(write_count)
             .and_then(|position| self.recent_log_ends.get(position));
         oldest_allowed.is_none_or(|oldest_allowed| last.index >= oldest_allowed.index)
     }
 
-    /// Stops counting the entries after `keep` as durable, since they may have been overwritten.
-    fn assume_truncated(&mut self, keep: LogId) {
-        if keep.index < self.last.index {
+    /// Stops counting the entries after `last_kept` as durable, since they may have been overwritten.
+    fn assume_truncated(&mut self, last_kept: LogId) {
+        if last_kept.index < self.last_id.index {
             recorder::mark_regression("may or may not have replaced entries");
-            self.truncate(keep);
-            self.last = keep;
+            self.truncate(last_kept);
+            self.last_id = last_kept;
         }
     }
 
-    fn truncate(&mut self, keep: LogId) {
-        while self.runs.last().is_some_and(|run| run.first > keep.index) {
+    fn truncate(&mut self, last_kept: LogId) {
+        while self.runs.last().is_some_and(|run| run.first > last_kept.index) {
             self.runs.pop();
         }
     }
 
-    fn apply_hard_state(&mut self, state: Option<HardState>) {
-        let Some(HardState { term, vote, .. }) = state else { return };
+    fn apply_hard_state(&mut self, hard_state: Option<HardState>) {
+        let Some(HardState { term, vote, .. }) = hard_state else { return };
         self.term = term;
         if let Some(vote) = vote {
             self.votes.insert(term, vote);
         }
     }
 
-    /// Replaces the entries after `keep`.
-    fn append(&mut self, keep: LogId, runs: &[TermRun], last: LogId) {
+    /// Replaces the entries after `last_kept`.
+    fn append(&mut self, last_kept: LogId, runs: &[TermRun], last: LogId) {
         if self.recent_log_ends.len() == MAX_RECENT_WRITES {
             self.recent_log_ends.pop_front();
         }
-        self.recent_log_ends.push_back(self.last);
-        self.truncate(keep);
+        self.recent_log_ends.push_back(self.last_id);
+        self.truncate(last_kept);
         let first_changed = self.runs.len().saturating_sub(1);
         for run in runs {
             if self.runs.last().is_none_or(|last| last.term < run.term) {
                 self.runs.push(*run);
             }
         }
-        self.last = last;
+        self.last_id = last;
         self.update_max_durable(first_changed);
     }
 
     fn update_max_durable(&mut self, first_run: usize) {
         for position in first_run..self.runs.len() {
             let next = self.runs.get(position + 1).map(|next| next.first.previous());
-            let last_index = next.unwrap_or(self.last.index);
+            let last_index = next.unwrap_or(self.last_id.index);
             let max_durable = self.max_durable_by_term.entry(self.runs[position].term).or_default();
             *max_durable = (*max_durable).max(last_index);
         }
@@ -309,15 +309,18 @@ mod tests {
 
     use super::*;
 
-    fn id(term: u64, index: u64) -> LogId {
+    fn log_id(term: u64, index: u64) -> LogId {
         LogId::new(Term(term), Index(index))
     }
 
     fn write_work(prev: LogId, terms: &[u64]) -> LogWork {
         let mut builder = BatchBuilder::default();
         for (index, term) in (prev.index.0 + 1..).zip(terms) {
-            let header =
-                EntryHeader { kind: EntryKind::COMMAND, id: id(*term, index), time: LogTime(0) };
+            let header = EntryHeader {
+                kind: EntryKind::COMMAND,
+                id: log_id(*term, index),
+                time: LogTime(0),
+            };
             builder.push(header, b"x");
         }
         let batches = builder.take().into_iter().collect();
@@ -332,14 +335,16 @@ mod tests {
     fn only_completed_writes_are_durable() {
         let mut ledger = DurabilityLedger::default();
         ledger.start_work(&write_work(LogId::ORIGIN, &[1, 1, 2]));
-        assert!(!ledger.contains(id(1, 1)));
+        assert!(!ledger.contains(log_id(1, 1)));
         ledger.finish_work(LogWorkOutcome::Durable);
         assert!(
-            ledger.contains(id(1, 2)) && ledger.contains(id(2, 3)) && !ledger.contains(id(1, 3))
+            ledger.contains(log_id(1, 2))
+                && ledger.contains(log_id(2, 3))
+                && !ledger.contains(log_id(1, 3))
         );
-        ledger.start_work(&write_work(id(2, 3), &[2]));
+        ledger.start_work(&write_work(log_id(2, 3), &[2]));
         ledger.on_process_exit();
-        assert!(!ledger.was_ever_durable(id(2, 4)));
+        assert!(!ledger.was_ever_durable(log_id(2, 4)));
     }
 
     #[test]
@@ -347,24 +352,28 @@ mod tests {
         let mut ledger = DurabilityLedger::default();
         ledger.start_work(&write_work(LogId::ORIGIN, &[1, 1, 1]));
         ledger.finish_work(LogWorkOutcome::Durable);
-        ledger.start_work(&write_work(id(1, 1), &[3]));
+        ledger.start_work(&write_work(log_id(1, 1), &[3]));
         ledger.on_process_exit();
-        assert_eq!(ledger.last(), id(1, 1));
-        assert!(!ledger.contains(id(1, 2)) && ledger.was_ever_durable(id(1, 2)));
+        assert_eq!(ledger.last_id(), log_id(1, 1));
+        assert!(!ledger.contains(log_id(1, 2)) && ledger.was_ever_durable(log_id(1, 2)));
     }
 
     #[test]
     fn overwritten_entries_are_remembered_as_once_durable() {
         let mut ledger = DurabilityLedger::default();
-        for work in [write_work(LogId::ORIGIN, &[1, 1, 1]), write_work(id(1, 1), &[3])] {
+        for work in [write_work(LogId::ORIGIN, &[1, 1, 1]), write_work(log_id(1, 1), &[3])] {
             ledger.start_work(&work);
             ledger.finish_work(LogWorkOutcome::Durable);
         }
         assert!(
-            !ledger.contains(id(1, 2)) && !ledger.contains(id(1, 3)) && ledger.contains(id(3, 2))
+            !ledger.contains(log_id(1, 2))
+                && !ledger.contains(log_id(1, 3))
+                && ledger.contains(log_id(3, 2))
         );
-        assert!(ledger.was_ever_durable(id(1, 3)) && !ledger.was_ever_durable(id(3, 3)));
-        assert!(ledger.lost_at_most(id(1, 3), 1) && !ledger.lost_at_most(id(1, 2), 1));
+        assert!(ledger.was_ever_durable(log_id(1, 3)) && !ledger.was_ever_durable(log_id(3, 3)));
+        assert!(
+            ledger.has_lost_at_most(log_id(1, 3), 1) && !ledger.has_lost_at_most(log_id(1, 2), 1)
+        );
     }
 
     #[test]
@@ -378,7 +387,7 @@ mod tests {
         ledger.start_work(&LogWork::Write { seq, hard_state, prev, batches });
         ledger.finish_work(LogWorkOutcome::NoSpace);
         assert_eq!((ledger.term(), ledger.vote(Term(4))), (Term(4), Some(member())));
-        assert!(!ledger.contains(id(1, 1)));
+        assert!(!ledger.contains(log_id(1, 1)));
     }
 
     #[test]
@@ -387,10 +396,10 @@ mod tests {
         ledger.start_work(&write_work(LogId::ORIGIN, &[1]));
         ledger.finish_work(LogWorkOutcome::Durable);
         ledger.mark_lost();
-        assert!(ledger.contains(id(1, 1)));
+        assert!(ledger.contains(log_id(1, 1)));
         assert_eq!(
-            (ledger.last(), ledger.lost_state().map(DurabilityLedger::last)),
-            (LogId::ORIGIN, Some(id(1, 1)))
+            (ledger.last_id(), ledger.lost_state().map(DurabilityLedger::last_id)),
+            (LogId::ORIGIN, Some(log_id(1, 1)))
         );
     }
 }

@@ -12,23 +12,23 @@ use super::process::CrashKind;
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     /// An event in the network.
-    Transit(NetworkEvent),
+    Network(NetworkEvent),
     /// A process runs an event loop iteration, unless another one has been scheduled since.
     Iteration { host_id: usize, iteration: u64 },
     /// The log thread has finished its work.
-    LogDone { host_id: usize, generation: u64 },
+    LogWorkDone { host_id: usize, generation: u64 },
     /// The file thread has finished its work.
-    FileDone { host_id: usize, generation: u64 },
+    FileWorkDone { host_id: usize, generation: u64 },
     /// The executor thread has finished its job.
     JobDone { host_id: usize, generation: u64 },
     /// The snapshot thread has finished its job.
     SnapshotJobDone { host_id: usize, generation: u64 },
     /// A process starts, unless the host already has one.
-    Start { host_id: usize },
+    StartProcess { host_id: usize },
     /// A host is wiped and restarted if it still has this member's directory.
     Reprovision { host_id: usize, member: Member },
     /// A process has read its disk.
-    Started { host_id: usize, generation: u64 },
+    ProcessStarted { host_id: usize, generation: u64 },
     /// A client's timer fires, unless it has been reset since.
     ClientTimer { client: usize, timer_generation: u64 },
     /// A dispatcher's timer fires, unless it has been reset since.
@@ -107,10 +107,10 @@ impl EventQueue {
     }
 
     /// Cancels the network events for which `keep` returns false.
-    pub(crate) fn retain_transits(&mut self, mut keep: impl FnMut(&NetworkEvent) -> bool) {
+    pub(crate) fn retain_network_events(&mut self, mut keep: impl FnMut(&NetworkEvent) -> bool) {
         for event in &mut self.events {
-            if let Some(SimEvent::Transit(transit)) = event
-                && !keep(transit)
+            if let Some(SimEvent::Network(network_event)) = event
+                && !keep(network_event)
             {
                 *event = None;
             }

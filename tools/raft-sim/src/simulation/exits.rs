@@ -49,9 +49,9 @@ impl Simulation {
         if matches!(exit, ExitReason::Clean) {
             self.maybe_lose_log_tail(host_id);
         }
-        let restart_delay = self.rng.log_uniform(1_000_000, 2_000_000_000);
-        self.queue.push(at + restart_delay, SimEvent::Start { host_id });
-        self.maybe_interrupt_quarantine(host_id, at + restart_delay);
+        let delay_nanos = self.rng.log_uniform(1_000_000, 2_000_000_000);
+        self.queue.push(at + delay_nanos, SimEvent::StartProcess { host_id });
+        self.maybe_interrupt_quarantine(host_id, at + delay_nanos);
     }
 
     /// Whether the faults of this simulation explain the exit.
@@ -126,11 +126,11 @@ impl Simulation {
         let now = self.now;
         let host = &mut self.hosts[host_id];
         if crash_kind == CrashKind::PowerLoss {
-            self.network.borrow_mut().hosts[host_id].is_up = false;
+            self.network.borrow_mut().hosts[host_id].is_powered_on = false;
         }
         let process = (mem::take(&mut host.process), host.server.take());
         match &self.custom_machine {
-            Some(custom) => custom.files.crash(host_id, crash_kind, || drop(process)),
+            Some(hooks) => hooks.files.crash(host_id, crash_kind, || drop(process)),
             None => drop(process),
         }
         host.state = HostState::Stopped;
@@ -146,6 +146,6 @@ impl Simulation {
         network.on_process_exit(host_id);
         let owner = SocketOwner::Host(host_id);
         self.queue
-            .retain_transits(|transit| !network.cancel_if_sent_after_crash(transit, owner, now));
+            .retain_network_events(|event| !network.cancel_if_sent_after_crash(event, owner, now));
     }
 }

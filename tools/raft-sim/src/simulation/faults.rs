@@ -48,7 +48,7 @@ pub(super) struct FaultInjector {
     last_target: usize,
     /// The hosts whose disks may lose durable data. They are a minority, so every quorum of the
     /// other hosts has an intact copy of each committed entry.
-    pub(super) victims: Vec<usize>,
+    pub(super) data_loss_hosts: Vec<usize>,
 }
 
 impl FaultInjector {
@@ -57,18 +57,18 @@ impl FaultInjector {
         let mut rng = Random::stream(scenario.seed, "faults");
         // If all nodes were wiped, they would correctly bootstrap a new cluster.
         let max_victims = if !scenario.limits_data_loss {
-            scenario.nodes - 1
+            scenario.initial_nodes - 1
         } else if scenario.has_fault(Fault::Changes) || scenario.has_fault(Fault::Bootstraps) {
             0
         } else {
-            (scenario.nodes - 1) / 2
+            (scenario.initial_nodes - 1) / 2
         };
-        let mut victims: Vec<usize> = (0..scenario.nodes).collect();
-        while victims.len() > max_victims {
-            victims.remove(rng.below(victims.len() as u64) as usize);
+        let mut data_loss_hosts: Vec<usize> = (0..scenario.initial_nodes).collect();
+        while data_loss_hosts.len() > max_victims {
+            data_loss_hosts.remove(rng.below(data_loss_hosts.len() as u64) as usize);
         }
         FaultInjector {
-            victims,
+            data_loss_hosts,
             rng,
             kinds: scenario.faults.iter().copied().filter(is_randomly_timed).collect(),
             mean_interval: scenario.fault_interval,
@@ -79,8 +79,8 @@ impl FaultInjector {
     }
 
     /// Chooses one of the hosts whose disks may lose durable data.
-    pub(super) fn choose_victim(&mut self) -> Option<usize> {
-        self.rng.pick(&self.victims).copied()
+    pub(super) fn choose_data_loss_host(&mut self) -> Option<usize> {
+        self.rng.pick(&self.data_loss_hosts).copied()
     }
 }
 
@@ -144,7 +144,7 @@ impl Simulation {
     fn inject_long_outage(&mut self) {
         let leader = self.leader_host();
         let followers: Vec<usize> =
-            (0..self.scenario.nodes).filter(|host_id| Some(*host_id) != leader).collect();
+            (0..self.scenario.initial_nodes).filter(|host_id| Some(*host_id) != leader).collect();
         let Some(host_id) = self.faults.rng.pick(&followers).copied() else { return };
         let kinds =
             self.faults.kinds.iter().copied().filter(|fault| ISOLATING_FAULTS.contains(fault));
@@ -173,8 +173,8 @@ impl Simulation {
         self.faults.last_target = host_id;
         match kind {
             Fault::Breaks => {
-                let both_ends = self.faults.rng.permille(600);
-                let owners = self.network.borrow_mut().reset_random_connection(both_ends);
+                let notify_both = self.faults.rng.permille(600);
+                let owners = self.network.borrow_mut().reset_random_connection(notify_both);
                 if let Some((a, b)) = owners {
                     self.log_event(None, || {
                         format!("breaks the connection between {a:?} and {b:?}")
@@ -234,10 +234,11 @@ impl Simulation {
     /// in both.
     fn inject_partition(&mut self, host_id: usize) {
         recorder::mark("world", "partitioned");
-        let count = self.hosts.len();
+        let host_count = self.hosts.len();
         let (shape, is_symmetric) = (self.faults.rng.below(5), self.faults.rng.permille(500));
-        let group_mask = self.faults.rng.below(1 << count);
-        let peer = (host_id + 1 + self.faults.rng.below(count as u64 - 1) as usize) % count;
+        let group_mask = self.faults.rng.below(1 << host_count);
+        let peer =
+            (host_id + 1 + self.faults.rng.below(host_count as u64 - 1) as usize) % host_count;
         let is_cut = |from: usize, to: usize| match shape {
             0 => (from, to) == (host_id, peer),
             1 | 2 => from == host_id,
@@ -245,8 +246,8 @@ impl Simulation {
             _ => group_mask >> from & 1 == 1 && group_mask >> to & 1 == 0,
         };
         let until = self.now + self.choose_fault_duration();
-        for from in 0..count {
-            for to in 0..count {
+        for from in 0..host_count {
+            for to in 0..host_count {
                 if from != to && (is_cut(from, to) || is_symmetric && is_cut(to, from)) {
                     self.cut_link(from, to, until);
                 }
@@ -260,9 +261,9 @@ impl Simulation {
         self.log_event(None, || format!("cuts the link from {} to {}", from + 1, to + 1));
     }
 
-    /// Partitions a host from the first `count` hosts, in both directions.
-    pub(super) fn isolate(&mut self, host_id: usize, count: usize, until: u64) {
-        for peer in (0..count).filter(|peer| *peer != host_id) {
+    /// Partitions a host from the first `host_count` hosts, in both directions.
+    pub(super) fn isolate(&mut self, host_id: usize, host_count: usize, until: u64) {
+        for peer in (0..host_count).filter(|peer| *peer != host_id) {
             self.cut_link(host_id, peer, until);
             self.cut_link(peer, host_id, until);
         }
@@ -290,8 +291,8 @@ impl Simulation {
         if !may_lose_hosts || !self.is_bootstrapped() {
             return Vec::new();
         }
-        let FaultInjector { victims, rng, .. } = &mut self.faults;
-        victims.iter().copied().filter(|_| rng.permille(700)).collect()
+        let FaultInjector { data_loss_hosts, rng, .. } = &mut self.faults;
+        data_loss_hosts.iter().copied().filter(|_| rng.permille(700)).collect()
     }
 
     pub(super) fn crash_and_restart(&mut self, host_id: usize, crash_kind: CrashKind) {
@@ -304,7 +305,7 @@ impl Simulation {
         });
         self.kill(host_id, crash_kind);
         let starts_at = self.now + self.choose_fault_duration();
-        self.queue.push(starts_at, SimEvent::Start { host_id });
+        self.queue.push(starts_at, SimEvent::StartProcess { host_id });
         self.maybe_crash_again(host_id, starts_at);
     }
 
@@ -373,10 +374,10 @@ impl Simulation {
     /// Makes some idle clients of a paused host send their next request shortly before it resumes.
     /// They don't know that there may be a new leader by then.
     fn schedule_requests_before_resume(&mut self, host_id: usize, resumes_at: u64) {
-        let id = self.hosts[host_id].id;
+        let node_id = self.hosts[host_id].node_id;
         for client in 0..self.clients.len() {
             let rng = &mut self.faults.rng;
-            if self.clients[client].is_idle_at(id) && rng.permille(500) {
+            if self.clients[client].is_idle_at(node_id) && rng.permille(500) {
                 let lead_time = rng.log_uniform(500_000, self.faults.election_timeout / 2);
                 self.clients[client].timer.set(resumes_at - lead_time);
                 self.schedule_client(client);
@@ -392,7 +393,7 @@ impl Simulation {
         let offset = self.faults.rng.log_uniform(1_000_000, 3_600_000_000_000) as i64;
         let host = &self.hosts[host_id];
         let mut clock = host.clock.get();
-        clock.wall_offset = if self.faults.rng.permille(500) { offset } else { -offset };
+        clock.wall_offset_nanos = if self.faults.rng.permille(500) { offset } else { -offset };
         host.clock.set(clock);
     }
 

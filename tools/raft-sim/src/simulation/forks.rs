@@ -251,7 +251,7 @@ impl Simulation {
     /// Called when a node starts with its log quarantined. Checks that its committed entries are
     /// readable in the quarantine.
     pub(super) fn check_quarantine(&mut self, host_id: usize) {
-        let committed = std::mem::take(&mut self.hosts[host_id].directory.durable_commit);
+        let durable_commit = std::mem::take(&mut self.hosts[host_id].directory.durable_commit);
         let disk = self.copy_directory(host_id);
         let contains_commit =
             |(Quarantine::Entries(path) | Quarantine::Directory(path)): &Quarantine| {
@@ -263,21 +263,21 @@ impl Simulation {
                         .iter()
                         .map(|snapshot| snapshot.last)
                         .chain([summary.last]);
-                    last_ids.any(|last| self.forks.may_contain(last, committed))
+                    last_ids.any(|last| self.forks.may_contain(last, durable_commit))
                 })
             };
-        if committed != LogId::ORIGIN
+        if durable_commit != LogId::ORIGIN
             && !self.quarantines_on(&disk, host_id).iter().any(contains_commit)
         {
             self.report_violation_even_if_forked(format!(
-                "node {} keeps no readable copy of {committed}",
+                "node {} keeps no readable copy of {durable_commit}",
                 host_id + 1
             ));
         }
     }
 
     pub(super) fn quarantines_on(&self, disk: &SimulatedDisk, host_id: usize) -> Vec<Quarantine> {
-        let directory = Path::new(DATA_DIR).join(self.hosts[host_id].id.to_string());
+        let directory = Path::new(DATA_DIR).join(self.hosts[host_id].node_id.to_string());
         Quarantine::list(disk, &directory).expect("the disk has no faults")
     }
 }

@@ -50,7 +50,7 @@ const GATE_COUNT: usize = 2;
 const CLIENTS_PER_GATE: usize = 5;
 
 /// The bounds of a gate's `Timeout`, in milliseconds.
-const TIMEOUT_MS: (u64, u64) = (200, 4_000);
+const GATE_TIMEOUT_RANGE_MS: (u64, u64) = (200, 4_000);
 
 /// The minimum and maximum delay from an event to the iteration that handles it. Events in between
 /// are handled in the same iteration.
@@ -78,7 +78,7 @@ struct SimGate {
     /// to writes.
     caching_client: Option<CachingClient>,
     /// The data that each connection of the full-store test has received.
-    inboxes: BTreeMap<u64, String>,
+    full_store_replies: BTreeMap<u64, String>,
     dial_count: u64,
     /// The highest leader term that the gate has seen. It is used only for the marker that counts
     /// leader changes.
@@ -125,7 +125,9 @@ impl SimGate {
     fn new(scenario: &Scenario, gate_index: usize) -> SimGate {
         let mut rng = Random::stream(scenario.seed, &format!("gate {gate_index}"));
         let options = Options {
-            timeout: Duration::from_millis(rng.log_uniform(TIMEOUT_MS.0, TIMEOUT_MS.1)),
+            timeout: Duration::from_millis(
+                rng.log_uniform(GATE_TIMEOUT_RANGE_MS.0, GATE_TIMEOUT_RANGE_MS.1),
+            ),
             cluster: Some("simulated".to_owned()),
             ..Options::new(endpoints(scenario))
         };
@@ -141,7 +143,7 @@ impl SimGate {
             clients: (0..CLIENTS_PER_GATE)
                 .map(|index| RedisClient::new(scenario, gate_index, index))
                 .collect(),
-            inboxes: BTreeMap::new(),
+            full_store_replies: BTreeMap::new(),
             dial_count: 0,
             leader_term: Term::ZERO,
             rng,
@@ -168,8 +170,9 @@ impl SimGate {
     }
 
     /// Forwards a readiness event for this network connection to the gate.
-    fn on_readiness(&mut self, connection: usize) {
-        let entry = self.sockets.iter_mut().find(|(_, socket)| socket.connection_id == connection);
+    fn on_readiness(&mut self, connection_id: usize) {
+        let entry =
+            self.sockets.iter_mut().find(|(_, socket)| socket.connection_id == connection_id);
         // If the socket isn't found, a newer one has replaced it.
         let Some((upstream, socket)) = entry else { return };
         let Some((request, stream)) = socket.dialing.take() else {
@@ -198,24 +201,24 @@ impl SimGate {
         for output in self.process.run_iteration(Time::from_nanos(context.now)) {
             match output {
                 GateOutput::Dial(request) => self.open_socket(network, request),
-                GateOutput::Send(connection, bytes) => {
-                    if let Some(inbox) = self.inboxes.get_mut(&connection) {
-                        inbox.push_str(&String::from_utf8_lossy(&bytes));
+                GateOutput::Send(connection_id, bytes) => {
+                    if let Some(replies) = self.full_store_replies.get_mut(&connection_id) {
+                        replies.push_str(&String::from_utf8_lossy(&bytes));
                     }
                     for client in &self.clients {
-                        client.check_canceled_pop(connection, &bytes)?;
+                        client.check_canceled_pop(connection_id, &bytes)?;
                     }
-                    if let Some(client) = self.find_caching_client(connection) {
+                    if let Some(client) = self.find_caching_client(connection_id) {
                         client.receive(&bytes, context)?;
                     }
-                    let Some(client) = self.find_client(connection) else { continue };
+                    let Some(client) = self.find_client(connection_id) else { continue };
                     client.receive(&bytes, context)?;
                 }
-                GateOutput::Close(connection) => {
-                    if self.find_caching_client(connection).is_some() {
+                GateOutput::Close(connection_id) => {
+                    if self.find_caching_client(connection_id).is_some() {
                         return Err("the caching client was disconnected".to_owned());
                     }
-                    let Some(client) = self.find_client(connection) else { continue };
+                    let Some(client) = self.find_client(connection_id) else { continue };
                     client.on_closed_by_gate(context)?;
                 }
             }
@@ -224,12 +227,12 @@ impl SimGate {
     }
 
     /// Returns the client with this connection to the gate, unless it has disconnected.
-    fn find_client(&mut self, connection: u64) -> Option<&mut RedisClient> {
-        self.clients.iter_mut().find(|client| client.has_connection(connection))
+    fn find_client(&mut self, connection_id: u64) -> Option<&mut RedisClient> {
+        self.clients.iter_mut().find(|client| client.has_connection(connection_id))
     }
 
-    fn find_caching_client(&mut self, connection: u64) -> Option<&mut CachingClient> {
-        self.caching_client.as_mut().filter(|client| client.connection_id == connection)
+    fn find_caching_client(&mut self, connection_id: u64) -> Option<&mut CachingClient> {
+        self.caching_client.as_mut().filter(|client| client.connection_id == connection_id)
     }
 
     /// Starts connecting a socket that the gate has requested. [`SimGate::on_readiness`] later
@@ -251,9 +254,9 @@ impl SimGate {
 
     /// Returns the earliest deadline of the gate and its clients.
     fn deadline(&self) -> Option<u64> {
-        let clients = self.clients.iter().filter_map(RedisClient::deadline);
+        let client_deadlines = self.clients.iter().filter_map(RedisClient::deadline);
         let caching_deadline = self.caching_client.as_ref().and_then(|client| client.send_at);
-        clients
+        client_deadlines
             .chain(caching_deadline)
             .chain(self.process.next_deadline().map(Time::as_nanos))
             .min()
@@ -284,8 +287,8 @@ impl Simulation {
     }
 
     /// Handles a readiness event on a gate's socket.
-    pub(super) fn wake_gate(&mut self, gate_index: usize, connection: usize) {
-        self.gates.instances[gate_index].on_readiness(connection);
+    pub(super) fn wake_gate(&mut self, gate_index: usize, connection_id: usize) {
+        self.gates.instances[gate_index].on_readiness(connection_id);
         self.schedule_gate(gate_index);
     }
 

@@ -12,7 +12,7 @@ use raft_server::{BootstrapMode, DataDirectory, Job, Readiness, Server, WorkerRe
 
 use super::admission::AdmissionChecker;
 use super::auto_joins::LeaderView;
-use super::bootstraps::initial_start_mode;
+use super::bootstraps::initial_bootstrap_mode;
 use super::clock::SimClock;
 use super::disks::DATA_DIR;
 use super::forks::{DirectoryView, ProcessView};
@@ -34,12 +34,12 @@ pub(crate) enum HostState {
 }
 
 pub(crate) struct SimHost {
-    pub(crate) id: NodeId,
+    pub(crate) node_id: NodeId,
     pub(crate) config: Config,
     /// The index of the host's address in the simulated network.
     pub(crate) address_index: usize,
     /// How the node starts when its directory is empty.
-    pub(crate) start_mode: BootstrapMode,
+    pub(crate) bootstrap_mode: BootstrapMode,
     /// Whether the node was removed from the cluster, so that its directory will be deleted.
     pub(crate) is_wipe_scheduled: bool,
     /// The highest feature level that the binary on this host supports.
@@ -99,12 +99,12 @@ pub(crate) struct ProcessState {
     pub(crate) view: ProcessView,
     /// The host id and generation of each process that knew, when this one started, that it had
     /// lost entries or terms.
-    pub(crate) witnesses: Vec<(usize, u64)>,
+    pub(crate) loss_witnesses: Vec<(usize, u64)>,
     /// The leader's view after its last iteration. It is set only if no operator changes the
     /// membership.
     pub(crate) leader_view: Option<LeaderView>,
     /// The opened storage, until the server takes it over.
-    pub(crate) store: Option<DataDirectory>,
+    pub(crate) data_directory: Option<DataDirectory>,
     /// Whether the process is a member of a cluster.
     pub(crate) is_member: bool,
     /// The last log index at the time when the process became a member.
@@ -116,18 +116,20 @@ pub(crate) struct ProcessState {
 
 impl SimHost {
     pub(crate) fn new(scenario: &Scenario, host_id: usize) -> SimHost {
-        let id = NodeId::new(host_id as u16 + 1).expect("node ids start at 1");
-        let is_spare = (scenario.nodes..scenario.nodes + scenario.spares).contains(&host_id);
+        let node_id = NodeId::new(host_id as u16 + 1).expect("node ids start at 1");
+        let is_spare = (scenario.initial_nodes..scenario.initial_nodes + scenario.spare_nodes)
+            .contains(&host_id);
         // Initial members know each other; a node that waits to be added knows all nodes.
-        let known_nodes = scenario.nodes + if is_spare { scenario.spares } else { 0 };
+        let known_node_count =
+            scenario.initial_nodes + if is_spare { scenario.spare_nodes } else { 0 };
         SimHost {
-            id,
-            config: build_config(scenario, host_id, &Vec::from_iter(0..known_nodes)),
+            node_id,
+            config: build_config(scenario, host_id, &Vec::from_iter(0..known_node_count)),
             address_index: host_id,
-            start_mode: if is_spare {
+            bootstrap_mode: if is_spare {
                 BootstrapMode::Join(None)
             } else {
-                initial_start_mode(scenario)
+                initial_bootstrap_mode(scenario)
             },
             is_wipe_scheduled: false,
             feature_level: scenario.initial_feature_level(host_id),
@@ -152,13 +154,13 @@ impl SimHost {
     }
 
     pub(crate) fn address(&self) -> String {
-        let node = self.config.node_by_id(self.id);
+        let node = self.config.node_by_id(self.node_id);
         node.map(|node| node.address().to_string()).unwrap_or_default()
     }
 
     /// Returns the node id minus 1.
     pub(crate) fn node_index(&self) -> usize {
-        usize::from(self.id.number()) - 1
+        usize::from(self.node_id.number()) - 1
     }
 
     pub(crate) const fn is_retired(&self) -> bool {
@@ -187,8 +189,8 @@ pub(super) fn build_config(
     host_id: usize,
     address_indexes: &[usize],
 ) -> Config {
-    let name = if scenario.has_fault(Fault::Accidents) { "" } else { "Name = simulated" };
-    let mut text = format!("[Cluster]\n{name}\nDataDirectory = {DATA_DIR}\n[Nodes]\n");
+    let name_line = if scenario.has_fault(Fault::Accidents) { "" } else { "Name = simulated" };
+    let mut text = format!("[Cluster]\n{name_line}\nDataDirectory = {DATA_DIR}\n[Nodes]\n");
     for node_id in 1..=address_indexes.len() {
         text += &format!("Node{node_id} = N{node_id}\n");
     }

@@ -30,8 +30,8 @@ impl Simulation {
 
     /// Whether this work overwrites entries on the node's disk.
     pub(super) fn overwrites_entries(&self, host_id: usize, work: &LogWork) -> bool {
-        let last = self.ledgers[host_id].last().index;
-        matches!(work, LogWork::Write { prev, .. } if prev.index < last)
+        let last_index = self.ledgers[host_id].last_id().index;
+        matches!(work, LogWork::Write { prev, .. } if prev.index < last_index)
     }
 
     /// Called when a node overwrites the tail of its log at time `at`. After a crash, the

@@ -18,14 +18,14 @@ use super::quorum::is_quorum;
 pub(crate) struct ObservedState {
     pub(crate) term: Term,
     pub(crate) leader_term: Option<Term>,
-    pub(crate) last: LogId,
+    pub(crate) last_id: LogId,
     pub(crate) commit: Index,
     pub(crate) applied: LogId,
     pub(crate) config_index: Index,
     /// The configuration that was in effect, and its index.
-    members: Option<(Index, Rc<Configuration>)>,
+    configuration: Option<(Index, Rc<Configuration>)>,
     /// The index up to which the process considers its log durable.
-    durable: Index,
+    durable_index: Index,
     /// The last term in the log and its first index, as of the last check.
     last_run: Option<TermRun>,
     /// Whether the process has just started, so that its commit and applied indexes may be lower
@@ -75,11 +75,11 @@ impl ClusterChecker {
     /// Records a vote, and checks that the voter hasn't voted for another candidate in that term.
     pub(crate) fn record_vote(&mut self, vote: GrantedVote) -> Result<(), CheckError> {
         let GrantedVote { voter, term, candidate } = vote;
-        let first_choice = *self.votes.entry((voter, term)).or_insert(candidate);
-        if first_choice != candidate {
+        let first_candidate = *self.votes.entry((voter, term)).or_insert(candidate);
+        if first_candidate != candidate {
             return Err(format!(
                 "one vote per term: node {} votes for {} in term {term}, after {}",
-                voter.id, candidate.id, first_choice.id
+                voter.id, candidate.id, first_candidate.id
             ));
         }
         Ok(())
@@ -106,48 +106,48 @@ impl ClusterChecker {
         }
         // In a single iteration, a node may win an election or commit entries, and then adopt the
         // next configuration.
-        let previous_members = observed.members.as_ref().map(|(_, members)| Rc::clone(members));
-        let previous_members = previous_members.as_deref().unwrap_or(raft.configuration().1);
+        let previous_config = observed.configuration.as_ref().map(|(_, config)| Rc::clone(config));
+        let previous_config = previous_config.as_deref().unwrap_or(raft.configuration().1);
         if leader_term != observed.leader_term
             && let Some(term) = leader_term
         {
-            self.check_election(raft, term, previous_members)?;
+            self.check_election(raft, term, previous_config)?;
         }
         let last_run = raft.term_runs().next_back();
         if last_run != observed.last_run {
             self.check_log_matching(raft)?;
         }
-        if raft.durable_index() != observed.durable || last_run != observed.last_run {
+        if raft.durable_index() != observed.durable_index || last_run != observed.last_run {
             check_claimed_durability(raft, &ledgers[host_id])?;
         }
         let commit_changed = commit != observed.commit;
-        (observed.last_run, observed.durable) = (last_run, raft.durable_index());
-        (observed.term, observed.leader_term, observed.last, observed.commit) =
+        (observed.last_run, observed.durable_index) = (last_run, raft.durable_index());
+        (observed.term, observed.leader_term, observed.last_id, observed.commit) =
             (term, leader_term, last, commit);
         if commit_changed {
-            self.check_commit(host_id, raft, commit, (ledgers, previous_members))?;
+            self.check_commit(host_id, raft, commit, (ledgers, previous_config))?;
         }
-        let (index, members) = raft.configuration();
+        let (index, config) = raft.configuration();
         // A follower that lags may not know yet what is committed.
-        let committed = self.commit_index();
+        let cluster_commit = self.commit_index();
         // The previous configuration may have been truncated in the same iteration.
         let is_previous_retained = || {
             let previous = raft.configuration_as_of(index.previous());
             previous.is_none_or(|(previous_index, _)| previous_index >= observed.config_index)
         };
         if index > observed.config_index
-            && observed.config_index > committed
+            && observed.config_index > cluster_commit
             && is_previous_retained()
         {
             return Err(format!(
-                "two configurations that aren't committed: {} and {index}, commit {committed}",
+                "two configurations that aren't committed: {} and {index}, commit {cluster_commit}",
                 observed.config_index
             ));
         }
-        if observed.members.as_ref().is_none_or(|(known_index, _)| *known_index != index) {
-            let members = Rc::new(members.clone());
-            self.check_new_configuration(raft, index, &members, ledgers.member(host_id))?;
-            observed.members = Some((index, members));
+        if observed.configuration.as_ref().is_none_or(|(known_index, _)| *known_index != index) {
+            let config = Rc::new(config.clone());
+            self.check_new_configuration(raft, index, &config, ledgers.member(host_id))?;
+            observed.configuration = Some((index, config));
         }
         observed.config_index = index;
         self.check_applied(driver, observed)
@@ -158,26 +158,24 @@ impl ClusterChecker {
         &mut self,
         raft: &Raft,
         index: Index,
-        members: &Rc<Configuration>,
+        config: &Rc<Configuration>,
         local_member: Option<Member>,
     ) -> Result<(), CheckError> {
-        let local_entry = raft.log_id_at(index);
+        let entry_id = raft.log_id_at(index);
         let is_creator = |id: LogId| {
             id.index <= Index(1)
                 || local_member.is_some() && self.leaders.get(&id.term).copied() == local_member
         };
-        if let Some(id) = local_entry.filter(|id| is_creator(*id)) {
-            self.configurations.record_created(id, members);
+        if let Some(id) = entry_id.filter(|id| is_creator(*id)) {
+            self.configurations.record_created(id, config);
         }
-        if index > Index::ZERO && !self.configurations.was_created(local_entry, index, members) {
-            return Err(format!(
-                "no leader created the configuration at {local_entry:?}: {members:?}"
-            ));
+        if index > Index::ZERO && !self.configurations.was_created(entry_id, index, config) {
+            return Err(format!("no leader created the configuration at {entry_id:?}: {config:?}"));
         }
         // Configurations in a snapshot are committed.
-        let id = local_entry.or_else(|| Some(LogId::new(self.committed_term(index)?, index)));
+        let id = entry_id.or_else(|| Some(LogId::new(self.committed_term(index)?, index)));
         if let Some(id) = id {
-            self.configurations.record_adopted(id, members);
+            self.configurations.record_adopted(id, config);
         }
         self.commit_configurations();
         Ok(())
@@ -185,16 +183,16 @@ impl ClusterChecker {
 
     /// Passes the current commit index to the configuration tracker.
     fn commit_configurations(&mut self) {
-        let committed = &self.committed_terms;
-        let term_at = |index: Index| committed.get(index.0 as usize - 1).copied();
-        self.configurations.advance_commit(Index(committed.len() as u64), term_at);
+        let committed_terms = &self.committed_terms;
+        let term_at = |index: Index| committed_terms.get(index.0 as usize - 1).copied();
+        self.configurations.advance_commit(Index(committed_terms.len() as u64), term_at);
     }
 
     fn check_election(
         &mut self,
         raft: &Raft,
         term: Term,
-        previous_members: &Configuration,
+        previous_config: &Configuration,
     ) -> Result<(), CheckError> {
         let (_, Some(leader)) = raft.term_and_leader() else {
             return Err("the leader doesn't report itself as leader".to_owned());
@@ -205,7 +203,7 @@ impl ClusterChecker {
                 "one leader per term: {known_leader:?} and {leader:?} lead term {term}"
             ));
         }
-        self.check_vote_quorum(raft, leader, term, previous_members)?;
+        self.check_vote_quorum(raft, leader, term, previous_config)?;
         // A leader that learns of its election late needn't have the entries committed in later
         // terms.
         let Some((_, committed)) = self.commit_by_term.range(..term).next_back() else {
@@ -229,15 +227,15 @@ impl ClusterChecker {
         raft: &Raft,
         leader: Member,
         term: Term,
-        previous_members: &Configuration,
+        previous_config: &Configuration,
     ) -> Result<(), CheckError> {
         let has_voted = |member: &MemberInfo| {
             let voted_for_leader =
                 |voter| voter == leader || self.votes.get(&(voter, term)) == Some(&leader);
             member.identity().is_some_and(voted_for_leader)
         };
-        let (_, members) = raft.configuration();
-        if !is_quorum(members, has_voted) && !is_quorum(previous_members, has_voted) {
+        let (_, config) = raft.configuration();
+        if !is_quorum(config, has_voted) && !is_quorum(previous_config, has_voted) {
             return Err(format!("{leader:?} leads term {term} without the votes of a quorum"));
         }
         Ok(())
@@ -283,12 +281,12 @@ impl ClusterChecker {
         let known_commit = self.commit_index();
         let common_commit = known_commit.min(commit);
         if common_commit > Index::ZERO && common_commit >= raft.log_base().index {
-            let (expected, actual) =
+            let (expected_term, actual_id) =
                 (self.committed_terms[common_commit.0 as usize - 1], raft.log_id_at(common_commit));
-            if actual != Some(LogId::new(expected, common_commit)) {
+            if actual_id != Some(LogId::new(expected_term, common_commit)) {
                 return Err(format!(
-                    "state machine safety: node {} committed {actual:?} at {common_commit}, but \
-                     other nodes committed term {expected}",
+                    "state machine safety: node {} committed {actual_id:?} at {common_commit}, but \
+                     other nodes committed term {expected_term}",
                     host_id + 1
                 ));
             }
@@ -320,17 +318,17 @@ impl ClusterChecker {
         &self,
         raft: &Raft,
         commit: Index,
-        (ledgers, previous_members): (&LedgerSet, &Configuration),
+        (ledgers, previous_config): (&LedgerSet, &Configuration),
     ) -> Result<(), CheckError> {
         let Some(id) = raft.log_id_at(commit) else {
             return Err(format!("entry {commit} is committed but isn't in the log"));
         };
-        let (_, members) = raft.configuration();
+        let (_, config) = raft.configuration();
         let has_entry = |info: &MemberInfo| {
             info.identity()
                 .is_some_and(|member| ledgers.for_member(member).any(|ledger| ledger.contains(id)))
         };
-        if !is_quorum(members, has_entry) && !is_quorum(previous_members, has_entry) {
+        if !is_quorum(config, has_entry) && !is_quorum(previous_config, has_entry) {
             let last_ids = ledgers.last_ids();
             return Err(format!(
                 "{id} is committed but not durable on a quorum: the durable logs end at \
@@ -381,7 +379,7 @@ fn check_claimed_durability(raft: &Raft, ledger: &DurabilityLedger) -> Result<()
              and entry {}",
             raft.durable_index(),
             ledger.term(),
-            ledger.last()
+            ledger.last_id()
         ));
     }
     Ok(())
@@ -393,7 +391,7 @@ impl ObservedState {
         let (term, _) = raft.term_and_leader();
         *self = ObservedState {
             term,
-            last: raft.last_log_id(),
+            last_id: raft.last_log_id(),
             has_just_started: true,
             ..ObservedState::default()
         };

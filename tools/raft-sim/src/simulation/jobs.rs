@@ -9,7 +9,7 @@
 //! Jobs of the snapshot thread, which exists only for custom state machines, have the same
 //! durations.
 //!
-//! At the end of a simulation, [`Simulation::check_batches`] checks the replies of all jobs.
+//! At the end of a simulation, [`Simulation::check_workers`] checks the replies of all jobs.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ impl Simulation {
             return;
         };
         host.process.reports.push(WorkerReport::SnapshotJob(job.run(&mut || Duration::ZERO)));
-        self.maybe_write_back(host_id);
+        self.maybe_persist_machine_files(host_id);
         self.schedule_iteration(host_id, self.now);
     }
 
@@ -129,11 +129,11 @@ impl Simulation {
         // Only jobs of a custom state machine read the elapsed time, after each command or query.
         let mut elapsed = Duration::ZERO;
         let report = job.run(&mut || {
-            self.maybe_write_back(host_id);
+            self.maybe_persist_machine_files(host_id);
             elapsed += Duration::from_millis(self.job_rng.below(MAX_CALL_MILLIS));
             elapsed
         });
-        self.maybe_write_back(host_id);
+        self.maybe_persist_machine_files(host_id);
         self.hosts[host_id].process.reports.push(WorkerReport::Executed(report));
         self.schedule_iteration(host_id, self.now);
     }
@@ -153,14 +153,14 @@ impl Simulation {
     /// Checks the *workers*, the clients whose requests become jobs. Their replies and the final
     /// `state` must match a replay of the committed log on a reference model.
     #[cfg(feature = "store")]
-    pub(super) fn check_batches(&mut self, state: &State) -> Result<(), CheckError> {
+    pub(super) fn check_workers(&mut self, state: &State) -> Result<(), CheckError> {
         if self.scenario.worker_count() == 0 {
             return Ok(());
         }
-        record_final_state(state, &mut self.history.batches)?;
-        self.history.batches.check(self.committed_entries())?;
+        record_final_state(state, &mut self.history.redis_batches)?;
+        self.history.redis_batches.check(self.committed_entries())?;
         if self.scenario.has_fault(Fault::Etcd) {
-            self.check_revisions(&self.history.batches.etcd)
+            self.check_etcd_history(&self.history.redis_batches.etcd)
         } else {
             Ok(())
         }
@@ -168,13 +168,13 @@ impl Simulation {
 
     /// Checks the etcd workers against a replay of the log, which must include the bootstrap entry.
     #[cfg(feature = "store")]
-    fn check_revisions(&self, revisions: &EtcdHistory) -> Result<(), CheckError> {
+    fn check_etcd_history(&self, history: &EtcdHistory) -> Result<(), CheckError> {
         let driver = self.leader_host().and_then(|leader| self.hosts[leader].driver());
         let driver = driver.expect("the cluster has a leader at the end of a simulation");
         let mut host_ids = 0..self.hosts.len();
         let may_lack_space = host_ids.any(|host_id| has_small_disk(&self.scenario, host_id));
-        let bootstrap = driver.bootstrap().batch();
-        revisions.check(bootstrap.iter().chain(self.committed_entries()), may_lack_space)
+        let bootstrap = driver.bootstrap_entry().batch();
+        history.check(bootstrap.iter().chain(self.committed_entries()), may_lack_space)
     }
 }
 
@@ -185,7 +185,7 @@ mod tests {
 
     use super::*;
     use crate::check::etcd_history;
-    use crate::check::redis_batches::{BatchHistory, RedisObservation};
+    use crate::check::redis_batches::{RedisBatchHistory, RedisObservation};
     use crate::simulation::{Scenario, ScenarioOverrides};
 
     #[test]
@@ -200,25 +200,28 @@ mod tests {
         let mut sim = Simulation::new(&scenario, false);
         sim.run_to_completion();
         assert_eq!(sim.violation, None);
-        let violation_after = |mutate: &dyn Fn(&mut BatchHistory)| {
-            let mut batches = sim.history.batches.clone();
+        let violation_after = |mutate: &dyn Fn(&mut RedisBatchHistory)| {
+            let mut batches = sim.history.redis_batches.clone();
             mutate(&mut batches);
             batches.check(sim.committed_entries()).unwrap_err()
         };
-        let last = sim.cluster.commit_index();
+        let commit_index = sim.checker.commit_index();
         let uncommitted = violation_after(&|batches| {
-            batches.record(last.next(), RedisObservation::Incremented(1))
+            batches.record(commit_index.next(), RedisObservation::Incremented(1))
         });
         assert!(uncommitted.contains("isn't committed"), "{uncommitted}");
-        let rejected =
-            violation_after(&|batches| batches.rejected.extend(batches.sent.keys().cloned()));
+        let rejected = violation_after(&|batches| {
+            batches.rejected_requests.extend(batches.sent_batches.keys().cloned())
+        });
         assert!(rejected.contains("although it was rejected"), "{rejected}");
-        let reordered =
-            violation_after(&|batches| batches.sent.values_mut().for_each(|calls| calls.reverse()));
+        let reordered = violation_after(&|batches| {
+            batches.sent_batches.values_mut().for_each(|calls| calls.reverse())
+        });
         assert!(reordered.contains("but the model"), "{reordered}");
         let observation =
             RedisObservation::Executed((b"nobody".into(), 1), vec![CallOutcome::Reply(Reply::OK)]);
-        let invented = violation_after(&|batches| batches.record(last, observation.clone()));
+        let invented =
+            violation_after(&|batches| batches.record(commit_index, observation.clone()));
         assert!(invented.contains("but it did not"), "{invented}");
     }
 
@@ -235,9 +238,9 @@ mod tests {
         sim.run_to_completion();
         assert_eq!(sim.violation, None);
         let assert_detects = |expected: &str, mutate: fn(&mut etcd_history::EtcdObservation)| {
-            let mut revisions = sim.history.batches.etcd.clone();
-            revisions.observations.values_mut().flatten().for_each(mutate);
-            let violation = sim.check_revisions(&revisions).unwrap_err();
+            let mut history = sim.history.redis_batches.etcd.clone();
+            history.observations.values_mut().flatten().for_each(mutate);
+            let violation = sim.check_etcd_history(&history).unwrap_err();
             assert!(violation.contains(expected), "{violation}");
         };
         assert_detects("the change after the last one", |observation| {

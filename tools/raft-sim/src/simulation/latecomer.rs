@@ -23,7 +23,7 @@ impl Latecomer {
     /// which bootstraps the cluster.
     pub(super) fn choose(scenario: &Scenario) -> Option<Latecomer> {
         let mut rng = Random::stream(scenario.seed, "latecomer");
-        let host_id = rng.between(1, scenario.nodes as u64 - 1) as usize;
+        let host_id = rng.between(1, scenario.initial_nodes as u64 - 1) as usize;
         let downtime_permille = rng.between(300, 990);
         scenario.has_fault(Fault::Latecomers).then_some(Latecomer {
             host_id,
@@ -52,17 +52,17 @@ impl Simulation {
             self.latecomer = None;
             return;
         }
-        if !(0..self.scenario.nodes).any(is_member) {
+        if !(0..self.scenario.initial_nodes).any(is_member) {
             return;
         }
-        let remaining = (self.scenario.duration.as_nanos() as u64).saturating_sub(self.now);
-        let until = self.now + remaining / 1000 * downtime_permille;
+        let remaining_nanos = (self.scenario.duration.as_nanos() as u64).saturating_sub(self.now);
+        let until = self.now + remaining_nanos / 1000 * downtime_permille;
         self.log_event(Some(host_id), || {
             "crashes before it has stored the bootstrap entry".to_owned()
         });
         self.latecomer = Some(Latecomer { host_id, downtime_permille, down_until: Some(until) });
         recorder::mark_regression("has a founder that comes late");
         self.kill_if_alive(host_id, CrashKind::ProcessKill);
-        self.queue.push(until, SimEvent::Start { host_id });
+        self.queue.push(until, SimEvent::StartProcess { host_id });
     }
 }

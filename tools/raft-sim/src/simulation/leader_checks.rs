@@ -43,7 +43,7 @@ pub(super) struct LeaderCheckState {
     transferee_checks: u32,
     /// The number of consecutive checks that found the leader's disk stalled while a quorum of
     /// peers had more entries and working disks.
-    stalled_checks: u32,
+    disk_stall_checks: u32,
 }
 
 impl Simulation {
@@ -64,13 +64,13 @@ impl Simulation {
             let previous = std::mem::take(&mut self.leader_checks[host_id]);
             let snapshot_transfers = self.check_snapshot_transfers(host_id, &previous);
             let state = self.check_leader(host_id, &previous).unwrap_or_default();
-            let LeaderCheckState { transferee, transferee_checks, stalled_checks, .. } = state;
+            let LeaderCheckState { transferee, transferee_checks, disk_stall_checks, .. } = state;
             self.leader_checks[host_id] = LeaderCheckState { snapshot_transfers, ..state };
             if transferee_checks > MAX_STUCK_CHECKS {
                 let problem = "doesn't finish its leadership transfer";
                 self.report_violation(format!("node {} {problem}: {transferee:?}", host_id + 1));
             }
-            if stalled_checks > MAX_STUCK_CHECKS {
+            if disk_stall_checks > MAX_STUCK_CHECKS {
                 self.report_violation(format!(
                     "node {} stays leader while its disk stalls",
                     host_id + 1
@@ -107,7 +107,7 @@ impl Simulation {
             }
             return None;
         }
-        if let Some(message) = check_quorum_contact(raft, term, election_timeout) {
+        if let Some(message) = quorum_contact_violation(raft, term, election_timeout) {
             self.report_violation(message);
             return None;
         }
@@ -130,7 +130,7 @@ impl Simulation {
             peak_log_bytes: 0,
             transferee,
             transferee_checks: if is_same_transfer { previous.transferee_checks + 1 } else { 0 },
-            stalled_checks: if should_step_down { previous.stalled_checks + 1 } else { 0 },
+            disk_stall_checks: if should_step_down { previous.disk_stall_checks + 1 } else { 0 },
         })
     }
 
@@ -145,13 +145,13 @@ impl Simulation {
     /// Whether a quorum of peers with working disks has reported more durable entries than this
     /// leader has.
     fn is_quorum_ahead(&self, raft: &Raft) -> bool {
-        let (status, (_, members)) = (raft.status(), raft.configuration());
+        let (status, (_, configuration)) = (raft.status(), raft.configuration());
         let has_working_disk = |member: Member| {
             let mut host_ids = 0..self.hosts.len();
             let host_id = host_ids.find(|host_id| self.ledgers.member(*host_id) == Some(member));
             host_id.is_some_and(|host_id| !self.has_stalled_disk(host_id))
         };
-        is_quorum(members, |info| {
+        is_quorum(configuration, |info| {
             let mut peers = status.peers.iter();
             let peer = peers.find(|peer| Some(peer.member) == info.identity());
             peer.is_some_and(|peer| {
@@ -181,12 +181,13 @@ impl Simulation {
         let stall_timeout = TRANSFER_STALL_TIMEOUTS * self.scenario.host_election_timeout(host_id);
         for peer in &status.peers {
             let Some((snapshot, received_bytes)) = peer.snapshot else { continue };
-            let mut prior = previous.snapshot_transfers.iter();
-            let prior = prior.find(|previous| (previous.term, previous.to) == (term, peer.member));
-            let stalled_checks = prior.filter(|transfer| {
+            let mut prior_transfers = previous.snapshot_transfers.iter();
+            let prior = prior_transfers
+                .find(|previous| (previous.term, previous.to) == (term, peer.member));
+            let unchanged = prior.filter(|transfer| {
                 (transfer.snapshot, transfer.received_bytes) == (snapshot, received_bytes)
             });
-            let stalled_checks = stalled_checks.map_or(0, |transfer| transfer.stalled_checks + 1);
+            let stalled_checks = unchanged.map_or(0, |transfer| transfer.stalled_checks + 1);
             transfers.push(SnapshotTransfer {
                 term,
                 to: peer.member,
@@ -239,16 +240,16 @@ impl Simulation {
 
 /// Returns a violation if a majority of voters hasn't responded to the leader for two election
 /// timeouts.
-fn check_quorum_contact(raft: &Raft, term: Term, election_timeout: Duration) -> Option<String> {
+fn quorum_contact_violation(raft: &Raft, term: Term, election_timeout: Duration) -> Option<String> {
     let status = raft.status();
-    let (_, members) = raft.configuration();
+    let (_, configuration) = raft.configuration();
     let is_silent = |member: &MemberInfo| {
         let mut peers = status.peers.iter();
         let peer = peers.find(|peer| Some(peer.member) == member.identity());
         peer.and_then(|peer| peer.since_last_contact)
             .is_some_and(|elapsed| elapsed > 2 * election_timeout)
     };
-    is_quorum(members, is_silent).then(|| {
+    is_quorum(configuration, is_silent).then(|| {
         format!("a majority of voters is silent, but the leader of term {term} hasn't stepped down")
     })
 }

@@ -77,7 +77,7 @@ impl Simulation {
             .position(|occupant| *occupant == Some(host_id))?;
         // Address indexes start at 0, but `endpoint` counts from 1. The node may have moved, so its
         // id is set explicitly instead of being derived from the address.
-        let endpoint = Endpoint { node: Some(host.id), ..endpoint(address_index + 1) };
-        Some(LeaderInfo::new(term, host.id, endpoint))
+        let endpoint = Endpoint { node: Some(host.node_id), ..endpoint(address_index + 1) };
+        Some(LeaderInfo::new(term, host.node_id, endpoint))
     }
 }

@@ -30,8 +30,8 @@ impl Simulation {
     pub(super) fn check_priority_transfer(&mut self, host_id: usize) {
         let host = &self.hosts[host_id];
         let Some(driver) = host.driver() else { return };
-        let Some(to) = driver.raft().status().transfer_target else { return };
-        let (from, to) = (host.node_index(), usize::from(to.id.number()) - 1);
+        let Some(transferee) = driver.raft().status().transfer_target else { return };
+        let (from, to) = (host.node_index(), usize::from(transferee.id.number()) - 1);
         let problem = if self.scenario.node_priority(to) <= self.scenario.node_priority(from) {
             "whose priority isn't higher"
         } else if driver.status().role_for < 10 * host.config.cluster.election_timeout {

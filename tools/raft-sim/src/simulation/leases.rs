@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn lease_outlasting_quorum_grants_is_detected() {
         let overrides = ScenarioOverrides {
-            nodes: Some(3),
+            node_count: Some(3),
             faults: Some(Vec::new()),
             ..ScenarioOverrides::default()
         };

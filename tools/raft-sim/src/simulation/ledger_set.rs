@@ -59,7 +59,7 @@ impl LedgerSet {
 
     /// Returns the id of the last durable entry on each host.
     pub(crate) fn last_ids(&self) -> Vec<LogId> {
-        self.current.iter().map(|(_, ledger)| ledger.last()).collect()
+        self.current.iter().map(|(_, ledger)| ledger.last_id()).collect()
     }
 }
 

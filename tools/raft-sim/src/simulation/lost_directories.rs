@@ -22,14 +22,14 @@ impl Simulation {
 
     /// Schedules a wipe of each member whose removal was committed since the last call.
     pub(super) fn schedule_removed_member_wipes(&mut self) {
-        let committed = self.cluster.configurations.committed().map(|(index, _)| index);
-        if committed == Some(self.checked_config_index) {
+        let committed_index = self.checker.configurations.committed().map(|(index, _)| index);
+        if committed_index == Some(self.checked_config_index) {
             return;
         }
-        self.checked_config_index = committed.unwrap_or(Index::ZERO);
+        self.checked_config_index = committed_index.unwrap_or(Index::ZERO);
         for host_id in 0..self.node_count() {
             let Some(member) = self.ledgers.member(host_id) else { continue };
-            if self.cluster.configurations.was_removed(member)
+            if self.checker.configurations.was_removed(member)
                 && !self.hosts[host_id].is_wipe_scheduled
             {
                 self.hosts[host_id].is_wipe_scheduled = true;
@@ -57,7 +57,7 @@ impl Simulation {
     /// Whether this host's node is known not to be a member.
     pub(super) fn is_non_member(&self, host_id: usize) -> bool {
         let member = self.ledgers.member(host_id);
-        let configurations = &self.cluster.configurations;
+        let configurations = &self.checker.configurations;
         self.scenario.has_fault(Fault::Changes)
             && member.is_some_and(|member| !configurations.is_member(member))
     }
@@ -74,8 +74,8 @@ impl Simulation {
         }
         let at = self.now + self.choose_fault_duration();
         // If its membership isn't settled, the node may be admitted the next time.
-        if self.cluster.configurations.may_be_member(member) {
-            self.queue.push(at, SimEvent::Start { host_id })
+        if self.checker.configurations.may_be_member(member) {
+            self.queue.push(at, SimEvent::StartProcess { host_id })
         } else {
             self.queue.push(at, SimEvent::Reprovision { host_id, member })
         }
@@ -98,7 +98,7 @@ impl Simulation {
         self.reset_as_joiner(host_id);
         let delay =
             if self.phase == SimulationPhase::Faulty { self.choose_fault_duration() } else { 0 };
-        self.queue.push(self.now + delay, SimEvent::Start { host_id });
+        self.queue.push(self.now + delay, SimEvent::StartProcess { host_id });
     }
 
     /// Whether operators would replace this node if its directory became unusable. They do so until
@@ -138,7 +138,7 @@ impl Simulation {
         if self.hosts[host_id].state != HostState::Stopped {
             return;
         }
-        let is_member = self.cluster.configurations.may_be_member(member);
+        let is_member = self.checker.configurations.may_be_member(member);
         recorder::mark("world", if is_member { "member wiped" } else { "stranger wiped" });
         self.reset_as_joiner(host_id);
     }
@@ -147,7 +147,7 @@ impl Simulation {
     fn reset_as_joiner(&mut self, host_id: usize) {
         self.wipe_directory(host_id);
         self.update_addresses(host_id);
-        (self.hosts[host_id].start_mode, self.hosts[host_id].is_wipe_scheduled) =
+        (self.hosts[host_id].bootstrap_mode, self.hosts[host_id].is_wipe_scheduled) =
             (BootstrapMode::Join(None), false);
     }
 
@@ -165,7 +165,7 @@ impl Simulation {
     /// Whether a host may lose durable data because the cluster can tolerate its loss.
     pub(super) fn is_expendable(&self, host_id: usize) -> bool {
         self.ledgers.member(host_id).is_some_and(|member| {
-            self.cluster.configurations.may_be_member(member) && self.can_tolerate_loss(member)
+            self.checker.configurations.may_be_member(member) && self.can_tolerate_loss(member)
         })
     }
 
@@ -176,7 +176,7 @@ impl Simulation {
             !self.hosts[clone_host].is_retired() && self.hosts[clone_host].node_index() == host_id
         });
         let Some(member) = self.ledgers.member(host_id) else { return false };
-        let was_removed = self.cluster.configurations.was_removed(member);
+        let was_removed = self.checker.configurations.was_removed(member);
         (self.hosts[host_id].is_tainted || has_clone) && !was_removed
     }
 
@@ -188,12 +188,12 @@ impl Simulation {
         if (0..self.node_count()).filter(is_other).any(|host_id| self.is_degraded(host_id)) {
             return false;
         }
-        self.cluster.configurations.possibly_active().all(|configuration| {
-            let mut configured = configuration.members().iter().filter_map(|info| info.identity());
-            let is_intact = configured.all(|configured| !self.ledgers.is_retired(configured));
-            let remains = |info: &MemberInfo| info.identity() != Some(member);
+        self.checker.configurations.possibly_active().all(|configuration| {
+            let mut members = configuration.members().iter().filter_map(|info| info.identity());
+            let is_intact = members.all(|configured| !self.ledgers.is_retired(configured));
+            let is_remaining = |info: &MemberInfo| info.identity() != Some(member);
             let target = Configuration::new(configuration.target_members());
-            is_intact && is_quorum(configuration, remains) && is_quorum(&target, remains)
+            is_intact && is_quorum(configuration, is_remaining) && is_quorum(&target, is_remaining)
         })
     }
 
@@ -241,6 +241,6 @@ impl Simulation {
 
     /// Returns the number of hosts that run original nodes. Clones run on the hosts after these.
     pub(super) const fn node_count(&self) -> usize {
-        self.scenario.nodes + self.scenario.spares
+        self.scenario.initial_nodes + self.scenario.spare_nodes
     }
 }

@@ -152,9 +152,10 @@ pub(crate) fn all_markers() -> impl Iterator<Item = (MarkerKey, &'static str)> {
 /// Returns the marker for a log event, if any. The longest matching reason substring wins.
 pub(crate) fn find_marker(event: &str, reason: Option<&str>) -> Option<MarkerKey> {
     let reason = reason.unwrap_or_default();
-    let candidates =
-        MARKERS.iter().filter(|(name, substring, _)| *name == event && reason.contains(substring));
+    let candidates = MARKERS.iter().filter(|(marker_event, substring, _)| {
+        *marker_event == event && reason.contains(substring)
+    });
     candidates
         .max_by_key(|(_, substring, _)| substring.len())
-        .map(|(name, substring, _)| (*name, *substring))
+        .map(|(marker_event, substring, _)| (*marker_event, *substring))
 }

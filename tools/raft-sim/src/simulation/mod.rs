@@ -177,7 +177,7 @@ struct Simulation {
     auth_clients: Vec<AuthClient>,
     auth_history: AuthHistory,
     history: History,
-    cluster: ClusterChecker,
+    checker: ClusterChecker,
     /// `None` if the nodes run the key-value store.
     custom_machine: Option<CustomMachineHooks>,
     /// All entries that any node has written. They are recorded only with a custom state machine,
@@ -211,7 +211,7 @@ impl Simulation {
         let seed = scenario.seed;
         let conditions = scenario.network_conditions.clone();
         // Each clone of a data directory runs on an extra host.
-        let host_count = scenario.nodes + scenario.spares;
+        let host_count = scenario.initial_nodes + scenario.spare_nodes;
         let clone_host = (scenario.has_fault(Fault::Clones) || scenario.accident().is_some())
             .then_some(host_count);
         let clone_count = if scenario.has_fault(Fault::Copies) {
@@ -245,7 +245,7 @@ impl Simulation {
             auth_history: AuthHistory::default(),
             watchers,
             history: History::new(),
-            cluster: ClusterChecker::default(),
+            checker: ClusterChecker::default(),
             custom_machine: None,
             written_batches: Vec::new(),
             faults: FaultInjector::new(scenario),
@@ -268,10 +268,10 @@ impl Simulation {
         };
         sim.add_free_addresses();
         for host_id in 0..sim.node_count() {
-            sim.network.borrow_mut().hosts[host_id].is_up = true;
+            sim.network.borrow_mut().hosts[host_id].is_powered_on = true;
             sim.randomize_clock(host_id);
             let start_at = sim.rng.below(sim.first_start_window(host_id));
-            sim.queue.push(start_at, SimEvent::Start { host_id });
+            sim.queue.push(start_at, SimEvent::StartProcess { host_id });
         }
         for clone_host in sim.node_count()..host_count {
             sim.retire_host(clone_host, "unused".to_owned());
@@ -285,8 +285,8 @@ impl Simulation {
     fn schedule_faults(&mut self) {
         // A node that accepts no inbound connections must dial all its peers, and its raft.ini
         // doesn't list nodes that are added later.
-        if self.scenario.has_fault(Fault::Walls) && self.scenario.spares == 0 {
-            let host_id = self.rng.below(self.scenario.nodes as u64) as usize;
+        if self.scenario.has_fault(Fault::Walls) && self.scenario.spare_nodes == 0 {
+            let host_id = self.rng.below(self.scenario.initial_nodes as u64) as usize;
             self.network.borrow_mut().hosts[host_id].is_firewalled = true;
             self.log_event(Some(host_id), || "accepts no inbound connections".to_owned());
         }
@@ -306,8 +306,8 @@ impl Simulation {
             let at = self.rng.below(200_000_000);
             self.queue.push(at, SimEvent::ClientTimer { client, timer_generation: 0 });
         }
-        for auth_client in 0..self.auth_clients.len() {
-            let client = self.clients.len() + self.watchers.len() + auth_client;
+        for offset in 0..self.auth_clients.len() {
+            let client = self.clients.len() + self.watchers.len() + offset;
             self.queue.push(0, SimEvent::ClientTimer { client, timer_generation: 0 });
         }
     }
@@ -340,25 +340,31 @@ impl Simulation {
 
     fn handle_event(&mut self, event: SimEvent) {
         match event {
-            SimEvent::Transit(transit) => {
+            SimEvent::Network(network_event) => {
                 self.steps += 1;
-                self.trace.record_transit(self.now, &transit);
-                self.network.borrow_mut().handle_event(transit);
+                self.trace.record_network_event(self.now, &network_event);
+                self.network.borrow_mut().handle_event(network_event);
             }
             SimEvent::Iteration { host_id, iteration } => {
-                let log_time = self.flapping_log_time(host_id);
+                let log_time = self.flapping_leader_log_time(host_id);
                 self.run_iteration(host_id, iteration);
                 self.check_log_time(host_id, log_time);
             }
-            SimEvent::LogDone { host_id, generation } => self.on_log_done(host_id, generation),
-            SimEvent::FileDone { host_id, generation } => self.on_file_done(host_id, generation),
+            SimEvent::LogWorkDone { host_id, generation } => {
+                self.on_log_work_done(host_id, generation)
+            }
+            SimEvent::FileWorkDone { host_id, generation } => {
+                self.on_file_work_done(host_id, generation)
+            }
             SimEvent::JobDone { host_id, generation } => self.on_job_done(host_id, generation),
             SimEvent::SnapshotJobDone { host_id, generation } => {
                 self.on_snapshot_job_done(host_id, generation)
             }
-            SimEvent::Start { host_id } => self.start_process(host_id),
+            SimEvent::StartProcess { host_id } => self.start_process(host_id),
             SimEvent::Reprovision { host_id, member } => self.reprovision(host_id, member),
-            SimEvent::Started { host_id, generation } => self.on_started(host_id, generation),
+            SimEvent::ProcessStarted { host_id, generation } => {
+                self.on_process_started(host_id, generation)
+            }
             SimEvent::ClientTimer { client, timer_generation }
                 if self.client_timer(client).generation == timer_generation =>
             {
@@ -400,35 +406,36 @@ impl Simulation {
     fn process_network_events(&mut self) {
         loop {
             let mut network = self.network.borrow_mut();
-            for (at, transit) in network.scheduled_events.drain(..) {
-                self.queue.push(at, SimEvent::Transit(transit));
+            for (at, network_event) in network.scheduled_events.drain(..) {
+                self.queue.push(at, SimEvent::Network(network_event));
             }
             if network.readiness_events.is_empty() {
                 return;
             }
-            let wakes = std::mem::take(&mut network.readiness_events);
+            let readiness_events = std::mem::take(&mut network.readiness_events);
             drop(network);
-            for wake in wakes {
-                match wake.owner {
-                    SocketOwner::Host(host_id) => self.wake_host(host_id, wake),
+            for readiness in readiness_events {
+                match readiness.owner {
+                    SocketOwner::Host(host_id) => self.wake_host(host_id, readiness),
                     SocketOwner::Client(client) => {
-                        self.run_client(client, Some(wake.connection_id))
+                        self.run_client(client, Some(readiness.connection_id))
                     }
                     SocketOwner::Dispatcher(index) => self.run_dispatcher(index),
-                    SocketOwner::Gate(index) => self.wake_gate(index, wake.connection_id),
+                    SocketOwner::Gate(index) => self.wake_gate(index, readiness.connection_id),
                 }
             }
         }
     }
 
-    /// Runs a client, watcher or auth client, because `connection` is ready or, if that is `None`,
+    /// Runs a client, watcher or auth client, because `ready_connection` is ready or, if that is `None`,
     /// because its timer fired.
-    fn run_client(&mut self, client: usize, connection: Option<usize>) {
+    fn run_client(&mut self, client: usize, ready_connection: Option<usize>) {
         let (network, history, auth_history) =
             (&self.network, &mut self.history, &mut self.auth_history);
-        let watcher = client.checked_sub(self.clients.len());
-        let auth_client = watcher.and_then(|watcher| watcher.checked_sub(self.watchers.len()));
-        match (auth_client, watcher, connection) {
+        let watcher_index = client.checked_sub(self.clients.len());
+        let auth_index =
+            watcher_index.and_then(|watcher_index| watcher_index.checked_sub(self.watchers.len()));
+        match (auth_index, watcher_index, ready_connection) {
             (Some(index), _, Some(connection_id)) => {
                 self.auth_clients[index].on_readiness(network, connection_id, auth_history)
             }
@@ -476,13 +483,13 @@ impl Simulation {
 
     /// Whether any entry after the bootstrap entry is committed.
     fn is_bootstrapped(&self) -> bool {
-        self.cluster.commit_index() > Index(1)
+        self.checker.commit_index() > Index(1)
     }
 
     /// Returns the committed entries after the bootstrap entry, in order, if this simulation
     /// records them.
     fn committed_entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
-        let is_committed = |id: LogId| self.cluster.committed_term(id.index) == Some(id.term);
+        let is_committed = |id: LogId| self.checker.committed_term(id.index) == Some(id.term);
         let entries = self
             .written_batches
             .iter()
@@ -510,7 +517,7 @@ impl Simulation {
     }
 
     fn into_report(mut self) -> RunReport {
-        let commits = self.cluster.commit_index().0;
+        let commit_count = self.checker.commit_index().0;
         let response_count = self.clients.iter().map(|client| client.response_count).sum();
         // Drop the servers before the resources that they use.
         for host in &mut self.hosts {
@@ -528,19 +535,19 @@ impl Simulation {
         let markers: BTreeMap<&'static str, u64> = counts.filter(|(_, count)| *count > 0).collect();
         RunReport {
             seed: self.scenario.seed,
-            hash: self.trace.hash(),
+            trace_hash: self.trace.hash(),
             violation: self.violation,
             undecided_checks: self.undecided_checks,
             steps: self.steps,
             simulated_time: Duration::from_nanos(self.now),
-            commits,
+            commit_count,
             response_count,
             markers,
             timeline: take_timeline(),
         }
     }
 
-    fn is_up(&self, host_id: usize) -> bool {
+    fn is_running(&self, host_id: usize) -> bool {
         self.hosts[host_id].state == HostState::Running
     }
 }

@@ -32,11 +32,11 @@ impl Operator {
     pub(super) fn new(scenario: &Scenario) -> Operator {
         let is_eager = Random::stream(scenario.seed, "operators").permille(250);
         let request_permille = if is_eager { 700 } else { 150 };
-        let min = if scenario.has_fault(Fault::Wipes) { 3 } else { 1 };
+        let min_voters = if scenario.has_fault(Fault::Wipes) { 3 } else { 1 };
         Operator {
             last_configuration: None,
             nodes: BTreeMap::new(),
-            min_voters: min,
+            min_voters,
             request_permille,
             repairs_first: false,
         }
@@ -93,7 +93,7 @@ impl Operator {
     /// a time, and a leader may not know which address to dial. Returns whether anything needed
     /// repair.
     fn repair(&self, members: &mut Vec<MemberInfo>) -> bool {
-        let mut is_repaired = false;
+        let mut has_changed = false;
         for (member, address) in self.nodes.values() {
             let is_listed = members.iter().any(|info| info.identity() == Some(*member));
             let Some(position) = members.iter().position(|info| {
@@ -104,12 +104,12 @@ impl Operator {
             let (id, incarnation) = (member.id, Some(member.incarnation));
             let info =
                 MemberInfo { id, incarnation, address: address.clone(), ..members[position] };
-            let (count, has_moved) = (members.len(), members[position].address != *address);
+            let (old_len, has_moved) = (members.len(), members[position].address != *address);
             members.retain(|other| other.id != id);
-            is_repaired |= !is_listed || members.len() + 1 < count || has_moved;
+            has_changed |= !is_listed || members.len() + 1 < old_len || has_moved;
             members.push(info);
         }
-        is_repaired
+        has_changed
     }
 
     /// Promotes or demotes one member or a random subset, and sometimes adds or removes a node.
@@ -129,9 +129,10 @@ impl Operator {
             return;
         }
         let changes_many = rng.permille(400);
-        let chosen = rng.below(members.len() as u64) as usize;
+        let chosen_position = rng.below(members.len() as u64) as usize;
         for (position, member) in members.iter_mut().enumerate() {
-            let should_toggle = if changes_many { rng.permille(500) } else { position == chosen };
+            let should_toggle =
+                if changes_many { rng.permille(500) } else { position == chosen_position };
             member.standing = match (member.standing, should_toggle) {
                 (MemberRole::Voter, true) => MemberRole::Learner,
                 (MemberRole::Learner, true) => MemberRole::Voter,
@@ -165,11 +166,13 @@ impl Operator {
             return true;
         }
         let is_voter = |member: &&MemberInfo| member.standing == MemberRole::Voter;
-        let voters = members.iter().filter(is_voter).count();
-        let missing = self.min_voters.saturating_sub(voters);
+        let voter_count = members.iter().filter(is_voter).count();
+        let missing_count = self.min_voters.saturating_sub(voter_count);
         let non_voters = members.iter_mut().filter(|member| member.standing != MemberRole::Voter);
-        let promoted =
-            non_voters.take(missing).map(|member| member.standing = MemberRole::Voter).count();
-        promoted == missing
+        let promoted_count = non_voters
+            .take(missing_count)
+            .map(|member| member.standing = MemberRole::Voter)
+            .count();
+        promoted_count == missing_count
     }
 }

@@ -7,7 +7,7 @@ use raft_consensus::Raft;
 use raft_model::Index;
 use raft_ops::config::TlsMode;
 use raft_server::{
-    BootstrapMode, DataDirectory, INCONSISTENT_MACHINE, Readiness, Server, WorkerReport,
+    BootstrapMode, DataDirectory, INCONSISTENT_MACHINE_REASON, Readiness, Server, WorkerReport,
     open_on_disk,
 };
 use raft_storage::{
@@ -48,35 +48,35 @@ impl Simulation {
         let seed = self.rng.next_u64();
         let state_machine = self.open_state_machine(host_id);
         let host = &mut self.hosts[host_id];
-        self.network.borrow_mut().hosts[host_id].is_up = true;
+        self.network.borrow_mut().hosts[host_id].is_powered_on = true;
         self.network.borrow_mut().hosts[host_id].generation = host.generation;
-        host.clock.set(SimClock { origin: now, ..host.clock.get() });
+        host.clock.set(SimClock { started_at: now, ..host.clock.get() });
         host.state = HostState::Starting;
         let mut rng = Random::stream(seed, "process");
         let entropy =
             (u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64()), rng.next_u64());
-        let node = host.config.node_by_id(host.id).cloned().expect("raft.ini lists the node");
+        let node = host.config.node_by_id(host.node_id).cloned().expect("raft.ini lists the node");
         host.disk.start_work(now);
         let opened = state_machine.and_then(|state_machine| {
             open_on_disk(host.disk.clone(), &host.config, &node, state_machine, entropy, None)
         });
         let ready_at = host.disk.completion_time().max(now);
         self.log_event(Some(host_id), || "starts".to_owned());
-        let (store, report) = match opened {
+        let (directory, report) = match opened {
             Ok(opened) => opened,
             Err(exit) => return self.on_exit_at(host_id, &exit, ready_at),
         };
         self.record_recovery(host_id, &report);
         if host_id >= self.node_count()
-            && self.ledgers.member(host_id).is_some_and(|previous| previous != store.member())
+            && self.ledgers.member(host_id).is_some_and(|previous| previous != directory.member())
         {
             // The clone quarantined its directory while the original was down. Two hosts never
             // share a node id permanently.
-            drop(store);
+            drop(directory);
             self.drop_process(host_id, CrashKind::ProcessKill, ready_at);
             return self.retire_host(host_id, "no longer a clone".to_owned());
         }
-        self.on_directory_opened(host_id, store.member());
+        self.on_directory_opened(host_id, directory.member());
         let feature_level = self.supported_feature_level(host_id);
         let host = &mut self.hosts[host_id];
         let io = SimIo {
@@ -85,26 +85,28 @@ impl Simulation {
             clock: host.clock.clone(),
             rng,
             feature_level,
-            treats_as_large: self.scenario.treats_as_large(host_id),
+            treats_data_as_large: self.scenario.treats_data_as_large(host_id),
             workers: None,
             log_work: None,
             file_work: None,
-            job: None,
+            executor_job: None,
             snapshot_job: None,
         };
         let auto_join_mode = self.scenario.auto_join_mode();
-        let start_mode =
-            if auto_join_mode.is_some() { &BootstrapMode::AllNodes } else { &host.start_mode };
-        let mut server = Server::new(io, host.config.clone(), host.id, &store, start_mode);
+        let bootstrap_mode =
+            if auto_join_mode.is_some() { &BootstrapMode::AllNodes } else { &host.bootstrap_mode };
+        let mut server =
+            Server::new(io, host.config.clone(), host.node_id, &directory, bootstrap_mode);
         server.set_auto_join(auto_join_mode.is_some() || self.scenario.accident().is_some());
         if auto_join_mode == Some(AutoJoinMode::WithoutCertificates) {
             server.set_tls(TlsMode::Allow, None);
         }
         server.set_priority(self.scenario.node_priority(host.node_index()));
         host.server = Some(Box::new(server));
-        host.process.store = Some(store);
+        host.process.data_directory = Some(directory);
         host.disk_busy_until = ready_at;
-        self.queue.push(ready_at, SimEvent::Started { host_id, generation: host.generation });
+        self.queue
+            .push(ready_at, SimEvent::ProcessStarted { host_id, generation: host.generation });
     }
 
     fn record_recovery(&mut self, host_id: usize, report: &RecoveryReport) {
@@ -117,16 +119,21 @@ impl Simulation {
         if report.notes.iter().any(|note| note.starts_with("the state machine resumes")) {
             recorder::mark("world", "a machine resumed");
         }
-        if let Some(note) = report.notes.iter().find(|note| note.ends_with(INCONSISTENT_MACHINE)) {
-            self.report_node_result(host_id, Err(note.clone()));
+        if let Some(note) =
+            report.notes.iter().find(|note| note.ends_with(INCONSISTENT_MACHINE_REASON))
+        {
+            self.report_if_failed(host_id, Err(note.clone()));
         }
         self.log_event(Some(host_id), || {
             let torn = report.torn_tail.as_ref().map_or(0, |torn| torn.bytes);
-            format!("has {} entries on disk, {torn} bytes torn: {:?}", report.entries, report.notes)
+            format!(
+                "has {} entries on disk, {torn} bytes torn: {:?}",
+                report.entry_count, report.notes
+            )
         });
     }
 
-    pub(super) fn on_started(&mut self, host_id: usize, generation: u64) {
+    pub(super) fn on_process_started(&mut self, host_id: usize, generation: u64) {
         let host = &mut self.hosts[host_id];
         if host.generation != generation || host.state != HostState::Starting {
             return;
@@ -134,9 +141,9 @@ impl Simulation {
         self.steps += 1;
         host.state = HostState::Running;
         self.network.borrow_mut().hosts[host_id].is_listening = true;
-        let store: DataDirectory = host.process.store.take().expect("it was opened");
+        let directory: DataDirectory = host.process.data_directory.take().expect("it was opened");
         let Some(server) = host.server.as_mut() else { return };
-        let result = server.start(store);
+        let result = server.start(directory);
         // Take the events now, because the next iteration may belong to another node.
         let events = recorder::take_events();
         let check_result = self.check_new_member(host_id);
@@ -144,7 +151,7 @@ impl Simulation {
         if self.hosts[host_id].raft().is_none_or(|raft| raft.last_log_id().index == Index(1)) {
             self.check_quarantine(host_id);
         }
-        self.report_node_result(host_id, check_result);
+        self.report_if_failed(host_id, check_result);
         self.trace.collect_log_lines(self.now, host_id);
         if let Err(exit) = result {
             return self.on_exit(host_id, &exit);
@@ -158,14 +165,14 @@ impl Simulation {
     }
 
     /// Records a network event for a process, and schedules an iteration.
-    pub(super) fn wake_host(&mut self, host_id: usize, wake: ReadinessEvent) {
+    pub(super) fn wake_host(&mut self, host_id: usize, event: ReadinessEvent) {
         let host = &mut self.hosts[host_id];
         if host.state != HostState::Running {
             return;
         }
-        match wake.token {
+        match event.token {
             Some(token) => {
-                let ReadinessEvent { readable, read_closed, writable, .. } = wake;
+                let ReadinessEvent { readable, read_closed, writable, .. } = event;
                 let readiness = Readiness { readable, closed: read_closed, writable };
                 host.process.ready_connections.push((token, readiness));
             }
@@ -211,7 +218,7 @@ impl Simulation {
                 return self.schedule_iteration(host_id, now);
             }
         }
-        let first_transit = self.network.borrow().scheduled_events.len();
+        let first_event = self.network.borrow().scheduled_events.len();
         let host = &mut self.hosts[host_id];
         let Some(server) = host.server.as_mut() else { return };
         host.disk.start_work(now);
@@ -233,7 +240,7 @@ impl Simulation {
         if host.disk.has_performed_io() {
             // The event loop itself blocked on the disk, as it does when it bootstraps a cluster.
             let until = host.disk.completion_time().max(now);
-            self.network.borrow_mut().delay_events(first_transit, until - now);
+            self.network.borrow_mut().delay_events(first_event, until - now);
             busy_until = busy_until.max(until);
         }
         host.busy_until = busy_until;
@@ -264,7 +271,7 @@ impl Simulation {
         }
         let (log_work, file_work) = (io.log_work.take(), io.file_work.take());
         let snapshot_job = io.snapshot_job.take();
-        if let Some(job) = io.job.take() {
+        if let Some(job) = io.executor_job.take() {
             self.start_job(host_id, job);
         }
         if let Some(job) = snapshot_job {
@@ -279,10 +286,10 @@ impl Simulation {
     }
 
     fn start_log_work(&mut self, host_id: usize, work: LogWork) {
-        self.report_node_result(host_id, self.check_feature_levels(host_id, &work));
+        self.report_if_failed(host_id, self.check_feature_levels(host_id, &work));
         self.maybe_stall_idle_follower(host_id, &work);
         let is_reset = matches!(work, LogWork::Reset { .. });
-        let overwrites = self.overwrites_entries(host_id, &work);
+        let is_overwrite = self.overwrites_entries(host_id, &work);
         let (started_at, host) = (self.now, &mut self.hosts[host_id]);
         let workers = host.server.as_mut().and_then(|server| server.io().workers.as_mut());
         let Some(workers) = workers else { return };
@@ -290,23 +297,24 @@ impl Simulation {
         if let LogWork::Write { batches, .. } = &work {
             self.auth_history.record_batches(batches);
             batches.iter().for_each(|batch| self.history.expiry.record_write(batch, started_at));
-            let is_replayed = self.custom_machine.is_some()
+            let will_replay_log = self.custom_machine.is_some()
                 || self.scenario.worker_count() > 0
                 || self.scenario.has_gates();
-            self.written_batches.extend(batches.iter().filter(|_| is_replayed).cloned());
+            self.written_batches.extend(batches.iter().filter(|_| will_replay_log).cloned());
         }
         host.disk.start_work(started_at);
         let result = (workers.log)(work);
-        let at = host.disk.completion_time().max(started_at);
-        let elapsed = Duration::from_nanos(at - started_at);
+        let finished_at = host.disk.completion_time().max(started_at);
+        let elapsed = Duration::from_nanos(finished_at - started_at);
         host.process.log_report = Some(WorkerReport::Log(result, elapsed));
         host.process.log_busy_since.get_or_insert(started_at);
-        host.disk_busy_until = host.disk_busy_until.max(at);
-        self.queue.push(at, SimEvent::LogDone { host_id, generation: host.generation });
+        host.disk_busy_until = host.disk_busy_until.max(finished_at);
+        self.queue
+            .push(finished_at, SimEvent::LogWorkDone { host_id, generation: host.generation });
         if is_reset {
             self.on_log_reset(host_id);
-        } else if overwrites {
-            self.on_entries_overwritten(host_id, at);
+        } else if is_overwrite {
+            self.on_entries_overwritten(host_id, finished_at);
         }
     }
 
@@ -323,16 +331,17 @@ impl Simulation {
         host.disk.start_work(self.now);
         let result = (workers.files)(work);
         let finished_at = host.disk.completion_time().max(self.now);
-        let at = finished_at + delay;
-        self.maybe_write_back(host_id);
-        self.maybe_interrupt_log_reset(host_id, &result, (finished_at, at));
+        let reported_at = finished_at + delay;
+        self.maybe_persist_machine_files(host_id);
+        self.maybe_interrupt_log_reset(host_id, &result, (finished_at, reported_at));
         let host = &mut self.hosts[host_id];
         host.process.file_report = Some(WorkerReport::File(result));
-        host.disk_busy_until = host.disk_busy_until.max(at);
-        self.queue.push(at, SimEvent::FileDone { host_id, generation: host.generation });
+        host.disk_busy_until = host.disk_busy_until.max(reported_at);
+        self.queue
+            .push(reported_at, SimEvent::FileWorkDone { host_id, generation: host.generation });
     }
 
-    pub(super) fn on_log_done(&mut self, host_id: usize, generation: u64) {
+    pub(super) fn on_log_work_done(&mut self, host_id: usize, generation: u64) {
         let host = &mut self.hosts[host_id];
         if host.generation != generation {
             return;
@@ -377,7 +386,7 @@ impl Simulation {
         self.schedule_iteration(host_id, self.now);
     }
 
-    pub(super) fn on_file_done(&mut self, host_id: usize, generation: u64) {
+    pub(super) fn on_file_work_done(&mut self, host_id: usize, generation: u64) {
         let host = &mut self.hosts[host_id];
         if host.generation != generation {
             return;
@@ -416,7 +425,7 @@ impl Simulation {
     }
 
     /// Reports a violation for this node if the check failed.
-    fn report_node_result(&mut self, host_id: usize, check_result: Result<(), CheckError>) {
+    fn report_if_failed(&mut self, host_id: usize, check_result: Result<(), CheckError>) {
         if let Err(message) = check_result {
             self.report_violation(format!("node {}: {message}", host_id + 1));
         }
@@ -453,9 +462,9 @@ impl Simulation {
             self.check_new_member(host_id).and_then(|()| self.check_custom_invariant(host_id));
         if let Some(driver) = self.hosts[host_id].driver() {
             let observed = &mut self.observed[host_id];
-            let node_result = self.cluster.check_node(host_id, driver, observed, &self.ledgers);
+            let node_result = self.checker.check_node(host_id, driver, observed, &self.ledgers);
             result = result.and(node_result);
-            self.trace.mix(observed.last.index.0 << 20 ^ observed.commit.0);
+            self.trace.mix(observed.last_id.index.0 << 20 ^ observed.commit.0);
             self.trace.mix(observed.term.0 << 20 ^ observed.applied.index.0);
         }
         let result = result.and_then(|()| self.check_sent_messages(host_id, &events));
@@ -463,7 +472,7 @@ impl Simulation {
         let result = result.and_then(|()| self.check_queue_limits(host_id));
         let result = result.and_then(|()| self.check_voters(host_id));
         let result = result.and_then(|()| self.check_auto_join(host_id, &events));
-        self.report_node_result(host_id, result);
+        self.report_if_failed(host_id, result);
         self.maybe_crash_latecomer();
         self.schedule_removed_member_wipes();
         self.upgrade_if_too_old(host_id);
@@ -479,7 +488,7 @@ impl Simulation {
         let drift = self.rng.log_uniform(1, self.scenario.max_drift_ppm()) as i64;
         clock.drift_ppm = if self.rng.permille(500) { drift } else { -drift };
         let offset = self.rng.log_uniform(1_000_000, 3_600_000_000_000) as i64;
-        clock.wall_offset = if self.rng.permille(500) { offset } else { -offset };
+        clock.wall_offset_nanos = if self.rng.permille(500) { offset } else { -offset };
         host.clock.set(clock);
     }
 

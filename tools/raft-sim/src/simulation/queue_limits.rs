@@ -35,21 +35,21 @@ impl Simulation {
     /// Checks a node's queues after an event loop iteration.
     pub(super) fn check_queue_limits(&self, host_id: usize) -> Result<(), CheckError> {
         let Some(server) = self.hosts[host_id].server.as_ref() else { return Ok(()) };
-        let large_values = if self.scenario.has_long_history() { LARGE_VALUES_BYTES } else { 0 };
+        let extra_bytes = if self.scenario.has_long_history() { LARGE_VALUES_BYTES } else { 0 };
         // An entry is never split, so a large entry produces a larger frame.
-        let max_frame = MAX_BULK_FRAME_BYTES as u64 + large_values;
+        let max_frame = MAX_BULK_FRAME_BYTES as u64 + extra_bytes;
         let max_poll = if self.scenario.has_long_history() { MAX_POLL_BYTES } else { 0 };
-        let max_response = MAX_RESPONSE_BYTES + max_poll + large_values as usize;
+        let max_response = MAX_RESPONSE_BYTES + max_poll + extra_bytes as usize;
         let window = self.scenario.max_inflight_bytes;
-        let mut connections = 0;
-        for unsent in server.send_queue_stats() {
-            connections += 1;
-            let SendQueueStats { is_node, urgent_bytes, entry_bytes } = unsent;
+        let mut connection_count = 0;
+        for stats in server.send_queue_stats() {
+            connection_count += 1;
+            let SendQueueStats { is_peer, urgent_bytes, entry_bytes } = stats;
             let max_urgent =
-                if is_node { MAX_URGENT_BYTES } else { MAX_URGENT_BYTES + max_response };
+                if is_peer { MAX_URGENT_BYTES } else { MAX_URGENT_BYTES + max_response };
             check_limit("unsent urgent bytes", urgent_bytes as u64, max_urgent as u64)?;
             let max_entry_bytes =
-                if is_node { 2 * window + 2 * max_frame + MAX_ENTRY_OVERHEAD_BYTES } else { 0 };
+                if is_peer { 2 * window + 2 * max_frame + MAX_ENTRY_OVERHEAD_BYTES } else { 0 };
             check_limit("unsent entry bytes", entry_bytes as u64, max_entry_bytes)?;
         }
         let Some(driver) = server.driver() else { return Ok(()) };
@@ -58,16 +58,16 @@ impl Simulation {
             self.scenario.max_unpersisted_bytes.max(max_frame) + MAX_ENTRY_OVERHEAD_BYTES;
         check_limit("bytes that aren't durable", memory.unpersisted_bytes, max_unpersisted)?;
         let pinned_bytes = memory.unpersisted_bytes.max(memory.uncommitted_bytes);
-        let max_recent = self.scenario.recent_bytes.max(pinned_bytes);
-        check_limit("bytes of entries in memory", memory.bytes, max_recent)?;
+        let max_cached = self.scenario.recent_bytes.max(pinned_bytes);
+        check_limit("bytes of entries in memory", memory.bytes, max_cached)?;
         let pending = driver.pending_work();
         // Entries that arrived together are dropped together.
-        let max_held = max_recent + max_unpersisted;
+        let max_held = max_cached + max_unpersisted;
         check_limit("bytes of entries held", pending.entry_bytes as u64, max_held)?;
-        check_limit("queries", pending.queries as u64, MAX_QUERIES as u64)?;
+        check_limit("queries", pending.read_count as u64, MAX_QUERIES as u64)?;
         check_limit("bytes of queries", pending.query_bytes as u64, MAX_QUERY_BYTES as u64)?;
-        let max_proposals = MAX_PENDING_REQUESTS * (connections + self.clients.len());
-        check_limit("proposals", pending.proposals as u64, max_proposals as u64)
+        let max_proposals = MAX_PENDING_REQUESTS * (connection_count + self.clients.len());
+        check_limit("proposals", pending.proposal_count as u64, max_proposals as u64)
     }
 }
 

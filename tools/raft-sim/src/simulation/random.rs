@@ -74,10 +74,10 @@ mod tests {
 
     #[test]
     fn stream_is_determined_by_seed_and_purpose() {
-        let first = |seed, purpose| Random::stream(seed, purpose).next_u64();
-        assert_eq!(first(5, "network"), first(5, "network"));
-        assert_ne!(first(5, "network"), first(5, "clocks"));
-        assert_ne!(first(5, "network"), first(6, "network"));
+        let first_value = |seed, purpose| Random::stream(seed, purpose).next_u64();
+        assert_eq!(first_value(5, "network"), first_value(5, "network"));
+        assert_ne!(first_value(5, "network"), first_value(5, "clocks"));
+        assert_ne!(first_value(5, "network"), first_value(6, "network"));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::quorum::is_quorum;
 use super::{Simulation, recorder};
 
 /// With more rounds, a node might reach its limit of quarantine directories.
-const ROUNDS: usize = 2;
+const ROUND_COUNT: usize = 2;
 
 const CONVERGENCE_TIMEOUT_NANOS: u64 = 120 * SECOND;
 
@@ -22,15 +22,15 @@ impl Simulation {
         if self.faults.rng.permille(200) {
             return self.run_restore_rehearsal();
         }
-        for _ in 0..ROUNDS {
+        for _ in 0..ROUND_COUNT {
             (0..self.node_count()).for_each(|host_id| self.take_image(host_id));
-            let mut losses = 0;
+            let mut loss_count = 0;
             for _ in 0..self.faults.rng.between(3, 10) {
-                losses += self.inject_copy_fault();
+                loss_count += self.inject_copy_fault();
                 // Writes are guaranteed to survive only one copy at a time.
-                self.forks.has_undetected_copy_voted |= losses > 1;
+                self.forks.has_undetected_copy_voted |= loss_count > 1;
                 // The single-history checks don't track these clones, which may become members.
-                self.is_forked |= losses > 1 || self.hosts.iter().any(|host| host.is_intruder);
+                self.is_forked |= loss_count > 1 || self.hosts.iter().any(|host| host.is_intruder);
                 let delay = self.faults.rng.log_uniform(SECOND / 50, 4 * SECOND);
                 self.run_for(delay);
             }
@@ -52,7 +52,7 @@ impl Simulation {
         let host_id = self.faults.rng.below(node_count as u64) as usize;
         match self.faults.rng.below(14) {
             0 => self.take_image(host_id),
-            1 | 2 => self.crash_randomly(host_id),
+            1 | 2 => self.crash_with_random_kind(host_id),
             3 | 4 => self.start_process(host_id),
             5 => {
                 let until = self.now + self.faults.rng.log_uniform(SECOND, OBSERVATION_NANOS);
@@ -60,10 +60,10 @@ impl Simulation {
             }
             6 | 7 => return self.restore_image(host_id),
             8..=10 => return self.swap_majority(host_id),
-            11 => return self.boot_clones(&[host_id]),
-            12 => return self.boot_clones(&Vec::from_iter(0..node_count)),
+            11 => return self.start_clones(&[host_id]),
+            12 => return self.start_clones(&Vec::from_iter(0..node_count)),
             _ if self.has_single_log() => {
-                self.crash_randomly(host_id);
+                self.crash_with_random_kind(host_id);
                 self.wipe_directory(host_id);
                 self.start_process(host_id);
                 return 1;
@@ -80,7 +80,7 @@ impl Simulation {
         }
     }
 
-    fn crash_randomly(&mut self, host_id: usize) {
+    fn crash_with_random_kind(&mut self, host_id: usize) {
         let crash_kind =
             if self.faults.rng.flip_coin() { CrashKind::PowerLoss } else { CrashKind::ProcessKill };
         self.log_event(Some(host_id), || format!("goes down: {crash_kind:?}"));
@@ -89,7 +89,7 @@ impl Simulation {
 
     fn restore_image(&mut self, host_id: usize) -> usize {
         let Some(image) = self.backups.get(&host_id).cloned() else { return 0 };
-        self.crash_randomly(host_id);
+        self.crash_with_random_kind(host_id);
         self.restore_directory(host_id, &image);
         self.start_process(host_id);
         1
@@ -101,21 +101,21 @@ impl Simulation {
         let node_count = self.node_count();
         let peers = Vec::from_iter((1..node_count).map(|offset| (victim + offset) % node_count));
         let (first_half, second_half) = peers.split_at(peers.len() / 2);
-        second_half.iter().for_each(|host_id| self.crash_randomly(*host_id));
+        second_half.iter().for_each(|host_id| self.crash_with_random_kind(*host_id));
         for _ in 0..self.faults.rng.between(1, 3) {
             // Each restart may cost the first half another term.
-            self.crash_randomly(first_half[0]);
+            self.crash_with_random_kind(first_half[0]);
             first_half.iter().chain([&victim]).for_each(|host_id| self.start_process(*host_id));
             let duration = self.faults.rng.between(SECOND, 5 * SECOND);
             self.run_for(duration);
         }
-        first_half.iter().for_each(|host_id| self.crash_randomly(*host_id));
+        first_half.iter().for_each(|host_id| self.crash_with_random_kind(*host_id));
         second_half.iter().for_each(|host_id| self.start_process(*host_id));
         self.restore_image(victim)
     }
 
     /// Boots images of these nodes on an isolated network, from which they later reach the originals.
-    fn boot_clones(&mut self, originals: &[usize]) -> usize {
+    fn start_clones(&mut self, originals: &[usize]) -> usize {
         self.stop_clones();
         let node_count = self.node_count();
         let isolated_until = self.now
@@ -146,7 +146,7 @@ impl Simulation {
         self.auth_clients.iter_mut().for_each(|auth_client| auth_client.is_done = is_idle);
         self.run_for(OBSERVATION_NANOS);
         host_ids.iter().for_each(|host_id| self.take_image(*host_id));
-        self.boot_clones(&host_ids);
+        self.start_clones(&host_ids);
         recorder::mark("world", "all nodes are cloned");
         let is_serving = |host: &SimHost| {
             host.raft().is_some_and(Raft::is_serving) && !host.directory.was_in_doubt
@@ -209,18 +209,18 @@ impl Simulation {
     /// Whether all members that still exist serve under one leader.
     fn has_single_log(&self) -> bool {
         let Some(leader) = self.sole_serving_leader() else { return false };
-        let (_, members) = leader.configuration();
+        let (_, configuration) = leader.configuration();
         let is_following = |host: &SimHost| {
             let raft =
                 host.raft().filter(|raft| raft.is_serving() && !host.process.view.is_in_doubt);
             raft.is_some_and(|raft| raft.term_and_leader() == leader.term_and_leader())
         };
         if self.scenario.accident().is_some() {
-            return !members.is_prepared()
-                && !members.is_joint()
+            return !configuration.is_prepared()
+                && !configuration.is_joint()
                 && self.original_hosts().iter().all(is_following);
         }
-        members.members().iter().filter_map(|info| self.find_host(info)).all(is_following)
+        configuration.members().iter().filter_map(|info| self.find_host(info)).all(is_following)
     }
 
     fn find_host(&self, info: &MemberInfo) -> Option<&SimHost> {
@@ -232,14 +232,15 @@ impl Simulation {
     /// Checks that a failure to converge is justified. Only an operator can give up a lost voter,
     /// or choose between two sides of a fork that both have a majority or both lack one.
     fn check_operator_is_needed(&self) -> Result<(), CheckError> {
-        let has_reason = |host: &SimHost, code| {
+        let has_health_reason = |host: &SimHost, code| {
             host.driver()
-                .is_some_and(|item| item.status().reasons.iter().any(|item| item.code == code))
+                .is_some_and(|node| node.status().reasons.iter().any(|reason| reason.code == code))
         };
-        let is_reported = |code| self.original_hosts().iter().any(|host| has_reason(host, code));
+        let is_reported =
+            |code| self.original_hosts().iter().any(|host| has_health_reason(host, code));
         let rafts = || self.original_hosts().iter().filter_map(SimHost::raft);
-        let has_lost_voter = |members: &Configuration| {
-            members
+        let has_lost_voter = |configuration: &Configuration| {
+            configuration
                 .members()
                 .iter()
                 .any(|info| info.standing.votes() && self.find_host(info).is_none())
@@ -267,7 +268,7 @@ impl Simulation {
             format!(
                 "{:?} {:?}",
                 host.state,
-                status.map(|item| (item.role, item.term, item.last, item.reasons))
+                status.map(|reply| (reply.role, reply.term, reply.last, reply.reasons))
             )
         };
         Err(format!(

@@ -143,8 +143,8 @@ impl<'kvs> VisitSource<'kvs> for FieldVisitor {
             }
             _ => {}
         }
-        if let Some(message) = &mut self.text {
-            write!(message, " {key}={value}")?;
+        if let Some(text) = &mut self.text {
+            write!(text, " {key}={value}")?;
         }
         Ok(())
     }

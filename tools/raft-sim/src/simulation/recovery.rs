@@ -79,7 +79,7 @@ impl Simulation {
                 // process.
                 let at = host.disk_busy_until.max(self.now);
                 self.healed_at = self.healed_at.max(at);
-                self.queue.push(at, SimEvent::Start { host_id });
+                self.queue.push(at, SimEvent::StartProcess { host_id });
             } else if host.state == HostState::Running {
                 self.hosts[host_id].process.next_iteration_at = None;
                 self.schedule_iteration(host_id, self.now);
@@ -102,7 +102,7 @@ impl Simulation {
     pub(super) fn check_recovery(&mut self) {
         let elapsed = Duration::from_nanos(self.now.saturating_sub(self.healed_at));
         let election_timeout = self.scenario.election_timeout;
-        let has_leader = self.leader_can_commit();
+        let has_leader = self.has_ready_leader();
         let reconnect_time = if self.scenario.has_fault(Fault::Moves) {
             RECONNECT_ALLOWANCE + STALE_ADDRESS_ALLOWANCE
         } else {
@@ -182,9 +182,12 @@ impl Simulation {
 
     fn report_liveness_violation(&mut self, message: &str, elapsed: Duration) {
         let state = |(host, observed): (&SimHost, &ObservedState)| {
-            let (state, ObservedState { term, last, commit, applied, .. }) =
+            let (state, ObservedState { term, last_id, commit, applied, .. }) =
                 (&host.state, observed);
-            format!("{state:?} term {term} last {last} commit {commit} applied {}", applied.index)
+            format!(
+                "{state:?} term {term} last {last_id} commit {commit} applied {}",
+                applied.index
+            )
         };
         let states =
             self.hosts.iter().zip(&self.observed).map(state).collect::<Vec<_>>().join("; ");
@@ -193,7 +196,7 @@ impl Simulation {
         ));
     }
 
-    pub(super) fn leader_can_commit(&self) -> bool {
+    pub(super) fn has_ready_leader(&self) -> bool {
         let Some(raft) = self.leader_raft() else { return false };
         raft.log_id_at(raft.commit_index()).map(|id| id.term) == raft.leadership_term()
     }
@@ -203,15 +206,15 @@ impl Simulation {
         let (Some(leader), Some(raft)) = (self.leader_host(), self.leader_raft()) else {
             return false;
         };
-        let (last, (_, members)) = (raft.last_log_id(), raft.configuration());
+        let (last, (_, configuration)) = (raft.last_log_id(), raft.configuration());
         // A membership change in progress must complete.
-        !members.is_joint()
-            && !members.is_prepared()
+        !configuration.is_joint()
+            && !configuration.is_prepared()
             && self.has_newest_feature_level(leader)
             && (0..self.hosts.len()).filter(|host_id| self.must_converge(*host_id)).all(|host_id| {
                 let observed = &self.observed[host_id];
-                self.is_up(host_id)
-                    && observed.last == last
+                self.is_running(host_id)
+                    && observed.last_id == last
                     && observed.commit == last.index
                     && observed.applied == last
             })
@@ -250,9 +253,9 @@ impl Simulation {
         let view = raft_kv_server::kv_state_machine(driver).view();
         let time_us = self.now / 1000;
         // Payments have a checker of their own, so their keys are excluded.
-        let recorded = view.range(b"").filter(|(key, _)| key < &&b"t"[..]);
-        self.history.record_final_state(time_us, view.applied().index, recorded);
-        self.check_batches(&view)?;
+        let checked_items = view.range(b"").filter(|(key, _)| key < &&b"t"[..]);
+        self.history.record_final_state(time_us, view.applied().index, checked_items);
+        self.check_workers(&view)?;
         self.check_gates(&view)
     }
 
@@ -262,10 +265,12 @@ impl Simulation {
         if !verdict.violations.is_empty() {
             self.report_violation(verdict.to_string());
         }
-        let cluster = &self.cluster;
+        let cluster = &self.checker;
         let is_committed = |index, term| cluster.committed_term(index) == Some(term);
-        let violation =
-            self.auth_history.check(is_committed).or_else(|| self.history.payments.check());
+        let violation = self
+            .auth_history
+            .find_violation(is_committed)
+            .or_else(|| self.history.payments.check());
         let violation = violation.or_else(|| self.history.leader_key.check());
         let check_expiry = || {
             let is_committed = |id: LogId| is_committed(id.index, id.term);

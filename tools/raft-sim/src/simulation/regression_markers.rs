@@ -36,10 +36,10 @@ impl Simulation {
     pub(super) fn mark_regression_states(&self) {
         for (host_id, host) in self.hosts.iter().enumerate() {
             let Some(raft) = host.raft() else { continue };
-            let (index, members) = raft.configuration();
-            let info = self.ledgers.member(host_id).and_then(|member| members.member(member));
+            let (config_index, configuration) = raft.configuration();
+            let info = self.ledgers.member(host_id).and_then(|member| configuration.member(member));
             let has_moved = info.is_some_and(|info| info.address != host.address());
-            let is_behind = self.observed.iter().any(|other| other.config_index > index);
+            let is_behind = self.observed.iter().any(|other| other.config_index > config_index);
             if has_moved && is_behind {
                 recorder::mark_regression("has moved and missed a change of members");
             }

@@ -25,7 +25,7 @@ pub struct RunReport {
     /// The seed of the simulation.
     pub seed: u64,
     /// A hash of everything that happened. Equal runs have equal hashes.
-    pub hash: u64,
+    pub trace_hash: u64,
     /// The check that failed, if one did.
     pub violation: Option<Violation>,
     /// The history checks that were abandoned without a verdict, one per element.
@@ -35,7 +35,7 @@ pub struct RunReport {
     /// How much simulated time has passed.
     pub simulated_time: Duration,
     /// How many entries were committed.
-    pub commits: u64,
+    pub commit_count: u64,
     /// How many client calls received a response.
     pub response_count: u64,
     /// How often each marker (a rare state) was reached.

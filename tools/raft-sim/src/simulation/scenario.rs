@@ -162,9 +162,9 @@ impl Fault {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ScenarioOverrides {
     /// The number of nodes.
-    pub nodes: Option<usize>,
+    pub node_count: Option<usize>,
     /// The number of clients.
-    pub clients: Option<usize>,
+    pub client_count: Option<usize>,
     /// How long faults are injected, in simulated time.
     pub duration: Option<Duration>,
     /// The allowed faults. The seed chooses among them as it would without this restriction.
@@ -172,7 +172,7 @@ pub struct ScenarioOverrides {
     /// Disables the fault *atlas*, the rule that confines data loss to a minority. More may then
     /// fail than a cluster can survive, in which case nodes must stop serving and the cluster
     /// needn't recover at the end.
-    pub no_atlas: bool,
+    pub allows_any_data_loss: bool,
 }
 
 /// The parameters of a simulation, derived from its seed.
@@ -181,11 +181,11 @@ pub struct Scenario {
     /// The seed.
     pub seed: u64,
     /// How many nodes bootstrap the cluster.
-    pub nodes: usize,
+    pub initial_nodes: usize,
     /// How many more nodes wait to be added.
-    pub spares: usize,
+    pub spare_nodes: usize,
     /// The number of clients.
-    pub clients: usize,
+    pub client_count: usize,
     /// How long faults are injected.
     pub duration: Duration,
     /// The enabled faults.
@@ -217,7 +217,7 @@ pub struct Scenario {
     /// A client's mean think time between two operations.
     pub(crate) think_nanos: u64,
     /// The minimum and the typical maximum duration of a sync, in microseconds.
-    pub(crate) sync_us: (u64, u64),
+    pub(crate) sync_latency_us: (u64, u64),
 }
 
 /// When snapshots are taken, and how much of the log is kept.
@@ -269,18 +269,18 @@ impl Scenario {
         };
         // Some simulations write so much that a node that was offline for a while needs a snapshot.
         let is_write_heavy = Random::stream(seed, "values").permille(250);
-        let spares = choose_spare_count(seed, &faults);
+        let spare_nodes = choose_spare_count(seed, &faults);
         let max_value_bytes = if is_write_heavy { segment_bytes / 4 } else { 2048 };
         let allows_long_history = faults.contains(&Fault::Etcd) && segment_bytes >= 64 << 10;
         let has_long_history = allows_long_history && Random::stream(seed, "history").permille(500);
         Scenario {
             seed,
-            nodes: overrides.nodes.unwrap_or(nodes),
-            spares,
-            clients: overrides.clients.unwrap_or(rng.between(2, 8) as usize),
+            initial_nodes: overrides.node_count.unwrap_or(nodes),
+            spare_nodes,
+            client_count: overrides.client_count.unwrap_or(rng.between(2, 8) as usize),
             duration: overrides.duration.unwrap_or(Duration::from_secs(seconds)),
             faults,
-            limits_data_loss: !overrides.no_atlas,
+            limits_data_loss: !overrides.allows_any_data_loss,
             machine_name,
             election_timeout: Duration::from_millis(election_ms),
             heartbeat_interval: Duration::from_millis((election_ms / rng.between(5, 10)).max(10)),
@@ -315,7 +315,7 @@ impl Scenario {
             } else {
                 rng.log_uniform(3_000_000, 200_000_000) * if is_low_traffic { 10 } else { 1 }
             },
-            sync_us: (rng.log_uniform(50, 400), rng.log_uniform(400, 4000)),
+            sync_latency_us: (rng.log_uniform(50, 400), rng.log_uniform(400, 4000)),
         }
     }
 
@@ -324,7 +324,7 @@ impl Scenario {
     pub(super) fn for_custom_machine(machine_name: &'static str, seed: u64) -> Scenario {
         let faults = vec![Fault::Delays, Fault::Breaks, Fault::Pauses, Fault::Clocks];
         let overrides = ScenarioOverrides {
-            clients: Some(3),
+            client_count: Some(3),
             faults: Some(faults),
             ..ScenarioOverrides::default()
         };
@@ -380,7 +380,7 @@ impl Scenario {
 
     /// Returns the number of clients, including the workers, which come last.
     pub(super) fn total_clients(&self) -> usize {
-        self.clients + self.worker_count()
+        self.client_count + self.worker_count()
     }
 
     /// Returns the election timeout in a host's raft.ini. With leases it varies between hosts,
@@ -406,7 +406,7 @@ impl Scenario {
 
     /// Whether a host's node uses the code paths for large snapshots and entries even for small
     /// ones.
-    pub(crate) fn treats_as_large(&self, host_id: usize) -> bool {
+    pub(crate) fn treats_data_as_large(&self, host_id: usize) -> bool {
         Random::stream(self.seed, &format!("memory {host_id}")).permille(400)
     }
 
@@ -423,8 +423,8 @@ impl Scenario {
     pub(crate) fn keep_entries(&self, host_id: usize) -> u64 {
         let mut rng = Random::stream(self.seed, &format!("file {host_id}"));
         // If most logs are short, a node with a long one sends entries instead of a snapshot.
-        let per_host = if self.has_short_logs { (100, 1000) } else { (1, 500) };
-        let per_host = rng.log_uniform(per_host.0, per_host.1) - 1;
+        let bounds = if self.has_short_logs { (100, 1000) } else { (1, 500) };
+        let per_host = rng.log_uniform(bounds.0, bounds.1) - 1;
         if rng.permille(500) && self.runs_store() { per_host } else { self.snapshots.keep_entries }
     }
 
@@ -432,8 +432,8 @@ impl Scenario {
     /// Competing bootstraps rule that out, because a node that seems to belong to the cluster may
     /// not have stored anything yet.
     pub(crate) fn may_lose_members(&self) -> bool {
-        let has_both = self.has_fault(Fault::Changes) && self.has_fault(Fault::Wipes);
-        self.limits_data_loss && has_both && !self.has_fault(Fault::Bootstraps)
+        let has_changes_and_wipes = self.has_fault(Fault::Changes) && self.has_fault(Fault::Wipes);
+        self.limits_data_loss && has_changes_and_wipes && !self.has_fault(Fault::Bootstraps)
     }
 
     /// Whether this fault is enabled.
@@ -462,9 +462,9 @@ impl fmt::Display for Scenario {
             f,
             "{} nodes and {} spares, {} clients, {:?}, election timeout {:?}, segments of {} \
              bytes, faults: {names}",
-            self.nodes,
-            self.spares,
-            self.clients,
+            self.initial_nodes,
+            self.spare_nodes,
+            self.client_count,
             self.duration,
             self.election_timeout,
             self.segment_bytes

@@ -85,14 +85,14 @@ impl Read for SimStream {
         if has_failed && self.inbound_tap.is_some() {
             recorder::record_event(ObservedEvent::ReadFailed);
         }
-        let count = result?;
+        let read_len = result?;
         if let Some(tap) = &mut self.inbound_tap {
             if let Some(host_id) = self.network.borrow().peer_host(self.connection_id, self.side) {
-                tap.correct_peer(TapDirection::FromHost(host_id));
+                tap.update_peer(TapDirection::FromHost(host_id));
             }
-            tap.observe(&buffer[..count]);
+            tap.observe(&buffer[..read_len]);
         }
-        Ok(count)
+        Ok(read_len)
     }
 }
 
@@ -102,20 +102,21 @@ impl Write for SimStream {
     }
 
     fn write_vectored(&mut self, buffers: &[IoSlice<'_>]) -> io::Result<usize> {
-        let count = self.network.borrow_mut().write(self.connection_id, self.side, buffers)?;
+        let written_len =
+            self.network.borrow_mut().write(self.connection_id, self.side, buffers)?;
         if let Some(tap) = &mut self.outbound_tap {
             let network = self.network.borrow();
             if let Some(host_id) = network.peer_host(self.connection_id, self.side) {
-                tap.correct_peer(TapDirection::ToNode(network.hosts[host_id].node_index));
+                tap.update_peer(TapDirection::ToNode(network.hosts[host_id].node_index));
             }
-            let mut remaining = count;
+            let mut remaining = written_len;
             for slice in buffers {
                 let len = slice.len().min(remaining);
                 tap.observe(&slice[..len]);
                 remaining -= len;
             }
         }
-        Ok(count)
+        Ok(written_len)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -131,14 +132,14 @@ pub(crate) struct SimIo {
     pub(crate) rng: Random,
     /// The highest feature level that the process supports.
     pub(crate) feature_level: u32,
-    pub(crate) treats_as_large: bool,
+    pub(crate) treats_data_as_large: bool,
     pub(crate) workers: Option<DiskWorkers>,
     /// The next work for the log thread.
     pub(crate) log_work: Option<LogWork>,
     /// The next work for the file thread.
     pub(crate) file_work: Option<FileWork>,
     /// The next job for the executor thread.
-    pub(crate) job: Option<Job>,
+    pub(crate) executor_job: Option<Job>,
     /// The next job for the snapshot thread.
     pub(crate) snapshot_job: Option<Job>,
 }
@@ -163,7 +164,7 @@ impl Io for SimIo {
     }
 
     fn treats_data_as_large(&self) -> bool {
-        self.treats_as_large
+        self.treats_data_as_large
     }
 
     fn resolve(&mut self, _: DialTarget, address: &Address) -> Option<SocketAddr> {
@@ -185,7 +186,7 @@ impl Io for SimIo {
     fn accept(&mut self) -> io::Result<(SimStream, SocketAddr)> {
         let accepted = self.network.borrow_mut().accept(self.host_id);
         let (connection_id, dialer) = accepted.ok_or(ErrorKind::WouldBlock)?;
-        let remote = match dialer {
+        let remote_addr = match dialer {
             SocketOwner::Host(host_id) => socket_addr(host_id),
             SocketOwner::Client(client) => SocketAddr::from(([10, 0, 1, client as u8 + 1], 40_000)),
             SocketOwner::Dispatcher(index) => {
@@ -193,18 +194,21 @@ impl Io for SimIo {
             }
             SocketOwner::Gate(index) => SocketAddr::from(([10, 0, 3, index as u8 + 1], 40_000)),
         };
-        let (peer, inbound_tap) = match dialer {
+        let (direction, inbound_tap) = match dialer {
             SocketOwner::Host(host_id) => {
-                let node = self.network.borrow().hosts[host_id].node_index;
-                (TapDirection::ToNode(node), Some(WireTap::new(TapDirection::FromHost(host_id))))
+                let node_index = self.network.borrow().hosts[host_id].node_index;
+                (
+                    TapDirection::ToNode(node_index),
+                    Some(WireTap::new(TapDirection::FromHost(host_id))),
+                )
             }
             SocketOwner::Client(_) | SocketOwner::Dispatcher(_) | SocketOwner::Gate(_) => {
                 (TapDirection::ToClient, None)
             }
         };
-        let outbound_tap = Some(WireTap::new(peer));
+        let outbound_tap = Some(WireTap::new(direction));
         let network = Rc::clone(&self.network);
-        Ok((SimStream { network, connection_id, side: 1, outbound_tap, inbound_tap }, remote))
+        Ok((SimStream { network, connection_id, side: 1, outbound_tap, inbound_tap }, remote_addr))
     }
 
     fn set_ack_timeout(&mut self, stream: &SimStream, ack_timeout: Duration) -> io::Result<()> {
@@ -245,7 +249,10 @@ impl Io for SimIo {
     }
 
     fn submit_executor_job(&mut self, job: Job) {
-        assert!(self.job.replace(job).is_none(), "the executor thread has one job at a time");
+        assert!(
+            self.executor_job.replace(job).is_none(),
+            "the executor thread has one job at a time"
+        );
     }
 
     fn submit_snapshot_job(&mut self, job: Job) {

@@ -15,10 +15,10 @@ use super::{Fault, Scenario, Simulation, recorder};
 
 /// The minimum and maximum duration of a slow replay, in election timeouts. The maximum is below
 /// the time after which a node considers its disk stalled.
-const REPLAY_TIMEOUTS: (u64, u64) = (4, 20);
+const REPLAY_DURATION_IN_TIMEOUTS: (u64, u64) = (4, 20);
 
 /// The share of replays that are slow, in permille.
-const SLOW_PERMILLE: u64 = 700;
+const SLOW_REPLAY_PERMILLE: u64 = 700;
 
 /// The number of consecutive checks that may find no serving node. It allows for a lease and
 /// several split votes.
@@ -40,9 +40,9 @@ struct ServiceOutage {
     /// The number of process exits before the outage started. Another exit is a new fault, and
     /// starts a new outage.
     exit_count: u64,
-    checks: u32,
+    unavailable_checks: u32,
     /// The leader's term at the last check, if the leader was replaying its log.
-    replaying_leader: Option<Term>,
+    replaying_term: Option<Term>,
     /// The number of consecutive checks that found that leader.
     leader_checks: u32,
 }
@@ -65,10 +65,10 @@ impl Simulation {
         {
             return 0;
         }
-        if !self.replays.rng.permille(SLOW_PERMILLE) {
+        if !self.replays.rng.permille(SLOW_REPLAY_PERMILLE) {
             return 0;
         }
-        let (min, max) = REPLAY_TIMEOUTS;
+        let (min, max) = REPLAY_DURATION_IN_TIMEOUTS;
         let delay = self.replays.rng.between(min, max) * self.faults.election_timeout;
         recorder::mark("world", "slow replay");
         self.log_event(Some(host_id), || format!("takes {delay} ns to replay its log"));
@@ -85,19 +85,18 @@ impl Simulation {
         let exit_count = self.hosts.iter().map(|host| host.generation).sum();
         let previous = previous.filter(|outage| outage.exit_count == exit_count);
         let leader = self.leader_host().map(|host_id| &self.hosts[host_id]);
-        let replaying_leader = leader
+        let replaying_term = leader
             .filter(|host| is_replaying(host))
             .and_then(|host| host.raft()?.leadership_term());
-        let with_same_leader = previous.filter(|outage| {
-            replaying_leader.is_some() && outage.replaying_leader == replaying_leader
-        });
-        let checks = previous.map_or(0, |outage| outage.checks + 1);
+        let with_same_leader = previous
+            .filter(|outage| replaying_term.is_some() && outage.replaying_term == replaying_term);
+        let unavailable_checks = previous.map_or(0, |outage| outage.unavailable_checks + 1);
         let leader_checks = with_same_leader.map_or(0, |outage| outage.leader_checks + 1);
         self.replays.outage =
-            Some(ServiceOutage { exit_count, checks, replaying_leader, leader_checks });
+            Some(ServiceOutage { exit_count, unavailable_checks, replaying_term, leader_checks });
         let problem = if leader_checks > MAX_REPLAYING_LEADER_CHECKS {
             "for a leader that replays its log"
-        } else if checks > MAX_UNAVAILABLE_CHECKS {
+        } else if unavailable_checks > MAX_UNAVAILABLE_CHECKS {
             "too long for a leader"
         } else {
             return;
@@ -125,7 +124,7 @@ impl Simulation {
         let is_stopping = |host: &SimHost| {
             host.server.as_ref().is_some_and(|server| server.shutdown_elapsed().is_some())
         };
-        if running().count() <= self.scenario.nodes / 2 || running().any(is_stopping) {
+        if running().count() <= self.scenario.initial_nodes / 2 || running().any(is_stopping) {
             return None;
         }
         let replay_end = running().map(|host| host.process.last_index_at_start).max()?;
@@ -159,8 +158,8 @@ impl Simulation {
 /// Whether a node has yet to apply the log that it had at startup. The bootstrap entry alone needs
 /// no replay.
 pub(super) fn is_replaying(host: &SimHost) -> bool {
-    let last = host.process.last_index_at_start;
-    last > Index(1) && applied_index(host) < last
+    let last_index = host.process.last_index_at_start;
+    last_index > Index(1) && applied_index(host) < last_index
 }
 
 fn applied_index(host: &SimHost) -> Index {

@@ -25,7 +25,7 @@ impl Simulation {
             });
         }
         if let Some(leader) = self.leader_host().filter(|_| self.faults.rng.permille(500)) {
-            self.corrupt_snapshot(leader);
+            self.maybe_corrupt_snapshot(leader);
         }
     }
 
@@ -51,7 +51,7 @@ impl Simulation {
     /// that overtake the snapshot.
     fn inject_load_faults(&mut self, host_id: usize) -> bool {
         if self.faults.rng.permille(300) {
-            self.corrupt_snapshot(host_id);
+            self.maybe_corrupt_snapshot(host_id);
         }
         let is_slow = self.allows_slow_files() && self.faults.rng.permille(500);
         if is_slow && self.faults.rng.permille(700) {
@@ -92,7 +92,7 @@ impl Simulation {
     }
 
     /// Flips a bit of a complete or partial snapshot, if this disk may lose durable data.
-    fn corrupt_snapshot(&mut self, host_id: usize) {
+    fn maybe_corrupt_snapshot(&mut self, host_id: usize) {
         if !self.scenario.has_fault(Fault::Rot) || !self.may_lose_data(host_id) {
             return;
         }

@@ -26,7 +26,7 @@ type FileTree = BTreeMap<PathBuf, Option<Vec<u8>>>;
 pub(super) struct StateMachineFiles {
     root: TempDir,
     /// The durable files of each host.
-    durable: BTreeMap<usize, FileTree>,
+    durable_trees: BTreeMap<usize, FileTree>,
     rng: Random,
 }
 
@@ -35,7 +35,7 @@ impl StateMachineFiles {
         let rng = Random::stream(seed, "machine files");
         StateMachineFiles {
             root: TempDir::new().expect(EXPECT_TEMP_DIR),
-            durable: BTreeMap::new(),
+            durable_trees: BTreeMap::new(),
             rng,
         }
     }
@@ -48,9 +48,9 @@ impl StateMachineFiles {
     }
 
     /// Occasionally makes the host's current files durable, like a writeback of the page cache.
-    pub(super) fn maybe_write_back(&mut self, host_id: usize) {
+    pub(super) fn maybe_persist(&mut self, host_id: usize) {
         if self.rng.permille(WRITE_BACK_PERMILLE) {
-            self.durable.insert(host_id, self.read_tree(host_id));
+            self.durable_trees.insert(host_id, self.read_tree(host_id));
         }
     }
 
@@ -62,7 +62,7 @@ impl StateMachineFiles {
         let empty = FileTree::new();
         let surviving = match crash_kind {
             CrashKind::ProcessKill => &written,
-            CrashKind::PowerLoss => self.durable.get(&host_id).unwrap_or(&empty),
+            CrashKind::PowerLoss => self.durable_trees.get(&host_id).unwrap_or(&empty),
         };
         if *surviving != written {
             recorder::mark("world", "a machine lost writes");
@@ -78,16 +78,16 @@ impl StateMachineFiles {
 
     fn read_tree(&self, host_id: usize) -> FileTree {
         let mut tree = FileTree::new();
-        read_into(&mut tree, &self.directory(host_id)).expect(EXPECT_TEMP_DIR);
+        read_recursively(&mut tree, &self.directory(host_id)).expect(EXPECT_TEMP_DIR);
         tree
     }
 }
 
-fn read_into(tree: &mut FileTree, path: &Path) -> io::Result<()> {
+fn read_recursively(tree: &mut FileTree, path: &Path) -> io::Result<()> {
     if !path.is_dir() {
         tree.insert(path.to_owned(), Some(fs::read(path)?));
         return Ok(());
     }
     tree.insert(path.to_owned(), None);
-    fs::read_dir(path)?.try_for_each(|entry| read_into(tree, &entry?.path()))
+    fs::read_dir(path)?.try_for_each(|entry| read_recursively(tree, &entry?.path()))
 }

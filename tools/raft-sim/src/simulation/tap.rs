@@ -105,7 +105,7 @@ impl WireTap {
 
     /// Updates the remote end, which may differ from the one that was dialed. It has no effect
     /// after the handshake.
-    pub(crate) const fn correct_peer(&mut self, direction: TapDirection) {
+    pub(crate) const fn update_peer(&mut self, direction: TapDirection) {
         if !self.has_seen_hello {
             self.direction = direction;
         }
@@ -113,12 +113,12 @@ impl WireTap {
 
     pub(crate) fn observe(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let skipped = bytes.len().min(self.skip_len);
-            self.skip_len -= skipped;
-            bytes = &bytes[skipped..];
-            let count = bytes.len().min(self.needed_len - self.buffer.len());
-            self.buffer.extend_from_slice(&bytes[..count]);
-            bytes = &bytes[count..];
+            let skipped_len = bytes.len().min(self.skip_len);
+            self.skip_len -= skipped_len;
+            bytes = &bytes[skipped_len..];
+            let copy_len = bytes.len().min(self.needed_len - self.buffer.len());
+            self.buffer.extend_from_slice(&bytes[..copy_len]);
+            bytes = &bytes[copy_len..];
             if self.buffer.len() == self.needed_len {
                 self.process_buffer();
             }
@@ -250,17 +250,17 @@ impl WireTap {
     }
 }
 
-pub(super) fn decode_uint_le(field: &[u8]) -> u64 {
-    field.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+pub(super) fn decode_uint_le(bytes: &[u8]) -> u64 {
+    bytes.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte))
 }
 
-fn decode_peer_match(field: &[u8]) -> Option<PeerMatch> {
-    let id = NodeId::new(decode_uint_le(&field[..2]) as u16)?;
-    let incarnation = u128::from(decode_uint_le(&field[10..18])) << 64
-        | u128::from(decode_uint_le(&field[2..10]));
+fn decode_peer_match(bytes: &[u8]) -> Option<PeerMatch> {
+    let id = NodeId::new(decode_uint_le(&bytes[..2]) as u16)?;
+    let incarnation = u128::from(decode_uint_le(&bytes[10..18])) << 64
+        | u128::from(decode_uint_le(&bytes[2..10]));
     let member = Member { id, incarnation: Incarnation(incarnation) };
     let (matched, boot) =
-        (Index(decode_uint_le(&field[18..26])), Boot(decode_uint_le(&field[26..34])));
+        (Index(decode_uint_le(&bytes[18..26])), Boot(decode_uint_le(&bytes[26..34])));
     Some(PeerMatch { member, matched, boot })
 }
 

@@ -24,9 +24,9 @@ impl Trace {
         self.hash = mixed ^ (mixed >> 32);
     }
 
-    pub(crate) fn record_transit(&mut self, now: u64, transit: &NetworkEvent) {
+    pub(crate) fn record_network_event(&mut self, now: u64, event: &NetworkEvent) {
         self.mix(now);
-        if let NetworkEvent::Data { connection_id, direction, bytes, .. } = transit {
+        if let NetworkEvent::Data { connection_id, direction, bytes, .. } = event {
             self.mix(*connection_id as u64 * 2 + *direction as u64);
             self.mix(bytes.len() as u64);
             let edge_bytes = bytes.iter().take(8).chain(bytes.iter().rev().take(8));

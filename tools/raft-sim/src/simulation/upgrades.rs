@@ -42,8 +42,8 @@ impl Simulation {
         recorder::mark("world", "upgraded");
         self.log_event(Some(host_id), || "gets the new version".to_owned());
         self.hosts[host_id].feature_level = FEATURE_LEVEL;
-        let is_up = self.hosts[host_id].state == HostState::Running;
-        if is_up && self.faults.rng.permille(500) {
+        let is_running = self.hosts[host_id].state == HostState::Running;
+        if is_running && self.faults.rng.permille(500) {
             self.request_shutdown(host_id)
         } else {
             self.crash_and_restart(host_id, CrashKind::ProcessKill)
@@ -74,8 +74,9 @@ impl Simulation {
         let Some(driver) = driver else { return Ok(()) };
         let is_created_here =
             |entry: &EntryRef<'_>| driver.raft().leadership_term() == Some(entry.id().term);
-        let mut created = batches.iter().flat_map(|batch| batch.iter()).filter(is_created_here);
-        created.try_for_each(|entry| self.check_entry_feature_level(driver, &entry))
+        let mut created_entries =
+            batches.iter().flat_map(|batch| batch.iter()).filter(is_created_here);
+        created_entries.try_for_each(|entry| self.check_entry_feature_level(driver, &entry))
     }
 
     fn check_entry_feature_level(
@@ -125,8 +126,8 @@ impl Simulation {
     /// that raised the level, and is upgraded.
     pub(super) fn upgrade_if_too_old(&mut self, host_id: usize) {
         let Some(server) = self.hosts[host_id].server.as_mut() else { return };
-        let supported = server.io().feature_level;
-        if server.driver().is_none_or(|driver| driver.state().feature_level() <= supported) {
+        let supported_level = server.io().feature_level;
+        if server.driver().is_none_or(|driver| driver.state().feature_level() <= supported_level) {
             return;
         }
         recorder::mark("world", "too old for an entry");
@@ -142,10 +143,10 @@ impl Simulation {
         let Some(driver) = self.hosts[leader].driver() else { return false };
         let (_, configuration) = driver.raft().configuration();
         let is_running =
-            |member| self.find_host_id(member).is_some_and(|host_id| self.is_up(host_id));
-        let is_missing =
+            |member| self.find_host_id(member).is_some_and(|host_id| self.is_running(host_id));
+        let is_any_member_down =
             configuration.members().iter().any(|info| !info.identity().is_some_and(is_running));
-        is_missing || driver.state().feature_level() == FEATURE_LEVEL
+        is_any_member_down || driver.state().feature_level() == FEATURE_LEVEL
     }
 
     /// Returns the host that has this member's original directory.

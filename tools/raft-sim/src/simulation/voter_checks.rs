@@ -38,11 +38,11 @@ impl Simulation {
             if self.hosts[host_id].paused_until > self.now {
                 self.voter_checks[host_id].log_end_samples.clear();
             }
-            let (leader_term, last) =
-                (self.observed[host_id].leader_term, self.observed[host_id].last.index);
+            let (leader_term, last_index) =
+                (self.observed[host_id].leader_term, self.observed[host_id].last_id.index);
             let stable = self.stable_leadership(host_id);
             let state = &mut self.voter_checks[host_id];
-            state.log_end_samples.push_back((leader_term, last));
+            state.log_end_samples.push_back((leader_term, last_index));
             if state.log_end_samples.len() > SAMPLE_COUNT {
                 state.log_end_samples.pop_front();
             }
@@ -65,8 +65,11 @@ impl Simulation {
                 && self.observed.iter().all(|observed| observed.term <= term);
         let driver = self.hosts[host_id].server.as_ref().filter(|_| is_undisturbed)?.driver()?;
         let status = driver.raft().status();
-        let (index, members) = driver.raft().configuration();
-        if status.transfer_target.is_some() || members.is_joint() || members.is_prepared() {
+        let (config_index, configuration) = driver.raft().configuration();
+        if status.transfer_target.is_some()
+            || configuration.is_joint()
+            || configuration.is_prepared()
+        {
             return None;
         }
         let contact_window = self.faults.election_timeout / 3;
@@ -75,15 +78,15 @@ impl Simulation {
             (0..self.hosts.len()).any(|voter| {
                 let last_contact = self.voter_checks[voter].last_leader_contact;
                 self.ledgers.member(voter) == Some(member)
-                    && self.is_up(voter)
+                    && self.is_running(voter)
                     && self.observed[voter].term == term
                     && last_contact.is_some_and(|at| self.now < at + contact_window)
             })
         };
-        let is_voter = members.is_voter(local_member);
+        let is_voter = configuration.is_voter(local_member);
         let has_quorum_contact =
-            is_quorum(members, |info| info.identity().is_some_and(has_recent_contact));
-        (is_voter && has_quorum_contact).then_some((term, index))
+            is_quorum(configuration, |info| info.identity().is_some_and(has_recent_contact));
+        (is_voter && has_quorum_contact).then_some((term, config_index))
     }
 
     /// Called when a leader transfers leadership, for any reason.
@@ -106,13 +109,14 @@ impl Simulation {
         let state = &mut self.voter_checks[host_id];
         let is_new_config = std::mem::replace(&mut state.config_index, index) != index;
         state.last_leader_contact = last_contact;
-        if let Some((stable, config_index)) = state.stable_leadership
+        if let Some((stable_term, config_index)) = state.stable_leadership
             && leader_term.is_none()
         {
             state.stable_leadership = None;
-            if term > stable && config_index == index {
+            if term > stable_term && config_index == index {
                 return Err(format!(
-                    "term {term} deposed the reachable leader of term {stable} without any fault"
+                    "term {term} deposed the reachable leader of term {stable_term} without any \
+                     fault"
                 ));
             }
         }
@@ -130,12 +134,12 @@ impl Simulation {
             configuration.members().iter().filter(|info| info.standing == MemberRole::Incoming)
         {
             let ledger = info.identity().and_then(|member| {
-                self.ledgers.for_member(member).max_by_key(|ledger| ledger.last())
+                self.ledgers.for_member(member).max_by_key(|ledger| ledger.last_id())
             });
-            let last = ledger.map_or(Index::ZERO, |ledger| ledger.last().index);
-            if last < old_last_index && info.identity() != self.ledgers.member(host_id) {
+            let last_index = ledger.map_or(Index::ZERO, |ledger| ledger.last_id().index);
+            if last_index < old_last_index && info.identity() != self.ledgers.member(host_id) {
                 return Err(format!(
-                    "node {} becomes a voter with a log up to {last}, but the leader's log \
+                    "node {} becomes a voter with a log up to {last_index}, but the leader's log \
                      already ended at {old_last_index} more than three election timeouts ago",
                     info.id
                 ));

@@ -61,7 +61,7 @@ impl Watcher {
     /// Creates a watcher with this client index in the network.
     pub(crate) fn new(scenario: &Scenario, client_index: usize) -> Watcher {
         let mut rng = Random::stream(scenario.seed, &format!("watcher {client_index}"));
-        let node_ids = 1..=scenario.nodes + scenario.spares;
+        let node_ids = 1..=scenario.initial_nodes + scenario.spare_nodes;
         let endpoints: Vec<Endpoint> = node_ids.map(endpoint).collect();
         let timeout = Duration::from_millis(rng.log_uniform(500, 5_000));
         let options = Options { timeout, ..Options::new(endpoints.clone()) };

@@ -20,8 +20,8 @@ const MAGIC: &[u8] = b"HYLL";
 const HEADER_BYTES: usize = 16;
 
 const ENCODING_OFFSET: usize = 4;
-const DENSE: u8 = 0;
-const SPARSE: u8 = 1;
+const DENSE_ENCODING: u8 = 0;
+const SPARSE_ENCODING: u8 = 1;
 
 /// Marks the cached count as stale. The flag is in the last byte of the header.
 const STALE_FLAG: u8 = 0x80;
@@ -42,7 +42,7 @@ impl<'a> Sketch<'a> {
     pub(super) fn empty() -> Sketch<'a> {
         let mut header = [0; HEADER_BYTES];
         header[..MAGIC.len()].copy_from_slice(MAGIC);
-        header[ENCODING_OFFSET] = SPARSE;
+        header[ENCODING_OFFSET] = SPARSE_ENCODING;
         Sketch { header, body: sparse::empty_body().into() }
     }
 
@@ -50,8 +50,8 @@ impl<'a> Sketch<'a> {
     pub(super) fn parse(value: &'a [u8]) -> Option<Sketch<'a>> {
         let (header, body) = value.split_first_chunk::<HEADER_BYTES>()?;
         let is_valid_encoding = match header[ENCODING_OFFSET] {
-            DENSE => value.len() == DENSE_BYTES,
-            SPARSE => true,
+            DENSE_ENCODING => value.len() == DENSE_BYTES,
+            SPARSE_ENCODING => true,
             _ => false,
         };
         let is_valid = header.starts_with(MAGIC) && is_valid_encoding;
@@ -65,7 +65,7 @@ impl<'a> Sketch<'a> {
     }
 
     pub(super) const fn is_dense(&self) -> bool {
-        self.header[ENCODING_OFFSET] == DENSE
+        self.header[ENCODING_OFFSET] == DENSE_ENCODING
     }
 
     pub(super) fn body_len(&self) -> usize {
@@ -116,7 +116,7 @@ impl<'a> Sketch<'a> {
             dense::update_register(&mut body, index, rank);
         })?;
         self.body = body.into();
-        self.header[ENCODING_OFFSET] = DENSE;
+        self.header[ENCODING_OFFSET] = DENSE_ENCODING;
         Ok(())
     }
 

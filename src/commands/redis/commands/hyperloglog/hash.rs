@@ -10,7 +10,7 @@ pub(super) const REGISTER_COUNT: usize = 1 << INDEX_BITS;
 pub(super) const MAX_RANK: u8 = (u64::BITS - INDEX_BITS + 1) as u8;
 
 /// The seed that Redis uses.
-const SEED: u64 = 0xadc8_3b19;
+const MURMUR_SEED: u64 = 0xadc8_3b19;
 
 /// Returns an element's register index and its rank: the 1-based position of the lowest set bit in
 /// the rest of its hash.
@@ -25,7 +25,7 @@ fn murmur_64a(bytes: &[u8]) -> u64 {
     let multiply = |number: u64| number.wrapping_mul(0xc6a4_a793_5bd1_e995);
     let xor_shift = |number: u64| number ^ (number >> 47);
 
-    let mut hash = SEED ^ multiply(bytes.len() as u64);
+    let mut hash = MURMUR_SEED ^ multiply(bytes.len() as u64);
     let (words, tail) = bytes.as_chunks();
     for word in words {
         let mixed = multiply(xor_shift(multiply(u64::from_le_bytes(*word))));

@@ -133,7 +133,7 @@ fn load_sketch<'a>(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<Option<Sket
 /// Returns the union of the sketches at `keys`, treating missing keys as empty. The work charged
 /// includes one pass over the result by the caller.
 fn load_union(keyspace: &Keyspace<'_>, keys: &[Bytes]) -> Result<SketchUnion> {
-    keyspace.reserve(REGISTER_COUNT)?;
+    keyspace.reserve_memory(REGISTER_COUNT)?;
     keyspace.charge_steps(REGISTER_COUNT / BYTES_PER_STEP)?;
     let mut union = SketchUnion::empty();
     for key in keys {
@@ -151,7 +151,7 @@ fn decoding_steps(sketch: &Sketch<'_>) -> usize {
 
 /// Reserves the memory and charges the work for the copies that an update makes.
 fn reserve_for_update(keyspace: &Keyspace<'_>, sketch: &Sketch<'_>) -> Result<()> {
-    keyspace.reserve(COPIES_PER_UPDATE * sketch.body_len().max(DENSE_BYTES))?;
+    keyspace.reserve_memory(COPIES_PER_UPDATE * sketch.body_len().max(DENSE_BYTES))?;
     keyspace.charge_visit(COPIES_PER_UPDATE * sketch.body_len())
 }
 
@@ -171,8 +171,8 @@ fn update_register(
 /// Writes an encoded sketch, logging only the changed ranges (patches) where that is worthwhile.
 /// The key keeps its TTL.
 fn store_sketch(keyspace: &mut Keyspace<'_>, key: &[u8], value: &[u8]) -> Result<()> {
-    let old = keyspace.get_string(key)?.unwrap_or_default();
-    match changed_ranges(old, value) {
+    let old_value = keyspace.get_string(key)?.unwrap_or_default();
+    match changed_ranges(old_value, value) {
         None => keyspace.put(key, value, Ttl::Keep),
         // A `PFMERGE` that adds nothing is still a write, which `WATCH` must detect.
         Some(ranges) if ranges.is_empty() => keyspace.patch(key, value, 0..1),

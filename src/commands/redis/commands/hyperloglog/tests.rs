@@ -66,10 +66,10 @@ fn estimate_is_within_three_percent() {
     for count in 1..=1_u64 << 18 {
         add_element(&mut sketch, &count.to_string());
         if count.is_power_of_two() {
-            let estimated = sketch.count().unwrap() as u64;
+            let estimate = sketch.count().unwrap() as u64;
             assert!(
-                estimated.abs_diff(count) <= count * 3 / 100,
-                "estimated {estimated} for {count} elements"
+                estimate.abs_diff(count) <= count * 3 / 100,
+                "estimated {estimate} for {count} elements"
             );
         }
     }

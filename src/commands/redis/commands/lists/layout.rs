@@ -31,11 +31,11 @@ const NON_NEGATIVE_HEADER: u8 = 0x80;
 const NEGATIVE_HEADER: u8 = 0x7f;
 
 /// If an inserted element's position has more numbers than this, its neighbours are renumbered.
-const MAX_DEPTH: usize = 16;
+const MAX_POSITION_DEPTH: usize = 16;
 
-/// A renumbering covers at most 2^`MAX_HEIGHT` elements and `MAX_RENUMBERED_BYTES` bytes, so that
+/// A renumbering covers at most 2^`MAX_SECTION_HEIGHT` elements and `MAX_RENUMBERED_BYTES` bytes, so that
 /// it fits in one log entry.
-const MAX_HEIGHT: usize = 14;
+const MAX_SECTION_HEIGHT: usize = 14;
 const MAX_RENUMBERED_BYTES: usize = 1 << 20;
 
 /// The work budget cost of finding both ends of a section in the map.
@@ -124,7 +124,7 @@ pub(super) fn insert(
     let after = field_at(rank).unwrap_or_default();
     let position = position_between(before, after);
     keyspace.set_field(key, List, &encode_position(&position), element)?;
-    if position.len() > MAX_DEPTH {
+    if position.len() > MAX_POSITION_DEPTH {
         renumber_around(keyspace, key, &position)?;
     }
     Ok(())
@@ -139,9 +139,9 @@ struct ListSection {
 
 /// Returns the smallest section around `position` that is sparse, meaning that it has at most
 /// 2^height elements. A section's height is the count of trailing numbers of `position` that its
-/// prefix omits. `position` must have more than `MAX_HEIGHT` numbers.
+/// prefix omits. `position` must have more than `MAX_SECTION_HEIGHT` numbers.
 fn find_sparse_section(list: Map<'_>, position: &[i64]) -> Option<ListSection> {
-    (2..=MAX_HEIGHT).find_map(|height| {
+    (2..=MAX_SECTION_HEIGHT).find_map(|height| {
         let prefix = encode_position(&position[..position.len() - height]);
         let ranks = list.prefix_ranks(&prefix);
         let is_sparse = ranks.len() <= 1 << height;
@@ -156,7 +156,7 @@ fn find_sparse_section(list: Map<'_>, position: &[i64]) -> Option<ListSection> {
 /// 5.0, 5.1 and so on. On average, an insertion renumbers a logarithmic number of elements.
 fn renumber_around(keyspace: &mut Keyspace<'_>, key: &[u8], position: &[i64]) -> Result<()> {
     let list = keyspace.get_map(key, List)?;
-    keyspace.charge_steps(SECTION_STEPS * MAX_HEIGHT)?;
+    keyspace.charge_steps(SECTION_STEPS * MAX_SECTION_HEIGHT)?;
     // A long position only wastes memory, so it can be left as is if no section is suitable.
     let Some(ListSection { prefix, ranks }) = find_sparse_section(list, position) else {
         return Ok(());

@@ -5,7 +5,7 @@ pub(super) mod layout;
 mod queue;
 mod search;
 
-use super::pop::ALL_BUT_LAST;
+use super::pop::KEYS_BEFORE_TIMEOUT;
 use crate::redis::table::{CommandSpec, KeySpec, ONE_KEY, TWO_KEYS, blocking, read, write};
 
 /// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
@@ -20,9 +20,9 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
         "Pops elements from the first non-empty list, or blocks until there is one.",
     )),
-    blocking("blpop", -3, ALL_BUT_LAST, queue::blpop,
+    blocking("blpop", -3, KEYS_BEFORE_TIMEOUT, queue::blpop,
         ("key [key ...] timeout", "Pops the first element, or waits for one.")),
-    blocking("brpop", -3, ALL_BUT_LAST, queue::brpop,
+    blocking("brpop", -3, KEYS_BEFORE_TIMEOUT, queue::brpop,
         ("key [key ...] timeout", "Pops the last element, or waits for one.")),
     blocking("brpoplpush", 4, TWO_KEYS, queue::rpoplpush,
         ("source destination timeout", "Moves the last element to the front of a list, or waits for one.")),

@@ -12,7 +12,7 @@ use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::EventClass;
 use crate::redis::{ArgError, Args, Reply, WaitCondition};
 
-const LEFT_RIGHT: EndNames = EndNames { front: "LEFT", back: "RIGHT" };
+const END_KEYWORDS: EndNames = EndNames { front: "LEFT", back: "RIGHT" };
 
 /// The event names for keyspace notifications.
 const PUSH_EVENTS: EndNames = EndNames { front: "lpush", back: "rpush" };
@@ -134,13 +134,13 @@ fn blocking_pop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, end: Collectio
 
 /// `LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]`
 pub(super) fn lmpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let request = PopRequest::parse_multiple(args, LEFT_RIGHT)?;
+    let request = PopRequest::parse_multiple(args, END_KEYWORDS)?;
     pop_multiple(keyspace, &request)
 }
 
 /// `BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]`
 pub(super) fn blmpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let request = PopRequest::parse_blocking_multiple(args, LEFT_RIGHT)?;
+    let request = PopRequest::parse_blocking_multiple(args, END_KEYWORDS)?;
     pop_multiple(keyspace, &request)
 }
 
@@ -166,8 +166,8 @@ struct MoveRequest {
 pub(super) fn lmove(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let source = args.next_key()?;
     let destination = args.next_key()?;
-    let from = CollectionEnd::parse(args, LEFT_RIGHT)?;
-    let to = CollectionEnd::parse(args, LEFT_RIGHT)?;
+    let from = CollectionEnd::parse(args, END_KEYWORDS)?;
+    let to = CollectionEnd::parse(args, END_KEYWORDS)?;
     let timeout_arg = args.remaining().first();
     move_element(keyspace, MoveRequest { source, destination, from, to }, timeout_arg)
 }
@@ -203,13 +203,13 @@ fn move_element(
         Some((_, element)) if keyspace.has_unclaimed_element(&source, source_list) => element,
         _ if timeout_arg.is_none() => return Ok(Reply::Null),
         _ => {
-            let wait = WaitCondition {
+            let condition = WaitCondition {
                 kind: List,
                 keys: vec![source],
                 timeout,
                 retry_command: Vec::new(),
             };
-            return keyspace.block_client(wait, Reply::Null);
+            return keyspace.block_client(condition, Reply::Null);
         }
     };
     let element = keyspace.copy_bytes(element)?;

@@ -132,8 +132,8 @@ impl LposOptions {
                 let count = read_integer_at_least(args, 0, "COUNT can't be negative")?;
                 options.count = Some(zero_as_unlimited(count));
             } else if args.consume_option("MAXLEN") {
-                let length = read_integer_at_least(args, 0, "MAXLEN can't be negative")?;
-                options.max_comparisons = zero_as_unlimited(length);
+                let max_len = read_integer_at_least(args, 0, "MAXLEN can't be negative")?;
+                options.max_comparisons = zero_as_unlimited(max_len);
             } else {
                 return Err(ArgError::Syntax.into());
             }

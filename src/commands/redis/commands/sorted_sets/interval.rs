@@ -67,12 +67,12 @@ impl MemberInterval {
     }
 
     /// Returns the ranks of the members in the interval.
-    pub(super) fn ranks(&self, members: SortedSetView<'_>) -> Range<usize> {
+    pub(super) fn ranks(&self, set: SortedSetView<'_>) -> Range<usize> {
         match self {
-            MemberInterval::Indexes { first, last } => index_range(*first, *last, members.len()),
+            MemberInterval::Indexes { first, last } => index_range(*first, *last, set.len()),
             MemberInterval::Between { min, max } => {
-                let start = min.rank(members);
-                let end = max.rank(members);
+                let start = min.rank(set);
+                let end = max.rank(set);
                 start..end.max(start)
             }
         }
@@ -127,28 +127,28 @@ impl IntervalBound {
     }
 
     /// Returns the number of members before this bound.
-    fn rank(&self, members: SortedSetView<'_>) -> usize {
+    fn rank(&self, set: SortedSetView<'_>) -> usize {
         match self {
-            IntervalBound::Score(score, side) => members.score_rank(*score, *side),
-            IntervalBound::Member(member, side) => lexicographic_rank(members, member, *side),
+            IntervalBound::Score(score, side) => set.score_rank(*score, *side),
+            IntervalBound::Member(member, side) => lexicographic_rank(set, member, *side),
             IntervalBound::BeforeAll => 0,
-            IntervalBound::AfterAll => members.len(),
+            IntervalBound::AfterAll => set.len(),
         }
     }
 }
 
 /// Returns the number of members before the boundary on the given `side` of the member `bound`.
-fn lexicographic_rank(members: SortedSetView<'_>, bound: &[u8], side: BoundSide) -> usize {
-    let member_at = |rank: usize| members.range(rank..rank + 1).next().unwrap_or_default();
+fn lexicographic_rank(set: SortedSetView<'_>, bound: &[u8], side: BoundSide) -> usize {
+    let member_at = |rank: usize| set.range(rank..rank + 1).next().unwrap_or_default();
     let (_, lowest_score) = member_at(0);
-    let (_, highest_score) = member_at(members.len().saturating_sub(1));
+    let (_, highest_score) = member_at(set.len().saturating_sub(1));
     if lowest_score == highest_score {
-        return members.rank(lowest_score, bound, side);
+        return set.rank(lowest_score, bound, side);
     }
     // Redis leaves the result unspecified if the scores differ, but it finds the right position if
     // score order agrees with lexicographic order. So does a binary search.
     let mut low = 0;
-    let mut high = members.len();
+    let mut high = set.len();
     while low < high {
         let middle = low.midpoint(high);
         let (member, _) = member_at(middle);

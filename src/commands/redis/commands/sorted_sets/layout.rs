@@ -170,10 +170,9 @@ pub(in crate::redis) fn scored_members(
     map: Map<'_>,
     offset: usize,
 ) -> impl Iterator<Item = Vec<Bytes>> {
-    let members = SortedSetView(map);
-    let ranks = offset.min(members.len())..members.len();
-    members
-        .range(ranks)
+    let set = SortedSetView(map);
+    let ranks = offset.min(set.len())..set.len();
+    set.range(ranks)
         .map(|(member, score)| vec![Bytes::copy_from_slice(member), format_double(score).into()])
 }
 
@@ -207,16 +206,16 @@ pub(super) fn remove_ranks(
     key: &[u8],
     ranks: Range<usize>,
 ) -> Result<()> {
-    let members = SortedSetView::open(keyspace, key)?;
-    if ranks.len() == members.len() {
+    let set = SortedSetView::open(keyspace, key)?;
+    if ranks.len() == set.len() {
         keyspace.delete(key)?;
         return Ok(());
     }
-    let removed = members.copy_range(keyspace, ranks.clone(), CollectionEnd::Front)?;
+    let removed_members = set.copy_range(keyspace, ranks.clone(), CollectionEnd::Front)?;
     // The members are adjacent in the score index, but scattered across the member index.
-    let score_field_ranks = members.score_field_ranks(&ranks);
+    let score_field_ranks = set.score_field_ranks(&ranks);
     keyspace.remove_ranks(key, SortedSet, score_field_ranks)?;
-    for (member, _) in removed {
+    for (member, _) in removed_members {
         keyspace.remove_field(key, SortedSet, &member_field(&member))?;
     }
     Ok(())
@@ -227,9 +226,9 @@ pub(super) fn replace(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],
     members: &[ScoredMember],
-    command: &str,
+    event: &str,
 ) -> Result<()> {
-    keyspace.store_and_notify(EventClass::SortedSet, command, key, |keyspace| {
+    keyspace.replace_and_notify(EventClass::SortedSet, event, key, |keyspace| {
         for (member, score) in members {
             set_score(keyspace, key, member, None, *score)?;
         }

@@ -56,8 +56,8 @@ impl ZaddOptions {
 
     /// Checks that the options are compatible with each other and with the number of remaining
     /// arguments.
-    fn validate(&self, remaining_args: usize) -> Result<()> {
-        if remaining_args == 0 || !remaining_args.is_multiple_of(2) {
+    fn validate(&self, arg_count: usize) -> Result<()> {
+        if arg_count == 0 || !arg_count.is_multiple_of(2) {
             return Err(ArgError::Syntax.into());
         }
         if self.only_new && self.only_existing {
@@ -71,7 +71,7 @@ impl ZaddOptions {
                 "GT, LT, and/or NX options at the same time are not compatible",
             ));
         }
-        if self.is_increment && remaining_args > 2 {
+        if self.is_increment && arg_count > 2 {
             return Err(CommandError::generic(
                 "INCR option supports a single increment-element pair",
             ));
@@ -166,42 +166,42 @@ fn parse_pairs(args: &[Bytes]) -> Result<Vec<(f64, &Bytes)>> {
 pub(super) fn zrem(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
     keyspace.check_permission(AccessRight::Write, &key)?;
-    let mut removed = 0;
+    let mut removed_count = 0;
     for member in args.remaining() {
         let existed = layout::remove(keyspace, &key, member)?;
-        removed += usize::from(existed);
+        removed_count += usize::from(existed);
     }
-    if removed > 0 {
+    if removed_count > 0 {
         keyspace.notify_removal(EventClass::SortedSet, "zrem", &key)?;
     }
-    Ok(Reply::count(removed))
+    Ok(Reply::count(removed_count))
 }
 
 /// `ZCARD key`
 pub(super) fn zcard(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let members = SortedSetView::open(keyspace, &args.next_key()?)?;
-    Ok(Reply::count(members.len()))
+    let set = SortedSetView::open(keyspace, &args.next_key()?)?;
+    Ok(Reply::count(set.len()))
 }
 
 /// `ZSCORE key member`
 pub(super) fn zscore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let members = SortedSetView::open(keyspace, &args.next_key()?)?;
-    score_reply(keyspace, members, &args.next()?)
+    let set = SortedSetView::open(keyspace, &args.next_key()?)?;
+    score_reply(keyspace, set, &args.next()?)
 }
 
 /// `ZMSCORE key member [member ...]`
 pub(super) fn zmscore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let members = SortedSetView::open(keyspace, &args.next_key()?)?;
+    let set = SortedSetView::open(keyspace, &args.next_key()?)?;
     let mut scores = Vec::new();
     for member in args.remaining() {
-        scores.push(score_reply(keyspace, members, member)?);
+        scores.push(score_reply(keyspace, set, member)?);
     }
     Ok(Reply::Array(scores))
 }
 
-fn score_reply(keyspace: &Keyspace<'_>, members: SortedSetView<'_>, member: &[u8]) -> Result {
+fn score_reply(keyspace: &Keyspace<'_>, set: SortedSetView<'_>, member: &[u8]) -> Result {
     keyspace.charge_visit(member.len())?;
-    Ok(members.score(member).map_or(Reply::Null, Reply::Double))
+    Ok(set.score(member).map_or(Reply::Null, Reply::Double))
 }
 
 /// `ZRANK key member [WITHSCORE]`
@@ -229,15 +229,13 @@ fn reply_with_rank(
     let with_score = args.consume_option("WITHSCORE");
     expect_end(args)?;
     keyspace.charge_visit(member.len())?;
-    let members = SortedSetView::open(keyspace, &key)?;
-    let Some(score) = members.score(&member) else {
+    let set = SortedSetView::open(keyspace, &key)?;
+    let Some(score) = set.score(&member) else {
         return Ok(if with_score { Reply::NullArray } else { Reply::Null });
     };
     let rank = match end {
-        CollectionEnd::Front => members.rank(score, &member, BoundSide::Before),
-        CollectionEnd::Back => {
-            members.len().saturating_sub(members.rank(score, &member, BoundSide::After))
-        }
+        CollectionEnd::Front => set.rank(score, &member, BoundSide::Before),
+        CollectionEnd::Back => set.len().saturating_sub(set.rank(score, &member, BoundSide::After)),
     };
     if with_score {
         return Ok(Reply::Array(vec![Reply::count(rank), Reply::Double(score)]));
@@ -254,13 +252,13 @@ pub(super) fn zrandmember(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> R
     if with_scores && let Some(count) = count {
         check_pair_count(count)?;
     }
-    let members = SortedSetView::open(keyspace, &key)?;
-    let all_ranks = members.score_field_ranks(&(0..members.len()));
+    let set = SortedSetView::open(keyspace, &key)?;
+    let all_ranks = set.score_field_ranks(&(0..set.len()));
     let mut ranks = random_ranks(keyspace, all_ranks, count.unwrap_or(1))?;
     if count.is_some() {
-        return keyspace.listing_reply(&key, members.0, layout::member_listing(ranks, with_scores));
+        return keyspace.listing_reply(&key, set.0, layout::member_listing(ranks, with_scores));
     }
-    let Some((field, _)) = ranks.take_fields(members.0).next() else { return Ok(Reply::Null) };
+    let Some((field, _)) = ranks.take_fields(set.0).next() else { return Ok(Reply::Null) };
     let (member, _) = layout::parse_score_field(field);
     keyspace.bulk_reply(member)
 }

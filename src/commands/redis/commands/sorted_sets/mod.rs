@@ -9,7 +9,7 @@ mod set_operations;
 
 use self::layout::ScoredMember;
 pub(in crate::redis) use self::layout::scored_members;
-use super::pop::ALL_BUT_LAST;
+use super::pop::KEYS_BEFORE_TIMEOUT;
 use crate::redis::Reply;
 use crate::redis::table::KeySpec::{Counted, DestinationAndCounted};
 use crate::redis::table::{CommandSpec, ONE_KEY, TWO_KEYS, blocking, read, write};
@@ -22,9 +22,9 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
         "Pops members from the first non-empty sorted set, or blocks until there is one.",
     )),
-    blocking("bzpopmax", -3, ALL_BUT_LAST, queue::bzpopmax,
+    blocking("bzpopmax", -3, KEYS_BEFORE_TIMEOUT, queue::bzpopmax,
         ("key [key ...] timeout", "Pops the member with the highest score, or waits for one.")),
-    blocking("bzpopmin", -3, ALL_BUT_LAST, queue::bzpopmin,
+    blocking("bzpopmin", -3, KEYS_BEFORE_TIMEOUT, queue::bzpopmin,
         ("key [key ...] timeout", "Pops the member with the lowest score, or waits for one.")),
     write("zadd", -4, ONE_KEY, members::zadd, (
         "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",

@@ -11,7 +11,7 @@ use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::EventClass;
 use crate::redis::{ArgError, Args, Reply};
 
-const MIN_MAX: EndNames = EndNames { front: "MIN", back: "MAX" };
+const END_KEYWORDS: EndNames = EndNames { front: "MIN", back: "MAX" };
 
 /// The event names for keyspace notifications.
 const POP_EVENTS: EndNames = EndNames { front: "zpopmin", back: "zpopmax" };
@@ -23,9 +23,9 @@ fn pop_members(
     end: CollectionEnd,
     count: usize,
 ) -> Result<Vec<ScoredMember>> {
-    let members = SortedSetView::open(keyspace, key)?;
-    let ranks = end.ranks(count, members.len());
-    let popped = members.copy_range(keyspace, ranks.clone(), end)?;
+    let set = SortedSetView::open(keyspace, key)?;
+    let ranks = end.ranks(count, set.len());
+    let popped = set.copy_range(keyspace, ranks.clone(), end)?;
     layout::remove_ranks(keyspace, key, ranks)?;
     if !popped.is_empty() {
         keyspace.notify_removal(EventClass::SortedSet, POP_EVENTS.for_end(end), key)?;
@@ -82,13 +82,13 @@ fn blocking_pop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, end: Collectio
 
 /// `ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]`
 pub(super) fn zmpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let request = PopRequest::parse_multiple(args, MIN_MAX)?;
+    let request = PopRequest::parse_multiple(args, END_KEYWORDS)?;
     pop_multiple(keyspace, &request)
 }
 
 /// `BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]`
 pub(super) fn bzmpop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let request = PopRequest::parse_blocking_multiple(args, MIN_MAX)?;
+    let request = PopRequest::parse_blocking_multiple(args, END_KEYWORDS)?;
     pop_multiple(keyspace, &request)
 }
 

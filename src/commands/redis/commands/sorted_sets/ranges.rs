@@ -113,13 +113,13 @@ pub(super) fn zrangestore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> R
 
 fn reply_with_range(keyspace: &Keyspace<'_>, args: &mut Args<'_>, syntax: RangeSyntax) -> Result {
     let query = RangeQuery::parse(args, syntax)?;
-    let members = SortedSetView::open(keyspace, &query.key)?;
-    let field_ranks = members.score_field_ranks(&query.ranks(members));
+    let set = SortedSetView::open(keyspace, &query.key)?;
+    let field_ranks = set.score_field_ranks(&query.ranks(set));
     let ranks = match query.from {
         CollectionEnd::Front => RankSelection::Ascending(field_ranks),
         CollectionEnd::Back => RankSelection::Descending(field_ranks),
     };
-    keyspace.listing_reply(&query.key, members.0, layout::member_listing(ranks, query.with_scores))
+    keyspace.listing_reply(&query.key, set.0, layout::member_listing(ranks, query.with_scores))
 }
 
 /// Which `ZRANGE` options a command accepts.
@@ -200,12 +200,12 @@ impl RangeQuery {
     }
 
     fn copy_members(&self, keyspace: &Keyspace<'_>) -> Result<Vec<ScoredMember>> {
-        let members = SortedSetView::open(keyspace, &self.key)?;
-        members.copy_range(keyspace, self.ranks(members), self.from)
+        let set = SortedSetView::open(keyspace, &self.key)?;
+        set.copy_range(keyspace, self.ranks(set), self.from)
     }
 
-    fn ranks(&self, members: SortedSetView<'_>) -> Range<usize> {
-        let interval_ranks = self.interval.ranks(members);
+    fn ranks(&self, set: SortedSetView<'_>) -> Range<usize> {
+        let interval_ranks = self.interval.ranks(set);
         let offset = self.offset.min(interval_ranks.len());
         let count = self.count.min(interval_ranks.len() - offset);
         let start = match self.from {

@@ -183,7 +183,7 @@ impl<'a> WeightedSet<'a> {
     /// Iterates over the members with their weighted scores.
     fn members(&self) -> impl Iterator<Item = MemberRef<'a>> {
         let members: Box<dyn Iterator<Item = MemberRef<'a>> + 'a> = match self.as_sorted_set() {
-            Some(members) => Box::new(members.range(0..members.len())),
+            Some(set) => Box::new(set.range(0..set.len())),
             None => Box::new(
                 self.map
                     .iter()
@@ -197,7 +197,7 @@ impl<'a> WeightedSet<'a> {
     fn score(&self, keyspace: &Keyspace<'_>, member: &[u8]) -> Result<Option<f64>> {
         charge_lookup(keyspace, member)?;
         let score = match self.as_sorted_set() {
-            Some(members) => members.score(member),
+            Some(set) => set.score(member),
             None => self.map.get(&name_to_field(NO_PREFIX, member)).map(|_| PLAIN_SET_SCORE),
         };
         Ok(score.map(|score| score * self.weight))
@@ -308,8 +308,8 @@ impl<'a> SetOpQuery<'a> {
         let mut result = Vec::new();
         'members: for (member, mut score) in self.inputs[0].members() {
             charge_lookup(keyspace, member)?;
-            for other in &self.inputs[1..] {
-                match (self.operation, other.score(keyspace, member)?) {
+            for other_input in &self.inputs[1..] {
+                match (self.operation, other_input.score(keyspace, member)?) {
                     (SetOpKind::Intersection, Some(next_score)) => {
                         score = self.aggregate.combine(score, next_score)
                     }

@@ -35,21 +35,30 @@ struct ClaimOperation {
     ids_only: bool,
 
     /// The entries that were claimed so far, or their ids with `JUSTID`.
-    claimed: Vec<Reply>,
+    claimed_entries: Vec<Reply>,
     /// The ids that were pending, but whose entries have been deleted from the stream.
     deleted_ids: Vec<Reply>,
 }
 
 impl ClaimOperation {
     /// Parses `consumer min-idle-time`. Fails with `error_message` if the time is invalid.
-    fn parse(args: &mut Args<'_>, now: i64, error_message: &'static str) -> Result<ClaimOperation> {
+    fn parse(
+        args: &mut Args<'_>,
+        now_ms: i64,
+        error_message: &'static str,
+    ) -> Result<ClaimOperation> {
         let consumer = args.next()?;
         let min_idle_ms = read_integer_or(args, error_message)?;
-        Ok(ClaimOperation { consumer, min_idle_ms, delivered_at: now, ..ClaimOperation::default() })
+        Ok(ClaimOperation {
+            consumer,
+            min_idle_ms,
+            delivered_at: now_ms,
+            ..ClaimOperation::default()
+        })
     }
 
     /// Parses the options of `XCLAIM`, and returns the `LASTID`, or 0-0 if it is not given.
-    fn parse_xclaim_options(&mut self, args: &mut Args<'_>, now: i64) -> Result<StreamId> {
+    fn parse_xclaim_options(&mut self, args: &mut Args<'_>, now_ms: i64) -> Result<StreamId> {
         let mut last_id = StreamId::ZERO;
         while !args.is_empty() {
             if args.consume_option("FORCE") {
@@ -58,7 +67,7 @@ impl ClaimOperation {
                 self.ids_only = true;
             } else if consume_option_with_value(args, "IDLE") {
                 let idle_ms = read_integer_or(args, "Invalid IDLE option argument for XCLAIM")?;
-                self.delivered_at = now.saturating_sub(idle_ms);
+                self.delivered_at = now_ms.saturating_sub(idle_ms);
             } else if consume_option_with_value(args, "TIME") {
                 self.delivered_at =
                     read_integer_or(args, "Invalid TIME option argument for XCLAIM")?;
@@ -75,8 +84,8 @@ impl ClaimOperation {
             }
         }
         // An out-of-range time is not an error, since the client's clock may be wrong.
-        if !(0..=now).contains(&self.delivered_at) {
-            self.delivered_at = now;
+        if !(0..=now_ms).contains(&self.delivered_at) {
+            self.delivered_at = now_ms;
         }
         Ok(last_id)
     }
@@ -108,9 +117,9 @@ impl ClaimOperation {
             _ => return Ok(()),
         };
         if self.ids_only {
-            self.claimed.push(charged_id_reply(keyspace, id)?);
+            self.claimed_entries.push(charged_id_reply(keyspace, id)?);
         } else {
-            self.claimed.push(entry_reply(keyspace, entry)?);
+            self.claimed_entries.push(entry_reply(keyspace, entry)?);
             delivery_count = delivery_count.saturating_add(1);
         }
         let pending = PendingEntry {
@@ -122,7 +131,7 @@ impl ClaimOperation {
     }
 
     fn touch_consumer(&self, keyspace: &mut Keyspace<'_>, group: &ConsumerGroup) -> Result<()> {
-        let activity = if self.claimed.is_empty() {
+        let activity = if self.claimed_entries.is_empty() {
             ConsumerActivity::Polled
         } else {
             ConsumerActivity::Received
@@ -137,13 +146,14 @@ pub(super) fn xclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
     let key = args.next_key()?;
     let group_name = args.next()?;
     let (stream, mut group) = open_group(keyspace, key, &group_name)?;
-    let now = keyspace.batch.wall_clock_ms;
-    let mut claim = ClaimOperation::parse(args, now, "Invalid min-idle-time argument for XCLAIM")?;
+    let now_ms = keyspace.batch.wall_clock_ms;
+    let mut claim =
+        ClaimOperation::parse(args, now_ms, "Invalid min-idle-time argument for XCLAIM")?;
     // The options start at the first argument that is not an id.
     let ids: Vec<StreamId> =
         args.remaining().iter().map_while(|arg| StreamId::parse(arg).ok()).collect();
     let mut options = Args::new(&args.remaining()[ids.len()..], keyspace.database);
-    let last_id = claim.parse_xclaim_options(&mut options, now)?;
+    let last_id = claim.parse_xclaim_options(&mut options, now_ms)?;
 
     group.progress.last_delivered_id = group.progress.last_delivered_id.max(last_id);
     group.save(keyspace)?;
@@ -151,7 +161,7 @@ pub(super) fn xclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
         claim.try_claim(keyspace, &stream, &group, id)?;
     }
     claim.touch_consumer(keyspace, &group)?;
-    Ok(Reply::Array(claim.claimed))
+    Ok(Reply::Array(claim.claimed_entries))
 }
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
@@ -161,9 +171,9 @@ pub(super) fn xclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
 pub(super) fn xautoclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let key = args.next_key()?;
     let group_name = args.next()?;
-    let now = keyspace.batch.wall_clock_ms;
+    let now_ms = keyspace.batch.wall_clock_ms;
     let mut claim =
-        ClaimOperation::parse(args, now, "Invalid min-idle-time argument for XAUTOCLAIM")?;
+        ClaimOperation::parse(args, now_ms, "Invalid min-idle-time argument for XAUTOCLAIM")?;
     let start = StreamId::parse_start(&args.next()?)?;
     let mut count = DEFAULT_CLAIM_COUNT;
     while !args.is_empty() {
@@ -183,7 +193,7 @@ pub(super) fn xautoclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Re
     let mut next_id = group.pending_ids(keyspace, OwnerFilter::Any, start..=StreamId::MAX)?.next();
     for _ in 0..count.saturating_mul(ATTEMPTS_PER_CLAIM) {
         let Some(id) = next_id else { break };
-        if claim.claimed.len() + claim.deleted_ids.len() >= count {
+        if claim.claimed_entries.len() + claim.deleted_ids.len() >= count {
             break;
         }
         claim.try_claim(keyspace, &stream, &group, id)?;
@@ -192,5 +202,9 @@ pub(super) fn xautoclaim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Re
     }
     claim.touch_consumer(keyspace, &group)?;
     let cursor = next_id.unwrap_or(StreamId::ZERO).to_reply();
-    Ok(Reply::Array(vec![cursor, Reply::Array(claim.claimed), Reply::Array(claim.deleted_ids)]))
+    Ok(Reply::Array(vec![
+        cursor,
+        Reply::Array(claim.claimed_entries),
+        Reply::Array(claim.deleted_ids),
+    ]))
 }

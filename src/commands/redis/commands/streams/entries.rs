@@ -105,8 +105,8 @@ pub(super) fn xtrim(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result 
     }
     trim.validate_for_xtrim()?;
     let stream = StreamHandle::open(keyspace, key)?;
-    let deleted = trim.apply(keyspace, &stream)?;
-    Ok(Reply::count(deleted))
+    let deleted_count = trim.apply(keyspace, &stream)?;
+    Ok(Reply::count(deleted_count))
 }
 
 /// `XLEN key`
@@ -166,20 +166,20 @@ pub(super) fn xdel(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     if !stream.exists {
         return Ok(Reply::count(0));
     }
-    let mut deleted = 0;
+    let mut deleted_count = 0;
     // All ids are parsed first, so that an invalid one changes nothing.
     for id in StreamId::parse_all(args.remaining())? {
         let existed = stream.remove(keyspace, id)?;
         if existed {
             stream.meta.max_deleted_id = stream.meta.max_deleted_id.max(id);
-            deleted += 1;
+            deleted_count += 1;
         }
     }
     stream.save_meta(keyspace)?;
-    if deleted > 0 {
+    if deleted_count > 0 {
         keyspace.notify(EventClass::Stream, "xdel", &stream.key)?;
     }
-    Ok(Reply::count(deleted))
+    Ok(Reply::count(deleted_count))
 }
 
 /// `XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]`

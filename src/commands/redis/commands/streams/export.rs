@@ -13,7 +13,7 @@ use super::layout::{
 const EXPORT_ORDER: &[u8] = &[tag::GROUP, tag::PENDING, tag::CONSUMER, tag::ENTRY, tag::META];
 
 /// The placeholder for an unknown number.
-const UNKNOWN: i64 = -1;
+const UNKNOWN_NUMBER: i64 = -1;
 
 /// Iterates over the elements of a stream, skipping the first `offset`.
 pub(in crate::redis) fn stream_elements(
@@ -52,7 +52,7 @@ fn field_to_element(field: &[u8], value: &[u8]) -> Vec<Bytes> {
             let progress = GroupProgress::decode(value);
             let name = copy(reader.remaining());
             let last_delivered_id = progress.last_delivered_id.to_string().into();
-            let entries_read = format_number(progress.entries_read.unwrap_or(UNKNOWN));
+            let entries_read = format_number(progress.entries_read.unwrap_or(UNKNOWN_NUMBER));
             vec!["group".into(), name, last_delivered_id, entries_read]
         }
         Some(&tag::PENDING) => {
@@ -74,7 +74,7 @@ fn field_to_element(field: &[u8], value: &[u8]) -> Vec<Bytes> {
             let consumer = ConsumerState::decode(value);
             let group = copy(reader.read_length_prefixed());
             let name = copy(reader.remaining());
-            let active_at = format_number(consumer.active_at.unwrap_or(UNKNOWN));
+            let active_at = format_number(consumer.active_at.unwrap_or(UNKNOWN_NUMBER));
             vec!["consumer".into(), group, name, format_number(consumer.seen_at), active_at]
         }
         Some(&tag::ENTRY) => {
@@ -85,10 +85,10 @@ fn field_to_element(field: &[u8], value: &[u8]) -> Vec<Bytes> {
         }
         // The only remaining record type is the metadata.
         _ => {
-            let head = StreamMeta::decode(value);
-            let last_id = head.last_id.to_string().into();
-            let max_deleted_id = head.max_deleted_id.to_string().into();
-            vec!["end".into(), last_id, format_number(head.entries_added), max_deleted_id]
+            let meta = StreamMeta::decode(value);
+            let last_id = meta.last_id.to_string().into();
+            let max_deleted_id = meta.max_deleted_id.to_string().into();
+            vec!["end".into(), last_id, format_number(meta.entries_added), max_deleted_id]
         }
     }
 }

@@ -54,12 +54,13 @@ pub(super) fn elapsed_ms(keyspace: &Keyspace<'_>, since: i64) -> i64 {
 /// Returns the error for a missing stream or group. `suffix` is appended to the message.
 pub(super) fn no_such_key_or_group_error(
     key_name: &[u8],
-    group: &[u8],
+    group_name: &[u8],
     suffix: &str,
 ) -> CommandError {
     let key_name = quote_arg(key_name);
-    let group = quote_arg(group);
-    let message = format!("NOGROUP No such key '{key_name}' or consumer group '{group}'{suffix}");
+    let group_name = quote_arg(group_name);
+    let message =
+        format!("NOGROUP No such key '{key_name}' or consumer group '{group_name}'{suffix}");
     CommandError::Redis(Reply::Error(message.into()))
 }
 
@@ -67,11 +68,12 @@ pub(super) fn no_such_key_or_group_error(
 pub(super) fn no_such_group_error(
     keyspace: &Keyspace<'_>,
     stream: &StreamHandle,
-    group: &[u8],
+    group_name: &[u8],
 ) -> CommandError {
     let key_name = quote_arg(keyspace.database.strip_prefix(&stream.key));
-    let group = quote_arg(group);
-    let message = format!("NOGROUP No such consumer group '{group}' for key name '{key_name}'");
+    let group_name = quote_arg(group_name);
+    let message =
+        format!("NOGROUP No such consumer group '{group_name}' for key name '{key_name}'");
     CommandError::Redis(Reply::Error(message.into()))
 }
 
@@ -79,14 +81,16 @@ pub(super) fn no_such_group_error(
 pub(super) fn open_group(
     keyspace: &Keyspace<'_>,
     key: Bytes,
-    name: &Bytes,
+    group_name: &Bytes,
 ) -> Result<(StreamHandle, ConsumerGroup)> {
     let stream = StreamHandle::open(keyspace, key)?;
-    match ConsumerGroup::find(keyspace, &stream, name)? {
+    match ConsumerGroup::find(keyspace, &stream, group_name)? {
         Some(group) => Ok((stream, group)),
-        None => {
-            Err(no_such_key_or_group_error(keyspace.database.strip_prefix(&stream.key), name, ""))
-        }
+        None => Err(no_such_key_or_group_error(
+            keyspace.database.strip_prefix(&stream.key),
+            group_name,
+            "",
+        )),
     }
 }
 
@@ -177,16 +181,16 @@ impl ConsumerGroup {
         name: &[u8],
         activity: ConsumerActivity,
     ) -> Result<()> {
-        let now = keyspace.batch.wall_clock_ms;
+        let now_ms = keyspace.batch.wall_clock_ms;
         let existing = self.consumer(keyspace, name)?;
         if existing.is_none() {
             keyspace.notify(EventClass::Stream, "xgroup-createconsumer", &self.stream_key)?;
         }
         let active_at = match activity {
-            ConsumerActivity::Received => Some(now),
+            ConsumerActivity::Received => Some(now_ms),
             ConsumerActivity::Polled => existing.and_then(|consumer| consumer.active_at),
         };
-        let consumer = ConsumerState { seen_at: now, active_at };
+        let consumer = ConsumerState { seen_at: now_ms, active_at };
         set_if_changed(keyspace, &self.stream_key, &self.consumer_field(name), &consumer.encode())
     }
 

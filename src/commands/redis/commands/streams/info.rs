@@ -6,7 +6,7 @@ use super::id::StreamId;
 use super::layout::StreamEntry;
 use super::stream::{StreamHandle, charged_id_reply, entries_reply, entry_reply};
 use super::subcommand::{Subcommand, SubcommandSpec};
-use super::trim::ENTRIES_PER_NODE;
+use super::trim::ENTRIES_PER_RADIX_NODE;
 use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::{Args, Reply};
@@ -123,7 +123,7 @@ fn entry_or_null(keyspace: &Keyspace<'_>, entry: Option<StreamEntry<'_>>) -> Res
 /// Returns the fields with which both forms of `XINFO STREAM` start.
 fn common_stream_fields(stream: &StreamHandle) -> Vec<(&'static str, Reply)> {
     // There is no radix tree here, but clients expect its statistics.
-    let node_count = stream.len.div_ceil(ENTRIES_PER_NODE);
+    let node_count = stream.len.div_ceil(ENTRIES_PER_RADIX_NODE);
     vec![
         ("length", Reply::count(stream.len)),
         ("radix-tree-keys", Reply::count(node_count)),

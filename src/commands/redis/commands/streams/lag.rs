@@ -14,10 +14,10 @@ use super::stream::StreamHandle;
 impl GroupProgress {
     /// Records that the group has delivered its next entry, `id`.
     pub(super) fn advance(&mut self, stream: &StreamHandle, id: StreamId) {
-        let may_have_skipped = self.last_delivered_id < stream.first_id
+        let may_have_skipped_entries = self.last_delivered_id < stream.first_id
             || may_have_gap_from(stream, self.last_delivered_id);
         self.entries_read = match self.entries_read {
-            Some(entries_read) if !may_have_skipped => Some(entries_read.saturating_add(1)),
+            Some(entries_read) if !may_have_skipped_entries => Some(entries_read.saturating_add(1)),
             _ => entries_added_up_to(stream, id),
         };
         self.last_delivered_id = id;

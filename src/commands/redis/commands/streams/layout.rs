@@ -214,12 +214,12 @@ mod tests {
         (name.concat(), value.concat())
     }
 
-    fn run_command(redis: &mut LocalExecutor, command: &str) {
-        redis.call(&command.split(' ').collect::<Vec<_>>());
+    fn run_command(executor: &mut LocalExecutor, command: &str) {
+        executor.call(&command.split(' ').collect::<Vec<_>>());
     }
 
-    fn stored_fields(redis: &LocalExecutor, key: &[u8]) -> Vec<StoredField> {
-        let store = redis.machine.live_view().store;
+    fn stored_fields(executor: &LocalExecutor, key: &[u8]) -> Vec<StoredField> {
+        let store = executor.machine.live_view().store;
         let Some((TypedValue::Map(map), _)) = store.get_typed(key) else {
             panic!("the key does not hold a map")
         };
@@ -230,13 +230,13 @@ mod tests {
     /// this test.
     #[test]
     fn stored_layout_matches_documentation() {
-        let mut redis = LocalExecutor::new(Box::new(()));
-        redis.wall_clock_ms = 300;
-        run_command(&mut redis, "XADD s 1-2 f vv");
-        run_command(&mut redis, "XADD s 200-0 a b");
-        run_command(&mut redis, "XDEL s 200");
-        run_command(&mut redis, "XGROUP CREATE s g 0");
-        run_command(&mut redis, "XREADGROUP GROUP g c STREAMS s >");
+        let mut executor = LocalExecutor::new(Box::new(()));
+        executor.wall_clock_ms = 300;
+        run_command(&mut executor, "XADD s 1-2 f vv");
+        run_command(&mut executor, "XADD s 200-0 a b");
+        run_command(&mut executor, "XDEL s 200");
+        run_command(&mut executor, "XGROUP CREATE s g 0");
+        run_command(&mut executor, "XREADGROUP GROUP g c STREAMS s >");
 
         // In a field name, an id is two 8-byte big-endian numbers.
         let id_1_2_in_name: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2];
@@ -265,10 +265,10 @@ mod tests {
             build_field(&[&[4], prefixed_g, id_1_2_in_name], &[time_300, one_delivery, b"c"]);
         let pending_by_consumer = build_field(&[&[5], prefixed_g, prefixed_c, id_1_2_in_name], &[]);
         let expected = [entry, meta, group, consumer, pending, pending_by_consumer];
-        assert_eq!(stored_fields(&redis, b"s"), expected);
+        assert_eq!(stored_fields(&executor, b"s"), expected);
 
         // Only the entry and the metadata remain after the group is destroyed.
-        run_command(&mut redis, "XGROUP DESTROY s g");
-        assert_eq!(stored_fields(&redis, b"s"), expected[..2]);
+        run_command(&mut executor, "XGROUP DESTROY s g");
+        assert_eq!(stored_fields(&executor, b"s"), expected[..2]);
     }
 }

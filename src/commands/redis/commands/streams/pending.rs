@@ -17,13 +17,13 @@ pub(super) fn xack(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let Some(group) = ConsumerGroup::find(keyspace, &stream, &group_name)? else {
         return Ok(Reply::count(0));
     };
-    let mut acknowledged = 0;
+    let mut acked_count = 0;
     // All ids are parsed first, so that an invalid one changes nothing.
     for id in StreamId::parse_all(args.remaining())? {
         let was_pending = group.acknowledge(keyspace, id)?;
-        acknowledged += usize::from(was_pending);
+        acked_count += usize::from(was_pending);
     }
-    Ok(Reply::count(acknowledged))
+    Ok(Reply::count(acked_count))
 }
 
 /// `XPENDING key group [[IDLE milliseconds] start end count [consumer]]`

@@ -11,10 +11,10 @@ use crate::redis::notifications::EventClass;
 
 /// Redis stores this many entries per radix tree node, and with `~` it deletes only whole nodes.
 /// Doing the same means that most `XADD` calls delete nothing.
-pub(super) const ENTRIES_PER_NODE: usize = 100;
+pub(super) const ENTRIES_PER_RADIX_NODE: usize = 100;
 
 /// The maximum number of entries that `~` deletes if `LIMIT` is not given.
-const DEFAULT_LIMIT: usize = 100 * ENTRIES_PER_NODE;
+const DEFAULT_TRIM_LIMIT: usize = 100 * ENTRIES_PER_RADIX_NODE;
 
 #[derive(Clone, Copy)]
 enum TrimThreshold {
@@ -99,11 +99,11 @@ impl TrimOptions {
             }
         };
         if self.is_approximate {
-            let limit = zero_as_unlimited(self.limit.unwrap_or(DEFAULT_LIMIT));
+            let limit = zero_as_unlimited(self.limit.unwrap_or(DEFAULT_TRIM_LIMIT));
             count = count.min(limit);
             // Round down to whole nodes. The last node counts as whole, however few entries it has.
             if count < stream.len {
-                count -= count % ENTRIES_PER_NODE;
+                count -= count % ENTRIES_PER_RADIX_NODE;
             }
         }
         stream.remove_oldest(keyspace, count)?;

@@ -70,13 +70,13 @@ struct XreadRequest<'a> {
 }
 
 impl<'a> XreadRequest<'a> {
-    fn parse(args: &mut Args<'a>, command: &'static str, now: i64) -> Result<XreadRequest<'a>> {
+    fn parse(args: &mut Args<'a>, command: &'static str, now_ms: i64) -> Result<XreadRequest<'a>> {
         let all_args = args.remaining();
         let mut request = XreadRequest { command, ..XreadRequest::default() };
         request.is_retry = args.consume_option(RETRIED_OPTION);
         while !consume_option_with_value(args, "STREAMS") {
             if consume_option_with_value(args, "BLOCK") {
-                request.block_ms = Some(read_block_timeout(args, now)?);
+                request.block_ms = Some(read_block_timeout(args, now_ms)?);
             } else if consume_option_with_value(args, "COUNT") {
                 request.count = args.next_integer()?;
             } else if consume_option_with_values(args, "GROUP", 2) {
@@ -139,13 +139,13 @@ impl<'a> XreadRequest<'a> {
     }
 }
 
-fn read_block_timeout(args: &mut Args<'_>, now: i64) -> Result<u64> {
+fn read_block_timeout(args: &mut Args<'_>, now_ms: i64) -> Result<u64> {
     let timeout_ms = read_integer_or(args, "timeout is not an integer or out of range")?;
     if timeout_ms < 0 {
         return Err(CommandError::generic("timeout is negative"));
     }
     // Redis adds the timeout to its clock.
-    if timeout_ms > i64::MAX - now {
+    if timeout_ms > i64::MAX - now_ms {
         return Err(CommandError::generic("timeout is out of range"));
     }
     Ok(timeout_ms.cast_unsigned())

@@ -25,14 +25,18 @@ fn local_state(term: u64, last_index: u64) -> LocalState<'static> {
     }
 }
 
-fn record_match(handshaker: &mut Handshaker, term: u64, commit: u64, matched: u64) {
-    let peer = PeerMatch { member: member(2), matched: Index(matched), boot: Boot(1) };
-    handshaker.record_matches(Term(term), Index(commit), &[peer], &Configuration::default());
+fn record_progress(handshaker: &mut Handshaker, term: u64, commit_index: u64, match_index: u64) {
+    let peer = PeerMatch { member: member(2), matched: Index(match_index), boot: Boot(1) };
+    handshaker.record_progress(Term(term), Index(commit_index), &[peer], &Configuration::default());
 }
 
 /// Node 1's rejection, if any, of the second boot of node 2, whose log ends at `last_index` in
 /// `term`.
-fn rejection(handshaker: &mut Handshaker, term: u64, last_index: u64) -> Option<HelloRejection> {
+fn rejection_after_restart(
+    handshaker: &mut Handshaker,
+    term: u64,
+    last_index: u64,
+) -> Option<HelloRejection> {
     rejection_for_boot(handshaker, 2, term, last_index)
 }
 
@@ -50,45 +54,45 @@ fn rejection_for_boot(
 #[test]
 fn overwritten_uncommitted_entries_do_not_count_as_lost() {
     let mut handshaker = handshaker(1, 1);
-    record_match(&mut handshaker, 3, 5, 10);
-    assert_eq!(rejection(&mut handshaker, 4, 6), None);
-    assert_eq!(rejection(&mut handshaker, 4, 4), Some(HelloRejection::REGRESSED));
-    assert_eq!(rejection(&mut handshaker, 3, 9), Some(HelloRejection::REGRESSED));
-    assert_eq!(rejection(&mut handshaker, 2, 10), Some(HelloRejection::REGRESSED));
+    record_progress(&mut handshaker, 3, 5, 10);
+    assert_eq!(rejection_after_restart(&mut handshaker, 4, 6), None);
+    assert_eq!(rejection_after_restart(&mut handshaker, 4, 4), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 3, 9), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 2, 10), Some(HelloRejection::REGRESSED));
 }
 
 #[test]
-fn known_progress_survives_leader_without_contact_to_member() {
+fn known_progress_survives_leader_that_cannot_reach_member() {
     let mut handshaker = handshaker(1, 1);
-    record_match(&mut handshaker, 3, 8, 10);
-    record_match(&mut handshaker, 4, 8, 0);
-    assert_eq!(rejection(&mut handshaker, 3, 9), Some(HelloRejection::REGRESSED));
-    record_match(&mut handshaker, 5, 3, 3);
-    assert_eq!(rejection(&mut handshaker, 5, 7), Some(HelloRejection::REGRESSED));
-    assert_eq!(rejection(&mut handshaker, 5, 8), None);
+    record_progress(&mut handshaker, 3, 8, 10);
+    record_progress(&mut handshaker, 4, 8, 0);
+    assert_eq!(rejection_after_restart(&mut handshaker, 3, 9), Some(HelloRejection::REGRESSED));
+    record_progress(&mut handshaker, 5, 3, 3);
+    assert_eq!(rejection_after_restart(&mut handshaker, 5, 7), Some(HelloRejection::REGRESSED));
+    assert_eq!(rejection_after_restart(&mut handshaker, 5, 8), None);
 }
 
 #[test]
 fn hello_overtaken_by_progress_report_can_be_retried() {
     let mut handshaker = handshaker(1, 1);
-    record_match(&mut handshaker, 3, 10, 10);
+    record_progress(&mut handshaker, 3, 10, 10);
     let check =
         |handshaker: &mut Handshaker, last_index| rejection_for_boot(handshaker, 1, 3, last_index);
     assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::OUTDATED));
-    record_match(&mut handshaker, 3, 12, 12);
+    record_progress(&mut handshaker, 3, 12, 12);
     assert_eq!(
         check(&mut handshaker, 10),
         None,
         "the log has everything known at the first rejection"
     );
-    record_match(&mut handshaker, 3, 15, 15);
+    record_progress(&mut handshaker, 3, 15, 15);
     assert_eq!(check(&mut handshaker, 12), None, "an admitted process can't lose state");
 }
 
 #[test]
 fn member_still_behind_after_hello_delay_has_regressed() {
     let mut handshaker = handshaker(1, 1);
-    record_match(&mut handshaker, 3, 10, 10);
+    record_progress(&mut handshaker, 3, 10, 10);
     let check =
         |handshaker: &mut Handshaker, last_index| rejection_for_boot(handshaker, 1, 3, last_index);
     assert_eq!(check(&mut handshaker, 9), Some(HelloRejection::OUTDATED));
@@ -142,23 +146,23 @@ fn match_indexes_are_kept_for_members_and_nodes_in_latest_report() {
     let members = Configuration::new(vec![info]);
     for node_id in 2..100 {
         let peer = PeerMatch { member: member(node_id), matched: Index(5), boot: Boot(1) };
-        handshaker.record_matches(Term(3), Index(5), &[peer], &members);
+        handshaker.record_progress(Term(3), Index(5), &[peer], &members);
     }
-    let known: Vec<Member> = handshaker.matches.keys().copied().collect();
+    let known: Vec<Member> = handshaker.peer_progress.keys().copied().collect();
     assert_eq!(known, [member(2), member(99)]);
     // A heartbeat without a report changes nothing.
-    handshaker.record_matches(Term(3), Index(6), &[], &members);
-    let known: Vec<Member> = handshaker.matches.keys().copied().collect();
+    handshaker.record_progress(Term(3), Index(6), &[], &members);
+    let known: Vec<Member> = handshaker.peer_progress.keys().copied().collect();
     assert_eq!(known, [member(2), member(99)]);
 }
 
 #[test]
 fn entries_acknowledged_before_first_commit_may_be_discarded() {
     let mut handshaker = handshaker(1, 1);
-    record_match(&mut handshaker, 3, 1, 2);
-    assert_eq!(rejection(&mut handshaker, 3, 1), None);
-    record_match(&mut handshaker, 3, 2, 2);
-    assert_eq!(rejection(&mut handshaker, 3, 1), Some(HelloRejection::REGRESSED));
+    record_progress(&mut handshaker, 3, 1, 2);
+    assert_eq!(rejection_after_restart(&mut handshaker, 3, 1), None);
+    record_progress(&mut handshaker, 3, 2, 2);
+    assert_eq!(rejection_after_restart(&mut handshaker, 3, 1), Some(HelloRejection::REGRESSED));
 }
 
 #[test]

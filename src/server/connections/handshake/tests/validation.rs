@@ -104,30 +104,30 @@ fn each_mismatch_has_its_own_rejection_code() {
 #[test]
 fn node_excluded_from_later_epoch_is_rejected_and_detects_it() {
     let members = members();
-    let old = member_state(&members, 20);
-    let new = LocalState { cluster: Some((CLUSTER, Epoch(2))), ..member_state(&members, 21) };
+    let old_epoch = member_state(&members, 20);
+    let new_epoch = LocalState { cluster: Some((CLUSTER, Epoch(2))), ..member_state(&members, 21) };
     let (mut node1, mut node2) = (handshaker(1), handshaker(2));
-    let hello = node2.build_hello(NodeId::new(1), &old);
-    let error = node1.check_hello(&hello, &new).unwrap_err();
+    let hello = node2.build_hello(NodeId::new(1), &old_epoch);
+    let error = node1.check_hello(&hello, &new_epoch).unwrap_err();
     assert_eq!(error.code, HelloRejection::WRONG_EPOCH);
     for part in ["epoch 2", "without node 2", "epoch 1", "raft-ctl recover apply"] {
         assert!(error.message.contains(part), "{part}: {}", error.message);
     }
-    let reply = node1.build_reply(&hello, &new, Some(&error));
-    assert!(node2.is_superseded_by(&reply.party, &old));
-    assert!(!node1.is_superseded_by(&hello.party, &new));
+    let reply = node1.build_reply(&hello, &new_epoch, Some(&error));
+    assert!(node2.is_superseded_by(&reply.party, &old_epoch));
+    assert!(!node1.is_superseded_by(&hello.party, &new_epoch));
     // The rejection is the same in the other direction, but only one of the two nodes was excluded.
-    let hello = node1.build_hello(NodeId::new(2), &new);
-    let error = node2.check_hello(&hello, &old).unwrap_err();
+    let hello = node1.build_hello(NodeId::new(2), &new_epoch);
+    let error = node2.check_hello(&hello, &old_epoch).unwrap_err();
     assert!(error.message.contains("node 1 is in epoch 2"), "{}", error.message);
-    assert!(node2.is_superseded_by(&hello.party, &old));
+    assert!(node2.is_superseded_by(&hello.party, &old_epoch));
     // Non-members and nodes of other clusters can't supersede this node.
     let mut peer = hello.party;
     peer.member = Some(member(1, 9));
-    assert!(!node2.is_superseded_by(&peer, &old));
+    assert!(!node2.is_superseded_by(&peer, &old_epoch));
     peer.member = Some(member(1, 100));
     peer.cluster = Some(ClusterId(8));
-    assert!(!node2.is_superseded_by(&peer, &old));
+    assert!(!node2.is_superseded_by(&peer, &old_epoch));
     assert!(!node2.is_superseded_by(&peer, &empty_state()));
 }
 
@@ -186,8 +186,9 @@ fn absent_initial_member_is_admitted_until_removal_is_committed() {
         HelloRejection::REMOVED
     );
     // If another incarnation has filled the vacancy, this node must have been wiped.
-    let filled = MemberInfo { incarnation: Some(Incarnation(9)), ..before.members()[2].clone() };
-    let filled = before.transition_to(members_except(3).cloned().chain([filled]).collect());
+    let filled_slot =
+        MemberInfo { incarnation: Some(Incarnation(9)), ..before.members()[2].clone() };
+    let filled = before.transition_to(members_except(3).cloned().chain([filled_slot]).collect());
     let appended =
         LocalState { latest_config: Some((Index(9), &filled)), ..member_state(&before, 20) };
     assert_eq!(
@@ -347,7 +348,7 @@ fn member_that_lost_acknowledged_entries_is_rejected() {
     let check = |boot: u64, term: u64, last_index: u64| {
         let mut node1 = handshaker(1);
         let peer = PeerMatch { member: member(2, 100), matched: Index(15), boot: Boot(2) };
-        node1.record_matches(Term(4), Index(10), &[peer], &members);
+        node1.record_progress(Term(4), Index(10), &[peer], &members);
         let mut hello = handshaker(2).build_hello(NodeId::new(1), &local);
         hello.party.boot = Boot(boot);
         hello.party.term = Term(term);
@@ -368,7 +369,7 @@ fn member_that_lost_acknowledged_entries_is_rejected() {
 
 #[test]
 fn client_cluster_id_is_optional_but_must_match() {
-    let client = |cluster| {
+    let check_client_hello = |cluster| {
         check_modified_hello(|hello| {
             hello.purpose = ConnectionKind::Client;
             hello.party.member = None;
@@ -376,9 +377,9 @@ fn client_cluster_id_is_optional_but_must_match() {
             hello.party.cluster_name = String::new();
         })
     };
-    assert_eq!(client(None), Ok(PeerRelation::SameCluster));
-    assert_eq!(client(Some(CLUSTER)), Ok(PeerRelation::SameCluster));
-    assert_eq!(client(Some(ClusterId(8))), Err(HelloRejection::WRONG_CLUSTER));
+    assert_eq!(check_client_hello(None), Ok(PeerRelation::SameCluster));
+    assert_eq!(check_client_hello(Some(CLUSTER)), Ok(PeerRelation::SameCluster));
+    assert_eq!(check_client_hello(Some(ClusterId(8))), Err(HelloRejection::WRONG_CLUSTER));
 }
 
 #[test]

@@ -14,7 +14,7 @@ pub(in crate::kv::records) struct PageBuilder {
     /// The values that aren't stored inline, indexed by position, up to the last key that has one.
     external_values: Vec<Value>,
     /// Scratch space for assembling a page.
-    buffer: Vec<u8>,
+    scratch: Vec<u8>,
 }
 
 /// The concatenated keys, or the concatenated records, of the page being built.
@@ -58,22 +58,22 @@ impl PageBuilder {
 
     /// Returns a page with the keys added so far, and resets the builder.
     pub(in crate::kv::records) fn finish(&mut self) -> Page {
-        let PageBuilder { keys, records, external_values, buffer } = self;
+        let PageBuilder { keys, records, external_values, scratch } = self;
         let key_count = keys.end_offsets.len();
         if !external_values.is_empty() {
             external_values.resize(key_count, Value::Empty);
         }
-        buffer.clear();
-        buffer.push(key_count as u8);
+        scratch.clear();
+        scratch.push(key_count as u8);
         let mut start = header_len(key_count);
         for cells in [&mut *keys, &mut *records] {
-            buffer.extend(
+            scratch.extend(
                 cells.end_offsets.drain(..).flat_map(|end| ((start + end) as u16).to_le_bytes()),
             );
             start += cells.bytes.len();
         }
-        buffer.append(&mut keys.bytes);
-        buffer.append(&mut records.bytes);
-        Page::from_bytes(buffer, mem::take(external_values))
+        scratch.append(&mut keys.bytes);
+        scratch.append(&mut records.bytes);
+        Page::from_bytes(scratch, mem::take(external_values))
     }
 }

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use super::{COUNT_BYTES, OFFSET_BYTES, PageCells, TABLE_BYTES_PER_KEY, header_len};
+use super::{KEY_COUNT_BYTES, OFFSET_BYTES, PageCells, TABLE_BYTES_PER_KEY, header_len};
 
 /// An entry of the page's offset table: where one cell (a key or a record) ends.
 type EndOffset = [u8; OFFSET_BYTES];
@@ -67,7 +67,7 @@ pub(super) fn insert(
 
 /// The offset table of a page with `key_count` keys.
 fn offset_table(bytes: &mut [u8], key_count: usize) -> &mut [EndOffset] {
-    let (offsets, _) = bytes[COUNT_BYTES..header_len(key_count)].as_chunks_mut();
+    let (offsets, _) = bytes[KEY_COUNT_BYTES..header_len(key_count)].as_chunks_mut();
     offsets
 }
 

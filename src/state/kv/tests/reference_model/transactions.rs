@@ -17,10 +17,10 @@ impl ReferenceModel {
         session: Option<&[u8]>,
         value_budget: &mut usize,
     ) -> Response<'static> {
-        let (before, budget_before) = (self.clone(), *value_budget);
+        let (savepoint, budget_before) = (self.clone(), *value_budget);
         let response = self.transact_without_rollback(transaction, session, value_budget);
         if let Response::Refused(_) = response {
-            (*self, *value_budget) = (before, budget_before);
+            (*self, *value_budget) = (savepoint, budget_before);
         }
         response
     }
@@ -33,18 +33,18 @@ impl ReferenceModel {
         value_budget: &mut usize,
     ) -> Response<'static> {
         let mut matched = true;
-        for Condition { key, sign, operand } in transaction.conditions() {
-            let order = match self.compare(key, operand) {
-                Ok(order) => order,
+        for Condition { key, sign: op, operand } in transaction.conditions() {
+            let ordering = match self.compare(key, operand) {
+                Ok(ordering) => ordering,
                 Err(rejection) => return Response::Refused(rejection),
             };
-            matched = order.is_some_and(|order| match sign {
-                CompareOp::Equal => order.is_eq(),
-                CompareOp::NotEqual => order.is_ne(),
-                CompareOp::Less => order.is_lt(),
-                CompareOp::Greater => order.is_gt(),
-                CompareOp::AtMost => order.is_le(),
-                CompareOp::AtLeast => order.is_ge(),
+            matched = ordering.is_some_and(|ordering| match op {
+                CompareOp::Equal => ordering.is_eq(),
+                CompareOp::NotEqual => ordering.is_ne(),
+                CompareOp::Less => ordering.is_lt(),
+                CompareOp::Greater => ordering.is_gt(),
+                CompareOp::AtMost => ordering.is_le(),
+                CompareOp::AtLeast => ordering.is_ge(),
             });
             if !matched {
                 break;
@@ -64,16 +64,16 @@ impl ReferenceModel {
                     if self.find_open_session(session).is_none() {
                         return Response::Refused(CommandRejection::SessionForgotten);
                     }
-                    let lifetime = ExpiryPolicy::Session;
-                    let operation = Operation::PutFor { key, value, lifetime };
+                    let policy = ExpiryPolicy::Session;
+                    let operation = Operation::PutFor { key, value, lifetime: policy };
                     self.apply_operation(&operation, Some(session), value_budget)
                 }
-                Action::DeleteRange { from, to, most } => {
+                Action::DeleteRange { from, to, most: limit } => {
                     let in_range = |key: &[u8]| key >= from && (to.is_empty() || key < to);
-                    let range = self.map.keys().filter(|key| in_range(key)).take(most as usize);
-                    let range: Vec<Vec<u8>> = range.cloned().collect();
-                    range.iter().for_each(|key| _ = self.remove_key(key));
-                    Response::Deleted { existed: !range.is_empty() }
+                    let keys = self.map.keys().filter(|key| in_range(key)).take(limit as usize);
+                    let keys: Vec<Vec<u8>> = keys.cloned().collect();
+                    keys.iter().for_each(|key| _ = self.remove_key(key));
+                    Response::Deleted { existed: !keys.is_empty() }
                 }
                 Action::Attempt(operation) => {
                     responses.push(self.apply_operation(&operation, session, value_budget));
@@ -120,12 +120,15 @@ impl ReferenceModel {
                 };
                 Some(current.cmp(&(mod_index.0, expires_at.0)))
             }
-            Comparand::Range { to, keys, newest } => {
+            Comparand::Range { to, keys: key_count, newest: max_mod_index } => {
                 let in_range = |current: &[u8]| current >= key && (to.is_empty() || current < to);
                 let range = self.map.iter().filter(|(current, _)| in_range(current));
-                let indexes: Vec<u64> = range.map(|(_, (.., index))| *index).collect();
-                let highest = indexes.iter().max().copied().unwrap_or(0);
-                Some((indexes.len() as u32, highest).cmp(&(keys, newest.0)))
+                let mod_indexes: Vec<u64> = range.map(|(_, (.., index))| *index).collect();
+                let actual_max_mod_index = mod_indexes.iter().max().copied().unwrap_or(0);
+                Some(
+                    (mod_indexes.len() as u32, actual_max_mod_index)
+                        .cmp(&(key_count, max_mod_index.0)),
+                )
             }
             Comparand::SessionOpened(time) => {
                 let opened_at = self.find_open_session(key).map_or(0, |session| session.opened_at);

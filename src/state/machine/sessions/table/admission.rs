@@ -66,12 +66,12 @@ impl SessionTable {
     }
 
     /// Evicts the session's responses below the sequence number of `header`, lowest first, until
-    /// `bytes` are freed or none remain.
-    fn evict_responses(&mut self, header: &SessionHeader<'_>, bytes: u64, now: EntryStamp) {
+    /// `excess_bytes` are freed or none remain.
+    fn evict_responses(&mut self, header: &SessionHeader<'_>, excess_bytes: u64, now: EntryStamp) {
         let session = self.by_name.get(header.id.name).expect("the session just cached a response");
         let (mut lowest_seq, mut freed_bytes) = (session.lowest_seq, 0);
         for (&seq, cached) in session.responses.iter() {
-            if seq >= header.number || freed_bytes >= bytes {
+            if seq >= header.number || freed_bytes >= excess_bytes {
                 break;
             }
             freed_bytes += cached.charged_bytes();

@@ -30,14 +30,14 @@ fn ca_params(host: &str) -> CertificateParams {
     params
 }
 
-/// Lists a mock server that presents `server_cert`, with `trusted` in the CA bundle that `variable`
+/// Lists a mock server that presents `server_cert`, with `trusted_cert` in the CA bundle that `env_var`
 /// names. Returns the error message if no request reaches the server.
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, as for the nodes")]
-fn connect(
+fn try_tls_connection(
     server_cert: &Certificate,
     key: &KeyPair,
-    variable: &'static str,
-    trusted: &Certificate,
+    env_var: &'static str,
+    trusted_cert: &Certificate,
 ) -> Result<(), String> {
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let config =
@@ -49,62 +49,72 @@ fn connect(
             .expect("the key should match the certificate");
     let mock = MockS3::start_with(Some(Arc::new(config)));
     let bundle = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
-    fs::write(&bundle, trusted.pem()).expect("failed to write the file");
-    let errors = list_error(&mock.archive().with_env(variable, &bundle.path().to_string_lossy()));
-    if mock.request_count(Operation::List) > 0 { Ok(()) } else { Err(errors) }
+    fs::write(&bundle, trusted_cert.pem()).expect("failed to write the file");
+    let stderr = list_error(&mock.archive().with_env(env_var, &bundle.path().to_string_lossy()));
+    if mock.request_count(Operation::List) > 0 { Ok(()) } else { Err(stderr) }
 }
 
 /// Returns an archive that is reached through a proxy. The mock acts as both proxy and server.
-fn through_proxy(mock: &MockS3) -> Archive {
+fn proxied_archive(mock: &MockS3) -> Archive {
     Archive::in_bucket(&format!("http://localhost:{}", mock.address().port()))
         .with_env("ALL_PROXY", &format!("http://ann:secret@{}", mock.address()))
         .with_env("NO_PROXY", "")
 }
 
 #[test]
-fn cas_in_bundle_are_trusted() {
+fn certificate_authority_in_bundle_is_trusted() {
     let issuer = Issuer::new(ca_params("authority"), KeyPair::generate().unwrap());
-    let trusted = ca_params("authority").self_signed(issuer.key()).unwrap();
+    let trusted_cert = ca_params("authority").self_signed(issuer.key()).unwrap();
     let key = KeyPair::generate().unwrap();
     let issue = |host: &str| {
         CertificateParams::new([host.to_owned()]).unwrap().signed_by(&key, &issuer).unwrap()
     };
-    for variable in ["SSL_CERT_FILE", "AWS_CA_BUNDLE"] {
-        assert_eq!(connect(&issue(HOST), &key, variable, &trusted), Ok(()), "{variable}");
+    for env_var in ["SSL_CERT_FILE", "AWS_CA_BUNDLE"] {
+        assert_eq!(
+            try_tls_connection(&issue(HOST), &key, env_var, &trusted_cert),
+            Ok(()),
+            "{env_var}"
+        );
     }
-    let errors = connect(&issue("other"), &key, "AWS_CA_BUNDLE", &trusted).unwrap_err();
-    assert_contains(&errors, &[CERTIFICATE_ERROR]);
+    let stderr =
+        try_tls_connection(&issue("other"), &key, "AWS_CA_BUNDLE", &trusted_cert).unwrap_err();
+    assert_contains(&stderr, &[CERTIFICATE_ERROR]);
 }
 
 #[test]
 fn bundle_without_certificates_is_an_error() {
     let mock = MockS3::start();
     for file in ["missing.pem", "/dev/null"] {
-        let errors = list_error(&mock.archive().with_env("AWS_CA_BUNDLE", file));
-        assert_contains(&errors, &["AWS_CA_BUNDLE", file]);
+        let stderr = list_error(&mock.archive().with_env("AWS_CA_BUNDLE", file));
+        assert_contains(&stderr, &["AWS_CA_BUNDLE", file]);
     }
 }
 
 #[test]
 fn self_signed_certificate_must_be_trusted_valid_and_match_host() {
     let key = KeyPair::generate().unwrap();
-    let good = ca_params(HOST).self_signed(&key).unwrap();
-    for variable in ["SSL_CERT_FILE", "AWS_CA_BUNDLE"] {
-        assert_eq!(connect(&good, &key, variable, &good), Ok(()), "{variable}");
+    let valid_cert = ca_params(HOST).self_signed(&key).unwrap();
+    for env_var in ["SSL_CERT_FILE", "AWS_CA_BUNDLE"] {
+        assert_eq!(
+            try_tls_connection(&valid_cert, &key, env_var, &valid_cert),
+            Ok(()),
+            "{env_var}"
+        );
     }
 
-    let other = ca_params(HOST).self_signed(&KeyPair::generate().unwrap()).unwrap();
-    let errors = connect(&good, &key, "AWS_CA_BUNDLE", &other).unwrap_err();
-    assert_contains(&errors, &[CERTIFICATE_ERROR, "AWS_CA_BUNDLE"]);
+    let unrelated_cert = ca_params(HOST).self_signed(&KeyPair::generate().unwrap()).unwrap();
+    let stderr =
+        try_tls_connection(&valid_cert, &key, "AWS_CA_BUNDLE", &unrelated_cert).unwrap_err();
+    assert_contains(&stderr, &[CERTIFICATE_ERROR, "AWS_CA_BUNDLE"]);
 
     let mut expired = ca_params(HOST);
     expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
     let mut not_yet_valid = ca_params(HOST);
     not_yet_valid.not_before = rcgen::date_time_ymd(3001, 1, 1);
     for params in [expired, not_yet_valid, ca_params("other")] {
-        let bad = params.self_signed(&key).unwrap();
+        let invalid_cert = params.self_signed(&key).unwrap();
         assert_contains(
-            &connect(&bad, &key, "AWS_CA_BUNDLE", &bad).unwrap_err(),
+            &try_tls_connection(&invalid_cert, &key, "AWS_CA_BUNDLE", &invalid_cert).unwrap_err(),
             &[CERTIFICATE_ERROR],
         );
     }
@@ -116,7 +126,7 @@ fn virtual_hosted_addressing_is_used_only_on_request() {
         [("", "localhost", "/backups/"), ("virtual", "backups.localhost", "/")]
     {
         let mock = MockS3::start();
-        list_error(&through_proxy(&mock).with_env("AWS_S3_ADDRESSING_STYLE", style));
+        list_error(&proxied_archive(&mock).with_env("AWS_S3_ADDRESSING_STYLE", style));
         let port = mock.address().port();
         assert_eq!(mock.requests(Operation::List)[0].url, format!("http://{host}:{port}{path}"));
     }
@@ -127,12 +137,12 @@ fn error_mentions_proxy_without_its_password() {
     let mock = MockS3::start();
     for fault in [Fault::DropResponse, Fault::Reject(407, "Login")] {
         mock.inject_faults(move |_| Some(fault));
-        let errors = list_error(&through_proxy(&mock));
-        assert_contains(&errors, &[&format!("through the proxy {}", mock.address())]);
-        assert!(!errors.contains("secret"), "{errors}");
+        let stderr = list_error(&proxied_archive(&mock));
+        assert_contains(&stderr, &[&format!("through the proxy {}", mock.address())]);
+        assert!(!stderr.contains("secret"), "{stderr}");
     }
-    let errors = list_error(&through_proxy(&mock).with_env("NO_PROXY", "localhost"));
-    assert!(!errors.contains("proxy"), "{errors}");
+    let stderr = list_error(&proxied_archive(&mock).with_env("NO_PROXY", "localhost"));
+    assert!(!stderr.contains("proxy"), "{stderr}");
 }
 
 #[test]
@@ -141,7 +151,7 @@ fn archiver_exits_within_seconds_if_server_never_responds() {
     let mock = MockS3::start();
     mock.inject_faults(|_| Some(Fault::DropResponse));
     let mut archiver = mock.archive().start_archiver(&cluster, "");
-    let start = Instant::now();
+    let started_at = Instant::now();
     archiver.expect_exit(3, &["can't be listed"]);
-    assert!(start.elapsed() < Duration::from_secs(9));
+    assert!(started_at.elapsed() < Duration::from_secs(9));
 }

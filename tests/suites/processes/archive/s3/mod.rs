@@ -10,14 +10,14 @@ use super::{Archive, put_mebibytes};
 const BUCKET: &str = "backups";
 
 /// The archive's key prefix. It contains characters that must be escaped in URLs and XML.
-const PREFIX: &str = "our+cluster&co/";
+const KEY_PREFIX: &str = "our+cluster&co/";
 
 /// A data size that needs more than one part in a multipart upload.
-const TWO_PARTS_MEBIBYTES: usize = 17;
+const MULTIPART_SIZE_MIB: usize = 17;
 
 impl Archive {
     fn in_bucket(endpoint: &str) -> Archive {
-        Archive { target: format!("s3://{BUCKET}/{PREFIX}"), ..Archive::local() }
+        Archive { target: format!("s3://{BUCKET}/{KEY_PREFIX}"), ..Archive::local() }
             .with_env("AWS_ENDPOINT_URL_S3", endpoint)
             .with_env("AWS_ACCESS_KEY_ID", "test")
             .with_env("AWS_SECRET_ACCESS_KEY", "right")

@@ -12,9 +12,9 @@ use raft_test_cluster::harness::{
 };
 use rustix::process::Signal;
 
-use super::{Archive, TWO_PARTS_MEBIBYTES, put_mebibytes};
+use super::{Archive, MULTIPART_SIZE_MIB, put_mebibytes};
 
-const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
+const S3_IDENTITIES_JSON: &str = r#"{"identities": [{"name": "test", "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "test", "secretKey": "right"}]}]}"#;
 
 /// The addresses of the server's components. Each also uses its port + 10,000.
@@ -28,7 +28,7 @@ struct SeaweedFs {
 impl SeaweedFs {
     fn new(cluster: &Cluster) -> SeaweedFs {
         fs::create_dir(cluster.directory().join("weed")).expect("failed to create the directory");
-        fs::write(cluster.directory().join("s3.json"), IDENTITIES)
+        fs::write(cluster.directory().join("s3.json"), S3_IDENTITIES_JSON)
             .expect("failed to write the file");
         let address = || SocketAddr::new(cluster.address(1).0, cluster.allocate_port());
         SeaweedFs { master: address(), volume: address(), filer: address(), s3: address() }
@@ -47,7 +47,7 @@ impl SeaweedFs {
             self.filer.port(),
             self.s3.port()
         );
-        let process = cluster.launch(shell(cluster, &line), "SeaweedFS");
+        let process = cluster.launch(shell_command(cluster, &line), "SeaweedFS");
         wait_until("SeaweedFS to listen", || TcpStream::connect(self.s3).is_ok());
         process
     }
@@ -55,12 +55,12 @@ impl SeaweedFs {
     fn run_admin_command(&self, cluster: &Cluster, command: &str) {
         let line =
             format!("echo '{command}' | weed shell -master={} -filer={}", self.master, self.filer);
-        run(&mut shell(cluster, &line)).expect_code(0);
+        run(&mut shell_command(cluster, &line)).expect_code(0);
     }
 }
 
 /// A shell that finds `weed`, and leaves all files in the cluster's directory.
-fn shell(cluster: &Cluster, line: &str) -> Command {
+fn shell_command(cluster: &Cluster, line: &str) -> Command {
     let bin_dir = repo_path("target/seaweedfs/bin");
     let path = format!("{}:{}", bin_dir.display(), env::var("PATH").unwrap_or_default());
     let mut command = Command::new("sh");
@@ -106,7 +106,7 @@ fn start_stalling_proxy(server: SocketAddr) -> io::Result<(SocketAddr, Receiver<
 fn all_periods_restore_after_server_archiver_and_leader_failures() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
     let server = SeaweedFs::new(&cluster);
-    let mut weed = server.start(&cluster);
+    let mut server_process = server.start(&cluster);
     server.run_admin_command(&cluster, "s3.bucket.create -name backups");
     archive_at(server.s3, "wrong")
         .start_archiver(&cluster, "")
@@ -114,7 +114,7 @@ fn all_periods_restore_after_server_archiver_and_leader_failures() {
     let archive = archive_at(server.s3, "right");
     let mut client = cluster.client();
 
-    put_mebibytes(&cluster, TWO_PARTS_MEBIBYTES);
+    put_mebibytes(&cluster, MULTIPART_SIZE_MIB);
     let (proxy, stalled_rx) = start_stalling_proxy(server.s3).unwrap();
     let mut archiver = archive_at(proxy, "right").start_archiver(&cluster, "");
     stalled_rx.recv_timeout(WAIT_TIMEOUT).expect("the upload of the full backup should stall");
@@ -123,19 +123,19 @@ fn all_periods_restore_after_server_archiver_and_leader_failures() {
     archiver = archive.start_archiver(&cluster, "");
     archive.wait_until_caught_up(&cluster);
 
-    weed.freeze();
+    server_process.freeze();
     client.put_until_acked("while-paused", "yes");
     archiver.wait_for_output("timeout");
-    weed.signal(Signal::CONT);
+    server_process.signal(Signal::CONT);
     archive.wait_until_caught_up(&cluster);
 
-    weed.kill();
+    server_process.kill();
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
     client.put_until_acked("while-down", "yes");
     archiver.wait_for_output("refused");
     cluster.start_all();
-    let _weed = server.start(&cluster);
+    let _server_process = server.start(&cluster);
     archive.wait_until_caught_up(&cluster);
 
     // Make the bucket read-only, as the server does when a bucket exceeds its quota.

@@ -9,15 +9,15 @@ use super::mock::Fault::{
 };
 use super::mock::MockS3;
 use super::mock::Operation::{AbortUpload, CompleteUpload, CreateUpload, Get, List, Put, PutPart};
-use super::{TWO_PARTS_MEBIBYTES, put_mebibytes};
+use super::{MULTIPART_SIZE_MIB, put_mebibytes};
 
 const STORED_MESSAGE: &str = "stored a full backup";
 const FAILED_MESSAGE: &str = "can't be";
 const RESTORE_COMMAND: &str = "restore restored.snap --force";
 
-fn cluster_with_data(mebibytes: usize) -> Cluster {
+fn cluster_with_data(size_mib: usize) -> Cluster {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-    put_mebibytes(&cluster, mebibytes);
+    put_mebibytes(&cluster, size_mib);
     cluster
 }
 
@@ -47,7 +47,7 @@ fn small_archive() -> (MockS3, Cluster) {
 
 #[test]
 fn responses_may_have_google_namespace_or_none() {
-    let cluster = cluster_with_data(TWO_PARTS_MEBIBYTES);
+    let cluster = cluster_with_data(MULTIPART_SIZE_MIB);
     for namespace in ["xmlns='http://doc.s3.amazonaws.com/2006-03-01'", ""] {
         let mock = MockS3::start();
         mock.set_namespace(namespace);
@@ -62,10 +62,10 @@ fn backup_base_command_fails_if_target_drops_upload() {
     mock.inject_faults(|request| {
         (request.operation == Put && request.path.contains("bases/")).then_some(Discard)
     });
-    let ran = mock.archive().run(&cluster, "base");
-    assert_contains(&ran.stderr, &["the target is missing the new full backup"]);
-    assert!(!ran.stdout.contains(STORED_MESSAGE), "{}", ran.stdout);
-    ran.expect_code(4);
+    let output = mock.archive().run(&cluster, "base");
+    assert_contains(&output.stderr, &["the target is missing the new full backup"]);
+    assert!(!output.stdout.contains(STORED_MESSAGE), "{}", output.stdout);
+    output.expect_code(4);
 
     mock.inject_faults(|_| None);
     assert_contains(&mock.archive().run(&cluster, "base").expect_code(0), &[STORED_MESSAGE]);
@@ -85,7 +85,7 @@ fn listing_is_complete_despite_truncated_page() {
 fn part_is_retried_after_request_timeout() {
     let mock = MockS3::start();
     mock.fail_once(&[(PutPart, Reject(400, "RequestTimeout"))]);
-    assert_first_backup_succeeds(&mock, &cluster_with_data(TWO_PARTS_MEBIBYTES));
+    assert_first_backup_succeeds(&mock, &cluster_with_data(MULTIPART_SIZE_MIB));
     assert_eq!(mock.request_count(CreateUpload), 1);
     assert_eq!(mock.request_count(PutPart), 3);
 }
@@ -95,7 +95,7 @@ fn request_is_retried_after_error_with_status_200() {
     let mock = MockS3::start();
     let operations = [Put, CreateUpload, PutPart, CompleteUpload];
     mock.fail_once(&operations.map(|operation| (operation, Reject(200, "InternalError"))));
-    assert_first_backup_succeeds(&mock, &cluster_with_data(TWO_PARTS_MEBIBYTES));
+    assert_first_backup_succeeds(&mock, &cluster_with_data(MULTIPART_SIZE_MIB));
     assert_eq!(mock.request_count(CompleteUpload), 2);
     let uploads = mock.requests(Put);
     assert!(uploads[1..].iter().any(|later| later.path == uploads[0].path));
@@ -105,19 +105,19 @@ fn request_is_retried_after_error_with_status_200() {
 fn full_backup_survives_throttling_with_few_requests() {
     const THROTTLE_TIME: Duration = Duration::from_secs(3);
     let mock = MockS3::start();
-    let mut since = None;
+    let mut throttled_since = None;
     mock.inject_faults(move |request| {
         let is_throttled = request.operation == PutPart
-            && since.get_or_insert_with(Instant::now).elapsed() < THROTTLE_TIME;
+            && throttled_since.get_or_insert_with(Instant::now).elapsed() < THROTTLE_TIME;
         is_throttled.then_some(Reject(503, "SlowDown"))
     });
-    assert_first_backup_succeeds(&mock, &cluster_with_data(TWO_PARTS_MEBIBYTES));
+    assert_first_backup_succeeds(&mock, &cluster_with_data(MULTIPART_SIZE_MIB));
     assert!(mock.request_count(PutPart) < 12);
 }
 
 #[test]
 fn vanished_upload_succeeds_only_if_object_exists() {
-    let cluster = cluster_with_data(TWO_PARTS_MEBIBYTES);
+    let cluster = cluster_with_data(MULTIPART_SIZE_MIB);
     let mock = MockS3::start();
     mock.set_write_only(true);
     mock.fail_once(&[(CompleteUpload, DropResponse)]);
@@ -136,7 +136,7 @@ fn rejection_is_reported_if_server_disconnects_during_body() {
     mock.inject_faults(|request| {
         (request.operation == PutPart).then_some(RejectEarly(403, "QuotaExceeded"))
     });
-    let output = try_full_backup(&mock, &cluster_with_data(TWO_PARTS_MEBIBYTES));
+    let output = try_full_backup(&mock, &cluster_with_data(MULTIPART_SIZE_MIB));
     assert_contains(&output, &["403 QuotaExceeded"]);
 }
 
@@ -155,9 +155,9 @@ fn interrupted_download_resumes_at_offset() {
     let (mock, cluster) = small_archive();
     mock.inject_faults(|request| request.path.ends_with(".snap").then_some(TruncateAfter(400_000)));
     mock.archive().run(&cluster, RESTORE_COMMAND).expect_code(0);
-    let mut resumed = mock.requests(Get);
-    resumed.retain(|request| request.headers.contains_key("if-match"));
-    let ranges = Vec::from_iter(resumed.iter().map(|request| &request.headers["range"]));
+    let mut resumed_requests = mock.requests(Get);
+    resumed_requests.retain(|request| request.headers.contains_key("if-match"));
+    let ranges = Vec::from_iter(resumed_requests.iter().map(|request| &request.headers["range"]));
     assert_eq!(ranges, ["bytes=400000-", "bytes=800000-"]);
 }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq, x25519};
 use bytes::Bytes;
-use raft_archive::{CheckedResult, Decrypt, FileError, FileErrorKind, FileName, KeySetId, Upload};
+use raft_archive::{Decrypt, FileError, FileErrorKind, FileName, FileReadResult, KeySetId, Upload};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::error::CliError;
@@ -20,7 +20,7 @@ pub(crate) const MISSING_KEY_HINT: &str =
 pub(crate) struct Recipients {
     keys: Vec<PublicKey>,
     /// Identifies the set of keys. `None` if the set is empty.
-    pub(crate) id: Option<KeySetId>,
+    pub(crate) key_set_id: Option<KeySetId>,
 }
 
 type PublicKey = Box<dyn Recipient + Send + Sync>;
@@ -40,7 +40,8 @@ impl Recipients {
                 .hint("`age-keygen -o FILE` creates a private key, and prints its public key")
         })?;
         let checksums = args.iter().map(|arg| crc32fast::hash(arg.as_bytes()));
-        let recipients = Recipients { keys, id: checksums.reduce(u32::wrapping_add).map(KeySetId) };
+        let recipients =
+            Recipients { keys, key_set_id: checksums.reduce(u32::wrapping_add).map(KeySetId) };
         // age doesn't mix classic keys with post-quantum ones.
         if !args.is_empty()
             && let Err(error) = recipients.encrypt(io::sink())
@@ -102,13 +103,13 @@ impl Identities {
 }
 
 impl Decrypt for Identities {
-    fn decrypt(&self, name: &FileName, content: Bytes) -> CheckedResult<Bytes> {
+    fn decrypt(&self, name: &FileName, content: Bytes) -> FileReadResult<Bytes> {
         self.require_key_for(name)?;
         let mut plaintext = Vec::new();
         let input = self.decrypt_reader(Box::new(io::Cursor::new(content)));
         Ok(match input.and_then(|mut input| input.read_to_end(&mut plaintext)) {
             Ok(_) => Ok(plaintext.into()),
-            Err(error) => Err(decryption_issue(name, &error)),
+            Err(error) => Err(decryption_error(name, &error)),
         })
     }
 }
@@ -129,7 +130,7 @@ impl Upload for EncryptedUpload<'_> {
     }
 }
 
-pub(super) fn decryption_issue(name: &FileName, error: &io::Error) -> FileError {
+pub(super) fn decryption_error(name: &FileName, error: &io::Error) -> FileError {
     let is_key_missing = error.kind() == io::ErrorKind::PermissionDenied;
     FileError::new(
         if is_key_missing { FileErrorKind::Undecryptable } else { FileErrorKind::Corrupt },

@@ -63,10 +63,11 @@ impl From<ArchiveError> for CliError {
                 .hint("choose one with --timeline; `raft-ctl backup ls` shows them"),
             ArchiveError::AmbiguousTime { .. } => with_code(ErrorCode::Usage)
                 .hint("give an index; `raft-ctl backup log` shows the entries"),
-            ArchiveError::Unrestorable { file_errors, reached, .. } => {
-                let is_key_missing =
-                    file_errors.iter().any(|issue| issue.kind == FileErrorKind::Undecryptable);
-                let hint = match reached {
+            ArchiveError::Unrestorable { file_errors, last_restorable, .. } => {
+                let is_key_missing = file_errors
+                    .iter()
+                    .any(|file_error| file_error.kind == FileErrorKind::Undecryptable);
+                let hint = match last_restorable {
                     _ if is_key_missing => MISSING_KEY_HINT.to_owned(),
                     Some((index, time)) => format!(
                         "nothing was written; the last moment before that is {time}: use --until {index}"

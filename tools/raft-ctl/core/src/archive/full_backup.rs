@@ -6,10 +6,12 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::{env, process};
 
-use raft_archive::{ArchiveTarget, CheckedResult, ClusterHash, FileError, FileErrorKind, FileName};
+use raft_archive::{
+    ArchiveTarget, ClusterHash, FileError, FileErrorKind, FileName, FileReadResult,
+};
 use raft_storage::{RealDisk, SnapshotFile};
 
-use super::encryption::{Identities, decryption_issue};
+use super::encryption::{Identities, decryption_error};
 use crate::error::CliError;
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -40,7 +42,7 @@ impl FullBackupFile {
         name: &FileName,
         identities: &Identities,
         on_progress: &mut dyn FnMut(u64),
-    ) -> CheckedResult<FullBackupFile> {
+    ) -> FileReadResult<FullBackupFile> {
         identities.require_key_for(name)?;
         let spool_dir =
             env::var_os("TMPDIR").map_or_else(|| DEFAULT_SPOOL_DIR.into(), PathBuf::from);
@@ -50,7 +52,7 @@ impl FullBackupFile {
         };
         let read_error = |error: io::Error| match error.kind() {
             io::ErrorKind::Other => Err(target.read_error(name, error)),
-            _ => Ok(Err(decryption_issue(name, &error))),
+            _ => Ok(Err(decryption_error(name, &error))),
         };
         let mut file = tempfile::tempfile_in(&spool_dir).map_err(write_error)?;
         let Some(input) = target.open(name)? else { return Ok(Err(FileError::deleted(name))) };
@@ -82,10 +84,10 @@ impl FullBackupFile {
 
     /// Verifies every byte, and checks that the content matches the file name.
     fn verify(self, name: &FileName) -> Result<Result<FullBackupFile, FileError>, CliError> {
-        let corruption_issue = |error| FileError::new(FileErrorKind::Corrupt, name, error);
+        let corruption_error = |error| FileError::new(FileErrorKind::Corrupt, name, error);
         let snapshot = match SnapshotFile::open(&RealDisk, &self.path())? {
             Ok(snapshot) => snapshot,
-            Err(error) => return Ok(Err(corruption_issue(error))),
+            Err(error) => return Ok(Err(corruption_error(error))),
         };
         let header = snapshot.header();
         if ClusterHash::from_bootstrap_entry(&header.founding.batch().bytes()) != name.cluster_hash
@@ -97,6 +99,6 @@ impl FullBackupFile {
             return Ok(Err(FileError::new(FileErrorKind::Swapped, name, message)));
         }
         let result = snapshot.read(&mut |_| Ok(()))?;
-        Ok(result.map(|()| self).map_err(corruption_issue))
+        Ok(result.map(|()| self).map_err(corruption_error))
     }
 }

@@ -16,7 +16,7 @@ use crate::output::{self, Output};
 use crate::progress::Progress;
 
 /// The scan page size, which is the maximum number of keys that one transaction may delete.
-const PAGE_KEYS: u32 = MAX_RANGE_KEYS as u32;
+const KEYS_PER_PAGE: u32 = MAX_RANGE_KEYS as u32;
 
 /// The result, as `--json` prints it.
 #[derive(Serialize)]
@@ -45,41 +45,42 @@ pub(super) fn command_line(context: &Context) -> String {
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let dry_run = context.global.dry_run;
     let mut summary =
-        CleanSummary { v: output::VERSION, outcome: "ok", dry_run, deleted: 0, kept: 0 };
-    let options = Options { consistency: Consistency::Linearizable, ..context.options() };
+        CleanSummary { v: output::JSON_VERSION, outcome: "ok", dry_run, deleted: 0, kept: 0 };
+    let options = Options { consistency: Consistency::Linearizable, ..context.client_options() };
     let result =
-        delete_all(&mut Client::from_setup(options.with_auth(&context.auth)), &mut summary);
-    let keys = output::pluralize(summary.deleted, "key", "keys");
+        delete_bench_keys(&mut Client::from_setup(options.with_auth(&context.auth)), &mut summary);
+    let deleted_keys = output::pluralize(summary.deleted, "key", "keys");
     if let Err(error) = result {
         let is_partial = summary.deleted > 0 && !dry_run;
-        let detail = is_partial.then(|| format!("deleted {keys} before; repeat it for the rest"));
+        let detail =
+            is_partial.then(|| format!("deleted {deleted_keys} before; repeat it for the rest"));
         return Err(diagnose::to_cli_error(&error, context).details(detail));
     }
     if out.is_json() {
         return out.print_json(&summary).map(|()| Exit::Success);
     }
-    out.print_line(format!("{} {keys}", if dry_run { "would delete" } else { "deleted" }))?;
+    out.print_line(format!("{} {deleted_keys}", if dry_run { "would delete" } else { "deleted" }))?;
     if summary.kept > 0 {
-        let kept = output::pluralize(summary.kept, "key", "keys");
+        let unrelated_keys = output::pluralize(summary.kept, "key", "keys");
         out.print_line(format!(
-            "kept {kept} under {} that no benchmark writes",
+            "kept {unrelated_keys} under {} that no benchmark writes",
             output::quote(KEY_PREFIX)
         ))?;
     }
     Ok(Exit::Success)
 }
 
-fn delete_all(client: &mut Client, summary: &mut CleanSummary) -> Result<(), ClientError> {
+fn delete_bench_keys(client: &mut Client, summary: &mut CleanSummary) -> Result<(), ClientError> {
     let mut progress = Progress::counter("keys");
-    let scan = Scan { prefix: KEY_PREFIX, limit: PAGE_KEYS, keys_only: true, ..Scan::ALL };
+    let scan = Scan { prefix: KEY_PREFIX, limit: KEYS_PER_PAGE, keys_only: true, ..Scan::ALL };
     let mut cursor = Some(Vec::new());
     while let Some(from) = cursor {
         let page = client.scan(&scan.next_page(&from))?.answer;
-        for adjacent in page.records.split(is_unrelated_key) {
+        for adjacent_records in page.records.split(is_unrelated_key) {
             if !summary.dry_run {
-                delete_range(client, adjacent)?;
+                delete_range(client, adjacent_records)?;
             }
-            summary.deleted += adjacent.len() as u64;
+            summary.deleted += adjacent_records.len() as u64;
         }
         summary.kept +=
             page.records.iter().filter(|record| is_unrelated_key(record)).count() as u64;
@@ -96,10 +97,16 @@ fn is_unrelated_key(record: &Record) -> bool {
 }
 
 /// Deletes a run of adjacent keys with one range deletion.
-fn delete_range(client: &mut Client, adjacent: &[Record]) -> Result<(), ClientError> {
-    let Some((first, last)) = adjacent.first().zip(adjacent.last()) else { return Ok(()) };
+fn delete_range(client: &mut Client, adjacent_records: &[Record]) -> Result<(), ClientError> {
+    let Some((first, last)) = adjacent_records.first().zip(adjacent_records.last()) else {
+        return Ok(());
+    };
     let after_last = [&last.key[..], &[0]].concat();
     let mut builder = TransactionBuilder::default();
-    builder.then_do(&Action::DeleteRange { from: &first.key, to: &after_last, most: PAGE_KEYS });
+    builder.then_do(&Action::DeleteRange {
+        from: &first.key,
+        to: &after_last,
+        most: KEYS_PER_PAGE,
+    });
     client.transact(&builder.transaction().expect("a scan returns valid keys")).map(drop)
 }

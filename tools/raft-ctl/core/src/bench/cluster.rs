@@ -18,11 +18,11 @@ pub(super) struct TargetCluster {
     /// The number of user-supplied endpoints. They come first in the observer's node list.
     seed_count: usize,
     /// The number of voters.
-    pub(super) voters: Option<usize>,
+    pub(super) voter_count: Option<usize>,
     /// The storage class of the log.
     pub(super) storage: Option<&'static str>,
     /// Whether any node is a debug build. `None` if no node reports this.
-    pub(super) debug_build: Option<bool>,
+    pub(super) is_debug_build: Option<bool>,
     /// Whether the leader can hold a lease. `None` if it doesn't report this.
     pub(super) lease_reads: Option<bool>,
     pub(super) auth: ClientAuth,
@@ -33,7 +33,7 @@ pub(super) struct TargetCluster {
 pub(super) struct LogWriteStats {
     term: Term,
     last_index: Index,
-    writes: u64,
+    write_count: u64,
 }
 
 impl LogWriteStats {
@@ -42,9 +42,12 @@ impl LogWriteStats {
         if self.term != before.term {
             return None;
         }
-        let entries = self.last_index.0.checked_sub(before.last_index.0)?;
-        let writes = self.writes.checked_sub(before.writes).filter(|writes| *writes > 0)?;
-        Some(entries as f64 / writes as f64)
+        let entry_count = self.last_index.0.checked_sub(before.last_index.0)?;
+        let write_count = self
+            .write_count
+            .checked_sub(before.write_count)
+            .filter(|write_count| *write_count > 0)?;
+        Some(entry_count as f64 / write_count as f64)
     }
 }
 
@@ -60,25 +63,34 @@ impl TargetCluster {
         let seed_count = nodes.len();
         // Writes follow the leader even with --node.
         if !context.fixed_endpoints || plan.routing() == RoutingPolicy::Leader {
-            nodes.extend(query_statuses(other_members(&nodes), context));
+            nodes.extend(query_statuses(unlisted_members(&nodes), context));
         }
         for status in nodes.iter().filter_map(|node| node.status.as_ref()) {
-            context.options().check_name(&status.cluster_name);
+            context.client_options().check_name(&status.cluster_name);
         }
         let settings_by_node = query_settings(&nodes, context);
         let observer = ClusterObserver::start(nodes, context)
             .map_err(|error| CliError::local_io("can't observe the nodes", error))?;
         let view = observer.view();
-        let voter_ids: Vec<NodeId> = view.voters.keys().copied().collect();
-        let voters = view.leader().map(|_| voter_ids.len());
+        let voter_ids: Vec<NodeId> = view.voter_liveness.keys().copied().collect();
+        let voter_count = view.leader().map(|_| voter_ids.len());
         let storage = view.leader().map(|leader| leader.storage.name());
         let lease_reads = view
             .leader()
             .and_then(|leader| supports_lease_reads(leader.node.id, &voter_ids, &settings_by_node));
         drop(view);
-        let debug_build = settings_by_node.values().map(|settings| settings.debug_build).max();
+        let is_debug_build =
+            settings_by_node.values().map(|settings| settings.is_debug_build).max();
         let auth = context.auth.clone();
-        Ok(TargetCluster { observer, seed_count, voters, storage, debug_build, lease_reads, auth })
+        Ok(TargetCluster {
+            observer,
+            seed_count,
+            voter_count,
+            storage,
+            is_debug_build,
+            lease_reads,
+            auth,
+        })
     }
 
     /// Returns `context` extended with all reachable members, since the user-supplied endpoints may
@@ -110,7 +122,7 @@ impl TargetCluster {
         (status.term == term).then_some(LogWriteStats {
             term,
             last_index: status.last,
-            writes: status.writes,
+            write_count: status.writes,
         })
     }
 }
@@ -120,7 +132,7 @@ pub(super) fn read_log_time(
     consistency: Consistency,
     context: &Context,
 ) -> Result<LogTime, CliError> {
-    let options = Options { consistency, ..context.options() };
+    let options = Options { consistency, ..context.client_options() };
     let response = Client::from_setup(options.with_auth(&context.auth)).get(&[KEY_PREFIX]);
     response
         .map(|response| response.log_time)
@@ -136,21 +148,23 @@ fn query_statuses(endpoints: Vec<Endpoint>, context: &Context) -> Vec<ObservedNo
 }
 
 /// Returns the members of the newest configuration that are not already in `nodes`.
-fn other_members(nodes: &[ObservedNode]) -> Vec<Endpoint> {
+fn unlisted_members(nodes: &[ObservedNode]) -> Vec<Endpoint> {
     let statuses = nodes.iter().filter_map(|node| node.status.as_deref());
     let newest = statuses.max_by_key(|status| status.configuration_index);
     let members = newest.into_iter().flat_map(|status| status.configuration.members());
-    let endpoints = members.filter_map(|info| {
-        let endpoint = Endpoint::parse(&info.address).ok()?;
-        Some(Endpoint { node: Some(info.id), ..endpoint })
+    let endpoints = members.filter_map(|member| {
+        let endpoint = Endpoint::parse(&member.address).ok()?;
+        Some(Endpoint { node: Some(member.id), ..endpoint })
     });
-    endpoints.filter(|other| nodes.iter().all(|node| node.endpoint.node != other.node)).collect()
+    endpoints
+        .filter(|candidate| nodes.iter().all(|node| node.endpoint.node != candidate.node))
+        .collect()
 }
 
 /// How a node is built and configured.
 #[derive(Clone, Copy)]
 struct NodeSettings {
-    debug_build: bool,
+    is_debug_build: bool,
     lease_reads: bool,
 }
 
@@ -159,7 +173,7 @@ impl NodeSettings {
         let text = String::from_utf8_lossy(response);
         let flag = |name| Some(text.lines().find_map(|line| line.strip_prefix(name))? == "1");
         Some(NodeSettings {
-            debug_build: flag("debug_build=")?,
+            is_debug_build: flag("debug_build=")?,
             lease_reads: flag("lease_reads=")?,
         })
     }

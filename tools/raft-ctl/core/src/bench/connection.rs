@@ -80,7 +80,7 @@ impl BenchConnection {
             && now.duration_since(self.connect_started_at) > timeout
     }
 
-    pub(super) fn in_flight(&self) -> usize {
+    pub(super) fn in_flight_count(&self) -> usize {
         self.slots.len() - self.free_slots.len()
     }
 
@@ -149,8 +149,8 @@ impl BenchConnection {
         plan: &BenchPlan,
         generator: &mut DataGenerator,
     ) {
-        if let (Some(session), Some(_)) = (&mut self.session, request.tag) {
-            request.seq = Some(session.next_seq());
+        if let (Some(session), Some(_)) = (&mut self.session, request.value_tag) {
+            request.seq = Some(session.allocate_seq());
         }
         self.send(request, plan, generator);
     }

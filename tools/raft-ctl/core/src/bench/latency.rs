@@ -37,12 +37,12 @@ impl LatencySummary {
 /// The percentile distribution in HdrHistogram's text format, in milliseconds.
 pub(super) fn format_hgrm(histogram: &Histogram<u64>) -> String {
     let mut text = "       Value     Percentile TotalCount 1/(1-Percentile)\n\n".to_owned();
-    let mut total = 0;
+    let mut total_count = 0;
     for step in histogram.iter_quantiles(TICKS_PER_HALF_DISTANCE) {
-        total += step.count_since_last_iteration();
+        total_count += step.count_since_last_iteration();
         let value = step.value_iterated_to() as f64 / NANOSECONDS_PER_MILLISECOND;
         let quantile = step.quantile_iterated_to();
-        text += &format!("{value:12.3} {quantile:14.12} {total:10}");
+        text += &format!("{value:12.3} {quantile:14.12} {total_count:10}");
         if quantile < 1.0 {
             text += &format!(" {:14.2}", 1.0 / (1.0 - quantile));
         }
@@ -52,7 +52,7 @@ pub(super) fn format_hgrm(histogram: &Histogram<u64>) -> String {
     let deviation = histogram.stdev() / NANOSECONDS_PER_MILLISECOND;
     let max = histogram.max() as f64 / NANOSECONDS_PER_MILLISECOND;
     text += &format!("#[Mean    = {mean:12.3}, StdDeviation   = {deviation:12.3}]\n");
-    text += &format!("#[Max     = {max:12.3}, Total count    = {total:12}]\n");
+    text += &format!("#[Max     = {max:12.3}, Total count    = {total_count:12}]\n");
     text
 }
 

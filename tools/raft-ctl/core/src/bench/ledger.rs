@@ -18,9 +18,9 @@ const MAX_REPORTED_VIOLATIONS: usize = 10;
 #[derive(Default)]
 pub(super) struct WriteLedger {
     /// The log index and value tag of the last acknowledged put, indexed by key number.
-    acknowledged: Vec<(Index, ValueTag)>,
+    last_acked_puts: Vec<(Index, ValueTag)>,
     /// Puts with an unknown outcome.
-    unknown_outcome: Vec<PutRecord>,
+    uncertain_puts: Vec<PutRecord>,
 }
 
 /// A key number and the tag of the value that is written to it.
@@ -54,39 +54,39 @@ impl WriteLedger {
     pub(super) fn new(key_count: u64) -> WriteLedger {
         let unwritten = (Index::ZERO, ValueTag(0));
         WriteLedger {
-            acknowledged: vec![unwritten; key_count as usize],
-            unknown_outcome: Vec::new(),
+            last_acked_puts: vec![unwritten; key_count as usize],
+            uncertain_puts: Vec::new(),
         }
     }
 
     /// Records that a put was acknowledged at `index`.
     pub(super) fn record_ack(&mut self, put: PutRecord, index: Index) {
-        if let Some(last) = self.acknowledged.get_mut(put.key as usize)
-            && last.0 < index
+        if let Some(latest) = self.last_acked_puts.get_mut(put.key as usize)
+            && latest.0 < index
         {
-            *last = (index, put.tag);
+            *latest = (index, put.tag);
         }
     }
 
     /// Records a request with an unknown outcome.
-    pub(super) fn record_unknown(&mut self, put: PutRecord) {
-        if !self.acknowledged.is_empty() {
-            self.unknown_outcome.push(put);
+    pub(super) fn record_unknown_outcome(&mut self, put: PutRecord) {
+        if !self.last_acked_puts.is_empty() {
+            self.uncertain_puts.push(put);
         }
     }
 
     /// Merges in the writes of another thread or run.
     pub(super) fn merge(&mut self, other: WriteLedger) {
-        if self.acknowledged.is_empty() {
-            self.acknowledged = other.acknowledged;
+        if self.last_acked_puts.is_empty() {
+            self.last_acked_puts = other.last_acked_puts;
         } else {
-            for (latest, other) in self.acknowledged.iter_mut().zip(other.acknowledged) {
+            for (latest, other) in self.last_acked_puts.iter_mut().zip(other.last_acked_puts) {
                 if latest.0 < other.0 {
                     *latest = other;
                 }
             }
         }
-        self.unknown_outcome.extend(other.unknown_outcome);
+        self.uncertain_puts.extend(other.uncertain_puts);
     }
 
     /// Reads and verifies every key with an acknowledged put.
@@ -95,13 +95,14 @@ impl WriteLedger {
         plan: &BenchPlan,
         context: &Context,
     ) -> Result<VerificationResult, ClientError> {
-        let options = Options { consistency: Consistency::Linearizable, ..context.options() };
+        let options =
+            Options { consistency: Consistency::Linearizable, ..context.client_options() };
         let mut client = Client::from_setup(options.with_auth(&context.auth));
         let mut generator = DataGenerator::new(plan, 0);
         let mut result = VerificationResult::default();
-        let is_written = |key: &u64| self.acknowledged[*key as usize].0 > Index::ZERO;
+        let is_written = |key: &u64| self.last_acked_puts[*key as usize].0 > Index::ZERO;
         let written_keys: Vec<u64> =
-            (0..self.acknowledged.len() as u64).filter(is_written).collect();
+            (0..self.last_acked_puts.len() as u64).filter(is_written).collect();
         let mut remaining = &written_keys[..];
         while !remaining.is_empty() {
             let batch = &remaining[..remaining.len().min(MAX_KEYS as usize)];
@@ -124,24 +125,28 @@ impl WriteLedger {
         value: Option<&Value>,
         generator: &mut DataGenerator,
     ) -> Option<Violation> {
-        let (acked_index, tag) = self.acknowledged[key as usize];
-        let name = output::quote(generator.key_value(key, tag).0);
+        let (acked_index, tag) = self.last_acked_puts[key as usize];
+        let quoted_key = output::quote(generator.key_value(key, tag).0);
         let Some(value) = value else {
-            return Some(Violation::Lost(format!("{name} is gone; entry {acked_index} wrote it")));
+            return Some(Violation::Lost(format!(
+                "{quoted_key} is gone; entry {acked_index} wrote it"
+            )));
         };
         let mod_index = value.mod_index;
         if mod_index < acked_index {
-            let message =
-                format!("{name} has the value of entry {mod_index}, not of entry {acked_index}");
+            let message = format!(
+                "{quoted_key} has the value of entry {mod_index}, not of entry {acked_index}"
+            );
             return Some(Violation::Lost(message));
         }
         let mut has_tag = |tag| generator.key_value(key, tag).1 == value.value;
         let is_valid = if mod_index == acked_index {
             has_tag(tag)
         } else {
-            self.unknown_outcome.iter().any(|put| put.key == key && has_tag(put.tag))
+            self.uncertain_puts.iter().any(|put| put.key == key && has_tag(put.tag))
         };
-        let message = format!("{name} has a value in entry {mod_index} that wasn't written there");
+        let message =
+            format!("{quoted_key} has a value in entry {mod_index} that wasn't written there");
         (!is_valid).then_some(Violation::WrongValue(message))
     }
 }
@@ -185,15 +190,15 @@ mod tests {
         let mut generator = DataGenerator::new(&parse_plan("put").unwrap(), 0);
         let mut ledger = WriteLedger::new(100);
         ledger.record_ack(put(7, 2), Index(9));
-        ledger.record_unknown(put(7, 3));
-        ledger.record_unknown(put(8, 5));
+        ledger.record_unknown_outcome(put(7, 3));
+        ledger.record_unknown_outcome(put(8, 5));
         let mut other = WriteLedger::new(100);
         other.record_ack(put(7, 1), Index(4));
         ledger.merge(other);
-        let value = found.map(|(entry, tag)| Value {
+        let value = found.map(|(index, tag)| Value {
             value: generator.key_value(7, ValueTag(tag)).1.to_vec(),
             version: 1,
-            mod_index: Index(entry),
+            mod_index: Index(index),
         });
         ledger.verify_key(7, value.as_ref(), &mut generator).is_none()
     }

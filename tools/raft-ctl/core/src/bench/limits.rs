@@ -45,12 +45,12 @@ const LARGE_WRITE_BYTES: usize = 4 << 20;
 
 /// The size of the scratch file, which is overwritten cyclically. It is a multiple of both write
 /// sizes.
-const FILE_BYTES: u64 = 64 << 20;
+const SCRATCH_FILE_BYTES: u64 = 64 << 20;
 
 /// The number of concurrent writers, which models three nodes on one disk.
-const WRITERS: u16 = 3;
+const WRITER_COUNT: u16 = 3;
 
-const ROUND_TRIPS: usize = 2000;
+const ROUND_TRIP_COUNT: usize = 2000;
 
 /// Measures the disk that holds `directory` or its nearest existing ancestor. Like the log, it
 /// writes to preallocated space and syncs the data after each write.
@@ -58,50 +58,50 @@ pub(crate) fn measure_disk(directory: &Path) -> io::Result<DiskLimits> {
     let directory = nearest_existing_dir(directory);
     // A busy disk may respond faster than one that becomes idle between syncs.
     let single = measure_sync_latency(&directory, 1)?;
-    let concurrent = measure_sync_latency(&directory, WRITERS)?;
+    let concurrent = measure_sync_latency(&directory, WRITER_COUNT)?;
     let is_concurrent_faster = concurrent.value_at_quantile(0.5) < single.value_at_quantile(0.5);
-    let (writers, latencies) =
-        if is_concurrent_faster { (WRITERS, concurrent) } else { (1, single) };
+    let (writer_count, latencies) =
+        if is_concurrent_faster { (WRITER_COUNT, concurrent) } else { (1, single) };
     Ok(DiskLimits {
         sync_p50_us: quantile_us(&latencies, 0.5),
         sync_p99_us: quantile_us(&latencies, 0.99),
-        sync_writers: writers,
+        sync_writers: writer_count,
         durable_bytes_per_second: round_to_tenth(measure_bandwidth(&directory, 1)?),
-        shared_bytes_per_second: round_to_tenth(measure_bandwidth(&directory, WRITERS)?),
+        shared_bytes_per_second: round_to_tenth(measure_bandwidth(&directory, WRITER_COUNT)?),
         directory: directory.display().to_string(),
     })
 }
 
-/// Measures the latency of small durable writes to `writers` files concurrently.
-fn measure_sync_latency(directory: &Path, writers: u16) -> io::Result<Histogram<u64>> {
-    let results = run_writers(directory, writers, SMALL_WRITE_BYTES)?;
+/// Measures the latency of small durable writes to `writer_count` files concurrently.
+fn measure_sync_latency(directory: &Path, writer_count: u16) -> io::Result<Histogram<u64>> {
+    let results = run_writers(directory, writer_count, SMALL_WRITE_BYTES)?;
     Ok(results.into_iter().fold(latency_histogram(), |sum, (latencies, _)| sum + latencies))
 }
 
-/// Measures the per-file throughput, in bytes per second, of large durable writes to `writers`
+/// Measures the per-file throughput, in bytes per second, of large durable writes to `writer_count`
 /// files concurrently.
-fn measure_bandwidth(directory: &Path, writers: u16) -> io::Result<f64> {
-    let results = run_writers(directory, writers, LARGE_WRITE_BYTES)?;
-    let per_second =
+fn measure_bandwidth(directory: &Path, writer_count: u16) -> io::Result<f64> {
+    let results = run_writers(directory, writer_count, LARGE_WRITE_BYTES)?;
+    let write_rates =
         results.iter().map(|(latencies, elapsed)| latencies.len() as f64 / elapsed.as_secs_f64());
-    Ok(per_second.sum::<f64>() * LARGE_WRITE_BYTES as f64 / f64::from(writers))
+    Ok(write_rates.sum::<f64>() * LARGE_WRITE_BYTES as f64 / f64::from(writer_count))
 }
 
 /// Makes durable writes of `size` bytes to several files concurrently. Returns the latencies and
 /// the total elapsed time for each file.
 fn run_writers(
     directory: &Path,
-    writers: u16,
+    writer_count: u16,
     size: usize,
 ) -> io::Result<Vec<(Histogram<u64>, Duration)>> {
-    let write = |writer_id| {
+    let run_writer = |writer_id| {
         let file = create_scratch_file(directory, writer_id)?;
         let bytes = vec![0xa5; size];
         let mut latencies = latency_histogram();
         let run_start = Instant::now();
         while run_start.elapsed() < MEASUREMENT_DURATION {
             let start = Instant::now();
-            file.write_all_at(&bytes, latencies.len() * size as u64 % FILE_BYTES)?;
+            file.write_all_at(&bytes, latencies.len() * size as u64 % SCRATCH_FILE_BYTES)?;
             file.sync_data()?;
             record_latency(&mut latencies, start.elapsed());
         }
@@ -109,7 +109,7 @@ fn run_writers(
     };
     thread::scope(|scope| {
         let threads: Vec<_> =
-            (0..writers).map(|writer| scope.spawn(move || write(writer))).collect();
+            (0..writer_count).map(|writer| scope.spawn(move || run_writer(writer))).collect();
         let join_error = |_| io::Error::other("a writing thread failed");
         threads.into_iter().map(|thread| thread.join().map_err(join_error)?).collect()
     })
@@ -130,7 +130,7 @@ fn create_scratch_file(directory: &Path, writer_id: u16) -> io::Result<File> {
     let path = directory.join(format!(".raft-ctl-bench-{}-{writer_id}", std::process::id()));
     let file = OpenOptions::new().write(true).create_new(true).open(&path)?;
     std::fs::remove_file(&path)?;
-    rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES)?;
+    rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, SCRATCH_FILE_BYTES)?;
     file.sync_all()?;
     Ok(file)
 }
@@ -139,12 +139,12 @@ fn create_scratch_file(directory: &Path, writer_id: u16) -> io::Result<File> {
 pub(crate) fn measure_loopback() -> io::Result<LoopbackLimits> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
-    let echo =
+    let echo_thread =
         thread::Builder::new().name("echo".to_owned()).spawn(move || -> io::Result<()> {
             let (mut stream, _) = listener.accept()?;
             stream.set_nodelay(true)?;
             let mut message = [0; 64];
-            for _ in 0..ROUND_TRIPS {
+            for _ in 0..ROUND_TRIP_COUNT {
                 stream.read_exact(&mut message)?;
                 stream.write_all(&message)?;
             }
@@ -155,13 +155,13 @@ pub(crate) fn measure_loopback() -> io::Result<LoopbackLimits> {
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
     let mut latencies = latency_histogram();
     let mut message = [0; 64];
-    for _ in 0..ROUND_TRIPS {
+    for _ in 0..ROUND_TRIP_COUNT {
         let start = Instant::now();
         stream.write_all(&message)?;
         stream.read_exact(&mut message)?;
         record_latency(&mut latencies, start.elapsed());
     }
-    echo.join().map_err(|_| io::Error::other("the echoing thread failed"))??;
+    echo_thread.join().map_err(|_| io::Error::other("the echoing thread failed"))??;
     Ok(LoopbackLimits {
         round_trip_p50_us: quantile_us(&latencies, 0.5),
         round_trip_p99_us: quantile_us(&latencies, 0.99),

@@ -73,26 +73,29 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
         None => runner.measure(&plan)?,
     };
     let cleanup_hint = format!("`{}` deletes the keys", clean::command_line(context));
-    if measurement.total.ops == 0 {
+    if measurement.totals.op_count == 0 {
         let exit =
-            interrupt.exit_code().ok_or_else(|| runner::all_failed_error(&measurement.total))?;
+            interrupt.exit_code().ok_or_else(|| runner::all_failed_error(&measurement.totals))?;
         output::print_note(&format!("interrupted before anything was measured; {cleanup_hint}"));
         return Ok(exit);
     }
     let report = BenchReport {
         interrupted: interrupt.is_triggered(),
         search,
-        per_second: args.per_second.then(|| measurement.seconds.clone()),
-        check: plan.check.then(|| verify_writes(&runner.ledger, &plan, context)).transpose()?,
+        per_second: args.per_second.then(|| measurement.second_summaries.clone()),
+        check: plan
+            .verifies_writes
+            .then(|| verify_writes(&runner.ledger, &plan, context))
+            .transpose()?,
         ..BenchReport::new(&measurement, &cluster, limits)
     };
     if out.is_json() {
         out.print_json(&report)?;
     } else {
-        report.print(&measurement.seconds, out)?;
+        report.print(&measurement.second_summaries, out)?;
         out.print_line(cleanup_hint)?;
     }
-    write_files(args, &report, &measurement)?;
+    write_histogram_and_plot(args, &report, &measurement)?;
     Ok(exit_code(&report, &interrupt))
 }
 
@@ -109,7 +112,7 @@ fn exit_code(report: &BenchReport, interrupt: &InterruptHandler) -> Exit {
     })
 }
 
-fn write_files(
+fn write_histogram_and_plot(
     args: &BenchArgs,
     report: &BenchReport,
     measurement: &Measurement,

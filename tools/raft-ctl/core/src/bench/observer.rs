@@ -68,7 +68,7 @@ impl ObservedNode {
 pub(super) struct ClusterView {
     pub(super) nodes: Vec<ObservedNode>,
     /// Whether each voter is up. Empty until a leader has responded.
-    pub(super) voters: BTreeMap<NodeId, bool>,
+    pub(super) voter_liveness: BTreeMap<NodeId, bool>,
     /// The voters that were down at some time since [`ClusterView::start_run`].
     pub(super) down_during_run: BTreeSet<u16>,
     /// The latest term with a known leader.
@@ -95,16 +95,16 @@ impl ClusterView {
     /// Discards the changes recorded so far.
     pub(super) fn start_run(&mut self) {
         self.changes.clear();
-        let down = self.voters.iter().filter(|(_, is_up)| !**is_up);
+        let down = self.voter_liveness.iter().filter(|(_, is_up)| !**is_up);
         self.down_during_run = down.map(|(node, _)| node.number()).collect();
     }
 
     /// The changes since [`ClusterView::start_run`], with times that count from `origin`.
     pub(super) fn events(&self, origin: Instant) -> Vec<ClusterEvent> {
         let event = |&(at, change): &(Instant, ClusterChange)| {
-            let after = at.saturating_duration_since(origin).as_millis() as f64;
-            let before = origin.saturating_duration_since(at).as_millis() as f64;
-            ClusterEvent { at_seconds: (after - before) / 1000.0, change }
+            let millis_after = at.saturating_duration_since(origin).as_millis() as f64;
+            let millis_before = origin.saturating_duration_since(at).as_millis() as f64;
+            ClusterEvent { at_seconds: (millis_after - millis_before) / 1000.0, change }
         };
         self.changes.iter().map(event).collect()
     }
@@ -126,10 +126,10 @@ impl ClusterView {
                 self.changes.push((now, ClusterChange::Snapshot { index: status.snapshot.0 }));
             }
         }
-        let voters = self.voter_liveness();
-        for (id, &is_up) in &voters {
+        let liveness = self.current_voter_liveness();
+        for (id, &is_up) in &liveness {
             let node = id.number();
-            let was_up = self.voters.get(id).copied().unwrap_or(true);
+            let was_up = self.voter_liveness.get(id).copied().unwrap_or(true);
             if is_up && !was_up {
                 self.changes.push((now, ClusterChange::NodeUp { node }));
             } else if was_up && !is_up {
@@ -137,7 +137,7 @@ impl ClusterView {
                 self.down_during_run.insert(node);
             }
         }
-        self.voters = voters;
+        self.voter_liveness = liveness;
     }
 
     /// Whether a node responds. `None` if it isn't monitored.
@@ -146,14 +146,14 @@ impl ClusterView {
         matching.map(|node| node.status.is_some()).max()
     }
 
-    fn voter_liveness(&self) -> BTreeMap<NodeId, bool> {
+    fn current_voter_liveness(&self) -> BTreeMap<NodeId, bool> {
         let Some(leader) = self.leader() else {
             let liveness =
                 |(&id, &was_up): (&NodeId, &bool)| (id, self.is_reachable(id).unwrap_or(was_up));
-            return self.voters.iter().map(liveness).collect();
+            return self.voter_liveness.iter().map(liveness).collect();
         };
-        let voters = leader.configuration.members().iter().filter(|info| info.standing.votes());
-        voters.map(|info| (info.id, self.is_up(info.id, leader))).collect()
+        let voters = leader.configuration.members().iter().filter(|member| member.standing.votes());
+        voters.map(|member| (member.id, self.is_up(member.id, leader))).collect()
     }
 
     /// The leader's view counts too, since it may reach other nodes than this host does.

@@ -32,29 +32,29 @@ const MAX_RUN_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 #[derive(Clone, Debug)]
 pub(super) struct BenchPlan {
     pub(super) workload: Workload,
-    pub(super) clients: u16,
-    pub(super) depth: u16,
+    pub(super) client_count: u16,
+    pub(super) pipeline_depth: u16,
     pub(super) key_bytes: usize,
     pub(super) value_bytes: usize,
-    pub(super) keys: u64,
+    pub(super) key_count: u64,
     /// The exponent of the Zipf distribution of keys. `None` for a uniform distribution.
     pub(super) zipf: Option<f64>,
     /// Whether keys are used in order instead of at random.
     pub(super) is_sequential: bool,
     pub(super) keys_per_request: u32,
-    pub(super) watchers: u16,
+    pub(super) watcher_count: u16,
     /// Whether each connection writes in a session.
-    pub(super) session: bool,
+    pub(super) uses_sessions: bool,
     /// The number of requests after which the run ends.
-    pub(super) requests: Option<u64>,
+    pub(super) request_count: Option<u64>,
     pub(super) duration: Duration,
     pub(super) warm_up: Duration,
     /// The requests per second of an open loop.
     pub(super) rate: Option<f64>,
     pub(super) read_ratio: f64,
-    pub(super) threads: u16,
+    pub(super) thread_count: u16,
     /// Whether everything is read back at the end.
-    pub(super) check: bool,
+    pub(super) verifies_writes: bool,
     pub(super) consistency: Consistency,
     /// The timeout of requests and of new connections.
     pub(super) timeout: Duration,
@@ -83,23 +83,23 @@ impl BenchPlan {
         };
         let plan = BenchPlan {
             workload: args.operation,
-            clients: args.clients,
-            depth: args.depth,
+            client_count: args.clients,
+            pipeline_depth: args.depth,
             key_bytes: args.key_size,
             value_bytes: args.value_size,
-            keys: args.keys,
+            key_count: args.keys,
             zipf: args.zipf,
             is_sequential: false,
             keys_per_request: u64::from(keys_per_request).min(args.keys) as u32,
-            watchers: if args.operation == Workload::Watch { args.watchers } else { 0 },
-            session: args.session,
-            requests: args.requests,
+            watcher_count: if args.operation == Workload::Watch { args.watchers } else { 0 },
+            uses_sessions: args.session,
+            request_count: args.requests,
             duration,
             warm_up: Duration::from_secs(u64::from(args.warm_up)),
             rate: args.rate,
             read_ratio,
-            threads: args.threads.min(args.clients),
-            check: args.check,
+            thread_count: args.threads.min(args.clients),
+            verifies_writes: args.check,
             consistency,
             timeout,
         };
@@ -108,16 +108,16 @@ impl BenchPlan {
     }
 
     fn check_workload(&self) -> Result<(), CliError> {
-        if self.session && !self.has_writes() {
+        if self.uses_sessions && !self.has_writes() {
             return Err(CliError::usage(
                 "--session applies to writes, but this workload only reads",
             ));
         }
-        if self.session && u64::from(self.depth) > SESSION_WINDOW {
+        if self.uses_sessions && u64::from(self.pipeline_depth) > SESSION_WINDOW {
             let message = format!("with --session, --depth may be at most {SESSION_WINDOW}");
             return Err(CliError::usage(message));
         }
-        if self.watchers > 0 && self.value_bytes < ValueTag::BYTES {
+        if self.watcher_count > 0 && self.value_bytes < ValueTag::BYTES {
             let message = format!("watch needs a --value-size of at least {}", ValueTag::BYTES);
             return Err(CliError::usage(message).hint("each value carries the time of its put"));
         }
@@ -138,8 +138,8 @@ impl BenchPlan {
             rate: None,
             is_sequential: true,
             keys_per_request: 1,
-            session: false,
-            requests: Some(self.keys),
+            uses_sessions: false,
+            request_count: Some(self.key_count),
             duration: MAX_RUN_DURATION,
             warm_up: Duration::ZERO,
             ..self.clone()
@@ -157,7 +157,7 @@ impl BenchPlan {
 
     /// The kinds of latency that make up the main result.
     pub(super) fn latency_kinds(&self) -> &'static [LatencyKind] {
-        if self.watchers > 0 {
+        if self.watcher_count > 0 {
             &[LatencyKind::WatchEvent]
         } else {
             &[LatencyKind::Read, LatencyKind::Write]
@@ -180,15 +180,17 @@ impl BenchPlan {
     /// Returns the keys of the write whose first key is `first`. They are far apart, since adjacent
     /// keys would be cheaper for the store.
     pub(super) fn written_keys(&self, first: u64) -> impl Iterator<Item = u64> + use<> {
-        let keys = u128::from(self.keys);
-        let count = u128::from(self.keys_per_request);
-        (0..count).map(move |step| ((u128::from(first) + keys / count * step) % keys) as u64)
+        let key_count = u128::from(self.key_count);
+        let keys_per_request = u128::from(self.keys_per_request);
+        (0..keys_per_request).map(move |step| {
+            ((u128::from(first) + key_count / keys_per_request * step) % key_count) as u64
+        })
     }
 }
 
-/// The number of decimal digits needed to number `keys` keys.
-fn key_digits(keys: u64) -> usize {
-    (keys - 1).to_string().len()
+/// The number of decimal digits needed to number `key_count` keys.
+fn key_digits(key_count: u64) -> usize {
+    (key_count - 1).to_string().len()
 }
 
 fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
@@ -238,7 +240,7 @@ impl ValueTag {
 /// Generates keys, values and random choices. It is deterministic for a given seed.
 pub(super) struct DataGenerator {
     rng: SmallRng,
-    keys: u64,
+    key_count: u64,
     zipf: Option<Zipf<f64>>,
     key: Vec<u8>,
     /// The offset in `key` at which the zero padding ends and the key number starts.
@@ -254,13 +256,13 @@ impl DataGenerator {
         let mut value = vec![0; plan.value_bytes];
         SmallRng::seed_from_u64(0).fill(&mut value[..]);
         let zipf = plan.zipf.map(|exponent| {
-            Zipf::new(plan.keys as f64, exponent)
+            Zipf::new(plan.key_count as f64, exponent)
                 .expect("the key count is positive and the exponent is not negative")
         });
-        let number_offset = plan.key_bytes - key_digits(plan.keys);
+        let number_offset = plan.key_bytes - key_digits(plan.key_count);
         DataGenerator {
             rng: SmallRng::seed_from_u64(seed),
-            keys: plan.keys,
+            key_count: plan.key_count,
             zipf,
             key,
             number_offset,
@@ -270,9 +272,9 @@ impl DataGenerator {
 
     /// Draws a key number from the configured distribution.
     pub(super) fn random_key(&mut self) -> u64 {
-        let Some(zipf) = &self.zipf else { return self.rng.random_range(0..self.keys) };
+        let Some(zipf) = &self.zipf else { return self.rng.random_range(0..self.key_count) };
         let rank = zipf.sample(&mut self.rng) as u64;
-        (u128::from(rank) * u128::from(SCATTER_PRIME) % u128::from(self.keys)) as u64
+        (u128::from(rank) * u128::from(SCATTER_PRIME) % u128::from(self.key_count)) as u64
     }
 
     /// Returns `true` with the given probability.
@@ -357,8 +359,8 @@ pub(super) mod tests {
     fn reads_match_requested_ratio() {
         let plan = parse_plan("mixed --read-ratio 0.25").unwrap();
         let mut generator = DataGenerator::new(&plan, 7);
-        let reads = (0..10_000).filter(|_| generator.random_bool(plan.read_ratio)).count();
-        assert!((2300..2700).contains(&reads), "{reads}");
+        let read_count = (0..10_000).filter(|_| generator.random_bool(plan.read_ratio)).count();
+        assert!((2300..2700).contains(&read_count), "{read_count}");
         assert!(generator.random_bool(1.0) && !generator.random_bool(0.0));
     }
 

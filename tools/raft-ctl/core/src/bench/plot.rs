@@ -19,7 +19,7 @@ const TOP: f64 = 84.0;
 const BOTTOM: f64 = HEIGHT - 52.0;
 
 /// The number of points of a curve.
-const POINTS: u32 = 240;
+const POINTS_PER_CURVE: u32 = 240;
 
 /// The quantiles on the horizontal axis, with their labels.
 const QUANTILE_TICKS: [(f64, &str); 7] = [
@@ -52,9 +52,9 @@ impl PlotScale {
         let logarithm = |nanoseconds: u64| (nanoseconds.max(1) as f64 / 1000.0).log10();
         // Extends the range to whole ticks, so that the curve doesn't touch the frame.
         let min_log = tick_below(logarithm(histogram.min()));
-        let high = -tick_below(-logarithm(histogram.max()));
+        let max_log = -tick_below(-logarithm(histogram.max()));
         let max_nines = (histogram.len().max(10) as f64).log10().min(5.5);
-        PlotScale { max_nines, min_log, max_log: high.max(min_log + 0.3) }
+        PlotScale { max_nines, min_log, max_log: max_log.max(min_log + 0.3) }
     }
 
     /// The horizontal position of a quantile. Each additional nine takes the same width.
@@ -91,8 +91,8 @@ fn tick_below(logarithm: f64) -> f64 {
 /// Renders the plot as a complete SVG document.
 pub(super) fn render_svg(report: &BenchReport, measurement: &Measurement) -> String {
     let combined = measurement.latencies();
-    let reads = measurement.total.latencies(&[LatencyKind::Read]);
-    let writes = measurement.total.latencies(&[LatencyKind::Write]);
+    let reads = measurement.totals.latencies(&[LatencyKind::Read]);
+    let writes = measurement.totals.latencies(&[LatencyKind::Write]);
     let scale = PlotScale::from_histogram(&combined);
     let mut curves = vec![("all", &combined)];
     if !reads.is_empty() && !writes.is_empty() {
@@ -100,8 +100,8 @@ pub(super) fn render_svg(report: &BenchReport, measurement: &Measurement) -> Str
     }
     let mut svg = Svg::new((WIDTH, HEIGHT), "Latency", STYLES);
     let rate = output::format_count(report.ops_per_second.round() as u64);
-    svg.add_text((LEFT, 28.0), "class=\"title\"", &report.title().replace("  ", ", "));
-    svg.add_text((LEFT, 48.0), "", &format!("{rate} ops/s; {}", report.conditions()));
+    svg.add_text((LEFT, 28.0), "class=\"title\"", &report.format_title().replace("  ", ", "));
+    svg.add_text((LEFT, 48.0), "", &format!("{rate} ops/s; {}", report.format_conditions()));
     draw_grid(&mut svg, &scale);
     for (series, (name, histogram)) in curves.iter().enumerate() {
         draw_curve(&mut svg, &scale, series, histogram);
@@ -139,8 +139,9 @@ fn draw_grid(svg: &mut Svg, scale: &PlotScale) {
 
 fn draw_curve(svg: &mut Svg, scale: &PlotScale, series: usize, histogram: &Histogram<u64>) {
     let mut points = String::new();
-    for point in 0..=POINTS {
-        let quantile = 1.0 - 10_f64.powf(-scale.max_nines * f64::from(point) / f64::from(POINTS));
+    for point in 0..=POINTS_PER_CURVE {
+        let quantile =
+            1.0 - 10_f64.powf(-scale.max_nines * f64::from(point) / f64::from(POINTS_PER_CURVE));
         let latency = histogram.value_at_quantile(quantile) as f64 / 1000.0;
         write!(points, "{:.1},{:.1} ", scale.x(quantile), scale.y(latency))
             .expect("writing to a String can't fail");

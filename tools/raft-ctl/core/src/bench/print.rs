@@ -15,7 +15,7 @@ use crate::output::{self, BAD, BOLD, DIM, GOOD, Output, Table, WARN, or_dash, st
 const MAX_LISTED_EVENTS: usize = 8;
 
 /// The column at which the values start.
-const INDENT: usize = 14;
+const VALUE_COLUMN: usize = 14;
 
 impl LatencySummary {
     fn describe(&self) -> String {
@@ -71,7 +71,7 @@ pub(super) fn print_step(step: &SearchStep, out: &mut Output) -> Result<(), CliE
 }
 
 impl RateSearch {
-    fn conclusion(&self) -> String {
+    fn format_conclusion(&self) -> String {
         let limit = format!("with p99 within {}", format_micros(self.max_p99_us));
         match (self.rate.map(format_rounded), self.lowest_failed_rate()) {
             (Some(rate), Some(_)) => format!("highest rate {limit}: {rate}/s"),
@@ -89,11 +89,11 @@ impl BenchReport {
     ) -> Result<(), CliError> {
         if let Some(search) = &self.search {
             let suffix = if self.interrupted { " (so far)" } else { "" };
-            out.print_line(styled(BOLD, search.conclusion() + suffix))?;
+            out.print_line(styled(BOLD, search.format_conclusion() + suffix))?;
             out.print_line("")?;
         }
-        out.print_line(styled(BOLD, self.title()))?;
-        out.print_wrapped(&format!("  {}", self.conditions()), 2)?;
+        out.print_line(styled(BOLD, self.format_title()))?;
+        out.print_wrapped(&format!("  {}", self.format_conditions()), 2)?;
         self.print_stats(out)?;
         self.print_sparklines(seconds, out)?;
         self.print_errors(out)?;
@@ -108,11 +108,13 @@ impl BenchReport {
     }
 
     /// Formats the workload parameters as a title line.
-    pub(super) fn title(&self) -> String {
+    pub(super) fn format_title(&self) -> String {
         let nodes = match (self.nodes, self.nodes_down.len()) {
             (None, _) => String::new(),
             (Some(nodes), 0) => format!("  {}", output::pluralize(nodes as u64, "node", "nodes")),
-            (Some(nodes), down) => format!("  {} of {nodes} nodes", nodes.saturating_sub(down)),
+            (Some(nodes), down_count) => {
+                format!("  {} of {nodes} nodes", nodes.saturating_sub(down_count))
+            }
         };
         let rate = self
             .rate
@@ -125,7 +127,7 @@ impl BenchReport {
     }
 
     /// Other conditions that influence the result.
-    pub(super) fn conditions(&self) -> String {
+    pub(super) fn format_conditions(&self) -> String {
         let zipf = self.zipf.map_or(String::new(), |exponent| format!(" by Zipf ({exponent})"));
         let mut parts = vec![format!("{}{zipf}", output::pluralize(self.keys, "key", "keys"))];
         let reads = match (self.consistency, self.lease_reads) {
@@ -151,12 +153,12 @@ impl BenchReport {
             if self.interrupted && self.search.is_none() { ", then interrupted" } else { "" };
         out.print_line(format!("  requests    {}{suffix}", output::format_count(self.ops)))?;
         let rate = styled(BOLD, format_rounded(self.ops_per_second));
-        let keys = match self.keys_per_request {
+        let key_rate = match self.keys_per_request {
             1 => String::new(),
             _ => format!("   {} keys/s", format_rounded(self.keys_per_second)),
         };
-        let values = output::format_bytes(self.value_bytes_per_second as u64);
-        out.print_line(format!("  throughput  {rate} ops/s{keys}   {values}/s of values"))?;
+        let value_rate = output::format_bytes(self.value_bytes_per_second as u64);
+        out.print_line(format!("  throughput  {rate} ops/s{key_rate}   {value_rate}/s of values"))?;
         if let Some(watch) = &self.watch {
             let watchers = output::pluralize(u64::from(watch.watchers), "watcher", "watchers");
             out.print_line(format!(
@@ -217,7 +219,7 @@ impl BenchReport {
         }
         for (i, line) in lines.iter().enumerate() {
             let label = if i == 0 { "  meanwhile" } else { "" };
-            out.print_wrapped(&format!("{label:INDENT$}{line}"), INDENT)?;
+            out.print_wrapped(&format!("{label:VALUE_COLUMN$}{line}"), VALUE_COLUMN)?;
         }
         Ok(())
     }
@@ -258,7 +260,7 @@ impl BenchReport {
         let retries = output::format_count(self.retries);
         out.print_wrapped(
             &format!("  errors      {count} ({}), {retries} retried", counts_by_code.join(", ")),
-            INDENT,
+            VALUE_COLUMN,
         )
     }
 
@@ -351,10 +353,14 @@ fn format_micros(micros: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::tests::LATENCY;
+    use super::super::report::tests::SAMPLE_LATENCY;
 
     #[test]
     fn latencies_fit_eighty_columns() {
-        assert!("  latency     ".len() + LATENCY.describe().len() <= 80, "{}", LATENCY.describe());
+        assert!(
+            "  latency     ".len() + SAMPLE_LATENCY.describe().len() <= 80,
+            "{}",
+            SAMPLE_LATENCY.describe()
+        );
     }
 }

@@ -133,12 +133,12 @@ impl LimitRatios {
 }
 
 impl GeneratorStats {
-    pub(super) fn new(threads: u16, busy_share: f64) -> GeneratorStats {
-        let busy_share = (busy_share * 1000.0).round() / 1000.0;
+    pub(super) fn new(threads: u16, cpu_utilization: f64) -> GeneratorStats {
+        let cpu_utilization = (cpu_utilization * 1000.0).round() / 1000.0;
         GeneratorStats {
             threads,
-            busy_share,
-            bottleneck: busy_share > BOTTLENECK_UTILIZATION,
+            busy_share: cpu_utilization,
+            bottleneck: cpu_utilization > BOTTLENECK_UTILIZATION,
             debug_build: cfg!(debug_assertions),
         }
     }
@@ -150,62 +150,62 @@ impl BenchReport {
         cluster: &TargetCluster,
         limits: HostLimits,
     ) -> BenchReport {
-        let Measurement { plan, total, worker_stats, .. } = measurement;
+        let Measurement { plan, totals, worker_stats, .. } = measurement;
         let is_mixed = plan.workload == Workload::Mixed;
-        let has_watchers = plan.watchers > 0;
+        let has_watchers = plan.watcher_count > 0;
         let latency = LatencySummary::from_histogram(&measurement.latencies());
-        let keys_per_second = measurement.per_second(total.keys);
+        let keys_per_second = measurement.per_second(totals.key_count);
         let value_bytes_per_second = round_to_tenth(keys_per_second * plan.value_bytes as f64);
         let ratios = LimitRatios::compute(&latency, value_bytes_per_second, &limits);
         let report = BenchReport {
-            v: output::VERSION,
+            v: output::JSON_VERSION,
             system: "raft",
             version: env!("CARGO_PKG_VERSION"),
             op: plan.workload.name(),
-            nodes: cluster.voters,
+            nodes: cluster.voter_count,
             storage: cluster.storage,
             consistency: plan.consistency.name(),
-            clients: plan.clients,
-            depth: plan.depth,
+            clients: plan.client_count,
+            depth: plan.pipeline_depth,
             key_size: plan.key_bytes,
             value_size: plan.value_bytes,
-            keys: plan.keys,
+            keys: plan.key_count,
             zipf: plan.zipf,
             rate: plan.rate,
             read_ratio: plan.read_ratio,
             seconds: worker_stats.duration.as_micros() as f64 / 1e6,
             warm_up_seconds: plan.warm_up.as_secs_f64(),
-            ops: total.ops,
-            ops_per_second: round_to_tenth(measurement.per_second(total.ops)),
+            ops: totals.op_count,
+            ops_per_second: round_to_tenth(measurement.per_second(totals.op_count)),
             value_bytes_per_second,
             latency,
             put: (is_mixed || has_watchers)
-                .then(|| LatencySummary::from_histogram(&total.latencies(&[LatencyKind::Write]))),
+                .then(|| LatencySummary::from_histogram(&totals.latencies(&[LatencyKind::Write]))),
             get: is_mixed
-                .then(|| LatencySummary::from_histogram(&total.latencies(&[LatencyKind::Read]))),
-            errors: total.error_count(),
-            errors_by_code: total.errors.clone(),
-            reconnects: worker_stats.reconnects,
-            unsent: worker_stats.unsent,
+                .then(|| LatencySummary::from_histogram(&totals.latencies(&[LatencyKind::Read]))),
+            errors: totals.error_count(),
+            errors_by_code: totals.errors_by_code.clone(),
+            reconnects: worker_stats.reconnect_count,
+            unsent: worker_stats.unsent_count,
             entries_per_write: measurement.entries_per_write.map(round_to_tenth),
             check: None,
             limits,
             shares: ratios.filter(|_| matches!(plan.workload, Workload::Put | Workload::Txn)),
-            generator: GeneratorStats::new(plan.threads, worker_stats.cpu_utilization),
-            requests: plan.requests,
-            session: plan.session,
+            generator: GeneratorStats::new(plan.thread_count, worker_stats.cpu_utilization),
+            requests: plan.request_count,
+            session: plan.uses_sessions,
             keys_per_request: plan.keys_per_request,
             keys_per_second: round_to_tenth(keys_per_second),
-            retries: worker_stats.retries,
+            retries: worker_stats.retry_count,
             nodes_down: measurement.nodes_down.clone(),
             lease_reads: cluster.lease_reads,
-            debug_build: cluster.debug_build,
+            debug_build: cluster.is_debug_build,
             interrupted: false,
             watch: has_watchers.then_some(WatchStats {
-                watchers: plan.watchers,
-                events: measurement.watch_events,
+                watchers: plan.watcher_count,
+                events: measurement.watch_event_count,
             }),
-            events: measurement.events.clone(),
+            events: measurement.cluster_events.clone(),
             warnings: Vec::new(),
             search: None,
             per_second: None,
@@ -285,14 +285,14 @@ pub(super) mod tests {
             shared_bytes_per_second: 1e9,
         };
         let loopback = LoopbackLimits { round_trip_p50_us: 25.0, round_trip_p99_us: 50.0 };
-        let latency = LatencySummary { p50_us: 500.0, ..LATENCY };
+        let latency = LatencySummary { p50_us: 500.0, ..SAMPLE_LATENCY };
         let limits = HostLimits { disk: Some(disk), loopback: Some(loopback) };
         let ratios = LimitRatios::compute(&latency, 7e8, &limits).unwrap();
         assert_eq!((ratios.least_latencies, ratios.bandwidth), (2.0, 0.7));
         assert!(LimitRatios::compute(&latency, 7e8, &HostLimits::default()).is_none());
     }
 
-    pub(in crate::bench) const LATENCY: LatencySummary = LatencySummary {
+    pub(in crate::bench) const SAMPLE_LATENCY: LatencySummary = LatencySummary {
         mean_us: 25_100.0,
         p50_us: 25_100.0,
         p90_us: 25_100.0,

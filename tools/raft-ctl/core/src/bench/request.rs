@@ -20,11 +20,11 @@ use crate::diagnose;
 #[derive(Clone, Copy)]
 pub(super) struct BenchRequest {
     /// The time from which latency is measured. Retries don't reset it.
-    pub(super) start: Instant,
+    pub(super) started_at: Instant,
     /// The number of the first key.
-    pub(super) key: u64,
+    pub(super) key_number: u64,
     /// The tag of the value to write, or `None` for a read.
-    pub(super) tag: Option<ValueTag>,
+    pub(super) value_tag: Option<ValueTag>,
     /// The sequence number in the connection's session.
     pub(super) seq: Option<u64>,
 }
@@ -34,7 +34,7 @@ pub(super) struct Completion {
     /// The log index of a write, or the read index of a read.
     pub(super) index: Index,
     /// The number of keys read or written.
-    pub(super) keys: u64,
+    pub(super) key_count: u64,
 }
 
 /// The error of a failed attempt.
@@ -44,12 +44,12 @@ pub(super) struct AttemptError {
     pub(super) is_outcome_unknown: bool,
     /// Whether a retry is useless.
     pub(super) is_permanent: bool,
-    pub(super) leader: Option<LeaderHint>,
+    pub(super) leader_hint: Option<LeaderHint>,
 }
 
 impl AttemptError {
     pub(super) fn unknown_outcome(code: &'static str) -> AttemptError {
-        AttemptError { code, is_outcome_unknown: true, is_permanent: false, leader: None }
+        AttemptError { code, is_outcome_unknown: true, is_permanent: false, leader_hint: None }
     }
 
     pub(super) fn permanent(code: &'static str) -> AttemptError {
@@ -59,7 +59,7 @@ impl AttemptError {
 
 impl BenchRequest {
     pub(super) fn kind(&self) -> LatencyKind {
-        match self.tag {
+        match self.value_tag {
             Some(_) => LatencyKind::Write,
             None => LatencyKind::Read,
         }
@@ -74,7 +74,7 @@ impl BenchRequest {
         generator: &mut DataGenerator,
         channel: &mut Channel,
     ) {
-        match (self.tag, plan.workload) {
+        match (self.value_tag, plan.workload) {
             (None, _) => channel.queue_query(
                 id,
                 plan.timeout,
@@ -91,7 +91,7 @@ impl BenchRequest {
                 );
             }
             (Some(tag), _) => {
-                let (key, value) = generator.key_value(self.key, tag);
+                let (key, value) = generator.key_value(self.key_number, tag);
                 let operation = kv::Operation::Put { key, value };
                 channel.queue_command(id, plan.timeout, &Command::Change { session, operation });
             }
@@ -100,13 +100,13 @@ impl BenchRequest {
 
     fn build_query<'a>(&self, plan: &BenchPlan, generator: &'a mut DataGenerator) -> Query<'a> {
         if plan.workload != Workload::Scan {
-            let (key, _) = generator.key_value(self.key, ValueTag(0));
+            let (key, _) = generator.key_value(self.key_number, ValueTag(0));
             return Query::Get { keys: vec![key] };
         }
         let limit = plan.keys_per_request;
         // Limit the start key, so that the scan doesn't run out of keys.
-        let start_key_count = plan.keys - u64::from(limit) + 1;
-        let (from, _) = generator.key_value(self.key % start_key_count, ValueTag(0));
+        let start_key_count = plan.key_count - u64::from(limit) + 1;
+        let (from, _) = generator.key_value(self.key_number % start_key_count, ValueTag(0));
         Query::Scan(Scan { prefix: KEY_PREFIX, from, limit, ..Scan::ALL })
     }
 
@@ -128,8 +128,8 @@ impl BenchRequest {
 
     /// The puts that the request performs.
     pub(super) fn puts(&self, plan: &BenchPlan) -> impl Iterator<Item = PutRecord> + use<> {
-        let tag = self.tag;
-        plan.written_keys(self.key).map_while(move |key| Some(PutRecord { key, tag: tag? }))
+        let tag = self.value_tag;
+        plan.written_keys(self.key_number).map_while(move |key| Some(PutRecord { key, tag: tag? }))
     }
 }
 
@@ -137,31 +137,31 @@ pub(super) fn interpret_reply(
     reply: &ReplyBody,
     plan: &BenchPlan,
 ) -> Result<Completion, AttemptError> {
-    let (index, answer) = match reply {
-        ReplyBody::Done { at: index, answer } => (index.index, answer),
-        ReplyBody::Answer { read_index, answer, .. } => (*read_index, answer),
+    let (index, response) = match reply {
+        ReplyBody::Done { at: log_id, answer: response } => (log_id.index, response),
+        ReplyBody::Answer { read_index, answer: response, .. } => (*read_index, response),
         ReplyBody::Refused { code, leader, text } => {
             return Err(AttemptError {
                 code: diagnose::rejection_code_name(*code, text),
                 is_outcome_unknown: false,
                 // Retrying writes on a full disk would starve the reads of a mixed workload.
                 is_permanent: !code.retry_safe() || *code == RejectionCode::DiskFull,
-                leader: leader.clone(),
+                leader_hint: leader.clone(),
             });
         }
         _ => return Err(AttemptError::unknown_outcome("unknown")),
     };
     // The state machine never rejects a plain put or get, so there is no need to decode the
     // response.
-    if !plan.session && !matches!(plan.workload, Workload::Txn | Workload::Scan) {
-        return Ok(Completion { index, keys: 1 });
+    if !plan.uses_sessions && !matches!(plan.workload, Workload::Txn | Workload::Scan) {
+        return Ok(Completion { index, key_count: 1 });
     }
-    let keys = match Response::decode(answer) {
+    let key_count = match Response::decode(response) {
         Ok(Response::Refused(rejection)) => return Err(AttemptError::permanent(rejection.name())),
         Ok(Response::Page { items, .. }) => items.len(),
         Ok(Response::Transacted { answers, .. }) => answers.len(),
         Ok(_) => 1,
         Err(_) => return Err(AttemptError::permanent("unknown")),
     };
-    Ok(Completion { index, keys: keys as u64 })
+    Ok(Completion { index, key_count: key_count as u64 })
 }

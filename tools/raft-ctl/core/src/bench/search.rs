@@ -13,7 +13,7 @@ use crate::error::CliError;
 const MAX_STEPS: usize = 12;
 
 /// The search ends when lowest failed rate <= highest passed rate * `PRECISION`.
-const PRECISION: f64 = 1.05;
+const CONVERGENCE_RATIO: f64 = 1.05;
 
 /// The rate grows by this factor until one fails.
 const GROWTH_FACTOR: f64 = 1.25;
@@ -69,11 +69,11 @@ impl RateSearch {
         let mut rate = plan.rate;
         loop {
             let measurement = runner.measure(&BenchPlan { rate, ..plan.clone() })?;
-            if runner.interrupt.is_triggered() || measurement.total.ops == 0 {
+            if runner.interrupt.is_triggered() || measurement.totals.op_count == 0 {
                 return Ok(best.unwrap_or(measurement));
             }
             let Some(target_rate) = rate else {
-                rate = Some(measurement.per_second(measurement.total.ops).ceil());
+                rate = Some(measurement.per_second(measurement.totals.op_count).ceil());
                 best = Some(measurement);
                 continue;
             };
@@ -92,21 +92,21 @@ impl RateSearch {
     }
 
     fn evaluate(&self, rate: f64, measurement: &Measurement) -> SearchStep {
-        let total = &measurement.total;
+        let total = &measurement.totals;
         let p99_us = quantile_us(&measurement.latencies(), 0.99);
-        let verdict = if !total.errors.is_empty() {
+        let verdict = if !total.errors_by_code.is_empty() {
             StepVerdict::Errors
         } else if p99_us > self.max_p99_us {
             StepVerdict::TooSlow
         // The last request may still be in flight at the end.
-        } else if measurement.per_second(total.ops + 1) < rate * MIN_THROUGHPUT_RATIO {
+        } else if measurement.per_second(total.op_count + 1) < rate * MIN_THROUGHPUT_RATIO {
             StepVerdict::FellBehind
         } else {
             StepVerdict::Ok
         };
         SearchStep {
             rate,
-            ops_per_second: round_to_tenth(measurement.per_second(total.ops)),
+            ops_per_second: round_to_tenth(measurement.per_second(total.op_count)),
             p99_us,
             verdict,
         }
@@ -131,9 +131,8 @@ impl RateSearch {
         match (self.rate, self.lowest_failed_rate()) {
             (passed, None) => passed.map(|passed| (passed * GROWTH_FACTOR).ceil()),
             (None, Some(failed)) => Some((failed / 2.0).floor()).filter(|half| *half >= MIN_RATE),
-            (Some(passed), Some(failed)) => {
-                (failed > (passed * PRECISION).ceil()).then(|| passed.midpoint(failed).floor())
-            }
+            (Some(passed), Some(failed)) => (failed > (passed * CONVERGENCE_RATIO).ceil())
+                .then(|| passed.midpoint(failed).floor()),
         }
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct BenchSession {
 
 impl BenchSession {
     pub(super) fn new(opened_at: LogTime, plan: &BenchPlan) -> BenchSession {
-        let request_interval = plan.request_interval() * u32::from(plan.clients);
+        let request_interval = plan.request_interval() * u32::from(plan.client_count);
         let write_interval = request_interval.as_secs_f64() / (1.0 - plan.read_ratio);
         let max_idle =
             Duration::from_secs_f64((write_interval * IDLE_FACTOR).min(MAX_IDLE_SECONDS));
@@ -58,7 +58,7 @@ impl BenchSession {
         SESSION_WINDOW as usize - self.finished.len()
     }
 
-    pub(super) fn next_seq(&mut self) -> u64 {
+    pub(super) fn allocate_seq(&mut self) -> u64 {
         let seq = self.lowest_pending + self.finished.len() as u64;
         self.finished.push_back(false);
         seq
@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn window_advances_only_when_oldest_write_finishes() {
         let mut session = BenchSession::new(LogTime(1), &parse_plan("put --session").unwrap());
-        assert_eq!([(); 3].map(|()| session.next_seq()), [1, 2, 3]);
+        assert_eq!([(); 3].map(|()| session.allocate_seq()), [1, 2, 3]);
         session.finish(2);
         assert_eq!((session.header(3).lowest, session.window_remaining()), (1, 1021));
         session.finish(1);

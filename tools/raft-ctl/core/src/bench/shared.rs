@@ -17,13 +17,13 @@ pub(super) struct SharedState {
     /// The opening time of the sessions, if the plan has any.
     pub(super) session_opened_at: Option<LogTime>,
     /// The number of requests completed so far.
-    pub(super) completed: AtomicU64,
+    pub(super) completed_count: AtomicU64,
     /// Whether the threads must stop.
-    pub(super) stop: AtomicBool,
+    pub(super) should_stop: AtomicBool,
     /// The time at which the load ended, and the index of its last acknowledged write.
     pub(super) load_end: OnceLock<(Instant, Index)>,
     /// The number of requests that the threads have claimed, if the plan has a fixed request count.
-    claimed: AtomicU64,
+    claimed_count: AtomicU64,
     /// Distinguishes the timestamps of this run from other values.
     salt: u64,
 }
@@ -36,21 +36,21 @@ impl SharedState {
         SharedState {
             window: RunWindow { start, warm_up_end, end: warm_up_end + plan.duration },
             session_opened_at,
-            completed: AtomicU64::new(0),
-            stop: AtomicBool::new(false),
+            completed_count: AtomicU64::new(0),
+            should_stop: AtomicBool::new(false),
             load_end: OnceLock::new(),
-            claimed: AtomicU64::new(0),
+            claimed_count: AtomicU64::new(0),
             salt: rand::random(),
         }
     }
 
     /// Claims `count` requests, and returns how many were claimed before.
-    pub(super) fn claim(&self, count: u64) -> u64 {
-        self.claimed.fetch_add(count, Ordering::Relaxed)
+    pub(super) fn claim_requests(&self, count: u64) -> u64 {
+        self.claimed_count.fetch_add(count, Ordering::Relaxed)
     }
 
-    pub(super) fn claimed(&self) -> u64 {
-        self.claimed.load(Ordering::Relaxed)
+    pub(super) fn claimed_count(&self) -> u64 {
+        self.claimed_count.load(Ordering::Relaxed)
     }
 
     /// Encodes the start time of a put as a value tag, from which a watcher computes the delay.

@@ -23,8 +23,8 @@ pub(super) struct TargetSelector<'a> {
     endpoints: Vec<Endpoint>,
     leader: Option<(Term, Endpoint)>,
     /// The round-robin position in `endpoints`.
-    round_robin: usize,
-    resolved: HashMap<Endpoint, SocketAddr>,
+    round_robin_pos: usize,
+    address_cache: HashMap<Endpoint, SocketAddr>,
 }
 
 impl<'a> TargetSelector<'a> {
@@ -35,14 +35,14 @@ impl<'a> TargetSelector<'a> {
             routing,
             endpoints,
             leader: None,
-            round_robin: 0,
-            resolved: HashMap::new(),
+            round_robin_pos: 0,
+            address_cache: HashMap::new(),
         }
     }
 
     /// Refreshes the endpoints and the leader from the observer. A paused or partitioned node
     /// neither closes its connections nor redirects, so there is no other way to detect it.
-    pub(super) fn update(&mut self) {
+    pub(super) fn refresh(&mut self) {
         self.endpoints = self.cluster.reachable_endpoints();
         let Some((term, leader)) = self.cluster.observer.view().leader_endpoint() else { return };
         match self.routing {
@@ -69,8 +69,8 @@ impl<'a> TargetSelector<'a> {
         let endpoint = match &self.leader {
             Some((_, leader)) => leader.clone(),
             None => {
-                self.round_robin += 1;
-                self.endpoints[self.round_robin % self.endpoints.len()].clone()
+                self.round_robin_pos += 1;
+                self.endpoints[self.round_robin_pos % self.endpoints.len()].clone()
             }
         };
         let node = endpoint.node;
@@ -97,12 +97,12 @@ impl<'a> TargetSelector<'a> {
     }
 
     fn resolve_cached(&mut self, endpoint: Endpoint) -> io::Result<SocketAddr> {
-        if let Some(address) = self.resolved.get(&endpoint) {
+        if let Some(address) = self.address_cache.get(&endpoint) {
             return Ok(*address);
         }
         let addresses = resolve(&endpoint.address, Instant::now() + RESOLVE_TIMEOUT)?;
         let first = *addresses.first().ok_or(io::ErrorKind::NotFound)?;
-        self.resolved.insert(endpoint, first);
+        self.address_cache.insert(endpoint, first);
         Ok(first)
     }
 }

@@ -41,10 +41,10 @@ pub(super) enum LatencyKind {
 pub(super) struct IntervalStats {
     /// Indexed by [`LatencyKind`]. Histograms are large, so they are allocated lazily.
     histograms: [Option<Histogram<u64>>; 3],
-    pub(super) ops: u64,
+    pub(super) op_count: u64,
     /// The number of keys read or written.
-    pub(super) keys: u64,
-    pub(super) errors: BTreeMap<&'static str, u64>,
+    pub(super) key_count: u64,
+    pub(super) errors_by_code: BTreeMap<&'static str, u64>,
 }
 
 impl IntervalStats {
@@ -52,10 +52,10 @@ impl IntervalStats {
         for (histogram, other) in self.histograms.iter_mut().zip(other.histograms) {
             *histogram = histogram.take().into_iter().chain(other).reduce(|sum, next| sum + next);
         }
-        self.ops += other.ops;
-        self.keys += other.keys;
-        for (code, count) in other.errors {
-            *self.errors.entry(code).or_default() += count;
+        self.op_count += other.op_count;
+        self.key_count += other.key_count;
+        for (code, count) in other.errors_by_code {
+            *self.errors_by_code.entry(code).or_default() += count;
         }
     }
 
@@ -66,7 +66,7 @@ impl IntervalStats {
     }
 
     pub(super) fn error_count(&self) -> u64 {
-        self.errors.values().sum()
+        self.errors_by_code.values().sum()
     }
 }
 
@@ -121,15 +121,15 @@ impl StatsRecorder {
     }
 
     /// Counts a request that has read or written this many keys.
-    pub(super) fn record_completion(&mut self, keys: u64) {
+    pub(super) fn record_completion(&mut self, key_count: u64) {
         if self.second != WARM_UP_SECOND && !self.is_past_end {
-            self.stats.ops += 1;
-            self.stats.keys += keys;
+            self.stats.op_count += 1;
+            self.stats.key_count += key_count;
         }
     }
 
     pub(super) fn record_error(&mut self, code: &'static str) {
-        *self.stats.errors.entry(code).or_default() += 1;
+        *self.stats.errors_by_code.entry(code).or_default() += 1;
     }
 }
 
@@ -147,9 +147,9 @@ pub(super) struct Timeline {
     receiver: Receiver<(u64, IntervalStats)>,
     recorder_count: usize,
     /// Incomplete seconds, with the number of recorders that have sent them.
-    incomplete: BTreeMap<u64, (usize, IntervalStats)>,
-    seconds: Vec<SecondSummary>,
-    total: IntervalStats,
+    incomplete_seconds: BTreeMap<u64, (usize, IntervalStats)>,
+    second_summaries: Vec<SecondSummary>,
+    totals: IntervalStats,
 }
 
 impl Timeline {
@@ -160,9 +160,9 @@ impl Timeline {
             sender,
             receiver,
             recorder_count: 0,
-            incomplete: BTreeMap::new(),
-            seconds: Vec::new(),
-            total: IntervalStats::default(),
+            incomplete_seconds: BTreeMap::new(),
+            second_summaries: Vec::new(),
+            totals: IntervalStats::default(),
         }
     }
 
@@ -179,14 +179,15 @@ impl Timeline {
     }
 
     /// Merges the statistics that the recorders have sent so far.
-    pub(super) fn collect(&mut self) {
+    pub(super) fn merge_received(&mut self) {
         while let Ok((second, stats)) = self.receiver.try_recv() {
-            let (senders, mut sum) = self.incomplete.remove(&second).unwrap_or_default();
+            let (sender_count, mut sum) =
+                self.incomplete_seconds.remove(&second).unwrap_or_default();
             sum.merge(stats);
-            if senders + 1 == self.recorder_count {
+            if sender_count + 1 == self.recorder_count {
                 self.finish_second(second, sum);
             } else {
-                self.incomplete.insert(second, (senders + 1, sum));
+                self.incomplete_seconds.insert(second, (sender_count + 1, sum));
             }
         }
     }
@@ -196,23 +197,23 @@ impl Timeline {
             let latencies = stats.latencies(self.kinds);
             let latency =
                 (!latencies.is_empty()).then(|| LatencySummary::from_histogram(&latencies));
-            self.seconds.push(SecondSummary {
+            self.second_summaries.push(SecondSummary {
                 second,
-                ops: stats.ops,
+                ops: stats.op_count,
                 errors: stats.error_count(),
                 latency,
             });
         }
-        self.total.merge(stats);
+        self.totals.merge(stats);
     }
 
     /// Returns the totals and the per-second summaries. All recorders must have been dropped.
     pub(super) fn finish(mut self) -> (IntervalStats, Vec<SecondSummary>) {
-        self.collect();
-        for (second, (_, stats)) in mem::take(&mut self.incomplete) {
+        self.merge_received();
+        for (second, (_, stats)) in mem::take(&mut self.incomplete_seconds) {
             self.finish_second(second, stats);
         }
-        (self.total, self.seconds)
+        (self.totals, self.second_summaries)
     }
 }
 
@@ -233,18 +234,18 @@ mod tests {
                 recorder.advance(start + Duration::from_millis(end));
                 recorder.record_latency(LatencyKind::Write, Duration::from_micros(end / 100), 1);
                 recorder.record_completion(2);
-                timeline.collect();
+                timeline.merge_received();
             }
         }
-        let (total, seconds) = timeline.finish();
+        let (totals, seconds) = timeline.finish();
         let row = |second: SecondSummary| {
             (second.ops, second.latency.map(|latency| latency.max_us as u64))
         };
         let rows: Vec<_> = seconds.into_iter().map(row).collect();
         assert_eq!(rows, [(2, Some(19)), (0, None), (1, Some(60))]);
-        assert_eq!((total.ops, total.keys, total.error_count()), (3, 6, 2));
+        assert_eq!((totals.op_count, totals.key_count, totals.error_count()), (3, 6, 2));
         assert_eq!(
-            total.latencies(&[LatencyKind::Write]).len(),
+            totals.latencies(&[LatencyKind::Write]).len(),
             4,
             "includes the late request but not the warm-up"
         );

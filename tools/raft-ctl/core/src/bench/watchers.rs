@@ -34,14 +34,14 @@ impl Watcher {
     ) -> Result<Vec<Watcher>, CliError> {
         let mut endpoints = cluster.reachable_endpoints();
         let open = |_| {
-            let options = Options { endpoints: endpoints.clone(), ..context.options() };
+            let options = Options { endpoints: endpoints.clone(), ..context.client_options() };
             endpoints.rotate_left(1);
             Watcher::open(options.with_auth(&context.auth)).map_err(|error| match error {
                 WatchError::Failed(cause) => diagnose::to_cli_error(&cause, context),
                 other => CliError::new(ErrorCode::ChangesGone, other.to_string()),
             })
         };
-        (0..plan.watchers).map(open).collect()
+        (0..plan.watcher_count).map(open).collect()
     }
 
     fn open(setup: ClientSetup) -> Result<Watcher, WatchError> {
@@ -51,27 +51,27 @@ impl Watcher {
 
     /// Records events up to the load's last entry. Returns how many have arrived after the warm-up.
     pub(super) fn run(mut self, shared: &SharedState, recorder: &Mutex<StatsRecorder>) -> u64 {
-        let lock = || recorder.lock().expect("a watcher doesn't panic");
-        let mut count = 0;
+        let lock_recorder = || recorder.lock().expect("a watcher doesn't panic");
+        let mut event_count = 0;
         loop {
             if let Some(&(ended_at, last_index)) = shared.load_end.get() {
                 if self.watch.next_index() > last_index {
-                    return count;
+                    return event_count;
                 }
                 if ended_at.elapsed() > DRAIN_TIMEOUT {
-                    lock().record_error("watch_behind");
-                    return count;
+                    lock_recorder().record_error("watch_behind");
+                    return event_count;
                 }
             }
             let Ok(batch) = self.watch.next(POLL_INTERVAL) else {
-                lock().record_error("watch_lost");
-                let Ok(reopened) = Watcher::open(self.setup) else { return count };
+                lock_recorder().record_error("watch_lost");
+                let Ok(reopened) = Watcher::open(self.setup) else { return event_count };
                 self = reopened;
                 continue;
             };
             let now = Instant::now();
             let events = batch.map_or(Vec::new(), |batch| batch.events);
-            count += record_delays(&events, now, shared, &mut lock());
+            event_count += record_delays(&events, now, shared, &mut lock_recorder());
         }
     }
 }
@@ -87,14 +87,14 @@ fn record_delays(
         return 0;
     }
     recorder.advance(shared.load_end.get().map_or(now, |(ended_at, _)| *ended_at));
-    let mut count = 0;
+    let mut event_count = 0;
     for event in events {
         if let KeyEventKind::Put { value, .. } = &event.kind
             && let Some(delay) = shared.value_age(value, now)
         {
             recorder.record_latency(LatencyKind::WatchEvent, delay, 1);
-            count += 1;
+            event_count += 1;
         }
     }
-    count
+    event_count
 }

@@ -40,9 +40,9 @@ const BUSY_POLL_INTERVAL: Duration = Duration::from_micros(100);
 pub(super) struct WorkerStats {
     /// The length of the measured period.
     pub(super) duration: Duration,
-    pub(super) reconnects: u64,
-    pub(super) retries: u64,
-    pub(super) unsent: u64,
+    pub(super) reconnect_count: u64,
+    pub(super) retry_count: u64,
+    pub(super) unsent_count: u64,
     /// The fraction of the measured period in which the thread was on a CPU.
     pub(super) cpu_utilization: f64,
     /// The last entry that was acknowledged, if watchers must reach it.
@@ -55,9 +55,9 @@ impl WorkerStats {
     /// Merges in the results of another worker.
     pub(super) fn merge(&mut self, other: WorkerStats) {
         self.duration = self.duration.max(other.duration);
-        self.reconnects += other.reconnects;
-        self.retries += other.retries;
-        self.unsent += other.unsent;
+        self.reconnect_count += other.reconnect_count;
+        self.retry_count += other.retry_count;
+        self.unsent_count += other.unsent_count;
         self.cpu_utilization = self.cpu_utilization.max(other.cpu_utilization);
         self.last_index = self.last_index.max(other.last_index);
         self.ledger.merge(other.ledger);
@@ -79,7 +79,7 @@ pub(super) struct Worker<'a> {
     schedule: Option<Schedule>,
     /// Modulo the connection count, the index of the connection that got the last open-loop
     /// request.
-    round_robin: usize,
+    round_robin_pos: usize,
     /// Whether the run has ended, so that nothing more is sent.
     is_draining: bool,
 }
@@ -93,18 +93,22 @@ impl<'a> Worker<'a> {
         shared: &'a SharedState,
         recorder: StatsRecorder,
     ) -> io::Result<Worker<'a>> {
-        let connection_count =
-            plan.clients / plan.threads + u16::from(worker_id < plan.clients % plan.threads);
+        let connection_count = plan.client_count / plan.thread_count
+            + u16::from(worker_id < plan.client_count % plan.thread_count);
         let new_connection = |index| {
             let session =
                 shared.session_opened_at.map(|opened_at| BenchSession::new(opened_at, plan));
-            BenchConnection::new(Token(index), plan.depth, session)
+            BenchConnection::new(Token(index), plan.pipeline_depth, session)
         };
-        let share = f64::from(connection_count) / f64::from(plan.clients);
+        let rate_fraction = f64::from(connection_count) / f64::from(plan.client_count);
         // Schedule each request in the middle of its interval, so that none falls exactly on the
         // end of the run.
-        let phase = (f64::from(worker_id) + 0.5) / f64::from(plan.threads);
-        let ledger = if plan.check { WriteLedger::new(plan.keys) } else { WriteLedger::default() };
+        let phase = (f64::from(worker_id) + 0.5) / f64::from(plan.thread_count);
+        let ledger = if plan.verifies_writes {
+            WriteLedger::new(plan.key_count)
+        } else {
+            WriteLedger::default()
+        };
         Ok(Worker {
             plan,
             shared,
@@ -116,8 +120,10 @@ impl<'a> Worker<'a> {
             poll: Poll::new()?,
             recorder,
             stats: WorkerStats { ledger, ..WorkerStats::default() },
-            schedule: plan.rate.map(|rate| Schedule::new(shared.window.start, rate * share, phase)),
-            round_robin: 0,
+            schedule: plan
+                .rate
+                .map(|rate| Schedule::new(shared.window.start, rate * rate_fraction, phase)),
+            round_robin_pos: 0,
             is_draining: false,
         })
     }
@@ -130,7 +136,7 @@ impl<'a> Worker<'a> {
         let end = loop {
             let now = Instant::now();
             if cpu_before.is_none() && now >= window.warm_up_end {
-                cpu_before = Some((cpu_time(), now));
+                cpu_before = Some((thread_cpu_time(), now));
             }
             if now >= window.end || self.is_finished() {
                 break now.min(window.end);
@@ -146,7 +152,7 @@ impl<'a> Worker<'a> {
         if let Some((cpu, started_at)) = cpu_before {
             let wall_seconds = started_at.elapsed().as_secs_f64().max(1e-9);
             self.stats.cpu_utilization =
-                cpu_time().saturating_sub(cpu).as_secs_f64() / wall_seconds;
+                thread_cpu_time().saturating_sub(cpu).as_secs_f64() / wall_seconds;
         }
         self.stats.duration = end.saturating_duration_since(window.warm_up_end);
         self.recorder.end = end;
@@ -163,14 +169,14 @@ impl<'a> Worker<'a> {
     fn drain(&mut self, events: &mut Events) -> io::Result<()> {
         self.is_draining = true;
         let deadline = Instant::now() + DRAIN_TIMEOUT;
-        while self.in_flight() > 0 && Instant::now() < deadline {
+        while self.in_flight_count() > 0 && Instant::now() < deadline {
             self.poll_once(events, MAX_POLL_TIMEOUT)?;
         }
         let now = Instant::now();
         for index in 0..self.connections.len() {
-            self.close(index, "unanswered");
+            self.close_connection(index, "unanswered");
             for request in self.connections[index].take_retries() {
-                self.record_unfinished(request.kind(), now - request.start, 1);
+                self.record_unfinished(request.kind(), now - request.started_at, 1);
             }
         }
         Ok(())
@@ -180,12 +186,13 @@ impl<'a> Worker<'a> {
     /// bound of their latency.
     fn record_unsent(&mut self, end: Instant) {
         let Some(schedule) = &mut self.schedule else { return };
-        let mut unsent = schedule.backlog(end);
-        if let Some(requests) = self.plan.requests {
-            unsent = unsent.min(requests.saturating_sub(self.shared.claim(unsent)));
+        let mut unsent_count = schedule.backlog(end);
+        if let Some(request_count) = self.plan.request_count {
+            unsent_count = unsent_count
+                .min(request_count.saturating_sub(self.shared.claim_requests(unsent_count)));
         }
-        self.stats.unsent = unsent;
-        for (scheduled_at, count) in schedule.take_groups(unsent) {
+        self.stats.unsent_count = unsent_count;
+        for (scheduled_at, count) in schedule.issue_in_groups(unsent_count) {
             let kind = if self.generator.random_bool(self.plan.read_ratio) {
                 LatencyKind::Read
             } else {
@@ -195,27 +202,29 @@ impl<'a> Worker<'a> {
         }
     }
 
-    fn record_unfinished(&mut self, kind: LatencyKind, waited: Duration, count: u64) {
-        self.recorder.record_latency(kind, waited, count);
-        if self.plan.watchers > 0 {
+    fn record_unfinished(&mut self, kind: LatencyKind, elapsed: Duration, count: u64) {
+        self.recorder.record_latency(kind, elapsed, count);
+        if self.plan.watcher_count > 0 {
             self.recorder.record_latency(
                 LatencyKind::WatchEvent,
-                waited,
-                count * u64::from(self.plan.watchers),
+                elapsed,
+                count * u64::from(self.plan.watcher_count),
             );
         }
     }
 
     fn is_finished(&self) -> bool {
-        let is_idle =
-            |connection: &BenchConnection| connection.in_flight() == 0 && !connection.has_retries();
-        let all_started = self.plan.requests.is_some_and(|total| self.shared.claimed() >= total);
-        let is_stopped = self.shared.stop.load(Ordering::Relaxed);
+        let is_idle = |connection: &BenchConnection| {
+            connection.in_flight_count() == 0 && !connection.has_retries()
+        };
+        let all_started =
+            self.plan.request_count.is_some_and(|total| self.shared.claimed_count() >= total);
+        let is_stopped = self.shared.should_stop.load(Ordering::Relaxed);
         is_stopped || (all_started && self.connections.iter().all(is_idle))
     }
 
-    fn in_flight(&self) -> usize {
-        self.connections.iter().map(BenchConnection::in_flight).sum()
+    fn in_flight_count(&self) -> usize {
+        self.connections.iter().map(BenchConnection::in_flight_count).sum()
     }
 
     /// Polls once, and handles every connection that is ready.
@@ -244,7 +253,7 @@ impl<'a> Worker<'a> {
         let mut reader = ReplyReader::new(!is_closed);
         let now = Instant::now();
         self.recorder.advance(now);
-        let mut completed = 0;
+        let mut completed_count = 0;
         let mut leader_hint = None;
         let is_usable = loop {
             let (request, reply) = match self.connections[index].read_reply(&mut reader) {
@@ -253,25 +262,25 @@ impl<'a> Worker<'a> {
                 Err(_) => break false,
             };
             match (request, request::interpret_reply(&reply, self.plan)) {
-                (Some(request), Ok(success)) => {
-                    self.record_success(index, &request, &success, now);
-                    completed += 1;
+                (Some(request), Ok(completion)) => {
+                    self.record_success(index, &request, &completion, now);
+                    completed_count += 1;
                 }
                 (Some(request), Err(error)) => {
                     self.record_error(index, request, &error);
                     self.connections[index].back_off();
-                    leader_hint = error.leader.or(leader_hint);
+                    leader_hint = error.leader_hint.or(leader_hint);
                 }
                 // A reply without a request belongs to the command that opens the session.
                 (None, Ok(_)) => {}
                 (None, Err(error)) => {
                     self.recorder.record_error(error.code);
-                    leader_hint = error.leader;
+                    leader_hint = error.leader_hint;
                     break false;
                 }
             }
         };
-        self.shared.completed.fetch_add(completed, Ordering::Relaxed);
+        self.shared.completed_count.fetch_add(completed_count, Ordering::Relaxed);
         if let Some(leader) = leader_hint {
             self.targets.on_leader_hint(&leader);
             self.close_for_reconnect(index);
@@ -286,28 +295,28 @@ impl<'a> Worker<'a> {
         &mut self,
         index: usize,
         request: &BenchRequest,
-        success: &Completion,
+        completion: &Completion,
         now: Instant,
     ) {
-        self.recorder.record_latency(request.kind(), now - request.start, 1);
-        self.recorder.record_completion(success.keys);
-        if self.plan.session {
+        self.recorder.record_latency(request.kind(), now - request.started_at, 1);
+        self.recorder.record_completion(completion.key_count);
+        if self.plan.uses_sessions {
             self.connections[index].finish_request(request);
         }
-        if self.plan.watchers > 0 {
-            self.stats.last_index = self.stats.last_index.max(success.index);
+        if self.plan.watcher_count > 0 {
+            self.stats.last_index = self.stats.last_index.max(completion.index);
         }
-        if self.plan.check {
+        if self.plan.verifies_writes {
             request
                 .puts(self.plan)
-                .for_each(|put| self.stats.ledger.record_ack(put, success.index));
+                .for_each(|put| self.stats.ledger.record_ack(put, completion.index));
         }
     }
 
     fn record_error(&mut self, index: usize, request: BenchRequest, error: &AttemptError) {
         self.recorder.record_error(error.code);
         if error.is_outcome_unknown {
-            request.puts(self.plan).for_each(|put| self.stats.ledger.record_unknown(put));
+            request.puts(self.plan).for_each(|put| self.stats.ledger.record_unknown_outcome(put));
         }
         if error.is_permanent {
             self.connections[index].finish_request(&request);
@@ -330,12 +339,12 @@ impl<'a> Worker<'a> {
 
     /// Closes a connection, which the next maintenance pass after its backoff reopens.
     fn close_for_reconnect(&mut self, index: usize) {
-        self.close(index, "cut");
-        self.stats.reconnects += 1;
+        self.close_connection(index, "cut");
+        self.stats.reconnect_count += 1;
     }
 
     /// Closes a connection, and fails its in-flight requests with `code`.
-    fn close(&mut self, index: usize, code: &'static str) {
+    fn close_connection(&mut self, index: usize, code: &'static str) {
         for request in self.connections[index].close() {
             self.record_error(index, request, &AttemptError::unknown_outcome(code));
         }
@@ -344,7 +353,7 @@ impl<'a> Worker<'a> {
     /// Reopens closed connections, and closes connections that have timed out or go to the wrong
     /// node.
     fn maintain_connections(&mut self, now: Instant) {
-        self.targets.update();
+        self.targets.refresh();
         for index in 0..self.connections.len() {
             let connection = &self.connections[index];
             if !connection.is_backoff_over(now) {
@@ -356,7 +365,7 @@ impl<'a> Worker<'a> {
                 self.on_connection_error(index);
             } else if connection.node.is_some_and(|node| self.targets.should_disconnect(node)) {
                 self.close_for_reconnect(index);
-            } else if connection.in_flight() == 0 || connection.has_retries() {
+            } else if connection.in_flight_count() == 0 || connection.has_retries() {
                 // No readiness event signals the end of a backoff.
                 self.refill(index);
             }
@@ -378,7 +387,7 @@ impl<'a> Worker<'a> {
         let now = Instant::now();
         if !self.is_draining && now < self.shared.window.end {
             let connection = &mut self.connections[index];
-            self.stats.retries += connection.resend(now, self.plan, &mut self.generator);
+            self.stats.retry_count += connection.resend(now, self.plan, &mut self.generator);
             let capacity =
                 if self.schedule.is_none() { connection.available_slots(now) } else { 0 };
             for _ in 0..capacity {
@@ -391,23 +400,25 @@ impl<'a> Worker<'a> {
 
     /// Returns the key of the next request, or `None` if all requests have started.
     fn next_key(&mut self) -> Option<u64> {
-        let Some(requests) = self.plan.requests else { return Some(self.generator.random_key()) };
-        match self.shared.claim(1) {
-            request_index if request_index >= requests => None,
+        let Some(request_count) = self.plan.request_count else {
+            return Some(self.generator.random_key());
+        };
+        match self.shared.claim_requests(1) {
+            request_index if request_index >= request_count => None,
             request_index if self.plan.is_sequential => Some(request_index),
             _ => Some(self.generator.random_key()),
         }
     }
 
-    fn start_request(&mut self, index: usize, key: u64, start: Instant) {
-        let tag = if self.generator.random_bool(self.plan.read_ratio) {
+    fn start_request(&mut self, index: usize, key_number: u64, started_at: Instant) {
+        let value_tag = if self.generator.random_bool(self.plan.read_ratio) {
             None
-        } else if self.plan.watchers > 0 {
-            Some(self.shared.timestamp_tag(start))
+        } else if self.plan.watcher_count > 0 {
+            Some(self.shared.timestamp_tag(started_at))
         } else {
             Some(self.generator.random_tag())
         };
-        let request = BenchRequest { start, key, tag, seq: None };
+        let request = BenchRequest { started_at, key_number, value_tag, seq: None };
         self.connections[index].start_request(request, self.plan, &mut self.generator);
     }
 
@@ -415,25 +426,26 @@ impl<'a> Worker<'a> {
     /// and their latency grows.
     fn issue_scheduled(&mut self, now: Instant) {
         let Some(mut schedule) = self.schedule.take() else { return };
-        let count = self.connections.len();
-        let first = self.round_robin + 1;
+        let connection_count = self.connections.len();
+        let first_pos = self.round_robin_pos + 1;
         for _ in 0..schedule.backlog(now) {
             let Some(index) = self.next_available_connection(now) else { break };
             let Some(key) = self.next_key() else { break };
-            self.start_request(index, key, schedule.take(1));
+            self.start_request(index, key, schedule.issue(1));
         }
         self.schedule = Some(schedule);
-        for position in (first..=self.round_robin).take(count) {
-            self.flush(position % count);
+        for position in (first_pos..=self.round_robin_pos).take(connection_count) {
+            self.flush(position % connection_count);
         }
     }
 
     fn next_available_connection(&mut self, now: Instant) -> Option<usize> {
-        let count = self.connections.len();
-        let mut positions = self.round_robin + 1..self.round_robin + 1 + count;
-        self.round_robin = positions
-            .find(|position| self.connections[position % count].available_slots(now) > 0)?;
-        Some(self.round_robin % count)
+        let connection_count = self.connections.len();
+        let mut positions = self.round_robin_pos + 1..self.round_robin_pos + 1 + connection_count;
+        self.round_robin_pos = positions.find(|position| {
+            self.connections[position % connection_count].available_slots(now) > 0
+        })?;
+        Some(self.round_robin_pos % connection_count)
     }
 
     fn poll_timeout(&self, now: Instant) -> Duration {
@@ -448,7 +460,7 @@ impl<'a> Worker<'a> {
 }
 
 /// The CPU time that this thread has used.
-fn cpu_time() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }

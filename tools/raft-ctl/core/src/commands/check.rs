@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::bench::limits::{latency_histogram, quantile_us, record_latency};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, Blob, GOOD, Output, VERSION, styled};
+use crate::output::{self, BAD, Blob, GOOD, JSON_VERSION, Output, styled};
 use crate::progress::Progress;
 
 /// The size of a log segment. A node needs free space for at least one open segment and two spares.
@@ -23,7 +23,7 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 const MIN_FREE_BYTES: u64 = 3 * SEGMENT_BYTES;
 
 /// The alignment of blocks, as in docs/file-formats.md.
-const ALIGNMENT: usize = 512;
+const BLOCK_ALIGNMENT: usize = 512;
 
 /// The sizes of a small group commit and of one under load.
 const BLOCK_SIZES: [(&str, usize); 2] = [("small", 320), ("large", 65_536)];
@@ -63,12 +63,12 @@ pub fn run(command: &CheckCommand, out: &mut Output) -> Result<Exit, CliError> {
     let CheckCommand::Disk { dir, time } = command;
     let io_error = |error: io::Error| CliError::file_io(dir, "measured", &error);
     let free_bytes = RealDisk.free_bytes(dir).map_err(io_error)?;
-    let file_system = statfs(dir).map_err(|error| io_error(error.into()))?.f_type as u32;
+    let fs_magic = statfs(dir).map_err(|error| io_error(error.into()))?.f_type as u32;
     let mut progress = Progress::spinner("measuring the disk");
     let result = measure_disk(dir, *time);
     progress.clear();
     let (preallocates, histograms) = result.map_err(io_error)?;
-    let report = build_report(dir, free_bytes, (file_system, preallocates), &histograms);
+    let report = build_report(dir, free_bytes, (fs_magic, preallocates), &histograms);
     if out.is_json() {
         out.print_json(&report)?
     } else {
@@ -97,19 +97,19 @@ fn measure_disk(directory: &Path, duration: Duration) -> io::Result<(bool, Vec<H
     let mut region = file.map(SEGMENT_BYTES as usize)?;
     let mut histograms = Vec::new();
     let mut offset = 0;
-    for (_, bytes) in BLOCK_SIZES {
-        let block = vec![0xa5; bytes];
+    for (_, block_size) in BLOCK_SIZES {
+        let block = vec![0xa5; block_size];
         let mut latencies = latency_histogram();
         let phase_start = Instant::now();
         while phase_start.elapsed() < duration / BLOCK_SIZES.len() as u32 {
-            if offset + bytes > SEGMENT_BYTES as usize {
+            if offset + block_size > SEGMENT_BYTES as usize {
                 offset = 0;
             }
             let start = Instant::now();
             region.store(offset, &block)?;
-            region.sync(offset, bytes)?;
+            region.sync(offset, block_size)?;
             record_latency(&mut latencies, start.elapsed());
-            offset = (offset + bytes).next_multiple_of(ALIGNMENT);
+            offset = (offset + block_size).next_multiple_of(BLOCK_ALIGNMENT);
         }
         histograms.push(latencies);
     }
@@ -118,9 +118,9 @@ fn measure_disk(directory: &Path, duration: Duration) -> io::Result<(bool, Vec<H
 
 /// Why a node can't rely on a file system of this type, if it can't. This covers requirements of
 /// docs/file-formats.md and docs/containers.md that can't be measured.
-fn unsupported_reason(file_system: u32) -> Option<String> {
+fn unsupported_reason(fs_magic: u32) -> Option<String> {
     // The magic numbers are those that `statfs(2)` lists.
-    let (name, reason) = match file_system {
+    let (name, reason) = match fs_magic {
         0xca45_1a4e => ("bcachefs", COPY_ON_WRITE_REASON),
         0x9123_683e => ("btrfs", COPY_ON_WRITE_REASON),
         0x2fc1_2fc1 => ("ZFS", COPY_ON_WRITE_REASON),
@@ -145,10 +145,10 @@ const IN_MEMORY_REASON: &str = "it keeps files in memory, and a restart of the h
 fn build_report<'a>(
     directory: &'a Path,
     free_bytes: u64,
-    (file_system, preallocates): (u32, bool),
+    (fs_magic, preallocates): (u32, bool),
     histograms: &[Histogram<u64>],
 ) -> DiskReport<'a> {
-    let mut reasons = Vec::from_iter(unsupported_reason(file_system));
+    let mut reasons = Vec::from_iter(unsupported_reason(fs_magic));
     if !preallocates {
         reasons.push(
             "the file system doesn't preallocate space: a full disk would kill the node in the \
@@ -171,7 +171,7 @@ fn build_report<'a>(
         max_us: quantile_us(latencies, 1.0),
     });
     DiskReport {
-        v: VERSION,
+        v: JSON_VERSION,
         fit: reasons.is_empty(),
         directory: Blob(directory.as_os_str().as_bytes()),
         free_bytes,
@@ -187,13 +187,13 @@ fn recommended_election_timeout(histograms: &[Histogram<u64>]) -> Duration {
     let latency_at = |latencies: &Histogram<u64>, quantile| {
         Duration::from_nanos(latencies.value_at_quantile(quantile))
     };
-    let timeout = histograms.iter().flat_map(|latencies| {
+    let lower_bounds = histograms.iter().flat_map(|latencies| {
         [
             latency_at(latencies, 0.999) * P999_SYNC_FACTOR,
             latency_at(latencies, 1.0) * MAX_SYNC_FACTOR,
         ]
     });
-    let timeout = timeout.max().unwrap_or_default().max(MIN_ELECTION_TIMEOUT);
+    let timeout = lower_bounds.max().unwrap_or_default().max(MIN_ELECTION_TIMEOUT);
     let steps = timeout.as_nanos().div_ceil(TIMEOUT_GRANULARITY.as_nanos());
     TIMEOUT_GRANULARITY * u32::try_from(steps).unwrap_or(u32::MAX)
 }
@@ -242,17 +242,16 @@ mod tests {
     #[test]
     fn unsupported_file_system_is_unfit_even_if_fast() {
         let histograms = [histogram_from_millis(&[1]), histogram_from_millis(&[1])];
-        let report_for = |file_system| {
-            build_report(Path::new("/data"), u64::MAX, (file_system, true), &histograms)
-        };
-        for (file_system, name) in [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0x6969, "NFS")] {
-            let report = report_for(file_system);
+        let report_for =
+            |fs_magic| build_report(Path::new("/data"), u64::MAX, (fs_magic, true), &histograms);
+        for (fs_magic, name) in [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0x6969, "NFS")] {
+            let report = report_for(fs_magic);
             assert!(!report.fit && report.reasons[0].starts_with(name), "{:?}", report.reasons);
         }
         let ext4 = 0xef53;
         let xfs = 0x5846_5342;
-        for file_system in [ext4, xfs] {
-            assert!(report_for(file_system).fit);
+        for fs_magic in [ext4, xfs] {
+            assert!(report_for(fs_magic).fit);
         }
     }
 

@@ -27,7 +27,7 @@ const DEFAULT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// After this delay, a polling command prints what it is waiting for.
-const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
+const WAIT_MESSAGE_DELAY: Duration = Duration::from_secs(1);
 
 /// The timeout of each status request while polling.
 pub const STATUS_POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -184,7 +184,7 @@ impl ClusterStatus {
                 context,
                 remaining().clamp(LEADER_POLL_INTERVAL, STATUS_POLL_TIMEOUT),
             );
-            if start.elapsed() >= WAIT_NOTICE_DELAY && cluster.leader().is_none() {
+            if start.elapsed() >= WAIT_MESSAGE_DELAY && cluster.leader().is_none() {
                 let endpoints: Vec<_> =
                     cluster.nodes.iter().map(|node| node.endpoint.to_string()).collect();
                 log::info!("no leader yet; asking {}", endpoints.join(", "));
@@ -197,7 +197,7 @@ impl ClusterStatus {
     }
 
     pub fn query_with_timeout(context: &Context, timeout: Duration) -> ClusterStatus {
-        let options = Options { timeout, ..context.options() };
+        let options = Options { timeout, ..context.client_options() };
         let mut nodes = query_endpoints(&options, context);
         if !context.fixed_endpoints {
             let discovered = unqueried_members(&nodes);
@@ -212,9 +212,9 @@ impl ClusterStatus {
             }
         }
         nodes.sort_by_key(QueriedNode::id);
-        let mut nodes = ClusterStatus { nodes };
-        nodes.mark_excluded_nodes();
-        nodes
+        let mut cluster = ClusterStatus { nodes };
+        cluster.mark_excluded_nodes();
+        cluster
     }
 
     /// Sends a request to all live nodes concurrently. The results are in the order of `nodes`,
@@ -296,12 +296,12 @@ impl ClusterStatus {
     pub fn has_quorum(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let (voters, _) = self.voters();
-        let follows = |status: &&StatusReply| {
+        let follows_leader = |status: &&StatusReply| {
             status.term == leader.term
                 && status.leader == Some(leader.node.id)
                 && voters.contains(&status.node.id)
         };
-        self.live_statuses().filter(follows).count() > voters.len() / 2
+        self.live_statuses().filter(follows_leader).count() > voters.len() / 2
     }
 
     /// The highest index that any node knows as committed.
@@ -318,17 +318,17 @@ impl ClusterStatus {
         let matched =
             self.peer_report(Some(status.node.id)).map_or(Index::ZERO, |peer| peer.matched);
         let replicated = matched.max(status.applied).max(status.commit);
-        let missing = commit.0.saturating_sub(replicated.0);
-        let unapplied = status.commit.0.saturating_sub(status.applied.0);
-        let entries = missing.max(unapplied);
+        let missing_entries = commit.0.saturating_sub(replicated.0);
+        let unapplied_entries = status.commit.0.saturating_sub(status.applied.0);
+        let lag_entries = missing_entries.max(unapplied_entries);
         let newest_time =
             self.live_statuses().map(|status| status.applied_time).max().unwrap_or(LogTime(0));
         // For a node that hasn't applied anything yet, there is no time to compare.
-        let lag_nanos = match (entries, status.applied_time) {
+        let lag_nanos = match (lag_entries, status.applied_time) {
             (0, _) | (_, LogTime(0)) => 0,
             (_, applied) => newest_time.0.saturating_sub(applied.0),
         };
-        (entries, Duration::from_nanos(lag_nanos))
+        (lag_entries, Duration::from_nanos(lag_nanos))
     }
 
     /// Fails if no node responded.
@@ -355,14 +355,14 @@ fn query_endpoints(options: &Options, context: &Context) -> Vec<QueriedNode> {
     let query = |client: &mut Client| {
         (client.status(), client.node_certificate().cloned(), client.node_info())
     };
-    let node = |(endpoint, (response, certificate, info))| QueriedNode {
+    let to_queried_node = |(endpoint, (response, certificate, info))| QueriedNode {
         endpoint,
         response,
         certificate,
         info,
         exclusion: None,
     };
-    query_each_node(options, &context.auth, query).into_iter().map(node).collect()
+    query_each_node(options, &context.auth, query).into_iter().map(to_queried_node).collect()
 }
 
 /// Returns the reported members that haven't been queried at their current address. The

@@ -12,7 +12,7 @@ use crate::output::{self, pluralize};
 
 /// The health reason code with which a node reports that it runs on an outdated copy of its data
 /// directory.
-const DATA_LOST: &str = "data_lost";
+const DATA_LOST_CODE: &str = "data_lost";
 
 /// Why a reachable node has no vote, and therefore counts as down.
 pub enum ExclusionReason {
@@ -54,16 +54,16 @@ impl ClusterStatus {
         let is_reference =
             |node: &&QueriedNode| node.status().is_some_and(|status| status.node == reference.node);
         let Some(reference_node) = self.nodes.iter().find(is_reference) else { return };
-        let members = &reference.configuration;
+        let configuration = &reference.configuration;
         let has_lost_data = |node: &&QueriedNode| {
-            node.status().and_then(|status| detect_data_loss(status, members)).is_some()
+            node.status().and_then(|status| detect_data_loss(status, configuration)).is_some()
         };
         let mut lost_ids: Vec<NodeId> =
             self.nodes.iter().filter(has_lost_data).filter_map(QueriedNode::id).collect();
         // Nodes that have exited are known only to the members that rejected them.
         let reasons = self.live_statuses().flat_map(|status| &status.reasons);
         lost_ids.extend(
-            reasons.filter(|reason| reason.code == DATA_LOST).filter_map(|reason| reason.node),
+            reasons.filter(|reason| reason.code == DATA_LOST_CODE).filter_map(|reason| reason.node),
         );
         let exclusion = |node: &QueriedNode| {
             let status = node.status()?;
@@ -73,8 +73,8 @@ impl ClusterStatus {
             if let Some(message) = self_reported_data_loss(status) {
                 return Some(ExclusionReason::LostData(message.to_owned()));
             }
-            let description = detect_data_loss(status, members)?;
-            let remedy = lost_member_advice(status.node.id, &lost_ids, members);
+            let description = detect_data_loss(status, configuration)?;
+            let remedy = lost_member_advice(status.node.id, &lost_ids, configuration);
             Some(ExclusionReason::LostData(format!("{description}, so it has no vote. {remedy}")))
         };
         let exclusions: Vec<_> = self.nodes.iter().map(exclusion).collect();
@@ -111,18 +111,18 @@ impl ClusterStatus {
 fn self_reported_data_loss(status: &StatusReply) -> Option<&str> {
     let mut reasons = status.reasons.iter().filter(|_| status.cluster.is_some());
     let data_loss =
-        reasons.find(|reason| reason.code == DATA_LOST && reason.node == Some(status.node.id));
+        reasons.find(|reason| reason.code == DATA_LOST_CODE && reason.node == Some(status.node.id));
     data_loss.map(|reason| reason.message.as_str())
 }
 
 /// Returns a description if the node has a member's id but not that member's data.
-fn detect_data_loss(status: &StatusReply, members: &Configuration) -> Option<&'static str> {
+fn detect_data_loss(status: &StatusReply, configuration: &Configuration) -> Option<&'static str> {
     let id = status.node.id;
     // A node with an in-memory log is a new node after every start. The leader knows this and
     // replaces it.
     let is_persistent = status.storage != StorageKind::Memory;
-    let is_listed = members.members().iter().any(|member| member.id == id);
-    (is_persistent && is_listed && !members.has_slot_for(status.node))
+    let is_listed = configuration.members().iter().any(|member| member.id == id);
+    (is_persistent && is_listed && !configuration.has_slot_for(status.node))
         .then_some("it has lost its data or is new")
 }
 

@@ -91,23 +91,23 @@ impl RecordPrinter {
         expiry_times: Option<&ExpiryTimes>,
         out: &mut Output,
     ) -> Result<(), CliError> {
-        let part = record.collection();
-        let is_continuation = part.is_some_and(|part| part.offset > 0);
-        let earlier_parts = if is_continuation { self.partial.take() } else { None };
+        let chunk = record.collection();
+        let is_continuation = chunk.is_some_and(|chunk| chunk.offset > 0);
+        let partial = if is_continuation { self.partial.take() } else { None };
         // If a partial collection is still pending, this record doesn't continue it.
         self.retract_partial(out)?;
-        let expires_at_ms = match (expiry_times, earlier_parts) {
+        let expires_at_ms = match (expiry_times, partial) {
             (None, _) => None,
             // All parts of a collection have the same expiry time.
-            (Some(_), Some(earlier_parts)) => earlier_parts.expires_at_ms,
+            (Some(_), Some(partial)) => partial.expires_at_ms,
             // A key that has expired since the scan began must not become permanent.
             (Some(expiry_times), None) => {
                 expiry_times.get(&record.key[..]).copied().unwrap_or(Some(ALREADY_EXPIRED_MS))
             }
         };
-        if let Some(part) = part.filter(|part| part.has_more) {
+        if let Some(chunk) = chunk.filter(|chunk| chunk.has_more) {
             let key = record.key.clone();
-            self.partial = Some(PartialCollection { key, kind: part.kind, expires_at_ms });
+            self.partial = Some(PartialCollection { key, kind: chunk.kind, expires_at_ms });
         }
         match &mut self.redis_encoder {
             Some(encoder) => out.write_raw(&encoder.encode_record(record, expires_at_ms)),
@@ -131,12 +131,12 @@ impl RecordPrinter {
 
 /// Adds the number of exported keys and the key to resume from to `error`.
 fn add_resume_position(scanner: &KeyScanner<'_>, error: CliError) -> CliError {
-    let next = scanner.cursor.as_deref().unwrap_or_default();
-    let (position, option) =
+    let next_key = scanner.cursor.as_deref().unwrap_or_default();
+    let (relation, option) =
         if scanner.scan.backward { ("below", "--to") } else { ("equal to or above", "--from") };
     error.detail(format!(
-        "{} keys were printed; the next one is {position} {}: continue with {option}",
+        "{} keys were printed; the next one is {relation} {}: continue with {option}",
         output::format_count(scanner.keys_read),
-        output::quote(next)
+        output::quote(next_key)
     ))
 }

@@ -12,7 +12,7 @@ use crate::diagnose;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::import::{self, ImportInput, ImportInterruption, ImportReport, StopReason};
-use crate::output::{self, GOOD, Output, Seconds, VERSION, styled};
+use crate::output::{self, GOOD, JSON_VERSION, Output, Seconds, styled};
 use crate::progress::Progress;
 
 /// How long the import may go without progress, unless `--timeout` is given.
@@ -55,104 +55,108 @@ pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exi
     let result = if context.global.dry_run {
         let show_progress =
             |bytes_read| progress.set_position(if is_file { bytes_read } else { 0 });
-        import::check(reader, Some(context), show_progress)
+        import::check_lines(reader, Some(context), show_progress)
     } else {
-        let show_progress = |bytes_read, lines_done| {
+        let show_progress = |bytes_read, imported_count| {
             if is_file {
                 progress.set_position(bytes_read);
-                progress.set_message(format!("{} done", output::format_count(lines_done)));
+                progress.set_message(format!("{} done", output::format_count(imported_count)));
             } else {
-                progress.set_position(lines_done);
+                progress.set_position(imported_count);
             }
         };
-        import::import(reader, &import_context.client_setup(), args.clients, show_progress)
+        import::import_lines(reader, &import_context.client_setup(), args.clients, show_progress)
             .map_err(|error| diagnose::to_cli_error(&error, context))
     };
     progress.clear();
-    let summary = result?;
-    if let Some(warning) = &summary.warning {
+    let report = result?;
+    if let Some(warning) = &report.warning {
         log::warn!("{warning}");
     }
-    if let Some(abort) = &summary.interruption {
-        return Err(aborted_error(abort, &summary, args, context));
+    if let Some(interruption) = &report.interruption {
+        return Err(interrupted_error(interruption, &report, args, context));
     }
-    if !summary.errors.is_empty() {
-        return Err(invalid_lines_error(&summary, context.global.dry_run));
+    if !report.errors.is_empty() {
+        return Err(invalid_lines_error(&report, context.global.dry_run));
     }
-    print_summary(&summary, start.elapsed(), context.global.dry_run, out)?;
+    print_report(&report, start.elapsed(), context.global.dry_run, out)?;
     Ok(Exit::Success)
 }
 
-fn print_summary(
-    summary: &ImportReport,
+fn print_report(
+    report: &ImportReport,
     elapsed: Duration,
     dry_run: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let per_second = summary.lines as f64 / elapsed.as_secs_f64().max(1e-9);
+    let lines_per_second = report.lines_read as f64 / elapsed.as_secs_f64().max(1e-9);
     if out.is_json() {
         return out.print_json(&ImportObject {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
             dry_run,
-            lines: summary.lines,
-            imported: summary.written,
-            value_bytes: summary.value_bytes,
+            lines: report.lines_read,
+            imported: report.lines_written,
+            value_bytes: report.value_bytes,
             seconds: Seconds(elapsed),
-            lines_per_second: (per_second * 10.0).round() / 10.0,
+            lines_per_second: (lines_per_second * 10.0).round() / 10.0,
         });
     }
-    let bytes = output::format_bytes(summary.value_bytes);
+    let bytes = output::format_bytes(report.value_bytes);
     if dry_run {
-        let lines = output::format_count(summary.lines);
+        let line_count = output::format_count(report.lines_read);
         return out.print_line(format!(
-            "{} {lines} lines, {bytes} of values",
+            "{} {line_count} lines, {bytes} of values",
             styled(GOOD, "would import")
         ));
     }
     out.print_line(format!(
         "{} {} lines, {bytes} of values, in {} ({}/s)",
         styled(GOOD, "imported"),
-        output::format_count(summary.written),
+        output::format_count(report.lines_written),
         output::format_duration(elapsed),
-        output::format_count(per_second as u64)
+        output::format_count(lines_per_second as u64)
     ))
 }
 
-fn format_invalid_lines(summary: &ImportReport) -> Vec<String> {
-    let (reported, omitted) = summary.errors.split_at(summary.errors.len().min(MAX_REPORTED_LINES));
+fn format_invalid_lines(report: &ImportReport) -> Vec<String> {
+    let (reported, omitted) = report.errors.split_at(report.errors.len().min(MAX_REPORTED_LINES));
     let reported = reported.iter().map(|line| format!("line {}: {}", line.number, line.reason));
     let omitted = (!omitted.is_empty()).then(|| {
-        format!("and {} more", output::format_count(omitted.len() as u64 + summary.omitted_errors))
+        format!(
+            "and {} more",
+            output::format_count(omitted.len() as u64 + report.omitted_error_count)
+        )
     });
     reported.chain(omitted).collect()
 }
 
-fn invalid_lines_error(summary: &ImportReport, dry_run: bool) -> CliError {
-    let invalid_count = output::format_count(summary.errors.len() as u64 + summary.omitted_errors);
-    let lines = output::format_count(summary.lines);
+fn invalid_lines_error(report: &ImportReport, dry_run: bool) -> CliError {
+    let invalid_count =
+        output::format_count(report.errors.len() as u64 + report.omitted_error_count);
+    let line_count = output::format_count(report.lines_read);
     let outcome = if dry_run {
         "nothing was sent".to_owned()
     } else {
-        format!("the other {} are done", output::format_count(summary.written))
+        format!("the other {} are done", output::format_count(report.lines_written))
     };
     CliError::new(
         ErrorCode::BadInput,
-        format!("{invalid_count} of {lines} lines can't be imported; {outcome}"),
+        format!("{invalid_count} of {line_count} lines can't be imported; {outcome}"),
     )
-    .details(format_invalid_lines(summary))
+    .details(format_invalid_lines(report))
     .hint("correct them and run the command again: importing a line twice is harmless")
 }
 
-fn aborted_error(
-    abort: &ImportInterruption,
-    summary: &ImportReport,
+fn interrupted_error(
+    interruption: &ImportInterruption,
+    report: &ImportReport,
     args: &ImportArgs,
     context: &Context,
 ) -> CliError {
-    let done_count = output::format_count(summary.written);
-    let resume_line = abort.resume_line;
-    let error = match &abort.reason {
+    let imported_count = output::format_count(report.lines_written);
+    let resume_line = interruption.resume_line;
+    let error = match &interruption.reason {
         StopReason::Input(error) => CliError::file_io(args.input(), "read", error),
         StopReason::TooManyErrors => {
             CliError::new(ErrorCode::BadInput, "too many lines have failed: the import has stopped")
@@ -162,15 +166,16 @@ fn aborted_error(
             CliError::new(code, format!("the import stopped: {cause}"))
         }
     };
-    let mut error = error
-        .detail(format!("{done_count} lines are done, all before line {resume_line} among them"));
-    if abort.uncertain_lines > 0 {
-        let in_flight = output::format_count(abort.uncertain_lines);
+    let mut error = error.detail(format!(
+        "{imported_count} lines are done, all before line {resume_line} among them"
+    ));
+    if interruption.uncertain_lines > 0 {
+        let in_flight = output::format_count(interruption.uncertain_lines);
         error = error.detail(format!("{in_flight} lines were in flight and may be done"));
     }
     let hint = match args.input().to_str() {
         Some("-") => format!("run it again from the start, or from line {resume_line} on"),
-        _ if !summary.is_splittable => "run it again from the start".to_owned(),
+        _ if !report.is_splittable => "run it again from the start".to_owned(),
         _ => {
             let file = output::shell_quote(args.input().as_os_str().as_bytes());
             format!(
@@ -179,5 +184,5 @@ fn aborted_error(
             )
         }
     };
-    error.details(format_invalid_lines(summary)).hint(hint)
+    error.details(format_invalid_lines(report)).hint(hint)
 }

@@ -19,7 +19,7 @@ pub fn format_members(members: &[MemberInfo]) -> String {
 
 /// The members as `--json` prints them.
 pub fn members_json(members: &[MemberInfo]) -> Value {
-    let member = |member: &MemberInfo| {
+    let member_json = |member: &MemberInfo| {
         json!({
             "id": member.id.number(),
             "incarnation": member.incarnation.map(|incarnation| incarnation.to_string()),
@@ -27,7 +27,7 @@ pub fn members_json(members: &[MemberInfo]) -> Value {
             "address": member.address,
         })
     };
-    members.iter().map(member).collect()
+    members.iter().map(member_json).collect()
 }
 
 pub fn member_role_name(role: MemberRole) -> &'static str {

@@ -9,7 +9,7 @@ use super::log::{open_directory, storage_error};
 use crate::context::data_directory;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{BOLD, GOOD, Output, VERSION, WARN, styled};
+use crate::output::{BOLD, GOOD, JSON_VERSION, Output, WARN, styled};
 
 #[derive(Serialize)]
 struct MetaObject {
@@ -44,20 +44,20 @@ pub fn run(command: &MetaCommand, global: &GlobalArgs, out: &mut Output) -> Resu
     let meta = inspector.metadata().map_err(|error| storage_error(&error))?;
     let snapshots = inspector.snapshots().map_err(|error| storage_error(&error))?;
     let snapshots: Vec<LogId> = snapshots.iter().map(|snapshot| snapshot.last).collect();
-    let live = inspector.is_live();
+    let is_live = inspector.is_live();
     if out.is_json() {
-        out.print_json(&to_json_object(&meta, &snapshots, live))?;
+        out.print_json(&to_json_object(&meta, &snapshots, is_live))?;
     } else {
-        print_text(&meta, &snapshots, live, out)?;
+        print_text(&meta, &snapshots, is_live, out)?;
     }
     Ok(Exit::Success)
 }
 
-fn to_json_object(meta: &DirectoryMetadata, snapshots: &[LogId], live: bool) -> MetaObject {
+fn to_json_object(meta: &DirectoryMetadata, snapshots: &[LogId], is_live: bool) -> MetaObject {
     let vote = meta.hard_state.vote;
     MetaObject {
-        v: VERSION,
-        live,
+        v: JSON_VERSION,
+        live: is_live,
         node: meta.identity.node.number(),
         incarnation: meta.identity.incarnation.to_string(),
         cluster: meta.identity.cluster.map(|(cluster, _)| cluster.to_string()),
@@ -81,10 +81,10 @@ fn to_json_object(meta: &DirectoryMetadata, snapshots: &[LogId], live: bool) -> 
 fn print_text(
     meta: &DirectoryMetadata,
     snapshots: &[LogId],
-    live: bool,
+    is_live: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let state = if live { "  in use" } else { "" };
+    let state = if is_live { "  in use" } else { "" };
     out.print_line(styled(BOLD, format!("node {}{state}", meta.identity.node)))?;
     out.print_line(format!("  incarnation  {}", meta.identity.incarnation))?;
     match meta.identity.cluster {
@@ -100,15 +100,16 @@ fn print_text(
         }
         None => out.print_line("  voted for    no node in this term")?,
     }
-    let shutdown = match (live, meta.clean) {
+    let shutdown = match (is_live, meta.clean) {
         (true, _) => "",
         (false, true) => ", last shutdown clean",
         (false, false) => ", last shutdown not clean",
     };
     out.print_line(format!("  starts       {}{shutdown}", meta.boot))?;
-    let names: Vec<String> = snapshots.iter().map(LogId::to_string).collect();
-    let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    out.print_line(format!("  snapshots    {names}"))?;
+    let snapshot_ids: Vec<String> = snapshots.iter().map(LogId::to_string).collect();
+    let snapshot_ids =
+        if snapshot_ids.is_empty() { "none".to_owned() } else { snapshot_ids.join(", ") };
+    out.print_line(format!("  snapshots    {snapshot_ids}"))?;
     let segment = meta.floor.ordinal;
     let offset = meta.floor.offset;
     out.print_line(format!("  floor        segment {segment:016x} is durable up to {offset:#x}"))?;

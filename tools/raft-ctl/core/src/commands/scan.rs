@@ -15,7 +15,7 @@ use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, Blob, DIM, Output, VERSION, styled};
+use crate::output::{self, Blob, DIM, JSON_VERSION, Output, styled};
 use crate::staleness::Staleness;
 
 /// A key, as `--json` and `export` print it.
@@ -76,11 +76,11 @@ impl RecordObject<'_> {
 
     /// Builds the object for `export`, which contains everything that `import` needs.
     pub(super) fn for_export(record: &TypedRecord, expires_at_ms: Option<i64>) -> RecordObject<'_> {
-        let part = record.collection();
+        let chunk = record.collection();
         RecordObject {
-            collection: part.map(CollectionObject::with_elements),
-            offset: part.map(|part| part.offset),
-            more: part.map(|part| part.has_more),
+            collection: chunk.map(CollectionObject::with_elements),
+            offset: chunk.map(|chunk| chunk.offset),
+            more: chunk.map(|chunk| chunk.has_more),
             expires_at_ms,
             ..RecordObject::new(record)
         }
@@ -115,7 +115,7 @@ pub fn run(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit,
         let read_index = scanner.lowest_read_index().0;
         let age_seconds = max_staleness;
         out.print_json(&ScanTrailer {
-            v: VERSION,
+            v: JSON_VERSION,
             end: true,
             keys,
             read_index,
@@ -146,14 +146,16 @@ pub(super) fn print_record(
     width: usize,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let pair = |value| kv_format::format_pair(&record.key, value, width);
+    let format_line = |value| kv_format::format_pair(&record.key, value, width);
     match &record.content {
         _ if out.is_json() => out.print_json(&RecordObject::new(record)),
-        RecordContent::Value(value) => out.print_line(pair(Some(value))),
-        RecordContent::CollectionChunk(collection) if !keys_only => {
-            out.print_line(format!("{} = {}", pair(None), collections::format_summary(collection)))
-        }
-        _ => out.print_line(pair(None)),
+        RecordContent::Value(value) => out.print_line(format_line(Some(value))),
+        RecordContent::CollectionChunk(collection) if !keys_only => out.print_line(format!(
+            "{} = {}",
+            format_line(None),
+            collections::format_summary(collection)
+        )),
+        _ => out.print_line(format_line(None)),
     }
 }
 

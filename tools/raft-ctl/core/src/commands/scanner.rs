@@ -59,9 +59,9 @@ pub struct KeyScanner<'a> {
     pub cursor: Option<Vec<u8>>,
     /// The position within a collection. It is set while more parts of the last record's collection
     /// are expected.
-    resume: Option<ResumePosition>,
+    resume_position: Option<ResumePosition>,
     /// The number of restarts of the current collection. A record with a different key resets it.
-    restarts: u32,
+    restart_count: u32,
     /// How many keys were read completely.
     pub(super) keys_read: u64,
     /// `None` before the first page.
@@ -77,8 +77,8 @@ impl<'a> KeyScanner<'a> {
             limit: u64::MAX,
             needs_lengths: false,
             cursor: Some(scan.cursor().to_vec()),
-            resume: None,
-            restarts: 0,
+            resume_position: None,
+            restart_count: 0,
             keys_read: 0,
             read_indexes: None,
         }
@@ -106,7 +106,7 @@ impl<'a> KeyScanner<'a> {
             };
             for (pages_read, page) in pages.enumerate() {
                 // Retry only after progress, or this loop might never end.
-                let is_making_progress = pages_read > 0 && self.restarts < MAX_RESTARTS;
+                let is_making_progress = pages_read > 0 && self.restart_count < MAX_RESTARTS;
                 let page = match page {
                     Ok(page) => page,
                     // The next request resumes at the cursor.
@@ -131,15 +131,16 @@ impl<'a> KeyScanner<'a> {
 
     /// Updates `restarts` and `resume`, and counts the key if this is its last record.
     fn advance_past(&mut self, record: &TypedRecord) {
-        let continues_key = self.resume.as_ref().is_some_and(|resume| resume.key == record.key);
-        let is_first_part = record.collection().is_some_and(|part| part.offset == 0);
+        let continues_key =
+            self.resume_position.as_ref().is_some_and(|resume| resume.key == record.key);
+        let is_first_chunk = record.collection().is_some_and(|chunk| chunk.offset == 0);
         if !continues_key {
-            self.restarts = 0;
-        } else if is_first_part {
-            self.restarts += 1;
+            self.restart_count = 0;
+        } else if is_first_chunk {
+            self.restart_count += 1;
         }
-        self.resume = record.resume_position();
-        if self.resume.is_none() {
+        self.resume_position = record.resume_position();
+        if self.resume_position.is_none() {
             self.keys_read += 1;
         }
     }
@@ -164,13 +165,13 @@ impl<'a> KeyScanner<'a> {
     ) -> Result<Pages<'c>, ClientError> {
         match kind {
             RequestKind::TypedScan => {
-                let resume = self.resume.clone().unwrap_or_default();
+                let resume = self.resume_position.clone().unwrap_or_default();
                 let query = TypedScan { scan, detail: self.detail, resume }.encode();
                 let pages = client.encoded_pages(query, TypedPage::decode)?;
                 Ok(Box::new(pages.map(|page| page.map_err(|reason| reason.to_string()))))
             }
-            RequestKind::PlainScan => plain_pages(client, &scan),
-            RequestKind::Inspection => inspected_pages(client, &scan),
+            RequestKind::PlainScan => request_plain_pages(client, &scan),
+            RequestKind::Inspection => request_inspection_pages(client, &scan),
         }
     }
 
@@ -202,7 +203,10 @@ fn is_unsupported_query(error: &ClientError) -> bool {
 }
 
 /// Sends a plain scan, and converts its pages.
-fn plain_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<'c>, ClientError> {
+fn request_plain_pages<'c>(
+    client: &'c mut Client,
+    scan: &Scan<'_>,
+) -> Result<Pages<'c>, ClientError> {
     let pages = client.pages(scan)?.map(|page| {
         let ReadResponse { read_index, log_time, heard_ago, answer } =
             page.map_err(|error| error.why.to_string())?;
@@ -223,7 +227,10 @@ fn plain_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<'c>,
 }
 
 /// Sends an inspection query, which returns key metadata, and converts its pages.
-fn inspected_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<'c>, ClientError> {
+fn request_inspection_pages<'c>(
+    client: &'c mut Client,
+    scan: &Scan<'_>,
+) -> Result<Pages<'c>, ClientError> {
     let range = scan.range();
     let query = RangeQuery::new(range.start(), range.end().unwrap_or_default());
     let mut pages = client.inspected_pages(&RangeQuery { keys_only: true, ..query })?.peekable();
@@ -239,11 +246,11 @@ fn inspected_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<
             // A placeholder that signals more pages. The next page replaces it before it is used.
             Some(Ok(_)) => Some(Vec::new()),
         };
-        let records = answer.into_iter().map(|key| TypedRecord {
-            key: key.key.into(),
-            version: key.version,
-            mod_index: key.mod_index,
-            content: RecordContent::Length(key.length),
+        let records = answer.into_iter().map(|metadata| TypedRecord {
+            key: metadata.key.into(),
+            version: metadata.version,
+            mod_index: metadata.mod_index,
+            content: RecordContent::Length(metadata.length),
         });
         let answer = TypedPage { records: records.collect(), cursor };
         Some(Ok(ReadResponse { read_index, log_time, heard_ago, answer }))

@@ -52,12 +52,12 @@ pub struct EventObject<'a> {
 
 pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     // Install the handlers first, so that no signal triggers its default action.
-    let stopped = Arc::new(AtomicBool::new(false));
+    let should_stop = Arc::new(AtomicBool::new(false));
     let is_connecting = Arc::new(AtomicBool::new(true));
     for signal in [SIGINT, SIGTERM] {
         // While the watch is still connecting, there is nothing to finish, so exit immediately.
         signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&is_connecting))
-            .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stopped)))
+            .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&should_stop)))
             .map_err(|error| CliError::local_io("can't install signal handlers", error))?;
     }
     let setup = context.client_setup();
@@ -74,7 +74,7 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
         )?;
     }
     let mut note_printed = false;
-    while !stopped.load(Ordering::Relaxed) {
+    while !should_stop.load(Ordering::Relaxed) {
         let next_index = watch.next_index();
         let batch = watch
             .next(POLL_INTERVAL)
@@ -90,7 +90,7 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
                 continue;
             };
             let status = run_command(event, program, arguments)?;
-            if stopped.load(Ordering::Relaxed) {
+            if should_stop.load(Ordering::Relaxed) {
                 return Ok(Exit::Success);
             }
             if !status.success() {
@@ -109,30 +109,33 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
 }
 
 /// Prints a note if the log hasn't reached `since` yet, because earlier changes won't be printed.
-/// `last` is the last index of the watched node, which may merely be lagging. If `json_out` is
+/// `last_index` is the last index of the watched node, which may merely be lagging. If `json_out` is
 /// given, the note is also written to it as JSON.
 fn warn_if_ahead_of_log(
     since: Index,
-    last: Index,
+    last_index: Index,
     context: &Context,
     json_out: Option<&mut Output>,
 ) -> Result<(), CliError> {
-    let options =
-        Options { consistency: Consistency::Linearizable, fixed: false, ..context.options() };
+    let options = Options {
+        consistency: Consistency::Linearizable,
+        fixed: false,
+        ..context.client_options()
+    };
     // Any key will do: only the read index matters.
     let response = Client::from_setup(options.with_auth(&context.auth)).get(&[b"any"]);
-    let last = response.map_or(last, |response| response.read_index);
-    if since <= last.next() {
+    let last_index = response.map_or(last_index, |response| response.read_index);
+    if since <= last_index.next() {
         return Ok(());
     }
     output::print_note(&format!(
-        "entry {since} isn't there yet: the log ends with entry {last}, and changes before {since} \
+        "entry {since} isn't there yet: the log ends with entry {last_index}, and changes before {since} \
          aren't printed. If the cluster was restored from a backup, read the state again, and watch \
          from its read_index"
     ));
     json_out.map_or(Ok(()), |out| {
         out.print_json(&json!({
-            "index": last.0, "key": null, "type": "waiting", "value": null, "version": null,
+            "index": last_index.0, "key": null, "type": "waiting", "value": null, "version": null,
             "since": since.0,
         }))
     })
@@ -211,9 +214,9 @@ fn run_command(
     })
 }
 
-/// Converts a watch error into a CLI error that says where to resume. `next` is the first entry
+/// Converts a watch error into a CLI error that says where to resume. `next_index` is the first entry
 /// whose changes weren't all received.
-fn watch_error(error: WatchError, next: Option<Index>, context: &Context) -> CliError {
+fn watch_error(error: WatchError, next_index: Option<Index>, context: &Context) -> CliError {
     match &error {
         WatchError::Gone { .. } | WatchError::Anew => {
             CliError::new(ErrorCode::ChangesGone, error.to_string()).hint(
@@ -221,9 +224,10 @@ fn watch_error(error: WatchError, next: Option<Index>, context: &Context) -> Cli
             )
         }
         WatchError::Failed(cause) => {
-            diagnose::to_cli_error(cause, context).details(next.map(|next| {
+            diagnose::to_cli_error(cause, context).details(next_index.map(|next_index| {
                 format!(
-                    "all changes before entry {next} were printed: continue with --since {next}"
+                    "all changes before entry {next_index} were printed: continue with --since \
+                     {next_index}"
                 )
             }))
         }

@@ -17,7 +17,7 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use crate::codes::ErrorCode;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{Output, VERSION, print_note};
+use crate::output::{JSON_VERSION, Output, print_note};
 
 /// The magic numbers of tcpdump and Wireshark files, which may be in either byte order: microsecond
 /// pcap, nanosecond pcap, and pcapng.
@@ -38,7 +38,7 @@ fn print_messages(source: impl BufRead, path: &Path, out: &mut Output) -> Result
         CaptureError::Wire(error) => invalid_capture_error(path, &error),
         other => CliError::file_io(path, "read", &io::Error::other(other)),
     };
-    let is_live = !path.is_file();
+    let is_stream = !path.is_file();
     let mut capture =
         CaptureReader::open(source, describe).map_err(|error| to_cli_error(error.into()))?;
     let mut is_empty = true;
@@ -50,7 +50,7 @@ fn print_messages(source: impl BufRead, path: &Path, out: &mut Output) -> Result
         } else {
             out.print_line(&line)?
         }
-        if is_live {
+        if is_stream {
             out.flush()?;
         }
     }
@@ -109,7 +109,7 @@ impl fmt::Display for MessageLine {
 impl Serialize for MessageLine {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut object = serializer.serialize_map(None)?;
-        object.serialize_entry("v", &VERSION)?;
+        object.serialize_entry("v", &JSON_VERSION)?;
         object.serialize_entry("offset", &self.offset)?;
         object.serialize_entry("kind", self.summary.kind)?;
         for (name, field) in &self.summary.fields {

@@ -14,7 +14,7 @@ use crate::progress::Progress;
 use crate::{input, output};
 
 /// How many keys or warnings of each kind are printed by default.
-pub(super) const MAX_LISTED: u64 = 20;
+pub(super) const MAX_LISTED_ITEMS: u64 = 20;
 
 /// The maximum number of keys that an import may skip. Their names are kept in memory.
 const MAX_SKIPPED_KEYS: usize = 100_000;
@@ -22,7 +22,7 @@ const MAX_SKIPPED_KEYS: usize = 100_000;
 /// How many warnings and unsupported items the check prints.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReportDetail {
-    /// The first [`MAX_LISTED`] of each.
+    /// The first [`MAX_LISTED_ITEMS`] of each.
     Truncated,
     /// All of them, for `--dry-run`.
     Full,
@@ -31,7 +31,7 @@ pub(super) enum ReportDetail {
 impl ReportDetail {
     /// Whether the item at this 1-based position is printed.
     fn includes(self, position: u64) -> bool {
-        self == ReportDetail::Full || position <= MAX_LISTED
+        self == ReportDetail::Full || position <= MAX_LISTED_ITEMS
     }
 }
 
@@ -39,13 +39,13 @@ impl ReportDetail {
 #[derive(Default)]
 pub(super) struct CheckReport {
     /// How many keys can be imported.
-    pub(super) keys: u64,
+    pub(super) key_count: u64,
     /// The total size of the importable values.
     pub(super) value_bytes: u64,
     /// How many keys have already expired. They aren't included in `keys`.
-    pub(super) expired: u64,
+    pub(super) expired_count: u64,
     /// How many keys and other items can't be imported.
-    pub(super) unsupported: u64,
+    pub(super) unsupported_count: u64,
     /// Keys whose name or value is too long. Later passes skip them.
     skipped_keys: HashSet<Vec<u8>>,
     /// The size of the current key's records so far. It is counted at the key's last record.
@@ -79,24 +79,24 @@ impl CheckReport {
                         progress.print_note(&format!("warning: {message}"));
                     }
                 }
-                SourceItem::Progress { done, total } => {
-                    progress.set_position_and_total(done, total)
+                SourceItem::Progress { position, total } => {
+                    progress.set_position_and_total(position, total)
                 }
             }
             Ok(())
         });
         progress.clear();
-        if !detail.includes(report.unsupported) {
-            let more = output::format_count(report.unsupported - MAX_LISTED);
-            output::print_note(&format!("unsupported: {more} more; --dry-run names all"));
+        if !detail.includes(report.unsupported_count) {
+            let omitted_count = output::format_count(report.unsupported_count - MAX_LISTED_ITEMS);
+            output::print_note(&format!("unsupported: {omitted_count} more; --dry-run names all"));
         }
         result?;
         Ok(report)
     }
 
     fn add_unsupported(&mut self, description: &str, detail: ReportDetail, progress: &Progress) {
-        self.unsupported += 1;
-        if detail.includes(self.unsupported) {
+        self.unsupported_count += 1;
+        if detail.includes(self.unsupported_count) {
             progress.print_note(&format!("unsupported: {description}"));
         }
     }
@@ -119,15 +119,15 @@ impl CheckReport {
             self.skip_key(record)?;
             return Ok(Some(format!("{}: {reason}", output::quote_short(&record.key))));
         }
-        if record.is_first() {
+        if record.is_first_of_key() {
             self.current_key_bytes = 0;
         }
         self.current_key_bytes += record.value_bytes();
-        if record.is_last() {
+        if record.is_last_of_key() {
             if record.expiry.is_expired() {
-                self.expired += 1;
+                self.expired_count += 1;
             } else {
-                self.keys += 1;
+                self.key_count += 1;
                 self.value_bytes += self.current_key_bytes;
             }
         }
@@ -157,14 +157,14 @@ impl CheckReport {
         activity: &str,
         mut on_record: impl FnMut(ImportRecord) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let mut progress = Progress::keys(activity, self.keys + self.expired);
-        let mut keys_done = 0;
+        let mut progress = Progress::keys(activity, self.key_count + self.expired_count);
+        let mut keys_visited = 0;
         let result = source.read(&mut |item| match item {
             SourceItem::Record(record) if !self.is_skipped(&record) => {
-                if record.is_last() {
-                    keys_done += 1;
+                if record.is_last_of_key() {
+                    keys_visited += 1;
                 }
-                progress.set_position(keys_done);
+                progress.set_position(keys_visited);
                 on_record(record)
             }
             _ => Ok(()),

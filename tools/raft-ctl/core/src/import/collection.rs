@@ -90,7 +90,7 @@ fn parse_element(kind: MapKind, json: serde_json::Value) -> Result<Element, Stri
 /// missing or duplicate part.
 #[derive(Default)]
 pub(super) struct CollectionTracker {
-    open: Option<OpenCollection>,
+    open_collection: Option<OpenCollection>,
 }
 
 /// A collection whose last line is still to come.
@@ -105,7 +105,7 @@ struct OpenCollection {
 impl CollectionTracker {
     /// Returns the first line number of the collection that is still incomplete, if any.
     pub(super) fn open_collection_start(&self) -> Option<u64> {
-        self.open.as_ref().map(|open| open.first_line)
+        self.open_collection.as_ref().map(|open| open.first_line)
     }
 
     /// Call this before [`CollectionTracker::add_line`] with the next line's key, or with `None` if
@@ -115,7 +115,7 @@ impl CollectionTracker {
     /// A line with the same key never does: it continues the collection, replaces it, or is itself
     /// invalid.
     pub(super) fn close_on_key_change(&mut self, next_key: Option<&[u8]>) -> Option<LineError> {
-        let incomplete = self.open.take_if(|open| next_key != Some(&open.key))?;
+        let incomplete = self.open_collection.take_if(|open| next_key != Some(&open.key))?;
         let kind = incomplete.kind.name();
         let key = output::quote_short(&incomplete.key);
         let reason = format!("the {kind} {key} is incomplete: its last line is missing");
@@ -126,7 +126,7 @@ impl CollectionTracker {
     /// collection's first line.
     pub(super) fn add_line(&mut self, mut line: ImportLine) -> Result<ImportLine, LineError> {
         // `close_on_key_change` has run, so any collection that is still open has this line's key.
-        let previous = self.open.take();
+        let previous = self.open_collection.take();
         let RecordValue::Part(part) = &line.record.value else { return Ok(line) };
         if part.offset > 0 {
             let continued =
@@ -138,7 +138,7 @@ impl CollectionTracker {
             line.key_start_line = continued.first_line;
         }
         if part.has_more {
-            self.open = Some(OpenCollection {
+            self.open_collection = Some(OpenCollection {
                 key: line.record.key.clone(),
                 kind: part.kind,
                 next_offset: part.offset + part.elements.len() as u64,

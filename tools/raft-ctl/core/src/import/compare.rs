@@ -22,7 +22,7 @@ use raft_commands::redis::typed_scan::{
 use raft_model::{Index, LogTime};
 use raft_state::kv::{MAX_TIME_TO_LIVE, Scan};
 
-use super::check::{CheckReport, MAX_LISTED};
+use super::check::{CheckReport, MAX_LISTED_ITEMS};
 use super::fingerprint::ValueFingerprint;
 use super::lookup::{self, LookupMode};
 use super::source::{ImportRecord, ImportSource, RecordExpiry, RecordValue, now_ms};
@@ -79,7 +79,7 @@ struct KeyDifference {
 #[derive(Default)]
 pub(super) struct ComparisonReport {
     /// How many of the source's keys the cluster has.
-    pub(super) found_keys: u64,
+    pub(super) found_key_count: u64,
     differences: BTreeMap<Vec<u8>, KeyDifference>,
     /// How many differences there are beyond [`MAX_DIFFERENCES`].
     omitted_differences: u64,
@@ -95,14 +95,15 @@ impl ComparisonReport {
         if count == 0 {
             return Ok(());
         }
-        let details = self.differences.iter().take(MAX_LISTED as usize).map(|(key, difference)| {
-            let reason = match difference.mismatch {
-                MismatchKind::Missing => "the cluster lacks it",
-                MismatchKind::Value => "its value differs",
-                MismatchKind::Ttl => "its time to live differs",
-            };
-            format!("{}: {reason}", output::quote_short(key))
-        });
+        let details =
+            self.differences.iter().take(MAX_LISTED_ITEMS as usize).map(|(key, difference)| {
+                let reason = match difference.mismatch {
+                    MismatchKind::Missing => "the cluster lacks it",
+                    MismatchKind::Value => "its value differs",
+                    MismatchKind::Ttl => "its time to live differs",
+                };
+                format!("{}: {reason}", output::quote_short(key))
+            });
         let keys_differ = output::pluralize(count, "key differs", "keys differ");
         let message = format!("{keys_differ} between {source_name} and the cluster");
         Err(CliError::new(ErrorCode::Differs, message)
@@ -144,7 +145,7 @@ impl ComparisonReport {
 pub(super) struct SourceComparator<'a> {
     pub(super) context: &'a Context,
     /// How many threads look up keys, each with a connection of its own.
-    pub(super) connections: u16,
+    pub(super) connection_count: u16,
     /// After `--follow`: the last log index before clients switched to the cluster. Keys that they
     /// have written since aren't compared.
     pub(super) cutover_index: Option<Index>,
@@ -156,14 +157,14 @@ impl SourceComparator<'_> {
         source: &mut dyn ImportSource,
         check_report: &CheckReport,
     ) -> Result<ComparisonReport, CliError> {
-        let (sender, receiver) = sync_channel(self.connections.into());
+        let (sender, receiver) = sync_channel(self.connection_count.into());
         let receiver = Mutex::new(receiver);
         let result = Mutex::new(Ok(ComparisonReport::default()));
         thread::scope(|scope| {
-            for _ in 0..self.connections {
+            for _ in 0..self.connection_count {
                 scope.spawn(|| self.compare_batches(&receiver, &result));
             }
-            send_expected(source, check_report, sender, &result)
+            send_expected_keys(source, check_report, sender, &result)
         })?;
         let mut report = result.into_inner().unwrap_or_else(PoisonError::into_inner)?;
         if !report.differences.is_empty() {
@@ -206,7 +207,7 @@ impl SourceComparator<'_> {
             // If another thread has failed, the rest of the batch no longer matters.
             let Ok(report) = &mut *result else { break };
             if actual.is_some() {
-                report.found_keys += 1;
+                report.found_key_count += 1;
             }
             if let Some(mismatch) = mismatch {
                 let difference = KeyDifference { record_number: expected.record_number, mismatch };
@@ -227,7 +228,7 @@ impl SourceComparator<'_> {
             (None, _) => ValueFingerprint::Absent,
             (Some(actual), _) if self.is_written_by_client(actual) => return Ok(None),
             (Some(_), ValueFingerprint::Collection(..)) => {
-                self.read_collection(client, &expected.key)?
+                self.fingerprint_collection(client, &expected.key)?
             }
             (Some(actual), _) => {
                 ValueFingerprint::from_string(actual.key.value.as_deref().unwrap_or_default())
@@ -256,7 +257,7 @@ impl SourceComparator<'_> {
     }
 
     /// Reads all elements of a collection from the cluster.
-    fn read_collection(
+    fn fingerprint_collection(
         &self,
         client: &mut Client,
         key: &[u8],
@@ -326,7 +327,7 @@ impl ActualKey {
 }
 
 /// Reads the source, and sends its keys in batches. Stops as soon as `result` holds an error.
-fn send_expected(
+fn send_expected_keys(
     source: &mut dyn ImportSource,
     check_report: &CheckReport,
     sender: SyncSender<Vec<ExpectedKey>>,
@@ -348,11 +349,12 @@ fn send_expected(
                 fingerprint.with_part(part.kind, part.offset, &part.elements)
             }
         };
-        if record.is_last() {
+        if record.is_last_of_key() {
             let ImportRecord { key, expiry, .. } = record;
             batch.push(ExpectedKey { record_number, key, expiry, fingerprint });
         }
-        let is_full = batch.len() == lookup::MAX_KEYS || batch_bytes >= BATCH_VALUE_BYTES;
+        let is_full =
+            batch.len() == lookup::MAX_KEYS_PER_LOOKUP || batch_bytes >= BATCH_VALUE_BYTES;
         // The first parts of a large collection may fill a batch that has no key yet.
         if is_full && !batch.is_empty() {
             send(mem::take(&mut batch));

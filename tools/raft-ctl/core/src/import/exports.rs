@@ -66,7 +66,7 @@ impl ExportSource {
         let unsupported = |reason: &str| {
             SourceItem::Unsupported(format!("{}: {reason}", output::quote_short(&key)))
         };
-        if entry.is_in_namespace() {
+        if entry.has_custom_namespace() {
             return Ok(vec![unsupported("it is in a namespace")]);
         }
         let expiry = match self.leased_key_expiry {
@@ -113,7 +113,7 @@ impl ImportSource for ExportSource {
         let mut has_values = false;
         // The parser's errors can carry only a string, so the sink's error is stored here.
         let mut sink_result = Ok(());
-        let parsed = parse(reader, &position, &mut |event| {
+        let parse_result = parse(reader, &position, &mut |event| {
             let mut items = match event {
                 ParseEvent::Entry(entry) => {
                     has_etcd_keys |= entry.is_from_etcd();
@@ -125,12 +125,12 @@ impl ImportSource for ExportSource {
                 }
                 ParseEvent::Header | ParseEvent::TopLevelKey => Vec::new(),
             };
-            items.push(SourceItem::Progress { done: position.bytes_read(), total: file_bytes });
+            items.push(SourceItem::Progress { position: position.bytes_read(), total: file_bytes });
             sink_result = items.into_iter().try_for_each(&mut *sink);
             if sink_result.is_err() { Err(STOP_PARSING) } else { Ok(()) }
         });
         sink_result?;
-        parsed.map_err(|error| self.parse_error(error))?;
+        parse_result.map_err(|error| self.parse_error(error))?;
 
         // These errors can be detected only after reading the whole file.
         if has_etcd_keys && !has_values {

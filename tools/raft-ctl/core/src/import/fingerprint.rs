@@ -68,14 +68,14 @@ fn score_bits(text: &[u8]) -> Option<u64> {
 
 /// Ignores consumers, timestamps and counters, since Redis replicates only some of their changes.
 fn hash_stream_element(tag: &[u8], element: &Element) -> u64 {
-    let compared_fields = match tag {
+    let compared_field_count = match tag {
         b"consumer" => return 0,
         b"end" => 2,     // tag, last id
         b"group" => 3,   // tag, name, last delivered id
         b"pending" => 4, // tag, group, id, consumer
         _ => return hash(element),
     };
-    hash(element.get(..compared_fields))
+    hash(element.get(..compared_field_count))
 }
 
 fn hash(value: impl Hash) -> u64 {

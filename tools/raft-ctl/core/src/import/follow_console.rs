@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::source::{FollowObserver, ReplicationLag};
 use crate::error::CliError;
-use crate::output::{self, GOOD, Output, VERSION, styled};
+use crate::output::{self, GOOD, JSON_VERSION, Output, styled};
 use crate::progress::Progress;
 use crate::signals;
 
@@ -35,7 +35,7 @@ pub(super) struct FollowConsole<'a> {
     /// Set by the first signal.
     is_stopped: Arc<AtomicBool>,
     /// How many changes were applied so far.
-    pub(super) changes: u64,
+    pub(super) change_count: u64,
     /// When the cluster last lagged or received a change.
     last_activity: Instant,
     /// The last status line printed, or `None` before the first report.
@@ -75,7 +75,7 @@ impl FollowConsole<'_> {
             out,
             progress: Progress::message_spinner(),
             is_stopped,
-            changes: 0,
+            change_count: 0,
             last_activity: Instant::now(),
             last_line: None,
         })
@@ -106,13 +106,13 @@ impl FollowObserver for FollowConsole<'_> {
         self.is_stopped.load(Ordering::Relaxed)
     }
 
-    fn report_lag(&mut self, ReplicationLag { behind, unit, changes }: ReplicationLag) {
-        if behind > 0 || changes != self.changes {
-            self.changes = changes;
+    fn report_lag(&mut self, ReplicationLag { behind, unit, change_count }: ReplicationLag) {
+        if behind > 0 || change_count != self.change_count {
+            self.change_count = change_count;
             self.last_activity = Instant::now();
         }
         let is_safe = self.last_activity.elapsed() >= QUIET_PERIOD;
-        let applied = output::pluralize(changes, "change", "changes");
+        let applied = output::pluralize(change_count, "change", "changes");
         let lag = format!("{} {unit} behind, {applied} applied", output::format_count(behind));
         self.progress.set_message(lag.clone());
         if !self.should_print_status(is_safe) {
@@ -134,8 +134,8 @@ impl FollowObserver for FollowConsole<'_> {
             lag
         };
         let object = json!({
-            "v": VERSION, "state": "following", "behind": behind, "unit": unit,
-            "changes": changes, "safe_to_switch": is_safe,
+            "v": JSON_VERSION, "state": "following", "behind": behind, "unit": unit,
+            "changes": change_count, "safe_to_switch": is_safe,
         });
         self.progress.suspend(|| print_status(self.out, &text, Some(object)));
     }

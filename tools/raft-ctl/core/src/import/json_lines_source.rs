@@ -18,17 +18,17 @@ pub(super) struct JsonLinesSource {
     /// The first line numbers of the collections whose last line was missing in the first pass.
     /// Later passes skip these collections, so that none is partially written.
     incomplete_collections: HashSet<u64>,
-    leases: LeaseResolver,
+    lease_resolver: LeaseResolver,
     context: Context,
 }
 
 impl JsonLinesSource {
     pub(super) fn new(file: RereadableFile, context: &Context) -> JsonLinesSource {
-        let leases = LeaseResolver::new(context.client_setup());
+        let lease_resolver = LeaseResolver::new(context.client_setup());
         JsonLinesSource {
             file,
             incomplete_collections: HashSet::new(),
-            leases,
+            lease_resolver,
             context: context.clone(),
         }
     }
@@ -54,7 +54,7 @@ impl ImportSource for JsonLinesSource {
             }
             match parsed {
                 Ok(line) => {
-                    if !line.record.is_last() {
+                    if !line.record.is_last_of_key() {
                         open_collection = Some(line.key_start_line);
                     }
                     if self.incomplete_collections.contains(&line.key_start_line) {
@@ -62,7 +62,7 @@ impl ImportSource for JsonLinesSource {
                     }
                     let to_cli_error =
                         |client_error| diagnose::to_cli_error(&client_error, &self.context);
-                    if let Some(line) = self.leases.resolve(line).map_err(to_cli_error)? {
+                    if let Some(line) = self.lease_resolver.resolve(line).map_err(to_cli_error)? {
                         sink(SourceItem::Record(line.record))?;
                     }
                 }
@@ -73,8 +73,8 @@ impl ImportSource for JsonLinesSource {
                     )))?;
                 }
             }
-            sink(SourceItem::Progress { done: lines.bytes_read(), total: file_bytes })?;
+            sink(SourceItem::Progress { position: lines.bytes_read(), total: file_bytes })?;
         }
-        self.leases.warning().map(SourceItem::Warning).map_or(Ok(()), sink)
+        self.lease_resolver.warning().map(SourceItem::Warning).map_or(Ok(()), sink)
     }
 }

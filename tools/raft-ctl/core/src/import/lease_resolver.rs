@@ -13,12 +13,16 @@ pub(super) struct LeaseResolver {
     client: Client,
     /// Whether each lease was alive when it was first looked up.
     liveness: HashMap<i64, bool>,
-    skipped: u64,
+    skipped_line_count: u64,
 }
 
 impl LeaseResolver {
     pub(super) fn new(setup: ClientSetup) -> LeaseResolver {
-        LeaseResolver { client: Client::from_setup(setup), liveness: HashMap::new(), skipped: 0 }
+        LeaseResolver {
+            client: Client::from_setup(setup),
+            liveness: HashMap::new(),
+            skipped_line_count: 0,
+        }
     }
 
     /// Attaches a line to its lease if the lease is alive, and otherwise keeps the line's expiry
@@ -28,11 +32,11 @@ impl LeaseResolver {
         &mut self,
         mut line: ImportLine,
     ) -> Result<Option<ImportLine>, ClientError> {
-        let Some(lease) = line.lease else { return Ok(Some(line)) };
-        if self.is_alive(lease)? {
-            line.record.expiry = RecordExpiry::Lease(lease);
+        let Some(lease_id) = line.lease_id else { return Ok(Some(line)) };
+        if self.is_alive(lease_id)? {
+            line.record.expiry = RecordExpiry::Lease(lease_id);
         } else if line.record.expiry.is_expired() {
-            self.skipped += 1;
+            self.skipped_line_count += 1;
             return Ok(None);
         }
         Ok(Some(line))
@@ -40,19 +44,19 @@ impl LeaseResolver {
 
     /// Returns a warning with the number of skipped lines, if there are any.
     pub(super) fn warning(&self) -> Option<String> {
-        let keys = output::pluralize(self.skipped, "key", "keys");
+        let keys = output::pluralize(self.skipped_line_count, "key", "keys");
         let message =
             format!("left out {keys} whose lease has ended: see `backup export --expired`");
-        (self.skipped > 0).then_some(message)
+        (self.skipped_line_count > 0).then_some(message)
     }
 
-    fn is_alive(&mut self, lease: i64) -> Result<bool, ClientError> {
-        if let Some(is_alive) = self.liveness.get(&lease) {
+    fn is_alive(&mut self, lease_id: i64) -> Result<bool, ClientError> {
+        if let Some(is_alive) = self.liveness.get(&lease_id) {
             return Ok(*is_alive);
         }
-        let session = self.client.session_state(&lease_session_name(lease))?.answer;
+        let session = self.client.session_state(&lease_session_name(lease_id))?.answer;
         let is_alive = session.is_some_and(|session| !session.is_closed());
-        self.liveness.insert(lease, is_alive);
+        self.liveness.insert(lease_id, is_alive);
         Ok(is_alive)
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct ImportLine {
     pub(crate) key_start_line: u64,
     pub(crate) record: ImportRecord,
     /// The key's original etcd lease. The record's expiry applies if that lease no longer exists.
-    pub(crate) lease: Option<i64>,
+    pub(crate) lease_id: Option<i64>,
 }
 
 /// Why a line can't be imported.
@@ -42,7 +42,7 @@ pub(crate) struct LineReader<R> {
     /// The number of the line that was read last.
     pub(super) line_number: u64,
     /// Whether the last line ended with a carriage return. A line feed may follow.
-    after_cr: bool,
+    is_after_cr: bool,
     /// Whether any line has ended with a bare carriage return, as on classic Mac OS.
     has_bare_cr: bool,
     pub(super) is_eof: bool,
@@ -88,7 +88,7 @@ impl<R: BufRead> LineReader<R> {
             input: Utf8Reader::new(input),
             buffer: Vec::new(),
             line_number: 0,
-            after_cr: false,
+            is_after_cr: false,
             has_bare_cr: false,
             is_eof: false,
             collections: CollectionTracker::default(),
@@ -137,7 +137,7 @@ impl<R: BufRead> LineReader<R> {
 
     fn read_line(&mut self) -> io::Result<Option<Result<ImportLine, LineError>>> {
         loop {
-            let after_cr = std::mem::take(&mut self.after_cr);
+            let is_after_cr = std::mem::take(&mut self.is_after_cr);
             self.buffer.clear();
             if !self.is_eof {
                 self.fill_buffer()?;
@@ -147,10 +147,10 @@ impl<R: BufRead> LineReader<R> {
                 return Ok(None);
             }
             // This is only the second half of "\r\n".
-            if after_cr && self.buffer == b"\n" {
+            if is_after_cr && self.buffer == b"\n" {
                 continue;
             }
-            self.has_bare_cr |= after_cr;
+            self.has_bare_cr |= is_after_cr;
             self.line_number += 1;
             if self.line_number == 1
                 && let Some(reason) = format_hints::binary_file_hint(&self.buffer)
@@ -186,7 +186,7 @@ impl<R: BufRead> LineReader<R> {
             }
             let end = available.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
             let len = end.map_or(available.len(), |end| end + 1);
-            self.after_cr = end.is_some_and(|end| available[end] == b'\r');
+            self.is_after_cr = end.is_some_and(|end| available[end] == b'\r');
             if self.buffer.len() <= MAX_LINE_BYTES {
                 self.buffer.extend_from_slice(&available[..len]);
             }
@@ -213,10 +213,10 @@ fn parse_line(text: &[u8], number: u64) -> Result<ImportLine, LineError> {
         return Err(line_error(hint.to_owned()));
     }
     let json_error = |error| line_error(describe_json_error(text, &error));
-    let mut lease = None;
+    let mut lease_id = None;
     let record = match serde_json::from_slice(text) {
         Ok(StringLineJson { key, value, expires_at_ms, etcd_lease }) => {
-            lease = etcd_lease.as_deref().map(parse_lease_id).transpose().map_err(line_error)?;
+            lease_id = etcd_lease.as_deref().map(parse_lease_id).transpose().map_err(line_error)?;
             let expiry = RecordExpiry::from_unix_ms(expires_at_ms);
             ImportRecord { key: key.0, value: RecordValue::String(value.0), expiry }
         }
@@ -224,7 +224,7 @@ fn parse_line(text: &[u8], number: u64) -> Result<ImportLine, LineError> {
         Err(error) => return Err(json_error(error)),
     };
     input::validate_key(&record.key).map_err(line_error)?;
-    Ok(ImportLine { number, key_start_line: number, record, lease })
+    Ok(ImportLine { number, key_start_line: number, record, lease_id })
 }
 
 fn parse_lease_id(hex: &str) -> Result<i64, String> {
@@ -255,10 +255,10 @@ fn describe_json_error(text: &[u8], error: &serde_json::Error) -> String {
     if error.is_eof() {
         return "the object spans several lines: `jq -c .` writes one per line".to_owned();
     }
-    let text = error.to_string();
-    match text.rsplit_once(" at line 1 column ") {
+    let error_text = error.to_string();
+    match error_text.rsplit_once(" at line 1 column ") {
         Some((message, column)) => format!("{message} (column {column})"),
-        None => text,
+        None => error_text,
     }
 }
 
@@ -273,7 +273,7 @@ mod tests {
     fn string_line(number: u64, key: Vec<u8>, value: &[u8]) -> ImportLine {
         let record =
             ImportRecord { key, value: string_value(value), expiry: RecordExpiry::Permanent };
-        ImportLine { number, key_start_line: number, record, lease: None }
+        ImportLine { number, key_start_line: number, record, lease_id: None }
     }
 
     fn read_all(text: &[u8]) -> Vec<Result<ImportLine, LineError>> {

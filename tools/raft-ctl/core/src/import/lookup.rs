@@ -12,7 +12,7 @@ use super::source::now_ms;
 
 /// The maximum number of keys per lookup. The request fits even if every key has the maximum
 /// length.
-pub(super) const MAX_KEYS: usize = 256;
+pub(super) const MAX_KEYS_PER_LOOKUP: usize = 256;
 
 const NANOS_PER_MILLISECOND: u64 = 1_000_000;
 
@@ -32,7 +32,7 @@ pub(super) struct LookupResult {
     default_session_timeout: Duration,
 }
 
-/// Looks up at most [`MAX_KEYS`] keys with one request.
+/// Looks up at most [`MAX_KEYS_PER_LOOKUP`] keys with one request.
 pub(super) fn inspect_keys<'a>(
     client: &mut Client,
     keys: impl Iterator<Item = &'a [u8]>,
@@ -79,10 +79,10 @@ pub(crate) fn expiry_times(
     let mut expiry_times = HashMap::new();
     // Many keys share a session, which is looked up only once.
     let mut session_expiries = HashMap::new();
-    for chunk in keys.chunks(MAX_KEYS) {
+    for chunk in keys.chunks(MAX_KEYS_PER_LOOKUP) {
         let lookup = inspect_keys(client, chunk.iter().copied(), LookupMode::KeysOnly)?;
-        for InspectedKey { key, life, .. } in lookup.keys.into_iter().flatten() {
-            let expires_at_ms = match life {
+        for InspectedKey { key, life: key_expiry, .. } in lookup.keys.into_iter().flatten() {
+            let expires_at_ms = match key_expiry {
                 KeyExpiry::Permanent => None,
                 KeyExpiry::Until(expiry) => Some(to_unix_ms(expiry, lookup.log_time)),
                 KeyExpiry::WithSession(name) => Some(match session_expiries.entry(name) {

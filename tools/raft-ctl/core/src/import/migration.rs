@@ -23,14 +23,14 @@ use serde_json::json;
 use super::check::{CheckReport, ReportDetail};
 use super::compare::SourceComparator;
 use super::follow_console::{FollowConsole, print_status};
-use super::probe::{ClusterProbe, Permission, delete_first_keys, scan_first_key};
+use super::probe::{ClusterProbe, Permission, first_key_scan, range_delete_action};
 use super::source::ImportSource;
 use super::writer::RecordWriter;
 use super::{lookup, session};
 use crate::codes::ErrorCode;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::{self, GOOD, Output, Seconds, VERSION, styled};
+use crate::output::{self, GOOD, JSON_VERSION, Output, Seconds, styled};
 use crate::progress::Progress;
 use crate::{diagnose, input};
 
@@ -73,7 +73,7 @@ pub fn run(
 ) -> Result<(), CliError> {
     let started_at = Instant::now();
     let dry_run = context.global.dry_run;
-    let summary = SummaryJson { v: VERSION, outcome: "ok", dry_run, ..SummaryJson::default() };
+    let summary = SummaryJson { v: JSON_VERSION, outcome: "ok", dry_run, ..SummaryJson::default() };
     let mut migration = Migration { source, args, context, out, started_at, summary };
     if args.replace || args.follow {
         migration.check_existing_keys()?;
@@ -100,12 +100,12 @@ impl Migration<'_> {
                 .check_permission(range, Permission::ReadWrite)
                 .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
         }
-        let existing = self.context.request(|client| lookup::count_keys(client, &ranges))?;
-        self.summary.deleted = existing;
-        if existing == 0 {
+        let existing_count = self.context.request(|client| lookup::count_keys(client, &ranges))?;
+        self.summary.deleted = existing_count;
+        if existing_count == 0 {
             return Ok(());
         }
-        let keys = format_key_count(existing);
+        let keys = format_key_count(existing_count);
         if !self.args.replace {
             let message = format!("the cluster has {keys} already in the source's key range");
             return Err(CliError::new(ErrorCode::NotImportable, message)
@@ -126,23 +126,24 @@ impl Migration<'_> {
         let detail =
             if self.context.global.dry_run { ReportDetail::Full } else { ReportDetail::Truncated };
         let check_report = CheckReport::from_source(self.source, probe, detail)?;
-        self.summary.keys = check_report.keys;
+        self.summary.keys = check_report.key_count;
         self.summary.value_bytes = check_report.value_bytes;
-        self.summary.expired = check_report.expired;
-        self.summary.unsupported = check_report.unsupported;
-        if check_report.unsupported == 0 {
+        self.summary.expired = check_report.expired_count;
+        self.summary.unsupported = check_report.unsupported_count;
+        if check_report.unsupported_count == 0 {
             return Ok(check_report);
         }
 
         // If nothing is importable, the file probably isn't an export at all, which skipping would
         // hide. A followed server, however, may still receive keys.
-        let has_importable_keys = check_report.keys + check_report.expired > 0 || self.args.follow;
+        let has_importable_keys =
+            check_report.key_count + check_report.expired_count > 0 || self.args.follow;
         if self.args.skip_unsupported && has_importable_keys {
             return Ok(check_report);
         }
         let participle = if self.args.compare { "compared" } else { "imported" };
         let verb = if self.args.compare { "compares" } else { "imports" };
-        let items = output::pluralize(check_report.unsupported, "item", "items");
+        let items = output::pluralize(check_report.unsupported_count, "item", "items");
         let message = format!("{items} of {} can't be {participle}", self.source.name());
         let hint = if has_importable_keys {
             format!("nothing was written; --skip-unsupported {verb} the rest")
@@ -182,7 +183,7 @@ impl Migration<'_> {
         if self.args.follow {
             let mut console = FollowConsole::new(self.out, Arc::clone(is_switched))?;
             self.source.follow(self.context, &mut console)?;
-            self.summary.changes = console.changes;
+            self.summary.changes = console.change_count;
         }
         Ok(())
     }
@@ -201,7 +202,7 @@ impl Migration<'_> {
         is_switched.store(true, Ordering::Relaxed);
         let step = styled(GOOD, "start the clients now:");
         let text = format!("{step} the source is no longer followed, only compared once more");
-        let object = json!({ "v": VERSION, "state": "switched", "index": cutover_index.0 });
+        let object = json!({ "v": JSON_VERSION, "state": "switched", "index": cutover_index.0 });
         print_status(self.out, &text, Some(object));
 
         self.source.refresh()?;
@@ -226,11 +227,12 @@ impl Migration<'_> {
             check_report.for_each_record(self.source, "writing", |record| writer.write(record));
         let finish_result = writer.finish();
         write_result.and(finish_result)?;
-        self.summary.imported = check_report.keys;
+        self.summary.imported = check_report.key_count;
 
         // Avoid dividing by zero.
         let elapsed = self.started_at.elapsed().max(Duration::from_millis(1));
-        let rate = output::format_count((check_report.keys as f64 / elapsed.as_secs_f64()) as u64);
+        let rate =
+            output::format_count((check_report.key_count as f64 / elapsed.as_secs_f64()) as u64);
         let totals = self.describe_totals(check_report);
         let text = format!("{totals}, in {} ({rate}/s)", output::format_duration(elapsed));
         self.print_step("imported", &text);
@@ -245,18 +247,19 @@ impl Migration<'_> {
     ) -> Result<(), CliError> {
         let comparator = SourceComparator {
             context: self.context,
-            connections: self.args.clients,
+            connection_count: self.args.clients,
             cutover_index,
         };
         let report = comparator.run(self.source, check_report)?;
         report.ensure_no_differences(&self.source.name())?;
         // This may fail: a user can be allowed to read the source's keys, but not their whole range.
-        let cluster_keys =
+        let cluster_key_count =
             lookup::count_keys(&mut self.context.client(), &self.source.ranges()).ok();
-        self.summary.compared = check_report.keys;
-        self.summary.other_keys = cluster_keys.map(|total| total.saturating_sub(report.found_keys));
+        self.summary.compared = check_report.key_count;
+        self.summary.other_keys =
+            cluster_key_count.map(|total| total.saturating_sub(report.found_key_count));
 
-        let mut text = format!("{}: no difference", format_key_count(check_report.keys));
+        let mut text = format!("{}: no difference", format_key_count(check_report.key_count));
         if let Some(count @ 1..) = self.summary.other_keys {
             let other_keys = output::pluralize(count, "other key", "other keys");
             text += &format!("; the cluster also has {other_keys}");
@@ -267,12 +270,13 @@ impl Migration<'_> {
 
     /// For example: "3 keys, 12 B of values, from dump.rdb, without 1 expired".
     fn describe_totals(&self, check_report: &CheckReport) -> String {
-        let keys = format_key_count(check_report.keys);
+        let keys = format_key_count(check_report.key_count);
         let bytes = output::format_bytes(check_report.value_bytes);
         let mut text = format!("{keys}, {bytes} of values, from {}", self.source.name());
-        for (count, kind) in
-            [(check_report.expired, "expired"), (check_report.unsupported, "unsupported")]
-        {
+        for (count, kind) in [
+            (check_report.expired_count, "expired"),
+            (check_report.unsupported_count, "unsupported"),
+        ] {
             if count > 0 {
                 text += &format!(", without {} {kind}", output::format_count(count));
             }
@@ -301,11 +305,11 @@ fn delete_ranges(client: &mut Client, ranges: &[KeyRange]) -> Result<(), ClientE
     client.open_session(session::random_name().as_bytes())?;
     for range in ranges {
         let mut builder = TransactionBuilder::default();
-        builder.then_do(&delete_first_keys(range, MAX_RANGE_KEYS as u32));
+        builder.then_do(&range_delete_action(range, MAX_RANGE_KEYS as u32));
         let delete_page =
             builder.transaction().expect("a single action is within the transaction limits");
         loop {
-            let remaining = client.scan(&scan_first_key(range))?;
+            let remaining = client.scan(&first_key_scan(range))?;
             if remaining.answer.records.is_empty() {
                 break;
             }

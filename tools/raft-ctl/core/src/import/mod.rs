@@ -34,4 +34,4 @@ mod writer;
 pub(crate) use lookup::expiry_times;
 pub use migration::run;
 pub use open::{ImportInput, open};
-pub use streaming::{ImportInterruption, ImportReport, StopReason, check, import};
+pub use streaming::{ImportInterruption, ImportReport, StopReason, check_lines, import_lines};

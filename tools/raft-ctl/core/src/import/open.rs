@@ -20,7 +20,7 @@ use crate::context::Context;
 use crate::error::CliError;
 
 /// The number of bytes needed to detect a Redis or Valkey dump.
-const MAGIC_BYTES: u64 = 7;
+const MAGIC_LEN: u64 = 7;
 
 const PREFIX_USAGE_MESSAGE: &str = "--prefix is for etcd and Consul";
 
@@ -134,7 +134,7 @@ fn check_options(args: &ImportArgs, format: InputFormat) -> Result<(), CliError>
 /// object, since a pipe's writer may be slow.
 fn detect_format(input: &mut impl Read) -> io::Result<(InputFormat, Vec<u8>)> {
     let mut magic = Vec::new();
-    input.take(MAGIC_BYTES).read_to_end(&mut magic)?;
+    input.take(MAGIC_LEN).read_to_end(&mut magic)?;
     if redis::is_dump(&magic) {
         return Ok((InputFormat::RedisDump, magic));
     }

@@ -19,7 +19,7 @@ use super::source::{ImportRecord, RecordValue};
 use super::worker::{ImportStats, ImportWorker, WorkerError};
 
 /// Lines are sent to a worker in batches of this size, to amortize the cost of the channel.
-const BATCH_LINES: usize = 64;
+const LINES_PER_BATCH: usize = 64;
 
 /// A record with more bytes or elements than this ends its batch, which bounds a batch's memory.
 const LARGE_RECORD_BYTES: u64 = 16 << 10;
@@ -40,7 +40,7 @@ pub(super) struct WorkerPool {
     threads: Vec<JoinHandle<Result<(), WorkerError>>>,
     /// The first line that was dropped because its worker had exited. If that line continues a
     /// collection, this is the collection's first line, where an import can resume.
-    pub(super) first_unsent: Option<u64>,
+    pub(super) first_unsent_line: Option<u64>,
 }
 
 struct WorkerQueue {
@@ -53,15 +53,22 @@ struct WorkerQueue {
 pub(super) struct WorkerExitedError;
 
 impl WorkerPool {
-    pub(super) fn start(setup: &ClientSetup, connections: u16) -> Result<WorkerPool, ClientError> {
+    pub(super) fn start(
+        setup: &ClientSetup,
+        connection_count: u16,
+    ) -> Result<WorkerPool, ClientError> {
         let mut pool = WorkerPool::default();
         let session_prefix = session::random_name();
-        for i in 0..connections {
+        for i in 0..connection_count {
             let (sender, receiver) = sync_channel(MAX_QUEUED_BATCHES);
-            let session = format!("{session_prefix}-{i}");
-            let worker =
-                ImportWorker::open(setup.clone(), &session, receiver, Arc::clone(&pool.stats))?;
-            pool.queues.push(WorkerQueue { sender, batch: Vec::with_capacity(BATCH_LINES) });
+            let session_name = format!("{session_prefix}-{i}");
+            let worker = ImportWorker::open(
+                setup.clone(),
+                &session_name,
+                receiver,
+                Arc::clone(&pool.stats),
+            )?;
+            pool.queues.push(WorkerQueue { sender, batch: Vec::with_capacity(LINES_PER_BATCH) });
             pool.threads.push(thread::spawn(move || worker.run()));
         }
         Ok(pool)
@@ -69,12 +76,12 @@ impl WorkerPool {
 
     /// Queues a line for the worker of its key.
     pub(super) fn enqueue(&mut self, line: ImportLine) -> Result<(), WorkerExitedError> {
-        let worker = self.worker_for_key(&line.record.key);
+        let worker_index = self.worker_for_key(&line.record.key);
         let ends_batch = is_large(&line.record);
-        let batch = &mut self.queues[worker].batch;
+        let batch = &mut self.queues[worker_index].batch;
         batch.push(line);
-        if ends_batch || batch.len() >= BATCH_LINES {
-            self.send_batch(worker)?;
+        if ends_batch || batch.len() >= LINES_PER_BATCH {
+            self.send_batch(worker_index)?;
         }
         Ok(())
     }
@@ -85,15 +92,15 @@ impl WorkerPool {
         (hasher.finish() % self.queues.len() as u64) as usize
     }
 
-    fn send_batch(&mut self, worker: usize) -> Result<(), WorkerExitedError> {
-        let queue = &mut self.queues[worker];
-        let batch = mem::replace(&mut queue.batch, Vec::with_capacity(BATCH_LINES));
+    fn send_batch(&mut self, worker_index: usize) -> Result<(), WorkerExitedError> {
+        let queue = &mut self.queues[worker_index];
+        let batch = mem::replace(&mut queue.batch, Vec::with_capacity(LINES_PER_BATCH));
         let Some(first_line) = batch.first().map(|line| line.key_start_line) else { return Ok(()) };
         let result = queue.sender.send(batch);
         if result.is_err() {
             let earliest =
-                self.first_unsent.map_or(first_line, |previous| previous.min(first_line));
-            self.first_unsent = Some(earliest);
+                self.first_unsent_line.map_or(first_line, |previous| previous.min(first_line));
+            self.first_unsent_line = Some(earliest);
             return Err(WorkerExitedError);
         }
         Ok(())
@@ -101,9 +108,9 @@ impl WorkerPool {
 
     /// Sends all batches, including partial ones.
     pub(super) fn flush_batches(&mut self) {
-        for worker in 0..self.queues.len() {
+        for worker_index in 0..self.queues.len() {
             // If one worker has exited, the other workers still get their lines.
-            let _ = self.send_batch(worker);
+            let _ = self.send_batch(worker_index);
         }
     }
 

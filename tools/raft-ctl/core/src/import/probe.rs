@@ -28,7 +28,7 @@ pub(super) enum Permission {
 pub(super) struct ClusterProbe<'a> {
     context: &'a Context,
     /// The prefixes for which the user is known to have a permission.
-    granted: Vec<(Vec<u8>, Permission)>,
+    granted_prefixes: Vec<(Vec<u8>, Permission)>,
     /// The largest value size known to be accepted. `max_accepted_bytes <= MaxValueSize <
     /// min_rejected_bytes`, and each response narrows that range.
     max_accepted_bytes: usize,
@@ -40,7 +40,7 @@ impl ClusterProbe<'_> {
     pub(super) fn new(context: &Context) -> ClusterProbe<'_> {
         ClusterProbe {
             context,
-            granted: Vec::new(),
+            granted_prefixes: Vec::new(),
             max_accepted_bytes: SAFE_VALUE_BYTES,
             min_rejected_bytes: MAX_COMMAND_BYTES,
         }
@@ -72,7 +72,7 @@ impl ClusterProbe<'_> {
     /// Fails unless the user has the permission for this key.
     fn authorize(&mut self, key: &[u8], required: Permission) -> Result<(), CliError> {
         let is_granted = self
-            .granted
+            .granted_prefixes
             .iter()
             .any(|(prefix, permission)| key.starts_with(prefix) && *permission >= required);
         if is_granted {
@@ -88,7 +88,7 @@ impl ClusterProbe<'_> {
                 CliError::new(ErrorCode::PermissionDenied, message).hint("nothing was written")
             );
         };
-        self.granted.push((prefix.to_vec(), required));
+        self.granted_prefixes.push((prefix.to_vec(), required));
         Ok(())
     }
 
@@ -125,7 +125,7 @@ impl ClusterProbe<'_> {
         required: Permission,
     ) -> Result<(), ClientError> {
         // Deleting a range needs the permission to write each of its keys.
-        let deletion = delete_first_keys(range, 1);
+        let deletion = range_delete_action(range, 1);
         let mut builder = TransactionBuilder::default();
         let transaction = builder
             .then_do(&deletion)
@@ -134,14 +134,14 @@ impl ClusterProbe<'_> {
         // Try `check_permissions` first: unlike a rejected request, it logs no event on the node.
         // Nodes before version 0.8 don't support it, so only a denial is conclusive. Any other
         // result is confirmed by the real requests below.
-        let intent = dry_run::write_intent(&Command::Transact { session: None, transaction });
+        let intent = dry_run::to_write_intent(&Command::Transact { session: None, transaction });
         let result = self.context.client().check_permissions(vec![intent]);
         if result.as_ref().is_err_and(ClientError::is_permission_denied) {
             return result;
         }
         self.check_without_effect(&deletion)?;
         if required == Permission::ReadWrite {
-            self.context.client().scan(&scan_first_key(range))?;
+            self.context.client().scan(&first_key_scan(range))?;
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ impl ClusterProbe<'_> {
 }
 
 /// The action that deletes up to `count` keys at the start of a range.
-pub(super) fn delete_first_keys(range: &KeyRange, count: u32) -> Action<'_> {
+pub(super) fn range_delete_action(range: &KeyRange, count: u32) -> Action<'_> {
     /// No key is empty, and `DeleteRange` must begin at a valid one.
     const LOWEST_KEY: &[u8] = b"\0";
 
@@ -188,7 +188,7 @@ pub(super) fn delete_first_keys(range: &KeyRange, count: u32) -> Action<'_> {
 }
 
 /// The scan that returns the name of the first key of a range.
-pub(super) fn scan_first_key(range: &KeyRange) -> Scan<'_> {
+pub(super) fn first_key_scan(range: &KeyRange) -> Scan<'_> {
     let to = range.end().unwrap_or_default();
     Scan { from: range.start(), to, limit: 1, keys_only: true, ..Scan::ALL }
 }

@@ -88,9 +88,9 @@ impl RemoteServer {
             remote.password = std::env::var(PASSWORD_ENV_VAR).ok().and_then(non_empty);
         }
         if scheme.has_tls || args.from_ca.is_some() || args.from_cert.is_some() {
-            let name = ServerName::try_from(remote.host.clone())
+            let server_name = ServerName::try_from(remote.host.clone())
                 .map_err(|_| CliError::usage("the URL's host isn't a valid TLS server name"))?;
-            remote.tls = Some((Arc::new(tls_config(args)?), name));
+            remote.tls = Some((Arc::new(tls_config(args)?), server_name));
         }
         Ok(Some(remote))
     }

@@ -67,7 +67,7 @@ pub enum SourceItem {
     Warning(String),
     /// Read progress, in an arbitrary unit.
     Progress {
-        done: u64,
+        position: u64,
         total: u64,
     },
 }
@@ -129,7 +129,7 @@ pub struct ReplicationLag {
     /// The unit of `behind`, in the plural.
     pub(crate) unit: &'static str,
     /// How many changes were applied so far.
-    pub(crate) changes: u64,
+    pub(crate) change_count: u64,
 }
 
 impl ImportRecord {
@@ -143,12 +143,12 @@ impl ImportRecord {
     }
 
     /// Whether it is the first record of its key.
-    pub(crate) fn is_first(&self) -> bool {
+    pub(crate) fn is_first_of_key(&self) -> bool {
         !matches!(&self.value, RecordValue::Part(part) if part.offset > 0)
     }
 
     /// Whether it is the last record of its key.
-    pub(crate) fn is_last(&self) -> bool {
+    pub(crate) fn is_last_of_key(&self) -> bool {
         !matches!(&self.value, RecordValue::Part(part) if part.has_more)
     }
 }

@@ -22,15 +22,15 @@ const MAX_LINE_ERRORS: usize = 1000;
 #[derive(Default)]
 pub struct ImportReport {
     /// Non-empty lines read.
-    pub(crate) lines: u64,
+    pub(crate) lines_read: u64,
     /// Lines that the cluster has acknowledged.
-    pub(crate) written: u64,
+    pub(crate) lines_written: u64,
     /// The total size of the values in those lines.
     pub(crate) value_bytes: u64,
     /// Lines that can't be imported, in input order.
     pub(crate) errors: Vec<LineError>,
     /// Invalid lines beyond the limit. A dry run reads to the end, and only counts these.
-    pub(crate) omitted_errors: u64,
+    pub(crate) omitted_error_count: u64,
     /// Whether line-oriented tools would split the input into the same lines. Only then can the
     /// operator remove the completed lines and resume with the rest.
     pub(crate) is_splittable: bool,
@@ -62,11 +62,11 @@ pub enum StopReason {
 impl ImportReport {
     /// Counts a line, and returns it if it is valid.
     fn add_line(&mut self, line: Result<ImportLine, LineError>) -> Option<ImportLine> {
-        self.lines += 1;
+        self.lines_read += 1;
         match line {
             Ok(line) => return Some(line),
             Err(line_error) if self.errors.len() < MAX_LINE_ERRORS => self.errors.push(line_error),
-            Err(_) => self.omitted_errors += 1,
+            Err(_) => self.omitted_error_count += 1,
         }
         None
     }
@@ -74,20 +74,20 @@ impl ImportReport {
 
 /// The dry run: validates all lines without writing. With a `context`, it also checks whether the
 /// cluster would accept them. `on_progress` receives the number of bytes read.
-pub fn check<R: BufRead>(
+pub fn check_lines<R: BufRead>(
     input: R,
     context: Option<&Context>,
     mut on_progress: impl FnMut(u64),
 ) -> Result<ImportReport, CliError> {
     let mut lines = LineReader::new(input);
     let mut probe = context.map(ClusterProbe::new);
-    let mut leases = context.map(|context| LeaseResolver::new(context.client_setup()));
+    let mut lease_resolver = context.map(|context| LeaseResolver::new(context.client_setup()));
     let mut report = ImportReport { is_splittable: true, ..ImportReport::default() };
     let read_error = loop {
         let mut parsed = match lines.next_line() {
             Ok(Some(parsed)) => parsed,
             Ok(None) => {
-                report.warning = leases.as_ref().and_then(LeaseResolver::warning);
+                report.warning = lease_resolver.as_ref().and_then(LeaseResolver::warning);
                 return Ok(report);
             }
             Err(error) => break error,
@@ -100,8 +100,10 @@ pub fn check<R: BufRead>(
         if let Some(line) = report.add_line(parsed) {
             report.value_bytes += line.record.value_bytes();
             // The probe is `None` if the cluster doesn't respond.
-            if let (Some(leases), Some(context), Some(_)) = (&mut leases, context, &probe) {
-                leases
+            if let (Some(lease_resolver), Some(context), Some(_)) =
+                (&mut lease_resolver, context, &probe)
+            {
+                lease_resolver
                     .resolve(line)
                     .map_err(|client_error| diagnose::to_cli_error(&client_error, context))?;
             }
@@ -140,17 +142,17 @@ fn probe_line(
 }
 
 /// Writes every line. `on_progress` receives the numbers of bytes read and of lines written.
-pub fn import<R: BufRead>(
+pub fn import_lines<R: BufRead>(
     input: R,
     setup: &ClientSetup,
-    connections: u16,
+    connection_count: u16,
     mut on_progress: impl FnMut(u64, u64),
 ) -> Result<ImportReport, ClientError> {
-    let mut pool = WorkerPool::start(setup, connections)?;
+    let mut pool = WorkerPool::start(setup, connection_count)?;
     let stats = Arc::clone(&pool.stats);
     let mut lines = LineReader::new(input);
     let mut report = ImportReport::default();
-    let mut leases = LeaseResolver::new(setup.clone());
+    let mut lease_resolver = LeaseResolver::new(setup.clone());
     let mut unresolved_line = None;
     // The loop yields `None` at the end of the input, and if a worker has failed.
     let stop_reason = loop {
@@ -160,30 +162,30 @@ pub fn import<R: BufRead>(
             Err(error) => break Some(StopReason::Input(error)),
         };
         if let Some(line) = report.add_line(parsed) {
-            let number = line.number;
-            let line = match leases.resolve(line) {
+            let line_number = line.number;
+            let line = match lease_resolver.resolve(line) {
                 Ok(Some(line)) => line,
                 Ok(None) => continue,
                 Err(client_error) => {
-                    unresolved_line = Some(number);
+                    unresolved_line = Some(line_number);
                     break Some(StopReason::Cluster(client_error));
                 }
             };
             // If a worker has exited, `finish` returns the reason.
             let Ok(()) = pool.enqueue(line) else { break None };
         }
-        if report.errors.len() + stats.rejected().len() >= MAX_LINE_ERRORS {
+        if report.errors.len() + stats.rejected_lines().len() >= MAX_LINE_ERRORS {
             break Some(StopReason::TooManyErrors);
         }
         on_progress(lines.bytes_read(), stats.lines_written());
     };
     let worker_errors = pool.finish(|| on_progress(lines.bytes_read(), stats.lines_written()));
 
-    report.warning = leases.warning();
+    report.warning = lease_resolver.warning();
     report.is_splittable = lines.is_splittable();
-    report.written = stats.lines_written();
+    report.lines_written = stats.lines_written();
     report.value_bytes = stats.value_bytes();
-    report.errors.extend(stats.rejected().drain(..).map(|rejected| rejected.line));
+    report.errors.extend(stats.rejected_lines().drain(..).map(|rejected| rejected.error));
     report.errors.sort_by_key(|line_error| line_error.number);
 
     // Resume at the first line that wasn't read, wasn't sent to its worker, or wasn't written.
@@ -191,7 +193,7 @@ pub fn import<R: BufRead>(
     let first_unread = has_unread_lines.then_some(lines.resume_line());
     let first_unwritten =
         worker_errors.iter().filter_map(|worker_error| worker_error.resume_line).min();
-    let candidates = [first_unread, unresolved_line, pool.first_unsent, first_unwritten];
+    let candidates = [first_unread, unresolved_line, pool.first_unsent_line, first_unwritten];
     let resume_line = candidates.into_iter().flatten().min().unwrap_or(u64::MAX);
 
     let uncertain_lines =
@@ -212,9 +214,9 @@ mod tests {
     #[test]
     fn dry_run_counts_all_errors_but_stores_only_up_to_limit() {
         let report =
-            check("no value\n".repeat(3 * MAX_LINE_ERRORS).as_bytes(), None, |_| ()).unwrap();
+            check_lines("no value\n".repeat(3 * MAX_LINE_ERRORS).as_bytes(), None, |_| ()).unwrap();
         assert_eq!(
-            (report.errors.len(), report.omitted_errors),
+            (report.errors.len(), report.omitted_error_count),
             (MAX_LINE_ERRORS, 2 * MAX_LINE_ERRORS as u64)
         );
     }

@@ -22,13 +22,13 @@ use super::source::{CollectionPart, ImportRecord, RecordExpiry, RecordValue};
 pub(super) struct ImportStats {
     lines_written: AtomicU64,
     value_bytes: AtomicU64,
-    rejected: Mutex<Vec<RejectedLine>>,
+    rejected_lines: Mutex<Vec<RejectedLine>>,
 }
 
 /// A line that the cluster rejected.
 pub(super) struct RejectedLine {
     pub(super) key: Vec<u8>,
-    pub(super) line: LineError,
+    pub(super) error: LineError,
 }
 
 impl ImportStats {
@@ -41,8 +41,8 @@ impl ImportStats {
         self.value_bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn rejected(&self) -> MutexGuard<'_, Vec<RejectedLine>> {
-        self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn rejected_lines(&self) -> MutexGuard<'_, Vec<RejectedLine>> {
+        self.rejected_lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -58,7 +58,7 @@ pub(super) struct WorkerError {
 /// One connection, with a session of its own.
 pub(super) struct ImportWorker {
     setup: ClientSetup,
-    session: String,
+    session_name: String,
     pipeline: Pipeline,
     /// When the session was opened, or last received a response.
     last_used: Instant,
@@ -123,10 +123,10 @@ impl LineWrite {
 fn build_batches(record: &ImportRecord, part: &CollectionPart) -> Vec<Batch> {
     let name = Bytes::copy_from_slice(part.database.strip_prefix(&record.key));
     let target = elements::RestoreTarget { database: part.database, name, kind: part.kind };
-    let mut batches = target.build_batches(&part.elements, record.is_first());
+    let mut batches = target.build_batches(&part.elements, record.is_first_of_key());
     // Only the last part sets the TTL. If the collection expired between two parts, the later parts
     // would recreate it.
-    if record.is_last()
+    if record.is_last_of_key()
         && let Some(ttl) = record.expiry.ttl()
     {
         let expire = vec!["PEXPIRE".into(), target.name, ttl.as_millis().to_string().into()];
@@ -139,14 +139,15 @@ fn build_batches(record: &ImportRecord, part: &CollectionPart) -> Vec<Batch> {
 impl ImportWorker {
     pub(super) fn open(
         setup: ClientSetup,
-        session: &str,
+        session_name: &str,
         line_rx: Receiver<Vec<ImportLine>>,
         stats: Arc<ImportStats>,
     ) -> Result<ImportWorker, ClientError> {
         Ok(ImportWorker {
-            pipeline: Pipeline::open_with(setup.clone(), session.as_bytes())?.without_reopening(),
+            pipeline: Pipeline::open_with(setup.clone(), session_name.as_bytes())?
+                .without_reopening(),
             setup,
-            session: session.to_owned(),
+            session_name: session_name.to_owned(),
             last_used: Instant::now(),
             line_rx,
             stats,
@@ -182,8 +183,8 @@ impl ImportWorker {
             if self.pending.is_empty() {
                 self.receive_lines();
             }
-            let Some(job) = self.pending.front() else { break };
-            let line = &job.line;
+            let Some(write) = self.pending.front() else { break };
+            let line = &write.line;
             if self.keys_in_flight.contains(&line.record.key) {
                 break;
             }
@@ -196,14 +197,15 @@ impl ImportWorker {
                 continue;
             }
             if self.in_flight.is_empty() && self.last_used.elapsed() > MAX_IDLE_TIME {
-                self.pipeline = Pipeline::open_with(self.setup.clone(), self.session.as_bytes())?
-                    .without_reopening();
+                self.pipeline =
+                    Pipeline::open_with(self.setup.clone(), self.session_name.as_bytes())?
+                        .without_reopening();
                 self.last_used = Instant::now();
             }
-            let Some(ticket) = job.submit(&mut self.pipeline) else { break };
+            let Some(ticket) = write.submit(&mut self.pipeline) else { break };
             self.keys_in_flight.insert(line.record.key.clone());
-            let job = self.pending.pop_front().expect("the submitted job is at the front");
-            self.in_flight.insert(ticket, job);
+            let write = self.pending.pop_front().expect("the submitted job is at the front");
+            self.in_flight.insert(ticket, write);
         }
         Ok(())
     }
@@ -219,10 +221,10 @@ impl ImportWorker {
     }
 
     fn handle_response(&mut self, (ticket, result): PipelineResponse<Vec<u8>>) {
-        let Some(mut job) = self.in_flight.remove(&ticket) else { return };
-        self.keys_in_flight.remove(&job.line.record.key);
+        let Some(mut write) = self.in_flight.remove(&ticket) else { return };
+        self.keys_in_flight.remove(&write.line.record.key);
         self.last_used = Instant::now();
-        let completed_batch = job.batches.pop_front();
+        let completed_batch = write.batches.pop_front();
         let rejection = match result {
             // A batch counts as executed even if its commands fail.
             Ok(response) if completed_batch.is_some() => first_error(response.answer.into()),
@@ -230,21 +232,21 @@ impl ImportWorker {
             Err(cause) => Some(cause.to_string()),
         };
         if let Some(reason) = rejection {
-            self.failed_collections.insert(job.line.key_start_line);
-            self.record_rejection(&job.line, reason);
-        } else if job.batches.is_empty() {
+            self.failed_collections.insert(write.line.key_start_line);
+            self.record_rejection(&write.line, reason);
+        } else if write.batches.is_empty() {
             self.stats.lines_written.fetch_add(1, Ordering::Relaxed);
-            self.stats.value_bytes.fetch_add(job.line.record.value_bytes(), Ordering::Relaxed);
+            self.stats.value_bytes.fetch_add(write.line.record.value_bytes(), Ordering::Relaxed);
         } else {
             // The job's next batch must precede any later line with the same key.
-            self.pending.push_front(job);
+            self.pending.push_front(write);
         }
     }
 
-    fn record_rejection(&self, line: &ImportLine, reason: String) {
-        let key = line.record.key.clone();
-        let line = LineError { number: line.number, reason };
-        self.stats.rejected().push(RejectedLine { key, line });
+    fn record_rejection(&self, error: &ImportLine, reason: String) {
+        let key = error.record.key.clone();
+        let error = LineError { number: error.number, reason };
+        self.stats.rejected_lines().push(RejectedLine { key, error });
     }
 
     /// Wraps a connection error, and adds which lines it leaves unwritten.
@@ -255,7 +257,7 @@ impl ImportWorker {
             ClientError::Refused(_) => 0,
         };
         let received =
-            self.in_flight.values().chain(&self.pending).map(|job| job.line.key_start_line);
+            self.in_flight.values().chain(&self.pending).map(|write| write.line.key_start_line);
         let still_queued = self.line_rx.try_iter().flatten().map(|line| line.key_start_line);
         WorkerError { cause, resume_line: received.chain(still_queued).min(), uncertain_lines }
     }

@@ -25,9 +25,9 @@ pub(super) struct RecordWriter<'a> {
 impl<'a> RecordWriter<'a> {
     pub(super) fn start(
         context: &'a Context,
-        connections: u16,
+        connection_count: u16,
     ) -> Result<RecordWriter<'a>, CliError> {
-        let pool = WorkerPool::start(&context.client_setup(), connections)
+        let pool = WorkerPool::start(&context.client_setup(), connection_count)
             .map_err(|error| diagnose::to_cli_error(&error, context))?;
         Ok(RecordWriter { context, pool, record_count: 0, key_start_line: 0 })
     }
@@ -35,14 +35,14 @@ impl<'a> RecordWriter<'a> {
     /// Queues a record. A returned error may belong to an earlier record.
     pub(super) fn write(&mut self, record: ImportRecord) -> Result<(), CliError> {
         self.record_count += 1;
-        if record.is_first() {
+        if record.is_first_of_key() {
             self.key_start_line = self.record_count;
         }
         let line = ImportLine {
             number: self.record_count,
             key_start_line: self.key_start_line,
             record,
-            lease: None,
+            lease_id: None,
         };
         let result = self.pool.enqueue(line);
         if result.is_err() || self.has_rejection() {
@@ -66,7 +66,7 @@ impl<'a> RecordWriter<'a> {
     }
 
     fn has_rejection(&self) -> bool {
-        !self.pool.stats.rejected().is_empty()
+        !self.pool.stats.rejected_lines().is_empty()
     }
 
     /// Writes the remaining records, and closes the connections.
@@ -76,9 +76,9 @@ impl<'a> RecordWriter<'a> {
             let code = diagnose::to_cli_error(&error.cause, self.context).code();
             return Err(import_stopped_error(code, &error.cause.to_string()));
         }
-        if let Some(rejected) = self.pool.stats.rejected().first() {
+        if let Some(rejected) = self.pool.stats.rejected_lines().first() {
             let key = output::quote_short(&rejected.key);
-            let reason = format!("the cluster rejected {key}: {}", rejected.line.reason);
+            let reason = format!("the cluster rejected {key}: {}", rejected.error.reason);
             return Err(import_stopped_error(ErrorCode::BadInput, &reason));
         }
         Ok(())

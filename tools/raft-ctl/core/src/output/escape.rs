@@ -97,8 +97,8 @@ mod tests {
         let text: String =
             ('\0'..=char::MAX).filter(|ch| is_unsafe_char(*ch) || *ch < '\u{100}').collect();
         let json = format!("\r{}", serde_json::to_string(&text).unwrap());
-        let printed = sanitize_json(&json);
-        assert!(is_terminal_safe(printed.as_bytes()), "{printed:?}");
-        assert_eq!(serde_json::from_str::<String>(&printed).unwrap(), text);
+        let sanitized = sanitize_json(&json);
+        assert!(is_terminal_safe(sanitized.as_bytes()), "{sanitized:?}");
+        assert_eq!(serde_json::from_str::<String>(&sanitized).unwrap(), text);
     }
 }

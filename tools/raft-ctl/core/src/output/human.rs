@@ -90,22 +90,22 @@ pub fn wrap_parts(parts: &[String], width: usize) -> Vec<String> {
 /// Wraps text at `width` columns, and indents continuation lines by `indent`. Words are never
 /// split.
 pub fn wrap_text(text: &str, indent: usize, width: usize) -> String {
-    let mut lines = String::new();
+    let mut wrapped = String::new();
     let mut line_width = 0;
     for (index, word) in text.split(' ').enumerate() {
         let word_width = display_width(word);
         if line_width > 0 && line_width + 1 + word_width > width {
-            lines.push('\n');
-            lines.extend(std::iter::repeat_n(' ', indent));
+            wrapped.push('\n');
+            wrapped.extend(std::iter::repeat_n(' ', indent));
             line_width = indent;
         } else if index > 0 {
-            lines.push(' ');
+            wrapped.push(' ');
             line_width += 1;
         }
-        lines.push_str(word);
+        wrapped.push_str(word);
         line_width += word_width;
     }
-    lines
+    wrapped
 }
 
 /// Formats how long ago something happened: `2h ago`.
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn any_log_time_formats_as_date() {
+    fn any_wall_time_formats_as_date() {
         assert_eq!(format_wall_time(1_795_439_117_204_000_000), "2026-11-23T13:05:17.204Z");
         assert_eq!(format_wall_time(0), "1970-01-01T00:00:00.000Z");
         assert!(format_wall_time(u64::MAX).starts_with("2554-"));

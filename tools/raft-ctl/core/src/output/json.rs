@@ -6,7 +6,7 @@ use serde::{Serialize, Serializer};
 
 /// The JSON schema version, printed as `"v"`. It changes when a key is removed or changes its
 /// meaning, but not when a key is added.
-pub const VERSION: u32 = 1;
+pub const JSON_VERSION: u32 = 1;
 
 /// A duration that is serialized as a number of seconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -25,7 +25,7 @@ pub use human::{
     format_elapsed, format_exact_duration, format_wall_time, pluralize, quote, quote_short,
     quote_truncated, shell_quote, wrap_parts, wrap_text,
 };
-pub use json::{Seconds, VERSION};
+pub use json::{JSON_VERSION, Seconds};
 use raft_ctl_args::OutputFormat;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -52,7 +52,7 @@ pub struct Output {
     format: OutputFormat,
     is_terminal: bool,
     width: usize,
-    out: BufWriter<io::Stdout>,
+    writer: BufWriter<io::Stdout>,
 }
 
 impl Output {
@@ -61,7 +61,7 @@ impl Output {
         let width = if is_terminal { terminal_width(io::stdout()) } else { DEFAULT_WIDTH };
         // Values must pass through byte for byte, so styles are stripped per line of text, not by
         // the writer.
-        Output { format, is_terminal, width, out: BufWriter::new(io::stdout()) }
+        Output { format, is_terminal, width, writer: BufWriter::new(io::stdout()) }
     }
 
     pub fn is_json(&self) -> bool {
@@ -99,7 +99,7 @@ impl Output {
 
     /// Prints an already serialized JSON object on a line of its own.
     pub fn print_json_str(&mut self, json: &str) -> Result<(), CliError> {
-        writeln!(self.out, "{}", sanitize_json(json)).map_err(CliError::stdout_io)
+        writeln!(self.writer, "{}", sanitize_json(json)).map_err(CliError::stdout_io)
     }
 
     /// Prints a line of text, which may contain styles.
@@ -109,7 +109,7 @@ impl Output {
         if has_styles && !self.styles_enabled() {
             text = anstream::adapter::strip_str(&text).to_string();
         }
-        writeln!(self.out, "{text}").map_err(CliError::stdout_io)
+        writeln!(self.writer, "{text}").map_err(CliError::stdout_io)
     }
 
     /// Prints a line of prose. On a terminal it is word-wrapped, and continuation lines are
@@ -128,7 +128,7 @@ impl Output {
 
     /// Prints bytes unchanged.
     pub fn write_raw(&mut self, bytes: &[u8]) -> Result<(), CliError> {
-        self.out.write_all(bytes).map_err(CliError::stdout_io)
+        self.writer.write_all(bytes).map_err(CliError::stdout_io)
     }
 
     /// Clears the screen, and moves the cursor to its upper left corner. If the terminal can't do
@@ -139,7 +139,7 @@ impl Output {
 
     /// Writes out everything that is buffered.
     pub fn flush(&mut self) -> Result<(), CliError> {
-        self.out.flush().map_err(CliError::stdout_io)
+        self.writer.flush().map_err(CliError::stdout_io)
     }
 
     /// Sleeps for `duration`, but fails as soon as the reader of standard output closes it.

@@ -38,7 +38,7 @@ impl Table {
     }
 
     pub fn remove_column(&mut self, name: &str) {
-        let index = self.column_names().position(|other| other == name);
+        let index = self.column_names().position(|column| column == name);
         if let Some(index) = index {
             self.columns.remove(index);
             self.rows.iter_mut().for_each(|(cells, _)| drop(cells.remove(index)));

@@ -17,13 +17,13 @@ pub fn format_transaction(transaction: &Transaction<'_>) -> String {
     if !conditions.is_empty() {
         parts.push(format!("if {}", conditions.join(" and ")));
     }
-    for (keyword, steps) in [
+    for (keyword, actions) in [
         ("then", transaction.actions(true).collect::<Vec<_>>()),
         ("else", transaction.actions(false).collect()),
     ] {
-        if !steps.is_empty() {
-            let steps: Vec<String> = steps.iter().map(format_action).collect();
-            parts.push(format!("{keyword} {}", steps.join("; ")));
+        if !actions.is_empty() {
+            let actions: Vec<String> = actions.iter().map(format_action).collect();
+            parts.push(format!("{keyword} {}", actions.join("; ")));
         }
     }
     parts.join("; ")
@@ -47,10 +47,14 @@ pub fn format_condition(condition: &Condition<'_>) -> String {
         }
         Comparand::Range { to, keys, newest } => {
             let operator = condition.sign.symbol();
-            let is_count = matches!(condition.sign, CompareOp::Less | CompareOp::AtLeast)
-                || (condition.sign, keys) == (CompareOp::Equal, 0);
+            let is_count_comparison =
+                matches!(condition.sign, CompareOp::Less | CompareOp::AtLeast)
+                    || (condition.sign, keys) == (CompareOp::Equal, 0);
             let prefix = KeyRange::prefix(condition.key);
-            if is_count && newest == Index::ZERO && to == prefix.end().unwrap_or_default() {
+            if is_count_comparison
+                && newest == Index::ZERO
+                && to == prefix.end().unwrap_or_default()
+            {
                 return format!("keys({key}) {operator} {keys}");
             }
             let to = format_range_end(to);

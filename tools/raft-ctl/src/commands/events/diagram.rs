@@ -116,24 +116,24 @@ fn draw_lane(svg: &mut Svg, x: f64, rows: &[NarrativeRow<'_>], node: NodeId) {
     node_rows.push(bottom);
 
     let first_node_row = node_rows[0];
-    if let Some(lost_at) = (0..first_node_row).find(reports_node_lost) {
-        draw_segment(DisplayRole::Down, lost_at, first_node_row);
+    if let Some(lost_row) = (0..first_node_row).find(reports_node_lost) {
+        draw_segment(DisplayRole::Down, lost_row, first_node_row);
     }
     for (&start, &end) in node_rows.iter().zip(&node_rows[1..]) {
         let ends_with_restart = rows.get(end).is_some_and(|row| row.event.name == "node_started");
-        let lost_at = (start..end).find(reports_node_lost);
+        let lost_row = (start..end).find(reports_node_lost);
         // A killed node doesn't record its exit. It counts as down from when a peer lost the
         // connection to it, but only if its next event is a start, or if it has no further events.
-        let down_from = if ends_with_restart {
-            lost_at.unwrap_or(start)
+        let down_row = if ends_with_restart {
+            lost_row.unwrap_or(start)
         } else if end == bottom {
-            lost_at.unwrap_or(end)
+            lost_row.unwrap_or(end)
         } else {
             end
         };
-        draw_segment(rows[start].role, start, down_from);
-        if down_from < end {
-            draw_segment(DisplayRole::Down, down_from, end);
+        draw_segment(rows[start].role, start, down_row);
+        if down_row < end {
+            draw_segment(DisplayRole::Down, down_row, end);
         }
     }
 }
@@ -147,13 +147,13 @@ fn draw_arrow(svg: &mut Svg, (x, y): (f64, f64), target_x: f64) {
     const SHAFT_INSET: f64 = 6.0;
 
     let tail_direction = if target_x > x { -1.0 } else { 1.0 };
-    let tip = target_x + tail_direction * GAP_TO_LANE;
-    svg.add_line("arrow", (x, y), (tip + tail_direction * SHAFT_INSET, y));
-    let base = tip + tail_direction * HEAD_LENGTH;
+    let tip_x = target_x + tail_direction * GAP_TO_LANE;
+    svg.add_line("arrow", (x, y), (tip_x + tail_direction * SHAFT_INSET, y));
+    let base_x = tip_x + tail_direction * HEAD_LENGTH;
     let top = y - HEAD_HALF_HEIGHT;
     let bottom = y + HEAD_HALF_HEIGHT;
     svg.add_element(format_args!(
-        "<path class=\"head\" d=\"M{tip} {y}L{base} {top}L{base} {bottom}z\"/>\n"
+        "<path class=\"head\" d=\"M{tip_x} {y}L{base_x} {top}L{base_x} {bottom}z\"/>\n"
     ));
 }
 

@@ -7,7 +7,7 @@ use anstyle::Style;
 use log::{Level, Record, kv};
 use raft_ctl_core::output::{BAD, BOLD, GOOD, WARN, styled};
 use raft_model::NodeId;
-use raft_ops::daemon::{DETAIL_PREFIX, EventSource, write_event};
+use raft_ops::daemon::{DETAIL_PREFIX, EventSource, write_text_event};
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
@@ -173,7 +173,7 @@ impl Event {
         let mut builder = Record::builder();
         builder.level(self.level).key_values(&pairs);
         let mut line = Vec::new();
-        write_event(
+        write_text_event(
             &mut line,
             &time,
             Style::new(),
@@ -229,15 +229,15 @@ mod tests {
 
     use super::*;
 
-    const LINE: &str = "{\"v\":1,\"time\":\"2026-11-23T13:05:17.204Z\",\"level\":\"info\",\
+    const VOTED_LINE: &str = "{\"v\":1,\"time\":\"2026-11-23T13:05:17.204Z\",\"level\":\"info\",\
                         \"node\":3,\"label\":\"C\",\"term\":7,\"role\":\"follower\",\
                         \"event\":\"voted\",\"candidate\":2,\"a\":\"b c\",\"seconds\":0.25}";
 
     #[test]
     fn event_is_formatted_like_the_log() {
-        let event = Event::parse(LINE).unwrap();
+        let event = Event::parse(VOTED_LINE).unwrap();
         assert_eq!((event.node.number(), event.term, &event.name[..]), (3, Some(7), "voted"));
-        assert_eq!(serde_json::to_string(&event).unwrap(), LINE);
+        assert_eq!(serde_json::to_string(&event).unwrap(), VOTED_LINE);
         let text = anstream::adapter::strip_str(&event.to_styled_text()).to_string();
         let expected = "2026-11-23T13:05:17.204Z info  C 7 follower  voted candidate=2 a=\"b c\" \
                         seconds=0.25";
@@ -250,20 +250,27 @@ mod tests {
 
     #[test]
     fn duplicate_level_from_earlier_version_is_accepted() {
-        let old = test_event(3, 0, (1, "leader"), r#""feature_level","level":9"#);
-        assert_eq!(old, test_event(3, 0, (1, "leader"), r#""feature_level","detail_level":9"#));
-        assert_eq!(old.level, Level::Info);
-        assert!(old.to_styled_text().ends_with(" level=9"), "{}", old.to_styled_text());
+        let legacy_event = test_event(3, 0, (1, "leader"), r#""feature_level","level":9"#);
+        assert_eq!(
+            legacy_event,
+            test_event(3, 0, (1, "leader"), r#""feature_level","detail_level":9"#)
+        );
+        assert_eq!(legacy_event.level, Level::Info);
+        assert!(
+            legacy_event.to_styled_text().ends_with(" level=9"),
+            "{}",
+            legacy_event.to_styled_text()
+        );
     }
 
     #[test]
     fn torn_and_corrupt_lines_are_skipped() {
-        for end in 0..LINE.len() {
-            assert_eq!(Event::parse(&LINE[..end]), None, "{end}");
+        for end in 0..VOTED_LINE.len() {
+            assert_eq!(Event::parse(&VOTED_LINE[..end]), None, "{end}");
         }
         let mut rng = SmallRng::seed_from_u64(1);
         for _ in 0..20_000 {
-            let mut bytes = LINE.as_bytes().to_vec();
+            let mut bytes = VOTED_LINE.as_bytes().to_vec();
             for _ in 0..rng.random_range(1..4) {
                 let index = rng.random_range(0..bytes.len());
                 bytes[index] = rng.random();
@@ -271,7 +278,10 @@ mod tests {
             // No input may cause a panic.
             Event::parse_all(&bytes).for_each(|event| drop(event.to_styled_text()));
         }
-        let lines = format!("{LINE}\n\0\0\0\n\u{fffd}{LINE}\n{LINE}\n{}", &LINE[..40]);
+        let lines = format!(
+            "{VOTED_LINE}\n\0\0\0\n\u{fffd}{VOTED_LINE}\n{VOTED_LINE}\n{}",
+            &VOTED_LINE[..40]
+        );
         assert_eq!(Event::parse_all(lines.as_bytes()).count(), 2);
     }
 }

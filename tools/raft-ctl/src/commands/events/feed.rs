@@ -55,7 +55,7 @@ impl EventFeed {
     /// nothing has changed.
     pub(in crate::commands) fn update(
         &mut self,
-        nodes: &ClusterStatus,
+        cluster: &ClusterStatus,
         context: &Context,
     ) -> Result<Option<ClusterEvents>, CliError> {
         // Split the known nodes three ways. Responding nodes go back into `by_node`, and are polled
@@ -63,7 +63,7 @@ impl EventFeed {
         // have left the cluster.
         let mut unmatched = mem::take(&mut self.by_node);
         let mut unreachable = BTreeMap::new();
-        for node in &nodes.nodes {
+        for node in &cluster.nodes {
             let Some(node_id) = node.raw_id() else { continue };
             if node.response.is_err() {
                 unreachable.extend(unmatched.remove_entry(&node_id));
@@ -89,9 +89,9 @@ impl EventFeed {
         }
 
         let mut missing: Vec<MissingEvents> =
-            nodes.nodes.iter().filter_map(missing_if_unreachable).collect();
+            cluster.nodes.iter().filter_map(missing_if_unreachable).collect();
         missing.extend(sources.filter_map(EventSource::missing_events));
-        let saturated_leader = SaturatedLeader::find(nodes);
+        let saturated_leader = SaturatedLeader::find(cluster);
         let has_saturation_changed = saturated_leader.is_some() != self.saturated_leader.is_some();
         self.saturated_leader = saturated_leader;
         let has_changed =
@@ -112,8 +112,8 @@ impl EventFeed {
                 .cloned()
                 .collect(),
             missing: self.missing.clone(),
-            running: self.by_node.keys().copied().filter(|node| !is_missing(node)).collect(),
-            unresponsive: self
+            running_nodes: self.by_node.keys().copied().filter(|node| !is_missing(node)).collect(),
+            unresponsive_nodes: self
                 .missing
                 .iter()
                 .filter_map(MissingEvents::unresponsive_node)

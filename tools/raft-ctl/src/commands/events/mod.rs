@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MERGE_WINDOW: Duration = Duration::from_millis(100);
 
 /// How many past events --follow prints at the start.
-const FOLLOW_BACKLOG: usize = 10;
+const FOLLOW_BACKLOG_EVENTS: usize = 10;
 
 /// The events of all nodes, and each node's reachability when they were collected.
 #[derive(Debug, Default)]
@@ -54,9 +54,9 @@ pub(crate) struct ClusterEvents {
     /// given.
     pub(crate) missing: Vec<MissingEvents>,
     /// The nodes that responded to the request for events.
-    pub(crate) running: HashSet<u16>,
+    pub(crate) running_nodes: HashSet<u16>,
     /// The nodes that don't respond, although their processes may still exist.
-    pub(crate) unresponsive: HashSet<u16>,
+    pub(crate) unresponsive_nodes: HashSet<u16>,
     pub(crate) saturated_leader: Option<SaturatedLeader>,
 }
 
@@ -69,11 +69,11 @@ pub(crate) struct SaturatedLeader {
 }
 
 impl SaturatedLeader {
-    fn find(nodes: &ClusterStatus) -> Option<SaturatedLeader> {
-        let mut statuses = nodes.nodes.iter().filter_map(QueriedNode::status);
+    fn find(cluster: &ClusterStatus) -> Option<SaturatedLeader> {
+        let mut statuses = cluster.nodes.iter().filter_map(QueriedNode::status);
         let status = statuses.find(|status| {
-            let is_full = status.reasons.iter().any(|reason| reason.code == "clients_full");
-            is_full && status.leader == Some(status.node.id)
+            let is_saturated = status.reasons.iter().any(|reason| reason.code == "clients_full");
+            is_saturated && status.leader == Some(status.node.id)
         })?;
         Some(SaturatedLeader { node: status.node.id.number(), observed_at: SystemTime::now() })
     }
@@ -122,8 +122,8 @@ pub(crate) fn collect(
 ) -> Result<(ClusterEvents, Vec<EventSource>), CliError> {
     let context = optional_context(global, directories)?;
     let cluster = context.as_ref().map(|context| (context, ClusterStatus::query(context)));
-    if let (Some((_, nodes)), []) = (&cluster, directories) {
-        nodes.require_reachable()?;
+    if let (Some((_, status)), []) = (&cluster, directories) {
+        status.require_reachable()?;
     }
     let (cluster_events, sources) = collect_available(cluster, directories)?;
     if cluster_events.events.is_empty()
@@ -157,16 +157,16 @@ pub(super) fn collect_available(
     for directory in directories {
         match directory::read_events(directory)? {
             Ok(directory_events) => events.extend(directory_events),
-            Err(reason) => missing.push(reason),
+            Err(missing_events) => missing.push(missing_events),
         }
     }
     let nodes_with_directory: HashSet<u16> =
         events.iter().map(|event| event.node.number()).collect();
 
-    let saturated_leader = cluster.as_ref().and_then(|(_, nodes)| SaturatedLeader::find(nodes));
+    let saturated_leader = cluster.as_ref().and_then(|(_, status)| SaturatedLeader::find(status));
     let mut sources = Vec::new();
-    if let Some((context, nodes)) = cluster {
-        sources.extend(nodes.nodes.into_iter().map(|node| EventSource::from_node(node, context)));
+    if let Some((context, status)) = cluster {
+        sources.extend(status.nodes.into_iter().map(|node| EventSource::from_node(node, context)));
         let responsive = sources.iter_mut().filter(|source| source.is_responsive());
         events.extend(parallel_map(responsive, EventSource::read_new_events).into_iter().flatten());
         missing.extend(sources.iter().filter_map(EventSource::missing_events));
@@ -176,14 +176,17 @@ pub(super) fn collect_available(
     }
     if !directories.is_empty() {
         // Deduplicate: a running node returns the same events as its directory.
-        let mut seen = HashSet::new();
-        events.retain(|event| seen.insert(event.json_line.clone()));
+        let mut seen_lines = HashSet::new();
+        events.retain(|event| seen_lines.insert(event.json_line.clone()));
     }
     let responsive = sources.iter().filter(|source| source.is_responsive());
-    let running = responsive.filter_map(|source| source.node).collect();
-    let unresponsive =
+    let running_nodes = responsive.filter_map(|source| source.node).collect();
+    let unresponsive_nodes =
         sources.iter().filter_map(|source| source.missing_events()?.unresponsive_node()).collect();
-    Ok((ClusterEvents { events, missing, running, unresponsive, saturated_leader }, sources))
+    Ok((
+        ClusterEvents { events, missing, running_nodes, unresponsive_nodes, saturated_leader },
+        sources,
+    ))
 }
 
 pub(super) fn run(
@@ -200,8 +203,8 @@ pub(super) fn run(
     if let Some(since) = args.since {
         events.retain(|event| event.time >= since);
     } else if args.follow {
-        let skipped = events.len().saturating_sub(FOLLOW_BACKLOG);
-        events.drain(..skipped);
+        let skipped_count = events.len().saturating_sub(FOLLOW_BACKLOG_EVENTS);
+        events.drain(..skipped_count);
     }
     match &args.plot {
         Some(path) => fs::write(path, diagram::render_svg(&events))

@@ -161,9 +161,9 @@ mod tests {
     use crate::commands::events::test_event;
 
     /// A page with one event, at this second.
-    fn page(first: u64, second: u32) -> EventPage {
+    fn page(seq: u64, second: u32) -> EventPage {
         let line = test_event(3, second, (1, "follower"), "\"voted\"").json_line + "\n";
-        EventPage { first, next: first + 1, lines: line.into() }
+        EventPage { first: seq, next: seq + 1, lines: line.into() }
     }
 
     #[test]

@@ -58,7 +58,7 @@ pub(super) enum CauseCode {
 
 impl CauseCode {
     /// Whether this is a fallback, reported only because no event shows another cause.
-    pub(super) fn is_guess(self) -> bool {
+    pub(super) fn is_fallback(self) -> bool {
         matches!(self, CauseCode::Network | CauseCode::Unknown)
     }
 

@@ -24,7 +24,7 @@ pub(super) const MAX_VOTE_DELAY_MILLIS: i64 = 100;
 const VOTE_LOOKBACK_EVENTS: usize = 6;
 
 /// Stands for no lower bound. Subtracting from it can't overflow.
-const UNBOUNDED: i64 = i64::MIN / 4;
+const NO_LOWER_BOUND: i64 = i64::MIN / 4;
 
 /// A won election, timed by the winner's clock.
 struct ElectionWin {
@@ -141,9 +141,9 @@ fn find_wins(events: &EventsByNode<'_>) -> BTreeMap<u64, ElectionWin> {
 
 /// Compares a node's clock with the winner's. `None` if its events show nothing of the election.
 fn offset_bounds(events: &[TimedEvent<'_>], term: u64, win: &ElectionWin) -> Option<OffsetBounds> {
-    let find_event = |name: &str, winner_detail: &str| {
+    let find_event = |name: &str, winner_field: &str| {
         events.iter().position(|event| {
-            let names_winner = event.node_detail(winner_detail) == Some(win.winner);
+            let names_winner = event.node_detail(winner_field) == Some(win.winner);
             event.has_name(name) && event.term() == term && names_winner
         })
     };
@@ -160,7 +160,7 @@ fn offset_bounds(events: &[TimedEvent<'_>], term: u64, win: &ElectionWin) -> Opt
         Some(index) if !is_delayed(events, index) => {
             events[index].at - win.won_at - MAX_VOTE_DELAY_MILLIS
         }
-        _ => UNBOUNDED,
+        _ => NO_LOWER_BOUND,
     };
     Some(OffsetBounds { min: min.min(max), max })
 }

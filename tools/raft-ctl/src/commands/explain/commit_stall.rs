@@ -65,23 +65,23 @@ enum StallEvidence {
     SlowCommit,
 }
 
-/// Returns a pause for each series of stalls that didn't end before `start`.
+/// Returns a pause for each series of stalls that didn't end before `since`.
 pub(super) fn find_pauses(
     timeline: &Timeline<'_>,
     known_incidents: &KnownIncidents<'_>,
-    start: i64,
+    since: i64,
 ) -> Vec<WritePause> {
     let leaderships = find_leaderships(timeline);
     let mut pauses = Vec::new();
     for (index, leadership) in leaderships.iter().enumerate() {
         let tenure =
             leader_tenure(leadership, leaderships.get(index + 1), known_incidents.elections);
-        if tenure.end <= start {
+        if tenure.end <= since {
             continue;
         }
         let voters = timeline.voters_at(tenure.end);
         let mut stalls = stalls_during_tenure(timeline, leadership.leader, &voters, tenure);
-        stalls.retain(|stall| stall.extent().end > start && !known_incidents.explains(stall));
+        stalls.retain(|stall| stall.extent().end > since && !known_incidents.explains(stall));
         for series in merge_repeats(stalls) {
             pauses.push(series.to_pause(leadership, &voters));
         }
@@ -198,8 +198,8 @@ fn follower_faults(
     // What the follower reports about itself.
     let follower_events = timeline.node_events(follower);
     for (index, event) in follower_events.iter().enumerate() {
-        if let Some(full_span) = disk_full_span(&follower_events[index..]) {
-            add_fault(full_span, NodeCondition::FullDisk);
+        if let Some(disk_full) = disk_full_span(&follower_events[index..]) {
+            add_fault(disk_full, NodeCondition::FullDisk);
         } else if let Some(stall) = event.event_loop_stall() {
             add_fault(stall.span, NodeCondition::Stalled);
         } else if let Some(sync) = event.slow_sync()
@@ -261,10 +261,10 @@ fn stalls_without_majority(faults: &[FollowerFault], tolerated_faults: usize) ->
         faults.iter().flat_map(|fault| [fault.span.start, fault.span.end]).collect();
     let mut stalls: Vec<CommitStall> = Vec::new();
     for (&start, &end) in boundaries.iter().zip(boundaries.iter().skip(1)) {
-        let active =
+        let active_faults =
             faults.iter().filter(|fault| fault.span.start <= start && end <= fault.span.end);
         let conditions: BTreeSet<_> =
-            active.map(|fault| (fault.follower, fault.condition)).collect();
+            active_faults.map(|fault| (fault.follower, fault.condition)).collect();
         let faulty_followers: BTreeSet<u16> = conditions.iter().map(|(node, _)| *node).collect();
         if faulty_followers.len() <= tolerated_faults {
             continue;
@@ -317,10 +317,12 @@ impl CommitStall {
         };
         let effect = match (downtime_millis.map(format_millis), self.spans.len()) {
             (None, _) => format!("Writes have been waiting since {time}"),
-            (Some(length), 1) => format!("Writes {verb} for {length} from {time} on"),
+            (Some(duration), 1) => format!("Writes {verb} for {duration} from {time} on"),
             // "At least", because a node rate-limits repeated events.
-            (Some(length), count) => {
-                format!("Writes {verb} at least {count} times from {time} on, for {length} in all")
+            (Some(duration), count) => {
+                format!(
+                    "Writes {verb} at least {count} times from {time} on, for {duration} in all"
+                )
             }
         };
         let mut sentences = vec![format!("{effect}: {}.", cause.message)];
@@ -361,10 +363,13 @@ impl CommitStall {
     fn describe_contributing_faults(&self, voters: &[u16]) -> String {
         let conditions = describe_conditions(self.conditions.clone());
         let is_healthy = |voter: &u16| self.conditions.iter().all(|(node, _)| node != voter);
-        let healthy: Vec<u16> = voters.iter().copied().filter(is_healthy).collect();
+        let healthy_voters: Vec<u16> = voters.iter().copied().filter(is_healthy).collect();
         let quorum_size = voters.len() / 2 + 1;
-        if healthy.len() == quorum_size {
-            format!("Meanwhile {conditions}, so every write needed {}.", format_nodes(&healthy))
+        if healthy_voters.len() == quorum_size {
+            format!(
+                "Meanwhile {conditions}, so every write needed {}.",
+                format_nodes(&healthy_voters)
+            )
         } else {
             format!("Meanwhile {conditions}.")
         }

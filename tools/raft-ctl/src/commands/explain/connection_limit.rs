@@ -13,13 +13,13 @@ use super::write_pause::WritePause;
 /// rejection.
 const MAX_GAP_MILLIS: i64 = 30_000;
 
-const ADVICE: &str = "Clients that were already connected could continue. Close idle connections, \
+const CONNECTION_LIMIT_ADVICE: &str = "Clients that were already connected could continue. Close idle connections, \
                       or raise MaxConnections and the limit of open files (LimitNOFILE).";
 
-/// Returns the pauses due to the connection limit that didn't end before `start`.
-pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause> {
+/// Returns the pauses due to the connection limit that didn't end before `since`.
+pub(super) fn find_pauses(timeline: &Timeline<'_>, since: i64) -> Vec<WritePause> {
     let pauses = timeline.nodes().flat_map(|node| node_pauses(timeline, node));
-    pauses.filter(|pause| pause.span.end >= start).collect()
+    pauses.filter(|pause| pause.span.end >= since).collect()
 }
 
 fn node_pauses(timeline: &Timeline<'_>, node: u16) -> Vec<WritePause> {
@@ -31,8 +31,8 @@ fn node_pauses(timeline: &Timeline<'_>, node: u16) -> Vec<WritePause> {
         .map(|series| past_pause(series[0], series[series.len() - 1]))
         .collect();
     if let Some(observed_at) = timeline.leader_saturated_at(node) {
-        let recent = pauses.pop_if(|last| observed_at - last.span.end <= MAX_GAP_MILLIS);
-        let since = recent.map_or(observed_at, |recent| recent.span.start);
+        let recent_pause = pauses.pop_if(|last| observed_at - last.span.end <= MAX_GAP_MILLIS);
+        let since = recent_pause.map_or(observed_at, |recent_pause| recent_pause.span.start);
         let term = leader_events().next_back().map(TimedEvent::term);
         pauses.push(ongoing_pause(node, term, since));
     }
@@ -68,7 +68,7 @@ fn past_pause(first: &TimedEvent<'_>, last: &TimedEvent<'_>) -> WritePause {
             "It last recorded that at {}; no event says when it ended.",
             format_time_of_day(span.end)
         ),
-        ADVICE.to_owned(),
+        CONNECTION_LIMIT_ADVICE.to_owned(),
     ];
     WritePause {
         time,
@@ -91,7 +91,7 @@ fn ongoing_pause(leader: u16, term: Option<u64>, since: i64) -> WritePause {
         leader: Some(leader),
         cause: Cause::for_node(CauseCode::FullConnections, leader, message),
         writes_stopped_seconds: None,
-        sentences: vec![headline, ADVICE.to_owned()],
+        sentences: vec![headline, CONNECTION_LIMIT_ADVICE.to_owned()],
         span: TimeSpan::ongoing_since(since),
     }
 }

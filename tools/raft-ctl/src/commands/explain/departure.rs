@@ -87,7 +87,7 @@ impl DepartureKind {
 impl LeaderChange<'_> {
     /// How the connections of `node` ended during `period`, according to the strongest evidence at
     /// any peer.
-    pub(super) fn departure(&self, node: u16, period: TimeSpan) -> DepartureKind {
+    pub(super) fn infer_departure(&self, node: u16, period: TimeSpan) -> DepartureKind {
         let window = period.start - LOOKBACK_MILLIS..=period.end;
         let mut departure = DepartureKind::Silent;
         let mut is_port_closed = false;
@@ -114,12 +114,12 @@ impl LeaderChange<'_> {
 
     /// Whether `node` isn't a voter in the last configuration before the new leader.
     pub(super) fn is_removed(&self, node: u16) -> bool {
-        let last_configuration_at = |observer| {
+        let last_configuration_seen_by = |observer| {
             self.events_since_old_term(observer)
                 .iter()
                 .rfind(|event| event.has_name("configuration"))
         };
-        let configurations = self.timeline.nodes().filter_map(last_configuration_at);
+        let configurations = self.timeline.nodes().filter_map(last_configuration_seen_by);
         let Some(latest) = configurations.max_by_key(|event| event.u64_detail("index")) else {
             return false;
         };

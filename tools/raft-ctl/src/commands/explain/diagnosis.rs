@@ -37,19 +37,20 @@ impl<'a> LeaderChange<'a> {
         if !exited_nodes.contains(&old.leader) {
             return None;
         }
-        let majority = self.timeline.describe_majority(&exited_nodes)?;
+        let majority_text = self.timeline.describe_majority(&exited_nodes)?;
 
         let exit_conditions: Vec<_> =
             exited_nodes.iter().map(|node| (*node, self.exit_condition(*node))).collect();
         let leader_condition = self.exit_condition(old.leader);
-        let all_equal = exit_conditions.iter().all(|(_, condition)| *condition == leader_condition);
+        let all_exited_alike =
+            exit_conditions.iter().all(|(_, condition)| *condition == leader_condition);
         let mut message = match leader_condition {
-            _ if !all_equal => describe_conditions(exit_conditions),
-            NodeCondition::ShutDown => format!("{majority} were told to stop"),
+            _ if !all_exited_alike => describe_conditions(exit_conditions),
+            NodeCondition::ShutDown => format!("{majority_text} were told to stop"),
             NodeCondition::Killed => {
-                format!("{majority} exited without shutting down, as when the power fails")
+                format!("{majority_text} exited without shutting down, as when the power fails")
             }
-            other => format!("{majority} {}", other.phrase()),
+            other => format!("{majority_text} {}", other.phrase()),
         };
         if self.new.is_some() {
             message += ", and were restarted";
@@ -57,7 +58,7 @@ impl<'a> LeaderChange<'a> {
         // One error is quoted, if possible the leader's.
         let first_error = || exited_nodes.iter().find_map(|node| self.fatal_error(*node));
         if let Some(error) = self.fatal_error(old.leader).or_else(first_error) {
-            let reason = fd_limit::correct_advice(error.str_detail("reason"));
+            let reason = fd_limit::rewrite_advice(error.str_detail("reason"));
             message += &format!("; node {} said: {reason}", error.node_id());
         }
 
@@ -150,7 +151,7 @@ impl<'a> LeaderChange<'a> {
             // The start of that span is arbitrary, so it doesn't show when writes stopped.
             return Cause { writes_stopped_at: None, ..cause };
         }
-        match self.departure(leader, before_loss) {
+        match self.infer_departure(leader, before_loss) {
             DepartureKind::Silent => unknown_cause(),
             departure => departure.to_cause(leader),
         }

@@ -180,8 +180,8 @@ impl LeaderChange<'_> {
             sentences.push(format!("Node {node} campaigned in term {term}, but wasn't elected."));
         }
         if losers.len() > MAX_LISTED_LOSERS {
-            let unlisted = (losers.len() - MAX_LISTED_LOSERS) as u64;
-            let elections = pluralize(unlisted, "more election", "more elections");
+            let unlisted_count = (losers.len() - MAX_LISTED_LOSERS) as u64;
+            let elections = pluralize(unlisted_count, "more election", "more elections");
             sentences.push(format!("{elections} had no winner."));
         }
         sentences
@@ -189,7 +189,7 @@ impl LeaderChange<'_> {
 
     /// What delayed the election.
     fn describe_obstacles(&self, cause: &Cause, lost_at: i64) -> Vec<String> {
-        let Some(obstacles) = self.obstacles(lost_at) else { return Vec::new() };
+        let Some(obstacles) = self.find_obstacles(lost_at) else { return Vec::new() };
         // For these causes, the headline already describes the followers' faults.
         let cause_names_followers = cause.node.is_none() || cause.code == CauseCode::LostMajority;
         let mut sentences = if cause_names_followers { Vec::new() } else { obstacles.node_faults };
@@ -214,7 +214,7 @@ impl LeaderChange<'_> {
 
     /// Describes the impact on client writes.
     fn describe_downtime(&self, downtime_millis: Option<i64>) -> Option<String> {
-        let Some(new) = self.new else { return Some(self.describe_outlook()) };
+        let Some(new) = self.new else { return Some(self.describe_recovery_requirement()) };
         match downtime_millis {
             Some(0) => None,
             Some(millis) => Some(format!("Writes stopped for {}.", format_millis(millis))),

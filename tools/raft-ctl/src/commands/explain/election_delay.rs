@@ -17,11 +17,11 @@ pub(super) struct ElectionObstacles {
 impl LeaderChange<'_> {
     /// What was wrong from `lost_at`, when the old leader was lost, until a new one was elected.
     /// Returns `None` if there is no delay to explain.
-    pub(super) fn obstacles(&self, lost_at: i64) -> Option<ElectionObstacles> {
+    pub(super) fn find_obstacles(&self, lost_at: i64) -> Option<ElectionObstacles> {
         let old = self.old?;
-        let last_time = self.timeline.last_event_time().unwrap_or(lost_at);
-        let leaderless = TimeSpan { start: lost_at, end: self.ended_at().min(last_time) };
-        if self.new.is_some() && leaderless.duration_millis() < REACTION_TIME_MILLIS {
+        let last_event_at = self.timeline.last_event_time().unwrap_or(lost_at);
+        let leaderless_span = TimeSpan { start: lost_at, end: self.ended_at().min(last_event_at) };
+        if self.new.is_some() && leaderless_span.duration_millis() < REACTION_TIME_MILLIS {
             return None;
         }
         let mut other_voters = self.timeline.voters_at(self.ended_at());
@@ -31,7 +31,7 @@ impl LeaderChange<'_> {
         // vote for the new leader, in which case the node was no obstacle. So only faults in the
         // first half of the period count.
         let first_half =
-            TimeSpan { start: lost_at, end: lost_at + leaderless.duration_millis() / 2 };
+            TimeSpan { start: lost_at, end: lost_at + leaderless_span.duration_millis() / 2 };
         let mut node_faults = Vec::new();
         for &node in &other_voters {
             let inactivity = self.timeline.inactivity_fault(node, first_half);
@@ -66,7 +66,7 @@ impl LeaderChange<'_> {
             is_response && before_election.contains(&event.at)
         });
         // The silence before the loss is about one election timeout.
-        let election_timeout = self.best_silence()?.span.duration_millis();
+        let election_timeout = self.most_reliable_silence()?.span.duration_millis();
         let took_long = campaign_span.duration_millis() > 2 * election_timeout;
         let voter_count = self.timeline.voters_at(campaign_span.end).len();
         if got_response || !took_long || !is_majority(pre_candidates.len(), voter_count) {
@@ -99,13 +99,13 @@ impl LeaderChange<'_> {
 
     /// For a cluster that still has no leader, describes what must happen before writes succeed
     /// again.
-    pub(super) fn describe_outlook(&self) -> String {
+    pub(super) fn describe_recovery_requirement(&self) -> String {
         if let Some(advice) = self.timeline.advice_for_lost_majority() {
             return advice;
         }
         let voters = self.timeline.voters_at(self.ended_at());
-        let running = voters.iter().filter(|node| self.timeline.is_running(**node));
-        let eligible_voters = running.filter(|node| !self.timeline.has_lost_data(**node));
+        let running_voters = voters.iter().filter(|node| self.timeline.is_running(**node));
+        let eligible_voters = running_voters.filter(|node| !self.timeline.has_lost_data(**node));
         if is_majority(eligible_voters.count(), voters.len()) {
             "A majority of the voters is up, but writes fail until it has elected a leader."
                 .to_owned()

@@ -5,14 +5,14 @@ use std::time::Duration;
 use raft_ctl_core::output;
 
 /// Formats a time as the log does: `2026-11-23T13:05:17.204Z`.
-pub(super) fn format_timestamp(at: i64) -> String {
-    let since_epoch = Duration::from_millis(u64::try_from(at).unwrap_or_default());
+pub(super) fn format_timestamp(unix_millis: i64) -> String {
+    let since_epoch = Duration::from_millis(u64::try_from(unix_millis).unwrap_or_default());
     output::format_wall_time(u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX))
 }
 
 /// Formats a time without its date: `13:05:17.204`.
-pub(super) fn format_time_of_day(at: i64) -> String {
-    let timestamp = format_timestamp(at);
+pub(super) fn format_time_of_day(unix_millis: i64) -> String {
+    let timestamp = format_timestamp(unix_millis);
     let time = timestamp.split_once('T').and_then(|(_date, time)| time.strip_suffix('Z'));
     time.unwrap_or(&timestamp).to_owned()
 }

@@ -8,7 +8,7 @@ use super::timeline::{TimedEvent, Timeline};
 impl Timeline<'_> {
     /// Returns a description if `follower` timed out on the leader of `term`, and their settings
     /// made that inevitable.
-    pub(super) fn heartbeat_mismatch(&self, follower: u16, term: u64) -> Option<String> {
+    pub(super) fn describe_heartbeat_mismatch(&self, follower: u16, term: u64) -> Option<String> {
         let last_in_term = |node: u16, name: &str| {
             self.node_events(node)
                 .iter()
@@ -37,7 +37,7 @@ impl Timeline<'_> {
     pub(super) fn heartbeat_warnings(&self) -> Vec<String> {
         let current_term = self.all_events().map(TimedEvent::term).max().unwrap_or_default();
         let mismatches =
-            self.nodes().filter_map(|node| self.heartbeat_mismatch(node, current_term));
+            self.nodes().filter_map(|node| self.describe_heartbeat_mismatch(node, current_term));
         mismatches.map(|mismatch| to_sentence(&mismatch)).collect()
     }
 }

@@ -4,7 +4,7 @@
 //! connections. Causes describe the past and give no advice. Advice depends on the current state:
 //! once a node has rejoined as a new member, its old directory is useless.
 
-use raft_server::identity::HAS_LOST_STATE;
+use raft_server::identity::LOST_STATE_MARKER;
 
 use super::cause::{Cause, CauseCode};
 use super::condition::NodeCondition;
@@ -34,7 +34,7 @@ struct HandshakeOutcome<'a> {
 }
 
 fn reports_state_loss(node: u16, rejection: &str) -> bool {
-    rejection.contains(&format!("node {node} {HAS_LOST_STATE}"))
+    rejection.contains(&format!("node {node} {LOST_STATE_MARKER}"))
 }
 
 impl<'a> Timeline<'a> {
@@ -64,8 +64,8 @@ impl<'a> Timeline<'a> {
 
     /// Whether the node's own events show that it ran as a member at this time.
     fn ran_with_data(&self, node: u16, at: i64) -> bool {
-        let earlier = self.node_events(node).iter().rev().skip_while(|event| event.at > at);
-        let process_events = earlier.take_while(|event| !event.has_name("node_started"));
+        let earlier_events = self.node_events(node).iter().rev().skip_while(|event| event.at > at);
+        let process_events = earlier_events.take_while(|event| !event.has_name("node_started"));
         process_events.clone().any(|event| event.term() > 0)
             && !process_events
                 .take_while(|event| !event.has_name("vote_restored"))
@@ -101,18 +101,18 @@ impl<'a> Timeline<'a> {
     /// Returns advice if the voters that still have their data aren't a majority.
     pub(super) fn advice_for_lost_majority(&self) -> Option<String> {
         let voters = self.voters_at(ONGOING);
-        let (wiped, intact): (Vec<u16>, Vec<u16>) =
+        let (wiped_nodes, intact_nodes): (Vec<u16>, Vec<u16>) =
             voters.iter().partition(|node| self.has_lost_data(**node));
-        if wiped.is_empty() || is_majority(intact.len(), voters.len()) {
+        if wiped_nodes.is_empty() || is_majority(intact_nodes.len(), voters.len()) {
             return None;
         }
-        let wiped = format_nodes(&wiped);
-        let intact = format_nodes(&intact);
+        let wiped_nodes = format_nodes(&wiped_nodes);
+        let intact_nodes = format_nodes(&intact_nodes);
         Some(format!(
-            "Without the data of {wiped}, no leader can be elected, and no member replaced. If \
-             that data still exists, as on a volume that isn't mounted, restart {wiped} on it, \
+            "Without the data of {wiped_nodes}, no leader can be elected, and no member replaced. If \
+             that data still exists, as on a volume that isn't mounted, restart {wiped_nodes} on it, \
              but never on an older copy. Otherwise stop all nodes, and run `raft-ctl recover \
-             plan` on the data of {intact}: the latest writes may be lost."
+             plan` on the data of {intact_nodes}: the latest writes may be lost."
         ))
     }
 
@@ -166,7 +166,7 @@ impl<'a> Timeline<'a> {
 
 impl LeaderChange<'_> {
     /// Returns the cause if the leader, lost at `lost_at`, came back without its data.
-    pub(super) fn identity_cause(&self, leader: u16, lost_at: i64) -> Option<Cause> {
+    pub(super) fn wiped_leader_cause(&self, leader: u16, lost_at: i64) -> Option<Cause> {
         let returned_at = format_time_of_day(self.timeline.returned_wiped_at(leader, lost_at)?);
         let mut message = format!(
             "{} came back without its data directory at {returned_at}",
@@ -179,7 +179,7 @@ impl LeaderChange<'_> {
     }
 
     /// Returns the condition if a follower was silent because it had lost its data.
-    pub(super) fn identity_condition(
+    pub(super) fn wiped_follower_condition(
         &self,
         follower: u16,
         silence: TimeSpan,

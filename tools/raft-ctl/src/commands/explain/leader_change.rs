@@ -106,7 +106,7 @@ fn is_leader_lost(timeline: &Timeline<'_>, latest: &Leadership) -> bool {
     // With only a follower's directory and no node to query, nothing shows whether the leader is
     // running.
     let has_evidence = !leader_events.is_empty()
-        || !timeline.missing().is_empty()
+        || !timeline.missing_events().is_empty()
         || timeline.nodes().any(|node| timeline.is_running(node));
     let is_gone = has_stepped_down(leader_events)
         || has_restarted(leader_events)
@@ -162,20 +162,20 @@ impl<'a> LeaderChange<'a> {
     /// The events of a node until it learned of the new leader.
     pub(super) fn events_until_new_leader(&self, node: u16) -> &'a [TimedEvent<'a>] {
         let events = self.timeline.node_events(node);
-        let last = self.new.and_then(|new| {
+        let last_index = self.new.and_then(|new| {
             events
                 .iter()
                 .position(|event| event.reports_leader_in_term(new.term) || event.term() > new.term)
         });
-        last.map_or(events, |last| &events[..=last])
+        last_index.map_or(events, |last_index| &events[..=last_index])
     }
 
     /// Like `events_until_new_leader`, but without the events before the old leader's term.
     pub(super) fn events_since_old_term(&self, node: u16) -> &'a [TimedEvent<'a>] {
         let events = self.events_until_new_leader(node);
-        let first =
+        let first_index =
             self.old.and_then(|old| events.iter().position(|event| event.term() >= old.term));
-        &events[first.unwrap_or(0)..]
+        &events[first_index.unwrap_or(0)..]
     }
 
     /// Like `events_since_old_term`, but only the events after the node last started following the

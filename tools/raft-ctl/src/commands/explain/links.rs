@@ -87,10 +87,10 @@ impl<'a> Timeline<'a> {
     }
 
     /// The periods in which both nodes' disconnections from each other overlap for long enough.
-    pub(super) fn link_failures(&self, first: u16, second: u16) -> Vec<LinkFailure<'a>> {
-        let seen_by_second = self.disconnections(second, first);
+    pub(super) fn link_failures(&self, first_node: u16, second_node: u16) -> Vec<LinkFailure<'a>> {
+        let seen_by_second = self.disconnections(second_node, first_node);
         let mut failures = Vec::new();
-        for first_view in self.disconnections(first, second) {
+        for first_view in self.disconnections(first_node, second_node) {
             for second_view in &seen_by_second {
                 if let Some(span) = first_view.span.intersection(second_view.span)
                     && span.duration_millis() >= MIN_LINK_FAILURE_MILLIS
@@ -105,11 +105,11 @@ impl<'a> Timeline<'a> {
     /// A sentence for each pair of `nodes` whose link failed during `period`.
     pub(super) fn describe_link_failures(&self, nodes: &[u16], period: TimeSpan) -> Vec<String> {
         let mut sentences = Vec::new();
-        for &first in nodes {
-            for &second in nodes.iter().filter(|second| first < **second) {
-                let mut failures = self.link_failures(first, second);
+        for &first_node in nodes {
+            for &second_node in nodes.iter().filter(|second_node| first_node < **second_node) {
+                let mut failures = self.link_failures(first_node, second_node);
                 failures.retain(|failure| failure.span.overlaps(period));
-                sentences.extend(describe_pair_failures(first, second, &failures));
+                sentences.extend(describe_pair_failures(first_node, second_node, &failures));
             }
         }
         sentences
@@ -119,12 +119,13 @@ impl<'a> Timeline<'a> {
     /// `period`.
     pub(super) fn describe_certificate_error(
         &self,
-        first: u16,
-        second: u16,
+        first_node: u16,
+        second_node: u16,
         period: TimeSpan,
     ) -> Option<String> {
-        let error_events =
-            [(first, second), (second, first)].into_iter().filter_map(|(node, peer)| {
+        let error_events = [(first_node, second_node), (second_node, first_node)]
+            .into_iter()
+            .filter_map(|(node, peer)| {
                 let error_event = self.certificate_error_event(node, peer, period)?;
                 Some((error_event, peer))
             });
@@ -168,7 +169,11 @@ impl Disconnection<'_> {
 }
 
 /// Describes the last failure, and mentions the total count.
-fn describe_pair_failures(first: u16, second: u16, failures: &[LinkFailure<'_>]) -> Option<String> {
+fn describe_pair_failures(
+    first_node: u16,
+    second_node: u16,
+    failures: &[LinkFailure<'_>],
+) -> Option<String> {
     let LinkFailure { span, reason } = failures.last()?;
     let from = format_time_of_day(span.start);
     let to = format_time_of_day(span.end);
@@ -178,6 +183,7 @@ fn describe_pair_failures(first: u16, second: u16, failures: &[LinkFailure<'_>])
         count => format!("failed {count} times, last from {from} to {to}"),
     };
     Some(format!(
-        "Connections between nodes {first} and {second} {summary}; node {first} said: {reason}."
+        "Connections between nodes {first_node} and {second_node} {summary}; node {first_node} \
+         said: {reason}."
     ))
 }

@@ -54,23 +54,24 @@ impl LeaderChange<'_> {
 
         // The leader was active, so the silent followers are examined.
         let mut conditions = Vec::new();
-        let mut unexplained = Vec::new();
+        let mut unexplained_followers = Vec::new();
         for follower in silent_nodes {
             match self.silent_follower_condition(follower, leader, silence) {
                 Some(condition) => conditions.push((follower, condition)),
-                None => unexplained.push(follower),
+                None => unexplained_followers.push(follower),
             }
         }
         let Some(&(first_follower, _)) = conditions.first() else {
-            return Some(self.cause_between_healthy_nodes(leader, &unexplained, silence));
+            return Some(self.cause_between_healthy_nodes(leader, &unexplained_followers, silence));
         };
         let only_certificate_errors =
             conditions.iter().all(|(_, condition)| *condition == NodeCondition::BadCertificate);
-        if only_certificate_errors && unexplained.is_empty() {
+        if only_certificate_errors && unexplained_followers.is_empty() {
             return self.certificate_cause(leader, first_follower, silence);
         }
-        conditions
-            .extend(unexplained.iter().map(|follower| (*follower, NodeCondition::DidNotRespond)));
+        conditions.extend(
+            unexplained_followers.iter().map(|follower| (*follower, NodeCondition::DidNotRespond)),
+        );
         let reasons = describe_conditions(conditions);
         let message = format!("{} lost its majority, because {reasons}", format_leader(leader));
         Some(
@@ -104,7 +105,7 @@ impl LeaderChange<'_> {
         leader: u16,
         silence: TimeSpan,
     ) -> Option<NodeCondition> {
-        if let Some(condition) = self.identity_condition(follower, silence) {
+        if let Some(condition) = self.wiped_follower_condition(follower, silence) {
             return Some(condition);
         }
         if let Some(fault) = self.timeline.inactivity_fault(follower, silence) {
@@ -121,11 +122,12 @@ impl LeaderChange<'_> {
 
     /// Returns the cause if a follower stopped receiving messages from the leader.
     pub(super) fn diagnose_leader_silence(&self, old: &Leadership) -> Option<Cause> {
-        let silence = self.best_silence()?;
+        let silence = self.most_reliable_silence()?;
         let cause = self.silent_leader_cause(old.leader, &silence);
-        if cause.code.is_guess()
+        if cause.code.is_fallback()
             && silence.is_connected
-            && let Some(message) = self.timeline.heartbeat_mismatch(silence.follower, old.term)
+            && let Some(message) =
+                self.timeline.describe_heartbeat_mismatch(silence.follower, old.term)
         {
             // The leader was healthy, so writes went on until the follower gave up on it.
             let cause = Cause::for_node(CauseCode::HeartbeatInterval, old.leader, message);
@@ -138,10 +140,10 @@ impl LeaderChange<'_> {
     /// Tries the causes that an event states, and then infers one from the leader's connections.
     fn silent_leader_cause(&self, leader: u16, silence: &LeaderSilence) -> Cause {
         let span = silence.span;
-        if let Some(cause) = self.identity_cause(leader, span.start) {
+        if let Some(cause) = self.wiped_leader_cause(leader, span.start) {
             return cause;
         }
-        let departure = self.departure(leader, span);
+        let departure = self.infer_departure(leader, span);
         // Disk faults aren't considered: a leader with a slow or full disk still sends heartbeats.
         if let Some(fault) = self.timeline.inactivity_fault(leader, span) {
             return self.reconcile_fault_and_departure(&fault, leader, departure, silence);
@@ -256,7 +258,7 @@ impl LeaderChange<'_> {
             return Cause::for_node(CauseCode::Unknown, leader, message)
                 .with_writes_stopped_at(silence.start);
         }
-        let message = if self.could_only_receive(leader, silence) {
+        let message = if self.is_one_way_partition(leader, silence) {
             format!(
                 "the network lost what {leader_name} sent to {followers}; the other direction \
                  worked"
@@ -272,7 +274,7 @@ impl LeaderChange<'_> {
 
     /// Detects a one-way partition: the old leader soon learned of the new leader, while the new
     /// leader received nothing from the old one.
-    fn could_only_receive(&self, old_leader: u16, silence: TimeSpan) -> bool {
+    fn is_one_way_partition(&self, old_leader: u16, silence: TimeSpan) -> bool {
         let Some(new) = self.new.filter(|new| new.leader != old_leader) else { return false };
         let events_in_new_term =
             |node| self.timeline.node_events(node).iter().filter(|event| event.term() == new.term);

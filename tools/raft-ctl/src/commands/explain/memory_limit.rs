@@ -20,9 +20,9 @@ struct MemoryShortage {
     nodes: BTreeSet<u16>,
 }
 
-/// Returns the pauses due to the memory limit that didn't end before `start`. An election doesn't
+/// Returns the pauses due to the memory limit that didn't end before `since`. An election doesn't
 /// end such a pause, since the next leader rejects new data too.
-pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause> {
+pub(super) fn find_pauses(timeline: &Timeline<'_>, since: i64) -> Vec<WritePause> {
     // All nodes have the same data, so most of them reach their limits together. That is one incident.
     let mut merged: Vec<MemoryShortage> = Vec::new();
     for shortage in per_node_shortages(timeline) {
@@ -34,7 +34,7 @@ pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause
             _ => merged.push(shortage),
         }
     }
-    merged.retain(|shortage| shortage.span.end > start);
+    merged.retain(|shortage| shortage.span.end > since);
     merged.iter().map(|shortage| shortage.to_pause(timeline)).collect()
 }
 
@@ -62,22 +62,22 @@ fn per_node_shortages(timeline: &Timeline<'_>) -> Vec<MemoryShortage> {
 impl MemoryShortage {
     fn to_pause(&self, timeline: &Timeline<'_>) -> WritePause {
         let nodes: Vec<u16> = self.nodes.iter().copied().collect();
-        let names = format_nodes(&nodes);
+        let node_names = format_nodes(&nodes);
         let time = format_timestamp(self.span.start);
         // A node reports recovery only once plenty of memory is free, so writes may have resumed
         // earlier. Hence the cautious wording.
         let (message, sentences) = match self.span.final_duration_millis().map(format_millis) {
-            Some(length) => {
-                let message = format!("{names} had no memory for more data");
+            Some(duration) => {
+                let message = format!("{node_names} had no memory for more data");
                 let headline = format!(
-                    "Writes that add data were rejected for up to {length} from {time} on: \
+                    "Writes that add data were rejected for up to {duration} from {time} on: \
                      {message}."
                 );
                 (message, vec![headline, "Reads and deletions still worked.".to_owned()])
             }
             None => {
                 let verb = if nodes.len() == 1 { "has" } else { "have" };
-                let message = format!("{names} {verb} little or no memory for more data");
+                let message = format!("{node_names} {verb} little or no memory for more data");
                 let headline =
                     format!("Writes that add data may have been rejected since {time}: {message}.");
                 (message, vec![headline, "Reads and deletions still work.".to_owned()])

@@ -51,7 +51,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use raft_ctl_args::{ExplainArgs, GlobalArgs};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{BOLD, Output, Seconds, VERSION, styled};
+use raft_ctl_core::output::{BOLD, JSON_VERSION, Output, Seconds, styled};
 use serde::Serialize;
 
 use self::cause::Cause;
@@ -169,7 +169,7 @@ pub(super) fn run(
     if out.is_json() {
         let groups = &group_incidents(&incidents);
         out.print_json(&ExplainJson {
-            v: VERSION,
+            v: JSON_VERSION,
             incidents: &incidents,
             groups,
             remarks: &remarks,
@@ -254,16 +254,17 @@ fn explain(timeline: &Timeline<'_>, scope: IncidentScope) -> Explanation {
         IncidentScope::Term(term) => explain_term(timeline, &changes, term),
         IncidentScope::Latest => {
             let elections = Vec::from_iter(changes.last().copied().map(LeaderChange::to_election));
-            let start = elections.first().map_or(i64::MIN, |election| election.lost_at);
-            explain_since(timeline, elections, start)
+            let since_millis = elections.first().map_or(i64::MIN, |election| election.lost_at);
+            explain_since(timeline, elections, since_millis)
         }
         IncidentScope::Since(since) => {
-            let start = unix_millis(since);
-            let is_earlier =
-                |change: &LeaderChange<'_>| change.new.is_some_and(|new| new.elected_at < start);
+            let since_millis = unix_millis(since);
+            let is_earlier = |change: &LeaderChange<'_>| {
+                change.new.is_some_and(|new| new.elected_at < since_millis)
+            };
             let later_changes = &changes[changes.partition_point(is_earlier)..];
             let elections = later_changes.iter().copied().map(LeaderChange::to_election).collect();
-            explain_since(timeline, elections, start)
+            explain_since(timeline, elections, since_millis)
         }
     }
 }
@@ -273,24 +274,24 @@ fn explain_term(timeline: &Timeline<'_>, changes: &[LeaderChange<'_>], term: u64
     let has_started = timeline.all_events().any(|event| event.term() >= term);
     let change = changes.iter().find(|change| has_started && change.covers_term(term));
     let incident = change.map(|change| Incident::Election(change.to_election()));
-    Explanation { incidents: Vec::from_iter(incident), remarks: remarks::source_caveats(timeline) }
+    Explanation { incidents: Vec::from_iter(incident), remarks: remarks::collect_caveats(timeline) }
 }
 
-/// Combines `elections` with the write pauses since `start`.
-fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, start: i64) -> Explanation {
+/// Combines `elections` with the write pauses since `since`.
+fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, since: i64) -> Explanation {
     let mut leader_pauses = write_pause::find_leader_pauses(timeline, &elections);
-    let slow_executions = slow_execution::find_pauses(timeline, start);
+    let slow_executions = slow_execution::find_pauses(timeline, since);
     let known_incidents = commit_stall::KnownIncidents {
         elections: &elections,
         leader_pauses: &leader_pauses,
         slow_executions: &slow_executions,
     };
-    let stalls = commit_stall::find_pauses(timeline, &known_incidents, start);
+    let stalls = commit_stall::find_pauses(timeline, &known_incidents, since);
     // Earlier pauses were needed up to here, since they may explain a stall that ends after
-    // `start`.
-    leader_pauses.retain(|pause| pause.span.start >= start);
-    let memory_pauses = memory_limit::find_pauses(timeline, start);
-    let connection_pauses = connection_limit::find_pauses(timeline, start);
+    // `since`.
+    leader_pauses.retain(|pause| pause.span.start >= since);
+    let memory_pauses = memory_limit::find_pauses(timeline, since);
+    let connection_pauses = connection_limit::find_pauses(timeline, since);
 
     let mut incidents: Vec<Incident> = elections.into_iter().map(Incident::Election).collect();
     for pauses in [leader_pauses, slow_executions, stalls, memory_pauses, connection_pauses] {
@@ -298,12 +299,12 @@ fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, start: i64) 
     }
     incidents.sort_by_key(Incident::reported_time);
 
-    let mut remarks = remarks::collect_warnings(timeline, start);
+    let mut remarks = remarks::collect_warnings(timeline, since);
     let is_already_reported = |sentence: &String| {
         incidents.iter().any(|incident| incident.sentences().contains(sentence))
     };
     remarks.retain(|warning| !is_already_reported(warning));
-    remarks.extend(remarks::source_caveats(timeline));
+    remarks.extend(remarks::collect_caveats(timeline));
     Explanation { incidents, remarks }
 }
 

@@ -77,7 +77,7 @@ impl<'a> Timeline<'a> {
     }
 
     pub(super) fn was_stalled(&self, node: u16, period: TimeSpan) -> bool {
-        self.inactivity_fault(node, period).is_some_and(|trouble| trouble.is_stall())
+        self.inactivity_fault(node, period).is_some_and(|fault| fault.is_stall())
     }
 
     /// How the node's process exited, if the node was down at any time during `period`.
@@ -106,9 +106,9 @@ impl<'a> Timeline<'a> {
         let widened = period.with_tolerance();
         let last_shortage = (0..events.len())
             .filter_map(|index| disk_full_span(&events[index..]))
-            .rfind(|full_span| full_span.start <= widened.end && full_span.end >= widened.start);
-        if let Some(full_span) = last_shortage {
-            return Some(NodeFault::FullDisk(full_span));
+            .rfind(|span| span.start <= widened.end && span.end >= widened.start);
+        if let Some(span) = last_shortage {
+            return Some(NodeFault::FullDisk(span));
         }
         let slow_syncs = events.iter().filter_map(TimedEvent::slow_sync);
         let relevant = slow_syncs.filter(|sync| period.may_be_due_to(sync.span));
@@ -226,7 +226,7 @@ impl NodeFault<'_> {
     pub(super) fn to_leader_cause(self, leader: u16, stopped_at: i64) -> Cause {
         let stopped_at = match self {
             // A leader rejects writes as soon as its disk is full.
-            NodeFault::FullDisk(full_span) => stopped_at.min(full_span.start),
+            NodeFault::FullDisk(span) => stopped_at.min(span.start),
             _ => stopped_at,
         };
         Cause::for_node(self.cause_code(), leader, self.describe(&format_leader(leader)))
@@ -248,8 +248,8 @@ impl NodeFault<'_> {
         }
     }
 
-    /// Describes the fault in full, as a clause about the node named `node`.
-    pub(super) fn describe(&self, node: &str) -> String {
+    /// Describes the fault in full, as a clause about the node named `node_name`.
+    pub(super) fn describe(&self, node_name: &str) -> String {
         let restart_suffix = |restarted_at: Option<i64>| match restarted_at {
             Some(at) => format!(", and was restarted at {}", format_time_of_day(at)),
             None => String::new(),
@@ -261,32 +261,39 @@ impl NodeFault<'_> {
             NodeFault::Killed { restarted_at } => {
                 let restart_suffix = restart_suffix(restarted_at);
                 format!(
-                    "{node} exited without shutting down: it was killed or crashed{restart_suffix}"
+                    "{node_name} exited without shutting down: it was killed or \
+                     crashed{restart_suffix}"
                 )
             }
             NodeFault::Stopped { restarted_at, .. } => {
-                format!("{node} was told to stop{}", restart_suffix(restarted_at))
+                format!("{node_name} was told to stop{}", restart_suffix(restarted_at))
             }
             NodeFault::Failed { exit_code, reason, .. } => {
-                format!("{node} exited with code {exit_code}: {}", fd_limit::correct_advice(reason))
+                format!(
+                    "{node_name} exited with code {exit_code}: {}",
+                    fd_limit::rewrite_advice(reason)
+                )
             }
-            NodeFault::Stalled(stall) => format!("{node} {}", stall.describe()),
+            NodeFault::Stalled(stall) => format!("{node_name} {}", stall.describe()),
             NodeFault::FullDisk(full_span) if full_span.is_ongoing() => {
                 format!(
-                    "the disk of {node} has been full since {}",
+                    "the disk of {node_name} has been full since {}",
                     format_time_of_day(full_span.start)
                 )
             }
             NodeFault::FullDisk(full_span) => {
-                format!("the disk of {node} was full from {}", format_span(full_span))
+                format!("the disk of {node_name} was full from {}", format_span(full_span))
             }
             NodeFault::SlowDisk(SlowSync { span, is_finished: true }) => {
-                let length = format_millis(span.duration_millis());
-                format!("the disk of {node} took {length} for one sync ({})", format_span(span))
+                let duration = format_millis(span.duration_millis());
+                format!(
+                    "the disk of {node_name} took {duration} for one sync ({})",
+                    format_span(span)
+                )
             }
             NodeFault::SlowDisk(SlowSync { span, is_finished: false }) => {
                 format!(
-                    "the disk of {node} was stuck in one sync from {} on",
+                    "the disk of {node_name} was stuck in one sync from {} on",
                     format_time_of_day(span.start)
                 )
             }
@@ -297,20 +304,20 @@ impl NodeFault<'_> {
 impl EventLoopStall {
     /// The text that follows the node's name.
     fn describe(&self) -> String {
-        let length = format_millis(self.span.duration_millis());
+        let duration = format_millis(self.span.duration_millis());
         match self.reason {
             StallReason::Suspended => format!(
-                "stalled for {length}: its process was stopped, or its host was suspended or \
+                "stalled for {duration}: its process was stopped, or its host was suspended or \
                  swapping"
             ),
             StallReason::CpuStarved { waited_millis } => format!(
-                "stalled for {length}, because its host was overloaded: it waited {} for a CPU",
+                "stalled for {duration}, because its host was overloaded: it waited {} for a CPU",
                 format_millis(waited_millis)
             ),
             StallReason::Busy => {
-                format!("was unresponsive for {length}, because its own work kept it busy")
+                format!("was unresponsive for {duration}, because its own work kept it busy")
             }
-            StallReason::Unknown => format!("stalled for {length}"),
+            StallReason::Unknown => format!("stalled for {duration}"),
         }
     }
 }

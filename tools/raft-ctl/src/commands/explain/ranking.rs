@@ -104,20 +104,20 @@ impl IncidentGroup {
     /// One paragraph per incident for a small group, or a single paragraph for a large group.
     /// `all_incidents` is the list that the group was built from.
     pub(super) fn paragraphs(&self, all_incidents: &[Incident]) -> Vec<Vec<String>> {
-        let members: Vec<&Incident> =
+        let incidents: Vec<&Incident> =
             self.incidents.iter().map(|&index| &all_incidents[index]).collect();
-        if members.len() < MIN_INCIDENTS_TO_SUMMARIZE {
-            return members.iter().map(|incident| incident.sentences().to_vec()).collect();
+        if incidents.len() < MIN_INCIDENTS_TO_SUMMARIZE {
+            return incidents.iter().map(|incident| incident.sentences().to_vec()).collect();
         }
-        let times = members.iter().map(|incident| incident.reported_time());
-        let first = format_timestamp(times.clone().min().unwrap_or_default());
-        let last = format_timestamp(times.max().unwrap_or_default());
-        let total = format_millis(total_downtime_millis(&self.incidents, all_incidents));
-        let mut sentences = members[0].sentences().to_vec();
+        let times = incidents.iter().map(|incident| incident.reported_time());
+        let first_time = format_timestamp(times.clone().min().unwrap_or_default());
+        let last_time = format_timestamp(times.max().unwrap_or_default());
+        let total_downtime = format_millis(total_downtime_millis(&self.incidents, all_incidents));
+        let mut sentences = incidents[0].sentences().to_vec();
         sentences.push(format!(
-            "That was the longest of {} such incidents from {first} to {last}, which stopped \
-             writes for {total} in all; --all lists them.",
-            members.len()
+            "That was the longest of {} such incidents from {first_time} to {last_time}, which stopped \
+             writes for {total_downtime} in all; --all lists them.",
+            incidents.len()
         ));
         vec![sentences]
     }

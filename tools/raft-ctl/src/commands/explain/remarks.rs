@@ -7,12 +7,12 @@ use super::timeline::Timeline;
 /// Smaller clock offsets aren't mentioned.
 const MIN_NOTABLE_OFFSET_MILLIS: i64 = 100;
 
-/// Describes the problems since `start`, whether or not they stopped writes.
-pub(super) fn collect_warnings(timeline: &Timeline<'_>, start: i64) -> Vec<String> {
+/// Describes the problems since `since`, whether or not they stopped writes.
+pub(super) fn collect_warnings(timeline: &Timeline<'_>, since: i64) -> Vec<String> {
     let nodes: Vec<u16> = timeline.nodes().collect();
-    let mut warnings = timeline.describe_link_failures(&nodes, TimeSpan::ongoing_since(start));
+    let mut warnings = timeline.describe_link_failures(&nodes, TimeSpan::ongoing_since(since));
     for node in nodes {
-        warnings.extend(stuck_disk_warning(timeline, node, start));
+        warnings.extend(stuck_disk_warning(timeline, node, since));
     }
     warnings.extend(timeline.heartbeat_warnings());
     warnings.extend(timeline.identity_warnings());
@@ -22,12 +22,12 @@ pub(super) fn collect_warnings(timeline: &Timeline<'_>, start: i64) -> Vec<Strin
 
 /// Returns a warning if the node reported a stuck sync, followed by neither its completion nor a
 /// restart.
-fn stuck_disk_warning(timeline: &Timeline<'_>, node: u16, start: i64) -> Option<String> {
+fn stuck_disk_warning(timeline: &Timeline<'_>, node: u16, since: i64) -> Option<String> {
     let mut events = timeline.node_events(node).iter();
     let last_report =
         events.rfind(|event| event.slow_sync().is_some() || event.has_name("node_started"))?;
     let sync = last_report.slow_sync()?;
-    if sync.is_finished || sync.span.end < start {
+    if sync.is_finished || sync.span.end < since {
         return None;
     }
     let stuck_since = format_time_of_day(sync.span.start);
@@ -37,27 +37,27 @@ fn stuck_disk_warning(timeline: &Timeline<'_>, node: u16, start: i64) -> Option<
 }
 
 /// Describes what limits the explanation: missing events and clock skew.
-pub(super) fn source_caveats(timeline: &Timeline<'_>) -> Vec<String> {
-    let mut remarks = Vec::new();
-    for missing in timeline.missing() {
+pub(super) fn collect_caveats(timeline: &Timeline<'_>) -> Vec<String> {
+    let mut caveats = Vec::new();
+    for missing in timeline.missing_events() {
         let has_earlier_events =
             missing.node.is_some_and(|node| !timeline.node_events(node).is_empty());
         let subject = if has_earlier_events { "last events" } else { "events" };
-        remarks.push(format!("The {subject} of {} are missing: {}.", missing.name, missing.reason));
+        caveats.push(format!("The {subject} of {} are missing: {}.", missing.name, missing.reason));
     }
-    if timeline.missing().iter().any(|missing| missing.node.is_some()) {
+    if timeline.missing_events().iter().any(|missing| missing.node.is_some()) {
         let advice =
             "If such a node is down, `raft-ctl explain DIR` also reads its data directory.";
-        remarks.push(advice.to_owned());
+        caveats.push(advice.to_owned());
     }
     for (node, &offset_millis) in &timeline.clock_offsets {
         if offset_millis.abs() >= MIN_NOTABLE_OFFSET_MILLIS {
             let direction = if offset_millis < 0 { "behind" } else { "ahead" };
             let offset = format_millis(offset_millis.saturating_abs());
-            remarks.push(format!(
+            caveats.push(format!(
                 "The clock of node {node} is about {offset} {direction}; the times here are corrected."
             ));
         }
     }
-    remarks
+    caveats
 }

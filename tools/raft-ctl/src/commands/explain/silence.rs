@@ -62,7 +62,7 @@ impl LeaderChange<'_> {
     }
 
     /// The silence that shows best when the old leader was lost.
-    pub(super) fn best_silence(&self) -> Option<LeaderSilence> {
+    pub(super) fn most_reliable_silence(&self) -> Option<LeaderSilence> {
         let silences = self.timeline.nodes().filter_map(|node| self.silence_seen_by(node));
         // The best one starts at the time of the loss. Among equals, the new leader's is preferred,
         // and then the first to end. (`false` sorts before `true`.)

@@ -33,8 +33,8 @@ struct SlowExecutionSeries<'a> {
     methods: BTreeSet<&'a str>,
 }
 
-/// A pause for each series of slow executions that hasn't ended before `start`.
-pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause> {
+/// A pause for each series of slow executions that hasn't ended before `since`.
+pub(super) fn find_pauses(timeline: &Timeline<'_>, since: i64) -> Vec<WritePause> {
     let mut all_series: Vec<SlowExecutionSeries<'_>> = Vec::new();
     for report in timeline.all_events().filter_map(SlowExecutionSeries::from_event) {
         // An execution is also slow if the whole process stalls, which is a separate incident.
@@ -48,7 +48,7 @@ pub(super) fn find_pauses(timeline: &Timeline<'_>, start: i64) -> Vec<WritePause
     }
     all_series
         .iter()
-        .filter(|series| series.span.end > start)
+        .filter(|series| series.span.end > since)
         .map(SlowExecutionSeries::to_pause)
         .collect()
 }
@@ -90,8 +90,8 @@ impl<'a> SlowExecutionSeries<'a> {
     fn append(&mut self, later: SlowExecutionSeries<'a>) {
         self.span.end = later.span.end;
         // A stalled state machine reports the same call repeatedly.
-        let length = self.span.end.saturating_sub(self.span.start);
-        self.busy_millis = self.busy_millis.saturating_add(later.busy_millis).min(length);
+        let span_millis = self.span.end.saturating_sub(self.span.start);
+        self.busy_millis = self.busy_millis.saturating_add(later.busy_millis).min(span_millis);
         self.methods.extend(later.methods);
         for (digest, run_millis) in later.longest_runs {
             let longest = self.longest_runs.entry(digest).or_insert(run_millis);
@@ -135,10 +135,10 @@ impl<'a> SlowExecutionSeries<'a> {
         let busy_time = format_millis(self.busy_millis);
         let headline =
             format!("Writes were held up for at least {busy_time} from {time} on: {message}.");
-        let mut background =
+        let mut explanation =
             "The leader runs one at a time, and other writes wait meanwhile.".to_owned();
         if has_scripts {
-            background += " A script's name is the SHA-1 of its text.";
+            explanation += " A script's name is the SHA-1 of its text.";
         }
         WritePause {
             time,
@@ -147,7 +147,7 @@ impl<'a> SlowExecutionSeries<'a> {
             cause: Cause::for_node(code, self.leader, message)
                 .with_writes_stopped_at(self.span.start),
             writes_stopped_seconds: Some(Seconds::from_millis(self.busy_millis)),
-            sentences: vec![headline, background],
+            sentences: vec![headline, explanation],
             span: self.span,
         }
     }

@@ -45,12 +45,13 @@ impl ClusterEvents {
         let mut missing: Vec<MissingEvents> = text.lines().filter_map(parse_missing).collect();
         let nodes_with_events: HashSet<u16> =
             events.iter().map(|event| event.node.number()).collect();
-        let mut running = nodes_with_events.clone();
-        running.retain(|node| missing.iter().all(|missing| missing.node != Some(*node)));
-        let unresponsive = missing.iter().filter_map(MissingEvents::unresponsive_node).collect();
+        let mut running_nodes = nodes_with_events.clone();
+        running_nodes.retain(|node| missing.iter().all(|missing| missing.node != Some(*node)));
+        let unresponsive_nodes =
+            missing.iter().filter_map(MissingEvents::unresponsive_node).collect();
         missing
             .retain(|missing| missing.node.is_none_or(|node| !nodes_with_events.contains(&node)));
-        ClusterEvents { events, missing, running, unresponsive, saturated_leader: None }
+        ClusterEvents { events, missing, running_nodes, unresponsive_nodes, saturated_leader: None }
     }
 
     fn incidents(&self, scope: IncidentScope) -> Vec<Incident> {
@@ -88,11 +89,11 @@ fn fixture_paths() -> Vec<PathBuf> {
 fn fixtures_match_golden_output() {
     for path in fixture_paths() {
         let actual = ClusterEvents::from_fixture(&path).output_lines().join("\n") + "\n";
-        let golden = path.with_extension("txt");
+        let golden_path = path.with_extension("txt");
         if env::var_os("UPDATE_GOLDEN").is_some() {
-            fs::write(&golden, &actual).expect("the file can be written");
+            fs::write(&golden_path, &actual).expect("the file can be written");
         }
-        let expected = fs::read_to_string(&golden).unwrap_or_default();
+        let expected = fs::read_to_string(&golden_path).unwrap_or_default();
         assert_eq!(actual, expected, "{}", path.display());
     }
 }
@@ -143,8 +144,8 @@ fn full_disk_stops_writes_until_leader_changes() {
         event(2, 311, new_leader, WON_ELECTION),
         event(2, 311, new_leader, "\"leader_ready\""),
     ];
-    let output =
-        ClusterEvents { events, running: [1, 2].into(), ..ClusterEvents::default() }.output_lines();
+    let output = ClusterEvents { events, running_nodes: [1, 2].into(), ..ClusterEvents::default() }
+        .output_lines();
     let expected = "Writes stopped for 5m 0s from 2026-11-23T13:00:10.000Z on: the disk of node 1, \
                     the leader, has been full since 13:00:10.000.";
     assert_eq!(output[0], expected);
@@ -164,8 +165,8 @@ fn error_exit_of_all_nodes_is_not_reported_as_shutdown() {
         event(2, 12, forming, "\"node_started\""),
         event(2, 13, (2, "leader"), WON_ELECTION),
     ];
-    let output =
-        ClusterEvents { events, running: [1, 2].into(), ..ClusterEvents::default() }.output_lines();
+    let output = ClusterEvents { events, running_nodes: [1, 2].into(), ..ClusterEvents::default() }
+        .output_lines();
     let expected = ": all nodes exited with an error, and were restarted; node 1 said: a bug.";
     assert!(output[0].ends_with(expected), "{output:?}");
 }
@@ -177,7 +178,8 @@ fn ongoing_memory_shortage_is_reported_after_leader_change() {
         event(2, 20, (2, "leader"), WON_ELECTION),
         event(3, 10, (1, "follower"), "\"memory_full\""),
     ];
-    let fixture = ClusterEvents { events, running: [1, 2, 3].into(), ..ClusterEvents::default() };
+    let fixture =
+        ClusterEvents { events, running_nodes: [1, 2, 3].into(), ..ClusterEvents::default() };
     let incidents = fixture.incidents(IncidentScope::Latest);
     let Incident::Pause(pause) = &incidents[0] else { panic!("{incidents:?}") };
     let expected = "Writes that add data may have been rejected since 2026-11-23T13:00:10.000Z: \
@@ -220,12 +222,12 @@ fn exit_reason_is_used_despite_later_event_from_another_thread() {
 
 #[test]
 fn times_before_clock_step_from_epoch_are_corrected() {
-    let mut first = event(1, 0, (1, "follower"), "\"connected\"");
-    first.time = UNIX_EPOCH + Duration::from_secs(5);
+    let mut early_event = event(1, 0, (1, "follower"), "\"connected\"");
+    early_event.time = UNIX_EPOCH + Duration::from_secs(5);
     let clock_step = event(1, 10, (1, "follower"), "\"clock_set\",\"by_seconds\":1.7e9");
     let fixture = ClusterEvents {
-        events: vec![first, clock_step],
-        running: [1].into(),
+        events: vec![early_event, clock_step],
+        running_nodes: [1].into(),
         ..ClusterEvents::default()
     };
     assert_eq!(Timeline::new(&fixture).node_events(1)[0].at, 1_700_000_005_000);
@@ -243,7 +245,7 @@ fn aggregated_slow_sync_event_uses_last_duration() {
 fn single_directory_does_not_imply_that_leader_is_down() {
     let mut fixture = load_fixture("transfer");
     fixture.events.retain(|event| event.node.number() == 3);
-    fixture.running.clear();
+    fixture.running_nodes.clear();
     let output = fixture.output_lines();
     assert!(output.iter().all(|line| !line.contains("There is no leader")), "{output:?}");
 }
@@ -286,7 +288,7 @@ fn arbitrary_events_do_not_panic() {
         let fixture = ClusterEvents {
             events,
             missing: vec![missing],
-            running: [2, 3].into(),
+            running_nodes: [2, 3].into(),
             ..ClusterEvents::default()
         };
         assert!(!fixture.output_lines().is_empty());

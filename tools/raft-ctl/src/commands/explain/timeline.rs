@@ -147,13 +147,13 @@ impl<'a> Timeline<'a> {
     }
 
     /// The nodes and directories whose events, or whose last events, couldn't be read.
-    pub(super) fn missing(&self) -> &'a [MissingEvents] {
+    pub(super) fn missing_events(&self) -> &'a [MissingEvents] {
         &self.cluster_events.missing
     }
 
     /// Whether the node currently responds.
     pub(super) fn is_running(&self, node: u16) -> bool {
-        self.cluster_events.running.contains(&node)
+        self.cluster_events.running_nodes.contains(&node)
     }
 
     /// The time of the status query, if it showed `node` as a leader at its connection limit.
@@ -165,7 +165,7 @@ impl<'a> Timeline<'a> {
 
     /// Whether the node currently doesn't respond, although its process may exist.
     pub(super) fn is_unresponsive(&self, node: u16) -> bool {
-        self.cluster_events.unresponsive.contains(&node)
+        self.cluster_events.unresponsive_nodes.contains(&node)
     }
 
     /// Whether the node's process is gone, and its events show how it exited.
@@ -177,7 +177,8 @@ impl<'a> Timeline<'a> {
             return true;
         }
         // Without its last events, a shutdown would look like a crash.
-        let is_listed_as_missing = self.missing().iter().any(|missing| missing.node == Some(node));
+        let is_listed_as_missing =
+            self.missing_events().iter().any(|missing| missing.node == Some(node));
         let lacks_last_events = is_listed_as_missing && self.events.contains_key(&node);
         !self.is_unresponsive(node) && !lacks_last_events
     }
@@ -188,7 +189,8 @@ impl<'a> Timeline<'a> {
         let has_no_events = |missing: &&MissingEvents| {
             missing.node.is_none_or(|node| !self.events.contains_key(&node))
         };
-        let cluster_size = self.events.len() + self.missing().iter().filter(has_no_events).count();
+        let cluster_size =
+            self.events.len() + self.missing_events().iter().filter(has_no_events).count();
         if nodes.len() < 2 || !is_majority(nodes.len(), cluster_size) {
             return None;
         }
@@ -205,7 +207,8 @@ impl<'a> Timeline<'a> {
                 latest.str_detail("members").split(", ").filter_map(parse_voter_id).collect()
             }
             None => {
-                let without_events = self.missing().iter().filter_map(|missing| missing.node);
+                let without_events =
+                    self.missing_events().iter().filter_map(|missing| missing.node);
                 self.nodes().chain(without_events).collect()
             }
         };

@@ -90,7 +90,7 @@ impl LeaderChange<'_> {
         let shutdown_window = TimeSpan { start: at, end: at + MAX_SHUTDOWN_MILLIS };
         if self.is_removed(leader) {
             ResignationReason::Removed
-        } else if self.departure(leader, shutdown_window) == DepartureKind::Stopped {
+        } else if self.infer_departure(leader, shutdown_window) == DepartureKind::Stopped {
             ResignationReason::ShuttingDown
         } else {
             ResignationReason::Other("its events are missing, so the reason is unknown")
@@ -164,14 +164,14 @@ impl LeaderChange<'_> {
             Some(bad_read) if bad_read.has_name("bad_read") => {
                 format!(
                     "can't read all of its data: {}",
-                    fd_limit::correct_advice(bad_read.str_detail("detail"))
+                    fd_limit::rewrite_advice(bad_read.str_detail("detail"))
                 )
             }
             Some(stop_event) => {
-                let code = stop_event.u64_detail("code").unwrap_or_default();
+                let exit_code = stop_event.u64_detail("code").unwrap_or_default();
                 format!(
-                    "exited with code {code}: {}",
-                    fd_limit::correct_advice(stop_event.str_detail("reason"))
+                    "exited with code {exit_code}: {}",
+                    fd_limit::rewrite_advice(stop_event.str_detail("reason"))
                 )
             }
             None => "couldn't continue; no event says why".to_owned(),

@@ -9,10 +9,10 @@ use super::silence::REACTION_TIME_MILLIS;
 use super::timeline::TimedEvent;
 
 // The reasons in `vote_refused` events.
-const ALREADY_IN_TERM: &str = "this node is in that term already";
-const ALSO_CAMPAIGNING: &str = "this node stands too, and has the lower number";
-const HAS_ACTIVE_LEADER: &str = "this node hears a leader";
-const VOTED_FOR_OTHER: &str = "this node has voted for another one";
+const REASON_ALREADY_IN_TERM: &str = "this node is in that term already";
+const REASON_ALSO_CAMPAIGNING: &str = "this node stands too, and has the lower number";
+const REASON_ACTIVE_LEADER: &str = "this node hears a leader";
+const REASON_VOTED_FOR_OTHER: &str = "this node has voted for another one";
 
 /// A node's response to a vote request.
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
@@ -64,9 +64,9 @@ impl LeaderChange<'_> {
     fn is_timing_race(&self, rejection: &TimedEvent<'_>) -> bool {
         match rejection.str_detail("reason") {
             // Both nodes became candidates at the same time.
-            ALREADY_IN_TERM | ALSO_CAMPAIGNING => true,
+            REASON_ALREADY_IN_TERM | REASON_ALSO_CAMPAIGNING => true,
             // The candidate gave up on the leader just before the rejecting node did.
-            HAS_ACTIVE_LEADER => {
+            REASON_ACTIVE_LEADER => {
                 let race_window = rejection.at..rejection.at + REACTION_TIME_MILLIS;
                 self.stopped_following_at(rejection.node_id())
                     .is_some_and(|at| race_window.contains(&at))
@@ -90,7 +90,7 @@ impl LeaderChange<'_> {
             let reason = reason.as_deref().unwrap_or_default();
             // A vote for another node needs no sentence, since the first sentence already lists the
             // votes.
-            if reason != VOTED_FOR_OTHER {
+            if reason != REASON_VOTED_FOR_OTHER {
                 sentences.push(format!(
                     "Node {node} rejected the vote request of node {candidate}: {reason}."
                 ));

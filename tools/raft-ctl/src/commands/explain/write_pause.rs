@@ -51,16 +51,17 @@ pub(super) fn find_leader_pauses(
                 // another cause.
                 may_cause_loss_until = span.start;
                 // The pause then ends with that loss, since the next leader has free space.
-                let losses = elections.iter().map(|election| election.lost_at);
-                if let Some(next_loss) = losses.filter(|lost_at| *lost_at > span.start).min() {
-                    span.end = span.end.min(next_loss);
+                let loss_times = elections.iter().map(|election| election.lost_at);
+                if let Some(next_loss_at) = loss_times.filter(|lost_at| *lost_at > span.start).min()
+                {
+                    span.end = span.end.min(next_loss_at);
                 }
             }
-            let latest_loss = may_cause_loss_until.saturating_add(MAX_FAULT_TO_LOSS_MILLIS);
+            let latest_loss_at = may_cause_loss_until.saturating_add(MAX_FAULT_TO_LOSS_MILLIS);
             let caused_election = elections.iter().any(|election| {
                 let ended_before_fault =
                     election.ready_at.is_some_and(|ready_at| ready_at < span.start);
-                !ended_before_fault && election.lost_at <= latest_loss
+                !ended_before_fault && election.lost_at <= latest_loss_at
             });
             if !caused_election {
                 pauses.push(build_leader_pause(event, &fault, span));
@@ -80,8 +81,8 @@ fn write_blocking_fault<'a>(events: &[TimedEvent<'a>]) -> Option<(TimeSpan, Node
             Some((stall.span, NodeFault::Stalled(stall)))
         }
         "disk_full" => {
-            let full_span = disk_full_span(events)?;
-            Some((full_span, NodeFault::FullDisk(full_span)))
+            let span = disk_full_span(events)?;
+            Some((span, NodeFault::FullDisk(span)))
         }
         // Writes did wait for this sync: if a majority had stored them without the leader, the
         // leader would have resigned. The next `slow_sync` has the sync's final duration.

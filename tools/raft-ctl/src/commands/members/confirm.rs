@@ -19,13 +19,16 @@ pub(super) fn confirm_if_risky(
 
 /// Describes the removals and the loss of fault tolerance that the change causes, if any.
 fn describe_risks(target: &TargetMembership<'_>) -> Option<String> {
-    let before = fault_tolerance(count_voters(target.current_members()));
-    let after = fault_tolerance(count_voters(&target.members));
+    let tolerance_before = fault_tolerance(count_voters(target.current_members()));
+    let tolerance_after = fault_tolerance(count_voters(&target.members));
     let removals = target
         .removed_members()
         .map(|member| format!("node {} at {} leaves for good", member.id, member.address));
-    let reduced_tolerance = (after < before).then(|| {
-        format!("the cluster will tolerate the failure of {after} of its voters, not {before}")
+    let reduced_tolerance = (tolerance_after < tolerance_before).then(|| {
+        format!(
+            "the cluster will tolerate the failure of {tolerance_after} of its voters, not \
+             {tolerance_before}"
+        )
     });
     let risks: Vec<String> = removals.chain(reduced_tolerance).collect();
     (!risks.is_empty()).then(|| risks.join("; "))

@@ -2,7 +2,7 @@
 
 use raft_ctl_core::commands::member_list::{member_role_name, members_json};
 use raft_ctl_core::error::CliError;
-use raft_ctl_core::output::{self, GOOD, Output, Table, VERSION, WARN, styled};
+use raft_ctl_core::output::{self, GOOD, JSON_VERSION, Output, Table, WARN, styled};
 use raft_model::{Index, MemberInfo, MemberRole};
 use serde::Serialize;
 use serde_json::Value;
@@ -18,7 +18,7 @@ pub(super) enum ChangeProgress {
     /// The change is in progress; its first configuration entry has this index.
     Started(Index),
     /// The change is complete; its last configuration entry has this index.
-    Done(Index),
+    Completed(Index),
 }
 
 #[derive(Serialize)]
@@ -40,52 +40,57 @@ struct MembershipChangeJson<'a> {
 
 pub(super) fn print_change(
     target: &TargetMembership<'_>,
-    outcome: ChangeProgress,
+    progress: ChangeProgress,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let before = count_voters(target.current_members());
-    let after = count_voters(&target.members);
-    let index = match outcome {
+    let voters_before = count_voters(target.current_members());
+    let voters_after = count_voters(&target.members);
+    let index = match progress {
         ChangeProgress::Planned | ChangeProgress::NothingToDo => target.base_index(),
-        ChangeProgress::Started(index) | ChangeProgress::Done(index) => index,
+        ChangeProgress::Started(index) | ChangeProgress::Completed(index) => index,
     };
     if out.is_json() {
         return out.print_json(&MembershipChangeJson {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
-            dry_run: outcome == ChangeProgress::Planned,
+            dry_run: progress == ChangeProgress::Planned,
             changed: !target.is_reached(),
-            done: matches!(outcome, ChangeProgress::Done(_) | ChangeProgress::NothingToDo),
+            done: matches!(progress, ChangeProgress::Completed(_) | ChangeProgress::NothingToDo),
             index: index.0,
             before: members_json(target.current_members()),
             after: members_json(&target.members),
-            voters_before: before,
-            voters_after: after,
-            tolerated_before: fault_tolerance(before),
-            tolerated_after: fault_tolerance(after),
+            voters_before,
+            voters_after,
+            tolerated_before: fault_tolerance(voters_before),
+            tolerated_after: fault_tolerance(voters_after),
             notes: &target.notes,
         });
     }
-    if outcome != ChangeProgress::NothingToDo {
+    if progress != ChangeProgress::NothingToDo {
         out.print_table(&build_table(target))?;
     }
-    let entry = output::format_count(index.0);
-    let (label, suffix) = match outcome {
+    let index_text = output::format_count(index.0);
+    let (label, suffix) = match progress {
         ChangeProgress::Planned => ("would change", String::new()),
         ChangeProgress::NothingToDo => ("nothing to do", String::new()),
         ChangeProgress::Started(_) => {
-            ("begun", format!("  entry {entry}; `raft-ctl members ls` shows the progress"))
+            ("begun", format!("  entry {index_text}; `raft-ctl members ls` shows the progress"))
         }
-        ChangeProgress::Done(_) => ("done", format!("  entry {entry}")),
+        ChangeProgress::Completed(_) => ("done", format!("  entry {index_text}")),
     };
     out.print_wrapped(
-        &format!("{}  {}{suffix}", styled(GOOD, label), format_tolerance(before, after)),
+        &format!(
+            "{}  {}{suffix}",
+            styled(GOOD, label),
+            format_tolerance(voters_before, voters_after)
+        ),
         2,
     )?;
-    let even_voters_note = (after > before && after.is_multiple_of(2)).then(|| {
-        let odd_count = after - 1;
+    let even_voters_note = (voters_after > voters_before && voters_after.is_multiple_of(2)).then(|| {
+        let odd_count = voters_after - 1;
         format!(
-            "{after} voters tolerate no more failures than {odd_count}; an odd number is better"
+            "{voters_after} voters tolerate no more failures than {odd_count}; an odd number is \
+             better"
         )
     });
     for note in target.notes.iter().chain(&even_voters_note) {
@@ -104,20 +109,26 @@ fn build_table(target: &TargetMembership<'_>) -> Table {
             let info = members.iter().find(|other| other.identity() == member.identity());
             info.map_or("-", |info| member_role_name(info.standing)).to_owned()
         };
-        let before = role_in(target.current_members());
-        let after = role_in(&target.members);
-        let style = (before != after).then_some(WARN);
-        table.add_row(vec![member.id.to_string(), member.address.clone(), before, after], style);
+        let old_role = role_in(target.current_members());
+        let new_role = role_in(&target.members);
+        let style = (old_role != new_role).then_some(WARN);
+        table.add_row(
+            vec![member.id.to_string(), member.address.clone(), old_role, new_role],
+            style,
+        );
     }
     table
 }
 
-fn format_tolerance(before: usize, after: usize) -> String {
-    let tolerance = format!("tolerates the failure of {}", fault_tolerance(after));
-    if before == after {
-        format!("{after} voters, {tolerance}")
+fn format_tolerance(voters_before: usize, voters_after: usize) -> String {
+    let tolerance = format!("tolerates the failure of {}", fault_tolerance(voters_after));
+    if voters_before == voters_after {
+        format!("{voters_after} voters, {tolerance}")
     } else {
-        format!("{before} voters -> {after}, {tolerance} (before: {})", fault_tolerance(before))
+        format!(
+            "{voters_before} voters -> {voters_after}, {tolerance} (before: {})",
+            fault_tolerance(voters_before)
+        )
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) fn identify_node(
 ) -> Result<NewNode, CliError> {
     let endpoint =
         |address: &Address| Endpoint { node: None, label: None, address: address.clone() };
-    let mut options = context.options();
+    let mut options = context.client_options();
     options.endpoints = addresses.iter().map(endpoint).collect();
     let deadline = Instant::now() + context.timeout();
     loop {
@@ -103,14 +103,15 @@ fn no_response_error(
     failures: &[(Endpoint, ClientError)],
     leader: &StatusReply,
 ) -> CliError {
-    let format_failure = |(endpoint, failure): &(Endpoint, ClientError)| {
-        format!("{endpoint}  {}", short_reason(failure))
+    let format_failure = |(endpoint, client_error): &(Endpoint, ClientError)| {
+        format!("{endpoint}  {}", short_reason(client_error))
     };
-    if let Some(rejection) = failures.iter().find(|(_, failure)| !is_unreachable(failure)) {
+    if let Some(rejection) = failures.iter().find(|(_, client_error)| !is_unreachable(client_error))
+    {
         let message =
             format!("the new node is running, but can't be queried: {}", format_failure(rejection));
-        let (_endpoint, failure) = rejection;
-        let hint = if is_unauthenticated(failure) {
+        let (_endpoint, client_error) = rejection;
+        let hint = if is_unauthenticated(client_error) {
             "compare [Tls] and its files on both hosts. A token is enough only for a node of this \
              version that waits with --join; otherwise use an admin's certificate (--cert); \
              nothing was changed"
@@ -119,12 +120,12 @@ fn no_response_error(
         };
         return CliError::new(ErrorCode::CannotConnect, message).hint(hint);
     }
-    let error = |message| CliError::new(ErrorCode::CannotConnect, message);
+    let connect_error = |message| CliError::new(ErrorCode::CannotConnect, message);
     let error = match failures {
         [only_failure] => {
-            error(format!("the new node doesn't respond: {}", format_failure(only_failure)))
+            connect_error(format!("the new node doesn't respond: {}", format_failure(only_failure)))
         }
-        _ => error("the new node doesn't respond".to_owned())
+        _ => connect_error("the new node doesn't respond".to_owned())
             .details(failures.iter().map(format_failure)),
     };
     error.hint(start_hint(addresses, leader))
@@ -149,9 +150,9 @@ fn start_hint(addresses: &[Address], leader: &StatusReply) -> String {
 /// or it would stop at an entry that it can't decode.
 fn feature_level_error(status: &StatusReply, level: u32, leader: &StatusReply) -> CliError {
     let id = status.node.id;
-    let required = leader.feature_level;
+    let required_level = leader.feature_level;
     let message =
-        format!("node {id} supports feature level {level}, and the cluster has {required}");
+        format!("node {id} supports feature level {level}, and the cluster has {required_level}");
     CliError::new(ErrorCode::Unsupported, message)
         .hint("start the node with the version that the members run; nothing was changed")
 }

@@ -6,7 +6,7 @@ use raft_ctl_core::commands::member_list::member_role_name;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, GOOD, Output, Table, VERSION, WARN, styled};
+use raft_ctl_core::output::{self, BAD, GOOD, JSON_VERSION, Output, Table, WARN, styled};
 use raft_model::{MemberInfo, MemberRole};
 use raft_wire::StatusReply;
 use serde::Serialize;
@@ -61,9 +61,9 @@ struct RemovedMemberJson {
 }
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let nodes = ClusterStatus::query_reachable(context)?;
-    let status = nodes.most_up_to_date().expect("at least one node has responded");
-    let listing = member_list_json(&nodes, status);
+    let cluster = ClusterStatus::query_reachable(context)?;
+    let status = cluster.most_up_to_date().expect("at least one node has responded");
+    let listing = member_list_json(&cluster, status);
     if out.is_json() {
         out.print_json(&listing)?;
     } else {
@@ -84,16 +84,16 @@ fn change_stage(status: &StatusReply) -> Option<&'static str> {
     }
 }
 
-fn member_json<'a>(info: &'a MemberInfo, nodes: &'a ClusterStatus) -> MemberJson<'a> {
+fn member_json<'a>(info: &'a MemberInfo, cluster: &'a ClusterStatus) -> MemberJson<'a> {
     // A node that responds with a different incarnation isn't this member.
-    let node = nodes.nodes.iter().find(|node| match node.status() {
+    let node = cluster.nodes.iter().find(|node| match node.status() {
         Some(status) => Some(status.node) == info.identity(),
         None => node.id() == Some(info.id),
     });
     let up = node.is_some_and(|node| node.status().is_some());
-    let is_leader = nodes.leader().is_some_and(|leader| info.identity() == Some(leader.node));
+    let is_leader = cluster.leader().is_some_and(|leader| info.identity() == Some(leader.node));
     // The member's match index, and its lag in entries.
-    let progress = nodes.leader().and_then(|leader| {
+    let progress = cluster.leader().and_then(|leader| {
         if is_leader { Some((leader.last.0, 0)) } else { replication_progress(info, leader) }
     });
     MemberJson {
@@ -119,26 +119,26 @@ fn member_json<'a>(info: &'a MemberInfo, nodes: &'a ClusterStatus) -> MemberJson
     }
 }
 
-fn member_list_json<'a>(nodes: &'a ClusterStatus, status: &'a StatusReply) -> MemberListJson<'a> {
+fn member_list_json<'a>(cluster: &'a ClusterStatus, status: &'a StatusReply) -> MemberListJson<'a> {
     let members = status.configuration.members();
-    let voting = members.iter().filter(|info| info.standing.votes());
-    let voters = voting.clone().count();
-    let voters_up = voting.filter(|info| member_json(info, nodes).up).count();
+    let voting_members = members.iter().filter(|info| info.standing.votes());
+    let voters = voting_members.clone().count();
+    let voters_up = voting_members.filter(|info| member_json(info, cluster).up).count();
     let removed = status.configuration.removed().iter().map(|member| RemovedMemberJson {
         id: member.id.number(),
         incarnation: member.incarnation.to_string(),
     });
     MemberListJson {
-        v: VERSION,
-        cluster: status.cluster.map(|cluster| cluster.to_string()),
-        leader: nodes.leader().map(|leader| leader.node.id.number()),
+        v: JSON_VERSION,
+        cluster: status.cluster.map(|cluster_id| cluster_id.to_string()),
+        leader: cluster.leader().map(|leader| leader.node.id.number()),
         configuration_index: status.configuration_index.0,
         committed: status.commit >= status.configuration_index,
         change: change_stage(status),
         voters,
         voters_up,
         tolerated: voters_up.saturating_sub(voters / 2 + 1),
-        members: members.iter().map(|info| member_json(info, nodes)).collect(),
+        members: members.iter().map(|info| member_json(info, cluster)).collect(),
         removed: removed.collect(),
     }
 }

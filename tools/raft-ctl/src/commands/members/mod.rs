@@ -42,7 +42,9 @@ pub(super) fn run(
         MembersCommand::Replace(args) => {
             (&args.options, target.replace(&args.member, args.with.as_deref()))
         }
-        MembersCommand::Set(args) => (&args.options, target.set(&args.voters, &args.learners)),
+        MembersCommand::Set(args) => {
+            (&args.options, target.set_members(&args.voters, &args.learners))
+        }
     };
     edit_result?;
     display::print_change(&target, apply_change(&target, options, context)?, out)?;
@@ -64,18 +66,18 @@ fn apply_change(
     confirm::confirm_if_risky(target, context)?;
     let mut index = target.base_index();
     if !target.is_in_progress() {
-        let members = Configuration::new(target.members.clone());
-        let result = context.client().change_members(index, members);
+        let configuration = Configuration::new(target.members.clone());
+        let result = context.client().change_members(index, configuration);
         index = result.map_err(|error| diagnose::to_cli_error(&error, context))?;
     }
     if options.no_wait {
         Ok(ChangeProgress::Started(index))
     } else {
-        wait::wait_for_completion(target, index, context).map(ChangeProgress::Done)
+        wait::wait_for_completion(target, index, context).map(ChangeProgress::Completed)
     }
 }
 
-/// Returns how many of `voters` can fail without the loss of quorum.
-fn fault_tolerance(voters: usize) -> usize {
-    voters.saturating_sub(1) / 2
+/// Returns how many of `voter_count` can fail without the loss of quorum.
+fn fault_tolerance(voter_count: usize) -> usize {
+    voter_count.saturating_sub(1) / 2
 }

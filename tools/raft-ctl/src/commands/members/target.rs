@@ -86,19 +86,20 @@ impl<'a> TargetMembership<'a> {
     /// raft.ini.
     pub(super) fn replace(
         &mut self,
-        node: &str,
+        name: &str,
         new_address: Option<&str>,
     ) -> Result<(), CliError> {
-        let id = self.resolve_member(node)?;
+        let id = self.resolve_member(name)?;
         let old_members: Vec<MemberInfo> =
             self.members.iter().filter(|member| member.id == id).cloned().collect();
         let node_config = self.context.config.as_ref().and_then(|config| config.node_by_id(id));
         let addresses = match new_address {
             Some(new_address) => vec![parse_address(new_address)?],
             None => {
-                let members = old_members.iter().filter_map(|member| member.address.parse().ok());
-                let mut addresses: Vec<Address> = members.collect();
-                let configured = node_config.map(|node| node.address());
+                let member_addresses =
+                    old_members.iter().filter_map(|member| member.address.parse().ok());
+                let mut addresses: Vec<Address> = member_addresses.collect();
+                let configured = node_config.map(|name| name.address());
                 addresses.extend(configured.filter(|configured| !addresses.contains(configured)));
                 addresses
             }
@@ -126,13 +127,17 @@ impl<'a> TargetMembership<'a> {
     }
 
     /// Replaces the whole membership. Each name refers to an existing member or to a new node.
-    pub(super) fn set(&mut self, voters: &[String], learners: &[String]) -> Result<(), CliError> {
-        let previous = std::mem::take(&mut self.members);
+    pub(super) fn set_members(
+        &mut self,
+        voters: &[String],
+        learners: &[String],
+    ) -> Result<(), CliError> {
+        let previous_members = std::mem::take(&mut self.members);
         for (names, role) in [(voters, MemberRole::Voter), (learners, MemberRole::Learner)] {
             for name in names {
                 let member = self
                     .resolve_node_id(name)
-                    .and_then(|id| previous.iter().find(|member| member.id == id));
+                    .and_then(|id| previous_members.iter().find(|member| member.id == id));
                 match member {
                     Some(member) if self.members.iter().any(|other| other.id == member.id) => {
                         return Err(CliError::usage(format!("node {} is named twice", member.id))

@@ -31,14 +31,14 @@ pub(super) fn wait_for_completion(
     start_index: Index,
     context: &Context,
 ) -> Result<Index, CliError> {
-    let started = Instant::now();
-    let deadline = started + context.timeout_or(DEFAULT_TIMEOUT);
+    let started_at = Instant::now();
+    let deadline = started_at + context.timeout_or(DEFAULT_TIMEOUT);
     let mut progress = Progress::message_spinner();
     let poll_context = with_target_endpoints(target, context);
     loop {
-        let nodes = ClusterStatus::query_with_timeout(&poll_context, STATUS_POLL_TIMEOUT);
+        let cluster = ClusterStatus::query_with_timeout(&poll_context, STATUS_POLL_TIMEOUT);
         if let Some(leader) =
-            nodes.leader().filter(|leader| leader.configuration_index >= start_index)
+            cluster.leader().filter(|leader| leader.configuration_index >= start_index)
         {
             let configuration = &leader.configuration;
             if !is_same_membership(&configuration.target_members(), &target.members) {
@@ -53,12 +53,12 @@ pub(super) fn wait_for_completion(
                 return Ok(index);
             }
             progress.set_message(describe_progress(leader));
-            if started.elapsed() >= CONNECT_GRACE_PERIOD {
+            if started_at.elapsed() >= CONNECT_GRACE_PERIOD {
                 warn_about_disconnected_joiners(leader);
             }
         }
         if Instant::now() + POLL_INTERVAL >= deadline {
-            return Err(timeout_error(nodes.leader(), context));
+            return Err(timeout_error(cluster.leader(), context));
         }
         thread::sleep(POLL_INTERVAL);
     }
@@ -109,11 +109,11 @@ pub(super) fn describe_progress(leader: &StatusReply) -> String {
         return "entries need a majority of the old and of the new voters".to_owned();
     }
     let describe_joiner = |member: &MemberInfo| match replication_progress(member, leader) {
-        Some((_, behind)) => {
+        Some((_, lag)) => {
             format!(
                 "node {} is catching up: {} behind",
                 member.id,
-                pluralize(behind, "entry", "entries")
+                pluralize(lag, "entry", "entries")
             )
         }
         None => format!("node {} is catching up: no response yet", member.id),

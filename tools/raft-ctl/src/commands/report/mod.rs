@@ -17,7 +17,7 @@ use raft_ctl_core::commands::cluster_status::ClusterStatus;
 use raft_ctl_core::context::{Context, load_config};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{Output, VERSION};
+use raft_ctl_core::output::{JSON_VERSION, Output};
 use raft_ctl_core::parallel::parallel_map;
 use raft_ops::config::LoadedConfig;
 use serde::Serialize;
@@ -76,29 +76,29 @@ fn collect_report(args: &ReportArgs, global: GlobalArgs) -> Result<BugReport, Cl
     let cluster = context.as_ref().map(|context| (context, ClusterStatus::query(context)));
     let kernel = fs::read_to_string(KERNEL_RELEASE_PATH).unwrap_or_default();
     let mut report = BugReport {
-        v: VERSION,
+        v: JSON_VERSION,
         time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
         version: env!("CARGO_PKG_VERSION"),
         system: format!("Linux {} {ARCH}", kernel.trim()),
         ..BugReport::default()
     };
     match &cluster {
-        Some((context, nodes)) => report.add_cluster(context, nodes),
+        Some((context, status)) => report.add_cluster(context, status),
         None => report.missing.push("status, settings and metrics: no nodes are named".to_owned()),
     }
-    let (recorded, _sources) = events::collect_available(cluster, &args.directories)?;
-    report.add_events(recorded);
+    let (cluster_events, _sources) = events::collect_available(cluster, &args.directories)?;
+    report.add_events(cluster_events);
     Ok(report)
 }
 
 impl BugReport {
-    fn add_cluster(&mut self, context: &Context, nodes: &ClusterStatus) {
-        self.health = health::all_issues(nodes, context);
-        self.status = Some(status::status_json(nodes, self.health.is_empty()));
-        self.overview = status::overview_lines(nodes, None, self.health.is_empty(), STATUS_WIDTH);
+    fn add_cluster(&mut self, context: &Context, cluster: &ClusterStatus) {
+        self.health = health::all_issues(cluster, context);
+        self.status = Some(status::status_json(cluster, self.health.is_empty()));
+        self.overview = status::overview_lines(cluster, None, self.health.is_empty(), STATUS_WIDTH);
         self.overview.extend(self.health.iter().map(health::format_issue));
         let samples =
-            metrics::collect_metrics(nodes, context).into_iter().flat_map(|(_, samples)| samples);
+            metrics::collect_metrics(cluster, context).into_iter().flat_map(|(_, samples)| samples);
         self.metrics = samples.map(|sample| sample.to_string()).collect();
         // With only --endpoints, a raft.ini that happens to be here may be another cluster's.
         let config = context.config.as_ref().and_then(|_| load_config(&context.global).ok());
@@ -107,22 +107,22 @@ impl BugReport {
             return;
         };
         self.settings = config.effective().lines().map(redact::redact_setting).collect();
-        self.add_node_metrics(&config, context, nodes);
+        self.add_node_metrics(&config, context, cluster);
     }
 
     fn add_node_metrics(
         &mut self,
         config: &LoadedConfig,
         context: &Context,
-        nodes: &ClusterStatus,
+        cluster: &ClusterStatus,
     ) {
         let timeout = context.timeout();
-        let targets = nodes.nodes.iter().filter_map(|node| {
+        let targets = cluster.nodes.iter().filter_map(|node| {
             let id = node.status()?.node.id;
             Some((id, &node.endpoint.address, config.http(id)?))
         });
-        let results = parallel_map(targets, |(id, node, http_addr)| {
-            (id, scrape::scrape_samples(node, http_addr, timeout))
+        let results = parallel_map(targets, |(id, node_addr, http_addr)| {
+            (id, scrape::scrape_samples(node_addr, http_addr, timeout))
         });
         for (id, result) in results {
             match result {
@@ -134,13 +134,13 @@ impl BugReport {
         }
     }
 
-    fn add_events(&mut self, mut recorded: ClusterEvents) {
+    fn add_events(&mut self, mut cluster_events: ClusterEvents) {
         // Redact first, since the output of `explain` quotes events.
-        recorded.events.iter_mut().for_each(redact::redact_event);
-        self.explain = explain::summary_paragraphs(&recorded);
-        self.events = recorded.events;
+        cluster_events.events.iter_mut().for_each(redact::redact_event);
+        self.explain = explain::summary_paragraphs(&cluster_events);
+        self.events = cluster_events.events;
         self.events.sort_by_key(|event| event.time);
-        for missing in recorded.missing {
+        for missing in cluster_events.missing {
             self.missing.push(format!("the events of {}: {}", missing.name, missing.reason));
         }
     }

@@ -158,16 +158,16 @@ mod tests {
     fn redaction_does_not_change_election_explanations() {
         let entries =
             fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/elections")).unwrap();
-        let mut compared = 0;
+        let mut paragraph_count = 0;
         for path in entries.map(|entry| entry.unwrap().path()) {
             let lines = fs::read_to_string(&path).unwrap();
             let events = lines.lines().filter_map(Event::parse).collect();
-            let mut recorded = ClusterEvents { events, ..ClusterEvents::default() };
-            let before = explain::summary_paragraphs(&recorded);
-            recorded.events.iter_mut().for_each(redact_event);
-            assert_eq!(explain::summary_paragraphs(&recorded), before, "{}", path.display());
-            compared += before.len();
+            let mut cluster_events = ClusterEvents { events, ..ClusterEvents::default() };
+            let before = explain::summary_paragraphs(&cluster_events);
+            cluster_events.events.iter_mut().for_each(redact_event);
+            assert_eq!(explain::summary_paragraphs(&cluster_events), before, "{}", path.display());
+            paragraph_count += before.len();
         }
-        assert!(compared > 40, "only {compared} paragraphs");
+        assert!(paragraph_count > 40, "only {paragraph_count} paragraphs");
     }
 }

@@ -20,26 +20,26 @@ const MIN_BASE64_DIGITS: usize = 43;
 const MIXED_CASE_RATIO: usize = 6;
 
 /// Separates a path from the rest of a message.
-const SEPARATOR: &str = ": ";
+const MESSAGE_SEPARATOR: &str = ": ";
 
 /// Redacts each secret up to the next separator, since its last line may be too short to detect.
 pub(super) fn redact_text(text: &str) -> String {
-    let parts = text.split(SEPARATOR).map(|part| match find_secret(part) {
+    let parts = text.split(MESSAGE_SEPARATOR).map(|part| match find_secret(part) {
         Some(start) => format!("{}{REDACTED}", &part[..start]),
         None => part.to_owned(),
     });
-    parts.collect::<Vec<_>>().join(SEPARATOR)
+    parts.collect::<Vec<_>>().join(MESSAGE_SEPARATOR)
 }
 
 /// Redacts the secrets in each string of a JSON document, preserving the key order.
 pub(super) fn redact_json(mut json: &str) -> String {
     let mut redacted = String::new();
-    while let Some(quote) = json.find('"') {
-        let mut strings = Deserializer::from_str(&json[quote..]).into_iter::<String>();
+    while let Some(quote_offset) = json.find('"') {
+        let mut strings = Deserializer::from_str(&json[quote_offset..]).into_iter::<String>();
         let text = strings.next().and_then(Result::ok).expect("the report is valid JSON");
-        redacted += &json[..quote];
+        redacted += &json[..quote_offset];
         redacted += &Value::from(redact_text(&text)).to_string();
-        json = &json[quote + strings.byte_offset()..];
+        json = &json[quote_offset + strings.byte_offset()..];
     }
     redacted + json
 }
@@ -55,22 +55,25 @@ fn find_secret(text: &str) -> Option<usize> {
 }
 
 fn looks_random(word: &str) -> bool {
-    let uppercase = word.bytes().filter(u8::is_ascii_uppercase).count();
-    let lowercase = word.bytes().filter(u8::is_ascii_lowercase).count();
-    word.len() >= MIN_BASE64_DIGITS && uppercase.min(lowercase) * MIXED_CASE_RATIO >= word.len()
+    let upper_count = word.bytes().filter(u8::is_ascii_uppercase).count();
+    let lower_count = word.bytes().filter(u8::is_ascii_lowercase).count();
+    word.len() >= MIN_BASE64_DIGITS && upper_count.min(lower_count) * MIXED_CASE_RATIO >= word.len()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const BASE64: &str = "MC4CAQAwBQYDK2VwBCIEIG5vdCBhIHJlYWwga2V5LCBqdXN0IGFuIGV4YW1wbGUu";
+    const FAKE_KEY_BASE64: &str =
+        "MC4CAQAwBQYDK2VwBCIEIG5vdCBhIHJlYWwga2V5LCBqdXN0IGFuIGV4YW1wbGUu";
 
     #[test]
     fn secret_is_redacted_and_surrounding_error_is_kept() {
         for secret in [
-            format!("-----BEGIN PRIVATE KEY-----\n{BASE64}\ntail\n-----END PRIVATE KEY-----"),
-            format!("{BASE64} tail=="),
+            format!(
+                "-----BEGIN PRIVATE KEY-----\n{FAKE_KEY_BASE64}\ntail\n-----END PRIVATE KEY-----"
+            ),
+            format!("{FAKE_KEY_BASE64} tail=="),
             "AGE-SECRET-KEY-1EXAMPLE".to_owned(),
             "0f".repeat(32),
         ] {

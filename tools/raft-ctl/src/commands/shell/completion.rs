@@ -46,7 +46,7 @@ impl PromptHelper {
                 timeout: SCAN_TIMEOUT,
                 patient: false,
                 consistency: Consistency::Stale,
-                ..context.options()
+                ..context.client_options()
             };
             RefCell::new(Client::from_setup(options.with_auth(&context.auth)))
         });

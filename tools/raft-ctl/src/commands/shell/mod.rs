@@ -65,14 +65,14 @@ pub(super) fn run(args: &ShellArgs, global: &GlobalArgs) -> Result<Exit, CliErro
 /// The shell's options apply to all of its commands, like environment variables. If any options are
 /// given, this re-executes the program with the equivalent variables.
 fn reexec_with_options_in_env(args: &ShellArgs) -> Result<(), CliError> {
-    let variables = crate::arguments::to_env_vars(&env::args_os().collect::<Vec<_>>());
-    if variables.is_empty() {
+    let env_vars = crate::arguments::to_env_vars(&env::args_os().collect::<Vec<_>>());
+    if env_vars.is_empty() {
         return Ok(());
     }
     let mut command = reexec_command();
     command.args(args.file.iter().flat_map(|file| ["--file".as_ref(), file.as_os_str()]));
     command.args(args.keep_going.then_some("--keep-going"));
-    for (name, value) in variables {
+    for (name, value) in env_vars {
         match value {
             Some(value) => command.env(name, value),
             None => command.env_remove(name),
@@ -94,7 +94,7 @@ impl Shell {
     fn run_command(&mut self, args: Vec<OsString>) -> Exit {
         let mut argv: Vec<OsString> = vec!["raft-ctl".into()];
         // Skip a leading `raft-ctl`, so that examples can be pasted verbatim.
-        argv.extend(args.into_iter().skip_while(|word| word == "raft-ctl"));
+        argv.extend(args.into_iter().skip_while(|arg| arg == "raft-ctl"));
         let cli = match crate::arguments::parse(argv.clone()) {
             Ok(cli) => cli,
             Err(error) => return crate::report_parse_error(&error, &argv),
@@ -144,9 +144,9 @@ impl Shell {
         }
     }
 
-    fn run_in_subprocess(&self, arguments: &[OsString]) -> Result<Exit, CliError> {
+    fn run_in_subprocess(&self, args: &[OsString]) -> Result<Exit, CliError> {
         let mut command = process::Command::new(CURRENT_EXE);
-        command.arg0("raft-ctl").args(arguments);
+        command.arg0("raft-ctl").args(args);
         if self.is_script_on_stdin {
             command.stdin(Stdio::null());
         }

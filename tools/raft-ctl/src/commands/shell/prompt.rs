@@ -35,7 +35,7 @@ pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliErr
         .map_err(terminal_error)?
         .build();
     let mut persistent_history =
-        PersistentHistory { file: history_path(), lines: FileHistory::with_config(&config) };
+        PersistentHistory { path: history_path(), lines: FileHistory::with_config(&config) };
     let history = MemHistory::with_config(&config);
     let editor = Editor::<PromptHelper, MemHistory>::with_history(config, history);
     let mut editor = editor.map_err(terminal_error)?;
@@ -95,15 +95,15 @@ pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliErr
 /// The command history that is saved for later shells.
 struct PersistentHistory {
     /// `None` if the user has no state directory, or after an error with the file.
-    file: Option<PathBuf>,
+    path: Option<PathBuf>,
     lines: FileHistory,
 }
 
 impl PersistentHistory {
     /// Loads the history of earlier shells.
     fn load(&mut self) -> impl Iterator<Item = &String> {
-        if let Some(file) = self.file.as_ref().filter(|file| file.exists())
-            && let Err(error) = self.lines.load(file)
+        if let Some(path) = self.path.as_ref().filter(|path| path.exists())
+            && let Err(error) = self.lines.load(path)
         {
             self.disable(&error);
         }
@@ -111,14 +111,14 @@ impl PersistentHistory {
     }
 
     fn append(&mut self, line: &str) {
-        let Some(file) = &self.file else { return };
+        let Some(path) = &self.path else { return };
         let create_dir =
             |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory);
         let dir_result =
-            file.parent().filter(|directory| !directory.exists()).map_or(Ok(()), create_dir);
+            path.parent().filter(|directory| !directory.exists()).map_or(Ok(()), create_dir);
         let result = dir_result.map_err(ReadlineError::from).and_then(|()| {
             self.lines.add(line)?;
-            self.lines.append(file)
+            self.lines.append(path)
         });
         if let Err(error) = result {
             self.disable(&error);
@@ -126,10 +126,10 @@ impl PersistentHistory {
     }
 
     fn disable(&mut self, error: &ReadlineError) {
-        if let Some(file) = self.file.take() {
+        if let Some(path) = self.path.take() {
             output::print_note(&format!(
                 "{} can't be used for the history: {error}",
-                file.display()
+                path.display()
             ));
         }
     }

@@ -47,7 +47,7 @@ pub(super) fn run(args: &ShellArgs, shell: &mut Shell) -> Result<Exit, CliError>
         is_waiting.store(true, Ordering::Relaxed);
         let next = reader.next_command(source_name)?;
         is_waiting.store(false, Ordering::Relaxed);
-        let Some((line, argv)) = next.filter(|(_, argv)| !is_exit_command(argv)) else {
+        let Some((line_number, argv)) = next.filter(|(_, argv)| !is_exit_command(argv)) else {
             return Ok(first_failure);
         };
         let exit = shell.run_command(argv);
@@ -55,7 +55,7 @@ pub(super) fn run(args: &ShellArgs, shell: &mut Shell) -> Result<Exit, CliError>
         if shell.interrupted.load(Ordering::Relaxed) {
             let source_name = source_name.display();
             output::print_note(&format!(
-                "interrupted in line {line} of {source_name}; the rest wasn't run"
+                "interrupted in line {line_number} of {source_name}; the rest wasn't run"
             ));
             return Ok(EXIT_INTERRUPTED);
         }
@@ -69,7 +69,7 @@ pub(super) fn run(args: &ShellArgs, shell: &mut Shell) -> Result<Exit, CliError>
         let source_name = source_name.display();
         let code = exit.code();
         output::print_note(&format!(
-            "line {line} of {source_name} ended with exit code {code}{suffix}"
+            "line {line_number} of {source_name} ended with exit code {code}{suffix}"
         ));
         if !args.keep_going {
             return Ok(first_failure);
@@ -97,14 +97,14 @@ impl<R: BufRead> CommandReader<R> {
         loop {
             let first_line = self.lines_read + 1;
             let mut splitter = WordSplitter::default();
-            let mut remaining = MAX_COMMAND_BYTES;
+            let mut remaining_bytes = MAX_COMMAND_BYTES;
             let mut is_complete = false;
             while !is_complete {
                 let mut line = Vec::new();
-                let mut source = self.source.by_ref().take(remaining as u64 + 1);
+                let mut source = self.source.by_ref().take(remaining_bytes as u64 + 1);
                 let result = source.read_until(b'\n', &mut line);
                 result.map_err(|error| CliError::file_io(source_name, "read", &error))?;
-                remaining = remaining.checked_sub(line.len()).ok_or_else(|| {
+                remaining_bytes = remaining_bytes.checked_sub(line.len()).ok_or_else(|| {
                     let message = format!("the command in line {first_line} is too long");
                     CliError::new(ErrorCode::TooLarge, message).hint("give a long value as @FILE")
                 })?;
@@ -175,9 +175,9 @@ mod tests {
             let alphabet = b"a '\"\\\n#\xff\0";
             let bytes: Vec<u8> =
                 (0..length).map(|_| alphabet[rng.random_range(0..alphabet.len())]).collect();
-            let lines = bytes.split_inclusive(|byte| *byte == b'\n').count() as u64;
+            let line_count = bytes.split_inclusive(|byte| *byte == b'\n').count() as u64;
             for (line, args) in parse_commands(&bytes).unwrap_or_default() {
-                assert!((1..=lines).contains(&line) && !args.is_empty(), "{bytes:?}");
+                assert!((1..=line_count).contains(&line) && !args.is_empty(), "{bytes:?}");
             }
         }
     }

@@ -27,42 +27,42 @@ const COLUMNS: &[&str] = &[
 const OPTIONAL_COLUMNS: &[&str] = &["SNAPSHOT", "LABEL", "LOG", "RTT"];
 
 /// Returns the version of the responding nodes, if they all run the same one.
-fn common_version(nodes: &ClusterStatus) -> Option<&str> {
-    let mut versions = nodes.live_statuses().map(|status| status.version.as_str());
+fn common_version(cluster: &ClusterStatus) -> Option<&str> {
+    let mut versions = cluster.live_statuses().map(|status| status.version.as_str());
     let first = versions.next()?;
     versions.all(|version| version == first).then_some(first)
 }
 
 /// Returns the table and, if the VERSION column doesn't fit, the version that all nodes run. The
 /// column is always kept if versions differ, since they matter during an upgrade.
-pub(super) fn build_table(nodes: &ClusterStatus, width: usize) -> (Table, Option<&str>) {
+pub(super) fn build_table(cluster: &ClusterStatus, width: usize) -> (Table, Option<&str>) {
     let mut table = Table::new(COLUMNS);
-    for node in &nodes.nodes {
+    for node in &cluster.nodes {
         let status = node.status();
         let (role, style) = match status.map(|status| status.role) {
             Some(StatusRole::Leader) => ("LEADER", Some(GOOD)),
             Some(role) => (role.name(), None),
             None => ("DOWN", Some(BAD)),
         };
-        let last_index = match_index(nodes, node).or(status.map(|status| status.durable));
+        let last_index = match_index(cluster, node).or(status.map(|status| status.durable));
         let cells = vec![
             node_cell(node.raw_id()),
             or_dash(node.label(), str::to_owned),
             node.endpoint.address.to_string(),
             role.to_owned(),
             or_dash(last_index, |last_index| output::format_count(last_index.0)),
-            behind_cell(nodes, node),
-            or_dash(round_trip_time(nodes, node), output::format_duration),
+            behind_cell(cluster, node),
+            or_dash(round_trip_time(cluster, node), output::format_duration),
             or_dash(status, |status| output::format_bytes(status.log_bytes)),
             or_dash(status.filter(|status| status.snapshot.0 > 0), snapshot_cell),
             or_dash(status, |status| status.version.clone()),
         ];
         table.add_row(cells, style);
     }
-    if nodes.live_statuses().all(|status| status.snapshot.0 == 0) {
+    if cluster.live_statuses().all(|status| status.snapshot.0 == 0) {
         table.remove_column("SNAPSHOT");
     }
-    let version = common_version(nodes).filter(|_| table.width() > width);
+    let version = common_version(cluster).filter(|_| table.width() > width);
     if version.is_some() {
         table.remove_column("VERSION");
     }
@@ -72,31 +72,33 @@ pub(super) fn build_table(nodes: &ClusterStatus, width: usize) -> (Table, Option
 
 /// Returns the index up to which the leader knows that the node's log matches its own. A new leader
 /// doesn't know it for a node that is down.
-pub(super) fn match_index(nodes: &ClusterStatus, node: &QueriedNode) -> Option<Index> {
-    let matched = nodes.peer_report(node.id())?.matched;
+pub(super) fn match_index(cluster: &ClusterStatus, node: &QueriedNode) -> Option<Index> {
+    let matched = cluster.peer_report(node.id())?.matched;
     (node.status().is_some() || matched > Index::ZERO).then_some(matched)
 }
 
-fn behind_cell(nodes: &ClusterStatus, node: &QueriedNode) -> String {
+fn behind_cell(cluster: &ClusterStatus, node: &QueriedNode) -> String {
     let Some(status) = node.status() else {
-        let progress = nodes.leader().zip(match_index(nodes, node));
+        let progress = cluster.leader().zip(match_index(cluster, node));
         return or_dash(progress, |(leader, index)| {
             output::format_count(leader.commit.0.saturating_sub(index.0))
         });
     };
-    match nodes.lag(status) {
+    match cluster.lag(status) {
         _ if status.role == StatusRole::Leader => "-".to_owned(),
-        (entries, lag) if lag < MIN_DISPLAYED_LAG => output::format_count(entries),
-        (entries, lag) => {
-            format!("{} ({})", output::format_count(entries), output::format_duration(lag))
+        (lag_entries, lag_time) if lag_time < MIN_DISPLAYED_LAG => {
+            output::format_count(lag_entries)
+        }
+        (lag_entries, lag_time) => {
+            format!("{} ({})", output::format_count(lag_entries), output::format_duration(lag_time))
         }
     }
 }
 
 /// Returns the leader's latest RTT measurement, if the node is up.
-pub(super) fn round_trip_time(nodes: &ClusterStatus, node: &QueriedNode) -> Option<Duration> {
+pub(super) fn round_trip_time(cluster: &ClusterStatus, node: &QueriedNode) -> Option<Duration> {
     node.status()?;
-    nodes.peer_report(node.id())?.round_trip
+    cluster.peer_report(node.id())?.round_trip
 }
 
 fn snapshot_cell(status: &StatusReply) -> String {

@@ -33,7 +33,7 @@ pub(super) fn check_certificates(pki: &ClusterPki) -> Result<Vec<CertificateStat
     // Check the leaves first, since loading them also finds errors in the shared files.
     let leaves: Vec<CertificateStatusJson> =
         find_leaves(pki)?.iter().map(|leaf| checker.check_leaf(leaf)).collect();
-    if leaves.is_empty() && !checker.shared.ca.exists() {
+    if leaves.is_empty() && !checker.shared_files.ca.exists() {
         return Ok(Vec::new());
     }
     let mut rows = checker.check_authorities();
@@ -45,7 +45,7 @@ pub(super) fn check_certificates(pki: &ClusterPki) -> Result<Vec<CertificateStat
 /// The paths of a leaf certificate and its key.
 struct LeafFiles {
     /// The stem of the certificate's file name.
-    name: String,
+    stem: String,
     certificate: PathBuf,
     key: PathBuf,
     kind: LeafKind,
@@ -64,10 +64,10 @@ enum LeafKind {
 }
 
 impl LeafKind {
-    fn from_file_stem(name: &str) -> LeafKind {
-        match name.strip_prefix("node-").and_then(|id| NodeId::new(id.parse().ok()?)) {
+    fn from_file_stem(stem: &str) -> LeafKind {
+        match stem.strip_prefix("node-").and_then(|id| NodeId::new(id.parse().ok()?)) {
             Some(id) => LeafKind::Node(id),
-            None if Subject::parse_gate_host(name).is_some() => LeafKind::Gate,
+            None if Subject::parse_gate_host(stem).is_some() => LeafKind::Gate,
             None => LeafKind::Client,
         }
     }
@@ -76,9 +76,9 @@ impl LeafKind {
 /// Lists the leaf certificates in the directory, and those configured in raft.ini.
 fn find_leaves(pki: &ClusterPki) -> Result<Vec<LeafFiles>, CliError> {
     let mut leaves = Vec::new();
-    for name in pki.directory.list_stems()? {
-        if name != CA_STEM {
-            leaves.push(leaf_in_directory(name, pki));
+    for stem in pki.directory.list_stems()? {
+        if stem != CA_STEM {
+            leaves.push(leaf_in_directory(stem, pki));
         }
     }
     let configured = [
@@ -95,23 +95,23 @@ fn find_leaves(pki: &ClusterPki) -> Result<Vec<LeafFiles>, CliError> {
         // raft.ini uses it.
         let real_path = |path: &Path| fs::canonicalize(path).ok();
         leaves.retain(|leaf| real_path(&leaf.certificate) != real_path(&certificate));
-        let name = certificate.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        leaves.push(LeafFiles { name, certificate, key, kind });
+        let stem = certificate.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        leaves.push(LeafFiles { stem, certificate, key, kind });
     }
     Ok(leaves)
 }
 
-fn leaf_in_directory(name: String, pki: &ClusterPki) -> LeafFiles {
-    let certificate = pki.directory.pem_path(&name);
-    let mut key = pki.directory.key_path(&name);
-    let kind = LeafKind::from_file_stem(&name);
+fn leaf_in_directory(stem: String, pki: &ClusterPki) -> LeafFiles {
+    let certificate = pki.directory.pem_path(&stem);
+    let mut key = pki.directory.key_path(&stem);
+    let kind = LeafKind::from_file_stem(&stem);
     // raft.ini may keep a node's key elsewhere.
     if let LeafKind::Node(id) = kind
         && !key.exists()
     {
         key = configured_node_key(id, pki);
     }
-    LeafFiles { name, certificate, key, kind }
+    LeafFiles { stem, certificate, key, kind }
 }
 
 /// Returns the paths of the certificate and the key that `[Tls]` configures for the local node.
@@ -171,16 +171,16 @@ impl LeafProblem {
 struct CertificateChecker<'a> {
     pki: &'a ClusterPki,
     /// ca.pem and revoked.pem.
-    shared: tls::TlsFiles,
+    shared_files: tls::TlsFiles,
     /// The distinct errors in the shared files. Loading a leaf certificate may add one.
     shared_errors: Vec<LoadError>,
 }
 
 impl<'a> CertificateChecker<'a> {
     fn new(pki: &'a ClusterPki) -> CertificateChecker<'a> {
-        let shared = tls::TlsFiles { own: None, ..tls::TlsFiles::for_client(&pki.settings) };
-        let shared_errors = Credentials::load(&shared).err().into_iter().collect();
-        CertificateChecker { pki, shared, shared_errors }
+        let shared_files = tls::TlsFiles { own: None, ..tls::TlsFiles::for_client(&pki.settings) };
+        let shared_errors = Credentials::load(&shared_files).err().into_iter().collect();
+        CertificateChecker { pki, shared_files, shared_errors }
     }
 
     /// Checks the certificate of a node, a user or a gate.
@@ -203,7 +203,7 @@ impl<'a> CertificateChecker<'a> {
             }
             self.add_renew_hint(&mut problems, leaf, certificate);
         }
-        let mut certificate = CertificateJson::new(&leaf.name, chain.first(), directory);
+        let mut certificate = CertificateJson::new(&leaf.stem, chain.first(), directory);
         certificate.file = directory.display_path(&leaf.certificate);
         let problems = problems.into_iter().map(|problem| problem.message).collect();
         CertificateStatusJson { certificate, problems }
@@ -235,7 +235,7 @@ impl<'a> CertificateChecker<'a> {
             }
             LeafKind::Client => named_subject,
         };
-        let files = tls::TlsFiles { own: Some((certificate, key)), ..self.shared.clone() };
+        let files = tls::TlsFiles { own: Some((certificate, key)), ..self.shared_files.clone() };
         let Some(subject) = subject else {
             // The certificate has no suitable subject. Load it anyway: a file error takes
             // precedence, and the message quotes the names that the certificate does have.
@@ -283,19 +283,19 @@ impl<'a> CertificateChecker<'a> {
     ) {
         // This tool can renew only what it has issued.
         let is_named_by_this_tool = certificate.name.is_some() || leaf.kind == LeafKind::Gate;
-        let Some(authority) = first_certificate(&self.shared.ca) else { return };
+        let Some(authority) = first_certificate(&self.shared_files.ca) else { return };
         if !is_named_by_this_tool || !certificate.is_signed_by(&authority) {
             return;
         }
         // A certificate can't outlive its CA, so the CA may have to be renewed instead.
         let is_limited_by_ca = authority.not_after <= certificate.not_after;
         for problem in problems {
-            let name = match problem.cause {
+            let stem = match problem.cause {
                 ProblemCause::Expiry if is_limited_by_ca => CA_STEM,
-                ProblemCause::Expiry | ProblemCause::Revocation => leaf.name.as_str(),
+                ProblemCause::Expiry | ProblemCause::Revocation => leaf.stem.as_str(),
                 ProblemCause::Other => continue,
             };
-            problem.message += &format!(" (`raft-ctl tls renew {name}`)");
+            problem.message += &format!(" (`raft-ctl tls renew {stem}`)");
         }
     }
 
@@ -307,7 +307,7 @@ impl<'a> CertificateChecker<'a> {
             problems,
         };
         let problems = self.authority_problems();
-        let certificates = read_certificates(&self.shared.ca);
+        let certificates = read_certificates(&self.shared_files.ca);
         let mut rows = vec![row(certificates.first(), problems)];
         for previous in certificates.iter().skip(1) {
             rows.push(row(Some(previous), Vec::new()));
@@ -317,21 +317,21 @@ impl<'a> CertificateChecker<'a> {
 
     fn authority_problems(&self) -> Vec<String> {
         let directory = &self.pki.directory;
-        let mut problems = self.shared_problems(&self.shared.ca);
-        let only_ca = tls::TlsFiles { revoked: None, ..self.shared.clone() };
-        let Ok(credentials) = Credentials::load(&only_ca) else { return problems };
-        if let Some(mut expiry) = credentials.validity().problem(SystemTime::now()) {
+        let mut problems = self.shared_problems(&self.shared_files.ca);
+        let ca_only_files = tls::TlsFiles { revoked: None, ..self.shared_files.clone() };
+        let Ok(credentials) = Credentials::load(&ca_only_files) else { return problems };
+        if let Some(mut expiry_problem) = credentials.validity().problem(SystemTime::now()) {
             // If raft.ini lists certificate names, the CA is managed by another tool.
             if !self.pki.settings.names.has_rules() {
-                expiry += &format!(" (`raft-ctl tls renew {CA_STEM}`)");
+                expiry_problem += &format!(" (`raft-ctl tls renew {CA_STEM}`)");
             }
-            problems.push(expiry);
+            problems.push(expiry_problem);
         }
         // The CA key belongs in a safer place, so it may be missing. If present, it must match the
         // certificate.
         let key = directory.key_path(CA_STEM);
         if key.exists()
-            && let Err(error) = ServerCertificate::load(self.shared.ca.clone(), key)
+            && let Err(error) = ServerCertificate::load(self.shared_files.ca.clone(), key)
         {
             problems.push(format!("{}: {}", directory.display_path(error.file()), error.problem()));
         }
@@ -340,7 +340,7 @@ impl<'a> CertificateChecker<'a> {
 
     /// Returns a row for the revocation lists if they have a problem.
     fn check_revocation_lists(&self) -> Option<CertificateStatusJson> {
-        let mut problems = self.shared_problems(self.shared.revoked.as_ref()?);
+        let mut problems = self.shared_problems(self.shared_files.revoked.as_ref()?);
         // `tls revoke` must be able to read them, too.
         if problems.is_empty()
             && let Err(error) = self.pki.directory.read_revocations()

@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use raft_client::tls::{CertificateName, CertificateSubject};
 use raft_ctl_core::error::CliError;
-use raft_ctl_core::output::{Output, Table, VERSION, format_wall_time};
+use raft_ctl_core::output::{JSON_VERSION, Output, Table, format_wall_time};
 use serde::Serialize;
 
 use crate::tls::{CA_STEM, Certificate, Subject, TlsDirectory};
@@ -43,13 +43,13 @@ pub(super) enum WrittenFilesJson<'a> {
 impl CertificateJson {
     /// Describes `NAME.pem`. `certificate` is `None` if the file couldn't be read.
     pub(super) fn new(
-        name: &str,
+        stem: &str,
         certificate: Option<&Certificate>,
         directory: &TlsDirectory,
     ) -> CertificateJson {
-        let file = directory.display_path(&directory.pem_path(name));
-        let is_ca = name == CA_STEM;
-        let gate_host = Subject::parse_gate_host(name).map(str::to_owned);
+        let file = directory.display_path(&directory.pem_path(stem));
+        let is_ca = stem == CA_STEM;
+        let gate_host = Subject::parse_gate_host(stem).map(str::to_owned);
         let name = certificate.and_then(|certificate| certificate.name.as_ref());
         let subject = certificate
             .and_then(|certificate| certificate.resolve_subject(&directory.certificate_names));
@@ -92,7 +92,7 @@ impl WrittenFilesJson<'_> {
         let dry_run = directory.dry_run;
         let path = directory.path.display().to_string();
         out.print_json(&OutcomeJson {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
             dry_run,
             directory: path,

@@ -30,15 +30,15 @@ pub(super) fn run(
     let nodes: Vec<Subject> = nodes.collect::<Result<_, _>>()?;
     let admin = pki.member_subject(CertificateSubject::User(ADMIN_USER.to_owned()))?;
     let node_subjects = nodes.into_iter().map(|node| (node.file_stem(), node));
-    let mut missing = Vec::new();
+    let mut missing_subjects = Vec::new();
     for (stem, subject) in node_subjects.chain([(CLIENT_STEM.to_owned(), admin)]) {
         if directory.read_certificates(&stem)?.is_none() {
-            missing.push((stem, subject));
+            missing_subjects.push((stem, subject));
         }
     }
     let mut issued = Vec::new();
     // The CA key, which should be kept elsewhere, is needed only if a certificate is missing.
-    if !missing.is_empty() {
+    if !missing_subjects.is_empty() {
         // Create a CA only if there are no certificates: existing ones would be useless with a CA
         // that didn't sign them.
         let authority = if directory.list_stems()?.is_empty() {
@@ -53,7 +53,7 @@ pub(super) fn run(
         } else {
             directory.load_unexpired_authority()?
         };
-        issued.extend(pki.issue_certificates(&missing, &authority, validity)?);
+        issued.extend(pki.issue_certificates(&missing_subjects, &authority, validity)?);
     }
     match (display::print_certificates(&issued, directory, out)?, issued.is_empty()) {
         (false, _) => Ok(()),
@@ -69,9 +69,9 @@ fn print_next_steps(pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> 
     let ca_file = pki.directory.display_path(&pki.directory.pem_path(CA_STEM));
     let mut files_by_host: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in &pki.config.nodes {
-        let name = pki.member_subject(CertificateSubject::Node(node.id))?.file_stem();
+        let stem = pki.member_subject(CertificateSubject::Node(node.id))?.file_stem();
         let host_files = files_by_host.entry(&node.host).or_insert_with(|| vec![ca_file.clone()]);
-        host_files.push(format!("{name}.pem {name}.key"));
+        host_files.push(format!("{stem}.pem {stem}.key"));
     }
     if files_by_host.len() > 1 {
         let directory = pki.directory.path.display();

@@ -33,11 +33,11 @@ pub(crate) fn run(
 ) -> Result<Exit, CliError> {
     // This process will hold private keys, even that of the CA.
     disable_core_dumps();
-    let loaded = context::load_config(global)?;
-    let directory = TlsDirectory::new(loaded.tls(), global.dry_run);
-    let settings = loaded.tls().clone();
-    let gate_files = loaded.gate().certificate_files();
-    let pki = ClusterPki { directory, config: loaded.config, settings, gate_files };
+    let loaded_config = context::load_config(global)?;
+    let directory = TlsDirectory::new(loaded_config.tls(), global.dry_run);
+    let settings = loaded_config.tls().clone();
+    let gate_files = loaded_config.gate().certificate_files();
+    let pki = ClusterPki { directory, config: loaded_config.config, settings, gate_files };
     if matches!(command, TlsCommand::Init { .. }) {
         pki.directory.create()?;
     }
@@ -101,29 +101,29 @@ impl ClusterPki {
         validity: Duration,
     ) -> Result<Vec<CertificateJson>, CliError> {
         let mut issued = Vec::new();
-        for (name, subject) in subjects {
-            let key = self.directory.create_key(name, IfExists::Fail)?;
+        for (stem, subject) in subjects {
+            let key = self.directory.create_key(stem, IfExists::Fail)?;
             let certificate =
                 authority.issue(subject, CertificateSerial::generate(), &key, validity)?;
             self.directory.write_certificates(
-                name,
+                stem,
                 slice::from_ref(&certificate),
                 IfExists::Fail,
             )?;
-            issued.push(CertificateJson::new(name, Some(&certificate), &self.directory));
+            issued.push(CertificateJson::new(stem, Some(&certificate), &self.directory));
         }
         Ok(issued)
     }
 
     /// Reads the certificates in `NAME.pem`, which must exist. The result is never empty.
-    fn require_certificates(&self, name: &str) -> Result<Vec<Certificate>, CliError> {
-        self.directory.read_certificates(name)?.ok_or_else(|| {
-            let names = self.directory.list_stems().unwrap_or_default();
-            let message = format!("{} doesn't exist", self.directory.pem_path(name).display());
-            CliError::usage(message).hint(if names.is_empty() {
+    fn require_certificates(&self, stem: &str) -> Result<Vec<Certificate>, CliError> {
+        self.directory.read_certificates(stem)?.ok_or_else(|| {
+            let stems = self.directory.list_stems().unwrap_or_default();
+            let message = format!("{} doesn't exist", self.directory.pem_path(stem).display());
+            CliError::usage(message).hint(if stems.is_empty() {
                 "`raft-ctl tls init` creates certificates".to_owned()
             } else {
-                format!("there are {}; nothing was written", names.join(", "))
+                format!("there are {}; nothing was written", stems.join(", "))
             })
         })
     }

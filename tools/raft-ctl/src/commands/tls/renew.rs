@@ -80,12 +80,12 @@ pub(super) fn run(
 /// both old and new certificates.
 fn renew_authority(validity: Duration, pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> {
     let directory = &pki.directory;
-    let previous = pki.require_certificates(CA_STEM)?;
+    let previous_cas = pki.require_certificates(CA_STEM)?;
     // The current CA must be available, or its certificates can't be revoked any more.
     directory.load_authority()?;
     let authority =
         CertificateAuthority::create(&pki.config.cluster.name, generate_key()?, validity)?;
-    let bundle: Vec<Certificate> = [vec![authority.certificate.clone()], previous].concat();
+    let bundle: Vec<Certificate> = [vec![authority.certificate.clone()], previous_cas].concat();
     // Write ca.pem first, so that the previous key still matches it until the key is replaced too.
     directory.write_certificates(CA_STEM, &bundle, IfExists::Replace)?;
     directory.replace_key(CA_STEM, authority.key())?;

@@ -50,26 +50,26 @@ pub(super) fn run(names: &[String], pki: &ClusterPki, out: &mut Output) -> Resul
 /// Removes every CA except the current one from ca.pem.
 fn revoke_previous_authorities(pki: &ClusterPki, out: &mut Output) -> Result<(), CliError> {
     let directory = &pki.directory;
-    let authority = directory.load_authority()?.certificate;
+    let ca_certificate = directory.load_authority()?.certificate;
     if directory.read_certificates(CA_STEM)?.is_some_and(|bundle| bundle.len() == 1) {
         return Err(CliError::usage("ca.pem has only one CA")
             .hint("`raft-ctl tls renew ca` creates the next one; nothing was written"));
     }
-    let mut outdated = Vec::new();
-    for name in directory.list_stems()? {
-        let chain = directory.read_certificates(&name)?;
-        if name != CA_STEM && chain.is_some_and(|chain| !chain[0].is_signed_by(&authority)) {
-            outdated.push(name);
+    let mut outdated_stems = Vec::new();
+    for stem in directory.list_stems()? {
+        let chain = directory.read_certificates(&stem)?;
+        if stem != CA_STEM && chain.is_some_and(|chain| !chain[0].is_signed_by(&ca_certificate)) {
+            outdated_stems.push(stem);
         }
     }
-    if !outdated.is_empty() {
-        let message = format!("{} would no longer be accepted", outdated.join(", "));
+    if !outdated_stems.is_empty() {
+        let message = format!("{} would no longer be accepted", outdated_stems.join(", "));
         return Err(CliError::usage(message).hint(format!(
             "run `raft-ctl tls renew {}` and copy the new certificates first; nothing was written",
-            outdated.join(" ")
+            outdated_stems.join(" ")
         )));
     }
-    directory.write_certificates(CA_STEM, slice::from_ref(&authority), IfExists::Replace)?;
+    directory.write_certificates(CA_STEM, slice::from_ref(&ca_certificate), IfExists::Replace)?;
     if out.is_json() {
         let names = &[CA_STEM.to_owned()];
         let revoked = directory.read_revocations()?.unwrap_or_default().revoked_count();

@@ -3,7 +3,7 @@
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{BAD, Output, Table, VERSION};
+use raft_ctl_core::output::{BAD, JSON_VERSION, Output, Table};
 use serde::Serialize;
 
 use super::ClusterPki;
@@ -27,7 +27,7 @@ pub(super) fn run(pki: &ClusterPki, out: &mut Output) -> Result<Exit, CliError> 
     let all_valid = rows.iter().all(|row| row.problems.is_empty());
     if out.is_json() {
         let directory = directory.path.display().to_string();
-        out.print_json(&CertificateListJson { v: VERSION, directory, certificates: &rows })?;
+        out.print_json(&CertificateListJson { v: JSON_VERSION, directory, certificates: &rows })?;
     } else {
         print_table(&rows, out)?;
     }

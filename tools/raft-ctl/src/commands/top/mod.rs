@@ -23,7 +23,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn run(args: &TopArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     if args.once {
         let previous = ClusterSample::collect(context);
-        previous.nodes.require_reachable()?;
+        previous.status.require_reachable()?;
         out.sleep(REFRESH_INTERVAL)?;
         print_load(
             &ClusterLoad::between(Some(&previous), &ClusterSample::collect(context)),
@@ -43,13 +43,13 @@ pub(crate) fn run(args: &TopArgs, context: &Context, out: &mut Output) -> Result
         let start = Instant::now();
         let sample = ClusterSample::collect(context);
         let load = ClusterLoad::between(previous.as_ref(), &sample);
-        let rows = out.refresh_size();
+        let max_rows = out.refresh_size();
         if terminal.is_some() {
             out.clear_screen()?;
         } else if previous.is_some() && !out.is_json() {
             out.print_line("")?;
         }
-        print_load(&load, rows, out)?;
+        print_load(&load, max_rows, out)?;
         previous = Some(sample);
         let remaining = REFRESH_INTERVAL.saturating_sub(start.elapsed());
         match &mut terminal {
@@ -64,9 +64,11 @@ pub(crate) fn run(args: &TopArgs, context: &Context, out: &mut Output) -> Result
     }
 }
 
-fn print_load(load: &ClusterLoad<'_>, rows: usize, out: &mut Output) -> Result<(), CliError> {
+fn print_load(load: &ClusterLoad<'_>, max_rows: usize, out: &mut Output) -> Result<(), CliError> {
     if out.is_json() {
         return out.print_json(load);
     }
-    screen::render(load, out.width(), rows).into_iter().try_for_each(|line| out.print_line(line))
+    screen::render(load, out.width(), max_rows)
+        .into_iter()
+        .try_for_each(|line| out.print_line(line))
 }

@@ -8,7 +8,7 @@ use raft_client::ClientError;
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose::short_reason;
-use raft_ctl_core::output::{Seconds, VERSION};
+use raft_ctl_core::output::{JSON_VERSION, Seconds};
 use raft_model::NodeId;
 use raft_wire::AdminRequest;
 use serde::Serialize;
@@ -21,18 +21,18 @@ pub(crate) struct ClusterSample {
     status_requested_at: Instant,
     /// Later than `status_requested_at` if a node doesn't respond to the status request.
     load_requested_at: Instant,
-    pub(in crate::commands) nodes: ClusterStatus,
+    pub(in crate::commands) status: ClusterStatus,
     /// Each node's report, in the order of `nodes`. `None` if the node is down.
     reports: Vec<Option<Result<LoadReport, ClientError>>>,
 }
 
 /// The `name=value` pairs of one section of a report.
-type Fields = BTreeMap<String, String>;
+type ReportSection = BTreeMap<String, String>;
 
 /// The counters of a node and of each of its clients.
 struct LoadReport {
-    node: Fields,
-    clients: Vec<Fields>,
+    node: ReportSection,
+    clients: Vec<ReportSection>,
 }
 
 impl LoadReport {
@@ -40,32 +40,33 @@ impl LoadReport {
     /// empty line before each client. Later versions may add names.
     fn parse(response: &[u8]) -> LoadReport {
         let text = String::from_utf8_lossy(response);
-        let mut groups = text.split("\n\n").map(|group| -> Fields {
-            let fields = group.lines().filter_map(|line| line.split_once('='));
+        let mut sections = text.split("\n\n").map(|section| -> ReportSection {
+            let fields = section.lines().filter_map(|line| line.split_once('='));
             fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
         });
-        LoadReport { node: groups.next().unwrap_or_default(), clients: groups.collect() }
+        LoadReport { node: sections.next().unwrap_or_default(), clients: sections.collect() }
     }
 }
 
 impl ClusterSample {
     pub(crate) fn collect(context: &Context) -> ClusterSample {
-        let ClusterSample { status_requested_at, load_requested_at, nodes, .. } =
+        let ClusterSample { status_requested_at, load_requested_at, status, .. } =
             ClusterSample::collect_status_only(context);
         let responses =
-            nodes.request_each(context, |client| client.admin_request(&AdminRequest::Clients));
+            status.request_each(context, |client| client.admin_request(&AdminRequest::Clients));
         let parse =
             |response: Result<_, ClientError>| response.map(|text: Bytes| LoadReport::parse(&text));
         let reports = responses.into_iter().map(|response| response.map(parse)).collect();
-        ClusterSample { status_requested_at, load_requested_at, nodes, reports }
+        ClusterSample { status_requested_at, load_requested_at, status, reports }
     }
 
     /// Requests only the status, which needs no permission.
     pub(crate) fn collect_status_only(context: &Context) -> ClusterSample {
         let status_requested_at = Instant::now();
-        let nodes = ClusterStatus::query_with_timeout(context, context.timeout_or(DEFAULT_TIMEOUT));
-        let reports = nodes.nodes.iter().map(|_| None).collect();
-        ClusterSample { status_requested_at, load_requested_at: Instant::now(), nodes, reports }
+        let status =
+            ClusterStatus::query_with_timeout(context, context.timeout_or(DEFAULT_TIMEOUT));
+        let reports = status.nodes.iter().map(|_| None).collect();
+        ClusterSample { status_requested_at, load_requested_at: Instant::now(), status, reports }
     }
 
     /// Returns the errors of the nodes that are up but failed to report their load.
@@ -75,7 +76,7 @@ impl ClusterSample {
 
     fn nodes_with_reports(&self) -> impl Iterator<Item = (&QueriedNode, Option<&LoadReport>)> {
         let reports = self.reports.iter().map(|result| result.as_ref()?.as_ref().ok());
-        self.nodes.nodes.iter().zip(reports)
+        self.status.nodes.iter().zip(reports)
     }
 
     fn report_for(&self, id: Option<NodeId>) -> Option<&LoadReport> {
@@ -146,7 +147,7 @@ impl ClusterLoad<'_> {
         });
         let mut nodes = Vec::new();
         let mut clients = Vec::new();
-        let leader = current.nodes.leader().map(|leader| leader.node.id);
+        let leader = current.status.leader().map(|leader| leader.node.id);
         // The leader keeps a heartbeat counter for each peer.
         let heartbeat_rate = |node: &QueriedNode| {
             let baseline =
@@ -159,11 +160,12 @@ impl ClusterLoad<'_> {
                 previous: previous_report.map(|previous_report| &previous_report.node),
                 elapsed_seconds,
             };
-            let load = node_load(&current.nodes, node, report.map(|report| &report.node), baseline);
+            let load =
+                node_load(&current.status, node, report.map(|report| &report.node), baseline);
             nodes.push(NodeLoad { heartbeats_per_second: heartbeat_rate(node), ..load });
             for fields in report.iter().flat_map(|report| &report.clients) {
                 let is_same_client =
-                    |other: &&Fields| other.get("address") == fields.get("address");
+                    |other: &&ReportSection| other.get("address") == fields.get("address");
                 let previous = previous_report.and_then(|previous_report| {
                     previous_report.clients.iter().find(is_same_client)
                 });
@@ -177,14 +179,14 @@ impl ClusterLoad<'_> {
         });
         let commit_rate = previous.and_then(|previous| {
             let new_entries =
-                current.nodes.commit_index()?.0.saturating_sub(previous.nodes.commit_index()?.0);
+                current.status.commit_index()?.0.saturating_sub(previous.status.commit_index()?.0);
             Some(
                 new_entries as f64
                     / (current.status_requested_at - previous.status_requested_at).as_secs_f64(),
             )
         });
         ClusterLoad {
-            v: VERSION,
+            v: JSON_VERSION,
             leader: leader.map(NodeId::number),
             commits_per_second: commit_rate,
             nodes,
@@ -198,48 +200,48 @@ impl ClusterLoad<'_> {
 /// The previous counter values, and the time since they were sampled.
 #[derive(Clone, Copy)]
 struct Baseline<'a> {
-    previous: Option<&'a Fields>,
+    previous: Option<&'a ReportSection>,
     elapsed_seconds: f64,
 }
 
 impl Baseline<'_> {
     /// Returns a counter's increase per second, or `None` if it was reset, for example by a node
     /// restart.
-    fn rate(self, current: &Fields, name: &str) -> Option<f64> {
+    fn rate(self, current: &ReportSection, name: &str) -> Option<f64> {
         let old = parse_field::<f64>(self.previous?, name)?;
         let new = parse_field::<f64>(current, name)?;
         (new >= old).then_some((new - old) / self.elapsed_seconds)
     }
 }
 
-fn parse_field<T: std::str::FromStr>(fields: &Fields, name: &str) -> Option<T> {
+fn parse_field<T: std::str::FromStr>(fields: &ReportSection, name: &str) -> Option<T> {
     fields.get(name)?.parse().ok()
 }
 
 fn node_load(
-    nodes: &ClusterStatus,
+    cluster: &ClusterStatus,
     node: &QueriedNode,
-    counters: Option<&Fields>,
+    counters: Option<&ReportSection>,
     baseline: Baseline<'_>,
 ) -> NodeLoad {
     let status = node.status();
     let rate = |name| baseline.rate(counters?, name);
     // mean latency = increase in total time / increase in request count
-    let mean = |total_time, requests| {
-        let requests_per_second = rate(requests).filter(|rate| *rate > 0.0)?;
-        Some(rate(total_time)? / requests_per_second)
+    let mean_latency = |time_counter, request_counter| {
+        let requests_per_second = rate(request_counter).filter(|rate| *rate > 0.0)?;
+        Some(rate(time_counter)? / requests_per_second)
     };
     NodeLoad {
         id: node.raw_id(),
         label: node.label().map(str::to_owned),
         up: status.is_some(),
         role: status.map(|status| status.role.name()),
-        behind: status.map(|status| nodes.lag(status).0),
+        behind: status.map(|status| cluster.lag(status).0),
         sync_p99_seconds: status.and_then(|status| status.sync_p99).map(Seconds),
         reads_per_second: rate("reads"),
         writes_per_second: rate("writes"),
-        read_seconds: mean("read_seconds", "reads"),
-        write_seconds: mean("write_seconds", "writes"),
+        read_seconds: mean_latency("read_seconds", "reads"),
+        write_seconds: mean_latency("write_seconds", "writes"),
         heartbeats_per_second: None,
         memory_bytes: counters
             .and_then(|counters| parse_field(counters, "process_resident_memory_bytes")),
@@ -248,7 +250,7 @@ fn node_load(
     }
 }
 
-fn client_load(node: &QueriedNode, fields: &Fields, baseline: Baseline<'_>) -> ClientLoad {
+fn client_load(node: &QueriedNode, fields: &ReportSection, baseline: Baseline<'_>) -> ClientLoad {
     ClientLoad {
         node: node.raw_id(),
         address: fields.get("address").cloned().unwrap_or_default(),
@@ -279,7 +281,8 @@ mod tests {
 
     #[test]
     fn rate_is_none_for_missing_or_reset_counter() {
-        let with_reads = |count: &str| Fields::from([("reads".to_owned(), count.to_owned())]);
+        let with_reads =
+            |count: &str| ReportSection::from([("reads".to_owned(), count.to_owned())]);
         let old = with_reads("10");
         let new = with_reads("40");
         let baseline = Baseline { previous: Some(&old), elapsed_seconds: 2.0 };
@@ -307,7 +310,7 @@ mod tests {
             ClusterSample {
                 status_requested_at: start + Duration::from_secs(status_secs),
                 load_requested_at: start + Duration::from_secs(load_secs),
-                nodes: ClusterStatus { nodes: vec![node] },
+                status: ClusterStatus { nodes: vec![node] },
                 reports: vec![Some(Ok(LoadReport { node: counters, clients: Vec::new() }))],
             }
         };

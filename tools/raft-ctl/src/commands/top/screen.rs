@@ -27,10 +27,10 @@ const OPTIONAL_COLUMNS: &[&str] =
 
 /// Renders at most `max_rows` lines.
 pub(super) fn render(load: &ClusterLoad<'_>, width: usize, max_rows: usize) -> Vec<String> {
-    let nodes = &load.sample.nodes;
-    let issues = health::cluster_issues(nodes);
-    let rate = load.commits_per_second;
-    let mut lines = status::heading_lines(nodes, rate, None, issues.is_empty(), width);
+    let cluster = &load.sample.status;
+    let issues = health::cluster_issues(cluster);
+    let commit_rate = load.commits_per_second;
+    let mut lines = status::heading_lines(cluster, commit_rate, None, issues.is_empty(), width);
     let mut table = Table::new(NODE_COLUMNS);
     for node in &load.nodes {
         let style = match node.role {

@@ -24,29 +24,29 @@ const LEAVE_ALT_SCREEN: &[u8] = b"\x1b[?7h\x1b[?25h\x1b[?1049l";
 /// Controls the terminal of standard input and output, and restores it no matter how the command
 /// exits.
 pub(super) struct TerminalGuard {
-    original: Termios,
+    original_termios: Termios,
 }
 
 impl TerminalGuard {
     pub(super) fn acquire() -> Result<TerminalGuard, CliError> {
-        let original = tcgetattr(io::stdin()).map_err(terminal_error)?;
-        let saved = original.clone();
+        let original_termios = tcgetattr(io::stdin()).map_err(terminal_error)?;
+        let saved = original_termios.clone();
         signals::on_termination(move |_| {
             // Nothing else may be written to the screen after this.
             let _out = restore(&saved);
             process::exit(i32::from(Exit::Success.code()));
         })?;
         let previous_hook = panic::take_hook();
-        let saved = original.clone();
+        let saved = original_termios.clone();
         panic::set_hook(Box::new(move |info| {
             drop(restore(&saved));
             previous_hook(info);
         }));
-        let mut termios = original.clone();
+        let mut termios = original_termios.clone();
         termios.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
         // Disable Ctrl-Z, after which the user's shell would be left on the alternate screen.
         termios.special_codes[SpecialCodeIndex::VSUSP] = 0;
-        let terminal = TerminalGuard { original };
+        let terminal = TerminalGuard { original_termios };
         tcsetattr(io::stdin(), OptionalActions::Now, &termios).map_err(terminal_error)?;
         if output::supports_cursor_movement() {
             let mut out = io::stdout();
@@ -62,8 +62,8 @@ impl TerminalGuard {
         let start = std::time::Instant::now();
         loop {
             let remaining = timeout.saturating_sub(start.elapsed());
-            let input = io::stdin();
-            let mut fds = [PollFd::new(&input, PollFlags::IN)];
+            let stdin = io::stdin();
+            let mut fds = [PollFd::new(&stdin, PollFlags::IN)];
             match poll(&mut fds, Timespec::try_from(remaining).ok().as_ref()) {
                 Ok(0) => return Ok(false),
                 Ok(_) => {}
@@ -71,9 +71,9 @@ impl TerminalGuard {
                 Err(error) => return Err(terminal_error(error)),
             }
             let mut keys = [0; 64];
-            let count = rustix::io::read(&input, &mut keys).map_err(terminal_error)?;
+            let bytes_read = rustix::io::read(&stdin, &mut keys).map_err(terminal_error)?;
             // The terminal may have been closed.
-            if count == 0 || keys[..count].iter().any(|key| b"qQ".contains(key)) {
+            if bytes_read == 0 || keys[..bytes_read].iter().any(|key| b"qQ".contains(key)) {
                 return Ok(true);
             }
         }
@@ -82,7 +82,7 @@ impl TerminalGuard {
 
 impl Drop for TerminalGuard {
     fn drop(&mut self) {
-        drop(restore(&self.original));
+        drop(restore(&self.original_termios));
     }
 }
 

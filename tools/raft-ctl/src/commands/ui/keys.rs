@@ -30,7 +30,7 @@ const MAX_PREFIXES: u32 = 100;
 const MAX_COUNTED_KEYS: u64 = 10_000_000;
 
 /// Prefixes end at these characters, and the UI shows one level of prefixes at a time.
-const SEPARATORS: &[u8] = b"/:";
+const PREFIX_SEPARATORS: &[u8] = b"/:";
 const PREFIX_DEPTH: u32 = 1;
 
 /// How many bytes of a value the list of keys shows as its preview.
@@ -101,7 +101,8 @@ pub(super) fn list_prefixes(
     let mut scanner = KeyScanner::new(context, scan, ScanDetail::MetadataOnly);
     scanner.needs_lengths = true;
     scanner.limit = MAX_COUNTED_KEYS;
-    let mut usage = UsageAggregator::new(prefix.len(), PREFIX_DEPTH, SEPARATORS, MAX_PREFIXES);
+    let mut usage =
+        UsageAggregator::new(prefix.len(), PREFIX_DEPTH, PREFIX_SEPARATORS, MAX_PREFIXES);
     scanner.for_each_page(|page, _| {
         for record in &page.answer.records {
             usage.add(&record.key, du::value_bytes(&record.content));
@@ -112,17 +113,17 @@ pub(super) fn list_prefixes(
         }
         Ok(())
     })?;
-    let largest = usage.finish();
-    let prefixes = largest.prefixes.iter().map(
-        |(prefix, sum)| json!({ "prefix": escape_for_ui(prefix), "keys": sum.keys, "bytes": sum.bytes }),
+    let summary = usage.finish();
+    let prefixes = summary.prefixes.iter().map(
+        |(prefix, totals)| json!({ "prefix": escape_for_ui(prefix), "keys": totals.key_count, "bytes": totals.bytes }),
     );
     Ok(json!({
         "prefix": escape_for_ui(&prefix),
-        "keys": largest.total().keys,
-        "bytes": largest.total().bytes,
+        "keys": summary.total().key_count,
+        "bytes": summary.total().bytes,
         "is_complete": scanner.cursor.is_none(),
         "prefixes": prefixes.collect::<Vec<_>>(),
-        "left_out": largest.omitted_prefixes,
+        "left_out": summary.omitted_prefix_count,
     }))
 }
 
@@ -136,10 +137,10 @@ pub(super) fn list_keys(request: &KeyRequest<'_>, context: &Context) -> Result<V
     scanner.needs_lengths = true;
     scanner.limit = KEYS_PER_PAGE;
     let mut records: Vec<TypedRecord> = Vec::new();
-    let mut age = None;
+    let mut staleness = None;
     scanner.for_each_page(|page, _| {
         records.extend_from_slice(&page.answer.records);
-        age = Staleness::from_response(page, context);
+        staleness = Staleness::from_response(page, context);
         Ok(())
     })?;
     let response = inspect_records(&records, context)?;
@@ -164,7 +165,7 @@ pub(super) fn list_keys(request: &KeyRequest<'_>, context: &Context) -> Result<V
     Ok(json!({
         "keys": rows.collect::<Vec<_>>(),
         "next": scanner.cursor.as_deref().map(escape_for_ui),
-        "stale": age.map(Staleness::describe),
+        "stale": staleness.map(Staleness::describe),
     }))
 }
 
@@ -189,7 +190,7 @@ pub(super) fn get_key(request: &KeyRequest<'_>, context: &Context) -> Result<Val
     };
     Ok(json!({
         "type": type_name(collection),
-        "bytes": collection.map_or(bytes.len() as u64, |collection| collection.bytes),
+        "bytes": collection.map_or(bytes.len() as u64, |collection| collection.memory_bytes),
         "ttl": time_to_live,
         "version": value.version,
         "mod_index": value.mod_index.0,

@@ -28,7 +28,7 @@ use crate::commands::top::sample::{ClusterLoad, ClusterSample, NodeLoad};
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The number of plot points, outages and election steps to keep.
-const MAX_POINTS: usize = 1200;
+const MAX_PLOT_POINTS: usize = 1200;
 const MAX_OUTAGES: usize = 200;
 const MAX_ELECTION_STEPS: usize = 40;
 
@@ -82,7 +82,7 @@ impl LiveState {
 
     /// Returns the latest report, with the points and the timeline that are newer than report
     /// number `last_seen`.
-    pub(super) fn update_since(&self, last_seen: u64) -> Value {
+    pub(super) fn changes_since(&self, last_seen: u64) -> Value {
         let missed_reports = self.report_number.saturating_sub(last_seen);
         let missed_points = usize::try_from(missed_reports).unwrap_or(usize::MAX);
         let first_missed = self.points.len().saturating_sub(missed_points);
@@ -104,7 +104,7 @@ impl LiveState {
     ) {
         self.report_number += 1;
         self.report = report;
-        if self.points.len() == MAX_POINTS {
+        if self.points.len() == MAX_PLOT_POINTS {
             self.points.pop_front();
         }
         self.points.push_back(point);
@@ -144,11 +144,11 @@ struct PermissionDenial {
 impl ClusterMonitor<'_> {
     fn publish_report(&mut self, publisher: &Sender<LiveState>) {
         let sample = self.take_sample();
-        let new_timeline = self.update_timeline(&sample.nodes);
+        let new_timeline = self.update_timeline(&sample.status);
         let load = ClusterLoad::between(self.previous_sample.as_ref(), &sample);
-        let report = self.build_report(&sample.nodes, &load);
+        let report = self.build_report(&sample.status, &load);
         publisher.send_modify(|live| {
-            live.has_quorum = sample.nodes.has_quorum();
+            live.has_quorum = sample.status.has_quorum();
             live.push_report(report, PlotPoint::from_load(&load), new_timeline);
         });
         self.previous_sample = Some(sample);
@@ -170,13 +170,13 @@ impl ClusterMonitor<'_> {
     }
 
     /// Returns `None` if the current timeline should be kept.
-    fn update_timeline(&mut self, nodes: &ClusterStatus) -> Option<EventTimeline> {
-        let is_any_node_up = nodes.live_statuses().next().is_some();
+    fn update_timeline(&mut self, cluster: &ClusterStatus) -> Option<EventTimeline> {
+        let is_any_node_up = cluster.live_statuses().next().is_some();
         if self.denial.is_some() || !is_any_node_up {
             return None;
         }
-        match self.feed.update(nodes, self.context) {
-            Ok(changed) => changed.map(EventTimeline::from_events),
+        match self.feed.update(cluster, self.context) {
+            Ok(changed_events) => changed_events.map(EventTimeline::from_events),
             Err(error) => {
                 let reason = error.message().to_owned();
                 if error.code() == ErrorCode::PermissionDenied {
@@ -190,10 +190,10 @@ impl ClusterMonitor<'_> {
         }
     }
 
-    fn build_report(&self, nodes: &ClusterStatus, load: &ClusterLoad<'_>) -> Value {
-        let health_issues = health::all_issues(nodes, self.context);
+    fn build_report(&self, cluster: &ClusterStatus, load: &ClusterLoad<'_>) -> Value {
+        let health_issues = health::all_issues(cluster, self.context);
         let is_healthy = health_issues.is_empty();
-        let contacts = nodes.live_statuses().map(|status| {
+        let contacts = cluster.live_statuses().map(|status| {
             json!({
                 "id": status.node.id.number(),
                 "leader": status.leader.map(|leader| leader.number()),
@@ -201,26 +201,26 @@ impl ClusterMonitor<'_> {
                 "role_seconds": Seconds(status.role_for),
             })
         });
-        let (voters, voters_up) = nodes.voters();
+        let (voters, voters_up) = cluster.voters();
         json!({
-            "status": status::status_json(nodes, is_healthy),
+            "status": status::status_json(cluster, is_healthy),
             "reasons": health_issues,
             "voters": voters.len(),
             "voters_up": voters_up.len(),
             "contacts": contacts.collect::<Vec<_>>(),
             "load": load.nodes,
-            "archive_age_seconds": backup::archive_age(nodes, self.context).map(Seconds),
+            "archive_age_seconds": backup::archive_age(cluster, self.context).map(Seconds),
             "denial": self.denial.as_ref().map(|denial| &denial.reason),
         })
     }
 }
 
 impl EventTimeline {
-    fn from_events(mut recorded: ClusterEvents) -> EventTimeline {
+    fn from_events(mut cluster_events: ClusterEvents) -> EventTimeline {
         // Outage detection needs each node's events in recorded order, so it runs before the sort.
-        let (outages, remarks) = explain::recent_outages(&recorded, MAX_OUTAGES);
-        recorded.events.sort_by_key(|event| event.time);
-        let steps = events::latest_steps(&recorded.events, MAX_ELECTION_STEPS);
+        let (outages, remarks) = explain::recent_outages(&cluster_events, MAX_OUTAGES);
+        cluster_events.events.sort_by_key(|event| event.time);
+        let steps = events::latest_steps(&cluster_events.events, MAX_ELECTION_STEPS);
         EventTimeline { outages, remarks, steps }
     }
 }

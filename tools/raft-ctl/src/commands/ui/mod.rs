@@ -17,7 +17,7 @@ use raft_ctl_args::UiArgs;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, Output, VERSION};
+use raft_ctl_core::output::{self, JSON_VERSION, Output};
 use raft_ctl_core::signals;
 use serde_json::json;
 use tokio::sync::watch;
@@ -36,8 +36,8 @@ pub(super) fn run(args: &UiArgs, context: Context, out: &mut Output) -> Result<E
     signals::exit_successfully_on_signal()?;
 
     let (ticket_sender, tickets) = channel();
-    let (publisher, live) = watch::channel(LiveState::default());
-    let server = UiServer::new(UiAuthenticator::new(ticket_sender), live, context.clone());
+    let (publisher, live_state) = watch::channel(LiveState::default());
+    let server = UiServer::new(UiAuthenticator::new(ticket_sender), live_state, context.clone());
     server.start(listener).map_err(listen_error)?;
     thread::spawn(move || live::monitor_cluster(&context, &publisher));
 
@@ -59,7 +59,7 @@ pub(super) fn run(args: &UiArgs, context: Context, out: &mut Output) -> Result<E
 
 fn print_link(url: &str, hint: &str, out: &mut Output) -> Result<(), CliError> {
     if out.is_json() {
-        out.print_json(&json!({ "v": VERSION, "url": url }))?;
+        out.print_json(&json!({ "v": JSON_VERSION, "url": url }))?;
     } else {
         output::print_note(hint);
         out.print_line(url)?;

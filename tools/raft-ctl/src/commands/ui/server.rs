@@ -86,7 +86,7 @@ type Response = hyper::Response<Full<Bytes>>;
 pub(super) struct UiServer {
     auth: UiAuthenticator,
     /// The latest report about the cluster, which another thread publishes.
-    live: watch::Receiver<LiveState>,
+    live_state: watch::Receiver<LiveState>,
     context: Context,
     /// Limits the number of requests that read keys concurrently.
     read_permits: Arc<Semaphore>,
@@ -95,12 +95,12 @@ pub(super) struct UiServer {
 impl UiServer {
     pub(super) fn new(
         auth: UiAuthenticator,
-        live: watch::Receiver<LiveState>,
+        live_state: watch::Receiver<LiveState>,
         context: Context,
     ) -> UiServer {
         UiServer {
             auth,
-            live,
+            live_state,
             context,
             read_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)),
         }
@@ -201,9 +201,9 @@ impl UiServer {
     /// its last report.
     async fn next_report(&self, query: &QueryParams) -> Response {
         let last_seen = query.get("after").and_then(|number| number.parse().ok()).unwrap_or(0);
-        let mut receiver = self.live.clone();
-        let report = match receiver.wait_for(|live| live.has_update(last_seen)).await {
-            Ok(live) => Ok(live.update_since(last_seen)),
+        let mut receiver = self.live_state.clone();
+        let report = match receiver.wait_for(|state| state.has_update(last_seen)).await {
+            Ok(state) => Ok(state.changes_since(last_seen)),
             Err(error) => Err(CliError::local_io("the cluster monitor has stopped", error)),
         };
         json_response(report)
@@ -216,7 +216,7 @@ impl UiServer {
             return error_response(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message);
         };
         let context = self.context.clone();
-        let has_quorum = self.live.borrow().has_quorum;
+        let has_quorum = self.live_state.borrow().has_quorum;
         let (sender, receiver) = oneshot::channel();
         task::spawn_blocking(move || {
             // If the browser disconnects, hyper drops this method's future, and with it the

@@ -145,5 +145,5 @@ pub(crate) fn run_on_terminal(
 fn strip_styles(text: &str) -> String {
     let mut parts = text.split("\x1b[");
     let first = parts.next().unwrap().to_owned();
-    parts.fold(first, |plain, expected| plain + expected.split_once('m').unwrap().1)
+    parts.fold(first, |plain, part| plain + part.split_once('m').unwrap().1)
 }

@@ -39,7 +39,7 @@ impl LocalNodeClient {
         client.take_if(|client| client.options().endpoints != endpoints);
         let options = Options { endpoints, fixed: true, ..upstream.client.options().clone() };
         client
-            .get_or_insert_with(|| AsyncClient::from_setup(options.with_auth(&upstream.access)))
+            .get_or_insert_with(|| AsyncClient::from_setup(options.with_auth(&upstream.auth)))
             .clone()
     }
 }
@@ -60,8 +60,8 @@ impl CallContext {
             self.api.members.node_client.for_endpoint(endpoint, &self.api.upstreams.gate_user);
         check_node(&client, leader).await.map_err(|reason| {
             let MemberInfo { id, address, .. } = node;
-            let text = format!("node {id} at {address}, which this gate stands for, {reason}");
-            EtcdError::new(Code::Unavailable, text)
+            let message = format!("node {id} at {address}, which this gate stands for, {reason}");
+            EtcdError::new(Code::Unavailable, message)
         })
     }
 
@@ -76,7 +76,7 @@ impl CallContext {
         {
             return Some(node);
         }
-        let are_local = join_all(nodes.iter().map(|node| is_local(&node.address))).await;
+        let are_local = join_all(nodes.iter().map(|node| is_local_address(&node.address))).await;
         let local_nodes = nodes.iter().zip(are_local).filter(|(_, is_local)| *is_local);
         let local_nodes: Vec<&MemberInfo> = local_nodes.map(|(node, _)| node).collect();
         let mut last_local =
@@ -137,7 +137,7 @@ pub(super) fn node_for_gate<'a>(
 }
 
 /// Whether `host:port` is an address of this host.
-async fn is_local(address: &str) -> bool {
+async fn is_local_address(address: &str) -> bool {
     let Ok(Ok(mut resolved)) = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await else {
         return false;
     };

@@ -39,7 +39,7 @@ const PREFACE_BYTES: usize = 24;
 
 /// A frame begins with its length (3 bytes), its type (1), its flags (1) and its stream (4).
 const FRAME_HEADER_BYTES: usize = 9;
-const LENGTH_BYTES: usize = 3;
+const LENGTH_FIELD_BYTES: usize = 3;
 
 /// Frame types.
 const DATA: u8 = 0;
@@ -50,14 +50,14 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 /// Enough for a frame's header, the longest path of a call, and the beginning of the authority.
-const HEAD_BYTES: usize = 96;
+const FRAME_PREFIX_BYTES: usize = 96;
 
 /// Tracks the frame boundaries in a client's input, however it is split into reads. The preface
 /// counts as one frame, and so does a whole HTTP/1 connection.
 #[derive(Default)]
 pub(super) struct FrameScanner {
-    /// A copy of the first [`HEAD_BYTES`] of the current frame, as far as they have arrived.
-    head: Vec<u8>,
+    /// A copy of the first [`FRAME_PREFIX_BYTES`] of the current frame, as far as they have arrived.
+    frame_prefix: Vec<u8>,
     /// How many bytes of the current frame have arrived.
     read_bytes: usize,
     /// How many DATA frames have arrived that don't end their stream. This has nothing to do with
@@ -72,20 +72,20 @@ impl FrameScanner {
             // `part` is as much of the input as belongs to the current frame.
             let remaining = self.frame_len() - self.read_bytes;
             let (part, rest) = input.split_at_mut(remaining.min(input.len()));
-            let copy_len = part.len().min(HEAD_BYTES - self.head.len());
-            self.head.extend_from_slice(&part[..copy_len]);
+            let copy_len = part.len().min(FRAME_PREFIX_BYTES - self.frame_prefix.len());
+            self.frame_prefix.extend_from_slice(&part[..copy_len]);
             // The name byte can be changed only if it is in this part, because the library has
             // already read the earlier parts.
-            if let Some(frame_offset) = find_malformed_authority(&self.head)
+            if let Some(frame_offset) = find_malformed_authority(&self.frame_prefix)
                 && let Some(part_offset) = frame_offset.checked_sub(self.read_bytes)
-                && let Some(name) = part.get_mut(part_offset)
+                && let Some(name_byte) = part.get_mut(part_offset)
             {
-                *name = HOST;
+                *name_byte = HOST;
             }
             self.read_bytes += part.len();
             if self.read_bytes == self.frame_len() {
-                self.streamed_data_frames += usize::from(is_streamed_data(&self.head));
-                self.head.clear();
+                self.streamed_data_frames += usize::from(is_streamed_data(&self.frame_prefix));
+                self.frame_prefix.clear();
                 self.read_bytes = 0;
             }
             input = rest;
@@ -94,22 +94,22 @@ impl FrameScanner {
 
     /// The length of the current frame, or of its length field while that is incomplete.
     fn frame_len(&self) -> usize {
-        match self.head[..] {
+        match self.frame_prefix[..] {
             [b'P', b'R', b'I', ..] => PREFACE_BYTES,
             // The length has three bytes, but the gate allows no frame that needs the first.
             [0, high, low, ..] => FRAME_HEADER_BYTES + usize::from(u16::from_be_bytes([high, low])),
             // Otherwise this is HTTP/1, which has no frames.
             [_, _, _, ..] => usize::MAX,
-            _ => LENGTH_BYTES,
+            _ => LENGTH_FIELD_BYTES,
         }
     }
 }
 
-fn is_streamed_data(head: &[u8]) -> bool {
-    matches!(head, [0, _, _, DATA, flags, ..] if flags & END_STREAM == 0)
+fn is_streamed_data(frame_prefix: &[u8]) -> bool {
+    matches!(frame_prefix, [0, _, _, DATA, flags, ..] if flags & END_STREAM == 0)
 }
 
-/// The offset of the authority's first byte in a frame that begins with `head`, if it must be renamed.
+/// The offset of the authority's first byte in a frame that begins with `frame_prefix`, if it must be renamed.
 ///
 /// Only a request as Go sends it is recognised: a HEADERS frame without padding or priority, with the
 /// method `POST`, the scheme, the path and the authority in this order.
@@ -117,9 +117,9 @@ fn is_streamed_data(head: &[u8]) -> bool {
 /// If too little of the value has arrived to decide, it counts as malformed, since the name can't
 /// be changed later. Renaming a valid authority does no harm: no pseudo-header follows it, so the
 /// order stays valid.
-fn find_malformed_authority(head: &[u8]) -> Option<usize> {
+fn find_malformed_authority(frame_prefix: &[u8]) -> Option<usize> {
     let ([0, _, _, HEADERS, flags, ..], headers) =
-        head.split_first_chunk::<FRAME_HEADER_BYTES>()?
+        frame_prefix.split_first_chunk::<FRAME_HEADER_BYTES>()?
     else {
         return None;
     };
@@ -139,7 +139,7 @@ fn find_malformed_authority(head: &[u8]) -> Option<usize> {
     let [AUTHORITY, from_length @ ..] = from_authority else { return None };
     let value = skip_integer(from_length);
     let may_start_with = |prefix: &&[u8]| value.starts_with(prefix) || prefix.starts_with(value);
-    MALFORMED_PREFIXES.iter().any(may_start_with).then(|| head.len() - from_authority.len())
+    MALFORMED_PREFIXES.iter().any(may_start_with).then(|| frame_prefix.len() - from_authority.len())
 }
 
 /// Skips an HPACK integer (an index or a length) of one or two bytes.

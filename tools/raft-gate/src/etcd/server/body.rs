@@ -109,15 +109,17 @@ async fn queue_chunks(
     sender: &mpsc::UnboundedSender<Result<BodyChunk, EtcdError>>,
 ) -> Result<(), EtcdError> {
     let stream_quota = Quota::new(MAX_STREAM_BYTES);
-    while let Some(first) = next_frame(&mut body).await? {
-        let bytes = coalesce_frames(&first, &mut body)?;
+    while let Some(first_frame) = next_frame(&mut body).await? {
+        let bytes = coalesce_frames(&first_frame, &mut body)?;
         // A frame would keep the connection's whole buffer alive while this task waits.
-        drop(first);
-        let cost = bytes.len() + size_of::<BodyChunk>();
+        drop(first_frame);
+        let memory_bytes = bytes.len() + size_of::<BodyChunk>();
         // A send fails only when the call has ended, which ends this task, too.
         let send =
             |reservation| drop(sender.send(Ok(BodyChunk { bytes, _reservation: reservation })));
-        let permits = stream_quota.try_acquire_many(cost).zip(gate_quota.try_acquire_many(cost));
+        let permits = stream_quota
+            .try_acquire_many(memory_bytes)
+            .zip(gate_quota.try_acquire_many(memory_bytes));
         if let Some((stream_permit, gate_permit)) = permits {
             send(Reservation::Granted { _stream_permit: stream_permit, _gate_permit: gate_permit });
         } else {

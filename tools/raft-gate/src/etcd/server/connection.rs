@@ -204,7 +204,8 @@ async fn serve_requests(
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let hides_eof = Arc::clone(&socket.hides_eof);
     let service = service_fn(|request: hyper::Request<_>| {
-        let is_probe = request.method() != Method::POST && request.version() < Version::HTTP_2;
+        let is_health_probe =
+            request.method() != Method::POST && request.version() < Version::HTTP_2;
         let deadline = deadline::from_headers(request.headers());
         let mut response = routes::handle_request(conn, request);
         if let Some(deadline) = deadline {
@@ -214,7 +215,7 @@ async fn serve_requests(
         // hyper drops a request when the client half-closes the connection. But a health probe such
         // as `nc` does that and still waits for its response. So the socket hides the EOF until the
         // response is ready.
-        if is_probe {
+        if is_health_probe {
             hides_eof.store(true, Ordering::Relaxed);
             response = reveal_eof_after(response, Arc::clone(&hides_eof)).boxed();
         }

@@ -23,7 +23,7 @@ use super::responder::{self, HttpResponse, grpc_error};
 use crate::etcd::metrics::EtcdMetrics;
 
 /// The maximum number of digits that gRPC allows in a timeout.
-const MAX_DIGITS: usize = 8;
+const MAX_TIMEOUT_DIGITS: usize = 8;
 
 /// The deadline of a call that has just arrived. A malformed timeout counts as none.
 pub(super) fn from_headers(headers: &HeaderMap) -> Option<Instant> {
@@ -38,7 +38,7 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Option<Instant> {
 /// Parses a number followed by a unit, such as `500m` for half a second.
 fn parse_timeout(timeout: &[u8]) -> Option<Duration> {
     let (unit, digits) = timeout.split_last()?;
-    if digits.len() > MAX_DIGITS || !digits.iter().all(u8::is_ascii_digit) {
+    if digits.len() > MAX_TIMEOUT_DIGITS || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
     let count: u32 = str::from_utf8(digits).ok()?.parse().ok()?;

@@ -22,10 +22,10 @@ const UNCOMPRESSED: u8 = 0;
 
 /// The length of the first message with its prefix, if all of it has arrived.
 pub(super) fn first_message_len(bytes: &[u8]) -> Result<Option<usize>, EtcdError> {
-    let Some(&[is_compressed, ref length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
+    let Some(&[compression_flag, ref length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
-    if is_compressed != UNCOMPRESSED {
+    if compression_flag != UNCOMPRESSED {
         return Err(EtcdError::new(
             Code::Unimplemented,
             "raft-gate doesn't read compressed requests",
@@ -76,10 +76,10 @@ pub(super) fn status_trailers(error: Option<&EtcdError>) -> HeaderMap {
     let code = error.map_or(ok, |error| (error.code as i32).into());
     trailers.insert(const { HeaderName::from_static("grpc-status") }, code);
     if let Some(error) = error {
-        let text = percent_encode(&error.message)
+        let message = percent_encode(&error.message)
             .try_into()
             .expect("percent-encoded text is printable ASCII");
-        trailers.insert("grpc-message", text);
+        trailers.insert("grpc-message", message);
     }
     trailers
 }

@@ -59,8 +59,8 @@ pub(super) fn decode<Q: JsonCodec>(bytes: &[u8], limit: TxnLimit) -> Result<Opti
     // An empty object takes two bytes here, and hundreds in memory. Keys and values don't count, since
     // base64 has no braces.
     if memchr::memchr_iter(b'{', bytes).count() > limit.max_submessages() {
-        let text = format!("a request has at most {} objects", limit.max_submessages());
-        return Err(EtcdError::new(Code::InvalidArgument, text));
+        let message = format!("a request has at most {} objects", limit.max_submessages());
+        return Err(EtcdError::new(Code::InvalidArgument, message));
     }
     for value in serde_json::Deserializer::from_slice(bytes).into_iter::<Nullable<Q>>() {
         // A `null` is skipped.
@@ -111,18 +111,18 @@ pub(super) fn http_status(error: &EtcdError) -> StatusCode {
 /// Encodes the body of an error response.
 pub(super) fn encode_error(error: &EtcdError) -> Vec<u8> {
     // As a JSON value, the text is formatted with quotes and escapes.
-    let text = Value::from(&*error.message);
+    let message = Value::from(&*error.message);
     let code = grpc_code(error) as i32;
-    format!(r#"{{"error":{text},"message":{text},"code":{code}}}"#).into()
+    format!(r#"{{"error":{message},"message":{message},"code":{code}}}"#).into()
 }
 
 /// Encodes the last message of a failed stream. etcd uses different fields here than in
 /// [`encode_error`].
 pub(super) fn encode_streamed_error(error: &EtcdError) -> Vec<u8> {
-    let text = Value::from(&*error.message);
+    let message = Value::from(&*error.message);
     let code = grpc_code(error) as i32;
     let http_code = http_status(error).as_u16();
     let reason = http_status(error).canonical_reason().unwrap_or_default();
     let codes = format!(r#""grpc_code":{code},"http_code":{http_code}"#);
-    format!(r#"{{"error":{{{codes},"message":{text},"http_status":"{reason}"}}}}"#).into()
+    format!(r#"{{"error":{{{codes},"message":{message},"http_status":"{reason}"}}}}"#).into()
 }

@@ -97,14 +97,14 @@ impl RequestReader {
         if self.protocol == Protocol::Grpc {
             self.body = self.body.read_ahead(&self.conn.shared.read_ahead_memory);
         }
-        let next = |reader: Option<RequestReader>| async move {
+        let read_next = |reader: Option<RequestReader>| async move {
             let mut reader = reader?;
             let request = reader.next_message().await.transpose()?;
             // An error is the last item.
-            let rest = request.is_ok().then_some(reader);
-            Some((request, rest))
+            let next_state = request.is_ok().then_some(reader);
+            Some((request, next_state))
         };
-        stream::unfold(Some(self), next).fuse().boxed()
+        stream::unfold(Some(self), read_next).fuse().boxed()
     }
 
     /// Reads the next message of a stream. No time limit applies until the client starts the

@@ -81,7 +81,7 @@ impl Responder {
             return self.plain(json::CONTENT_TYPE, result.map(|result| json::encode(&result)));
         }
         let message = result.and_then(|result| {
-            self.track(grpc::encode(&result), ClientConnection::start_time_limit)
+            self.track_bytes(grpc::encode(&result), ClientConnection::start_time_limit)
         });
         self.grpc_message(message.map(|bytes| [bytes]))
     }
@@ -95,25 +95,26 @@ impl Responder {
         }
         // JSON needs the complete response. So does gRPC while slow clients hold all streaming
         // permits.
-        match self.buffer_range(&mut range).await {
+        match self.read_range_to_end(&mut range).await {
             Ok(()) => self.buffered_range(range),
             Err(error) => self.error(&error),
         }
     }
 
     /// Reads the rest of a range into memory, if the budget allows it.
-    async fn buffer_range(&self, range: &mut EncodedRange) -> Result<(), EtcdError> {
+    async fn read_range_to_end(&self, range: &mut EncodedRange) -> Result<(), EtcdError> {
         if range.payload_len() > MAX_BUFFERED_RANGE_BYTES {
             // When the client retries, a streaming permit may be available.
             if self.protocol == Protocol::Grpc {
                 return Err(TIMED_OUT);
             }
-            let mebibytes = MAX_BUFFERED_RANGE_BYTES >> 20;
-            let text =
-                format!("a JSON response can have at most {mebibytes} MiB: use limit, or gRPC");
-            return Err(EtcdError::new(Code::ResourceExhausted, text));
+            let max_mib = MAX_BUFFERED_RANGE_BYTES >> 20;
+            let message =
+                format!("a JSON response can have at most {max_mib} MiB: use limit, or gRPC");
+            return Err(EtcdError::new(Code::ResourceExhausted, message));
         }
-        let _memory = self.conn.shared.reserve_memory(range.payload_len()).ok_or(TIMED_OUT)?;
+        let _memory_permit =
+            self.conn.shared.reserve_memory(range.payload_len()).ok_or(TIMED_OUT)?;
         range.read_to_end().await.map_err(|_| TIMED_OUT)
     }
 
@@ -165,11 +166,11 @@ impl Responder {
         // `payload` is a slice of a buffer that it shares with other responses from the node. A
         // small payload is copied, so that it doesn't keep that whole buffer alive.
         if payload.len() <= MAX_SMALL_MESSAGE_BYTES {
-            let message =
-                self.track([&prefix[..], &payload].concat(), ClientConnection::start_time_limit);
+            let message = self
+                .track_bytes([&prefix[..], &payload].concat(), ClientConnection::start_time_limit);
             return self.grpc_message(message.map(|bytes| [bytes]));
         }
-        let payload = self.track(payload, ClientConnection::start_time_limit);
+        let payload = self.track_bytes(payload, ClientConnection::start_time_limit);
         self.grpc_message(payload.map(|payload| [prefix.into(), payload]))
     }
 
@@ -192,7 +193,7 @@ impl Responder {
         content_type: &'static str,
         body: Result<Vec<u8>, EtcdError>,
     ) -> HttpResponse {
-        match body.and_then(|body| self.track(body, ClientConnection::start_time_limit)) {
+        match body.and_then(|body| self.track_bytes(body, ClientConnection::start_time_limit)) {
             Ok(bytes) => build_response(content_type, Full::new(bytes).boxed_unsync()),
             Err(error) => self.error(&error),
         }
@@ -229,11 +230,11 @@ impl Responder {
         mut messages: MessageStream<A>,
     ) -> MessageStream<A> {
         let mut shutdown = self.conn.shared.shutdown_signal().boxed().fuse();
-        let next = stream::poll_fn(move |context| match shutdown.poll_unpin(context) {
+        let forwarded = stream::poll_fn(move |context| match shutdown.poll_unpin(context) {
             Poll::Ready(()) => Poll::Ready(Some(Err(STOPPED))),
             Poll::Pending => messages.poll_next_unpin(context),
         });
-        next.boxed()
+        forwarded.boxed()
     }
 
     /// Responds with a stream of messages, up to the first error. Each message gets its own frame,
@@ -269,10 +270,10 @@ impl Responder {
         match self.protocol {
             // An exceeded time limit closes the connection, which a gRPC stream shares with other calls.
             Protocol::Grpc => {
-                self.track(grpc::encode(message), ClientConnection::start_lenient_time_limit)
+                self.track_bytes(grpc::encode(message), ClientConnection::start_lenient_time_limit)
             }
             Protocol::Json => {
-                self.track(json::encode_streamed(message), ClientConnection::start_time_limit)
+                self.track_bytes(json::encode_streamed(message), ClientConnection::start_time_limit)
             }
         }
     }
@@ -294,16 +295,16 @@ impl Responder {
 
     /// Wraps bytes for hyper. Until they are sent, they count against the gate's memory, and the client's time
     /// limit runs.
-    fn track(
+    fn track_bytes(
         &self,
         bytes: impl AsRef<[u8]> + Send + 'static,
         start_time_limit: StartTimeLimit,
     ) -> Result<Bytes, EtcdError> {
         // The call has been executed, and `BUSY` would imply that it had no effect. `TIMED_OUT`
         // leaves the outcome open.
-        let memory = self.conn.shared.reserve_memory(bytes.as_ref().len()).ok_or(TIMED_OUT)?;
+        let permit = self.conn.shared.reserve_memory(bytes.as_ref().len()).ok_or(TIMED_OUT)?;
         let time_limit = start_time_limit(&self.conn);
-        let guard = SendGuard { _permit: memory, _time_limit: time_limit };
+        let guard = SendGuard { _permit: permit, _time_limit: time_limit };
         Ok(Bytes::from_owner(TrackedBytes { bytes, _guard: guard }))
     }
 

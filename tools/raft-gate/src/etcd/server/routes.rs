@@ -42,7 +42,7 @@ use crate::metrics::format_prometheus;
 const JSON_PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 /// The keepalives in a JSON body up to this length get a single combined response.
-const SHORT_BODY_BYTES: u64 = 16 << 10;
+const MAX_SHORT_BODY_BYTES: u64 = 16 << 10;
 
 /// A call's context, with its receiving and sending halves.
 struct CallParts {
@@ -155,9 +155,9 @@ pub(super) fn handle_request(
     let requests = RequestReader::new(Arc::clone(conn), protocol, body, expects_continue);
     // The call holds its headers while it is open, so they count towards its memory.
     let header_bytes: usize = head.headers.values().map(HeaderValue::len).sum();
-    let bytes = CALL_OVERHEAD_BYTES + header_bytes + head.uri.host().map_or(0, str::len);
+    let call_bytes = CALL_OVERHEAD_BYTES + header_bytes + head.uri.host().map_or(0, str::len);
     let permit =
-        if conn.is_rejected { None } else { conn.shared.call_memory.try_acquire_many(bytes) };
+        if conn.is_rejected { None } else { conn.shared.call_memory.try_acquire_many(call_bytes) };
     let call = build_call_context(conn, &head, protocol);
     let responder = Responder { conn: Arc::clone(conn), user: call.user.clone(), protocol, permit };
     let route = find_route(&head, protocol);
@@ -205,7 +205,7 @@ fn unsupported_error(path: &str, name: Option<&str>) -> EtcdError {
     let name = name.filter(|name| api_handler(name).is_none()).unwrap_or_default();
     let name = name.trim_start_matches("/etcdserverpb.");
     let has_prefix = |prefix: &&str| name.starts_with(prefix);
-    let text =
+    let message =
         match UNSUPPORTED_CALLS.iter().find(|(grpc, json, _)| has_prefix(grpc) || has_prefix(json))
         {
             Some((_, _, hint)) => format!("raft-gate doesn't serve {path:.200}: {hint}"),
@@ -214,7 +214,7 @@ fn unsupported_error(path: &str, name: Option<&str>) -> EtcdError {
                  serves"
             ),
         };
-    EtcdError::new(code, text)
+    EtcdError::new(code, message)
 }
 
 /// Reads the client's identity and options from the headers. In JSON, gRPC metadata has the prefix
@@ -274,14 +274,15 @@ async fn abort_on_shutdown<A>(
 fn page_handler(path: &str) -> Option<Handler> {
     Some(match path {
         "/version" => |CallParts { responder, .. }| {
-            let (minor, _) = ETCD_VERSION.rsplit_once('.').unwrap_or_default();
-            let body = format!(r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{minor}.0"}}"#);
+            let (major_minor, _) = ETCD_VERSION.rsplit_once('.').unwrap_or_default();
+            let body =
+                format!(r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{major_minor}.0"}}"#);
             Box::pin(async { responder.plain(json::CONTENT_TYPE, Ok(body.into())) })
         },
         "/metrics" => |CallParts { call, responder, .. }| {
             let metrics = [
                 &responder.conn.shared.metrics.collect()[..],
-                &[call.api.cluster.health.metric()],
+                &[call.api.cluster.health.writable_metric()],
                 &audit::metrics(),
                 &certificate_metrics(),
             ]
@@ -351,7 +352,7 @@ async fn handle_snapshot(CallParts { call, mut requests, responder }: CallParts)
 }
 
 async fn handle_keep_alive(CallParts { call, requests, responder }: CallParts) -> HttpResponse {
-    let is_short = requests.content_length().is_some_and(|length| length <= SHORT_BODY_BYTES);
+    let is_short = requests.content_length().is_some_and(|length| length <= MAX_SHORT_BODY_BYTES);
     let messages = call.lease_keep_alive(requests.into_messages());
     if responder.protocol == Protocol::Grpc || !is_short {
         return respond_with_stream(responder, messages).await;
@@ -373,11 +374,11 @@ async fn handle_watch(CallParts { call, mut requests, responder }: CallParts) ->
     }
     // In JSON, the response to the first request determines the HTTP status.
     let time_limit = responder.conn.start_time_limit();
-    let first_message = match requests.next_message::<WatchRequest>().await {
-        Ok(Some(first_message)) if first_message.create_request.is_some() => first_message,
+    let first_request = match requests.next_message::<WatchRequest>().await {
+        Ok(Some(first_request)) if first_request.create_request.is_some() => first_request,
         other => {
-            let text = "a request to /v3/watch begins with a create_request";
-            let error = other.err().unwrap_or(EtcdError::new(Code::Unimplemented, text));
+            let message = "a request to /v3/watch begins with a create_request";
+            let error = other.err().unwrap_or(EtcdError::new(Code::Unimplemented, message));
             return reject(requests, responder, error).await;
         }
     };
@@ -387,9 +388,9 @@ async fn handle_watch(CallParts { call, mut requests, responder }: CallParts) ->
     // watch, so the head must wait. Patroni has a start revision and needs the head: it can't
     // abandon a watch until it has received it.
     let has_revision =
-        first_message.create_request.as_ref().is_some_and(|create| create.start_revision != 0);
+        first_request.create_request.as_ref().is_some_and(|create| create.start_revision != 0);
     let may_send_head_early = has_revision && !call.requires_leader;
-    let requests = stream::iter([Ok(first_message)]).chain(requests.into_messages()).boxed();
+    let requests = stream::iter([Ok(first_request)]).chain(requests.into_messages()).boxed();
     let mut messages = call.serve_watches(Protocol::Json, requests, responder.shutdown_error());
     let first_response = if may_send_head_early {
         // After this timeout, the head is sent without the first message.

@@ -84,11 +84,14 @@ impl EtcdSocket {
             (Some(certificate), true) => {
                 let stream = TlsAcceptor::from(certificate.http_config()).accept(stream).await?;
                 let (_, session) = stream.get_ref();
-                let name = certificate.client_name(session);
-                let name = name.map_err(|reason| AcceptError::Tls(TlsError::Refused(reason)))?;
+                let user_name = certificate.client_name(session);
+                let user_name =
+                    user_name.map_err(|reason| AcceptError::Tls(TlsError::Refused(reason)))?;
                 (
                     Box::new(stream),
-                    name.map_or(UserIdentity::Gate, |name| UserIdentity::Certificate(name.into())),
+                    user_name.map_or(UserIdentity::Gate, |user_name| {
+                        UserIdentity::Certificate(user_name.into())
+                    }),
                 )
             }
         };

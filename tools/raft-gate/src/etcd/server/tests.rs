@@ -120,7 +120,9 @@ fn error_messages_are_escaped() {
 
 #[test]
 fn invalid_grpc_prefix_is_rejected_before_message_arrives() {
-    let prefix = |flag, length: usize| [&[flag][..], &(length as u32).to_be_bytes()].concat();
+    let prefix = |compression_flag, length: usize| {
+        [&[compression_flag][..], &(length as u32).to_be_bytes()].concat()
+    };
     assert_eq!(grpc::first_message_len(&prefix(0, 0)), Ok(Some(5)));
     assert_eq!(grpc::first_message_len(&prefix(0, MAX_REQUEST_BYTES)), Ok(None));
     assert_eq!(grpc::first_message_len(&prefix(0, MAX_REQUEST_BYTES + 1)), Err(TOO_LARGE));
@@ -145,8 +147,8 @@ fn txn_strategy() -> impl Strategy<Value = TxnRequest> {
     Just(TxnRequest::default()).prop_recursive(3, 16, 3, move |nested| {
         let nested =
             nested.prop_map(|txn| RequestOp { request_txn: Some(txn), ..Default::default() });
-        let list = || prop::collection::vec(prop_oneof![put.clone(), nested.clone()], 0..3);
-        (prop::collection::vec(compare.clone(), 0..3), list(), list())
+        let operations = || prop::collection::vec(prop_oneof![put.clone(), nested.clone()], 0..3);
+        (prop::collection::vec(compare.clone(), 0..3), operations(), operations())
             .prop_map(|(compare, success, failure)| TxnRequest { compare, success, failure })
     })
 }

@@ -13,7 +13,7 @@ use raft_commands::etcd::{KeySpan, PollRequest};
 use super::key_range::WatchRange;
 
 /// How many different bytes a key can begin with.
-const BYTE_VALUES: usize = 256;
+const BYTE_VALUE_COUNT: usize = 256;
 
 /// The interest in one item that a poll can request: the keys with a given first byte, or previous
 /// values.
@@ -28,7 +28,7 @@ struct PollInterest {
 /// Counts what the watches need, and records what the feed's last shared poll requested.
 pub(super) struct PollCoverage {
     /// Indexed by the first byte of a key.
-    first_bytes: [PollInterest; BYTE_VALUES],
+    first_bytes: [PollInterest; BYTE_VALUE_COUNT],
     previous_values: PollInterest,
     /// Set when a new watch needs something that the last poll didn't request. The next poll clears
     /// it.
@@ -39,7 +39,7 @@ impl Default for PollCoverage {
     fn default() -> PollCoverage {
         let unused = PollInterest::default();
         PollCoverage {
-            first_bytes: [unused; BYTE_VALUES],
+            first_bytes: [unused; BYTE_VALUE_COUNT],
             previous_values: unused,
             has_grown: false,
         }
@@ -92,13 +92,13 @@ impl PollCoverage {
     /// A span for each run of consecutive first bytes.
     fn polled_spans(&self) -> Vec<KeySpan> {
         let is_polled = |byte: &u8| self.first_bytes[usize::from(*byte)].is_polled;
-        let bytes: Vec<u8> = (0..=u8::MAX).filter(is_polled).collect();
+        let polled_bytes: Vec<u8> = (0..=u8::MAX).filter(is_polled).collect();
         let to_span = |run: &[u8]| {
             // A run up to 255 wraps to the `range_end` "\0", which in etcd means "to the last key".
             let end = run[run.len() - 1].wrapping_add(1);
             KeySpan { key: Bytes::from(vec![run[0]]), range_end: Bytes::from(vec![end]) }
         };
-        bytes.chunk_by(|byte, next| byte + 1 == *next).map(to_span).collect()
+        polled_bytes.chunk_by(|byte, next| byte + 1 == *next).map(to_span).collect()
     }
 
     /// The interests to which a watch on these keys contributes.
@@ -107,9 +107,9 @@ impl PollCoverage {
         keys: &WatchRange,
         prev_kv: bool,
     ) -> impl Iterator<Item = &mut PollInterest> {
-        let bytes = keys.first_bytes();
-        let first = usize::from(*bytes.start());
-        let key_interests = self.first_bytes.iter_mut().skip(first).take(bytes.len());
+        let first_bytes = keys.first_bytes();
+        let start = usize::from(*first_bytes.start());
+        let key_interests = self.first_bytes.iter_mut().skip(start).take(first_bytes.len());
         key_interests.chain(prev_kv.then_some(&mut self.previous_values))
     }
 }

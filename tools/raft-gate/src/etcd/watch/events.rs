@@ -17,7 +17,7 @@ use crate::etcd::messages::{Event, KeyValue};
 pub(super) struct SharedEvent {
     pub(super) event: Event,
     /// The event's memory usage.
-    pub(super) bytes: usize,
+    pub(super) memory_bytes: usize,
 }
 
 /// The events of one poll, indexed by key.
@@ -78,13 +78,13 @@ fn deep_copy(event: &Event) -> Arc<SharedEvent> {
         value: Bytes::copy_from_slice(&kv.value),
         ..*kv
     };
-    let bytes = size_of::<SharedEvent>() + event.encoded_len();
+    let memory_bytes = size_of::<SharedEvent>() + event.encoded_len();
     let event = Event {
         r#type: event.r#type,
         kv: event.kv.as_ref().map(copy_kv),
         prev_kv: event.prev_kv.as_ref().map(copy_kv),
     };
-    Arc::new(SharedEvent { event, bytes })
+    Arc::new(SharedEvent { event, memory_bytes })
 }
 
 pub(super) fn event_revision(event: &Event) -> u64 {

@@ -80,8 +80,8 @@ impl WatchRegistry {
         // between.
         let mut feeds = lock(&self.feeds);
         let feed = feeds.entry(call.user.clone()).or_insert_with(|| self.start_feed(call));
-        let stream = lock(feed).open_stream(call.requires_leader);
-        (Arc::clone(feed), stream)
+        let stream_serial = lock(feed).open_stream(call.requires_leader);
+        (Arc::clone(feed), stream_serial)
     }
 
     fn start_feed(&self, call: &CallContext) -> SharedFeed {
@@ -121,10 +121,10 @@ impl CallContext {
         requests: MessageStream<WatchRequest>,
         stop: impl Future<Output = EtcdError> + Send + 'static,
     ) -> MessageStream<WatchResponse> {
-        let (feed, stream) = self.api.watches.open_stream(&self);
-        let request_task = RequestTask::new(self.clone(), protocol, stream);
+        let (feed, stream_serial) = self.api.watches.open_stream(&self);
+        let request_task = RequestTask::new(self.clone(), protocol, stream_serial);
         let task = tokio::spawn(request_task.serve(Arc::clone(&feed), requests, stop));
-        let mut reader = OutboxReader::new(self, protocol, feed, stream, task);
+        let mut reader = OutboxReader::new(self, protocol, feed, stream_serial, task);
         stream::poll_fn(move |context| reader.poll_responses(context)).flatten().boxed()
     }
 }

@@ -123,7 +123,7 @@ impl Backlog {
 pub(super) struct Outbox {
     messages: Vec<WatchMessage>,
     /// The size of `messages`.
-    bytes: usize,
+    queued_bytes: usize,
     /// The size of the messages that the reader took last. They count for the backlog until the reader
     /// polls again, because only by then has it sent them.
     taken_bytes: usize,
@@ -138,7 +138,7 @@ impl Outbox {
     pub(super) fn new(backlog: Arc<Backlog>) -> Outbox {
         Outbox {
             messages: Vec::new(),
-            bytes: 0,
+            queued_bytes: 0,
             taken_bytes: 0,
             backlog,
             reader_waker: None,
@@ -150,15 +150,15 @@ impl Outbox {
         // Clients that don't read can fill the gate's backlog. So that they can't starve the others,
         // that limit doesn't apply to an outbox whose reader is waiting for a message.
         let is_reader_waiting = self.reader_waker.is_some();
-        let is_gate_full = self.backlog.is_full() && !is_reader_waiting;
-        is_gate_full || self.bytes >= self.backlog.max_outbox_bytes
+        let is_backlog_full = self.backlog.is_full() && !is_reader_waiting;
+        is_backlog_full || self.queued_bytes >= self.backlog.max_outbox_bytes
     }
 
     /// Adds the message even if the outbox is full. Callers that push events check
     /// [`Self::is_full`] first.
     pub(super) fn push(&mut self, message: WatchMessage) {
         let bytes = message.memory_bytes();
-        self.bytes += bytes;
+        self.queued_bytes += bytes;
         self.backlog.add(bytes);
         self.messages.push(message);
         wake(&mut self.reader_waker);
@@ -168,7 +168,7 @@ impl Outbox {
     /// of the previous call from the backlog.
     pub(super) fn poll_take(&mut self, waker: &Waker) -> Poll<Vec<WatchMessage>> {
         self.backlog.subtract(self.taken_bytes);
-        self.taken_bytes = take(&mut self.bytes);
+        self.taken_bytes = take(&mut self.queued_bytes);
         wake(&mut self.request_task_waker);
         if self.messages.is_empty() {
             self.reader_waker = Some(waker.clone());
@@ -188,13 +188,13 @@ impl Outbox {
 
 impl Drop for Outbox {
     fn drop(&mut self) {
-        self.backlog.subtract(self.bytes + self.taken_bytes);
+        self.backlog.subtract(self.queued_bytes + self.taken_bytes);
     }
 }
 
 /// Wakes a task if it has registered a waker.
-pub(super) fn wake(task: &mut Option<Waker>) {
-    if let Some(waker) = task.take() {
+pub(super) fn wake(waker_slot: &mut Option<Waker>) {
+    if let Some(waker) = waker_slot.take() {
         waker.wake();
     }
 }
@@ -207,7 +207,9 @@ impl WatchMessage {
     /// The message's memory usage, assuming that no other message shares its events.
     fn memory_bytes(&self) -> usize {
         let event_bytes: usize = match &self.content {
-            MessageContent::Events { events, .. } => events.iter().map(|event| event.bytes).sum(),
+            MessageContent::Events { events, .. } => {
+                events.iter().map(|event| event.memory_bytes).sum()
+            }
             _ => 0,
         };
         size_of::<WatchMessage>() + event_bytes

@@ -38,8 +38,8 @@ pub(super) async fn run_worker(call: CallContext, feed: SharedFeed) {
     // The worker's connection to the cluster. The first poll opens it.
     let client = OnceCell::new();
     let mut jobs = FuturesUnordered::new();
-    let mut linger = interval_at(started_at + LINGER_INTERVAL, LINGER_INTERVAL);
-    linger.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut linger_timer = interval_at(started_at + LINGER_INTERVAL, LINGER_INTERVAL);
+    linger_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     poll_fn(|context| {
         // A result may give the feed new jobs, so this loops until no job has finished. By then the
         // feed, the timer and the running jobs have all registered this task's waker.
@@ -47,7 +47,7 @@ pub(super) async fn run_worker(call: CallContext, feed: SharedFeed) {
             while let Some(job) = lock(&feed).next_job(context.waker()) {
                 jobs.push(run_job(&call, &client, job));
             }
-            let has_ticked = linger.poll_tick(context).is_ready();
+            let has_ticked = linger_timer.poll_tick(context).is_ready();
             // Lingering only saves a reconnection, so an unused worker without a connection exits at once.
             if has_ticked || !client.initialized() {
                 let is_removed = call.api.watches.remove_feed_if_unused(&call.user);

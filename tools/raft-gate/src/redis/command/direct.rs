@@ -87,9 +87,10 @@ impl DirectCommand {
             // Without an option such as `NX`.
             "expire" | "pexpire" | "expireat" | "pexpireat" if args.len() == 2 => {
                 let key = args.next_key()?;
-                let origin = if name.ends_with("at") { TimeBase::UnixEpoch } else { TimeBase::Now };
+                let time_base =
+                    if name.ends_with("at") { TimeBase::UnixEpoch } else { TimeBase::Now };
                 let expiry =
-                    ExpiryArg::from_number(args.next_integer()?, time_unit(name), origin, name)?;
+                    ExpiryArg::from_number(args.next_integer()?, time_unit(name), time_base, name)?;
                 Some(DirectCommand::Expire { key, expiry })
             }
             _ => None,
@@ -131,9 +132,9 @@ impl DirectCommand {
     pub(crate) fn check_value_size(&self, max_bytes: Option<u64>) -> Result<(), ArgError> {
         match (self, max_bytes) {
             (DirectCommand::Set { value, .. }, Some(max)) if value.len() as u64 > max => {
-                let bytes = value.len();
-                let text = format!("the value has {bytes} bytes; MaxValueSize allows {max}");
-                Err(ArgError::Formatted(text))
+                let value_len = value.len();
+                let message = format!("the value has {value_len} bytes; MaxValueSize allows {max}");
+                Err(ArgError::Formatted(message))
             }
             _ => Ok(()),
         }

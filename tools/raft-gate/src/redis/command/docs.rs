@@ -55,8 +55,8 @@ fn command_info(spec: &'static CommandSpec) -> Reply {
     // The positions of the first and the last key among the arguments, and the step between keys.
     // As in Redis, keys whose positions depend on other arguments are omitted, and flagged as
     // `movablekeys`.
-    let (first, last, step) = match spec.keys {
-        KeySpec::Range(first, last, step) => (first, last, step),
+    let (first_key, last_key, step) = match spec.keys {
+        KeySpec::Range(first_key, last_key, step) => (first_key, last_key, step),
         KeySpec::DestinationAndCounted => (1, 1, 1),
         KeySpec::Counted(_) | KeySpec::Streams(_) => (0, 0, 0),
     };
@@ -68,8 +68,8 @@ fn command_info(spec: &'static CommandSpec) -> Reply {
         Reply::bulk(spec.name),
         Reply::Integer(spec.arity.into()),
         Reply::Set(flags),
-        Reply::Integer(first.into()),
-        Reply::Integer(last.into()),
+        Reply::Integer(first_key.into()),
+        Reply::Integer(last_key.into()),
         Reply::Integer(step.into()),
     ])
 }

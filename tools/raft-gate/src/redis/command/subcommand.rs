@@ -22,11 +22,11 @@ const fn spec(
     Subcommand { name, arity, usage, summary }
 }
 
-const PRINT_HELP: &str = "Print this help.";
+const HELP_SUMMARY: &str = "Print this help.";
 
 const SUBCOMMANDS: &[Subcommand] = &[
     spec("acl|whoami", 2, "", "Return the user of the current connection."),
-    spec("acl|help", 2, "", PRINT_HELP),
+    spec("acl|help", 2, "", HELP_SUMMARY),
     spec("client|caching", 3, " (YES|NO)", "Track the keys of the next command, or don't."),
     spec("client|getname", 2, "", "Return the name of the current connection."),
     spec("client|getredir", 2, "", "Return the ID of the connection that gets the invalidations."),
@@ -52,24 +52,24 @@ const SUBCOMMANDS: &[Subcommand] = &[
     ),
     spec("client|trackinginfo", 2, "", "Return the options of the tracking."),
     spec("client|unblock", -3, " <id> [TIMEOUT|ERROR]", "Unblock a connection of this user."),
-    spec("client|help", 2, "", PRINT_HELP),
+    spec("client|help", 2, "", HELP_SUMMARY),
     spec("command|count", 2, "", "Return the number of commands."),
     spec("command|docs", -2, " [<command> ...]", "Return what commands take and do."),
     spec("command|getkeys", -3, " <full-command>", "Return the keys of a command."),
     spec("command|info", -2, " [<command> ...]", "Return details about commands."),
     spec("command|list", 2, "", "Return the names of all commands."),
-    spec("command|help", 2, "", PRINT_HELP),
+    spec("command|help", 2, "", HELP_SUMMARY),
     spec("config|get", -3, " <pattern> [<pattern> ...]", "Return settings that clients look for."),
     spec("config|resetstat", 2, "", "Reset the statistics of this gate."),
     spec("config|set", -4, " <name> <value> [<name> <value> ...]", "Change settings."),
-    spec("config|help", 2, "", PRINT_HELP),
+    spec("config|help", 2, "", HELP_SUMMARY),
     spec("latency|histogram", -2, " [<command> ...]", "Return no histograms."),
     spec("latency|latest", 2, "", "Return no events."),
-    spec("latency|help", 2, "", PRINT_HELP),
+    spec("latency|help", 2, "", HELP_SUMMARY),
     spec("script|exists", -3, " <sha1> [<sha1> ...]", "Return which scripts are cached."),
     spec("script|flush", -2, " [ASYNC|SYNC]", "Remove all scripts."),
     spec("script|load", 3, " <script>", "Cache a script without running it."),
-    spec("script|help", 2, "", PRINT_HELP),
+    spec("script|help", 2, "", HELP_SUMMARY),
     spec("sentinel|ckquorum", 3, " <name>", "Check that the gate reaches a leader."),
     spec(
         "sentinel|get-master-addr-by-name",
@@ -82,11 +82,11 @@ const SUBCOMMANDS: &[Subcommand] = &[
     spec("sentinel|replicas", 3, " <name>", "Return no replicas."),
     spec("sentinel|sentinels", 3, " <name>", "List the other gates, on the Sentinel port."),
     spec("sentinel|slaves", 3, " <name>", "Return no replicas."),
-    spec("sentinel|help", 2, "", PRINT_HELP),
+    spec("sentinel|help", 2, "", HELP_SUMMARY),
     spec("slowlog|get", -2, " [<count>]", "Return the latest slow commands: 10, or all for -1."),
     spec("slowlog|len", 2, "", "Return the number of slow commands."),
     spec("slowlog|reset", 2, "", "Empty the slow log."),
-    spec("slowlog|help", 2, "", PRINT_HELP),
+    spec("slowlog|help", 2, "", HELP_SUMMARY),
 ];
 
 /// The subcommands that the nodes execute. The gate only needs their names for its statistics.

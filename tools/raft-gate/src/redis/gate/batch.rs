@@ -82,7 +82,7 @@ pub(crate) struct Batch {
     /// How many steps were added to `transaction`.
     step_count: usize,
     /// The approximate total size of the commands, scripts and local replies.
-    bytes: usize,
+    total_bytes: usize,
 }
 
 /// One command of a batch: its client, and the source of its reply.
@@ -145,17 +145,17 @@ impl Batch {
     }
 
     /// Whether a command with the given number of steps and bytes still fits.
-    pub(super) const fn has_capacity(&self, steps: usize, bytes: usize) -> bool {
+    pub(super) const fn has_capacity(&self, step_count: usize, bytes: usize) -> bool {
         let is_within_limits =
-            self.items.len() < MAX_BATCH_COMMANDS && self.bytes + bytes <= MAX_BATCH_BYTES;
-        !self.is_closed && self.step_count + steps <= MAX_STEPS && is_within_limits
+            self.items.len() < MAX_BATCH_COMMANDS && self.total_bytes + bytes <= MAX_BATCH_BYTES;
+        !self.is_closed && self.step_count + step_count <= MAX_STEPS && is_within_limits
     }
 
     /// Whether a call of this size still fits.
     pub(super) const fn has_capacity_for_call(&self, bytes: usize) -> bool {
         // Calls add no steps to the transaction.
-        let steps = 0;
-        self.has_capacity(steps, bytes)
+        let step_count = 0;
+        self.has_capacity(step_count, bytes)
     }
 
     /// Whether the batch is still open and within its limits, so that a small command may fit.
@@ -181,18 +181,18 @@ impl Batch {
     pub(super) fn add_steps(&mut self, client: ClientId, source: ReplySource, size: CommandSize) {
         self.items.push(BatchItem { client, source });
         self.step_count += size.steps;
-        self.bytes += size.bytes;
+        self.total_bytes += size.bytes;
     }
 
     /// Adds a call, or a local reply that must follow the replies to the client's earlier commands.
     pub(super) fn add(&mut self, client: ClientId, command: BatchCommand) {
         let source = match command {
             BatchCommand::LocalReply(reply) => {
-                self.bytes += reply.payload_len();
+                self.total_bytes += reply.payload_len();
                 ReplySource::Local(reply)
             }
             BatchCommand::Job(CallJob { call, scripts, continuation }) => {
-                self.bytes += self.call_size(call.encoded_len(), &scripts);
+                self.total_bytes += self.call_size(call.encoded_len(), &scripts);
                 for script in &scripts {
                     let is_new = self.script_digests.insert(script.digest.clone());
                     if is_new {

@@ -103,7 +103,7 @@ impl Client {
 }
 
 impl Gate {
-    /// Blocks a client whose attempt has found nothing. `attempt` holds the attempt's log index and
+    /// Blocks a client whose attempt has found nothing. `attempt_ticket` holds the attempt's log index and
     /// the call's position in that entry. It becomes the client's ticket, unless the client already
     /// has one.
     pub(super) fn block(
@@ -111,20 +111,21 @@ impl Gate {
         id: ClientId,
         mut job: CallJob,
         wait: WaitCondition,
-        attempt: WaitTicket,
+        attempt_ticket: WaitTicket,
     ) {
         let Some(client) = self.client_mut(id) else { return };
         // The arguments are copied, since the originals would keep their receive buffers alive.
-        let copy = |args: &[Bytes]| args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
+        let copy_args =
+            |args: &[Bytes]| args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         // A first attempt leaves elements for the clients that wait already. Later attempts needn't.
         job.call.is_first_attempt = false;
         let args = &mut job.call.commands[0];
         // The leader may have rewritten the command for the next attempt, as for the `$` of `XREAD`.
-        *args = copy(if wait.retry_command.is_empty() { args } else { &wait.retry_command });
+        *args = copy_args(if wait.retry_command.is_empty() { args } else { &wait.retry_command });
         let condition = WakeCondition::for_command(wait.kind, &args[0]);
-        let ticket = client.waiter().map_or(attempt, |waiter| waiter.ticket);
-        let WaitTicket(attempt_index, _) = attempt;
-        let waiter = Waiter { ticket, condition, attempt_index, keys: copy(&wait.keys) };
+        let ticket = client.waiter().map_or(attempt_ticket, |waiter| waiter.ticket);
+        let WaitTicket(attempt_index, _) = attempt_ticket;
+        let waiter = Waiter { ticket, condition, attempt_index, keys: copy_args(&wait.keys) };
         let blocked = client.blocked.get_or_insert_default();
         blocked.waiter = Some(waiter.clone());
         blocked.last_rejection = None;
@@ -199,8 +200,8 @@ impl Gate {
         }
         blocked.job = Some(job);
         client.state = ClientState::Suspended;
-        let earliest = deadline.into_iter().chain(retry_at).min();
-        self.set_timer(id.slot, earliest);
+        let wake_at = deadline.into_iter().chain(retry_at).min();
+        self.set_timer(id.slot, wake_at);
         // Published messages may have been held back during the attempt, and can be sent now.
         self.wake(id);
         true
@@ -293,7 +294,7 @@ impl Gate {
     /// for them. The batch must be known to have had no effect. Returns whether any attempt was
     /// removed.
     pub(crate) fn withdraw_abandoned_attempts(&mut self, batch: &mut Batch) -> bool {
-        let calls_before = batch.calls.calls.len();
+        let old_call_count = batch.calls.calls.len();
         for id in batch.blocking_clients() {
             if self.client_mut(id).is_some_and(|client| !client.has_hung_up) {
                 continue;
@@ -309,7 +310,7 @@ impl Gate {
                 self.end_wait(id, &Reply::NullArray);
             }
         }
-        batch.calls.calls.len() < calls_before
+        batch.calls.calls.len() < old_call_count
     }
 
     /// The client has closed its side of the connection.
@@ -336,19 +337,20 @@ impl Gate {
 
     /// The `INFO` lines about this gate's blocked clients.
     pub(super) fn blocked_clients_info(&self) -> String {
-        let mut clients = 0;
+        let mut blocked_count = 0;
         // For each awaited key: whether deleting it unblocks a client, as it does for `XREADGROUP`.
-        let mut keys = BTreeMap::new();
+        let mut awaited_keys = BTreeMap::new();
         for waiter in self.clients.iter().filter_map(|(_, client)| client.waiter()) {
-            clients += 1;
+            blocked_count += 1;
             for key in &waiter.keys {
-                *keys.entry(key).or_insert(false) |= waiter.condition == WakeCondition::Group;
+                *awaited_keys.entry(key).or_insert(false) |=
+                    waiter.condition == WakeCondition::Group;
             }
         }
-        let total_keys = keys.len();
-        let unblock_on_delete_keys = keys.values().filter(|unblocks| **unblocks).count();
+        let total_keys = awaited_keys.len();
+        let unblock_on_delete_keys = awaited_keys.values().filter(|unblocks| **unblocks).count();
         format!(
-            "blocked_clients:{clients}\r\ntotal_blocking_keys:{total_keys}\r\n\
+            "blocked_clients:{blocked_count}\r\ntotal_blocking_keys:{total_keys}\r\n\
              total_blocking_keys_on_nokey:{unblock_on_delete_keys}\r\n"
         )
     }

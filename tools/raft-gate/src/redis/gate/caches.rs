@@ -47,7 +47,7 @@ const REPEAT_DELAY: Duration = Duration::from_millis(10);
 const MAX_FAN_OUT: usize = 200_000;
 
 /// The memory limit for the read tables of all users together.
-const MAX_TABLE_BYTES: usize = 128 << 20;
+const MAX_READ_TABLE_BYTES: usize = 128 << 20;
 
 /// The maximum number of keys evicted from the read tables per event loop iteration, in addition to
 /// one for each key that is read.
@@ -56,7 +56,7 @@ const MAX_EVICTIONS_PER_ITERATION: usize = 1024;
 /// The state that keeps the client-side caches of one user coherent.
 #[derive(Debug, Default)]
 pub(super) struct CacheState {
-    pub(super) table: ReadTable,
+    pub(super) read_table: ReadTable,
     /// Oldest first.
     held_responses: VecDeque<HeldResponse>,
     delayed_invalidations: VecDeque<DelayedInvalidation>,
@@ -140,7 +140,7 @@ impl Gate {
     }
 
     /// The client with `NOLOOP` that has made all writes of this batch, if there is one.
-    pub(super) fn sole_writer(&mut self, batch: &Batch) -> Option<ClientId> {
+    pub(super) fn sole_noloop_writer(&mut self, batch: &Batch) -> Option<ClientId> {
         let id = batch.items.first()?.client;
         let is_only_client = || batch.items.iter().all(|item| item.client == id);
         (self.client_mut(id)?.skips_own_writes() && is_only_client()).then_some(id)
@@ -151,7 +151,7 @@ impl Gate {
     pub(super) fn effective_read_index(&mut self, batch: &Batch, index: Index) -> Index {
         // In an entry, a later command may change what an earlier one has read.
         let has_later_writes =
-            batch.kind == BatchKind::Executed && self.sole_writer(batch).is_none();
+            batch.kind == BatchKind::Executed && self.sole_noloop_writer(batch).is_none();
         if has_later_writes { Index(index.0.saturating_sub(1)) } else { index }
     }
 
@@ -160,7 +160,7 @@ impl Gate {
         let Some(user) = self.client_mut(id).map(|client| client.user) else { return };
         let Some(keys) = keys else { return self.flush_cache(id) };
         for key in keys {
-            let table = &mut self.users[user].caches.table;
+            let table = &mut self.users[user].caches.read_table;
             if table.may_have_changed(key, read_at) {
                 self.invalidate(id, Invalidation::unconditional(Bytes::copy_from_slice(key)));
                 if self.clients[id.slot].redirect_id() > 0 {
@@ -177,14 +177,14 @@ impl Gate {
     /// `BCAST` may read over any other connection.
     pub(super) fn repeat_broadcasts(&mut self, user: UserId, call: &Call, read_at: Index) {
         let Some(User { registry, caches, .. }) = self.users.get(user) else { return };
-        let notified_through = registry.received_through.max(caches.table.flushed_through);
+        let notified_through = registry.received_through.max(caches.read_table.flushed_through);
         if registry.topics(TopicKind::KeyPrefix).is_empty() || notified_through <= read_at {
             return;
         }
         for args in &call.commands {
             let Some(spec) = find_cacheable(&args[0]) else { continue };
             for key in spec.extract_keys(args) {
-                if self.users[user].caches.table.may_have_changed(&key, read_at) {
+                if self.users[user].caches.read_table.may_have_changed(&key, read_at) {
                     self.broadcast_invalidation(
                         user,
                         &Invalidation::unconditional(Bytes::copy_from_slice(&key)),
@@ -211,7 +211,7 @@ impl Gate {
     pub(super) fn on_keys_changed(&mut self, user: UserId, keys: Vec<ChangedKey>) {
         let mut fan_out = 0;
         for ChangedKey { index, name: key, cause } in keys {
-            let readers = self.users[user].caches.table.take_stale_readers(&key, index);
+            let readers = self.users[user].caches.read_table.take_stale_readers(&key, index);
             let written_at = (cause == ChangeCause::Command).then_some(index);
             let invalidation = Invalidation { key, written_at };
             fan_out += readers.len();
@@ -242,8 +242,8 @@ impl Gate {
     /// their number.
     fn broadcast_invalidation(&mut self, user: UserId, invalidation: &Invalidation) -> usize {
         let prefixes = self.users[user].registry.topics(TopicKind::KeyPrefix);
-        let mut steps = 0;
-        let matching = find_prefixes(&invalidation.key, prefixes, &mut steps);
+        let mut search_steps = 0;
+        let matching = find_prefixes(&invalidation.key, prefixes, &mut search_steps);
         let listeners: Vec<ClientId> =
             matching.flat_map(|(_, subscribers)| &subscribers.listening).copied().collect();
         for id in &listeners {
@@ -256,8 +256,8 @@ impl Gate {
     pub(super) fn flush_caches(&mut self, user: UserId) {
         let User { registry, caches, .. } = &mut self.users[user];
         // Held responses may now be released before their changes are known.
-        let held = caches.held_responses.iter().map(|held| held.index);
-        caches.table.flush(held.fold(registry.received_through, Index::max));
+        let held_indexes = caches.held_responses.iter().map(|held| held.index);
+        caches.read_table.flush(held_indexes.fold(registry.received_through, Index::max));
         let topics =
             TopicKind::TRACKING.into_iter().flat_map(|kind| registry.topics(kind).values());
         let listeners: BTreeSet<ClientId> =
@@ -309,19 +309,22 @@ impl Gate {
     fn evict_tracked_keys(&mut self, max_keys: usize) {
         for _ in 0..max_keys {
             let Some(user) = self.user_to_evict_from() else { return };
-            let Some((key, readers)) = self.users[user].caches.table.evict() else { return };
+            let Some((key, readers)) = self.users[user].caches.read_table.evict() else { return };
             self.invalidate_readers(user, readers, &Invalidation::unconditional(key));
         }
     }
 
     /// The user with the largest read table, if the tables together exceed a limit.
     pub(super) fn user_to_evict_from(&self) -> Option<UserId> {
-        let tables = || self.users.iter().map(|user| &user.caches.table);
-        let keys: usize = tables().map(ReadTable::key_count).sum();
-        let bytes: usize = tables().map(ReadTable::memory_bytes).sum();
-        if keys <= self.parameters.max_tracked_keys() && bytes <= MAX_TABLE_BYTES {
+        let tables = || self.users.iter().map(|user| &user.caches.read_table);
+        let key_count: usize = tables().map(ReadTable::key_count).sum();
+        let total_bytes: usize = tables().map(ReadTable::memory_bytes).sum();
+        if key_count <= self.parameters.max_tracked_keys() && total_bytes <= MAX_READ_TABLE_BYTES {
             return None;
         }
-        self.users.iter().max_by_key(|user| user.caches.table.memory_bytes()).map(|user| user.id)
+        self.users
+            .iter()
+            .max_by_key(|user| user.caches.read_table.memory_bytes())
+            .map(|user| user.id)
     }
 }

@@ -150,9 +150,9 @@ impl Gate {
                 ("raft.compile", Some(script))
             }
             "flushdb" | "flushall" if !self.settings.allows_flush => {
-                let text =
+                let message =
                     "this command deletes all keys and is off; raft-gate --allow-flush turns it on";
-                return Err(ArgError::Other(text));
+                return Err(ArgError::Other(message));
             }
             _ => return Ok(true),
         };
@@ -175,10 +175,10 @@ impl Gate {
     ) -> Disposition {
         job.call.is_tracked |= self.clients[slot].should_track_reads(&job);
         let id = self.clients[slot].id;
-        let bytes = job.call.encoded_len();
+        let call_bytes = job.call.encoded_len();
         let is_barrier = job.is_barrier();
         let fits =
-            |batch: &Batch| batch.has_capacity_for_call(batch.call_size(bytes, &job.scripts));
+            |batch: &Batch| batch.has_capacity_for_call(batch.call_size(call_bytes, &job.scripts));
         let Some(batch) = self.join_batch(slot, kind, fits, now) else {
             return Disposition::Deferred;
         };

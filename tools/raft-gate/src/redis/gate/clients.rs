@@ -234,14 +234,16 @@ impl Client {
         if self.pending_requests.is_empty() {
             self.pending_requests.shrink_to(IDLE_REQUEST_CAPACITY);
         }
-        let transaction = self.transaction.as_ref().map_or(0, |transaction| transaction.bytes);
-        let deferred = self.deferred_request.as_ref().map_or(0, Request::memory_bytes);
-        let buffers = self.input.memory_bytes() + self.output.memory_bytes() + self.socket_bytes;
-        buffers
-            + deferred
+        let transaction_bytes =
+            self.transaction.as_ref().map_or(0, |transaction| transaction.memory_bytes);
+        let deferred_bytes = self.deferred_request.as_ref().map_or(0, Request::memory_bytes);
+        let buffer_bytes =
+            self.input.memory_bytes() + self.output.memory_bytes() + self.socket_bytes;
+        buffer_bytes
+            + deferred_bytes
             + self.in_flight_bytes
-            + transaction
-            + self.watched.bytes
+            + transaction_bytes
+            + self.watched.memory_bytes
             + self.subscriber.memory_bytes()
             + self.tracker.as_ref().map_or(0, |tracker| tracker.unsent.bytes)
     }

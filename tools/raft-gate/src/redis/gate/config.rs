@@ -29,7 +29,7 @@ const CONSTANT_PARAMETERS: [(&str, &str); 5] = [
     ("save", ""),
 ];
 
-const MAX_MEMORY: &str = "maxmemory";
+const MAXMEMORY_PARAMETER: &str = "maxmemory";
 const NOTIFY_KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 
 /// The internal command that gets or sets `notify-keyspace-events` on the nodes.
@@ -111,13 +111,13 @@ impl ConfigParameters {
                 );
                 let number = parse_integer(value).filter(|number| range.contains(number));
                 *field = number.ok_or_else(|| set_error(&reason))?;
-            } else if is_named(MAX_MEMORY)
+            } else if is_named(MAXMEMORY_PARAMETER)
                 || CONSTANT_PARAMETERS.iter().any(|(parameter, _)| is_named(parameter))
             {
                 return Err(set_error("can't set immutable config"));
             } else {
-                let text = "Unknown option or number of arguments for CONFIG SET";
-                return Err(ArgError::Formatted(format!("{text} - '{}'", quote_arg(name))));
+                let message = "Unknown option or number of arguments for CONFIG SET";
+                return Err(ArgError::Formatted(format!("{message} - '{}'", quote_arg(name))));
             }
         }
         Ok((self, notifications))
@@ -228,7 +228,7 @@ impl Gate {
         let mut parameters = self.parameters;
         let mut pairs =
             Vec::from(CONSTANT_PARAMETERS.map(|(name, value)| (name, Reply::bulk(value))));
-        pairs.push((MAX_MEMORY, Reply::bulk(self.max_memory().to_string())));
+        pairs.push((MAXMEMORY_PARAMETER, Reply::bulk(self.max_memory().to_string())));
         pairs.extend(notifications.map(|flags| (NOTIFY_KEYSPACE_EVENTS, Reply::Bulk(flags))));
         pairs.extend(
             parameters.fields_mut().map(|(name, _, value)| (name, Reply::bulk(value.to_string()))),
@@ -263,7 +263,7 @@ fn parse_patterns(args: &[Bytes]) -> Result<Vec<Vec<u8>>, ArgError> {
 }
 
 fn needs_cluster(patterns: &[Vec<u8>]) -> bool {
-    matches_any(patterns, MAX_MEMORY) || matches_any(patterns, NOTIFY_KEYSPACE_EVENTS)
+    matches_any(patterns, MAXMEMORY_PARAMETER) || matches_any(patterns, NOTIFY_KEYSPACE_EVENTS)
 }
 
 fn matches_any(patterns: &[Vec<u8>], name: &str) -> bool {

@@ -18,8 +18,8 @@ impl Gate {
     pub(super) fn handle_wait(&self, slot: usize, args: &mut Args<'_>) -> Result<Reply, ArgError> {
         args.next_integer()?;
         self.validate_timeout(args)?;
-        let replicas = self.synced_copies(slot).saturating_sub(1);
-        Ok(Reply::count(replicas))
+        let replica_count = self.synced_copy_count(slot).saturating_sub(1);
+        Ok(Reply::count(replica_count))
     }
 
     /// Executes `WAITAOF local replicas timeout`.
@@ -35,14 +35,14 @@ impl Gate {
             return Err(ArgError::Other("value is out of range, must be positive"));
         }
         self.validate_timeout(args)?;
-        let copies = self.synced_copies(slot);
+        let copy_count = self.synced_copy_count(slot);
         // One copy counts as the local one, even if the leader isn't among the first to sync.
-        let local = copies.min(1);
-        Ok(Reply::Array(vec![Reply::count(local), Reply::count(copies - local)]))
+        let local_count = copy_count.min(1);
+        Ok(Reply::Array(vec![Reply::count(local_count), Reply::count(copy_count - local_count)]))
     }
 
     /// The number of nodes that are guaranteed to have the client's last write.
-    fn synced_copies(&self, slot: usize) -> usize {
+    fn synced_copy_count(&self, slot: usize) -> usize {
         if self.clients[slot].has_unknown_outcome { 0 } else { self.quorum_size.unwrap_or(0) }
     }
 

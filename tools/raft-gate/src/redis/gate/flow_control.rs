@@ -40,9 +40,9 @@ impl Gate {
         now: ClockReading,
     ) -> io::Result<ReadStatus> {
         let client = &mut self.clients[slot];
-        let buffered_before = client.input.buffered();
-        let fill_result = client.input.fill(socket, scratch)?;
-        let received_bytes = client.input.buffered() - buffered_before;
+        let buffered_before = client.input.buffered_len();
+        let read_status = client.input.fill(socket, scratch)?;
+        let received_bytes = client.input.buffered_len() - buffered_before;
         if received_bytes > 0 {
             client.pipeline.record_input(received_bytes, now.time);
             self.counters.input_bytes += received_bytes as u64;
@@ -51,12 +51,13 @@ impl Gate {
         // to make space for the new bytes. They are counted, because each still needs an error
         // reply.
         if let Some(discarding) = &mut client.discarding {
-            while client.input.buffered() > buffered_before && client.input.next_request().is_some()
+            while client.input.buffered_len() > buffered_before
+                && client.input.next_request().is_some()
             {
                 discarding.pending_errors += 1;
             }
         }
-        Ok(fill_result)
+        Ok(read_status)
     }
 
     /// Discards all further requests of a client, and replies to each with an error.
@@ -86,21 +87,21 @@ impl Gate {
             client.in_flight_bytes = 0;
         }
         let iteration_output_limit = client.output.len() + MAX_OUTPUT_BYTES_PER_ITERATION;
-        let output_limit = iteration_output_limit.min(self.max_output());
+        let output_limit = iteration_output_limit.min(self.max_output_bytes());
         let backlog = self.start_requests(slot, output_limit, now);
         self.clients[slot].backlog = backlog;
     }
 
-    /// Starts requests until none remain, one must wait, or the unsent replies reach `max_output`
+    /// Starts requests until none remain, one must wait, or the unsent replies reach `output_limit`
     /// bytes.
     fn start_requests(
         &mut self,
         slot: usize,
-        max_output: usize,
+        output_limit: usize,
         now: ClockReading,
     ) -> InputBacklog {
         for _ in 0..MAX_REQUESTS_PER_ITERATION {
-            if self.clients[slot].output.len() >= max_output {
+            if self.clients[slot].output.len() >= output_limit {
                 return InputBacklog::Yielded;
             }
             if !self.can_start_request(slot) {
@@ -123,7 +124,7 @@ impl Gate {
         }
         // After an error, the gate rejects the rest of the pipeline. That pipeline may end before
         // this request.
-        client.maybe_clear_rejection();
+        client.clear_rejection_at_pipeline_end();
         let request = match &mut client.discarding {
             None => client.input.next_request()?,
             // The discarded requests came first, so they get their errors first. `TooLarge` is a
@@ -154,7 +155,7 @@ impl Gate {
     }
 
     /// How many bytes of unread replies a client may have now before its next requests wait.
-    pub(super) const fn max_output(&self) -> usize {
+    pub(super) const fn max_output_bytes(&self) -> usize {
         if self.is_memory_low() { REDUCED_OUTPUT_BYTES } else { MAX_OUTPUT_BYTES }
     }
 
@@ -170,7 +171,9 @@ impl Gate {
     /// Whether nothing more is read from this client, or done for it, until it reads its replies.
     pub(crate) fn is_stalled(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
-        client.output.len() >= self.max_output() && !client.is_closing && !self.wants_input(slot)
+        client.output.len() >= self.max_output_bytes()
+            && !client.is_closing
+            && !self.wants_input(slot)
     }
 
     /// Whether the client's buffered input has reached its limit.
@@ -179,21 +182,21 @@ impl Gate {
         let quarter_of_budget = self.settings.max_client_memory / 4;
         // A client with too many unread replies may not read them before it has sent its whole pipeline.
         // To avoid that deadlock, the gate keeps reading from it for longer than from others.
-        let has_full_output = client.output.len() >= self.max_output();
+        let has_full_output = client.output.len() >= self.max_output_bytes();
         let read_ahead_budget =
             if has_full_output { 3 * quarter_of_budget } else { 2 * quarter_of_budget };
         if self.client_memory <= read_ahead_budget {
-            client.input.buffered() >= MAX_INPUT_BYTES
+            client.input.buffered_len() >= MAX_INPUT_BYTES
         } else {
             // Memory is scarce, so the gate reads more only when the buffer is empty.
-            client.input.buffered() > 0
+            client.input.buffered_len() > 0
         }
     }
 
     /// Whether more of the client's buffered requests can start in the next iteration.
     pub(crate) fn has_ready_requests(&self, slot: usize) -> bool {
         let client = &self.clients[slot];
-        client.backlog == InputBacklog::Yielded && client.output.len() < self.max_output()
+        client.backlog == InputBacklog::Yielded && client.output.len() < self.max_output_bytes()
     }
 
     /// Updates a connection's memory usage. If the budget is exceeded, returns the slot of the

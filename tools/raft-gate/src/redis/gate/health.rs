@@ -10,7 +10,7 @@ use super::Gate;
 use crate::cluster::HealthError;
 
 /// The name that redis_exporter gives its connections.
-const EXPORTER_NAME: &str = "redis_exporter";
+const EXPORTER_CLIENT_NAME: &str = "redis_exporter";
 
 impl Gate {
     /// Executes `PING [message]` for the client at index `slot` of `Gate::clients`.
@@ -35,7 +35,7 @@ impl Gate {
     /// error: ioredis sends `INFO` when it connects, and would fail all of its queued commands.
     pub(super) fn info_error(&self, slot: usize) -> Option<Reply> {
         let cause = self.health.check_writable().err()?;
-        (self.clients[slot].name == EXPORTER_NAME).then(|| unwritable_reply(&cause))
+        (self.clients[slot].name == EXPORTER_CLIENT_NAME).then(|| unwritable_reply(&cause))
     }
 
     /// The `ReplicationBuffers` section of `INFO`.

@@ -139,11 +139,11 @@ impl Gate {
     /// Renders the metrics in the Prometheus text format.
     pub(crate) fn render_metrics(&self, now: ClockReading) -> String {
         let counters = self.counters;
-        let uptime = now.time.since(self.started_at).as_secs();
+        let uptime_secs = now.time.since(self.started_at).as_secs();
         let mut metrics = vec![
             ("connected_clients", "Open connections.", self.clients.len() as u64),
-            self.health.metric(),
-            ("uptime_seconds", "Time since the gate started.", uptime),
+            self.health.writable_metric(),
+            ("uptime_seconds", "Time since the gate started.", uptime_secs),
             ("connections_total", "Connections that were accepted.", counters.connections),
             (
                 "refused_connections_total",
@@ -199,15 +199,16 @@ fn parse_keyspace_reply(keyspace_reply: &Reply) -> Option<(i64, String)> {
         Reply::Integer(number) => *number,
         _ => 0,
     });
-    let bytes = numbers.next()?;
-    let mut expiring = numbers.next()?;
-    let lines = numbers.enumerate().filter(|(_, keys)| *keys > 0).map(|(database, keys)| {
-        // Nodes count the expiring keys of all databases together, so they are attributed to the first ones.
-        let expires = expiring.min(keys);
-        expiring -= expires;
-        format!("db{database}:keys={keys},expires={expires},avg_ttl=0\r\n")
-    });
-    Some((bytes, lines.collect()))
+    let dataset_bytes = numbers.next()?;
+    let mut expiring_count = numbers.next()?;
+    let lines =
+        numbers.enumerate().filter(|(_, key_count)| *key_count > 0).map(|(database, key_count)| {
+            // Nodes count the expiring keys of all databases together, so they are attributed to the first ones.
+            let expires = expiring_count.min(key_count);
+            expiring_count -= expires;
+            format!("db{database}:keys={key_count},expires={expires},avg_ttl=0\r\n")
+        });
+    Some((dataset_bytes, lines.collect()))
 }
 
 /// Formats a client as a line of `CLIENT LIST`.
@@ -215,7 +216,7 @@ pub(super) fn format_client_line(client: &Client, user: &str) -> String {
     let lossy = String::from_utf8_lossy;
     // The number of queued commands. Redis shows -1 outside a transaction.
     let multi = client.transaction.as_ref().map_or(-1, |transaction| transaction.len() as i64);
-    let [sub, psub, ssub] = TopicKind::PUBSUB.map(|kind| client.subscriber.count(kind));
+    let [sub, psub, ssub] = TopicKind::PUBSUB.map(|kind| client.subscriber.topic_count(kind));
     // Redis' flags: `P` subscribed, `x` inside `MULTI`, `b` blocked, `t` tracking, and `N` for none of these.
     let flags = [
         (client.subscriber.is_subscribed(), 'P'),

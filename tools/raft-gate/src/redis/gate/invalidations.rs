@@ -96,7 +96,7 @@ impl Gate {
     /// Sends queued invalidations even to busy clients, because a client of this user has received
     /// the reply to the write at `index`. The same application may read from any of the caches
     /// next.
-    pub(super) fn flush_invalidations(&mut self, user: UserId, index: Index) {
+    pub(super) fn send_invalidations_early(&mut self, user: UserId, index: Index) {
         self.send_invalidations_if(|client| {
             let Some(tracker) = client.tracker.as_ref().filter(|_| client.user == user) else {
                 return false;
@@ -125,13 +125,13 @@ impl Gate {
         }
         // The keys have been freed, so the event loop must update its memory accounting.
         self.wake(self.clients[slot].id);
-        let Some(receiver) = self.invalidation_target(slot) else { return };
-        let is_resp3 = self.clients[receiver.slot].version == RespVersion::Resp3;
-        let head: &[&str] =
+        let Some(target) = self.invalidation_target(slot) else { return };
+        let is_resp3 = self.clients[target.slot].version == RespVersion::Resp3;
+        let prefix: &[&str] =
             if is_resp3 { &["invalidate"] } else { &["message", INVALIDATION_CHANNEL] };
         for keys in messages {
-            let parts = head.iter().copied().map(Reply::bulk).chain([keys]);
-            self.push_message(receiver, &Reply::Push(parts.collect()));
+            let parts = prefix.iter().copied().map(Reply::bulk).chain([keys]);
+            self.push_message(target, &Reply::Push(parts.collect()));
         }
     }
 
@@ -189,7 +189,7 @@ impl Client {
         names.sort_unstable();
         names.dedup();
         let matching_prefix = |name: &[u8]| {
-            find_overlapping_prefix(name, self.subscriber.names(TopicKind::KeyPrefix))
+            find_overlapping_prefix(name, self.subscriber.topic_names(TopicKind::KeyPrefix))
         };
         names
             .chunk_by(|name, next| matching_prefix(name) == matching_prefix(next))

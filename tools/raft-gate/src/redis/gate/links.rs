@@ -119,7 +119,7 @@ impl Gate {
         if through < previous_index {
             // The cluster has lost its data and started a new log.
             self.flush_caches(user);
-            self.users[user].caches.table.flushed_through = through;
+            self.users[user].caches.read_table.flushed_through = through;
         }
         let mut changed_keys = Vec::new();
         for notification in notifications {
@@ -193,11 +193,12 @@ impl Gate {
 
     /// The `INFO` lines about this gate's subscriptions.
     pub(super) fn pubsub_info(&self) -> String {
-        let count =
+        let count_topics =
             |kind| self.users.iter().map(|user| user.registry.topics(kind).len()).sum::<usize>();
-        let [channels, patterns, shards] = TopicKind::PUBSUB.map(count);
+        let [channel_count, pattern_count, shard_channel_count] =
+            TopicKind::PUBSUB.map(count_topics);
         format!(
-            "pubsub_channels:{channels}\r\npubsub_patterns:{patterns}\r\npubsubshard_channels:{shards}\r\n"
+            "pubsub_channels:{channel_count}\r\npubsub_patterns:{pattern_count}\r\npubsubshard_channels:{shard_channel_count}\r\n"
         )
     }
 }

@@ -25,7 +25,7 @@ use crate::redis::scripts::ScriptCache;
 /// The version in the reply to `HELLO`. redis-py doesn't allow client-side caching with a lower
 /// one. `INFO` reports a [lower version](raft_commands::differential::table::ETCD_VERSION), which
 /// applications use to choose their commands.
-const HELLO_VERSION: &str = "7.4.0";
+const HELLO_REDIS_VERSION: &str = "7.4.0";
 
 /// The reply to a command, or an argument error to send to the client.
 type ReplyResult = Result<Reply, ArgError>;
@@ -154,11 +154,11 @@ impl Gate {
             _ => return Ok(Reply::Error("NOPROTO unsupported protocol version".into()).into()),
         };
         let mut name = None;
-        let mut login = None;
+        let mut credentials = None;
         while !args.is_empty() {
             let option = args.next()?;
             if option.eq_ignore_ascii_case(b"AUTH") && args.len() >= 2 {
-                login = Some((args.next()?, args.next()?));
+                credentials = Some((args.next()?, args.next()?));
             } else if option.eq_ignore_ascii_case(b"SETNAME") && !args.is_empty() {
                 name = Some(parse_name(args, "Client names")?);
             } else {
@@ -166,7 +166,7 @@ impl Gate {
             }
         }
         let hello = HelloOptions { version, name };
-        match login {
+        match credentials {
             Some((user, token)) => self.start_login(slot, Some(&user), &token, Some(hello), now),
             None if client.needs_login => Ok(Reply::Error(HELLO_NEEDS_LOGIN.into()).into()),
             None => Ok(client.apply_hello(hello, role).into()),
@@ -387,7 +387,7 @@ impl Client {
         let mode = if self.is_on_sentinel_port { "sentinel" } else { "standalone" };
         let fields = [
             ("server", Reply::bulk("redis")),
-            ("version", Reply::bulk(HELLO_VERSION)),
+            ("version", Reply::bulk(HELLO_REDIS_VERSION)),
             ("proto", Reply::Integer(self.version as i64)),
             ("id", Reply::Integer(self.id.serial.cast_signed())),
             ("mode", Reply::bulk(mode)),

@@ -20,7 +20,7 @@ const DEFAULT_USER_NAME: &[u8] = b"default";
 pub(super) struct PendingLogin {
     /// The name of the user, if the client has sent one.
     name: Option<Bytes>,
-    token: TokenHash,
+    token_hash: TokenHash,
     /// Proves to the nodes that the gate acts for this user. `None` if the password is not a
     /// well-formed token.
     auth: Option<ClientAuth>,
@@ -50,21 +50,22 @@ impl Gate {
         &mut self,
         slot: usize,
         name: Option<&[u8]>,
-        token: &[u8],
+        token_hash: &[u8],
         hello: Option<HelloOptions>,
         now: ClockReading,
     ) -> HandlerResult {
-        let auth = self.settings.auth.clone().token(token).ok();
+        let auth = self.settings.auth.clone().token(token_hash).ok();
         // A password that isn't a well-formed token is replaced by an empty one, which no user has.
-        let token = TokenHash::from_token(if auth.is_some() { token } else { b"" });
+        let token_hash = TokenHash::from_token(if auth.is_some() { token_hash } else { b"" });
         if name.is_none_or(|name| name == DEFAULT_USER_NAME)
-            && self.is_sentinel_password(slot, token)
+            && self.is_sentinel_password(slot, token_hash)
         {
             return Ok(self.accept_login(slot, hello).into());
         }
         let name = name.map(Bytes::copy_from_slice);
         let client = &mut self.clients[slot];
-        client.state = ClientState::LoggingIn(Box::new(PendingLogin { name, token, auth, hello }));
+        client.state =
+            ClientState::LoggingIn(Box::new(PendingLogin { name, token_hash, auth, hello }));
         self.pending_logins.push_back((client.id, now.time + self.settings.timeout));
         Ok(Disposition::Started)
     }
@@ -84,7 +85,7 @@ impl Gate {
             if let Some(ClientState::LoggingIn(login)) =
                 self.client_mut(id).map(|client| &client.state)
             {
-                tokens.push(login.token);
+                tokens.push(login.token_hash);
                 clients.push(id);
             }
         }
@@ -120,12 +121,12 @@ impl Gate {
         let Some(login) = self.client_mut(id).and_then(|client| client.state.take_login()) else {
             return;
         };
-        let PendingLogin { name, token, auth, hello } = *login;
+        let PendingLogin { name, token_hash, auth, hello } = *login;
         let is_named = name.as_ref().is_some_and(|name| name != DEFAULT_USER_NAME);
         let needs_token = is_named || permissions_enabled || self.requires_login(id.slot);
         let user = match (owner, auth) {
             (Some(owner), Some(auth)) if !is_named || name.as_deref() == Some(owner.as_bytes()) => {
-                self.users.log_in(owner, auth, token)
+                self.users.log_in(owner, auth, token_hash)
             }
             // As in a Redis without a password, `AUTH default` succeeds with any password.
             _ if !needs_token && name.is_some() => UserId::GATE,

@@ -22,11 +22,11 @@ impl Gate {
     pub(super) fn record_cluster_memory(&mut self, keyspace_reply: &Reply) {
         if let Reply::Array(items) = keyspace_reply
             && let Some(Reply::Array(stats)) = items.last()
-            && let [Reply::Integer(used), Reply::Integer(max), ..] = stats[..]
+            && let [Reply::Integer(used_bytes), Reply::Integer(max_bytes), ..] = stats[..]
         {
             self.cluster_memory = Some(ClusterMemory {
-                used_bytes: used.cast_unsigned(),
-                max_bytes: max.cast_unsigned(),
+                used_bytes: used_bytes.cast_unsigned(),
+                max_bytes: max_bytes.cast_unsigned(),
             });
         }
     }
@@ -40,15 +40,15 @@ impl Gate {
     pub(super) fn memory_info(&self, dataset_bytes: Option<i64>) -> String {
         let gate_rss = daemon::resident_bytes().unwrap_or(0);
         // Dashboards fail without this field.
-        let used = self.cluster_memory.map_or(gate_rss, |memory| memory.used_bytes);
-        let max = self.max_memory();
-        let dataset = dataset_bytes.map(|bytes| format!("used_memory_dataset:{bytes}\r\n"));
+        let used_bytes = self.cluster_memory.map_or(gate_rss, |memory| memory.used_bytes);
+        let max_bytes = self.max_memory();
+        let dataset_line = dataset_bytes.map(|bytes| format!("used_memory_dataset:{bytes}\r\n"));
         format!(
-            "used_memory:{used}\r\nused_memory_human:{}\r\n{}maxmemory:{max}\r\nmaxmemory_human:{}\r\n\
+            "used_memory:{used_bytes}\r\nused_memory_human:{}\r\n{}maxmemory:{max_bytes}\r\nmaxmemory_human:{}\r\n\
              maxmemory_policy:noeviction\r\nraft_gate_memory:{gate_rss}\r\n",
-            format_bytes(used),
-            dataset.unwrap_or_default(),
-            format_bytes(max),
+            format_bytes(used_bytes),
+            dataset_line.unwrap_or_default(),
+            format_bytes(max_bytes),
         )
     }
 }

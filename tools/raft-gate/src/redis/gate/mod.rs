@@ -159,7 +159,7 @@ pub(crate) struct Gate {
     /// Whether no leader has confirmed `roster` within the timeout.
     is_roster_stale: bool,
     /// How many of the clients are on the Sentinel port.
-    sentinel_connections: usize,
+    sentinel_client_count: usize,
     /// Whether all nodes are known to support the feature level [`REPORTS_LEVEL`].
     nodes_support_reports: bool,
     /// The number of voters that form a majority, once known.
@@ -210,7 +210,7 @@ impl Gate {
             sentinel_hosts: LruCache::sparse(sentinel::MAX_HOSTS),
             roster: Vec::new(),
             is_roster_stale: false,
-            sentinel_connections: 0,
+            sentinel_client_count: 0,
             nodes_support_reports: false,
             quorum_size: None,
             deferred_waits: BTreeSet::new(),
@@ -258,7 +258,7 @@ impl Gate {
     pub(super) fn find_client_resource(&self) -> Option<&'static str> {
         let resources = [
             (!self.clients.is_empty(), "a connection"),
-            (self.users.iter().any(|user| user.caches.table.key_count() > 0), "tracked keys"),
+            (self.users.iter().any(|user| user.caches.read_table.key_count() > 0), "tracked keys"),
             (self.client_memory > 0, "memory"),
             (self.next_deadline().is_some(), "a timer or a batch"),
             (self.users.iter().any(|user| !user.registry.is_empty()), "a waiter or a subscription"),
@@ -283,7 +283,7 @@ impl Gate {
         self.unsubscribe_all(slot);
         let client = self.clients.remove(slot);
         self.client_memory -= client.memory_bytes;
-        self.sentinel_connections -= usize::from(client.is_on_sentinel_port);
+        self.sentinel_client_count -= usize::from(client.is_on_sentinel_port);
         // The client had commands in progress. Drop any unsent batch that has no connected client
         // left.
         if !client.is_idle() {
@@ -371,15 +371,21 @@ impl Gate {
 
     /// When [`Gate::handle_timeouts`] or [`Gate::poll_write`] next needs to be called.
     pub(crate) fn next_deadline(&self) -> Option<Time> {
-        let batches = self.users.iter().filter_map(|user| user.outbox.deadline());
-        let timer = self.timers.first().map(|timer| timer.deadline);
-        let login = self.pending_logins.front().map(|(_, deadline)| *deadline);
-        let caches = self.users.iter().filter_map(User::cache_deadline);
-        let eviction = self.user_to_evict_from().map(|_| Time::ZERO);
-        let linger =
+        let batch_deadlines = self.users.iter().filter_map(|user| user.outbox.deadline());
+        let timer_deadline = self.timers.first().map(|timer| timer.deadline);
+        let login_deadline = self.pending_logins.front().map(|(_, deadline)| *deadline);
+        let cache_deadlines = self.users.iter().filter_map(User::cache_deadline);
+        let eviction_deadline = self.user_to_evict_from().map(|_| Time::ZERO);
+        let linger_deadline =
             self.users.iter().filter_map(|user| user.outbox.linger_deadline(self.now.time)).min();
-        let other_deadlines = [login, timer, linger, eviction, self.deferred_wait_deadline()];
-        batches.chain(caches).chain(other_deadlines.into_iter().flatten()).min()
+        let other_deadlines = [
+            login_deadline,
+            timer_deadline,
+            linger_deadline,
+            eviction_deadline,
+            self.deferred_wait_deadline(),
+        ];
+        batch_deadlines.chain(cache_deadlines).chain(other_deadlines.into_iter().flatten()).min()
     }
 
     /// The client with this id, unless it has disconnected.

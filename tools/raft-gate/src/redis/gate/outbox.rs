@@ -25,11 +25,11 @@ const TARGET_IN_FLIGHT: usize = 1;
 /// so the leader executes the second batch while the first one commits.
 const SCRIPT_TARGET_IN_FLIGHT: usize = 2;
 
-/// A batch lingers no longer than this, unless [`MAX_SMALL_BATCHES`] are in flight. Without this
+/// A batch lingers no longer than this, unless [`MAX_SMALL_BATCHES_IN_FLIGHT`] are in flight. Without this
 /// limit, on slow networks or disks each command would wait for two commits: the previous batch's
 /// and its own.
 const LINGER_TIME: Duration = Duration::from_millis(2);
-const MAX_SMALL_BATCHES: usize = 8;
+const MAX_SMALL_BATCHES_IN_FLIGHT: usize = 8;
 
 /// A [`BatchKind::Info`] batch times out after `timeout / INFO_TIMEOUT_DIVISOR`, since its commands
 /// can proceed without a response.
@@ -69,8 +69,8 @@ impl Outbox {
         }
         let is_ready = |(index, batch): (usize, &Batch)| {
             if let Some(unconfirmed) = unconfirmed
-                && let Some(awaited) = batch.awaited_confirmation
-                && unconfirmed.first <= awaited
+                && let Some(awaited_seq) = batch.awaited_confirmation
+                && unconfirmed.first <= awaited_seq
             {
                 // A subscription that the batch waits for isn't confirmed yet.
                 return false;
@@ -81,7 +81,7 @@ impl Outbox {
                 batch.is_closed || batch.is_exclusive || batch.is_half_full() || has_successor;
             let has_scripts = !batch.calls.scripts.is_empty();
             let max_in_flight = if batch.linger_deadline <= now {
-                MAX_SMALL_BATCHES
+                MAX_SMALL_BATCHES_IN_FLIGHT
             } else if has_scripts {
                 SCRIPT_TARGET_IN_FLIGHT
             } else {
@@ -164,7 +164,7 @@ impl Gate {
     pub(super) fn choose_batch_kind(&mut self, slot: usize, preferred: BatchKind) -> BatchKind {
         let client = &self.clients[slot];
         // The client's last command had to wait for another kind of batch, and more commands follow.
-        let is_mixed = client.needs_other_batch_kind && client.input.buffered() > 0;
+        let is_mixed = client.needs_other_batch_kind && client.input.buffered_len() > 0;
         let is_executed =
             self.unsent_batch(slot).map_or(is_mixed, |batch| batch.kind == BatchKind::Executed);
         if is_executed { BatchKind::Executed } else { preferred }
@@ -191,7 +191,7 @@ impl Gate {
         let client = &mut self.clients[slot];
         client.needs_other_batch_kind = false;
         let user = client.user;
-        let has_more_input = client.input.buffered() > 0;
+        let has_more_input = client.input.buffered_len() > 0;
         // A change notification identifies only the log entry. So for `NOLOOP`, all writes in that
         // entry must be the client's own.
         if client.skips_own_writes() && matches!(kind, BatchKind::Direct | BatchKind::Executed) {

@@ -8,7 +8,7 @@
 //!   be in transit, the error gets a code that no client retries.
 //! - After the error, the gate rejects the rest of the pipeline. [`Gate::deliver_reply`] starts
 //!   that [`PipelineRejection`]. [`Client::on_caught_up`] finds where the pipeline ends in the
-//!   client's input, and [`Client::maybe_clear_rejection`] clears the rejection there.
+//!   client's input, and [`Client::clear_rejection_at_pipeline_end`] clears the rejection there.
 //!
 //! A client's *slot* is its index in `Gate::clients`.
 
@@ -34,7 +34,7 @@ const SHUTDOWN_SILENCE_DIVISOR: u32 = 10;
 #[derive(Debug, Default)]
 pub(super) struct PipelineState {
     /// The number of commands sent to the cluster.
-    sent_commands: usize,
+    sent_command_count: usize,
     /// Whether any of the sent commands may write.
     has_write: bool,
     /// Whether the client has ever pipelined a write with other requests. This is never cleared.
@@ -78,13 +78,13 @@ impl PipelineState {
 
     /// Records that a command is sent to the cluster.
     pub(super) const fn record_sent(&mut self, may_write: bool) {
-        self.sent_commands += 1;
+        self.sent_command_count += 1;
         self.has_write |= may_write;
     }
 
     /// Whether at most one command went to the cluster.
     pub(super) const fn is_single_command(&self) -> bool {
-        self.sent_commands <= 1
+        self.sent_command_count <= 1
     }
 
     /// The reply to commands that need the cluster, while the rest of the pipeline is being
@@ -118,7 +118,7 @@ impl Client {
 
     /// Clears the rejection if the next request was sent after the error. Called before each
     /// request is parsed.
-    pub(super) fn maybe_clear_rejection(&mut self) {
+    pub(super) fn clear_rejection_at_pipeline_end(&mut self) {
         let Some(rejection) = &mut self.pipeline.rejection else { return };
         let position = self.input.position();
         let is_at_end = rejection.end_offset == Some(position);
@@ -145,11 +145,11 @@ impl Client {
             // All that has arrived by now was sent before the client could see the error.
             rejection
                 .end_offset
-                .get_or_insert(self.input.position() + self.input.buffered() as u64);
+                .get_or_insert(self.input.position() + self.input.buffered_len() as u64);
         }
         // The next request starts a new pipeline.
         if is_idle && self.transaction.is_none() {
-            let had_pipelined_write = pipeline.has_write && pipeline.sent_commands > 1;
+            let had_pipelined_write = pipeline.has_write && pipeline.sent_command_count > 1;
             let has_pipelined_writes = pipeline.has_pipelined_writes || had_pipelined_write;
             let last_full_packet_at = pipeline.last_full_packet_at;
             *pipeline = PipelineState {

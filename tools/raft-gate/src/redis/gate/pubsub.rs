@@ -35,9 +35,9 @@ const SUBSCRIPTION_COMMANDS: [[&str; 2]; TopicKind::PUBSUB.len()] =
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
     /// The names of the confirmed topics, indexed by `TopicKind`.
-    names: [BTreeSet<Bytes>; TopicKind::ALL.len()],
+    topic_names: [BTreeSet<Bytes>; TopicKind::ALL.len()],
     /// The approximate memory usage of `names`. It is 0 only if there are no topics.
-    bytes: usize,
+    topic_bytes: usize,
     /// The change that is waiting for the leader's confirmation.
     pending_change: Option<Box<SubscriptionChange>>,
     /// Encoded messages that are held back until the client's in-flight commands have completed.
@@ -91,42 +91,42 @@ pub(super) fn subscription_command(name: &str) -> Option<SubscriptionCommand> {
 }
 
 impl Subscriber {
-    pub(super) fn count(&self, kind: TopicKind) -> usize {
-        self.names[kind as usize].len()
+    pub(super) fn topic_count(&self, kind: TopicKind) -> usize {
+        self.topic_names[kind as usize].len()
     }
 
-    pub(super) const fn names(&self, kind: TopicKind) -> &BTreeSet<Bytes> {
-        &self.names[kind as usize]
+    pub(super) const fn topic_names(&self, kind: TopicKind) -> &BTreeSet<Bytes> {
+        &self.topic_names[kind as usize]
     }
 
     /// Whether the client subscribes to any channel or pattern.
     pub(super) fn is_subscribed(&self) -> bool {
-        TopicKind::PUBSUB.into_iter().any(|kind| self.count(kind) > 0)
+        TopicKind::PUBSUB.into_iter().any(|kind| self.topic_count(kind) > 0)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.bytes + self.delayed_messages.capacity()
+        self.topic_bytes + self.delayed_messages.capacity()
     }
 
     fn has_topic(&self, topic: &Topic) -> bool {
-        self.names[topic.kind as usize].contains(&topic.name)
+        self.topic_names[topic.kind as usize].contains(&topic.name)
     }
 
     fn topics(&self, kind: TopicKind) -> impl Iterator<Item = Topic> {
-        self.names[kind as usize].iter().map(move |name| Topic { kind, name: name.clone() })
+        self.topic_names[kind as usize].iter().map(move |name| Topic { kind, name: name.clone() })
     }
 
     fn apply(&mut self, action: SubscriptionAction, topic: &Topic) {
-        let names = &mut self.names[topic.kind as usize];
+        let names = &mut self.topic_names[topic.kind as usize];
         if action == SubscriptionAction::Subscribe {
             let is_new = names.insert(topic.name.clone());
             if is_new {
-                self.bytes += topic.weight();
+                self.topic_bytes += topic.weight();
             }
         } else {
             let was_removed = names.remove(&topic.name);
             if was_removed {
-                self.bytes -= topic.weight();
+                self.topic_bytes -= topic.weight();
             }
         }
     }
@@ -139,8 +139,8 @@ impl Subscriber {
         name: Reply,
     ) -> Reply {
         let count = match kind {
-            TopicKind::Shard => self.count(TopicKind::Shard),
-            _ => self.count(TopicKind::Channel) + self.count(TopicKind::Pattern),
+            TopicKind::Shard => self.topic_count(TopicKind::Shard),
+            _ => self.topic_count(TopicKind::Channel) + self.topic_count(TopicKind::Pattern),
         };
         let [subscribe, unsubscribe] = SUBSCRIPTION_COMMANDS[kind as usize];
         let command = if action == SubscriptionAction::Subscribe { subscribe } else { unsubscribe };
@@ -196,8 +196,8 @@ impl Client {
     }
 
     /// Disconnects the client if there is no buffer space for another message.
-    fn kill_if_over_limit(&mut self, max_output: usize, is_over_budget: bool) {
-        if self.unread_bytes() >= max_output {
+    fn kill_if_over_limit(&mut self, max_output_bytes: usize, is_over_budget: bool) {
+        if self.unread_bytes() >= max_output_bytes {
             self.kill("it doesn't read its messages");
         } else if is_over_budget {
             self.kill("the memory budget for all clients has no space for its message");
@@ -370,7 +370,7 @@ impl Gate {
         let confirmed_topics = TopicKind::ALL.into_iter().flat_map(|kind| subscriber.topics(kind));
         self.leave_topics(slot, pending_topics.chain(confirmed_topics));
         self.stop_tracking(slot);
-        subscriber.bytes > 0
+        subscriber.topic_bytes > 0
     }
 
     /// Executes `CLIENT TRACKING OFF`, which needs no confirmation.
@@ -383,7 +383,7 @@ impl Gate {
         self.leave_topics(slot, topics);
         let user = &mut self.users[self.clients[slot].user];
         if !user.registry.tracks_keys() {
-            user.caches.table = ReadTable::default();
+            user.caches.read_table = ReadTable::default();
         }
     }
 
@@ -403,10 +403,10 @@ impl Gate {
 
     /// Sends an out-of-band message to one client.
     pub(super) fn push_message(&mut self, id: ClientId, message: &Reply) {
-        let max_output = self.max_output();
+        let max_output_bytes = self.max_output_bytes();
         let is_over_budget = self.client_memory > self.settings.max_client_memory;
         let client = &mut self.clients[id.slot];
-        client.kill_if_over_limit(max_output, is_over_budget);
+        client.kill_if_over_limit(max_output_bytes, is_over_budget);
         if !client.is_killed {
             let mut bytes = BytesMut::new();
             message.encode(client.version, &mut bytes);
@@ -421,7 +421,7 @@ impl Gate {
     pub(super) fn deliver_message(&mut self, user: UserId, channel: &Bytes, message: &Bytes) {
         // In the log, a shard channel has a prefix, which clients don't see.
         let (kind, name) = Topic::parse_logged_channel(channel);
-        let max_output = self.max_output();
+        let max_output_bytes = self.max_output_bytes();
         for (pattern, receivers) in self.users[user].registry.receivers(kind, name) {
             let mut parts = match pattern {
                 Some(pattern) => vec![Reply::bulk("pmessage"), Reply::Bulk(pattern.clone())],
@@ -436,7 +436,7 @@ impl Gate {
             for id in receivers {
                 let client = &mut self.clients[id.slot];
                 client.kill_if_over_limit(
-                    max_output,
+                    max_output_bytes,
                     self.client_memory > self.settings.max_client_memory,
                 );
                 // A client with unread output was woken already, or waits for its socket.

@@ -13,7 +13,7 @@ use raft_model::Index;
 use super::clients::ClientId;
 
 /// The length of [`ReadTable::last_changes`].
-const HASH_BUCKETS: usize = 4096;
+const HASH_BUCKET_COUNT: usize = 4096;
 
 /// The memory overhead per key, excluding the key bytes and the readers.
 const KEY_OVERHEAD_BYTES: usize = 112;
@@ -87,7 +87,7 @@ impl ReadTable {
     /// Records that `key` changed at log index `index`. Removes and returns the clients that read
     /// it earlier.
     pub(super) fn take_stale_readers(&mut self, key: &[u8], index: Index) -> Vec<ClientId> {
-        self.last_changes.resize(HASH_BUCKETS, Index::ZERO);
+        self.last_changes.resize(HASH_BUCKET_COUNT, Index::ZERO);
         self.last_changes[bucket_index(key)] = index;
         self.take_readers(key, |reader| reader.read_at < index)
     }
@@ -122,5 +122,5 @@ impl ReadTable {
 fn bucket_index(key: &[u8]) -> usize {
     let mut hasher = DefaultHasher::new();
     hasher.write(key);
-    hasher.finish() as usize % HASH_BUCKETS
+    hasher.finish() as usize % HASH_BUCKET_COUNT
 }

@@ -124,12 +124,12 @@ impl LinkRegistry {
     pub(super) fn edit_subscribers(
         &mut self,
         topic: &Topic,
-        change: impl FnOnce(&mut TopicSubscribers),
+        edit: impl FnOnce(&mut TopicSubscribers),
     ) {
         let topics = &mut self.topics[topic.kind as usize];
         let subscribers = topics.entry(topic.name.clone()).or_default();
         let old_count = subscribers.count();
-        change(subscribers);
+        edit(subscribers);
         let has_changed = subscribers.count() != old_count;
         if subscribers.listening.is_empty() && subscribers.joining.is_empty() {
             topics.remove(&topic.name);

@@ -188,7 +188,7 @@ impl Gate {
         let is_exec = spec.name == "exec"
             || (spec.name == "raft.once" && args[3].eq_ignore_ascii_case(b"exec"));
         // After `MULTI`, commands are only queued.
-        if client.transaction.is_some() && !is_exec && !is_immediate(spec.name) {
+        if client.transaction.is_some() && !is_exec && !bypasses_multi_queue(spec.name) {
             return self.queue_command(slot, spec, args);
         }
         // An earlier command of the pipeline has failed, so no later one may be sent to the
@@ -320,17 +320,18 @@ fn too_large_error() -> Reply {
 }
 
 /// Whether a command takes effect immediately, even after `MULTI`.
-fn is_immediate(name: &str) -> bool {
+fn bypasses_multi_queue(name: &str) -> bool {
     matches!(name, "discard" | "multi" | "watch" | "quit" | "reset")
 }
 
 fn unknown_command_error(args: &[Bytes]) -> Reply {
-    let mut text = format!("unknown command '{}', with args beginning with: ", quote_arg(&args[0]));
+    let mut message =
+        format!("unknown command '{}', with args beginning with: ", quote_arg(&args[0]));
     for arg in &args[1..] {
-        if text.len() >= MAX_QUOTED_BYTES {
+        if message.len() >= MAX_QUOTED_BYTES {
             break;
         }
-        text.push_str(&format!("'{}' ", quote_arg(arg)));
+        message.push_str(&format!("'{}' ", quote_arg(arg)));
     }
-    Reply::error(text)
+    Reply::error(message)
 }

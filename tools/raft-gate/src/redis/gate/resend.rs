@@ -28,7 +28,7 @@ const TIMED_OUT_IN_BATCH: &str = "timed out behind slow scripts or commands; not
 /// A call is resent only if at least `timeout / MIN_TIME_DIVISOR` remains. With less time, a script
 /// would probably time out with an unknown outcome, whereas an unsent call is certain to have no
 /// effect.
-const MIN_TIME_DIVISOR: u32 = 8;
+const MIN_REMAINING_DIVISOR: u32 = 8;
 
 /// How long a rejection keeps a client out of direct batches. A successful command doesn't lift the
 /// exclusion, because a cache reads between its writes.
@@ -91,9 +91,9 @@ impl Gate {
         let mut batch = Batch::new(self.allocate_batch_id(), user, kind, now.time + self.timeout());
         // No other command may join, since it would have to wait for all of these calls.
         batch.is_closed = true;
-        let max_output = self.max_output();
+        let max_output_bytes = self.max_output_bytes();
         let timeout = self.timeout();
-        let min_useful_deadline = now.time + timeout / MIN_TIME_DIVISOR;
+        let min_useful_deadline = now.time + timeout / MIN_REMAINING_DIVISOR;
         // The clients that still have a pending call, which their later replies must follow.
         let mut pending_clients = BTreeSet::new();
         // The clients whose call was rejected for lack of time. None of their later calls may run.
@@ -124,7 +124,7 @@ impl Gate {
                 // The client must read its replies first. `resume_throttled` sends these commands
                 // later.
                 (command, ClientState::Throttled { commands, .. }) => commands.push(command),
-                (command, state) if client.output.len() >= max_output => {
+                (command, state) if client.output.len() >= max_output_bytes => {
                     *state = ClientState::Throttled { kind, commands: vec![command] };
                 }
                 (command, state) => {
@@ -143,7 +143,7 @@ impl Gate {
     /// Sends the commands that `resend_remaining` has held back, once the client has read enough of
     /// its replies. `slot` is the client's index in `Gate::clients`.
     pub(super) fn resume_throttled(&mut self, slot: usize, now: ClockReading) {
-        let has_output_capacity = self.clients[slot].output.len() < self.max_output();
+        let has_output_capacity = self.clients[slot].output.len() < self.max_output_bytes();
         let client = &mut self.clients[slot];
         if has_output_capacity && let ClientState::Throttled { kind, commands } = &mut client.state
         {

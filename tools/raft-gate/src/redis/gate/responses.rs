@@ -89,7 +89,7 @@ impl Gate {
 
     /// Replies to the commands of a batch that was applied at log index `index`.
     pub(super) fn reply_to_writes(&mut self, batch: Batch, response: &Bytes, index: Index) {
-        if let Some(id) = self.sole_writer(&batch) {
+        if let Some(id) = self.sole_noloop_writer(&batch) {
             self.drop_own_invalidations(id, index);
         }
         for item in &batch.items {
@@ -102,7 +102,7 @@ impl Gate {
             BatchKind::Direct => self.reply_to_direct_batch(batch, response, self.now),
             _ => self.reply_to_calls(batch, response, index, self.now),
         }
-        self.flush_invalidations(user, index);
+        self.send_invalidations_early(user, index);
     }
 
     fn fail_work(&mut self, work: WorkItem, error: &Reply, now: ClockReading) {
@@ -191,10 +191,10 @@ impl Gate {
     /// Replies to the calls that the leader has executed at log index `index`. If the leader
     /// stopped before the end of the batch, the remaining calls are resent.
     fn reply_to_calls(&mut self, batch: Batch, response: &Bytes, index: Index, now: ClockReading) {
-        let sent_calls = batch.calls.calls.len();
+        let sent_count = batch.calls.calls.len();
         // The leader executes at least one call.
         let (mut outcomes, report) = match CallOutcome::decode_for_forwarding(response) {
-            Ok((outcomes, appendix)) if (1..=sent_calls).contains(&outcomes.len()) => {
+            Ok((outcomes, appendix)) if (1..=sent_count).contains(&outcomes.len()) => {
                 appendix.script_log.iter().for_each(|line| log_script_line(line));
                 (outcomes.into_iter(), appendix.report)
             }
@@ -205,8 +205,8 @@ impl Gate {
         }
         let report = report.unwrap_or_default();
         let read_at = self.effective_read_index(&batch, index);
-        let executed_calls = outcomes.len();
-        let is_complete = executed_calls == sent_calls;
+        let executed_count = outcomes.len();
+        let is_complete = executed_count == sent_count;
         let context =
             ResendContext { user: batch.user, kind: batch.kind, deadline: batch.deadline };
         let mut commands = batch.into_commands();
@@ -220,7 +220,7 @@ impl Gate {
                 }
                 BatchCommand::Job(job) => job,
             };
-            let call_index = executed_calls - outcomes.len();
+            let call_index = executed_count - outcomes.len();
             match outcomes.next() {
                 Some(CallOutcome::Reply(reply)) => {
                     self.record_call_report(id, &job.call, report.find_call(call_index), read_at);

@@ -20,7 +20,7 @@ const MAX_LOGGED_ARGS: usize = 32;
 const MAX_LOGGED_ARG_BYTES: usize = 128;
 
 /// How many commands `SLOWLOG GET` returns without a count.
-const DEFAULT_COUNT: usize = 10;
+const DEFAULT_GET_COUNT: usize = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct SlowLog {
@@ -97,7 +97,7 @@ impl Gate {
 
 fn parse_count(args: &mut Args<'_>) -> Result<usize, ArgError> {
     match (args.len(), args.next_integer()) {
-        (0, _) => Ok(DEFAULT_COUNT),
+        (0, _) => Ok(DEFAULT_GET_COUNT),
         (1, Ok(-1)) => Ok(usize::MAX),
         (1, Ok(count @ 0..)) => Ok(count as usize),
         (1, _) => Err(ArgError::Other("count should be greater than or equal to -1")),
@@ -107,8 +107,9 @@ fn parse_count(args: &mut Args<'_>) -> Result<usize, ArgError> {
 
 fn truncate_command(name: &[u8], args: &[Bytes]) -> Reply {
     // The command name and the truncation marker each count as one argument.
-    let retained = if args.len() < MAX_LOGGED_ARGS { args.len() } else { MAX_LOGGED_ARGS - 2 };
-    let (retained, omitted) = args.split_at(retained);
+    let retained_count =
+        if args.len() < MAX_LOGGED_ARGS { args.len() } else { MAX_LOGGED_ARGS - 2 };
+    let (retained, omitted) = args.split_at(retained_count);
     let mut items = vec![truncate_arg(name)];
     items.extend(retained.iter().map(|arg| truncate_arg(arg)));
     if !omitted.is_empty() {

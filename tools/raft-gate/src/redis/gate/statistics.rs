@@ -16,19 +16,19 @@ use super::{Gate, GateCounters};
 use crate::redis::command::{has_subcommands, qualified_name};
 
 /// Scripts can return arbitrary error codes. Codes beyond these limits are counted as
-/// [`OTHER_ERRORS`].
+/// [`OVERFLOW_ERROR_CODE`].
 const MAX_ERROR_CODES: usize = 128;
 const MAX_CODE_BYTES: usize = 32;
-const OTHER_ERRORS: &str = "ERRORSTATS_OVERFLOW";
+const OVERFLOW_ERROR_CODE: &str = "ERRORSTATS_OVERFLOW";
 
 #[derive(Debug, Default)]
 pub(super) struct Statistics {
     /// The commands in order of first use. Applications use few distinct commands, so a linear
     /// search is fastest.
     rows: Vec<CommandRow>,
-    errors: BTreeMap<String, u64>,
-    hits: u64,
-    misses: u64,
+    errors_by_code: BTreeMap<String, u64>,
+    keyspace_hits: u64,
+    keyspace_misses: u64,
     expired_keys: u64,
     /// The latest count of expired keys that a leader has reported, with its term.
     reported_expiries: Option<(Term, u64)>,
@@ -47,16 +47,16 @@ struct CommandCounts {
     /// The sum of the times from the start of each call to its reply.
     total_time: Duration,
     /// The requests that weren't executed. They are not included in `calls`.
-    rejected: u64,
+    rejected_calls: u64,
     /// The calls that returned an error.
-    failed: u64,
+    failed_calls: u64,
 }
 
 /// A request that has started and has no reply yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PendingRequest {
     /// The command's index in [`Statistics::rows`]; `None` for an unknown command.
-    row: Option<u16>,
+    row_index: Option<u16>,
     has_wrong_arity: bool,
     /// `None` for a blocking command such as `BLPOP`, whose waiting time is intentional.
     started_at: Option<Time>,
@@ -69,14 +69,14 @@ impl Statistics {
         args: &[Bytes],
         now: Time,
     ) -> PendingRequest {
-        let mut row = self.find_or_insert_row(spec.name);
-        if self.rows[row].has_subcommands
+        let mut row_index = self.find_or_insert_row(spec.name);
+        if self.rows[row_index].has_subcommands
             && let Some(name) = args.get(1).and_then(|arg| qualified_name(spec.name, arg))
         {
-            row = self.find_or_insert_row(name);
+            row_index = self.find_or_insert_row(name);
         }
         PendingRequest {
-            row: row.try_into().ok(),
+            row_index: row_index.try_into().ok(),
             has_wrong_arity: !spec.accepts_arg_count(args.len()),
             started_at: (spec.mode != CommandMode::Blocking).then_some(now),
         }
@@ -95,16 +95,16 @@ impl Statistics {
         // The code is embedded in an `INFO` line.
         let is_valid = (1..=MAX_CODE_BYTES).contains(&code.len())
             && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        let has_capacity = self.errors.len() < MAX_ERROR_CODES
-            || self.errors.contains_key(code)
+        let has_capacity = self.errors_by_code.len() < MAX_ERROR_CODES
+            || self.errors_by_code.contains_key(code)
             || reply.error_code().is_some();
-        let code = if is_valid && has_capacity { code } else { OTHER_ERRORS };
-        *self.errors.entry(code.to_owned()).or_default() += 1;
+        let code = if is_valid && has_capacity { code } else { OVERFLOW_ERROR_CODE };
+        *self.errors_by_code.entry(code.to_owned()).or_default() += 1;
     }
 
     pub(super) fn add_report(&mut self, report: &BatchReport) {
-        self.hits += u64::from(report.hits);
-        self.misses += u64::from(report.misses);
+        self.keyspace_hits += u64::from(report.hits);
+        self.keyspace_misses += u64::from(report.misses);
         // Each node counts from its own start, so the first count of a new leader is only a baseline.
         self.expired_keys += match self.reported_expiries {
             None => report.expired_keys,
@@ -117,10 +117,10 @@ impl Statistics {
 
     /// The key-related lines of the `Stats` section.
     pub(super) fn key_stats_info(&self) -> String {
-        let Statistics { hits, misses, expired_keys, .. } = self;
+        let Statistics { keyspace_hits, keyspace_misses, expired_keys, .. } = self;
         format!(
-            "expired_keys:{expired_keys}\r\nevicted_keys:0\r\nkeyspace_hits:{hits}\r\n\
-             keyspace_misses:{misses}\r\n"
+            "expired_keys:{expired_keys}\r\nevicted_keys:0\r\nkeyspace_hits:{keyspace_hits}\r\n\
+             keyspace_misses:{keyspace_misses}\r\n"
         )
     }
 
@@ -130,12 +130,12 @@ impl Statistics {
         for CommandRow { name, counts, .. } in
             self.rows.iter().filter(|row| row.counts != CommandCounts::default())
         {
-            let CommandCounts { calls, total_time, rejected, failed } = *counts;
-            let microseconds = total_time.as_micros();
-            let average = microseconds as f64 / calls.max(1) as f64;
+            let CommandCounts { calls, total_time, rejected_calls, failed_calls } = *counts;
+            let total_micros = total_time.as_micros();
+            let average_micros = total_micros as f64 / calls.max(1) as f64;
             lines += &format!(
-                "cmdstat_{name}:calls={calls},usec={microseconds},usec_per_call={average:.2},\
-                 rejected_calls={rejected},failed_calls={failed}\r\n"
+                "cmdstat_{name}:calls={calls},usec={total_micros},usec_per_call={average_micros:.2},\
+                 rejected_calls={rejected_calls},failed_calls={failed_calls}\r\n"
             );
         }
         lines
@@ -143,7 +143,7 @@ impl Statistics {
 
     /// The `Errorstats` section.
     pub(super) fn error_stats_info(&self) -> String {
-        self.errors
+        self.errors_by_code
             .iter()
             .map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"))
             .collect()
@@ -159,14 +159,14 @@ impl Gate {
             self.statistics.count_error(reply);
         }
         let request = self.clients[slot].pending_requests.pop_front().unwrap_or_default();
-        let Some(row) = request.row else { return };
-        let counts = &mut self.statistics.rows[usize::from(row)].counts;
+        let Some(row_index) = request.row_index else { return };
+        let counts = &mut self.statistics.rows[usize::from(row_index)].counts;
         if is_error && (request.has_wrong_arity || is_rejection(reply)) {
-            counts.rejected += 1;
+            counts.rejected_calls += 1;
             return;
         }
         counts.calls += 1;
-        counts.failed += u64::from(is_error);
+        counts.failed_calls += u64::from(is_error);
         if let Some(started_at) = request.started_at {
             counts.total_time += self.now.time.since(started_at);
         }

@@ -148,17 +148,17 @@ impl Gate {
 
     /// The `INFO` lines about tracked keys.
     pub(super) fn tracking_stats_info(&self) -> String {
-        let mut keys = 0;
-        let mut items = 0;
-        let mut prefixes = 0;
+        let mut key_count = 0;
+        let mut reader_count = 0;
+        let mut prefix_count = 0;
         for user in self.users.iter() {
-            keys += user.caches.table.key_count();
-            items += user.caches.table.reader_count;
-            prefixes += user.registry.topics(TopicKind::KeyPrefix).len();
+            key_count += user.caches.read_table.key_count();
+            reader_count += user.caches.read_table.reader_count;
+            prefix_count += user.registry.topics(TopicKind::KeyPrefix).len();
         }
         format!(
-            "tracking_total_keys:{keys}\r\ntracking_total_items:{items}\r\n\
-             tracking_total_prefixes:{prefixes}\r\n"
+            "tracking_total_keys:{key_count}\r\ntracking_total_items:{reader_count}\r\n\
+             tracking_total_prefixes:{prefix_count}\r\n"
         )
     }
 }
@@ -270,7 +270,7 @@ impl Client {
             flags.extend(tracker.options.skips_own_writes.then_some("noloop"));
             flags.extend(tracker.is_redirect_broken.then_some("broken_redirect"));
         }
-        let prefixes = self.subscriber.names(TopicKind::KeyPrefix).iter().cloned();
+        let prefixes = self.subscriber.topic_names(TopicKind::KeyPrefix).iter().cloned();
         Reply::map([
             ("flags", Reply::Set(flags.into_iter().map(Reply::bulk).collect())),
             ("redirect", Reply::Integer(self.redirect_id())),
@@ -279,9 +279,11 @@ impl Client {
     }
 
     /// Rejects the mode changes for which Redis requires `CLIENT TRACKING OFF` first.
-    fn check_mode_change(&self, new: TrackingMode) -> Result<(), ArgError> {
-        let Some(old) = self.tracking_mode().filter(|old| *old != new) else { return Ok(()) };
-        let setting = match (old, new) {
+    fn check_mode_change(&self, new_mode: TrackingMode) -> Result<(), ArgError> {
+        let Some(old_mode) = self.tracking_mode().filter(|old_mode| *old_mode != new_mode) else {
+            return Ok(());
+        };
+        let setting = match (old_mode, new_mode) {
             (TrackingMode::Broadcast, _) | (_, TrackingMode::Broadcast) => "BCAST mode on/off",
             (TrackingMode::AllReads, _) | (_, TrackingMode::AllReads) => return Ok(()),
             _ => "OPTIN/OPTOUT mode",
@@ -307,7 +309,7 @@ impl Client {
         let mut seen_prefixes = BTreeSet::new();
         for prefix in &prefixes {
             if let Some(other) =
-                find_overlapping_prefix(prefix, self.subscriber.names(TopicKind::KeyPrefix))
+                find_overlapping_prefix(prefix, self.subscriber.topic_names(TopicKind::KeyPrefix))
             {
                 return Err(overlap_error(prefix, "an existing", other));
             }

@@ -55,7 +55,7 @@ pub(super) struct TransactionQueue {
     /// The total size of the arguments and scripts.
     payload_bytes: usize,
     /// The queue's approximate memory usage.
-    pub(super) bytes: usize,
+    pub(super) memory_bytes: usize,
     /// Whether a command was rejected, so that none will be executed.
     pub(super) is_poisoned: bool,
 }
@@ -75,7 +75,7 @@ pub(super) struct LocalCommand {
 pub(super) struct WatchedKeys {
     pub(super) keys: BTreeMap<Bytes, KeyVersion>,
     /// The approximate memory usage of `keys`.
-    pub(super) bytes: usize,
+    pub(super) memory_bytes: usize,
 }
 
 /// The version of a key at the time of `WATCH`.
@@ -101,7 +101,7 @@ impl TransactionQueue {
 
     const fn is_too_long(&self) -> bool {
         self.payload_bytes > MAX_PAYLOAD_BYTES
-            || self.bytes > MAX_QUEUE_BYTES
+            || self.memory_bytes > MAX_QUEUE_BYTES
             || self.local_commands.len() > MAX_LOCAL_COMMANDS
     }
 }
@@ -161,16 +161,17 @@ impl Gate {
         let queue = self.clients[slot].transaction.as_mut().expect("MULTI was called");
         let mut payload_bytes: usize = args.iter().map(Bytes::len).sum();
         for script in scripts {
-            let bytes = script.text.len();
+            let script_bytes = script.text.len();
             let is_new = queue.scripts.insert(script.digest.clone(), script).is_none();
             if is_new {
-                payload_bytes += bytes;
+                payload_bytes += script_bytes;
             }
         }
         queue.payload_bytes += payload_bytes;
         // `LocalCommand` is the larger of the two forms of a queued command, so its size serves as
         // the overhead of both.
-        queue.bytes += payload_bytes + size_of::<LocalCommand>() + args.len() * size_of::<Bytes>();
+        queue.memory_bytes +=
+            payload_bytes + size_of::<LocalCommand>() + args.len() * size_of::<Bytes>();
         queue.has_unknown_script |= !has_script;
         queue.has_write |= effective_mode(spec, &args) != CommandMode::Read;
         queue.has_select |= name == "select";
@@ -206,7 +207,7 @@ impl Gate {
         if transaction.is_some() {
             return Ok(Reply::error("WATCH inside MULTI is not allowed").into());
         }
-        let mut seen = BTreeSet::new();
+        let mut seen_keys = BTreeSet::new();
         // The internal command that asks for the versions of the keys that aren't watched yet.
         let mut version_query = vec![Bytes::from("raft.watch")];
         // The same keys under their names in the store, which include the database.
@@ -217,14 +218,14 @@ impl Gate {
             if watched.keys.contains_key(&key) {
                 continue;
             }
-            let is_first_occurrence = seen.insert(arg);
+            let is_first_occurrence = seen_keys.insert(arg);
             if is_first_occurrence {
                 version_query.push(arg.clone());
                 new_keys.push(key);
             }
         }
         let new_bytes: usize = new_keys.iter().map(WatchedKeys::entry_size).sum();
-        if watched.bytes + new_bytes > MAX_WATCHED_BYTES {
+        if watched.memory_bytes + new_bytes > MAX_WATCHED_BYTES {
             return Err(ArgError::Other("a connection can watch at most 8 MiB of keys"));
         }
         if new_keys.is_empty() {
@@ -241,7 +242,7 @@ impl Gate {
     pub(super) fn handle_exec(&mut self, slot: usize, now: ClockReading) -> HandlerResult {
         let client = &self.clients[slot];
         let queue = client.transaction.as_ref().ok_or(ArgError::Other("EXEC without MULTI"))?;
-        let bytes = queue.bytes + client.watched.bytes;
+        let call_bytes = queue.memory_bytes + client.watched.memory_bytes;
         let kind = self.choose_batch_kind(
             slot,
             if queue.has_write { BatchKind::Executed } else { BatchKind::Read },
@@ -250,7 +251,7 @@ impl Gate {
         // sure that the transaction can join them.
         if !self.clients[slot].is_idle() {
             let batch =
-                self.join_batch(slot, kind, |batch| batch.has_capacity_for_call(bytes), now);
+                self.join_batch(slot, kind, |batch| batch.has_capacity_for_call(call_bytes), now);
             if batch.is_none() {
                 return Ok(Disposition::Deferred);
             }
@@ -276,14 +277,14 @@ impl Gate {
         let queue = client.transaction.take().ok_or(ArgError::Other("EXEC without MULTI"))?;
         let watches = std::mem::take(&mut client.watched);
         if queue.is_poisoned {
-            let text = "EXECABORT Transaction discarded because of previous errors.";
-            return Ok(PreparedTransaction::Aborted(Reply::Error(text.into())));
+            let message = "EXECABORT Transaction discarded because of previous errors.";
+            return Ok(PreparedTransaction::Aborted(Reply::Error(message.into())));
         }
         if queue.has_unknown_script {
             // Clients look for the error at the position of their command.
             return Ok(PreparedTransaction::Aborted(Reply::Array(vec![NO_SCRIPT; queue.len()])));
         }
-        client.in_flight_bytes += queue.bytes + watches.bytes;
+        client.in_flight_bytes += queue.memory_bytes + watches.memory_bytes;
         let watched = watches.keys.into_iter();
         let watched = watched.map(|(key, KeyVersion { mod_index, expires_at })| WatchedKey {
             key,
@@ -344,7 +345,7 @@ impl Client {
         };
         for (key, version) in keys.into_iter().zip(versions.chunks(2)) {
             if let [Reply::Integer(index), Reply::Integer(expiry)] = version {
-                self.watched.bytes += WatchedKeys::entry_size(&key);
+                self.watched.memory_bytes += WatchedKeys::entry_size(&key);
                 let mod_index = Index(index.cast_unsigned());
                 let expires_at = LogTime(expiry.cast_unsigned());
                 self.watched.keys.insert(key, KeyVersion { mod_index, expires_at });

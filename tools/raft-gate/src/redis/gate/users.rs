@@ -39,7 +39,7 @@ pub(crate) struct User {
     pub(crate) name: String,
     /// Proves to the nodes that the gate acts for this user.
     pub(crate) auth: ClientAuth,
-    token: Option<TokenHash>,
+    token_hash: Option<TokenHash>,
     client_count: usize,
     pub(super) outbox: Outbox,
     pub(super) registry: LinkRegistry,
@@ -63,7 +63,7 @@ impl UserTable {
         users
     }
 
-    fn add(&mut self, name: String, auth: ClientAuth, token: Option<TokenHash>) -> UserId {
+    fn add(&mut self, name: String, auth: ClientAuth, token_hash: Option<TokenHash>) -> UserId {
         let entry = self.entries.vacant_entry();
         let id = UserId { slot: entry.key(), serial: self.next_serial };
         self.next_serial += 1;
@@ -71,7 +71,7 @@ impl UserTable {
             id,
             name,
             auth,
-            token,
+            token_hash,
             client_count: 0,
             outbox: Outbox::default(),
             registry: LinkRegistry::default(),
@@ -81,10 +81,15 @@ impl UserTable {
     }
 
     /// Registers one more client for the user with this token.
-    pub(super) fn log_in(&mut self, name: String, auth: ClientAuth, token: TokenHash) -> UserId {
-        let existing = self.by_token.get(&token).copied();
-        let id = existing.unwrap_or_else(|| self.add(name, auth, Some(token)));
-        self.by_token.insert(token, id);
+    pub(super) fn log_in(
+        &mut self,
+        name: String,
+        auth: ClientAuth,
+        token_hash: TokenHash,
+    ) -> UserId {
+        let existing = self.by_token.get(&token_hash).copied();
+        let id = existing.unwrap_or_else(|| self.add(name, auth, Some(token_hash)));
+        self.by_token.insert(token_hash, id);
         self[id].client_count += 1;
         id
     }
@@ -98,7 +103,7 @@ impl UserTable {
         user.client_count -= 1;
         if user.client_count == 0 {
             let user = self.entries.remove(id.slot);
-            if let Some(token) = user.token {
+            if let Some(token) = user.token_hash {
                 self.by_token.remove(&token);
             }
         }
@@ -124,7 +129,7 @@ impl UserTable {
 
     /// The logged-in users that have unsent batches, in round-robin order starting after
     /// `last_served`.
-    pub(crate) fn with_unsent_batches(&self, last_served: UserId) -> Vec<UserId> {
+    pub(crate) fn ids_with_unsent_batches(&self, last_served: UserId) -> Vec<UserId> {
         let has_unsent = |user: &&User| user.outbox.deadline().is_some() && user.id != UserId::GATE;
         let mut ids: Vec<UserId> = self.iter().filter(has_unsent).map(|user| user.id).collect();
         let next = ids.partition_point(|id| *id <= last_served);

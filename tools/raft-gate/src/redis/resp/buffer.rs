@@ -10,7 +10,7 @@ use bytes::{Buf, BytesMut};
 pub(crate) struct ByteQueue {
     bytes: BytesMut,
     /// The number of consumed bytes whose memory may still be retained.
-    consumed: usize,
+    consumed_bytes: usize,
 }
 
 impl ByteQueue {
@@ -20,34 +20,34 @@ impl ByteQueue {
             // While split-off parts are in use, `BytesMut` would copy everything on each append.
             let mut bytes = BytesMut::with_capacity(self.len() / 4 * 5 + data.len());
             bytes.extend_from_slice(&self.bytes);
-            *self = ByteQueue { bytes, consumed: 0 };
+            *self = ByteQueue { bytes, consumed_bytes: 0 };
         }
         self.bytes.extend_from_slice(data);
     }
 
     /// The buffer's approximate memory usage.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.consumed + self.bytes.capacity()
+        self.consumed_bytes + self.bytes.capacity()
     }
 
     /// Discards the first `count` bytes.
     pub(crate) fn consume(&mut self, count: usize) {
         self.bytes.advance(count);
-        self.consumed += count;
+        self.consumed_bytes += count;
     }
 
     /// Removes and returns the first `count` bytes.
     pub(crate) fn take_front(&mut self, count: usize) -> BytesMut {
-        self.consumed += count;
+        self.consumed_bytes += count;
         self.bytes.split_to(count)
     }
 
     /// Frees the memory of the consumed bytes, unless that would copy more bytes than it frees. So
     /// the total amount copied never exceeds the amount that has passed through the buffer.
     pub(crate) fn compact(&mut self) {
-        if self.consumed >= self.len() {
+        if self.consumed_bytes >= self.len() {
             self.bytes = BytesMut::from(&self.bytes[..]);
-            self.consumed = 0;
+            self.consumed_bytes = 0;
         }
     }
 }

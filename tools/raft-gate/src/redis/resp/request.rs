@@ -122,7 +122,7 @@ impl RequestReader {
     }
 
     /// The number of buffered bytes, which are unparsed or belong to an incomplete request.
-    pub(crate) fn buffered(&self) -> usize {
+    pub(crate) fn buffered_len(&self) -> usize {
         self.input.len()
     }
 

@@ -52,12 +52,12 @@ fn parsing_is_independent_of_split_points() {
     let bytes =
         b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4\r\na\r\nb\r\nGET 'k'\r\n*0\r\n*1\r\n$4\r\nPING\r\n";
     let expected = [command(&["SET", "k", "a\r\nb"]), command(&["GET", "k"]), command(&["PING"])];
-    for first in 0..bytes.len() {
-        for second in first..bytes.len() {
+    for first_cut in 0..bytes.len() {
+        for second_cut in first_cut..bytes.len() {
             let mut reader = RequestReader::default();
-            let chunks = [&bytes[..first], &bytes[first..second], &bytes[second..]];
+            let chunks = [&bytes[..first_cut], &bytes[first_cut..second_cut], &bytes[second_cut..]];
             let requests = chunks.map(|chunk| feed(&mut reader, chunk)).concat();
-            assert_eq!(requests, expected, "cut at {first} and {second}");
+            assert_eq!(requests, expected, "cut at {first_cut} and {second_cut}");
         }
     }
 }
@@ -129,14 +129,14 @@ fn parsing_cost_is_independent_of_fragmentation() {
         [format!("*2\r\n$4\r\nECHO\r\n${}\r\n", value.len()).as_bytes(), &value, b"\r\n"].concat();
     let many_args =
         [format!("*{MAX_ARGS}\r\n").as_bytes(), &b"$1\r\nk\r\n".repeat(MAX_ARGS)].concat();
-    for (bytes, count) in [(large_arg, 2), (many_args, MAX_ARGS)] {
+    for (bytes, arg_count) in [(large_arg, 2), (many_args, MAX_ARGS)] {
         let mut reader = RequestReader::default();
         let mut requests = Vec::new();
         for chunk in bytes.chunks(5) {
             requests.extend(feed(&mut reader, chunk));
         }
         let [Request::Command(args)] = &requests[..] else { panic!("expected one request") };
-        assert_eq!(args.len(), count);
+        assert_eq!(args.len(), arg_count);
         assert_eq!(reader.memory_bytes(), 0);
     }
 }
@@ -147,7 +147,7 @@ fn large_buffer_is_freed_when_few_bytes_remain() {
     let request = [b"*1\r\n$1048576\r\n", &value[..], b"\r\n*"].concat();
     let mut reader = RequestReader::default();
     assert_eq!(feed(&mut reader, &request).len(), 1);
-    assert_eq!(reader.buffered(), 1);
+    assert_eq!(reader.buffered_len(), 1);
     assert!(
         reader.capacity() < 100,
         "capacity of {} bytes for one buffered byte",

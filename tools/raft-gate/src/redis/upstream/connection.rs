@@ -42,7 +42,7 @@ use crate::redis::gate::{Batch, BatchKind, WorkItem};
 const MAX_SESSION_IDLE: Duration = Duration::from_secs(600);
 
 /// The minimum timeout of a request, even if its work used up its time in the queue.
-const MIN_TIMEOUT: Duration = Duration::from_millis(100);
+const MIN_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The delay before a new cluster is queried for its feature level again.
 const LEVEL_RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -411,7 +411,7 @@ impl<T: Transport> Upstream<T> {
         let remaining = deadline.map_or(self.timeout, |deadline| deadline.since(io.now));
         let is_work = matches!(purpose, RequestPurpose::SendWork);
         self.phase = if is_work { WorkPhase::Submitted } else { WorkPhase::Preparing };
-        self.dispatcher.submit(request, purpose, io.now, remaining.max(MIN_TIMEOUT));
+        self.dispatcher.submit(request, purpose, io.now, remaining.max(MIN_REQUEST_TIMEOUT));
         self.advance(io)
     }
 

@@ -64,10 +64,10 @@ impl Transport for Dialer {
         token: Token,
     ) -> io::Result<(Self::Socket, IpAddr)> {
         socket.set_nonblocking(true)?;
-        let address = socket.peer_addr()?.ip();
+        let peer_ip = socket.peer_addr()?.ip();
         let mut socket = mio::net::TcpStream::from_std(socket);
         registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
-        Ok((socket, address))
+        Ok((socket, peer_ip))
     }
 
     fn start_stopwatch() -> impl Fn() -> Duration {

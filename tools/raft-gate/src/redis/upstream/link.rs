@@ -50,7 +50,7 @@ const UPDATE_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIME_BUDGET: Duration = Duration::from_millis(2);
 
 /// The request id of every update. One id is enough, because only one update is in flight at a time.
-const UPDATE_ID: u64 = u64::MAX;
+const UPDATE_REQUEST_ID: u64 = u64::MAX;
 
 /// The leader sends eight heartbeats per `max_silence`, the period that it announces. So after
 /// `max_silence / PROBE_DELAY_DIVISOR`, two heartbeats have been missed.
@@ -233,7 +233,7 @@ impl<T: Transport> Link<T> {
     /// the search.
     fn read(&mut self, gate: &mut Gate, now: Time) {
         let is_ready = std::mem::take(&mut self.is_ready);
-        let LinkState::Open(link) = &mut self.state else {
+        let LinkState::Open(open_link) = &mut self.state else {
             if is_ready {
                 self.dispatcher.read();
             }
@@ -241,32 +241,32 @@ impl<T: Transport> Link<T> {
         };
         // If the gate itself was paused, the leader only seems silent. So the socket is read before the
         // link is given up.
-        let outcome = if is_ready || link.is_silent(now) {
-            link.read(self.user, gate, now)
+        let outcome = if is_ready || open_link.is_silent(now) {
+            open_link.read(self.user, gate, now)
         } else {
             LinkReadOutcome::Drained
         };
-        if link.next_probe_at <= now {
+        if open_link.next_probe_at <= now {
             match self
                 .dispatcher
-                .check_for_new_leader(&link.connection, now.since(link.last_received_at))
+                .check_for_new_leader(&open_link.connection, now.since(open_link.last_received_at))
             {
-                Some(delay) => link.next_probe_at = now + delay,
+                Some(delay) => open_link.next_probe_at = now + delay,
                 // Another node is the leader.
                 None => return self.mark_lost(gate),
             }
         }
         let is_stuck =
-            link.update_sent_at.is_some_and(|sent_at| now.since(sent_at) >= UPDATE_TIMEOUT);
-        if outcome == LinkReadOutcome::Lost || link.is_silent(now) || is_stuck {
+            open_link.update_sent_at.is_some_and(|sent_at| now.since(sent_at) >= UPDATE_TIMEOUT);
+        if outcome == LinkReadOutcome::Lost || open_link.is_silent(now) || is_stuck {
             return self.mark_lost(gate);
         }
         self.is_ready = outcome == LinkReadOutcome::BudgetExhausted;
     }
 
     fn write(&mut self, gate: &mut Gate, now: Time) {
-        let LinkState::Open(link) = &mut self.state else { return };
-        let result = link.write(self.user, gate, now);
+        let LinkState::Open(open_link) = &mut self.state else { return };
+        let result = open_link.write(self.user, gate, now);
         if result.is_err() {
             self.mark_lost(gate);
         }
@@ -310,8 +310,8 @@ impl<T: Transport> OpenLink<T> {
     /// `response` is the leader's response to the open request: the number of milliseconds for
     /// which it may be silent.
     fn new(connection: Connection<T::Socket>, response: &[u8], now: Time) -> OpenLink<T> {
-        let milliseconds = response.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
-        let max_silence = Duration::from_millis(milliseconds.into());
+        let max_silence_ms = response.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
+        let max_silence = Duration::from_millis(max_silence_ms.into());
         let probe_delay = max_silence / PROBE_DELAY_DIVISOR;
         OpenLink {
             connection,
@@ -370,7 +370,7 @@ impl<T: Transport> OpenLink<T> {
         {
             // On the wire, an update is the query of a scan.
             let body = RequestBody::Scan { consistency, query: update.encode().into() };
-            self.connection.channel.queue_request(UPDATE_ID, UPDATE_TIMEOUT, body);
+            self.connection.channel.queue_request(UPDATE_REQUEST_ID, UPDATE_TIMEOUT, body);
             self.update_sent_at = Some(now);
         }
         self.connection.write().map(drop)

@@ -28,25 +28,26 @@ use super::transport::{DispatcherFactory, Transport};
 use crate::redis::gate::{BatchKind, Gate, UserId, WorkItem};
 
 /// The numbers of dedicated write and read connections.
-const DEDICATED_WRITERS: usize = 16;
-const DEDICATED_READERS: usize = 2;
+const DEDICATED_WRITER_COUNT: usize = 16;
+const DEDICATED_READER_COUNT: usize = 2;
 
 /// The numbers of shared write and read connections.
-const SHARED_WRITERS: usize = 24;
-const SHARED_READERS: usize = 8;
+const SHARED_WRITER_COUNT: usize = 24;
+const SHARED_READER_COUNT: usize = 8;
 
 /// A batch with this many commands indicates that clients are sending continuously.
 const BUSY_BATCH_COMMANDS: usize = 8;
 
 /// The maximum number of in-flight reads per user.
-const MAX_READS_PER_USER: usize = DEDICATED_READERS;
+const MAX_READS_PER_USER: usize = DEDICATED_READER_COUNT;
 
 /// After this time without work, a shared connection closes its socket.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The total number of connections.
-pub(crate) const UPSTREAM_COUNT: usize = DEDICATED_UPSTREAMS + SHARED_WRITERS + SHARED_READERS;
-const DEDICATED_UPSTREAMS: usize = DEDICATED_WRITERS + DEDICATED_READERS;
+pub(crate) const UPSTREAM_COUNT: usize =
+    DEDICATED_UPSTREAMS + SHARED_WRITER_COUNT + SHARED_READER_COUNT;
+const DEDICATED_UPSTREAMS: usize = DEDICATED_WRITER_COUNT + DEDICATED_READER_COUNT;
 
 /// All upstream connections.
 #[derive(Debug)]
@@ -79,9 +80,9 @@ impl UserLoad {
     /// counts as too many: further small batches would take over the connections of other users,
     /// who would then have to log in again.
     fn in_flight(&self, kind: BatchKind) -> usize {
-        let batches =
+        let batch_count =
             if kind == BatchKind::Direct { self.direct_batches } else { self.executed_batches };
-        if self.is_pool_busy && batches > 0 { usize::MAX } else { batches }
+        if self.is_pool_busy && batch_count > 0 { usize::MAX } else { batch_count }
     }
 }
 
@@ -111,10 +112,10 @@ impl<T: Transport> UpstreamPool<T> {
         first_token: Token,
     ) -> UpstreamPool<T> {
         let groups = [
-            (TrafficClass::Writes, DEDICATED_WRITERS),
-            (TrafficClass::Reads, DEDICATED_READERS),
-            (TrafficClass::Writes, SHARED_WRITERS),
-            (TrafficClass::Reads, SHARED_READERS),
+            (TrafficClass::Writes, DEDICATED_WRITER_COUNT),
+            (TrafficClass::Reads, DEDICATED_READER_COUNT),
+            (TrafficClass::Writes, SHARED_WRITER_COUNT),
+            (TrafficClass::Reads, SHARED_READER_COUNT),
         ];
         let classes =
             groups.into_iter().flat_map(|(traffic, count)| std::iter::repeat_n(traffic, count));
@@ -140,7 +141,7 @@ impl<T: Transport> UpstreamPool<T> {
     }
 
     /// The memory used by partly received responses.
-    pub(crate) fn partial_bytes(&self) -> usize {
+    pub(crate) fn partial_response_bytes(&self) -> usize {
         self.upstreams.iter().map(|upstream| upstream.dispatcher.partial_bytes()).sum()
     }
 
@@ -167,7 +168,7 @@ impl<T: Transport> UpstreamPool<T> {
             return gate_work;
         }
         // The logged-in users take turns, so that a busy one can't starve the others.
-        for user in gate.users.with_unsent_batches(self.last_served) {
+        for user in gate.users.ids_with_unsent_batches(self.last_served) {
             let user_work = self.next_work_for_user(user, gate);
             if user_work.is_some() {
                 self.last_served = user;
@@ -211,11 +212,11 @@ impl<T: Transport> UpstreamPool<T> {
     /// Computes the load on the connections of this traffic class for a user whose credentials are
     /// `auth`.
     fn user_load(&self, traffic: TrafficClass, user: UserId, auth: &ClientAuth) -> UserLoad {
-        let is_gate = user == UserId::GATE;
+        let is_gate_user = user == UserId::GATE;
         let indexes =
-            if is_gate { 0..DEDICATED_UPSTREAMS } else { DEDICATED_UPSTREAMS..UPSTREAM_COUNT };
+            if is_gate_user { 0..DEDICATED_UPSTREAMS } else { DEDICATED_UPSTREAMS..UPSTREAM_COUNT };
         let indexes = indexes.filter(|index| self.upstreams[*index].traffic == traffic);
-        let serves_user = |upstream: &Upstream<T>| is_gate || upstream.has_auth(auth);
+        let serves_user = |upstream: &Upstream<T>| is_gate_user || upstream.has_auth(auth);
 
         // A connection that acts as this user already is preferred, since `None` sorts first. Otherwise
         // the one that has been idle for longest is taken.

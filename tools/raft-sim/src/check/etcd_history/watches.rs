@@ -30,15 +30,15 @@ impl WatchDelivery {
         }
     }
 
-    /// Checks the response. `changes[r]` has all changes of revision `r`, ordered by key, for each revision
+    /// Checks the response. `events_by_revision[r]` has all changes of revision `r`, ordered by key, for each revision
     /// up to that of the response's header.
-    pub(super) fn check(&self, changes: &[Vec<Event>]) -> Result<(), String> {
-        let WatchCreateRequest { key, range_end, start_revision: from, .. } = &self.watch;
-        let subject = format!("a watch of {key:?} to {range_end:?} that needs revision {from}");
+    pub(super) fn check(&self, events_by_revision: &[Vec<Event>]) -> Result<(), String> {
+        let WatchCreateRequest { key, range_end, start_revision: position, .. } = &self.watch;
+        let subject = format!("a watch of {key:?} to {range_end:?} that needs revision {position}");
         let compact_revision = self.response.compact_revision;
         // A node may drop any revision, so "compacted" is valid whenever the watch's position is
         // before `compact_revision`.
-        if compact_revision > *from {
+        if compact_revision > *position {
             return Ok(());
         }
         if compact_revision != 0 {
@@ -51,7 +51,9 @@ impl WatchDelivery {
         let last_revision = self.last_revision();
         let kind = if self.response.events.is_empty() { "progress" } else { "events" };
         let description = format!("{subject} received {kind} through {last_revision}");
-        let Some(entries) = changes.get(*from as usize..(last_revision + 1) as usize) else {
+        let Some(entries) =
+            events_by_revision.get(*position as usize..(last_revision + 1) as usize)
+        else {
             return Err(format!("{description}, which is before its position or after the header"));
         };
         if !self.response.events.is_sorted_by_key(event_revision) {
@@ -64,11 +66,11 @@ impl WatchDelivery {
         for event in events {
             // A missing previous value is accepted here. The check of the gate's polls detects
             // previous values that are wrongly missing.
-            let has_previous = self.watch.prev_kv && event.prev_kv.is_some();
-            let change = expected
-                .next()
-                .cloned()
-                .map(|change| Event { prev_kv: change.prev_kv.filter(|_| has_previous), ..change });
+            let expects_prev_kv = self.watch.prev_kv && event.prev_kv.is_some();
+            let change = expected.next().cloned().map(|change| Event {
+                prev_kv: change.prev_kv.filter(|_| expects_prev_kv),
+                ..change
+            });
             check_equal(&format!("{description}: an event"), &Some(event), &change)?;
         }
         check_equal(&format!("{description}: the next event"), &None, &expected.next())
@@ -100,9 +102,10 @@ mod tests {
 
     /// Checks a response to a watch at position 2, whose key changed at revisions 1, 3 and 4.
     fn check_response(response: WatchResponse) -> Result<(), String> {
-        let changes = [vec![], vec![put_event(1)], vec![], vec![put_event(3)], vec![put_event(4)]];
+        let events_by_revision =
+            [vec![], vec![put_event(1)], vec![], vec![put_event(3)], vec![put_event(4)]];
         let watch = WatchCreateRequest { key: "z".into(), start_revision: 2, ..Default::default() };
-        WatchDelivery { watch, response }.check(&changes)
+        WatchDelivery { watch, response }.check(&events_by_revision)
     }
 
     #[test]

@@ -83,10 +83,10 @@ impl PubSubHistory {
             }
         }
         for subscription in &self.subscriptions {
-            let Some(first) = subscription.received.first() else { continue };
+            let Some(first_received) = subscription.received.first() else { continue };
             let start = positions
-                .get(first)
-                .ok_or(format!("message {first} was received but never published"))?;
+                .get(first_received)
+                .ok_or(format!("message {first_received} was received but never published"))?;
             subscription.check(published, *start)?;
         }
         Ok(())

@@ -10,7 +10,7 @@ pub(super) struct QueueHistory {
     /// Each job that a client sent, and the outcome of the push as known to that client.
     pushes: BTreeMap<u64, WriteStatus>,
     /// The jobs that clients have received.
-    popped: BTreeSet<u64>,
+    popped_jobs: BTreeSet<u64>,
     /// The number of pops that may have removed a job without any client receiving it.
     pub(super) unknown_pops: usize,
     /// The number of outstanding `BLPOP`s.
@@ -24,7 +24,7 @@ impl QueueHistory {
 
     /// Records that a client received `job`. Fails if the job was already popped.
     pub(super) fn record_pop(&mut self, job: u64) -> Result<(), String> {
-        let is_new = self.popped.insert(job);
+        let is_new = self.popped_jobs.insert(job);
         if is_new { Ok(()) } else { Err("that job was popped before".to_owned()) }
     }
 
@@ -32,29 +32,29 @@ impl QueueHistory {
     /// the queue.
     pub(super) fn check(&self, remaining: &[u64]) -> Result<(), String> {
         // The jobs that are known to have been in the queue.
-        let mut enqueued = self.popped.clone();
+        let mut enqueued_jobs = self.popped_jobs.clone();
         for job in remaining {
-            let is_new = enqueued.insert(*job);
+            let is_new = enqueued_jobs.insert(*job);
             if !is_new {
                 return Err(format!("job {job} was pushed twice"));
             }
         }
         let is_unexpected =
             |job: &&u64| matches!(self.pushes.get(job), None | Some(WriteStatus::Rejected));
-        if let Some(job) = enqueued.iter().find(is_unexpected) {
+        if let Some(job) = enqueued_jobs.iter().find(is_unexpected) {
             return Err(format!(
                 "job {job} was in the queue, although its push was rejected or never sent"
             ));
         }
         let acknowledged =
             self.pushes.iter().filter(|(_, status)| **status == WriteStatus::Acknowledged);
-        let lost: Vec<u64> =
-            acknowledged.map(|(job, _)| *job).filter(|job| !enqueued.contains(job)).collect();
+        let lost_jobs: Vec<u64> =
+            acknowledged.map(|(job, _)| *job).filter(|job| !enqueued_jobs.contains(job)).collect();
         // Each pop with an unknown outcome may have removed one job, and so accounts for one loss.
-        if lost.len() > self.unknown_pops {
+        if lost_jobs.len() > self.unknown_pops {
             let unknown_pops = self.unknown_pops;
             return Err(format!(
-                "the jobs {lost:?} are lost, after {unknown_pops} pops of unknown outcome"
+                "the jobs {lost_jobs:?} are lost, after {unknown_pops} pops of unknown outcome"
             ));
         }
         Ok(())

@@ -9,11 +9,11 @@ const PUSH: GateOperation = GateOperation::Push { queue: 0, job: 1 };
 const POP: GateOperation = GateOperation::Pop { queue: 0 };
 
 /// Runs the operations sequentially. Each uses its own connection and takes 10 ms.
-fn run(steps: &[(GateOperation, OperationResult)]) -> Result<GateHistory, String> {
+fn record_operations(steps: &[(GateOperation, OperationResult)]) -> Result<GateHistory, String> {
     let mut history = GateHistory::default();
     for (operation, outcome) in steps {
         let pending = history.start(*operation, 0);
-        history.finish(pending, *outcome, 10 * NANOS_PER_MS, &mut ConnectionCounts::default())?;
+        history.finish(pending, *outcome, 10 * NANOS_PER_MS, &mut ConnectionCounters::default())?;
     }
     Ok(history)
 }
@@ -26,16 +26,27 @@ fn assert_violation<T: std::fmt::Debug>(expected: &str, result: Result<T, String
 
 #[test]
 fn counter_respects_real_time_and_counts_each_increment_once() {
-    let first = (INCREMENT, OperationResult::Count(1));
-    assert_violation("at least 1", run(&[first, (READ, OperationResult::Count(0))]));
-    assert_violation("returned the same value", run(&[first, first]));
+    let first_increment = (INCREMENT, OperationResult::Count(1));
+    assert_violation(
+        "at least 1",
+        record_operations(&[first_increment, (READ, OperationResult::Count(0))]),
+    );
+    assert_violation(
+        "returned the same value",
+        record_operations(&[first_increment, first_increment]),
+    );
     assert_violation(
         "only 0 increments",
-        run(&[(INCREMENT, OperationResult::NoEffect), (READ, OperationResult::Count(1))]),
+        record_operations(&[
+            (INCREMENT, OperationResult::NoEffect),
+            (READ, OperationResult::Count(1)),
+        ]),
     );
-    let history = run(&[first, (INCREMENT, OperationResult::Unknown)]).unwrap();
-    let check_final_count =
-        |count| history.check(&FinalState { counts: [count, 0, 0], ..FinalState::default() });
+    let history =
+        record_operations(&[first_increment, (INCREMENT, OperationResult::Unknown)]).unwrap();
+    let check_final_count = |count| {
+        history.check(&FinalState { counter_values: [count, 0, 0], ..FinalState::default() })
+    };
     assert_eq!(
         [0, 1, 2, 3].map(|count| check_final_count(count).is_ok()),
         [false, true, true, false]
@@ -45,12 +56,12 @@ fn counter_respects_real_time_and_counts_each_increment_once() {
 #[test]
 fn pipelined_commands_take_effect_in_order() {
     let mut history = GateHistory::default();
-    let mut connection_counts = ConnectionCounts::default();
+    let mut connection_counters = ConnectionCounters::default();
     let [first, second] = [INCREMENT; 2].map(|operation| history.start(operation, 0));
-    history.finish(first, OperationResult::Count(2), 1, &mut connection_counts).unwrap();
+    history.finish(first, OperationResult::Count(2), 1, &mut connection_counters).unwrap();
     assert_violation(
         "at least 3",
-        history.finish(second, OperationResult::Count(1), 1, &mut connection_counts),
+        history.finish(second, OperationResult::Count(1), 1, &mut connection_counters),
     );
 }
 
@@ -59,17 +70,17 @@ fn transaction_does_not_run_after_watched_key_changes() {
     let increment = (GateOperation::Increment(CounterKind::Pair), OperationResult::Count(1));
     let watched_increment =
         |expected| (GateOperation::IncrementWatched { expected }, OperationResult::Count(2));
-    run(&[increment, watched_increment(1)]).unwrap();
-    assert_violation("had changed", run(&[increment, watched_increment(0)]));
+    record_operations(&[increment, watched_increment(1)]).unwrap();
+    assert_violation("had changed", record_operations(&[increment, watched_increment(0)]));
 }
 
 #[test]
 fn job_is_popped_once_or_stays_queued() {
     let check = |steps: &[(GateOperation, OperationResult)], remaining: &[u64]| {
-        run(steps)?
+        record_operations(steps)?
             .check(&FinalState { jobs: [remaining.to_vec(), Vec::new()], ..FinalState::default() })
     };
-    let pushed = (PUSH, OperationResult::Done);
+    let pushed = (PUSH, OperationResult::Executed);
     let popped = (POP, OperationResult::Job(1));
     check(&[pushed], &[1]).unwrap();
     check(&[pushed, popped], &[]).unwrap();
@@ -83,7 +94,10 @@ fn job_is_popped_once_or_stays_queued() {
 #[test]
 fn blocking_pop_waits_for_full_timeout() {
     let pop = |timeout_ms| {
-        run(&[(GateOperation::BlockingPop { queue: 0, timeout_ms }, OperationResult::Empty)])
+        record_operations(&[(
+            GateOperation::BlockingPop { queue: 0, timeout_ms },
+            OperationResult::Empty,
+        )])
     };
     pop(Some(10)).unwrap();
     assert_violation("only 10 ms", pop(Some(11)));

@@ -1,6 +1,6 @@
 //! Enumerates the choices at each step of the placement search, and prunes those that can't help.
 
-use super::{Choice, Cursor, PlacementSearch, WriteRef};
+use super::{PlacementSearch, SearchChoice, SearchCursor, WriteRef};
 use crate::check::history::WriteOp;
 use crate::check::model;
 use crate::check::timeline::{
@@ -10,7 +10,7 @@ use crate::check::values::InternedValue;
 
 impl PlacementSearch<'_> {
     /// Returns all choices for the next step.
-    pub(super) fn choices(&self, cursor: &Cursor) -> Vec<Choice> {
+    pub(super) fn choices(&self, cursor: &SearchCursor) -> Vec<SearchChoice> {
         let timeline = self.timelines[cursor.timeline];
         let event = timeline.events.get(cursor.event);
         let max_index = event.map_or(u64::MAX, TimelineEvent::max_preceding_index);
@@ -22,7 +22,7 @@ impl PlacementSearch<'_> {
         };
         let mut choices = Vec::new();
         if event.is_some_and(|event| event.apply(cursor.state).is_some()) {
-            choices.push(Choice::AcceptEvent);
+            choices.push(SearchChoice::AcceptEvent);
         }
         if let Some(event) = event {
             choices.extend(self.inferred_write_choices(cursor, event));
@@ -38,37 +38,44 @@ impl PlacementSearch<'_> {
         choices
     }
 
-    fn inferred_write_choices(&self, cursor: &Cursor, event: &TimelineEvent) -> Vec<Choice> {
+    fn inferred_write_choices(
+        &self,
+        cursor: &SearchCursor,
+        event: &TimelineEvent,
+    ) -> Vec<SearchChoice> {
         let classes = self.timelines[cursor.timeline].unknown_classes.iter().enumerate();
-        let to_choice = |(class, group): (usize, &UnknownWriteClass)| {
-            event.apply_inferred_write(cursor.state, group.op)?;
+        let to_choice = |(class, write_class): (usize, &UnknownWriteClass)| {
+            event.apply_inferred_write(cursor.state, write_class.op)?;
             self.try_place(cursor.timeline, WriteRef::Unknown(class), event.index)?;
-            Some(Choice::MatchInferred { class })
+            Some(SearchChoice::MatchInferred { class })
         };
         classes.filter_map(to_choice).collect()
     }
 
     fn unknown_write_choices(
         &self,
-        cursor: &Cursor,
+        cursor: &SearchCursor,
         prerequisite: Prerequisite,
         max_index: u64,
-    ) -> Vec<Choice> {
+    ) -> Vec<SearchChoice> {
         let version = cursor.state.map_or(0, |value| value.versioned.version);
         let mut choices = Vec::new();
-        for (class, group) in self.timelines[cursor.timeline].unknown_classes.iter().enumerate() {
-            let may_help = match (prerequisite, group.op) {
+        for (class, write_class) in
+            self.timelines[cursor.timeline].unknown_classes.iter().enumerate()
+        {
+            let may_help = match (prerequisite, write_class.op) {
                 (Prerequisite::Unsatisfiable, _) => false,
                 (Prerequisite::AnyWrite, _) => true,
                 // Writes that precede a delete make no difference.
                 (Prerequisite::Version(_), WriteOp::Delete) => cursor.is_first_in_gap,
-                (Prerequisite::Version(needed), _) => version < needed,
+                (Prerequisite::Version(required_version), _) => version < required_version,
             };
-            let has_effect = apply_write(cursor.state, group.op, 0).is_some();
-            if may_help && has_effect && self.can_go_unobserved(cursor, group.op) {
+            let has_effect = apply_write(cursor.state, write_class.op, 0).is_some();
+            if may_help && has_effect && self.can_go_unobserved(cursor, write_class.op) {
                 let indexes = self.candidate_indexes(cursor, WriteRef::Unknown(class), max_index);
-                choices
-                    .extend(indexes.into_iter().map(|index| Choice::PlaceUnknown { class, index }));
+                choices.extend(
+                    indexes.into_iter().map(|index| SearchChoice::PlaceUnknown { class, index }),
+                );
             }
         }
         choices
@@ -76,10 +83,10 @@ impl PlacementSearch<'_> {
 
     /// Whether a write may take effect without being read, which requires that enough other writes
     /// remain to explain every later read of its text.
-    fn can_go_unobserved(&self, cursor: &Cursor, op: WriteOp) -> bool {
+    fn can_go_unobserved(&self, cursor: &SearchCursor, op: WriteOp) -> bool {
         let timeline = self.timelines[cursor.timeline];
         let Some(text) = written_text(op) else { return true };
-        let demand = timeline.observed_texts.get(&text).map_or(0, |events| {
+        let needed_writes = timeline.observed_texts.get(&text).map_or(0, |events| {
             events.len() - events.partition_point(|event| *event < cursor.event)
         });
         let writes_text =
@@ -88,34 +95,39 @@ impl PlacementSearch<'_> {
             timeline.unknown_classes[class].writes.len()
                 - self.placed_counts[cursor.timeline][class]
         };
-        let supply: usize =
+        let unplaced_writes: usize =
             (0..timeline.unknown_classes.len()).filter(writes_text).map(unplaced_count).sum();
-        supply > demand
+        unplaced_writes > needed_writes
     }
 
     /// Whether enough unknown writes can take effect by `max_index` to reach the required version
     /// and, for a counter, the required sum.
     fn has_enough_unknown_writes(
         &self,
-        cursor: &Cursor,
+        cursor: &SearchCursor,
         event: Option<&TimelineEvent>,
         prerequisite: Prerequisite,
         max_index: u64,
     ) -> bool {
-        let (Some(event), Prerequisite::Version(needed)) = (event, prerequisite) else {
+        let (Some(event), Prerequisite::Version(required_version)) = (event, prerequisite) else {
             return true;
         };
         let timeline = self.timelines[cursor.timeline];
         let version = cursor.state.map_or(0, |value| value.versioned.version);
         let classes = timeline.unknown_classes.iter().zip(&self.placed_counts[cursor.timeline]);
         let available: Vec<(WriteOp, u64)> = classes
-            .map(|(group, placed_count)| {
-                let eligible_count = group.writes.partition_point(|write| write.floor <= max_index);
-                (group.op, eligible_count.saturating_sub(*placed_count) as u64)
+            .map(|(write_class, placed_count)| {
+                let eligible_count =
+                    write_class.writes.partition_point(|write| write.floor <= max_index);
+                (write_class.op, eligible_count.saturating_sub(*placed_count) as u64)
             })
             .collect();
-        let missing = if version < needed { needed - version } else { needed + 1 };
-        if available.iter().map(|(_, count)| count).sum::<u64>() < missing {
+        let missing_writes = if version < required_version {
+            required_version - version
+        } else {
+            required_version + 1
+        };
+        if available.iter().map(|(_, count)| count).sum::<u64>() < missing_writes {
             return false;
         }
         match event.required_increments(cursor.state) {
@@ -126,7 +138,7 @@ impl PlacementSearch<'_> {
         }
     }
 
-    fn rejected_write_choices(&self, cursor: &Cursor, max_index: u64) -> Vec<Choice> {
+    fn rejected_write_choices(&self, cursor: &SearchCursor, max_index: u64) -> Vec<SearchChoice> {
         let state = cursor.state.map(|value| value.versioned);
         let mut choices = Vec::new();
         for (position, rejected) in
@@ -140,7 +152,9 @@ impl PlacementSearch<'_> {
                 let indexes =
                     self.candidate_indexes(cursor, write, max_index.min(rejected.ceiling));
                 choices.extend(
-                    indexes.into_iter().map(|index| Choice::PlaceRejected { position, index }),
+                    indexes
+                        .into_iter()
+                        .map(|index| SearchChoice::PlaceRejected { position, index }),
                 );
             }
         }
@@ -150,8 +164,13 @@ impl PlacementSearch<'_> {
     /// Returns the indexes to try for a write. With a single timeline, that is the first free
     /// index. Several timelines may compete for an index, so then there is one candidate per write
     /// to place.
-    fn candidate_indexes(&self, cursor: &Cursor, write: WriteRef, max_index: u64) -> Vec<u64> {
-        let Some(floor) = self.floor(cursor.timeline, write) else { return Vec::new() };
+    fn candidate_indexes(
+        &self,
+        cursor: &SearchCursor,
+        write: WriteRef,
+        max_index: u64,
+    ) -> Vec<u64> {
+        let Some(floor) = self.write_floor(cursor.timeline, write) else { return Vec::new() };
         let count_writes = |timeline: &&KeyTimeline| {
             let unknown: usize =
                 timeline.unknown_classes.iter().map(|unknown| unknown.writes.len()).sum();
@@ -163,13 +182,13 @@ impl PlacementSearch<'_> {
             1
         };
         let placed_indexes = self.placements.iter().map(|(_, placement)| placement.index);
-        let highest = placed_indexes.max().unwrap_or(0);
+        let highest_placed_index = placed_indexes.max().unwrap_or(0);
         let mut indexes = Vec::new();
         let mut index = self.occupied.next_free_after(cursor.floor.max(floor));
         while index <= max_index && indexes.len() < max_candidates {
             match self.try_place(cursor.timeline, write, index) {
                 Some(_) => indexes.push(index),
-                None if index > highest => break,
+                None if index > highest_placed_index => break,
                 None => {}
             }
             index = self.occupied.next_free_after(index);
@@ -192,14 +211,14 @@ const fn written_text(op: WriteOp) -> Option<InternedValue> {
 /// increments.
 fn is_sum_in_reach(classes: &[(WriteOp, u64)], count: u64, sum: i128) -> bool {
     let sum_of_first = |increments: &mut dyn Iterator<Item = &(WriteOp, u64)>| {
-        let (mut missing, mut sum) = (count, 0);
+        let (mut missing_count, mut sum) = (count, 0);
         for (op, available) in increments {
-            let WriteOp::Increment(by) = op else { continue };
-            let taken = missing.min(*available);
-            sum += i128::from(*by) * i128::from(taken);
-            missing -= taken;
+            let WriteOp::Increment(delta) = op else { continue };
+            let taken_count = missing_count.min(*available);
+            sum += i128::from(*delta) * i128::from(taken_count);
+            missing_count -= taken_count;
         }
-        (missing == 0).then_some(sum)
+        (missing_count == 0).then_some(sum)
     };
     let min_sum = sum_of_first(&mut classes.iter());
     let max_sum = sum_of_first(&mut classes.iter().rev());

@@ -5,9 +5,9 @@ use raft_model::LogId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::generator::{self, Records};
+use super::generator::{self, StoreState};
 use crate::check::history::{
-    CallCompletion, Operation, ReadCoverage, RecordedRequest, WriteOp, WriteResult,
+    CallCompletion, ReadCoverage, RecordedCall, RecordedRequest, WriteOp, WriteResult,
 };
 use crate::check::model;
 use crate::check::values::{KeyId, KeyObservation};
@@ -25,16 +25,16 @@ struct MergedWrite {
 /// different responses.
 fn merge_writes(history: &History) -> Option<Vec<MergedWrite>> {
     let mut writes: Vec<(Option<u32>, MergedWrite)> = Vec::new();
-    for operation in &history.operations {
-        let RecordedRequest::Write { key, op, request_id } = operation.request else { continue };
-        let ack = match operation.outcome {
+    for call in &history.calls {
+        let RecordedRequest::Write { key, op, request_id } = call.request else { continue };
+        let ack = match call.outcome {
             CallCompletion::Applied { entry_id, result } => {
-                Some((operation.returned_us.unwrap(), entry_id, result))
+                Some((call.returned_us.unwrap(), entry_id, result))
             }
             CallCompletion::Unknown => None,
             _ => continue,
         };
-        let called_us = operation.called_us;
+        let called_us = call.called_us;
         let existing = writes
             .iter_mut()
             .find(|(other_request_id, _)| request_id.is_some() && *other_request_id == request_id);
@@ -72,12 +72,12 @@ fn is_legal_by_brute_force(history: &History) -> bool {
     if ids.first().is_some_and(|first| first.index.0 == 0) || !ids.windows(2).all(is_ascending) {
         return false;
     }
-    let read_indexes = history.operations.iter().filter_map(|operation| match operation.outcome {
+    let read_indexes = history.calls.iter().filter_map(|call| match call.outcome {
         CallCompletion::Read { index, .. } => Some(index.0),
         _ => None,
     });
     let max_index = read_indexes.chain(ids.iter().map(|id| id.index.0)).max().unwrap_or(0);
-    let taken: Vec<u64> = ids.iter().map(|id| id.index.0).collect();
+    let taken_indexes: Vec<u64> = ids.iter().map(|id| id.index.0).collect();
     let mut assignment: Vec<Option<u64>> =
         writes.iter().map(|write| known_entry_id(write).map(|id| id.index.0)).collect();
     has_valid_assignment(
@@ -85,7 +85,7 @@ fn is_legal_by_brute_force(history: &History) -> bool {
         &writes,
         0,
         max_index + writes.len() as u64,
-        &taken,
+        &taken_indexes,
         &mut assignment,
     )
 }
@@ -95,24 +95,39 @@ fn has_valid_assignment(
     writes: &[MergedWrite],
     position: usize,
     max_index: u64,
-    taken: &[u64],
+    taken_indexes: &[u64],
     assignment: &mut Vec<Option<u64>>,
 ) -> bool {
     let Some(write) = writes.get(position) else {
         return is_valid_assignment(history, writes, assignment);
     };
     if assignment[position].is_some() {
-        return has_valid_assignment(history, writes, position + 1, max_index, taken, assignment);
+        return has_valid_assignment(
+            history,
+            writes,
+            position + 1,
+            max_index,
+            taken_indexes,
+            assignment,
+        );
     }
     if write.ack.is_none()
-        && has_valid_assignment(history, writes, position + 1, max_index, taken, assignment)
+        && has_valid_assignment(history, writes, position + 1, max_index, taken_indexes, assignment)
     {
         return true;
     }
     let is_valid = (1..=max_index).any(|index| {
-        let is_free = !taken.contains(&index) && !assignment.contains(&Some(index));
+        let is_free = !taken_indexes.contains(&index) && !assignment.contains(&Some(index));
         assignment[position] = is_free.then_some(index);
-        is_free && has_valid_assignment(history, writes, position + 1, max_index, taken, assignment)
+        is_free
+            && has_valid_assignment(
+                history,
+                writes,
+                position + 1,
+                max_index,
+                taken_indexes,
+                assignment,
+            )
     });
     assignment[position] = None;
     is_valid
@@ -126,12 +141,10 @@ fn is_valid_assignment(
     let Some(states) = replay_writes(writes, assignment) else { return false };
     let state_at = |index: u64| {
         let last = states.iter().rev().find(|(entry_index, _)| *entry_index <= index);
-        last.map_or_else(Records::new, |(_, records)| records.clone())
+        last.map_or_else(StoreState::new, |(_, records)| records.clone())
     };
-    let all_reads_match = history.operations.iter().all(|operation| match &operation.outcome {
-        CallCompletion::Read { index, .. } => {
-            read_matches_state(history, operation, &state_at(index.0))
-        }
+    let all_reads_match = history.calls.iter().all(|call| match &call.outcome {
+        CallCompletion::Read { index, .. } => read_matches_state(history, call, &state_at(index.0)),
         CallCompletion::Mismatched(_) => false,
         _ => true,
     });
@@ -142,14 +155,14 @@ fn is_valid_assignment(
 fn replay_writes(
     writes: &[MergedWrite],
     assignment: &[Option<u64>],
-) -> Option<Vec<(u64, Records)>> {
+) -> Option<Vec<(u64, StoreState)>> {
     let mut order: Vec<(u64, &MergedWrite)> = assignment
         .iter()
         .zip(writes)
         .filter_map(|(assigned, write)| assigned.map(|assigned_index| (assigned_index, write)))
         .collect();
     order.sort_by_key(|(index, _)| *index);
-    let mut records = Records::new();
+    let mut records = StoreState::new();
     let mut states = Vec::new();
     for (index, write) in order {
         let previous = records.get(&write.key).copied();
@@ -173,8 +186,8 @@ fn replay_writes(
     Some(states)
 }
 
-fn read_matches_state(history: &History, operation: &Operation, records: &Records) -> bool {
-    let CallCompletion::Read { observations, coverage, .. } = &operation.outcome else {
+fn read_matches_state(history: &History, call: &RecordedCall, records: &StoreState) -> bool {
+    let CallCompletion::Read { observations, coverage, .. } = &call.outcome else {
         return false;
     };
     let is_correct =
@@ -187,7 +200,7 @@ fn read_matches_state(history: &History, operation: &Operation, records: &Record
         };
     let is_returned =
         |key: &KeyId| observations.iter().any(|(returned_key, _)| returned_key == key);
-    let is_complete = match (&operation.request, coverage) {
+    let is_complete = match (&call.request, coverage) {
         (RecordedRequest::Get { .. }, _) => true,
         (RecordedRequest::Scan { page, .. }, coverage) => records.keys().all(|key| {
             let name = history.keys.resolve(key.0);
@@ -222,14 +235,14 @@ fn respects_real_time(
         let (called_us, is_write, is_stale) = (write.called_us, true, false);
         assigned.map(|index| IndexedOperation { called_us, returned_us, index, is_write, is_stale })
     });
-    let reads = history.operations.iter().filter_map(|operation| {
-        let CallCompletion::Read { index, .. } = operation.outcome else { return None };
+    let reads = history.calls.iter().filter_map(|call| {
+        let CallCompletion::Read { index, .. } = call.outcome else { return None };
         let is_stale = matches!(
-            operation.request,
+            call.request,
             RecordedRequest::Get { freshness: Freshness::Stale, .. }
                 | RecordedRequest::Scan { freshness: Freshness::Stale, .. }
         );
-        let (called_us, returned_us) = (operation.called_us, operation.returned_us);
+        let (called_us, returned_us) = (call.called_us, call.returned_us);
         Some(IndexedOperation { called_us, returned_us, index: index.0, is_write: false, is_stale })
     });
     let operations: Vec<IndexedOperation> = placed_writes.chain(reads).collect();
@@ -244,28 +257,31 @@ fn respects_real_time(
     })
 }
 
-/// Compares both checks on `count` random histories of at most `max_calls` calls, in which
+/// Compares both checks on `history_count` random histories of at most `max_calls` calls, in which
 /// `unknown_percent` percent of the writes have an unknown outcome.
-fn compare_with_brute_force(seed: u64, count: u32, max_calls: u64, unknown_percent: u64) {
+fn compare_with_brute_force(seed: u64, history_count: u32, max_calls: u64, unknown_percent: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut verdicts = [0; 2];
-    for _ in 0..count {
+    let mut verdict_counts = [0; 2];
+    for _ in 0..history_count {
         let mut history = generator::legal_history(&mut rng, max_calls, unknown_percent);
         for _ in 0..rng.random_range(0..=2) {
             generator::corrupt_history(&mut rng, &mut history);
         }
         let is_legal = is_legal_by_brute_force(&history);
         let report = history.check();
-        let calls = &history.operations;
+        let calls = &history.calls;
         assert_eq!(report.is_legal(), is_legal, "{report}: {calls:#?}");
         // The index check also detects every violation that the real-time and sum checks detect.
         let redundant_checks = [CheckKind::RealTime, CheckKind::Sums];
         let is_detected =
             report.violations.iter().any(|violation| !redundant_checks.contains(&violation.check));
         assert_eq!(is_detected, !is_legal, "{report}: {calls:#?}");
-        verdicts[usize::from(is_legal)] += 1;
+        verdict_counts[usize::from(is_legal)] += 1;
     }
-    assert!(verdicts.iter().all(|verdicts| *verdicts > count / 6), "{verdicts:?}");
+    assert!(
+        verdict_counts.iter().all(|verdict_counts| *verdict_counts > history_count / 6),
+        "{verdict_counts:?}"
+    );
 }
 
 #[test]

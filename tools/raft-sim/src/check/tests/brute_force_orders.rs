@@ -9,15 +9,16 @@ use crate::check::model::{self, KeyState};
 use crate::check::search::{SearchResult, Step, StepKind, find_linearization};
 use crate::check::values::InternedValue;
 
-/// Whether some order of the steps in `remaining` is valid, starting from `state`.
-fn has_valid_order(steps: &[Step], remaining: &[usize], state: KeyState) -> bool {
-    if remaining.iter().all(|step_id| steps[*step_id].returned_us.is_none()) {
+/// Whether some order of the steps in `remaining_ids` is valid, starting from `state`.
+fn has_valid_order(steps: &[Step], remaining_ids: &[usize], state: KeyState) -> bool {
+    if remaining_ids.iter().all(|step_id| steps[*step_id].returned_us.is_none()) {
         return true;
     }
-    let earliest_return = remaining.iter().filter_map(|step_id| steps[*step_id].returned_us).min();
-    remaining.iter().any(|step_id| {
+    let earliest_return =
+        remaining_ids.iter().filter_map(|step_id| steps[*step_id].returned_us).min();
+    remaining_ids.iter().any(|step_id| {
         let step = steps[*step_id];
-        let next = match step.kind {
+        let next_state = match step.kind {
             StepKind::Write(op, result) => model::apply_with_result(state, op, result),
             StepKind::UnknownWrite(op) => Some(model::apply(state, op).unwrap_or(state)),
             StepKind::Read(observation) => {
@@ -25,9 +26,9 @@ fn has_valid_order(steps: &[Step], remaining: &[usize], state: KeyState) -> bool
             }
         };
         let other_ids: Vec<usize> =
-            remaining.iter().copied().filter(|other| other != step_id).collect();
+            remaining_ids.iter().copied().filter(|other| other != step_id).collect();
         earliest_return.is_none_or(|returned_us| step.called_us <= returned_us)
-            && next.is_some_and(|next| has_valid_order(steps, &other_ids, next))
+            && next_state.is_some_and(|next_state| has_valid_order(steps, &other_ids, next_state))
     })
 }
 
@@ -57,10 +58,10 @@ fn random_write(rng: &mut StdRng) -> WriteOp {
 
 /// Generates overlapping calls to a correct store, except that `stale_percent` percent of the
 /// responses are computed from a random past state.
-fn random_steps(rng: &mut StdRng, count: usize, stale_percent: u32) -> Vec<Step> {
+fn random_steps(rng: &mut StdRng, step_count: usize, stale_percent: u32) -> Vec<Step> {
     let mut states: Vec<KeyState> = vec![None];
     let mut steps = Vec::new();
-    for step_id in 0..count as u64 {
+    for step_id in 0..step_count as u64 {
         let effect_us = 10 * step_id + 10;
         let called_us = effect_us - rng.random_range(0..25).min(effect_us);
         let returned_us = Some(effect_us + rng.random_range(0..25));

@@ -13,8 +13,8 @@ pub(super) fn new_history() -> HistoryBuilder {
     HistoryBuilder(History::new())
 }
 
-pub(super) fn item(value: &[u8], version: u64, index: u64) -> Item<'_> {
-    Item { value, version, mod_index: Index(index) }
+pub(super) fn item(value: &[u8], version: u64, mod_index: u64) -> Item<'_> {
+    Item { value, version, mod_index: Index(mod_index) }
 }
 
 /// Returns a compare-and-swap that sets `k` to `b`.

@@ -247,15 +247,15 @@ fn index_zero_has_no_entry() {
 
 #[test]
 fn later_calls_cannot_precede_index_of_stale_read() {
-    let stale = || {
+    let after_stale_read = || {
         new_history().start_get(10, Freshness::Stale).finish_read(
             20,
             6,
             Response::Values(vec![None]),
         )
     };
-    stale().put(30, 40, "a", 1, 5).assert_violates(CheckKind::Indexes);
-    stale().get(30, 40, None, 5).assert_violates(CheckKind::Indexes);
+    after_stale_read().put(30, 40, "a", 1, 5).assert_violates(CheckKind::Indexes);
+    after_stale_read().get(30, 40, None, 5).assert_violates(CheckKind::Indexes);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::check::values::{InternedValue, KeyId, KeyObservation, ObservedValue};
 use crate::check::{Freshness, History, Request, SessionSeq};
 
 /// The value of each key, and the index of the entry that wrote it.
-pub(super) type Records = BTreeMap<KeyId, (VersionedValue, u64)>;
+pub(super) type StoreState = BTreeMap<KeyId, (VersionedValue, u64)>;
 
 const KEYS: [&[u8]; 2] = [b"a", b"b"];
 const VALUES: [&[u8]; 5] = [b"x", b"y", b"zz", b"0", b"1"];
@@ -25,7 +25,7 @@ type RetryableWrite = (Operation<'static>, u64, CallCompletion);
 
 struct HistoryGenerator {
     history: History,
-    states: Vec<Records>,
+    states_by_index: Vec<StoreState>,
     term: u64,
     key_count: usize,
     unknown_percent: u64,
@@ -38,16 +38,16 @@ struct HistoryGenerator {
 pub(super) fn legal_history(rng: &mut StdRng, max_calls: u64, unknown_percent: u64) -> History {
     let mut generator = HistoryGenerator {
         history: History::new(),
-        states: vec![Records::new()],
+        states_by_index: vec![StoreState::new()],
         term: 1,
         key_count: rng.random_range(1..=2),
         unknown_percent,
         last_seq: 0,
         retryable_writes: Vec::new(),
     };
-    let count = rng.random_range(2..=max_calls);
-    for position in 0..count {
-        generator.maybe_skip_entry(rng);
+    let call_count = rng.random_range(2..=max_calls);
+    for position in 0..call_count {
+        generator.maybe_add_noop_entry(rng);
         let effect_us = 10 * position + 10;
         let called_us = effect_us - rng.random_range(0..25).min(effect_us);
         let returned_us = effect_us + rng.random_range(0..25);
@@ -56,16 +56,16 @@ pub(super) fn legal_history(rng: &mut StdRng, max_calls: u64, unknown_percent: u
             3 if !generator.retryable_writes.is_empty() => generator.add_retry(rng, called_us),
             _ => generator.add_write(rng, called_us),
         };
-        if !matches!(generator.history.operations[call_id].outcome, CallCompletion::Unknown) {
-            generator.history.operations[call_id].returned_us = Some(returned_us);
+        if !matches!(generator.history.calls[call_id].outcome, CallCompletion::Unknown) {
+            generator.history.calls[call_id].returned_us = Some(returned_us);
         }
     }
     if rng.random_range(0..3) == 0 {
-        generator.maybe_skip_entry(rng);
-        let index = Index(generator.states.len() as u64 - 1);
-        generator.history.record_final_state(10 * count + 50, index, []);
-        let observations = observe_all(generator.states.last().unwrap());
-        let final_read = generator.history.operations.last_mut().unwrap();
+        generator.maybe_add_noop_entry(rng);
+        let index = Index(generator.states_by_index.len() as u64 - 1);
+        generator.history.record_final_state(10 * call_count + 50, index, []);
+        let observations = observe_all(generator.states_by_index.last().unwrap());
+        let final_read = generator.history.calls.last_mut().unwrap();
         final_read.outcome =
             CallCompletion::Read { index, observations, coverage: ReadCoverage::FullRange };
     }
@@ -74,9 +74,9 @@ pub(super) fn legal_history(rng: &mut StdRng, max_calls: u64, unknown_percent: u
 
 impl HistoryGenerator {
     /// Randomly adds an entry that no client requested, possibly with a new term.
-    fn maybe_skip_entry(&mut self, rng: &mut StdRng) {
+    fn maybe_add_noop_entry(&mut self, rng: &mut StdRng) {
         if rng.random_range(0..3) == 0 {
-            self.states.push(self.states.last().unwrap().clone());
+            self.states_by_index.push(self.states_by_index.last().unwrap().clone());
             self.term += rng.random_range(0..2);
         }
     }
@@ -84,7 +84,7 @@ impl HistoryGenerator {
     fn add_read(&mut self, rng: &mut StdRng, called_us: u64) -> usize {
         let is_stale = rng.random_range(0..4) == 0;
         let freshness = if is_stale { Freshness::Stale } else { Freshness::Fresh };
-        let last_index = self.states.len() - 1;
+        let last_index = self.states_by_index.len() - 1;
         let index = if is_stale { rng.random_range(0..=last_index) } else { last_index };
         let scan = Scan { limit: 5, max_bytes: 1000, ..Scan::ALL };
         let request = match rng.random_range(0..3) {
@@ -92,8 +92,8 @@ impl HistoryGenerator {
             _ => Request::Get { keys: &KEYS[..self.key_count], freshness },
         };
         let call_id = self.history.record_call(called_us, 1, request).as_usize();
-        let records = &self.states[index];
-        let (observations, coverage) = match &self.history.operations[call_id].request {
+        let records = &self.states_by_index[index];
+        let (observations, coverage) = match &self.history.calls[call_id].request {
             RecordedRequest::Get { keys, .. } => {
                 let observe = |key: &KeyId| {
                     (*key, records.get(key).map_or(KeyObservation::Absent, observe_record))
@@ -103,7 +103,7 @@ impl HistoryGenerator {
             _ => (observe_all(records), ReadCoverage::FullRange),
         };
         let outcome = CallCompletion::Read { index: Index(index as u64), observations, coverage };
-        self.history.operations[call_id].outcome = outcome;
+        self.history.calls[call_id].outcome = outcome;
         call_id
     }
 
@@ -116,7 +116,7 @@ impl HistoryGenerator {
         let call_id = self.record_write_call(called_us, operation, has_session.then_some(seq));
         let is_unknown = rng.random_range(0..100) < self.unknown_percent;
         if !is_unknown && rng.random_range(0..10) == 0 {
-            self.history.operations[call_id].outcome = CallCompletion::Rejected;
+            self.history.calls[call_id].outcome = CallCompletion::Rejected;
             return call_id;
         }
         let mut outcome = CallCompletion::Unknown;
@@ -127,7 +127,7 @@ impl HistoryGenerator {
             self.retryable_writes.push((operation, seq, outcome.clone()));
         }
         if !is_unknown {
-            self.history.operations[call_id].outcome = outcome;
+            self.history.calls[call_id].outcome = outcome;
         }
         call_id
     }
@@ -142,7 +142,7 @@ impl HistoryGenerator {
             cached => cached,
         };
         self.retryable_writes[position].2 = outcome.clone();
-        self.history.operations[call_id].outcome = outcome;
+        self.history.calls[call_id].outcome = outcome;
         call_id
     }
 
@@ -158,12 +158,11 @@ impl HistoryGenerator {
     }
 
     fn apply_write(&mut self, call_id: usize) -> CallCompletion {
-        let RecordedRequest::Write { key, op, .. } = self.history.operations[call_id].request
-        else {
+        let RecordedRequest::Write { key, op, .. } = self.history.calls[call_id].request else {
             panic!("the call is not a write")
         };
-        let mut records = self.states.last().unwrap().clone();
-        let index = self.states.len() as u64;
+        let mut records = self.states_by_index.last().unwrap().clone();
+        let index = self.states_by_index.len() as u64;
         let state = records.get(&key).map(|(versioned, _)| *versioned);
         let mod_index = records.get(&key).map_or(0, |(_, mod_index)| *mod_index);
         let result = expected_result(state, op, mod_index);
@@ -172,7 +171,7 @@ impl HistoryGenerator {
             Some(None) => drop(records.remove(&key)),
             None => {}
         }
-        self.states.push(records);
+        self.states_by_index.push(records);
         let entry_id = LogId::new(Term(self.term), Index(index));
         let reports_entry_id = !matches!(result, WriteResult::NotANumber | WriteResult::Overflow)
             || index.is_multiple_of(3);
@@ -180,7 +179,7 @@ impl HistoryGenerator {
     }
 }
 
-fn observe_all(records: &Records) -> Vec<(KeyId, KeyObservation)> {
+fn observe_all(records: &StoreState) -> Vec<(KeyId, KeyObservation)> {
     records.iter().map(|(key, record)| (*key, observe_record(record))).collect()
 }
 
@@ -207,70 +206,70 @@ fn random_operation(rng: &mut StdRng, key: &'static [u8]) -> Operation<'static> 
 
 /// Changes one random detail of a history, which may make it illegal.
 pub(super) fn corrupt_history(rng: &mut StdRng, history: &mut History) {
-    let call_id = rng.random_range(0..history.operations.len());
-    let other = rng.random_range(0..history.operations.len());
+    let call_id = rng.random_range(0..history.calls.len());
+    let other_call_id = rng.random_range(0..history.calls.len());
     let delta = rng.random_range(1..=2);
-    let increase = rng.random();
+    let is_increase = rng.random();
     let replacement =
         InternedValue::from_bytes(VALUES[rng.random_range(0..VALUES.len())], &mut history.texts);
-    let operations = &mut history.operations;
-    let operation = &mut operations[call_id];
+    let calls = &mut history.calls;
+    let call = &mut calls[call_id];
     match rng.random_range(0..12) {
         0 => {
-            let duration_us =
-                operation.returned_us.map(|returned_us| returned_us - operation.called_us);
+            let duration_us = call.returned_us.map(|returned_us| returned_us - call.called_us);
             let shift_us = rng.random_range(0..30);
-            let called_us = operation.called_us;
-            operation.called_us =
-                if increase { called_us + shift_us } else { called_us.saturating_sub(shift_us) };
-            operation.returned_us =
-                duration_us.map(|duration_us| operation.called_us + duration_us);
+            let called_us = call.called_us;
+            call.called_us =
+                if is_increase { called_us + shift_us } else { called_us.saturating_sub(shift_us) };
+            call.returned_us = duration_us.map(|duration_us| call.called_us + duration_us);
         }
-        1 if matches!(operation.request, RecordedRequest::Write { .. }) => {
-            operation.outcome = CallCompletion::Unknown
+        1 if matches!(call.request, RecordedRequest::Write { .. }) => {
+            call.outcome = CallCompletion::Unknown
         }
-        2 if matches!(operation.request, RecordedRequest::Write { .. }) => {
-            operation.outcome = CallCompletion::Rejected
+        2 if matches!(call.request, RecordedRequest::Write { .. }) => {
+            call.outcome = CallCompletion::Rejected
         }
         3 => {
-            if let CallCompletion::Applied { entry_id: other @ Some(_), .. } =
-                operations[other].outcome
-                && let CallCompletion::Applied { entry_id, .. } = &mut operations[call_id].outcome
+            if let CallCompletion::Applied { entry_id: other_entry_id @ Some(_), .. } =
+                calls[other_call_id].outcome
+                && let CallCompletion::Applied { entry_id, .. } = &mut calls[call_id].outcome
             {
-                *entry_id = other;
+                *entry_id = other_entry_id;
             }
         }
-        _ => corrupt_outcome(rng, &mut operation.outcome, delta, increase, replacement),
+        _ => corrupt_outcome(rng, &mut call.outcome, delta, is_increase, replacement),
     }
 }
 
-fn shift(number: u64, delta: u64, increase: bool) -> u64 {
-    if increase { number + delta } else { number.saturating_sub(delta) }
+fn shift(number: u64, delta: u64, is_increase: bool) -> u64 {
+    if is_increase { number + delta } else { number.saturating_sub(delta) }
 }
 
 fn corrupt_outcome(
     rng: &mut StdRng,
     outcome: &mut CallCompletion,
     delta: u64,
-    increase: bool,
+    is_increase: bool,
     replacement: InternedValue,
 ) {
     match outcome {
         CallCompletion::Applied { entry_id, result } => match (rng.random_range(0..5), entry_id) {
-            (0 | 1, Some(entry_id)) => entry_id.index.0 = shift(entry_id.index.0, delta, increase),
-            (2, Some(entry_id)) => entry_id.term.0 = shift(entry_id.term.0, 1, increase),
+            (0 | 1, Some(entry_id)) => {
+                entry_id.index.0 = shift(entry_id.index.0, delta, is_increase)
+            }
+            (2, Some(entry_id)) => entry_id.term.0 = shift(entry_id.term.0, 1, is_increase),
             (0..=2, None) => {}
-            _ => corrupt_write_result(rng, result, delta, increase, replacement),
+            _ => corrupt_write_result(rng, result, delta, is_increase, replacement),
         },
         CallCompletion::Read { index, observations, .. } => {
             let kind = rng.random_range(0..3);
             if kind == 0 {
-                index.0 = shift(index.0, delta, increase);
+                index.0 = shift(index.0, delta, is_increase);
                 return;
             }
             let count = observations.len().max(1);
             if let Some((_, observation)) = observations.get_mut(rng.random_range(0..count)) {
-                corrupt_observation(rng, observation, delta, increase, replacement);
+                corrupt_observation(rng, observation, delta, is_increase, replacement);
             }
         }
         CallCompletion::Unknown | CallCompletion::Rejected | CallCompletion::Mismatched(_) => {}
@@ -281,20 +280,20 @@ fn corrupt_write_result(
     rng: &mut StdRng,
     result: &mut WriteResult,
     delta: u64,
-    increase: bool,
+    is_increase: bool,
     replacement: InternedValue,
 ) {
     match result {
         WriteResult::Put { version } | WriteResult::Swapped { version } => {
-            *version = shift(*version, delta, increase)
+            *version = shift(*version, delta, is_increase)
         }
         WriteResult::Incremented { version, .. } if rng.random() => {
-            *version = shift(*version, delta, increase)
+            *version = shift(*version, delta, is_increase)
         }
-        WriteResult::Incremented { value, .. } => *value += if increase { 1 } else { -1 },
+        WriteResult::Incremented { value, .. } => *value += if is_increase { 1 } else { -1 },
         WriteResult::Deleted { existed } => *existed = !*existed,
         WriteResult::NotSwapped(observation) => {
-            corrupt_observation(rng, observation, delta, increase, replacement)
+            corrupt_observation(rng, observation, delta, is_increase, replacement)
         }
         WriteResult::NotANumber => *result = WriteResult::Overflow,
         WriteResult::Overflow => {}
@@ -305,7 +304,7 @@ fn corrupt_observation(
     rng: &mut StdRng,
     observation: &mut KeyObservation,
     delta: u64,
-    increase: bool,
+    is_increase: bool,
     replacement: InternedValue,
 ) {
     match observation {
@@ -317,11 +316,12 @@ fn corrupt_observation(
             }
         }
         KeyObservation::Present { observed, version, mod_index } => match rng.random_range(0..5) {
-            0 => *mod_index = shift(*mod_index, delta, increase),
-            1 => *version = shift(*version, 1, increase),
+            0 => *mod_index = shift(*mod_index, delta, is_increase),
+            1 => *version = shift(*version, 1, is_increase),
             2 => *observed = ObservedValue::Full(replacement),
             3 => {
-                *observed = if increase { ObservedValue::Omitted } else { ObservedValue::Length(1) }
+                *observed =
+                    if is_increase { ObservedValue::Omitted } else { ObservedValue::Length(1) }
             }
             _ => *observation = KeyObservation::Absent,
         },

@@ -66,8 +66,8 @@ fn records_for_read<'a>(
 }
 
 /// Restores the earlier value of a key if it was overwritten, and returns whether it was.
-fn restore_old_value(records: &mut Records, old: &Records, key: &str) -> bool {
-    match (records.get_mut(key), old.get(key)) {
+fn restore_old_value(records: &mut Records, old_records: &Records, key: &str) -> bool {
+    match (records.get_mut(key), old_records.get(key)) {
         (Some(record), Some(old)) if record.mod_index != old.mod_index => {
             *record = old.clone();
             true
@@ -95,10 +95,15 @@ fn incremented_value(records: &Records, key: &str) -> i64 {
     records.get(key).map_or(0, |record| record.value.parse().unwrap_or(0)) + 2
 }
 
-/// Generates and checks a history of `count` operations by eight clients on `key_count` keys. The
+/// Generates and checks a history of `operation_count` operations by eight clients on `key_count` keys. The
 /// bug triggers once, at the first opportunity in the second half. Keys with an odd id are
 /// counters.
-fn check_random_history(seed: u64, count: u64, key_count: u64, bug: InjectedBug) -> CheckReport {
+fn check_random_history(
+    seed: u64,
+    operation_count: u64,
+    key_count: u64,
+    bug: InjectedBug,
+) -> CheckReport {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut history = History::new();
     let mut records = Records::new();
@@ -107,8 +112,8 @@ fn check_random_history(seed: u64, count: u64, key_count: u64, bug: InjectedBug)
     // unknown outcome.
     let allows_unknown_writes = bug != InjectedBug::DoubleIncrement;
     let mut bug = bug;
-    for index in 1..=count {
-        if index == count / 4 {
+    for index in 1..=operation_count {
+        if index == operation_count / 4 {
             old_records = records.clone();
         }
         let effect_us = index * 100;
@@ -118,14 +123,14 @@ fn check_random_history(seed: u64, count: u64, key_count: u64, bug: InjectedBug)
         let key = format!("k{key_id}");
         let key_bytes = key.as_bytes();
         let client = rng.random_range(1..=8);
-        let may_trigger = index > count / 2;
+        let may_trigger = index > operation_count / 2;
         if rng.random_range(0..3) == 0 {
             let request = Request::Get { keys: &[key_bytes], freshness: Freshness::Fresh };
-            let call = history.record_call(called_us, client, request);
+            let call_id = history.record_call(called_us, client, request);
             let visible_records =
                 records_for_read(&records, &old_records, &key, may_trigger, &mut bug);
             let read_response = Response::Values(vec![visible_records.get(&key).map(to_item)]);
-            history.record_read(call, returned_us, Index(index), &read_response);
+            history.record_read(call_id, returned_us, Index(index), &read_response);
             continue;
         }
         if may_trigger
@@ -136,7 +141,8 @@ fn check_random_history(seed: u64, count: u64, key_count: u64, bug: InjectedBug)
         }
         let value = format!("v{index}");
         let operation = write_operation(key_id, key_bytes, &value);
-        let call = history.record_call(called_us, client, Request::Write { operation, seq: None });
+        let call_id =
+            history.record_call(called_us, client, Request::Write { operation, seq: None });
         let is_unknown = allows_unknown_writes && rng.random_range(0..50) == 0;
         if is_unknown && rng.random() {
             continue;
@@ -163,11 +169,11 @@ fn check_random_history(seed: u64, count: u64, key_count: u64, bug: InjectedBug)
             version += 1;
         }
         let response = write_response(key_id, version, incremented);
-        history.record_write(call, returned_us, LogId::new(Term(1), Index(index)), &response);
+        history.record_write(call_id, returned_us, LogId::new(Term(1), Index(index)), &response);
     }
     assert!(bug == InjectedBug::None, "{bug:?} was never triggered");
     let final_state = records.iter().map(|(key, record)| (key.as_bytes(), to_item(record)));
-    history.record_final_state(count * 100 + 1000, Index(count), final_state);
+    history.record_final_state(operation_count * 100 + 1000, Index(operation_count), final_state);
     history.check()
 }
 

@@ -20,9 +20,9 @@ pub(super) fn expected_observation(state: KeyState, mod_index: u64) -> KeyObserv
 
 /// Returns the result of applying `op` to `state`, which was written at `mod_index`.
 pub(super) fn expected_result(state: KeyState, op: WriteOp, mod_index: u64) -> WriteResult {
-    let next = model::apply(state, op);
-    let version = next.flatten().map_or(0, |versioned| versioned.version);
-    match (op, next) {
+    let next_state = model::apply(state, op);
+    let version = next_state.flatten().map_or(0, |versioned| versioned.version);
+    match (op, next_state) {
         (WriteOp::Put(_), _) => WriteResult::Put { version },
         (WriteOp::Delete, _) => WriteResult::Deleted { existed: state.is_some() },
         (WriteOp::Swap { .. }, Some(_)) => WriteResult::Swapped { version },

@@ -32,12 +32,12 @@ fn first_byte(disk: &SimulatedDisk, access: AccessMode) -> u8 {
 
 /// Returns the mask of corrupt sectors for each page of the file.
 fn corrupt_sector_masks(disk: &SimulatedDisk) -> Vec<u8> {
-    disk.lock_state().files[0].pages.iter().map(|page| page.corrupt).collect()
+    disk.lock_state().files[0].pages.iter().map(|page| page.corrupt_mask).collect()
 }
 
 #[test]
 fn failed_sync_can_keep_new_bytes_in_cache_until_eviction() {
-    let kept = (0..20).any(|seed| {
+    let saw_stale_cache = (0..20).any(|seed| {
         let disk = disk_with_file(seed);
         let file = disk.open(&path("a"), AccessMode::Write).unwrap();
         file.write_at(0, &[2; 512]).unwrap();
@@ -51,12 +51,12 @@ fn failed_sync_can_keep_new_bytes_in_cache_until_eviction() {
         assert_eq!(first_byte(&disk, AccessMode::Read), device_byte);
         device_byte == 1
     });
-    assert!(kept);
+    assert!(saw_stale_cache);
 }
 
 #[test]
 fn failed_sync_can_revert_cached_bytes() {
-    let reverted = (0..20).any(|seed| {
+    let saw_revert = (0..20).any(|seed| {
         let disk = disk_with_file(seed);
         let file = disk.open(&path("a"), AccessMode::Write).unwrap();
         file.write_at(0, &[2; 512]).unwrap();
@@ -64,7 +64,7 @@ fn failed_sync_can_revert_cached_bytes() {
         assert!(file.sync().is_err());
         first_byte(&disk, AccessMode::Read) == 1
     });
-    assert!(reverted);
+    assert!(saw_revert);
 }
 
 #[test]
@@ -142,14 +142,14 @@ fn device_can_lose_synced_writes() {
 
 #[test]
 fn misdirected_write_corrupts_two_pages() {
-    let misdirected = (0..20).any(|seed| {
+    let saw_misdirection = (0..20).any(|seed| {
         let disk = disk_with_file(seed);
         let file = disk.open(&path("a"), AccessMode::Write).unwrap();
         disk.misdirect_next_sync(&path("a")).unwrap();
         file.write_at(0, &[2; 512]).unwrap();
         file.sync().unwrap();
         drop(file);
-        let affected_files = disk.take_misdirected();
+        let affected_files = disk.take_misdirected_files();
         disk.lose_power(disk.completion_time());
         let bytes = disk.contents(&path("a"), false);
         if affected_files.is_empty() {
@@ -163,7 +163,7 @@ fn misdirected_write_corrupts_two_pages() {
         );
         true
     });
-    assert!(misdirected);
+    assert!(saw_misdirection);
 }
 
 #[test]

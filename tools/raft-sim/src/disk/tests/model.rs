@@ -15,18 +15,21 @@ struct FileModel {
     /// For each sector, the values that were written and their times, oldest first.
     versions: Vec<Vec<(u64, u8)>>,
     /// For each sector, the index of the last version that is known to be synced.
-    synced: Vec<usize>,
+    synced_versions: Vec<usize>,
 }
 
 impl FileModel {
     fn new() -> FileModel {
-        FileModel { versions: vec![vec![(0, 0)]; SECTOR_COUNT], synced: vec![0; SECTOR_COUNT] }
+        FileModel {
+            versions: vec![vec![(0, 0)]; SECTOR_COUNT],
+            synced_versions: vec![0; SECTOR_COUNT],
+        }
     }
 
     /// Returns the values that a sector may hold after a power loss: the synced version, or any
     /// later one.
     fn allowed_bytes(&self, sector: usize, now: u64) -> BTreeSet<u8> {
-        let candidates = self.versions[sector][self.synced[sector]..].iter();
+        let candidates = self.versions[sector][self.synced_versions[sector]..].iter();
         // A write in progress counts, because it may be partially complete.
         candidates.filter(|(started_at, _)| *started_at <= now).map(|(_, byte)| *byte).collect()
     }
@@ -34,7 +37,7 @@ impl FileModel {
     fn reset(&mut self, bytes: &[u8]) {
         for sector in 0..SECTOR_COUNT {
             self.versions[sector] = vec![(0, bytes[sector * SECTOR_SIZE])];
-            self.synced[sector] = 0;
+            self.synced_versions[sector] = 0;
         }
     }
 }
@@ -81,7 +84,7 @@ fn power_loss_leaves_synced_or_later_data() {
             }
             now = started_at + rng.below(disk.completion_time() - started_at + 50_000);
             for (_, synced_versions) in syncs.into_iter().filter(|(end, _)| *end <= now) {
-                model.synced = synced_versions;
+                model.synced_versions = synced_versions;
             }
             disk.lose_power(now);
             let contents = disk.contents(&path("a"), false);

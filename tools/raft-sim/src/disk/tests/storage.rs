@@ -45,18 +45,18 @@ fn acknowledged_entries_survive_any_crash() {
         let mut rng = Random::for_disk(seed);
         let faults = DiskFaults { writeback_ppm: 200_000, ..DiskFaults::default() };
         let disk = SimulatedDisk::new(seed, faults);
-        let mut acknowledged = Index(0);
+        let mut acked_index = Index(0);
         let mut now = 0;
         for process_generation in 0..8 {
             disk.start_work(now);
             let mut storage = open_storage(&disk, seed * 100 + process_generation);
             let recovered_index = storage.initial_state.last;
             assert!(
-                recovered_index >= acknowledged,
-                "seed {seed}: recovered up to {recovered_index}, but {acknowledged} was \
+                recovered_index >= acked_index,
+                "seed {seed}: recovered up to {recovered_index}, but {acked_index} was \
                  acknowledged"
             );
-            acknowledged = recovered_index;
+            acked_index = recovered_index;
             now = disk.completion_time();
             let mut last_id = LogId::new(
                 storage.initial_state.runs.last().unwrap().term,
@@ -75,11 +75,11 @@ fn acknowledged_entries_survive_any_crash() {
                 let work = LogWork::Write { seq: WriteSeq(1), hard_state, prev: last_id, batches };
                 storage.writer.perform(work).unwrap();
                 if file_thread_free_at <= now && rng.flip_coin() {
-                    let log_done_at = disk.completion_time();
+                    let log_completed_at = disk.completion_time();
                     disk.start_work(now);
                     storage.file_worker.perform(FileWork::CreateSpare).unwrap();
                     file_thread_free_at = disk.completion_time();
-                    now = log_done_at;
+                    now = log_completed_at;
                 } else {
                     now = disk.completion_time();
                 }
@@ -94,7 +94,7 @@ fn acknowledged_entries_survive_any_crash() {
                 .max(completions.iter().rev().nth(1).map_or(now, |completion| completion.0));
             for (completed_at, index) in completions {
                 if completed_at <= crash_at {
-                    acknowledged = acknowledged.max(index);
+                    acked_index = acked_index.max(index);
                 }
             }
             now = crash_at;

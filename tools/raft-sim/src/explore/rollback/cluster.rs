@@ -15,7 +15,7 @@ use crate::script::{
     ScriptDisk, ScriptHost, StoredEntry, bootstrapped_disk, member, test_config, voters,
 };
 
-pub(super) const NODES: [usize; 3] = [0, 1, 2];
+pub(super) const NODE_INDEXES: [usize; 3] = [0, 1, 2];
 
 #[derive(Clone)]
 pub(super) struct ModelNode {
@@ -65,12 +65,12 @@ impl ModelNode {
     }
 
     fn record_progress(&mut self, message: &Message) {
-        if let MessageBody::Heartbeat { commit, levels, .. } = &message.body {
-            for report in levels {
-                self.progress[usize::from(report.member.id.number()) - 1].record(
+        if let MessageBody::Heartbeat { commit, levels: peer_matches, .. } = &message.body {
+            for peer_match in peer_matches {
+                self.progress[usize::from(peer_match.member.id.number()) - 1].record(
                     message.term,
                     *commit,
-                    *report,
+                    *peer_match,
                 );
             }
         }
@@ -90,7 +90,11 @@ impl ModelCluster {
                 progress: Default::default(),
             })
         };
-        ModelCluster { nodes: NODES.map(node), fingerprints: [None; 3], links: BTreeMap::new() }
+        ModelCluster {
+            nodes: NODE_INDEXES.map(node),
+            fingerprints: [None; 3],
+            links: BTreeMap::new(),
+        }
     }
 
     pub(super) fn node_mut(&mut self, node_index: usize) -> &mut ModelNode {
@@ -107,7 +111,7 @@ impl ModelCluster {
     }
 
     pub(super) fn is_isolated(&self, node_index: usize) -> bool {
-        NODES.into_iter().all(|peer| !self.is_connected(node_index, peer))
+        NODE_INDEXES.into_iter().all(|peer| !self.is_connected(node_index, peer))
     }
 
     pub(super) fn has_frames(&self, from: usize, to: usize) -> bool {
@@ -115,7 +119,8 @@ impl ModelCluster {
     }
 
     pub(super) fn start(&mut self, node_index: usize) {
-        let running = Vec::from_iter(NODES.into_iter().filter(|peer| self.raft(*peer).is_some()));
+        let running =
+            Vec::from_iter(NODE_INDEXES.into_iter().filter(|peer| self.raft(*peer).is_some()));
         let node = self.node_mut(node_index);
         node.start_count += 1;
         node.host.start_with_default_seed();
@@ -133,12 +138,12 @@ impl ModelCluster {
     }
 
     pub(super) fn crash(&mut self, node_index: usize) {
-        NODES.into_iter().for_each(|peer| self.disconnect(node_index, peer));
+        NODE_INDEXES.into_iter().for_each(|peer| self.disconnect(node_index, peer));
         let node = self.node_mut(node_index);
         node.host.crash(0, false);
         (node.protection, node.progress) = Default::default();
         let id = node.host.local_member().id;
-        for peer in NODES {
+        for peer in NODE_INDEXES {
             // The peer notices that the crashed node's port is closed.
             if let Some(protection) = &mut self.node_mut(peer).protection {
                 protection.stop_awaiting(id);
@@ -244,7 +249,7 @@ impl ModelCluster {
         match verdict {
             PeerVerdict::Accept => {}
             PeerVerdict::Doubt(..) => {
-                NODES.into_iter().for_each(|neighbor| self.disconnect(node_index, neighbor))
+                NODE_INDEXES.into_iter().for_each(|neighbor| self.disconnect(node_index, neighbor))
             }
             PeerVerdict::Yield(_) | PeerVerdict::Restart => {
                 self.crash(node_index);
@@ -268,10 +273,14 @@ impl ModelCluster {
                 let peer = self.nodes[to].host.local_member();
                 let node = self.node_mut(from);
                 let raft = node.host.raft();
-                if let Some(report) =
+                if let Some(last_match) =
                     raft.peer_matches().into_iter().find(|peer_match| peer_match.member == peer)
                 {
-                    node.progress[to].record(raft.hard_state().term, raft.commit_index(), report);
+                    node.progress[to].record(
+                        raft.hard_state().term,
+                        raft.commit_index(),
+                        last_match,
+                    );
                 }
                 let (protection, raft) = node.protection_and_raft();
                 protection.on_disconnect(raft, peer);

@@ -18,7 +18,7 @@ use foldhash::HashSet;
 use raft_consensus::{Input, Raft, RequestToken};
 use raft_model::Index;
 
-use self::cluster::{ModelCluster, NODES};
+use self::cluster::{ModelCluster, NODE_INDEXES};
 use super::event::{LIMIT_KIND_COUNT, LimitKind};
 use super::panics::catch_panic;
 use super::{Counterexample, ExploreOptions, ExploreReport, Scope, fingerprint};
@@ -53,40 +53,41 @@ struct SearchState {
     path: Vec<Step>,
 }
 
-/// Searches the scope breadth-first. `terms` is the number of elections between taking the image
+/// Searches the scope breadth-first. `lost_terms` is the number of elections between taking the image
 /// and the write.
 pub(super) fn search(
     scope: &Scope,
-    terms: u8,
-    limits: &ExploreOptions<'_>,
+    lost_terms: u8,
+    options: &ExploreOptions<'_>,
 ) -> Result<ExploreReport, Counterexample> {
     let ignored_fields = fingerprint::ignored_fields(scope);
-    let (initial, write) = SearchState::after_rollback(terms);
+    let (initial, acked_write) = SearchState::after_rollback(lost_terms);
     let (mut queue, mut seen) = (VecDeque::from([initial]), HashSet::default());
-    let mut report = ExploreReport { states: 1, ..ExploreReport::default() };
-    while let Some(state) = queue.pop_front().filter(|_| report.visited < limits.max_states) {
+    let mut report = ExploreReport { reached_states: 1, ..ExploreReport::default() };
+    while let Some(state) = queue.pop_front().filter(|_| report.visited_states < options.max_states)
+    {
         if scope.recovery_interval > 0
-            && (report.visited as u32).is_multiple_of(scope.recovery_interval)
+            && (report.visited_states as u32).is_multiple_of(scope.recovery_interval)
         {
-            catch_panic(|| state.clone().check_recovery(&write))
-                .map_err(|message| state.to_violation(message))?;
+            catch_panic(|| state.clone().check_recovery(&acked_write))
+                .map_err(|message| state.to_counterexample(message))?;
         }
-        report.visited += 1;
+        report.visited_states += 1;
         for step in state.enabled_steps(scope) {
             let mut next = state.clone();
             catch_panic(|| {
                 next.apply(step);
-                next.check_safety(&state, &write);
+                next.check_safety(&state, &acked_write);
             })
-            .map_err(|message| next.to_violation(message))?;
-            report.steps += 1;
+            .map_err(|message| next.to_counterexample(message))?;
+            report.transition_count += 1;
             let hash = next
                 .cluster
                 .fingerprint(&ignored_fields)
                 .bytes(&next.step_counts)
                 .bytes(&[next.is_victim_warned.into()]);
             if seen.insert(hash.finish()) {
-                report.states += 1;
+                report.reached_states += 1;
                 queue.push_back(next);
             }
         }
@@ -122,7 +123,7 @@ impl Step {
 
 impl SearchState {
     /// Returns the initial state, in which only the witness is running, and the acknowledged write.
-    fn after_rollback(terms: u8) -> (SearchState, StoredEntry) {
+    fn after_rollback(lost_terms: u8) -> (SearchState, StoredEntry) {
         let new_state = |cluster| SearchState {
             cluster,
             step_counts: [0; LIMIT_KIND_COUNT],
@@ -130,11 +131,11 @@ impl SearchState {
             path: Vec::new(),
         };
         let mut state = new_state(ModelCluster::new());
-        state.apply_and_settle(&NODES.map(Step::Start));
+        state.apply_and_settle(&NODE_INDEXES.map(Step::Start));
         state.apply_and_settle(&[Step::Campaign(WITNESS), Step::Heartbeat(WITNESS)]);
         let image = state.cluster.nodes[VICTIM].clone();
         state.apply(Step::Crash(ABSENTEE));
-        for _ in 0..terms {
+        for _ in 0..lost_terms {
             state.apply_and_settle(&[
                 Step::Crash(WITNESS),
                 Step::Start(WITNESS),
@@ -144,24 +145,24 @@ impl SearchState {
         state.apply_and_settle(&[Step::Propose(WITNESS), Step::Crash(VICTIM)]);
         let victim = state.cluster.node_mut(VICTIM);
         (victim.host.disk, victim.provenance) = (image.host.disk.clone(), image.provenance.clone());
-        let write = state
+        let acked_write = state
             .committed_entries(WITNESS)
             .last()
             .expect("the witness has committed entries")
             .clone();
-        assert!(!write.payload.is_empty(), "the write is committed");
-        if terms == 0 {
+        assert!(!acked_write.payload.is_empty(), "the write is committed");
+        if lost_terms == 0 {
             // After a restart, the witness no longer knows the victim's match index, only the
             // commit index.
             state.apply_and_settle(&[Step::Crash(WITNESS), Step::Start(WITNESS)]);
         }
-        (new_state(state.cluster), write)
+        (new_state(state.cluster), acked_write)
     }
 
     fn enabled_steps(&self, scope: &Scope) -> Vec<Step> {
         let cluster = &self.cluster;
         let mut steps = Vec::new();
-        for node_index in NODES {
+        for node_index in NODE_INDEXES {
             match cluster
                 .raft(node_index)
                 .map(|raft| (raft.leadership_term().is_some(), raft.is_abstaining()))
@@ -219,8 +220,8 @@ impl SearchState {
             Step::Deliver(from, to) => cluster.deliver(from, to),
             Step::Campaign(node_index) => {
                 // An election timeout passes for all nodes, and this one notices it first.
-                for b in NODES {
-                    let host = &mut cluster.node_mut(b).host;
+                for host_index in NODE_INDEXES {
+                    let host = &mut cluster.node_mut(host_index).host;
                     host.now = host.now + host.config.election_timeout;
                 }
                 cluster.run_iteration(node_index, |host| host.handle(Input::Campaign));
@@ -259,7 +260,7 @@ impl SearchState {
                 .raft(*node_index)
                 .is_some_and(|raft| raft.leadership_term().is_some() && raft.is_serving())
         };
-        NODES
+        NODE_INDEXES
             .into_iter()
             .filter(is_serving)
             .max_by_key(|node_index| self.cluster.raft(*node_index).map(Raft::leadership_term))
@@ -268,13 +269,13 @@ impl SearchState {
     /// # Panics
     ///
     /// Panics if the step from `before` to this state violated a safety guarantee.
-    fn check_safety(&self, before: &SearchState, write: &StoredEntry) {
+    fn check_safety(&self, before: &SearchState, acked_write: &StoredEntry) {
         let retains = |node_index: usize, entry| {
             self.log(node_index).contains(entry)
                 || self.cluster.nodes[node_index].quarantined.contains(entry)
         };
-        assert!(retains(WITNESS, write), "node 1 drops the only copy of the write");
-        for node_index in NODES {
+        assert!(retains(WITNESS, acked_write), "node 1 drops the only copy of the write");
+        for node_index in NODE_INDEXES {
             let node_id = node_index + 1;
             assert!(
                 before.committed_entries(node_index).iter().all(|entry| retains(node_index, entry)),
@@ -283,26 +284,29 @@ impl SearchState {
             let Some(raft) = self.cluster.raft(node_index) else { continue };
             let may_lack_write = !self.is_victim_warned || raft.leadership_term().is_none();
             assert!(
-                may_lack_write || self.log(node_index).contains(write),
+                may_lack_write || self.log(node_index).contains(acked_write),
                 "node {node_id} leads without the write, although node 3 was warned"
             );
-            let leader = NODES.into_iter().find(|peer_index| {
+            let leader = NODE_INDEXES.into_iter().find(|peer_index| {
                 self.cluster.raft(*peer_index).is_some_and(|peer| {
                     peer.leadership_term().is_some()
                         && peer.term_and_leader() == raft.term_and_leader()
                 })
             });
-            let is_spliced = leader.is_some_and(|leader| {
+            let has_diverged = leader.is_some_and(|leader| {
                 raft.is_serving()
                     && !self.log(leader).starts_with(self.committed_entries(node_index))
             });
-            assert!(!is_spliced, "node {node_id} and its leader have committed different entries");
+            assert!(
+                !has_diverged,
+                "node {node_id} and its leader have committed different entries"
+            );
         }
     }
 
     /// Checks that once all nodes are running and connected, they all serve and hold the entries
     /// that a majority committed.
-    fn check_recovery(mut self, write: &StoredEntry) {
+    fn check_recovery(mut self, acked_write: &StoredEntry) {
         let common_prefix = |&(a, b): &(usize, usize)| {
             let pairs = self.committed_entries(a).iter().zip(self.committed_entries(b));
             Vec::from_iter(pairs.take_while(|(a, b)| a == b).map(|(entry, _)| entry.clone()))
@@ -310,12 +314,13 @@ impl SearchState {
         let majority_prefix =
             NODE_PAIRS.iter().map(common_prefix).max_by_key(Vec::len).unwrap_or_default();
         let stopped =
-            NODES.into_iter().filter(|node_index| self.cluster.raft(*node_index).is_none());
+            NODE_INDEXES.into_iter().filter(|node_index| self.cluster.raft(*node_index).is_none());
         self.apply_and_settle(&Vec::from_iter(stopped.map(Step::Start)));
-        for candidate in NODES.repeat(RECOVERY_ROUNDS) {
+        for candidate in NODE_INDEXES.repeat(RECOVERY_ROUNDS) {
             let before = self.clone();
-            for node_index in
-                NODES.into_iter().filter(|node_index| before.cluster.is_isolated(*node_index))
+            for node_index in NODE_INDEXES
+                .into_iter()
+                .filter(|node_index| before.cluster.is_isolated(*node_index))
             {
                 // An isolated node waits for its own side of the fork before it yields to the other
                 // side.
@@ -328,24 +333,24 @@ impl SearchState {
             self.apply_and_settle(&[leader
                 .or(is_leader.then_some(candidate))
                 .map_or(Step::Campaign(candidate), Step::Heartbeat)]);
-            self.check_safety(&before, write);
-            let holders = NODES
+            self.check_safety(&before, acked_write);
+            let holder_count = NODE_INDEXES
                 .into_iter()
                 .filter(|node_index| self.log(*node_index).starts_with(&majority_prefix))
                 .count();
-            assert!(holders >= 2, "a returning node makes the majority discard its entries");
+            assert!(holder_count >= 2, "a returning node makes the majority discard its entries");
             let has_recovered = |node_index: usize| {
                 self.cluster.nodes[node_index].provenance.doubt.is_none()
                     && self.committed_entries(node_index) == self.log(WITNESS)
             };
-            if self.serving_leader().is_some() && NODES.into_iter().all(has_recovered) {
+            if self.serving_leader().is_some() && NODE_INDEXES.into_iter().all(has_recovered) {
                 return;
             }
         }
         panic!("the cluster doesn't recover");
     }
 
-    fn to_violation(&self, message: String) -> Counterexample {
+    fn to_counterexample(&self, message: String) -> Counterexample {
         Counterexample {
             message,
             script: self.path.iter().map(|step| format!("# {}\n", step.describe())).collect(),

@@ -27,14 +27,14 @@ fn start(mut host: ScriptHost, provenance: Provenance) -> (ScriptHost, RollbackP
 
 #[test]
 fn node_in_doubt_catches_up_but_does_not_count_towards_commit() {
-    let (mut state, write) = SearchState::after_rollback(1);
+    let (mut state, acked_write) = SearchState::after_rollback(1);
     state.apply_and_settle(&[
         Step::Start(VICTIM),
         Step::Propose(WITNESS),
         Step::Heartbeat(WITNESS),
     ]);
     assert_eq!(state.log(VICTIM), state.log(WITNESS));
-    assert_eq!(state.committed_entries(WITNESS).last(), Some(&write));
+    assert_eq!(state.committed_entries(WITNESS).last(), Some(&acked_write));
     state.apply_and_settle(&[Step::Heartbeat(WITNESS); 5]);
     assert_eq!(
         state.cluster.raft(WITNESS).unwrap().leadership_term(),
@@ -45,9 +45,9 @@ fn node_in_doubt_catches_up_but_does_not_count_towards_commit() {
 
 #[test]
 fn false_alarm_on_all_nodes_clears_once_all_respond() {
-    let (mut state, write) = SearchState::after_rollback(0);
+    let (mut state, acked_write) = SearchState::after_rollback(0);
     state.apply(Step::Crash(WITNESS));
-    for node_index in NODES {
+    for node_index in NODE_INDEXES {
         let provenance = &mut state.cluster.node_mut(node_index).provenance;
         provenance.doubt = Some(DoubtReason::Regressed);
         provenance.election_floor = LogId::new(Term(9), Index(99));
@@ -55,7 +55,7 @@ fn false_alarm_on_all_nodes_clears_once_all_respond() {
     state.apply_and_settle(&[Step::Start(ABSENTEE), Step::Start(VICTIM), Step::Campaign(ABSENTEE)]);
     assert_eq!(state.serving_leader(), None);
     state.is_victim_warned = true;
-    state.check_recovery(&write);
+    state.check_recovery(&acked_write);
 }
 
 #[test]
@@ -76,17 +76,20 @@ fn quarantined_bootstrap_node_ignores_bootstrap_configuration() {
 
 #[test]
 fn older_release_leader_cannot_overwrite_entry_committed_before_restart() {
-    let (state, write) = SearchState::after_rollback(0);
+    let (state, acked_write) = SearchState::after_rollback(0);
     let (host, mut protection) = restart(&state, WITNESS);
-    let leader = PeerState { is_legacy: true, ..PeerState::default() };
-    let index = write.header.id.index;
-    for (prev, verdict) in [
-        (write.header.id, PeerVerdict::Accept),
+    let leader_state = PeerState { is_legacy: true, ..PeerState::default() };
+    let index = acked_write.header.id.index;
+    for (prev, expected_verdict) in [
+        (acked_write.header.id, PeerVerdict::Accept),
         (LogId::new(Term(2), index), PeerVerdict::Fork(index)),
     ] {
         let body = MessageBody::Append(AppendEntries { prev, commit: index, batch: None });
         let message = Message { from: member(2), to: host.local_member(), term: Term(2), body };
-        assert_eq!(protection.on_message(host.raft(), &message, StartNumber(8), &leader), verdict);
+        assert_eq!(
+            protection.on_message(host.raft(), &message, StartNumber(8), &leader_state),
+            expected_verdict
+        );
     }
 }
 

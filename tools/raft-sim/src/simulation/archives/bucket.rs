@@ -59,8 +59,9 @@ impl SimProcess {
         if self.bypasses_faults {
             return apply(&mut self.sim().bucket);
         }
-        let max_ms = if self.sim().bucket.fault == Some(BucketFault::Slow) { 8000 } else { 60 };
-        let delay = Duration::from_millis(self.sim().rng.log_uniform(5, max_ms));
+        let max_delay_ms =
+            if self.sim().bucket.fault == Some(BucketFault::Slow) { 8000 } else { 60 };
+        let delay = Duration::from_millis(self.sim().rng.log_uniform(5, max_delay_ms));
         self.wait(delay).map_err(|_| ErrorKind::InvalidInput)?;
         let mut sim = self.sim();
         let should_fail = sim.bucket.fault == Some(BucketFault::Flaky) && sim.rng.permille(200);

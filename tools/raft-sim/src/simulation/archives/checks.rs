@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_archive::{
-    ArchiveError, ArchiveTarget, CheckedResult, Decrypt, FileError, FileName, Replayable, Replayer,
-    RestorePoint, Timeline, WallTime,
+    ArchiveError, ArchiveTarget, Decrypt, FileError, FileName, FileReadResult, Replayable,
+    Replayer, RestorePoint, Timeline, WallTime,
 };
 use raft_model::Batch;
 
@@ -43,7 +43,7 @@ struct RestoredState {
 
 impl RestoreChecker {
     pub(super) fn run(&mut self, process: &SimProcess) {
-        let result = check_latest(process)
+        let result = check_latest_restore(process)
             .and_then(|()| self.check_point_in_time(process))
             .and_then(|()| self.check_retention(process));
         if let Err(message) = result {
@@ -89,7 +89,7 @@ impl RestoreChecker {
 
 /// Checks that, while the archive is reported as healthy, a restore yields a state no older than
 /// `max_age`.
-fn check_latest(process: &SimProcess) -> Result<(), String> {
+fn check_latest_restore(process: &SimProcess) -> Result<(), String> {
     let started_at = process.scheduler.now();
     let was_healthy = process.sim().cluster.is_archive_healthy(started_at);
     let outcome = restore(process, None, None)?;
@@ -109,7 +109,7 @@ fn check_latest(process: &SimProcess) -> Result<(), String> {
     };
     sim.mark("restores an archive that is green");
     let age = validity.until.map_or(Duration::ZERO, |until| wall_time(started_at).since(until));
-    if age > sim.cluster.max_age {
+    if age > sim.cluster.max_archive_age {
         return Err(format!(
             "the archive is reported as healthy, but the restored state is {age:?} old: \
              {outcome:?}"
@@ -121,7 +121,7 @@ fn check_latest(process: &SimProcess) -> Result<(), String> {
 /// Restores repeatedly, with simulated latency, while the archivers merge and delete files.
 pub(super) fn run_concurrent_restores(process: SimProcess) {
     while process.wait(RESTORE_INTERVAL).is_ok() {
-        if let Err(message) = check_latest(&process) {
+        if let Err(message) = check_latest_restore(&process) {
             process.sim().report_violation(format!("concurrent restore: {message}"));
         }
     }
@@ -132,18 +132,18 @@ pub(super) fn run_concurrent_restores(process: SimProcess) {
 /// had.
 fn restore(
     process: &SimProcess,
-    until: Option<WallTime>,
+    target_time: Option<WallTime>,
     timeline: Option<u32>,
 ) -> Result<Result<RestoredState, ArchiveError>, String> {
     let mut replayer = Replayer::new(HashMachine(0));
-    let result = Timeline::read_all(&process.target()).and_then(|mut timelines| {
+    let result = Timeline::read_all(&process.archive_target()).and_then(|mut timelines| {
         timelines.retain(|candidate| timeline.is_none_or(|number| number == candidate.number()));
         if timelines.is_empty() {
             return Err(ArchiveError::Empty("the timeline".to_owned()));
         }
         raft_archive::restore(
             &timelines,
-            until.map(RestorePoint::Time),
+            target_time.map(RestorePoint::Time),
             &NoopDecryptor,
             &mut replayer,
             &mut |_, _| {},
@@ -160,7 +160,7 @@ fn restore(
 }
 
 impl Replayable for HashMachine {
-    fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> CheckedResult<()> {
+    fn load(&mut self, target: &ArchiveTarget, backup: &FileName) -> FileReadResult<()> {
         let Some(mut input) = target.open(backup)? else {
             return Ok(Err(FileError::deleted(backup)));
         };
@@ -181,7 +181,7 @@ impl Replayable for HashMachine {
 }
 
 impl Decrypt for NoopDecryptor {
-    fn decrypt(&self, _: &FileName, content: Bytes) -> CheckedResult<Bytes> {
+    fn decrypt(&self, _: &FileName, content: Bytes) -> FileReadResult<Bytes> {
         Ok(Ok(content))
     }
 }

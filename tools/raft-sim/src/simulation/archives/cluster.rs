@@ -17,7 +17,7 @@ use raft_wire::{LogPage, LogRequest, RetainedSnapshot};
 
 /// The initial wall-clock time: five minutes before the hour, so that the archive soon gets a
 /// second hourly directory.
-const START_NANOS: u64 = 1_798_329_300_000_000_000;
+const INITIAL_WALL_TIME_NANOS: u64 = 1_798_329_300_000_000_000;
 
 /// The maximum number of entries in one response.
 const MAX_PAGE_ENTRIES: usize = 16;
@@ -28,15 +28,15 @@ const MIN_RETAINED_ENTRIES: u64 = 3;
 pub(super) struct ClusterModel {
     /// All entries, by log index, starting at 0.
     log: Vec<ModelEntry>,
-    compacted: Index,
-    checkpoint: Index,
+    compacted_index: Index,
+    checkpoint_index: Index,
     /// The maximum number of entries that are retained for a lagging archiver.
-    max_lag: u64,
+    max_lag_entries: u64,
     /// When the leader was elected, and the log time at that moment. `None` if there is no leader.
     leader_since: Option<(Time, LogTime)>,
     /// The number of outages so far. An outage breaks all connections.
     pub(super) outage_count: u64,
-    pub(super) max_age: Duration,
+    pub(super) max_archive_age: Duration,
     pub(super) archive_monitor: ArchiveMonitor,
     /// Every state that the cluster has had, keyed by state hash.
     pub(super) states: BTreeMap<u128, ValidityPeriod>,
@@ -45,7 +45,7 @@ pub(super) struct ClusterModel {
 struct ModelEntry {
     header: EntryHeader,
     bytes: Bytes,
-    hash: u128,
+    state_hash: u128,
 }
 
 /// The period during which a state was the cluster's current state.
@@ -56,7 +56,7 @@ pub(super) struct ValidityPeriod {
 }
 
 pub(super) const fn wall_time(now: Time) -> WallTime {
-    WallTime::from_nanos(START_NANOS + now.as_nanos())
+    WallTime::from_nanos(INITIAL_WALL_TIME_NANOS + now.as_nanos())
 }
 
 pub(super) fn next_hash(hash: u128, entry: &[u8]) -> u128 {
@@ -64,17 +64,20 @@ pub(super) fn next_hash(hash: u128, entry: &[u8]) -> u128 {
 }
 
 impl ClusterModel {
-    pub(super) fn new(max_age: Duration, max_lag: u64) -> ClusterModel {
-        let header =
-            EntryHeader { kind: EntryKind::NOOP, id: LogId::ORIGIN, time: LogTime(START_NANOS) };
+    pub(super) fn new(max_archive_age: Duration, max_lag_entries: u64) -> ClusterModel {
+        let header = EntryHeader {
+            kind: EntryKind::NOOP,
+            id: LogId::ORIGIN,
+            time: LogTime(INITIAL_WALL_TIME_NANOS),
+        };
         ClusterModel {
-            log: vec![ModelEntry { header, bytes: Bytes::new(), hash: 0 }],
-            compacted: Index::ZERO,
-            checkpoint: Index::ZERO,
-            max_lag,
+            log: vec![ModelEntry { header, bytes: Bytes::new(), state_hash: 0 }],
+            compacted_index: Index::ZERO,
+            checkpoint_index: Index::ZERO,
+            max_lag_entries,
             leader_since: None,
             outage_count: 0,
-            max_age,
+            max_archive_age,
             archive_monitor: ArchiveMonitor::default(),
             states: BTreeMap::new(),
         }
@@ -85,7 +88,7 @@ impl ClusterModel {
     }
 
     pub(super) fn is_archive_healthy(&self, now: Time) -> bool {
-        self.is_up() && self.archive_monitor.health_reasons(now, self.compacted).is_empty()
+        self.is_up() && self.archive_monitor.health_reasons(now, self.compacted_index).is_empty()
     }
 
     pub(super) fn last_id(&self) -> LogId {
@@ -103,15 +106,15 @@ impl ClusterModel {
         self.close_validity_period(now);
         let last_index = Index(self.last_id().index.0.saturating_sub(entry_count).max(1));
         self.log.truncate(last_index.0 as usize + 1);
-        self.compacted =
-            self.compacted.min(Index(last_index.0.saturating_sub(MIN_RETAINED_ENTRIES)));
-        self.checkpoint = self.checkpoint.min(last_index);
+        self.compacted_index =
+            self.compacted_index.min(Index(last_index.0.saturating_sub(MIN_RETAINED_ENTRIES)));
+        self.checkpoint_index = self.checkpoint_index.min(last_index);
     }
 
     /// Starts the cluster in a new term. Log time continues from the last entry, and the archiver's
     /// last report is lost.
     pub(super) fn start(&mut self, now: Time) {
-        self.archive_monitor = ArchiveMonitor::new(MaxArchiveAge::Limit(self.max_age));
+        self.archive_monitor = ArchiveMonitor::new(MaxArchiveAge::Limit(self.max_archive_age));
         self.leader_since = Some((now, self.last_entry().header.time));
         let term = Term(self.last_id().term.0 + 1);
         self.append(term, EntryKind::CLOCK, &self.encode_clock_offset(now), now);
@@ -131,17 +134,21 @@ impl ClusterModel {
             .archive_monitor
             .retain_after()
             .unwrap_or(last.index)
-            .max(before_last(self.max_lag));
-        self.compacted = self
-            .compacted
-            .max(needed_after.min(before_last(MIN_RETAINED_ENTRIES)).min(self.checkpoint));
-        self.checkpoint = last.index;
-        let id = SnapshotId { last, bytes: size_of::<u128>() as u64, hash: self.last_entry().hash };
+            .max(before_last(self.max_lag_entries));
+        self.compacted_index = self
+            .compacted_index
+            .max(needed_after.min(before_last(MIN_RETAINED_ENTRIES)).min(self.checkpoint_index));
+        self.checkpoint_index = last.index;
+        let id = SnapshotId {
+            last,
+            bytes: size_of::<u128>() as u64,
+            hash: self.last_entry().state_hash,
+        };
         RetainedSnapshot { id, log_time: self.log_time(now) }
     }
 
     pub(super) fn has_snapshot(&self, id: SnapshotId) -> bool {
-        self.log.get(id.last.index.0 as usize).is_some_and(|entry| entry.hash == id.hash)
+        self.log.get(id.last.index.0 as usize).is_some_and(|entry| entry.state_hash == id.hash)
     }
 
     pub(super) fn log_head(&self, now: Time) -> LogHead {
@@ -150,31 +157,33 @@ impl ClusterModel {
             last_time: self.last_entry().header.time,
             timestamp: DualTimestamp::new(wall_time(now), self.log_time(now)),
             checkpoint: CheckpointReport {
-                index: self.checkpoint,
-                hash: self.entry(self.checkpoint).hash,
+                index: self.checkpoint_index,
+                hash: self.entry(self.checkpoint_index).state_hash,
             },
-            compacted: self.entry(self.compacted).header.id,
+            compacted: self.entry(self.compacted_index).header.id,
         }
     }
 
     pub(super) fn read_log(&self, request: &LogRequest) -> LogPage {
         let last = self.last_id();
         let is_in_log = |id: &LogId| {
-            (self.compacted..=last.index).contains(&id.index)
+            (self.compacted_index..=last.index).contains(&id.index)
                 && self.entry(id.index).header.id == *id
         };
         let until = request.until.unwrap_or(last);
-        let behind = request.behind.iter().copied().find(is_in_log).filter(|_| is_in_log(&until));
-        let indexes = behind.into_iter().flat_map(|behind| behind.index.0 + 1..=until.index.0);
+        let start_after =
+            request.behind.iter().copied().find(is_in_log).filter(|_| is_in_log(&until));
+        let indexes =
+            start_after.into_iter().flat_map(|start_after| start_after.index.0 + 1..=until.index.0);
         let entries: Vec<&[u8]> =
             indexes.take(MAX_PAGE_ENTRIES).map(|index| &*self.entry(Index(index)).bytes).collect();
-        let base = self.entry(self.compacted).header.id;
+        let base = self.entry(self.compacted_index).header.id;
         LogPage {
             term: last.term,
             leads: true,
             base,
             last,
-            behind,
+            behind: start_after,
             entries: entries.concat().into(),
         }
     }
@@ -188,13 +197,13 @@ impl ClusterModel {
         };
         let mut bytes = BytesMut::new();
         header.encode(payload, &mut bytes);
-        let hash = next_hash(self.last_entry().hash, &bytes);
-        self.states.insert(hash, ValidityPeriod { from: wall_time(now), until: None });
-        self.log.push(ModelEntry { header, bytes: bytes.freeze(), hash });
+        let state_hash = next_hash(self.last_entry().state_hash, &bytes);
+        self.states.insert(state_hash, ValidityPeriod { from: wall_time(now), until: None });
+        self.log.push(ModelEntry { header, bytes: bytes.freeze(), state_hash });
     }
 
     fn close_validity_period(&mut self, now: Time) {
-        let hash = self.last_entry().hash;
+        let hash = self.last_entry().state_hash;
         if let Some(validity) = self.states.get_mut(&hash) {
             validity.until = Some(wall_time(now));
         }
@@ -204,7 +213,7 @@ impl ClusterModel {
         let offset = ClockOffset::new(
             self.last_id().index.next(),
             self.log_time(now),
-            START_NANOS + now.as_nanos(),
+            INITIAL_WALL_TIME_NANOS + now.as_nanos(),
         );
         let mut payload = BytesMut::new();
         offset.encode(&mut payload);
@@ -212,8 +221,8 @@ impl ClusterModel {
     }
 
     fn log_time(&self, now: Time) -> LogTime {
-        let (since, log_time) = self.leader_since.expect("the cluster is running");
-        log_time + now.since(since)
+        let (elected_at, log_time) = self.leader_since.expect("the cluster is running");
+        log_time + now.since(elected_at)
     }
 
     fn entry(&self, index: Index) -> &ModelEntry {

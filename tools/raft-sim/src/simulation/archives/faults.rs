@@ -94,10 +94,10 @@ fn inject_bucket_fault(process: &SimProcess) -> Result<(), ArchiveError> {
 fn lose_files(process: &SimProcess) -> Result<(), ArchiveError> {
     process.wait_random_secs(50, 250)?;
     let sim = &mut *process.sim();
-    let permille = sim.rng.log_uniform(20, 1000);
-    sim.bucket.files.retain(|_, _| !sim.rng.permille(permille));
+    let loss_permille = sim.rng.log_uniform(20, 1000);
+    sim.bucket.files.retain(|_, _| !sim.rng.permille(loss_permille));
     sim.bucket.last_loss_at = Some(process.scheduler.now());
-    sim.log_event(|| format!("the bucket loses {permille} of 1000 files"));
+    sim.log_event(|| format!("the bucket loses {loss_permille} of 1000 files"));
     Ok(())
 }
 
@@ -142,20 +142,20 @@ fn roll_back_cluster(process: &SimProcess) -> Result<(), ArchiveError> {
     inject_outage(process, last_index.0 - copied_index.0)
 }
 
-fn inject_outage(process: &SimProcess, lost_entries: u64) -> Result<(), ArchiveError> {
+fn inject_outage(process: &SimProcess, lost_entry_count: u64) -> Result<(), ArchiveError> {
     let mut sim = process.sim();
     if !sim.cluster.is_up() {
         return Ok(());
     }
     sim.cluster.stop();
-    let last = sim.cluster.last_id();
-    sim.log_event(|| format!("the nodes stop at {last}, and lose {lost_entries} entries"));
+    let last_id = sim.cluster.last_id();
+    sim.log_event(|| format!("the nodes stop at {last_id}, and lose {lost_entry_count} entries"));
     drop(sim);
     let result = process.wait_random_secs(1, 30);
     let mut sim = process.sim();
     let now = process.scheduler.now();
-    if lost_entries > 0 {
-        sim.cluster.roll_back(lost_entries, now);
+    if lost_entry_count > 0 {
+        sim.cluster.roll_back(lost_entry_count, now);
         sim.rollback_count += 1;
     }
     sim.cluster.start(now);

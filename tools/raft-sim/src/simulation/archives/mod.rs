@@ -62,19 +62,19 @@ pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     let mut background =
         vec![spawn_loop(&main, faults::write_burst), main.spawn(checks::run_concurrent_restores)];
     let enabled_faults = faults::FAULTS.into_iter().filter(|_| rng.permille(400));
-    let mut faults: Vec<SimProcess> =
+    let mut fault_processes: Vec<SimProcess> =
         enabled_faults.map(|fault| spawn_loop(&main, fault)).collect();
     // A stable archiver never crashes, so it must repair the archive without the help of a restart.
     let has_stable_archiver = rng.flip_coin();
     background.extend(has_stable_archiver.then(start_archiver));
     for _ in u64::from(has_stable_archiver)..rng.between(1, 2) {
-        faults
+        fault_processes
             .push(spawn_loop(&main, move |process| faults::run_and_kill_archiver(process, config)));
     }
 
     let mut checker = RestoreChecker::default();
     check_until(&main, &mut checker, |_, now| now.since(Time::ZERO) >= scenario.duration);
-    faults.iter().for_each(SimProcess::kill);
+    fault_processes.iter().for_each(SimProcess::kill);
     background.extend((!has_stable_archiver).then(start_archiver));
     check_recovery(&main, &mut checker);
     background.iter().for_each(SimProcess::kill);
@@ -85,7 +85,7 @@ pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
 
 fn random_config(rng: &mut Random) -> ArchiverConfig {
     ArchiverConfig {
-        interval: Duration::from_millis(rng.log_uniform(700, 3000)),
+        shipping_interval: Duration::from_millis(rng.log_uniform(700, 3000)),
         full_backup_interval: Duration::from_secs(rng.log_uniform(30, 2000)),
         retention_period: Duration::from_secs(rng.log_uniform(30, 1000)),
         files_per_merge: rng.log_uniform(1, 40) as usize,
@@ -171,12 +171,12 @@ impl ArchiveSimulation {
     fn take_report(&mut self, seed: u64, simulated_time: Duration, steps: u64) -> RunReport {
         RunReport {
             seed,
-            hash: self.trace.hash(),
+            trace_hash: self.trace.hash(),
             violation: self.violation.take(),
             undecided_checks: Vec::new(),
             steps,
             simulated_time,
-            commits: self.cluster.states.len() as u64,
+            commit_count: self.cluster.states.len() as u64,
             response_count: 0,
             markers: self.markers.clone(),
             timeline: self.timeline.take().unwrap_or_default(),

@@ -55,7 +55,8 @@ impl SimProcess {
     }
 
     pub(super) fn run_archiver(self, config: ArchiverConfig) {
-        let archiver = match Archiver::start(Box::new(self.clone()), self.target(), config) {
+        let archiver = match Archiver::start(Box::new(self.clone()), self.archive_target(), config)
+        {
             Ok(archiver) => Arc::new(archiver),
             Err(error) => return self.on_archiver_exit(&error),
         };
@@ -80,7 +81,7 @@ impl SimProcess {
         self.sim.lock().expect("the mutex isn't poisoned")
     }
 
-    pub(super) fn target(&self) -> ArchiveTarget {
+    pub(super) fn archive_target(&self) -> ArchiveTarget {
         ArchiveTarget::new("bucket", Arc::new(self.clone()), |count, job| (0..count).for_each(job))
     }
 

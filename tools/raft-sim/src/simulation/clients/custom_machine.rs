@@ -77,7 +77,7 @@ impl SimClient {
                  entry {min_index}"
             ));
         }
-        let workload = self.workload.as_ref().expect("the request came from the workload");
+        let workload = self.custom_workload.as_ref().expect("the request came from the workload");
         workload
             .borrow_mut()
             .responses

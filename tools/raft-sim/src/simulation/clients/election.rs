@@ -32,7 +32,7 @@ pub(super) struct ElectionWorkload {
     /// The share of the client's requests that belong to this workload.
     rate_permille: u64,
     /// The value that the client writes to the leader key.
-    name: Vec<u8>,
+    server_name: Vec<u8>,
     lease_count: u64,
     lease: Option<Lease>,
     /// Every other kind of step is followed by `Inspect`, to find out what effect it had.
@@ -44,7 +44,7 @@ pub(super) struct ElectionWorkload {
 struct Lease {
     name: Vec<u8>,
     opened_at: LogTime,
-    timeout: Duration,
+    ttl: Duration,
     /// Whether the client has decided to close the lease, which may then happen at any time.
     is_closing: bool,
     /// Whether an acquire request with this lease has an unknown outcome, and so may still take
@@ -68,14 +68,18 @@ enum ElectionStep {
 }
 
 impl ElectionWorkload {
-    pub(super) fn new(scenario: &Scenario, index: usize, is_old_client: bool) -> ElectionWorkload {
-        let mut rng = Random::stream(scenario.seed, &format!("leader key of {index}"));
+    pub(super) fn new(
+        scenario: &Scenario,
+        client_index: usize,
+        is_old_client: bool,
+    ) -> ElectionWorkload {
+        let mut rng = Random::stream(scenario.seed, &format!("leader key of {client_index}"));
         let participates = rng.permille(500) && !is_old_client;
         let rate_permille = if participates { rng.between(50, 500) } else { 0 };
-        let name = format!("server {index}").into_bytes();
+        let server_name = format!("server {client_index}").into_bytes();
         ElectionWorkload {
             rate_permille,
-            name,
+            server_name,
             lease_count: 0,
             lease: None,
             next_step: ElectionStep::Inspect,
@@ -99,13 +103,13 @@ impl ElectionWorkload {
         let request = match self.next_step {
             ElectionStep::Inspect => return self.inspect_request(),
             ElectionStep::Renew => {
-                ClientRequest::command(&Command::OpenSession { id, timeout: Some(lease.timeout) })
+                ClientRequest::command(&Command::OpenSession { id, timeout: Some(lease.ttl) })
             }
             ElectionStep::Acquire(mod_index) => {
                 txn_request(&if (self.lease_count / 2).is_multiple_of(2) {
-                    acquire_txn(&self.name, lease)
+                    acquire_txn(&self.server_name, lease)
                 } else {
-                    acquire_if_unchanged_txn(&self.name, lease, mod_index)
+                    acquire_if_unchanged_txn(&self.server_name, lease, mod_index)
                 })
             }
             ElectionStep::Delete(mod_index) => {
@@ -129,12 +133,12 @@ impl ElectionWorkload {
     fn handle_result(
         &mut self,
         result: &Result<ReplyBody, ClientError>,
-        checker: &mut LeaderKeyHistory,
+        history: &mut LeaderKeyHistory,
     ) -> Duration {
         let step = std::mem::replace(&mut self.next_step, ElectionStep::Inspect);
         match result {
-            Ok(ReplyBody::Answer { log_time, answer, .. }) => {
-                return self.handle_inspection(*log_time, answer, checker);
+            Ok(ReplyBody::Answer { log_time, answer: response, .. }) => {
+                return self.handle_inspection(*log_time, response, history);
             }
             Err(ClientError::Unknown(_)) if matches!(step, ElectionStep::Acquire(_)) => {
                 self.lease.iter_mut().for_each(|lease| lease.may_still_acquire = true);
@@ -150,7 +154,7 @@ impl ElectionWorkload {
         &mut self,
         log_time: LogTime,
         page: &[u8],
-        checker: &mut LeaderKeyHistory,
+        history: &mut LeaderKeyHistory,
     ) -> Duration {
         let page = InspectedPage::decode(page).expect("the inspection response is well-formed");
         let (mut key, mut session) = (None, None);
@@ -162,7 +166,7 @@ impl ElectionWorkload {
             }
         }
         let leader = key.map(|key| (key.created, key.value.unwrap_or_default().to_vec()));
-        checker.record_observation(page.id.index, page.log_time, leader.clone());
+        history.record_observation(page.id.index, page.log_time, leader.clone());
         let roll = self.rng.below(12);
         let session = session.filter(|session| {
             self.lease.as_ref().is_some_and(|lease| lease.opened_at == session.opened_at)
@@ -171,19 +175,19 @@ impl ElectionWorkload {
             self.start_new_lease(log_time);
             return Duration::ZERO;
         };
-        let timeout = lease.timeout;
+        let ttl = lease.ttl;
         let owned_key = key.filter(|key| key.end == Expiry::WithSession(&lease.name));
-        let can_acquire = key.is_none_or(|key| key.value == Some(&self.name[..]));
+        let can_acquire = key.is_none_or(|key| key.value == Some(&self.server_name[..]));
         lease.is_closing |= roll == 0;
         // Simulates a server that restarts while its previous lease is still open.
-        let restarts = roll == 2 && !lease.is_closing && !lease.may_still_acquire;
+        let should_restart = roll == 2 && !lease.is_closing && !lease.may_still_acquire;
         if let (Some(_), Some(leader)) = (owned_key, leader) {
             recorder::mark("world", "the leader key is held");
-            checker.record_leadership(leader.clone(), page.id.index, session.expires_at);
+            history.record_leadership(leader.clone(), page.id.index, session.expires_at);
             if lease.is_closing || roll == 1 {
-                checker.record_resignation(&leader);
-            } else if restarts {
-                checker.record_lease_change(&leader);
+                history.record_resignation(&leader);
+            } else if should_restart {
+                history.record_lease_change(&leader);
             }
         }
         self.next_step = match (roll, owned_key) {
@@ -195,27 +199,23 @@ impl ElectionWorkload {
             (3..8, _) => ElectionStep::Renew,
             _ => ElectionStep::Inspect,
         };
-        if restarts {
+        if should_restart {
             self.start_new_lease(log_time);
         }
         // Occasionally stall for long enough to lose the lease.
-        if self.rng.permille(100) {
-            timeout * self.rng.between(1, 2) as u32
-        } else {
-            Duration::ZERO
-        }
+        if self.rng.permille(100) { ttl * self.rng.between(1, 2) as u32 } else { Duration::ZERO }
     }
 
     fn start_new_lease(&mut self, log_time: LogTime) {
         // Every second lease name has the previous name as a prefix.
         let name = format!(" {}{}", self.lease_count | 1, ["", "'"][self.lease_count as usize % 2]);
-        let name = [&self.name[..], name.as_bytes()].concat();
+        let name = [&self.server_name[..], name.as_bytes()].concat();
         self.lease_count += 1;
-        let timeout = Duration::from_millis(self.rng.between(MIN_LEASE_MS, MAX_LEASE_MS));
+        let ttl = Duration::from_millis(self.rng.between(MIN_LEASE_MS, MAX_LEASE_MS));
         self.lease = Some(Lease {
             name,
             opened_at: log_time,
-            timeout,
+            ttl,
             is_closing: false,
             may_still_acquire: false,
         });
@@ -225,11 +225,14 @@ impl ElectionWorkload {
 
 /// Builds Patroni's transaction for acquiring the key with a new lease. If the key already holds
 /// the server's name, it is put again. Otherwise a nested transaction puts the key if it is absent.
-fn acquire_txn(name: &[u8], lease: &Lease) -> TransactionBuilder {
+fn acquire_txn(server_name: &[u8], lease: &Lease) -> TransactionBuilder {
     let lease_open = lease_open_condition(lease);
-    let has_own_name =
-        Condition { key: LEADER_KEY, sign: CompareOp::Equal, operand: Comparand::Value(name) };
-    let put = Action::PutWithSession { key: LEADER_KEY, value: name, session: &lease.name };
+    let has_own_name = Condition {
+        key: LEADER_KEY,
+        sign: CompareOp::Equal,
+        operand: Comparand::Value(server_name),
+    };
+    let put = Action::PutWithSession { key: LEADER_KEY, value: server_name, session: &lease.name };
     let mut if_absent = TransactionBuilder::default();
     if_absent.require(&lease_open).require(&Condition::absent(LEADER_KEY)).then_do(&put);
     let mut builder = TransactionBuilder::default();
@@ -240,7 +243,11 @@ fn acquire_txn(name: &[u8], lease: &Lease) -> TransactionBuilder {
 
 /// Builds the equivalent transaction in the style of `raft-gate`: the comparisons were evaluated on
 /// an earlier read, and the key is put only if it hasn't been written or deleted since `mod_index`.
-fn acquire_if_unchanged_txn(name: &[u8], lease: &Lease, mod_index: Index) -> TransactionBuilder {
+fn acquire_if_unchanged_txn(
+    server_name: &[u8],
+    lease: &Lease,
+    mod_index: Index,
+) -> TransactionBuilder {
     let mut builder = TransactionBuilder::default();
     let operand = Comparand::ModIndex(mod_index);
     builder.require(&lease_open_condition(lease)).require(&Condition {
@@ -248,7 +255,11 @@ fn acquire_if_unchanged_txn(name: &[u8], lease: &Lease, mod_index: Index) -> Tra
         sign: CompareOp::Equal,
         operand,
     });
-    builder.then_do(&Action::PutWithSession { key: LEADER_KEY, value: name, session: &lease.name });
+    builder.then_do(&Action::PutWithSession {
+        key: LEADER_KEY,
+        value: server_name,
+        session: &lease.name,
+    });
     builder
 }
 
@@ -281,12 +292,12 @@ impl SimClient {
         &mut self,
         now: u64,
         result: &Result<ReplyBody, ClientError>,
-        checker: &mut LeaderKeyHistory,
+        history: &mut LeaderKeyHistory,
     ) {
         if result.is_ok() {
             self.count_response(now / 1000);
         }
-        let stall = self.election.handle_result(result, checker);
+        let stall = self.election.handle_result(result, history);
         if !stall.is_zero() {
             self.timer.set(now + stall.as_nanos() as u64);
         }

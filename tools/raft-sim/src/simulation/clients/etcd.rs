@@ -120,17 +120,17 @@ pub(super) struct EtcdWorker {
 }
 
 impl EtcdWorker {
-    pub(super) fn new(scenario: &Scenario, index: usize) -> EtcdWorker {
-        // This stream doesn't depend on `index`, so all clients of a run get the same rates.
+    pub(super) fn new(scenario: &Scenario, client_index: usize) -> EtcdWorker {
+        // This stream doesn't depend on `client_index`, so all clients of a run get the same rates.
         let mut shared_rng = Random::stream(scenario.seed, "calls of etcd");
-        let first_id = (index as u64 + 1) * IDS_PER_CLIENT;
+        let first_id = (client_index as u64 + 1) * IDS_PER_CLIENT;
         // In some runs, the nodes retain more changes than one poll can return, and large values
         // fill that history. Without compactions, such a poll is served from the change journal.
         // After a compaction, it is served from the recent log entries.
         let has_long_history = scenario.has_long_history();
         let never_compacts = has_long_history && shared_rng.flip_coin();
         EtcdWorker {
-            rng: Random::stream(scenario.seed, &format!("calls of etcd by {index}")),
+            rng: Random::stream(scenario.seed, &format!("calls of etcd by {client_index}")),
             native_permille: shared_rng.log_uniform(2, 200),
             compaction_permille: if never_compacts { 0 } else { shared_rng.log_uniform(2, 100) },
             padding_bytes: if has_long_history { LARGE_PADDING_BYTES } else { (1, 64) },
@@ -143,15 +143,15 @@ impl EtcdWorker {
             expiring_key: None,
             next_page: None,
             next_poll_from: 0,
-            gate: WatchGate::for_client(scenario, index),
+            gate: WatchGate::for_client(scenario, client_index),
         }
     }
 
-    fn choose_request_kind(&mut self, revisions: &EtcdHistory) -> RequestKind {
+    fn choose_request_kind(&mut self, history: &EtcdHistory) -> RequestKind {
         // Native writes start only after the first etcd write has succeeded. Until then, the
         // cluster may be at a feature level at which keys have no creation index, which the model
         // requires.
-        let allows_native = revisions.last_write_index > Index::ZERO;
+        let allows_native = history.last_write_index > Index::ZERO;
         let is_native = allows_native && self.rng.permille(self.native_permille);
         let etcd_kind = if self.expiring_key.is_some() {
             RequestKind::SequencedWrite
@@ -256,14 +256,13 @@ impl EtcdWorker {
         let key = key.as_bytes();
         let value = self.next_value();
         let value = &value[..];
-        let lifetime =
-            ExpiryPolicy::TimeToLive(Duration::from_millis(self.rng.log_uniform(1, 100)));
+        let expiry = ExpiryPolicy::TimeToLive(Duration::from_millis(self.rng.log_uniform(1, 100)));
         let operation = match self.rng.below(4) {
             0 => Operation::Put { key, value },
             1 => Operation::Delete { key },
             _ => {
                 self.expiring_key = Some(Bytes::copy_from_slice(key));
-                Operation::PutFor { key, value, lifetime }
+                Operation::PutFor { key, value, lifetime: expiry }
             }
         };
         ClientRequest::command(&Command::Change { session: None, operation })
@@ -307,13 +306,13 @@ impl EtcdWorker {
         }
     }
 
-    /// Handles the response to a read that was served at `index`, and prepares the next page and
+    /// Handles the response to a read that was served at `read_index`, and prepares the next page and
     /// the next conditional update. `last_write_index` is the index of the last acknowledged write.
-    fn handle_read(
+    fn handle_read_response(
         &mut self,
         request: &Request,
         etcd_response: &EtcdResponse,
-        index: Index,
+        read_index: Index,
         last_write_index: Index,
     ) {
         let range_request =
@@ -328,7 +327,7 @@ impl EtcdWorker {
         else {
             return;
         };
-        let last_write = last_write_index.min(index).0.cast_signed();
+        let last_write = last_write_index.min(read_index).0.cast_signed();
         let is_historical = (1..last_write).contains(&range_request.revision);
         if is_historical {
             recorder::mark("world", "an earlier revision is read");
@@ -341,7 +340,7 @@ impl EtcdWorker {
         self.next_page = range_response.more.then(|| RangeRequest {
             key: [&last_kv.key[..], &[0]].concat().into(),
             revision: if range_request.revision == 0 {
-                index.0.cast_signed()
+                read_index.0.cast_signed()
             } else {
                 range_request.revision
             },
@@ -350,7 +349,7 @@ impl EtcdWorker {
     }
 
     /// Handles a poll response: records where to resume, and sets coverage markers for rare cases.
-    fn handle_changes(&mut self, changes: &PollResponse) {
+    fn handle_poll_response(&mut self, changes: &PollResponse) {
         let applied = changes.header.as_ref().map_or(0, |header| header.revision.cast_unsigned());
         if changes.compact_revision == 0 && changes.through < applied {
             recorder::mark("world", "a poll is cut short");
@@ -370,7 +369,7 @@ impl EtcdWorker {
 
 impl SimClient {
     fn etcd_worker(&mut self) -> &mut EtcdWorker {
-        let WorkerProtocol::Etcd(etcd) = &mut self.worker().protocol else {
+        let WorkerProtocol::Etcd(etcd) = &mut self.worker_mut().protocol else {
             unreachable!("the client is an etcd worker")
         };
         etcd
@@ -379,24 +378,24 @@ impl SimClient {
     /// Returns the worker's next request, which is either its gate's or its own.
     pub(super) fn next_etcd_request(
         &mut self,
-        session: Vec<u8>,
-        revisions: &mut EtcdHistory,
+        session_name: Vec<u8>,
+        history: &mut EtcdHistory,
     ) -> (ClientRequest, CallPurpose) {
         let etcd = self.etcd_worker();
-        let latest = revisions.last_observed_index();
+        let latest = history.last_observed_index();
         let mut min_index = Index::ZERO;
         if let Some((client_request, request_id)) =
-            etcd.gate.as_mut().and_then(|gate| gate.next_request(revisions))
+            etcd.gate.as_mut().and_then(|gate| gate.next_request(history))
         {
             return (
                 client_request,
-                CallPurpose::Work {
-                    work: WorkerOp::Etcd(EtcdOp::GateRequest(request_id)),
+                CallPurpose::Worker {
+                    op: WorkerOp::Etcd(EtcdOp::GateRequest(request_id)),
                     min_index,
                 },
             );
         }
-        let (client_request, op) = match etcd.choose_request_kind(revisions) {
+        let (client_request, op) = match etcd.choose_request_kind(history) {
             RequestKind::NativeWrite => (etcd.random_native_write(), EtcdOp::Native),
             RequestKind::Lease => (etcd.random_lease_request(), EtcdOp::Native),
             RequestKind::Poll => {
@@ -417,20 +416,20 @@ impl SimClient {
             }
             RequestKind::SequencedWrite => {
                 let request = etcd.random_write(latest);
-                let client_request = self
-                    .sequencer
-                    .build_request(|session| ClientRequest::etcd_write(session, &request));
+                let client_request = self.sequencer.build_request(|session_name| {
+                    ClientRequest::etcd_write(session_name, &request)
+                });
                 let client_request = client_request.expect("the request is small");
-                let id = self.next_write_id(session);
-                revisions.sent.insert(id.clone(), request);
+                let id = self.next_write_id(session_name);
+                history.sent_writes.insert(id.clone(), request);
                 let write = SequencedWrite { request: client_request.clone(), id, is_retry: false };
                 return (
                     client_request,
-                    CallPurpose::Work { work: WorkerOp::Write(write), min_index: latest },
+                    CallPurpose::Worker { op: WorkerOp::Write(write), min_index: latest },
                 );
             }
         };
-        (client_request, CallPurpose::Work { work: WorkerOp::Etcd(op), min_index })
+        (client_request, CallPurpose::Worker { op: WorkerOp::Etcd(op), min_index })
     }
 
     /// Records a response and plans any follow-up requests. Returns the log index that the response
@@ -439,7 +438,7 @@ impl SimClient {
         &mut self,
         op: WorkerOp,
         body: ReplyBody,
-        revisions: &mut EtcdHistory,
+        history: &mut EtcdHistory,
     ) -> Result<Index, String> {
         let decode = |response| EtcdResponse::parse(response).ok_or("malformed etcd response");
         let (index, observation) = match (op, body) {
@@ -448,8 +447,8 @@ impl SimClient {
                     recorder::mark("world", "a transaction is repeated");
                 }
                 let id = write.id.clone();
-                self.worker().maybe_retry_acked(write);
-                revisions.last_write_index = revisions.last_write_index.max(at.index);
+                self.worker_mut().maybe_retry_acked(write);
+                history.last_write_index = history.last_write_index.max(at.index);
                 (at.index, EtcdObservation::Executed(id, decode(response)?))
             }
             (
@@ -459,12 +458,17 @@ impl SimClient {
                 let etcd = self.etcd_worker();
                 let response = decode(response)?;
                 etcd.log_time = log_time;
-                etcd.handle_read(&request, &response, read_index, revisions.last_write_index);
+                etcd.handle_read_response(
+                    &request,
+                    &response,
+                    read_index,
+                    history.last_write_index,
+                );
                 (read_index, EtcdObservation::Read(request, response))
             }
             (WorkerOp::Etcd(EtcdOp::Poll(poll)), ReplyBody::Answer { answer: response, .. }) => {
                 let changes = PollResponse::decode(response).map_err(|error| error.to_string())?;
-                self.etcd_worker().handle_changes(&changes);
+                self.etcd_worker().handle_poll_response(&changes);
                 let applied =
                     changes.header.as_ref().ok_or("a poll response has no header")?.revision;
                 (Index(applied.cast_unsigned()), EtcdObservation::Polled(poll, changes))
@@ -475,12 +479,12 @@ impl SimClient {
                     .gate
                     .as_mut()
                     .expect("the request came from this worker's gate");
-                return gate.handle_response(request_id, body, revisions);
+                return gate.handle_response(request_id, body, history);
             }
             (WorkerOp::Etcd(EtcdOp::Native), ReplyBody::Done { at, .. }) => return Ok(at.index),
             (op, body) => return Err(format!("unexpected response to {op:?}: {body:?}")),
         };
-        revisions.record(index, observation);
+        history.record(index, observation);
         Ok(index)
     }
 }

@@ -36,10 +36,10 @@ enum KeyState {
 }
 
 impl ExpiryWorkload {
-    pub(super) fn new(scenario: &Scenario, index: usize) -> ExpiryWorkload {
-        let mut rng = Random::stream(scenario.seed, &format!("expiring key of {index}"));
+    pub(super) fn new(scenario: &Scenario, client_index: usize) -> ExpiryWorkload {
+        let mut rng = Random::stream(scenario.seed, &format!("expiring key of {client_index}"));
         ExpiryWorkload {
-            key: format!("x{index}").into_bytes(),
+            key: format!("x{client_index}").into_bytes(),
             state: KeyState::Unknown,
             rate_permille: if rng.permille(500) { rng.between(20, 200) } else { 0 },
             rng,
@@ -58,8 +58,8 @@ impl SimClient {
         let query = match state {
             KeyState::Unknown => {
                 let ttl = Duration::from_nanos(rng.log_uniform(10_000_000, 2_000_000_000));
-                let lifetime = ExpiryPolicy::TimeToLive(ttl);
-                let operation = Operation::PutFor { key, value: b"", lifetime };
+                let expiry = ExpiryPolicy::TimeToLive(ttl);
+                let operation = Operation::PutFor { key, value: b"", lifetime: expiry };
                 let command = Command::Change { session: None, operation };
                 return ClientRequest::command(&command).expect("the request is small");
             }
@@ -82,8 +82,8 @@ impl SimClient {
         if let (KeyState::Unknown, ReplyBody::Done { at, .. }) = (state, body) {
             self.expiry.state = KeyState::Written(at.index);
         }
-        let ReplyBody::Answer { log_time, answer, .. } = body else { return };
-        let Some((index, expires_at)) = observed_expiry(state, answer) else { return };
+        let ReplyBody::Answer { log_time, answer: response, .. } = body else { return };
+        let Some((write_index, expires_at)) = observed_expiry(state, response) else { return };
         if expires_at <= *log_time {
             let key = self.expiry.key.escape_ascii();
             self.violation = Some(format!(
@@ -91,7 +91,7 @@ impl SimClient {
                  {expires_at:?}"
             ));
         }
-        self.expiry.state = KeyState::Expires(index, expires_at);
+        self.expiry.state = KeyState::Expires(write_index, expires_at);
         self.timer.set(now + expires_at.0.saturating_sub(log_time.0));
     }
 }
@@ -129,10 +129,11 @@ mod tests {
         let mut is_violation = |mod_index, log_time| {
             client.expiry.state = KeyState::Expires(Index(5), LogTime(100));
             let item = Item { value: b"", version: 1, mod_index: Index(mod_index) };
-            let mut answer = BytesMut::new();
-            Response::Values(vec![Some(item)]).encode(&mut answer);
-            let (read_index, log_time, answer) = (Index(9), LogTime(log_time), answer.freeze());
-            let body = ReplyBody::Answer { read_index, log_time, heard_ago: None, answer };
+            let mut response = BytesMut::new();
+            Response::Values(vec![Some(item)]).encode(&mut response);
+            let (read_index, log_time, response) = (Index(9), LogTime(log_time), response.freeze());
+            let body =
+                ReplyBody::Answer { read_index, log_time, heard_ago: None, answer: response };
             client.handle_expiry_response(0, &body);
             client.violation.take().is_some()
         };

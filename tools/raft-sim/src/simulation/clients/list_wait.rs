@@ -32,7 +32,7 @@ use raft_model::Index;
 use raft_wire::{Consistency, Reply, ReplyBody, RequestBody};
 
 use super::SimClient;
-use crate::check::redis_batches::{BatchHistory, RedisObservation};
+use crate::check::redis_batches::{RedisBatchHistory, RedisObservation};
 use crate::simulation::recorder;
 
 /// The bounds of the wait timeout.
@@ -44,7 +44,7 @@ const MAX_WAIT_NANOS: u64 = 1_000_000_000;
 const FROM_NOW: Index = Index(u64::MAX);
 
 /// A wait in progress. The client holds it from [`SimClient::wait_if_blocked`] until
-/// [`SimClient::finish_wait`].
+/// [`SimClient::finish_list_wait`].
 #[derive(Debug)]
 pub(super) struct ListWait {
     /// The registration that is sent to the leader: the keys, and the ticket that identifies the
@@ -71,9 +71,9 @@ enum WaitState {
 impl ListWait {
     /// Records what a heartbeat implies: if the leader has registered the waiter and hasn't woken
     /// it, the mailbox must be empty at `applied_index`.
-    fn record_heartbeat(&self, applied_index: Index, batches: &mut BatchHistory) {
+    fn record_heartbeat(&self, applied_index: Index, history: &mut RedisBatchHistory) {
         if self.state == WaitState::Registered {
-            batches.record(applied_index, RedisObservation::NotWoken(self.mailbox.clone()));
+            history.record(applied_index, RedisObservation::NotWoken(self.mailbox.clone()));
         }
     }
 }
@@ -86,35 +86,35 @@ impl SimClient {
         now: u64,
         executed_at: Index,
         outcomes: &[CallOutcome],
-        batches: &mut BatchHistory,
+        history: &mut RedisBatchHistory,
     ) {
-        let Some((position, wait)) = first_blocked(outcomes) else { return };
-        let Some(mailbox) = wait.keys.last().cloned() else { return };
+        let Some((position, condition)) = first_blocked(outcomes) else { return };
+        let Some(mailbox) = condition.keys.last().cloned() else { return };
         let waiter = Waiter {
             // The leader wakes the waiters for a key in the order of their tickets.
             ticket: WaitTicket(executed_at, position),
             condition: WakeCondition::List,
             attempt_index: executed_at,
-            keys: wait.keys.clone(),
+            keys: condition.keys.clone(),
         };
         // From now on, other workers push to the mailbox.
-        batches.mailboxes.push(mailbox.clone());
+        history.mailboxes.push(mailbox.clone());
 
-        let open_request_id = self.send_update(&LinkUpdate::Open(FROM_NOW));
+        let open_request_id = self.send_link_update(&LinkUpdate::Open(FROM_NOW));
         self.list_wait =
             Some(ListWait { waiter, mailbox, open_request_id, state: WaitState::Opening });
 
         // This timeout replaces the usual think time between requests. It also ends a wait whose
         // connection has broken.
-        let wait_nanos = self.worker().rng.log_uniform(MIN_WAIT_NANOS, MAX_WAIT_NANOS);
+        let wait_nanos = self.worker_mut().rng.log_uniform(MIN_WAIT_NANOS, MAX_WAIT_NANOS);
         self.timer.set(now + wait_nanos);
     }
 
     /// Finishes the current wait, if any, and plans a pop from each of its keys. The client calls
     /// this whenever its timer fires, before it generates the next request.
-    pub(super) fn finish_wait(&mut self, batches: &mut BatchHistory) {
+    pub(super) fn finish_list_wait(&mut self, history: &mut RedisBatchHistory) {
         let Some(ListWait { waiter, mailbox, .. }) = self.list_wait.take() else { return };
-        batches.mailboxes.retain(|other| *other != mailbox);
+        history.mailboxes.retain(|other| *other != mailbox);
         // Dropping the connection closes the link, so the leader removes the waiter.
         self.connection = None;
         let pop = |key| Call::single(Database::default(), vec![Bytes::from("LPOP"), key]);
@@ -123,7 +123,12 @@ impl SimClient {
 
     /// Handles a reply that arrives while no regular request is in flight. Replies that don't
     /// belong to the current wait's link are ignored.
-    pub(super) fn handle_link_reply(&mut self, now: u64, reply: Reply, batches: &mut BatchHistory) {
+    pub(super) fn handle_link_reply(
+        &mut self,
+        now: u64,
+        reply: Reply,
+        history: &mut RedisBatchHistory,
+    ) {
         let Some(wait) = &mut self.list_wait else { return };
         if reply.id < wait.open_request_id {
             return;
@@ -133,39 +138,39 @@ impl SimClient {
                 wait.state = WaitState::Registering;
                 let registration =
                     LinkUpdate::Change(vec![InterestChange::Wait(wait.waiter.clone())]);
-                self.send_update(&registration);
+                self.send_link_update(&registration);
             }
             // The only other request on the link is the registration.
             ReplyBody::Answer { .. } => wait.state = WaitState::Registered,
             ReplyBody::Events { through, events } => {
                 match LinkNotification::decode_all(&events).as_deref() {
-                    Ok([]) => wait.record_heartbeat(through, batches),
+                    Ok([]) => wait.record_heartbeat(through, history),
                     Ok([LinkNotification::Wake(ticket)]) if *ticket == wait.waiter.ticket => {
                         recorder::mark("world", "a worker is woken");
-                        self.finish_wait_early(now, batches);
+                        self.finish_list_wait_early(now, history);
                     }
                     unexpected => {
                         self.violation = Some(format!(
                             "a waiting worker received unexpected notifications: {unexpected:?}"
                         ));
-                        self.finish_wait_early(now, batches);
+                        self.finish_list_wait_early(now, history);
                     }
                 }
             }
             // The node has rejected or closed the link, usually because it is no longer the leader.
-            _ => self.finish_wait_early(now, batches),
+            _ => self.finish_list_wait_early(now, history),
         }
     }
 
     /// Finishes the wait before its timeout, and schedules the worker's next request immediately.
-    fn finish_wait_early(&mut self, now: u64, batches: &mut BatchHistory) {
-        self.finish_wait(batches);
+    fn finish_list_wait_early(&mut self, now: u64, history: &mut RedisBatchHistory) {
+        self.finish_list_wait(history);
         self.timer.set(now);
     }
 
     /// Sends an update on the client's connection, and returns the request id. If the connection is
     /// broken, the update is lost and the wait times out.
-    fn send_update(&mut self, update: &LinkUpdate) -> u64 {
+    fn send_link_update(&mut self, update: &LinkUpdate) -> u64 {
         self.request_id += 1;
         let request_id = self.request_id;
         let Some(connection) = &mut self.connection else { return request_id };

@@ -25,10 +25,11 @@ pub(super) struct OutcomeWorkload {
 }
 
 impl OutcomeWorkload {
-    pub(super) fn new(scenario: &Scenario, index: usize) -> OutcomeWorkload {
-        let mut rng = Random::stream(scenario.seed, &format!("version of client {index}"));
-        let is_old_client =
-            scenario.has_fault(Fault::Upgrades) && index < scenario.clients && rng.permille(300);
+    pub(super) fn new(scenario: &Scenario, client_index: usize) -> OutcomeWorkload {
+        let mut rng = Random::stream(scenario.seed, &format!("version of client {client_index}"));
+        let is_old_client = scenario.has_fault(Fault::Upgrades)
+            && client_index < scenario.client_count
+            && rng.permille(300);
         OutcomeWorkload { is_old_client, client_count: scenario.total_clients() as u64, rng }
     }
 
@@ -46,13 +47,15 @@ impl OutcomeWorkload {
     /// Queries the outcome of a random request or of the latest payment. Only payments have nested
     /// transactions.
     pub(super) fn next_request(&mut self, payments: &PaymentHistory) -> ClientRequest {
-        let client = self.rng.below(self.client_count);
-        let session = self.rng.between(1, 3);
-        let random_id =
-            (format!("client {client} {session}").into_bytes(), self.rng.log_uniform(1, 64));
+        let client_index = self.rng.below(self.client_count);
+        let session_number = self.rng.between(1, 3);
+        let random_id = (
+            format!("client {client_index} {session_number}").into_bytes(),
+            self.rng.log_uniform(1, 64),
+        );
         let payment_id = payments.last_session_seq.clone().filter(|_| self.rng.flip_coin());
-        let (name, seq) = payment_id.unwrap_or(random_id);
-        let query = Query::Outcome { name: &name, number: seq };
+        let (session_name, seq) = payment_id.unwrap_or(random_id);
+        let query = Query::Outcome { name: &session_name, number: seq };
         ClientRequest::query(&query, Consistency::Linearizable).expect("the name is short")
     }
 }
@@ -60,7 +63,7 @@ impl OutcomeWorkload {
 impl SimClient {
     pub(super) fn handle_outcome_result(&mut self, result: &Result<ReplyBody, ClientError>) {
         match result {
-            Ok(ReplyBody::Answer { answer, .. }) if has_nested_response(answer) => {
+            Ok(ReplyBody::Answer { answer: response, .. }) if has_nested_response(response) => {
                 let message = "an old client received an outcome that it can't decode";
                 self.violation = Some(message.to_owned());
             }

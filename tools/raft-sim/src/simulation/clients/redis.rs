@@ -24,7 +24,7 @@ use self::commands::NameGenerator;
 pub(in crate::simulation) use self::commands::record_final_state;
 use super::worker::{SequencedWrite, Worker, WorkerOp, WorkerProtocol};
 use super::{CallPurpose, SimClient};
-use crate::check::redis_batches::{BatchHistory, RedisObservation, SHARED_COUNTER_KEY};
+use crate::check::redis_batches::{RedisBatchHistory, RedisObservation, SHARED_COUNTER_KEY};
 use crate::simulation::random::Random;
 use crate::simulation::recorder;
 
@@ -40,8 +40,8 @@ pub(super) struct RedisWorker {
 }
 
 impl RedisWorker {
-    pub(super) const fn new(index: usize) -> RedisWorker {
-        RedisWorker { names: NameGenerator::new(index), planned_calls: Vec::new() }
+    pub(super) const fn new(client_index: usize) -> RedisWorker {
+        RedisWorker { names: NameGenerator::new(client_index), planned_calls: Vec::new() }
     }
 }
 
@@ -67,7 +67,7 @@ impl RequestKind {
 /// Request generation.
 impl SimClient {
     fn redis_worker_and_rng(&mut self) -> (&mut RedisWorker, &mut Random) {
-        let Worker { protocol: WorkerProtocol::Redis(redis), rng, .. } = self.worker() else {
+        let Worker { protocol: WorkerProtocol::Redis(redis), rng, .. } = self.worker_mut() else {
             unreachable!("the client is a Redis worker")
         };
         (redis, rng)
@@ -76,22 +76,22 @@ impl SimClient {
     pub(super) fn next_redis_request(
         &mut self,
         session_name: Vec<u8>,
-        batches: &mut BatchHistory,
+        history: &mut RedisBatchHistory,
     ) -> (ClientRequest, CallPurpose) {
-        let rng = &mut self.worker().rng;
+        let rng = &mut self.worker_mut().rng;
         let call_count = rng.log_uniform(1, MAX_RANDOM_CALLS);
         let kind = RequestKind::choose(rng);
         // Only a stale read may reflect an older index than some worker has already observed.
         let min_index = match kind {
             RequestKind::Read(Consistency::Stale) => Index::ZERO,
-            _ => batches.last_observed_index(),
+            _ => history.last_observed_index(),
         };
         let (request, op) = match kind {
             RequestKind::NativeIncrement => (native_increment(), WorkerOp::Increment),
             RequestKind::Read(consistency) => random_read_batch(rng, call_count, consistency),
-            RequestKind::Write => self.next_write_batch(session_name, call_count, batches),
+            RequestKind::Write => self.next_write_batch(session_name, call_count, history),
         };
-        (request, CallPurpose::Work { work: op, min_index })
+        (request, CallPurpose::Worker { op, min_index })
     }
 
     /// Builds a batch from the planned calls and `call_count` random calls, and records it as sent.
@@ -99,19 +99,19 @@ impl SimClient {
         &mut self,
         session_name: Vec<u8>,
         call_count: u64,
-        batches: &mut BatchHistory,
+        history: &mut RedisBatchHistory,
     ) -> (ClientRequest, WorkerOp) {
         let (RedisWorker { names, planned_calls }, rng) = self.redis_worker_and_rng();
         let mut calls = take(planned_calls);
         for _ in 0..call_count {
-            calls.push(commands::random_write(rng, names, &batches.mailboxes));
+            calls.push(commands::random_write(rng, names, &history.mailboxes));
         }
         let request = self
             .sequencer
             .execute(&commands::build_batch(&calls).encode())
             .expect("the request is small");
         let id = self.next_write_id(session_name);
-        batches.sent.insert(id.clone(), calls);
+        history.sent_batches.insert(id.clone(), calls);
         (request.clone(), WorkerOp::Write(SequencedWrite { request, id, is_retry: false }))
     }
 }
@@ -143,7 +143,7 @@ impl SimClient {
         now_nanos: u64,
         op: WorkerOp,
         body: ReplyBody,
-        batches: &mut BatchHistory,
+        history: &mut RedisBatchHistory,
     ) -> Result<Index, String> {
         let decode = |response| {
             CallOutcome::decode_all(response)
@@ -153,7 +153,7 @@ impl SimClient {
             (WorkerOp::Write(write), ReplyBody::Done { at, answer: response }) => {
                 let outcomes = decode(response)?;
                 let id = write.id.clone();
-                self.plan_after_write(now_nanos, write, at.index, &outcomes, batches);
+                self.plan_after_write(now_nanos, write, at.index, &outcomes, history);
                 (at.index, RedisObservation::Executed(id, outcomes))
             }
             (
@@ -174,7 +174,7 @@ impl SimClient {
             }
             _ => unreachable!("the client library only accepts a reply that matches the request"),
         };
-        batches.record(index, observation);
+        history.record(index, observation);
         Ok(index)
     }
 
@@ -185,13 +185,13 @@ impl SimClient {
         write: SequencedWrite,
         executed_at: Index,
         outcomes: &[CallOutcome],
-        batches: &mut BatchHistory,
+        history: &mut RedisBatchHistory,
     ) {
         if write.is_retry {
             recorder::mark("world", "a batch is repeated");
         }
-        let sent_calls = &batches.sent[&write.id];
-        let will_retry = self.worker().maybe_retry_acked(write);
+        let sent_calls = &history.sent_batches[&write.id];
+        let will_retry = self.worker_mut().maybe_retry_acked(write);
         if will_retry {
             // The worker pretends that this response was lost, and acts on the response to the
             // retry instead.
@@ -200,7 +200,7 @@ impl SimClient {
         // A node may execute only a prefix of a batch. The remaining calls go into the next batch.
         let unexecuted = sent_calls.iter().skip(outcomes.len());
         self.plan_calls(unexecuted.cloned());
-        self.wait_if_blocked(now_nanos, executed_at, outcomes, batches);
+        self.wait_if_blocked(now_nanos, executed_at, outcomes, history);
     }
 
     /// For each `RAFT.WATCH key` in a completed batch, plans a transaction that aborts if the key
@@ -217,7 +217,7 @@ impl SimClient {
                     mod_index: Index(mod_index as u64),
                     expires_at: LogTime(expires_at as u64),
                 };
-                let transaction = commands::random_move(&mut self.worker().rng, vec![watched]);
+                let transaction = commands::random_move(&mut self.worker_mut().rng, vec![watched]);
                 self.plan_calls([transaction]);
             }
         }

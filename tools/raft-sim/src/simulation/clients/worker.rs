@@ -11,7 +11,7 @@
 //! 3. If that plans a retry, the next request is the same write with the same sequence number. The
 //!    cluster must not execute it twice.
 //!
-//! All workers record their requests and responses in a shared [`BatchHistory`], which is checked
+//! All workers record their requests and responses in a shared [`RedisBatchHistory`], which is checked
 //! against a replay of the committed log at the end of the run.
 
 use raft_client::{ClientError, ClientRequest, RejectionReason};
@@ -22,7 +22,7 @@ use raft_wire::{RejectionCode, ReplyBody};
 use super::etcd::{EtcdOp, EtcdWorker};
 use super::redis::RedisWorker;
 use super::{CallPurpose, SimClient};
-use crate::check::redis_batches::{BatchHistory, RequestId};
+use crate::check::redis_batches::{RedisBatchHistory, RequestId};
 use crate::simulation::random::Random;
 use crate::simulation::recorder;
 use crate::simulation::scenario::{Fault, Scenario};
@@ -77,15 +77,15 @@ pub(super) enum WorkerProtocol {
 
 impl Worker {
     /// Creates the worker of the client with this index.
-    pub(super) fn new(scenario: &Scenario, index: usize) -> Worker {
+    pub(super) fn new(scenario: &Scenario, client_index: usize) -> Worker {
         // The etcd workers have the highest client indexes.
         let first_etcd_index = scenario.total_clients() - scenario.worker_count_for(Fault::Etcd);
-        let protocol = if index < first_etcd_index {
-            WorkerProtocol::Redis(RedisWorker::new(index))
+        let protocol = if client_index < first_etcd_index {
+            WorkerProtocol::Redis(RedisWorker::new(client_index))
         } else {
-            WorkerProtocol::Etcd(Box::new(EtcdWorker::new(scenario, index)))
+            WorkerProtocol::Etcd(Box::new(EtcdWorker::new(scenario, client_index)))
         };
-        let rng = Random::stream(scenario.seed, &format!("worker {index}"));
+        let rng = Random::stream(scenario.seed, &format!("worker {client_index}"));
         Worker { rng, protocol, planned_retry: None }
     }
 
@@ -106,30 +106,30 @@ impl Worker {
 }
 
 impl SimClient {
-    pub(super) fn worker(&mut self) -> &mut Worker {
+    pub(super) fn worker_mut(&mut self) -> &mut Worker {
         self.worker.as_mut().expect("the client is a worker")
     }
 
     pub(super) fn next_worker_request(
         &mut self,
-        batches: &mut BatchHistory,
+        history: &mut RedisBatchHistory,
     ) -> (ClientRequest, CallPurpose) {
-        if let Some(write) = self.worker().planned_retry.take() {
+        if let Some(write) = self.worker_mut().planned_retry.take() {
             let request = write.request.clone();
             // The cluster may return the response to the first attempt, which can be arbitrarily
             // old.
             return (
                 request,
-                CallPurpose::Work { work: WorkerOp::Write(write), min_index: Index::ZERO },
+                CallPurpose::Worker { op: WorkerOp::Write(write), min_index: Index::ZERO },
             );
         }
         let Some((session_name, _)) = self.session.clone() else {
             // The worker has no session, so open one first.
             return self.open_session_request();
         };
-        match self.worker().protocol {
-            WorkerProtocol::Redis(_) => self.next_redis_request(session_name, batches),
-            WorkerProtocol::Etcd(_) => self.next_etcd_request(session_name, &mut batches.etcd),
+        match self.worker_mut().protocol {
+            WorkerProtocol::Redis(_) => self.next_redis_request(session_name, history),
+            WorkerProtocol::Etcd(_) => self.next_etcd_request(session_name, &mut history.etcd),
         }
     }
 
@@ -150,16 +150,16 @@ impl SimClient {
         op: WorkerOp,
         min_index: Index,
         result: Result<ReplyBody, ClientError>,
-        batches: &mut BatchHistory,
+        history: &mut RedisBatchHistory,
     ) {
         let body = match result {
             Ok(body) => body,
-            Err(error) => return self.handle_worker_error(op, &error, batches),
+            Err(error) => return self.handle_worker_error(op, &error, history),
         };
         self.count_response(now_nanos / NANOS_PER_MICROSECOND);
-        let response_index = match self.worker().protocol {
-            WorkerProtocol::Redis(_) => self.handle_redis_response(now_nanos, op, body, batches),
-            WorkerProtocol::Etcd(_) => self.handle_etcd_response(op, body, &mut batches.etcd),
+        let response_index = match self.worker_mut().protocol {
+            WorkerProtocol::Redis(_) => self.handle_redis_response(now_nanos, op, body, history),
+            WorkerProtocol::Etcd(_) => self.handle_etcd_response(op, body, &mut history.etcd),
         };
         self.violation = response_index.and_then(|index| check_freshness(index, min_index)).err();
     }
@@ -170,7 +170,7 @@ impl SimClient {
         &mut self,
         op: WorkerOp,
         error: &ClientError,
-        batches: &mut BatchHistory,
+        history: &mut RedisBatchHistory,
     ) {
         self.check_rejection(error);
         let WorkerOp::Write(write) = op else { return };
@@ -180,12 +180,12 @@ impl SimClient {
             // The write can't be retried without its session. The next request opens a new session.
             self.session = None;
         } else if has_no_effect {
-            batches.rejected.insert(write.id);
+            history.rejected_requests.insert(write.id);
             self.maybe_end_session();
         } else if is_feature_level_error(error) {
             // The level may never rise. A worker that kept retrying would never be served.
-        } else if self.worker().rng.permille(RETRY_UNKNOWN_PERMILLE) {
-            self.worker().plan_retry(write);
+        } else if self.worker_mut().rng.permille(RETRY_UNKNOWN_PERMILLE) {
+            self.worker_mut().plan_retry(write);
         }
     }
 

@@ -15,11 +15,11 @@ impl SimClient {
         now: u64,
         history: &mut History,
     ) -> (ClientRequest, CallPurpose) {
-        if let Some(workload) = self.workload.clone() {
+        if let Some(workload) = self.custom_workload.clone() {
             return self.next_custom_request(&mut workload.borrow_mut());
         }
         if self.transfers_leadership && self.rng.permille(40) {
-            let target = self.rng.pick(&self.nodes).copied().filter(|_| self.rng.permille(500));
+            let target = self.rng.pick(&self.node_ids).copied().filter(|_| self.rng.permille(500));
             return (ClientRequest::transfer(target), CallPurpose::TransferLeadership);
         }
         let operator_permille = self.operator.as_ref().map_or(0, Operator::request_permille);
@@ -30,7 +30,7 @@ impl SimClient {
         }
         #[cfg(feature = "store")]
         if self.worker.is_some() {
-            return self.next_worker_request(&mut history.batches);
+            return self.next_worker_request(&mut history.redis_batches);
         }
         if self.expiry.should_run() {
             return (self.next_expiry_request(), CallPurpose::Expiry);
@@ -56,10 +56,10 @@ impl SimClient {
         let (roll, key_id) = (self.rng.below(100), self.rng.below(self.key_count));
         let (key, counter_key) = (format!("k{key_id}"), format!("n{key_id}"));
         self.value_count += 1;
-        let padding = self.rng.log_uniform(1, self.value_bytes) as usize;
+        let padding_len = self.rng.log_uniform(1, self.value_bytes) as usize;
         // Some values are padded with zeros, because zeros look like bytes that were never written.
         let filler = if self.rng.permille(300) { "\0" } else { "v" };
-        let value = format!("{}.{}.{}", self.index, self.value_count, filler.repeat(padding));
+        let value = format!("{}.{}.{}", self.index, self.value_count, filler.repeat(padding_len));
         let (key, counter_key, value) = (key.as_bytes(), counter_key.as_bytes(), value.as_bytes());
         let operation = match roll {
             0..25 => Operation::Put { key, value },
@@ -79,11 +79,11 @@ impl SimClient {
             session: SessionId { name, opened_at: *opened_at },
             seq: self.next_seq,
         });
-        let call =
+        let call_id =
             history.record_call(time_us, self.index as u32 + 1, Request::Write { operation, seq });
         self.next_seq += u64::from(session.is_some());
         let request = self.sequencer.write_request(operation).expect("values are short");
-        (request, CallPurpose::Recorded(call))
+        (request, CallPurpose::Recorded(call_id))
     }
 
     pub(super) fn open_session_request(&self) -> (ClientRequest, CallPurpose) {
@@ -110,17 +110,18 @@ impl SimClient {
             80..90 => (Consistency::Lease, Freshness::Fresh),
             _ => (Consistency::Linearizable, Freshness::Fresh),
         };
-        let (query, call) = if roll % 10 == 7 {
+        let (query, call_id) = if roll % 10 == 7 {
             let scan = Scan { prefix: &key[..1], limit: 5, max_bytes: 1 << 20, ..Scan::ALL };
-            let call = history.record_call(time_us, client_id, Request::Scan { scan, freshness });
-            (Query::Scan(scan), call)
+            let call_id =
+                history.record_call(time_us, client_id, Request::Scan { scan, freshness });
+            (Query::Scan(scan), call_id)
         } else {
             let keys = [key, counter_key];
-            let call =
+            let call_id =
                 history.record_call(time_us, client_id, Request::Get { keys: &keys, freshness });
-            (Query::Get { keys: keys.to_vec() }, call)
+            (Query::Get { keys: keys.to_vec() }, call_id)
         };
         let request = ClientRequest::query(&query, consistency).expect("keys are short");
-        (request, CallPurpose::Recorded(call))
+        (request, CallPurpose::Recorded(call_id))
     }
 }

@@ -14,7 +14,7 @@ use super::client::ClientContext;
 use super::resp::{self, RespValue};
 use super::workload;
 use crate::check::gates::{
-    ConnectionCounts, CounterKind, GateOperation, HASH_KEY, OperationResult, PendingOperation,
+    ConnectionCounters, CounterKind, GateOperation, HASH_KEY, OperationResult, PendingOperation,
     STRING_KEY,
 };
 use crate::simulation::invariants::CheckError;
@@ -45,8 +45,8 @@ pub(super) struct CachingClient {
     min_counts: [u64; CACHED_COUNTERS.len()],
     /// Whether an increment in the current pipeline was acknowledged.
     has_written: bool,
-    pending: VecDeque<PendingCommand>,
-    last_seen: ConnectionCounts,
+    pending_commands: VecDeque<PendingCommand>,
+    last_seen: ConnectionCounters,
     /// When to send the next pipeline, in nanoseconds.
     pub(super) send_at: Option<u64>,
     mean_think_nanos: u64,
@@ -68,8 +68,8 @@ impl CachingClient {
             cache: [None; CACHED_COUNTERS.len()],
             min_counts: [0; CACHED_COUNTERS.len()],
             has_written: false,
-            pending: VecDeque::new(),
-            last_seen: ConnectionCounts::default(),
+            pending_commands: VecDeque::new(),
+            last_seen: ConnectionCounters::default(),
             send_at: Some(0),
             mean_think_nanos: scenario.think_nanos,
             rng: Random::stream(scenario.seed, "client with a cache"),
@@ -77,7 +77,7 @@ impl CachingClient {
     }
 
     pub(super) fn is_awaiting_reply(&self) -> bool {
-        !self.pending.is_empty()
+        !self.pending_commands.is_empty()
     }
 
     /// Sends a pipeline if `send_at` has been reached.
@@ -96,7 +96,7 @@ impl CachingClient {
                 self.rng.pick(&TRACKING_COMMANDS).expect("the array isn't empty"),
                 &mut bytes,
             );
-            self.pending.extend([PendingCommand::Hello, PendingCommand::Tracking]);
+            self.pending_commands.extend([PendingCommand::Hello, PendingCommand::Tracking]);
             return gate.receive(self.connection_id, &bytes);
         }
         self.min_counts =
@@ -110,7 +110,7 @@ impl CachingClient {
                 GateOperation::Read(counter)
             };
             resp::encode(&workload::to_commands(operation)[0], &mut bytes);
-            self.pending.push_back(PendingCommand::Operation(
+            self.pending_commands.push_back(PendingCommand::Operation(
                 context.history.start(operation, context.now),
             ));
         }
@@ -131,7 +131,7 @@ impl CachingClient {
                 resp::decode(rest).map_err(|_| format!("malformed reply: {rest:?}"))?;
             rest = tail;
             match value {
-                RespValue::Push(parts) => self.invalidate(&parts)?,
+                RespValue::Push(parts) => self.handle_invalidation(&parts)?,
                 reply => self.handle_reply(reply, context)?,
             }
         }
@@ -144,7 +144,7 @@ impl CachingClient {
         Ok(())
     }
 
-    fn invalidate(&mut self, message: &[RespValue]) -> Result<(), CheckError> {
+    fn handle_invalidation(&mut self, message: &[RespValue]) -> Result<(), CheckError> {
         match message {
             [kind, RespValue::Nil] if kind.eq_str("invalidate") => {
                 recorder::mark("world", "a cache is flushed");
@@ -167,7 +167,7 @@ impl CachingClient {
         reply: RespValue,
         context: &mut ClientContext<'_>,
     ) -> Result<(), CheckError> {
-        let invocation = match self.pending.pop_front() {
+        let invocation = match self.pending_commands.pop_front() {
             Some(PendingCommand::Operation(invocation)) => invocation,
             Some(PendingCommand::Hello) => return Ok(()),
             Some(PendingCommand::Tracking) => {

@@ -21,7 +21,7 @@ use raft_gate::simulation::RedisGate;
 use super::resp::{self, RespError, RespValue};
 use super::workload;
 use crate::check::gates::{
-    ConnectionCounts, GateHistory, GateOperation, OperationResult, PendingOperation, QUEUE_KEYS,
+    ConnectionCounters, GateHistory, GateOperation, OperationResult, PendingOperation, QUEUE_KEYS,
     SubscriptionId,
 };
 use crate::simulation::invariants::CheckError;
@@ -73,7 +73,7 @@ pub(super) struct RedisClient {
     connection: Option<GateConnection>,
     /// The next pipeline, if the previous one determines it: the transaction after `WATCH`, or the
     /// retry after `LOADING`. If this is empty, the next pipeline is random.
-    planned: Vec<GateOperation>,
+    planned_pipeline: Vec<GateOperation>,
     /// When to send the next pipeline, or the second chunk of the current one. `None` while the
     /// client is only waiting for replies, and once it has nothing more to send.
     send_at: Option<u64>,
@@ -98,7 +98,7 @@ struct GateConnection {
     /// The part of the next reply that has been received so far.
     read_buffer: String,
     /// The last value of each counter in a reply on this connection.
-    last_seen: ConnectionCounts,
+    last_seen: ConnectionCounters,
     /// Set between the replies to `SUBSCRIBE` and `UNSUBSCRIBE`.
     subscription: Option<SubscriptionId>,
 }
@@ -138,7 +138,7 @@ impl RedisClient {
             is_producer: index == 0,
             mean_think_nanos,
             connection: None,
-            planned: Vec::new(),
+            planned_pipeline: Vec::new(),
             send_at: Some(rng.below(mean_think_nanos)),
             disconnect_at: None,
             canceled_pops: BTreeSet::new(),
@@ -200,7 +200,7 @@ impl RedisClient {
         }
         let operations = self.next_pipeline(context);
         if !operations.is_empty() {
-            self.send(&operations, gate, context);
+            self.send_pipeline(&operations, gate, context);
         } else if self.is_producer {
             self.send_at = Some(context.now + UNBLOCK_INTERVAL_NANOS);
         }
@@ -216,8 +216,8 @@ impl RedisClient {
             };
             return vec![GateOperation::Push { queue, job: history.next_token() }];
         }
-        if !self.planned.is_empty() {
-            return take(&mut self.planned);
+        if !self.planned_pipeline.is_empty() {
+            return take(&mut self.planned_pipeline);
         }
         if self.is_subscribed() {
             return vec![GateOperation::Unsubscribe];
@@ -231,12 +231,12 @@ impl RedisClient {
         }
         let max_depth =
             self.connection.as_ref().map_or(MAX_PIPELINE_DEPTH, |connection| connection.max_depth);
-        let count = self.rng.between(1, max_depth);
-        (0..count).map(|_| workload::random_operation(&mut self.rng, may_block, history)).collect()
+        let depth = self.rng.between(1, max_depth);
+        (0..depth).map(|_| workload::random_operation(&mut self.rng, may_block, history)).collect()
     }
 
     /// Sends a pipeline or its first chunk, connecting first if necessary.
-    fn send(
+    fn send_pipeline(
         &mut self,
         operations: &[GateOperation],
         gate: &mut RedisGate<SimStream>,
@@ -252,9 +252,9 @@ impl RedisClient {
         // For each operation: the operation, its command count, and its end offset in `bytes`.
         let mut encoded = Vec::new();
         for operation in operations {
-            let command_count = workload::to_commands(*operation);
-            command_count.iter().for_each(|command| resp::encode(command, &mut bytes));
-            encoded.push((*operation, command_count.len(), bytes.len()));
+            let commands = workload::to_commands(*operation);
+            commands.iter().for_each(|command| resp::encode(command, &mut bytes));
+            encoded.push((*operation, commands.len(), bytes.len()));
         }
 
         let mut pipeline =
@@ -347,7 +347,7 @@ impl RedisClient {
 
     /// Removes the connection state and schedules the reconnect.
     fn take_connection(&mut self, now: u64) -> Option<GateConnection> {
-        self.planned.clear();
+        self.planned_pipeline.clear();
         self.disconnect_at = None;
         self.send_at = Some(now + self.rng.below(2 * self.mean_think_nanos));
         self.connection.take()
@@ -399,7 +399,7 @@ impl RedisClient {
         if let [(GateOperation::Watch, outcome)] = pipeline.completed[..] {
             match outcome {
                 OperationResult::Count(expected) => {
-                    self.planned.push(GateOperation::IncrementWatched { expected })
+                    self.planned_pipeline.push(GateOperation::IncrementWatched { expected })
                 }
                 // `WATCH` may have taken effect despite the error, and would abort a later transaction.
                 // A new connection has no watch.
@@ -429,7 +429,7 @@ impl RedisClient {
             }
             // A watched increment isn't retried, because its `EXEC` has cleared the watch.
             if !matches!(operation, GateOperation::IncrementWatched { .. }) {
-                self.planned.push(*operation);
+                self.planned_pipeline.push(*operation);
             }
         }
         Ok(())
@@ -470,10 +470,10 @@ impl GateConnection {
         context.history.finish(invocation, outcome, context.now, &mut self.last_seen)?;
         pipeline.completed.push((operation, outcome));
         match (operation, outcome) {
-            (GateOperation::Subscribe, OperationResult::Done) => {
+            (GateOperation::Subscribe, OperationResult::Executed) => {
                 self.subscription = Some(context.history.record_subscription());
             }
-            (GateOperation::Unsubscribe, OperationResult::Done) => self.subscription = None,
+            (GateOperation::Unsubscribe, OperationResult::Executed) => self.subscription = None,
             (GateOperation::BlockingPop { .. }, OperationResult::Job(_)) => {
                 recorder::mark("world", "BLPOP gets a job");
             }

@@ -17,7 +17,7 @@ use crate::simulation::{Simulation, SimulationPhase, recorder};
 const MEMORY_LIMIT_BYTES: u64 = 24 << 20;
 
 /// The number of rejected writes before the lock commands, and again after them.
-const REJECTED_WRITES: usize = 20;
+const REJECTED_WRITE_COUNT: usize = 20;
 
 /// The number of consecutive rounds that must be cheap. Earlier rounds may have to find the leader,
 /// or time out on a slow disk.
@@ -67,7 +67,7 @@ impl Simulation {
 
     fn limit_memory(&mut self) {
         for host_id in 0..self.hosts.len() {
-            if self.is_up(host_id)
+            if self.is_running(host_id)
                 && let Some(server) = &mut self.hosts[host_id].server
             {
                 server.set_max_memory(Some(MEMORY_LIMIT_BYTES));
@@ -78,14 +78,14 @@ impl Simulation {
 
     /// Returns whether the round was cheap.
     fn run_lock_round(&mut self, gate_index: usize, lock_key: &str) -> Result<bool, CheckError> {
-        let rejected_writes = vec![("SET x-more 1".to_owned(), "-OOM"); REJECTED_WRITES];
+        let rejected_writes = vec![("SET x-more 1".to_owned(), "-OOM"); REJECTED_WRITE_COUNT];
         let lock_commands =
             [(format!("SET {lock_key} me NX EX 600"), "+OK"), (format!("DEL {lock_key}"), ":1")];
         let pipelines = [&rejected_writes[..], &lock_commands, &rejected_writes];
         let dials_before = self.gates.instances[gate_index].dial_count;
-        let batches_before = self.gates.instances[gate_index].process.sent_batches();
+        let batches_before = self.gates.instances[gate_index].process.sent_batch_count();
         let replies = self.run_pipelines(gate_index, &pipelines)?;
-        if replies.lines().any(is_timeout) {
+        if replies.lines().any(is_transient_error) {
             return Ok(false);
         }
         for ((command, expected), reply) in pipelines.concat().iter().zip(replies.lines()) {
@@ -94,7 +94,7 @@ impl Simulation {
             }
         }
         let gate = &self.gates.instances[gate_index];
-        let batch_count = gate.process.sent_batches() - batches_before;
+        let batch_count = gate.process.sent_batch_count() - batches_before;
         Ok(gate.dial_count == dials_before && batch_count <= MAX_BATCHES_PER_CHEAP_ROUND)
     }
 
@@ -111,25 +111,25 @@ impl Simulation {
             pipeline.iter().for_each(|(command, _)| resp::encode(command, &mut bytes));
             let connection_id = gate.process.connect();
             gate.process.receive(connection_id, &bytes);
-            gate.inboxes.insert(connection_id, String::new());
+            gate.full_store_replies.insert(connection_id, String::new());
         }
         self.schedule_gate(gate_index);
         let command_count: usize = pipelines.iter().map(|pipeline| pipeline.len()).sum();
         let has_all_replies = |sim: &Simulation| {
-            let inboxes = sim.gates.instances[gate_index].inboxes.values();
-            inboxes.flat_map(|inbox| inbox.lines()).count() == command_count
+            let replies = sim.gates.instances[gate_index].full_store_replies.values();
+            replies.flat_map(|text| text.lines()).count() == command_count
         };
         if !self.run_until(ROUND_TIMEOUT_NANOS, has_all_replies) {
             return Err("a command gets no reply".to_owned());
         }
         let gate = &mut self.gates.instances[gate_index];
-        let inboxes = take(&mut gate.inboxes);
-        inboxes.keys().for_each(|connection_id| gate.process.on_hangup(*connection_id));
-        Ok(inboxes.into_values().collect())
+        let replies = take(&mut gate.full_store_replies);
+        replies.keys().for_each(|connection_id| gate.process.on_hangup(*connection_id));
+        Ok(replies.into_values().collect())
     }
 }
 
-fn is_timeout(reply: &str) -> bool {
+fn is_transient_error(reply: &str) -> bool {
     let Some(error) = reply.strip_prefix('-') else { return false };
     error.starts_with("UNKNOWN") || REJECTION_CODES.iter().any(|code| error.starts_with(code))
 }

@@ -55,9 +55,9 @@ pub(super) fn decode(text: &str) -> Result<(RespValue, &str), RespError> {
         }
         "*" | "%" | ">" => {
             // A map is decoded as a flat array of keys and values.
-            let count = if kind == "%" { 2 * parse_number()? } else { parse_number()? };
+            let element_count = if kind == "%" { 2 * parse_number()? } else { parse_number()? };
             let mut elements = Vec::new();
-            for _ in 0..count {
+            for _ in 0..element_count {
                 let (element, tail) = decode(rest)?;
                 elements.push(element);
                 rest = tail;

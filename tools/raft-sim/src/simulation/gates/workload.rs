@@ -93,12 +93,12 @@ pub(super) fn parse_outcome(
             _ => REJECTION_CODES.contains(&code).then_some(OperationResult::NoEffect),
         };
     }
-    let (last, acks) = replies.split_last()?;
+    let (last_reply, acks) = replies.split_last()?;
     // Only the last reply has a result. The others acknowledge `MULTI`, `WATCH` or a queued command.
     if !acks.iter().all(|reply| reply.eq_str("OK") || reply.eq_str("QUEUED")) {
         return None;
     }
-    match (operation, last) {
+    match (operation, last_reply) {
         // `EXEC` has aborted, because the watched key has changed.
         (GateOperation::IncrementWatched { .. }, RespValue::Nil) => Some(OperationResult::NoEffect),
         // The keys of the pair only change together, so a transaction must show them with equal values.
@@ -120,7 +120,7 @@ pub(super) fn parse_outcome(
         }
         (GateOperation::Read(_) | GateOperation::Watch, value) => parse_count(value),
         (GateOperation::Push { .. } | GateOperation::Publish { .. }, RespValue::Integer(_)) => {
-            Some(OperationResult::Done)
+            Some(OperationResult::Executed)
         }
         (GateOperation::Pop { .. } | GateOperation::BlockingPop { .. }, RespValue::Nil) => {
             Some(OperationResult::Empty)
@@ -133,13 +133,13 @@ pub(super) fn parse_outcome(
             _ => None,
         },
         (GateOperation::Subscribe, value) => {
-            pubsub_payload(value, "subscribe").map(|_| OperationResult::Done)
+            pubsub_payload(value, "subscribe").map(|_| OperationResult::Executed)
         }
         (GateOperation::Unsubscribe, value) => {
-            pubsub_payload(value, "unsubscribe").map(|_| OperationResult::Done)
+            pubsub_payload(value, "unsubscribe").map(|_| OperationResult::Executed)
         }
         (GateOperation::Echo(token), echo) => {
-            (echo.parse_u64() == Some(token)).then_some(OperationResult::Done)
+            (echo.parse_u64() == Some(token)).then_some(OperationResult::Executed)
         }
         _ => None,
     }

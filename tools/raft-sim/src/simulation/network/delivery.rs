@@ -65,7 +65,7 @@ impl Network {
         connection.is_established = true;
         let socket = &mut connection.sockets[1];
         (socket.is_open, socket.is_connected, socket.generation) = (true, true, generation);
-        self.hosts[host_id].backlog.push_back(connection_id);
+        self.hosts[host_id].accept_backlog.push_back(connection_id);
         self.notify_readiness(connection_id, 1, false, false);
         self.schedule(NetworkEvent::SynAck(connection_id));
     }

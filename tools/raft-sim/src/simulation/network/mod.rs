@@ -72,7 +72,7 @@ struct ConnectionState {
 #[derive(Debug, Default)]
 pub(crate) struct NetworkHost {
     /// Whether the host is powered on.
-    pub(crate) is_up: bool,
+    pub(crate) is_powered_on: bool,
     /// Whether a process is listening for connections.
     pub(crate) is_listening: bool,
     /// Whether inbound connections from other hosts are blocked. Outbound connections still work.
@@ -81,7 +81,7 @@ pub(crate) struct NetworkHost {
     pub(crate) generation: u64,
     /// The zero-based index of the node that runs on the host.
     pub(crate) node_index: usize,
-    backlog: VecDeque<usize>,
+    accept_backlog: VecDeque<usize>,
 }
 
 #[derive(Debug)]
@@ -132,9 +132,9 @@ impl Network {
     }
 
     /// Resets all connections between two hosts, and rejects new connections until the given time.
-    pub(crate) fn reject_connections(&mut self, first: usize, second: usize, until: u64) {
-        let (first, second) = (SocketOwner::Host(first), SocketOwner::Host(second));
-        let links = [(first, second), (second, first)];
+    pub(crate) fn reject_connections(&mut self, host_a: usize, host_b: usize, until: u64) {
+        let (host_a, host_b) = (SocketOwner::Host(host_a), SocketOwner::Host(host_b));
+        let links = [(host_a, host_b), (host_b, host_a)];
         self.rejected_until.extend(links.map(|link| (link, until)));
         for connection_id in 0..self.connections.len() {
             let Some(ConnectionState { sockets, .. }) = self.connections[connection_id].as_deref()
@@ -183,7 +183,7 @@ impl Network {
     }
 
     fn has_power(&self, owner: SocketOwner) -> bool {
-        !matches!(owner, SocketOwner::Host(host_id) if !self.hosts[host_id].is_up)
+        !matches!(owner, SocketOwner::Host(host_id) if !self.hosts[host_id].is_powered_on)
     }
 
     fn random_delay(&mut self) -> u64 {
@@ -241,7 +241,7 @@ impl Network {
     pub(crate) fn on_process_exit(&mut self, host_id: usize) {
         self.hosts[host_id].is_listening = false;
         self.hosts[host_id].generation += 1;
-        for connection_id in std::mem::take(&mut self.hosts[host_id].backlog) {
+        for connection_id in std::mem::take(&mut self.hosts[host_id].accept_backlog) {
             self.close(connection_id, 1);
         }
     }
@@ -291,7 +291,7 @@ mod tests {
         let conditions = NetworkConditions { split_permille: 0, ..NetworkConditions::BASELINE };
         let mut network = Network::new(2, conditions, Random::stream(1, "network"));
         for host in &mut network.hosts {
-            (host.is_up, host.is_listening) = (true, true);
+            (host.is_powered_on, host.is_listening) = (true, true);
         }
         network
     }
@@ -311,27 +311,27 @@ mod tests {
 
     #[test]
     fn peer_exit_is_detected_despite_cut_link() {
-        let (second, ack_timeout) = (1_000_000_000, 3_000_000_000);
+        let (one_second, ack_timeout) = (1_000_000_000, 3_000_000_000);
         for should_heal in [false, true] {
             let mut network = reliable_network();
             let connection_id = network.dial(SocketOwner::Host(0), 1, ack_timeout).unwrap();
-            run_until(&mut network, second);
+            run_until(&mut network, one_second);
             network.accept(1);
             network.set_ack_timeout(connection_id, 1, ack_timeout);
             network.set_link_cut(1, 0, true);
             network.close(connection_id, 1);
-            run_until(&mut network, 10 * second);
+            run_until(&mut network, 10 * one_second);
             network.set_link_cut(1, 0, false);
-            run_until(&mut network, 15 * second);
+            run_until(&mut network, 15 * one_second);
             assert!(
                 network.is_connected(connection_id).is_ok(),
                 "the dialer hasn't been notified yet"
             );
             if should_heal {
                 network.heal();
-                run_until(&mut network, 16 * second);
+                run_until(&mut network, 16 * one_second);
             } else {
-                run_until(&mut network, 10 * second + KEEPALIVE_TIMEOUT_NANOS);
+                run_until(&mut network, 10 * one_second + KEEPALIVE_TIMEOUT_NANOS);
             }
             assert!(network.is_connected(connection_id).is_err());
         }

@@ -48,7 +48,7 @@ impl Network {
 
     /// Pops the next connection from a host's accept backlog. Returns its id and the dialer.
     pub(crate) fn accept(&mut self, host_id: usize) -> Option<(usize, SocketOwner)> {
-        let connection_id = self.hosts[host_id].backlog.pop_front()?;
+        let connection_id = self.hosts[host_id].accept_backlog.pop_front()?;
         let dialer =
             self.connections[connection_id].as_ref().map(|connection| connection.sockets[0].owner);
         Some((connection_id, dialer.expect("a connection in the backlog exists")))
@@ -174,14 +174,14 @@ impl Network {
     }
 
     fn send_segment(&mut self, connection_id: usize, direction: usize, bytes: Vec<u8>) {
-        let arrives_at = self.next_arrival_time(connection_id, direction, bytes.len() as u64);
+        let arrives_at = self.reserve_arrival_time(connection_id, direction, bytes.len() as u64);
         let (bytes, sent_at) = (bytes.into_boxed_slice(), self.now);
         let event = NetworkEvent::Data { connection_id, direction, bytes, sent_at };
         self.scheduled_events.push((arrives_at, event));
     }
 
     /// Reserves the arrival time for `len` bytes, which is after all data that was sent earlier.
-    fn next_arrival_time(&mut self, connection_id: usize, direction: usize, len: u64) -> u64 {
+    fn reserve_arrival_time(&mut self, connection_id: usize, direction: usize, len: u64) -> u64 {
         let earliest = self.now + self.random_delay();
         let Some(connection) = &mut self.connections[connection_id] else { return earliest };
         let pipe = &mut connection.pipes[direction];
@@ -228,7 +228,7 @@ impl Network {
         if mem::replace(&mut connection.pipes[side].is_fin_sent, true) {
             return;
         }
-        let arrives_at = self.next_arrival_time(connection_id, side, 0);
+        let arrives_at = self.reserve_arrival_time(connection_id, side, 0);
         let sent_at = self.now;
         self.scheduled_events
             .push((arrives_at, NetworkEvent::Fin { connection_id, direction: side, sent_at }));

@@ -22,16 +22,17 @@ pub(super) fn choose_faults(
     if is_selected(&Fault::Drills) && is_allowed(&Fault::Drills) {
         return (vec![Fault::Drills], false);
     }
-    let uses_defaults =
-        overrides.nodes.is_none() && overrides.clients.is_none() && !overrides.no_atlas;
-    let exclusive = [Fault::Accidents, Fault::Archives, Fault::Copies];
-    for fault in exclusive {
+    let uses_defaults = overrides.node_count.is_none()
+        && overrides.client_count.is_none()
+        && !overrides.allows_any_data_loss;
+    let exclusive_faults = [Fault::Accidents, Fault::Archives, Fault::Copies];
+    for fault in exclusive_faults {
         let is_requested = overrides.faults.as_deref() == Some(&[fault]);
         if uses_defaults && (is_requested || is_selected(&fault) && is_allowed(&fault)) {
             return (vec![fault], false);
         }
     }
-    let is_selected = |fault: &Fault| !exclusive.contains(fault) && is_selected(fault);
+    let is_selected = |fault: &Fault| !exclusive_faults.contains(fault) && is_selected(fault);
     let has_slow_replays = is_selected(&Fault::SlowReplays) && is_allowed(&Fault::SlowReplays);
     if has_slow_replays && Random::stream(seed, "calm").permille(200) {
         let is_enabled =
@@ -74,8 +75,8 @@ pub(super) fn choose_spare_count(seed: u64, faults: &[Fault]) -> usize {
         return 0;
     }
     // A three-node cluster can lose only one node, so without a spare none could be removed.
-    let min = u64::from(faults.contains(&Fault::Wipes));
-    Random::stream(seed, "spares").between(min, 2) as usize
+    let min_spares = u64::from(faults.contains(&Fault::Wipes));
+    Random::stream(seed, "spares").between(min_spares, 2) as usize
 }
 
 /// Returns the minimum duration that these faults need to take effect.

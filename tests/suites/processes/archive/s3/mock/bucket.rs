@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::http::{Operation, Request, Response};
-use crate::archive::s3::PREFIX;
+use crate::archive::s3::KEY_PREFIX;
 
 pub(super) struct Bucket {
     pub(super) files: BTreeMap<String, Vec<u8>>,
@@ -28,7 +28,7 @@ impl Default for Bucket {
 
 impl Bucket {
     pub(super) fn execute(&mut self, request: &Request, body: Vec<u8>) -> Response {
-        let no_upload = || Response::error(404, "NoSuchUpload");
+        let no_such_upload = || Response::error(404, "NoSuchUpload");
         match request.operation {
             Operation::List => self.list(request),
             Operation::Get => self.get(request),
@@ -41,8 +41,10 @@ impl Bucket {
                 Response::new(204, "")
             }
             Operation::CreateUpload => self.create_upload(),
-            Operation::PutPart => self.put_part(request, body).unwrap_or_else(no_upload),
-            Operation::CompleteUpload => self.complete_upload(request).unwrap_or_else(no_upload),
+            Operation::PutPart => self.put_part(request, body).unwrap_or_else(no_such_upload),
+            Operation::CompleteUpload => {
+                self.complete_upload(request).unwrap_or_else(no_such_upload)
+            }
             Operation::AbortUpload => {
                 self.uploads.remove(&request.query["uploadId"]);
                 Response::new(204, "")
@@ -54,8 +56,8 @@ impl Bucket {
         let prefix = &request.path;
         let suffixes = self.files.keys().filter_map(|path| path.strip_prefix(prefix));
         let names = suffixes.map(|suffix| suffix.split_inclusive('/').next().unwrap_or_default());
-        let after = request.query.get("continuation-token").map(String::as_str);
-        let names: BTreeSet<_> = names.filter(|name| Some(*name) > after).collect();
+        let start_after = request.query.get("continuation-token").map(String::as_str);
+        let names: BTreeSet<_> = names.filter(|name| Some(*name) > start_after).collect();
         let page: Vec<_> = names.iter().take(self.page_size).collect();
         let is_truncated = page.len() < names.len();
         let mut content = format!("<IsTruncated>{is_truncated}</IsTruncated>");
@@ -67,7 +69,7 @@ impl Bucket {
     }
 
     fn listing_entry(&self, path: &str) -> String {
-        let key = format!("{PREFIX}{path}").replace('&', "&amp;");
+        let key = format!("{KEY_PREFIX}{path}").replace('&', "&amp;");
         match self.files.get(path).map(Vec::len) {
             Some(size) => format!(
                 "<Contents><Key>{key}</Key><Size>{size}</Size><ETag>any</ETag>\

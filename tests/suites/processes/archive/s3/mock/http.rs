@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
-use crate::archive::s3::PREFIX;
+use crate::archive::s3::KEY_PREFIX;
 
-const CHUNK_BYTES: usize = 16 << 10;
+const READ_CHUNK_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Operation {
@@ -60,10 +60,10 @@ impl Request {
     /// Reads the request line and the headers. Returns `None` if no valid request arrives.
     pub(super) fn read(stream: &mut impl BufRead) -> Option<Request> {
         let mut lines = stream.lines().map_while(Result::ok);
-        let first_line = lines.next()?;
-        let mut words = first_line.split(' ');
-        let method = words.next()?;
-        let (url, query) = words.next()?.split_once('?')?;
+        let request_line = lines.next()?;
+        let mut fields = request_line.split(' ');
+        let method = fields.next()?;
+        let (url, query) = fields.next()?.split_once('?')?;
         let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
         let query =
             pairs.map(|(name, value)| (percent_decode(name), percent_decode(value))).collect();
@@ -73,7 +73,7 @@ impl Request {
         }
         let operation = Operation::from_request(method, &query)?;
         let key = query.get("prefix").cloned().unwrap_or_else(|| percent_decode(url));
-        let (_, path) = key.split_once(PREFIX)?;
+        let (_, path) = key.split_once(KEY_PREFIX)?;
         Some(Request { operation, path: path.to_owned(), url: url.to_owned(), headers, query })
     }
 
@@ -87,7 +87,7 @@ impl Request {
         }
         let length = self.headers.get("content-length").and_then(|text| text.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
-        for chunk in body.chunks_mut(CHUNK_BYTES) {
+        for chunk in body.chunks_mut(READ_CHUNK_BYTES) {
             stream.read_exact(chunk)?;
             if let Some(rate) = bytes_per_second {
                 let delay = Duration::from_secs_f64(chunk.len() as f64 / rate as f64);
@@ -114,13 +114,13 @@ impl Response {
         self
     }
 
-    /// Truncates the body to `bytes`. `Content-Length` still announces the whole body.
-    pub(super) fn truncate(mut self, bytes: usize) -> Response {
-        self.body.truncate(bytes);
+    /// Truncates the body to `len`. `Content-Length` still announces the whole body.
+    pub(super) fn truncate(mut self, len: usize) -> Response {
+        self.body.truncate(len);
         self
     }
 
-    pub(super) fn write(&self, stream: &mut impl Write) -> io::Result<()> {
+    pub(super) fn write_to(&self, stream: &mut impl Write) -> io::Result<()> {
         stream.write_all(&[self.head.as_bytes(), b"\r\n", &self.body].concat())?;
         stream.flush()
     }

@@ -69,7 +69,7 @@ impl MockS3 {
             for socket in listener.incoming().flatten().take_while(|_| !lock(&state).is_stopped) {
                 let state = state.clone();
                 let tls = tls.clone();
-                thread::spawn(move || accept(socket, tls, &state));
+                thread::spawn(move || handle_connection(socket, tls, &state));
             }
         });
         mock
@@ -95,8 +95,9 @@ impl MockS3 {
     pub(crate) fn fail_once(&self, faults: &[(Operation, Fault)]) {
         let mut faults = faults.to_vec();
         self.inject_faults(move |request| {
-            let next = faults.iter().position(|(operation, _)| *operation == request.operation)?;
-            Some(faults.remove(next).1)
+            let position =
+                faults.iter().position(|(operation, _)| *operation == request.operation)?;
+            Some(faults.remove(position).1)
         });
     }
 
@@ -115,8 +116,8 @@ impl MockS3 {
         lock(&self.state).bucket.namespace = attribute;
     }
 
-    pub(super) fn set_page_size(&self, keys: usize) {
-        lock(&self.state).bucket.page_size = keys;
+    pub(super) fn set_page_size(&self, page_size: usize) {
+        lock(&self.state).bucket.page_size = page_size;
     }
 
     /// The requests so far, including those with a fault.
@@ -161,18 +162,18 @@ fn lock(state: &Mutex<MockState>) -> MutexGuard<'_, MockState> {
     state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
-fn accept(
+fn handle_connection(
     socket: TcpStream,
     tls: Option<Arc<ServerConfig>>,
     state: &Mutex<MockState>,
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    let Some(config) = tls else { return serve(socket, state) };
+    let Some(config) = tls else { return serve_requests(socket, state) };
     let connection = ServerConnection::new(config).map_err(io::Error::other)?;
-    serve(StreamOwned::new(connection, socket), state)
+    serve_requests(StreamOwned::new(connection, socket), state)
 }
 
-fn serve(stream: impl Read + Write, state: &Mutex<MockState>) -> io::Result<()> {
+fn serve_requests(stream: impl Read + Write, state: &Mutex<MockState>) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     while let Some(mut request) = Request::read(&mut stream) {
         let fault = lock(state).on_request(&request);
@@ -181,7 +182,7 @@ fn serve(stream: impl Read + Write, state: &Mutex<MockState>) -> io::Result<()> 
         let mut bytes_per_second = None;
         match fault {
             Some(Fault::RejectEarly(status, code)) => {
-                return Response::error(status, code).write(stream.get_mut());
+                return Response::error(status, code).write_to(stream.get_mut());
             }
             Some(Fault::ReadSlowly(rate)) => bytes_per_second = Some(rate),
             Some(Fault::IgnoreRange) => drop(request.headers.remove("range")),
@@ -195,10 +196,10 @@ fn serve(stream: impl Read + Write, state: &Mutex<MockState>) -> io::Result<()> 
         };
         match fault {
             Some(Fault::DropResponse) => break,
-            Some(Fault::TruncateAfter(bytes)) => {
-                return response.truncate(bytes).write(stream.get_mut());
+            Some(Fault::TruncateAfter(len)) => {
+                return response.truncate(len).write_to(stream.get_mut());
             }
-            _ => response.write(stream.get_mut())?,
+            _ => response.write_to(stream.get_mut())?,
         }
     }
     Ok(())

@@ -58,16 +58,16 @@ impl ObjectStore for DirectoryStore {
 
     fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>> {
         let root = path::absolute(&self.root)?;
-        let dir = root.join(STAGING_DIR);
+        let staging_dir = root.join(STAGING_DIR);
         if self.cleanup.is_completed() {
             check_archive_exists(&root)?;
         }
-        create_dir_durably(&dir)?;
-        self.cleanup.call_once(|| remove_abandoned(&dir));
+        create_dir_durably(&staging_dir)?;
+        self.cleanup.call_once(|| remove_abandoned(&staging_dir));
         let file = tempfile::Builder::new()
             .prefix(STAGING_PREFIX)
             .permissions(Permissions::from_mode(FILE_MODE))
-            .tempfile_in(dir)
+            .tempfile_in(staging_dir)
             // Keep only the kind: the message contains the random file name, so a persistent error
             // would look new each time.
             .map_err(|error| error.kind())?;

@@ -34,12 +34,12 @@ pub(crate) fn open_target(location: &str) -> Result<ArchiveTarget, CliError> {
 
 fn is_path(location: &str) -> bool {
     let location = location.trim().to_lowercase();
-    let is_url = |scheme: &str| {
+    let has_scheme = |scheme: &str| {
         location
             .strip_prefix(scheme)
             .is_some_and(|rest| rest.starts_with(':') || rest.starts_with("//"))
     };
-    !location.is_empty() && !location.contains("://") && !URL_SCHEMES.into_iter().any(is_url)
+    !location.is_empty() && !location.contains("://") && !URL_SCHEMES.into_iter().any(has_scheme)
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ const NO_LEASE: i64 = 0;
 struct KeyExporter<'a> {
     state: &'a State,
     /// The restore point.
-    timestamp: DualTimestamp,
+    restore_time: DualTimestamp,
     /// When the export started. It is fixed so that a collection can't expire between two of its
     /// records.
     now: WallTime,
@@ -61,11 +61,11 @@ struct ExportCounts {
 pub(super) fn run(args: &BackupExportArgs, out: &mut Output) -> Result<Exit, CliError> {
     let scan = scan_from_args(&args.keys)?;
     let archive = Archive::open(&args.archive)?;
-    let (replayer, RestoreOutcome { timestamp, .. }) =
+    let (replayer, RestoreOutcome { timestamp: restore_time, .. }) =
         replay_archive(&archive, args.end.until, None)?;
     let state =
         replayer.machine.store().expect("a replay without a program uses the built-in store");
-    let exporter = KeyExporter { state, timestamp, now: wall_time(), new_expiry: args.expired };
+    let exporter = KeyExporter { state, restore_time, now: wall_time(), new_expiry: args.expired };
     let mut counts = ExportCounts::default();
     exporter.export_keys(scan, &mut counts, out)?;
     for prefix in prefixes_in_other_databases(scan) {
@@ -110,8 +110,8 @@ impl KeyExporter<'_> {
     ) -> Result<(), CliError> {
         for_each_record(self.state, scan, ScanDetail::Full, |record| {
             let disposition = self.classify(record);
-            let is_last_of_key = record.resume_position().is_none();
-            if is_last_of_key {
+            let is_last_record_of_key = record.resume_position().is_none();
+            if is_last_record_of_key {
                 counts.record(&disposition, self.now);
             }
             let KeyDisposition::Exported { expires_at, lease } = disposition else { return Ok(()) };
@@ -131,9 +131,9 @@ impl KeyExporter<'_> {
         }
     }
 
-    fn classify_session_key(&self, record: &TypedRecord, name: &[u8]) -> KeyDisposition {
-        let Some(session) = self.state.session(name) else { return KeyDisposition::Absent };
-        let lease = attached_lease_id(Expiry::WithSession(name));
+    fn classify_session_key(&self, record: &TypedRecord, session_name: &[u8]) -> KeyDisposition {
+        let Some(session) = self.state.session(session_name) else { return KeyDisposition::Absent };
+        let lease = attached_lease_id(Expiry::WithSession(session_name));
         if lease == NO_LEASE || is_lock_key(&record.key, lease) {
             return KeyDisposition::SessionOwned;
         }
@@ -144,7 +144,7 @@ impl KeyExporter<'_> {
     }
 
     fn classify_expiring_key(&self, expiry: LogTime, lease: Option<i64>) -> KeyDisposition {
-        let original_expiry = self.timestamp.at_log_time(expiry).wall;
+        let original_expiry = self.restore_time.at_log_time(expiry).wall;
         let expires_at = match self.new_expiry {
             _ if original_expiry > self.now => Some(original_expiry),
             Some(ExpiryPolicy::TimeToLive(ttl)) => {

@@ -23,11 +23,11 @@ pub(super) fn run(args: &BackupLogArgs, out: &mut Output) -> Result<Exit, CliErr
     let timeline = select_timeline(&timelines, args)?;
     warn_if_outside_archive(&timeline.catalog, args);
     let filter = EntryFilter::new(&args.listing.filter, args.from, args.end.until);
-    let replay =
+    let replayer =
         args.listing.replay.then(|| start_replay(timeline, &identities, &filter)).transpose()?;
-    let file_names = required_files(&timeline.catalog, &filter, replay.is_some());
+    let file_names = required_files(&timeline.catalog, &filter, replayer.is_some());
     let mut reader = LogFileReader::new(&timeline.target, &identities, &file_names);
-    let mut selector = EntrySelector::new(filter.clone(), replay)?;
+    let mut selector = EntrySelector::new(filter.clone(), replayer)?;
     let mut printer = EntryPrinter::new(ColumnLayout::new(out, args.listing.full), filter.clone());
     let mut time_resolver = EntryTimeResolver::default();
     let mut exit = Exit::Success;
@@ -94,16 +94,17 @@ fn select_timeline<'a>(
 
 /// Warns about indexes outside the archive, which the user may have meant as timestamps.
 fn warn_if_outside_archive(catalog: &Catalog, args: &BackupLogArgs) {
-    let first = catalog.logs.first().map_or(Index::ZERO, |log| log.after);
-    let last = catalog.logs.iter().map(|log| log.last.index).max().unwrap_or_default();
-    warn_if_out_of_range([args.from, args.end.until], first, last);
+    let base_index = catalog.logs.first().map_or(Index::ZERO, |log| log.after);
+    let last_index = catalog.logs.iter().map(|log| log.last.index).max().unwrap_or_default();
+    warn_if_out_of_range([args.from, args.end.until], base_index, last_index);
 }
 
 /// Returns the log files that contain the requested entries. A replay needs every file since the
 /// preceding full backup, and so does resolving entry times after an outage.
 fn required_files(catalog: &Catalog, filter: &EntryFilter, with_replay: bool) -> Vec<FileName> {
-    let first = full_backup_before(catalog, filter).map_or(Index::ZERO, |backup| backup.last.index);
-    let mut names: Vec<FileName> = catalog.logs_from(first).copied().collect();
+    let backup_index =
+        full_backup_before(catalog, filter).map_or(Index::ZERO, |backup| backup.last.index);
+    let mut names: Vec<FileName> = catalog.logs_from(backup_index).copied().collect();
     let has_outage = names.windows(2).any(|pair| crosses_outage(&pair[0], &pair[1]));
     if !with_replay && !has_outage {
         names.retain(|name| !filter.is_before_range(name.last.index, name.timestamp.wall));

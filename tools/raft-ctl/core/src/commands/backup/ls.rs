@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::list_timelines;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{Output, Table, VERSION};
+use crate::output::{JSON_VERSION, Output, Table};
 
 #[derive(Serialize)]
 struct ListJson {
@@ -36,7 +36,7 @@ pub(super) fn run(args: &TargetArgs, out: &mut Output) -> Result<Exit, CliError>
         return Err(ArchiveError::Empty(args.target.clone()).into());
     }
     if out.is_json() {
-        out.print_json(&ListJson { v: VERSION, periods: windows })?
+        out.print_json(&ListJson { v: JSON_VERSION, periods: windows })?
     } else {
         out.print_table(&windows_table(&windows))?
     }
@@ -51,22 +51,22 @@ pub(super) fn run(args: &TargetArgs, out: &mut Output) -> Result<Exit, CliError>
 }
 
 pub(super) fn warn_about_gaps(catalog: &Catalog) {
-    let windows = catalog.windows();
+    let windows = catalog.recovery_windows();
     for (i, window) in windows.iter().enumerate() {
-        let last = window.last_file.last.index;
-        if catalog.gaps.iter().any(|gap| (gap.after..gap.last.index).contains(&last)) {
-            let next = windows.get(i + 1);
-            let end = next.map_or_else(
+        let last_index = window.last_file.last.index;
+        if catalog.gaps.iter().any(|gap| (gap.after..gap.last.index).contains(&last_index)) {
+            let next_window = windows.get(i + 1);
+            let end = next_window.map_or_else(
                 || "the next full backup".to_owned(),
-                |next| next.start_time.to_string(),
+                |next_window| next_window.start_time.to_string(),
             );
             log::warn!("the archive has a gap from {} to {end}", window.end_time);
         }
     }
 }
 
-pub(super) fn recovery_windows(catalog: &Catalog, timeline: u32) -> Vec<RecoveryWindowJson> {
-    let windows = catalog.windows().into_iter().map(|window| {
+pub(super) fn recovery_windows(catalog: &Catalog, timeline_number: u32) -> Vec<RecoveryWindowJson> {
+    let windows = catalog.recovery_windows().into_iter().map(|window| {
         let index_range = window.first_index..=window.last_file.last.index;
         RecoveryWindowJson {
             from: window.start_time,
@@ -78,7 +78,7 @@ pub(super) fn recovery_windows(catalog: &Catalog, timeline: u32) -> Vec<Recovery
                 .iter()
                 .filter(|backup| index_range.contains(&backup.last.index))
                 .count(),
-            timeline,
+            timeline: timeline_number,
         }
     });
     windows.collect()
@@ -86,9 +86,9 @@ pub(super) fn recovery_windows(catalog: &Catalog, timeline: u32) -> Vec<Recovery
 
 /// Builds the table, with times and indexes in the format that `--until` accepts.
 pub(super) fn windows_table(windows: &[RecoveryWindowJson]) -> Table {
-    let has_timelines = windows.iter().any(|window| window.timeline != FIRST_TIMELINE);
+    let needs_timeline_column = windows.iter().any(|window| window.timeline != FIRST_TIMELINE);
     let mut columns = vec!["FROM", "UNTIL", "FIRST", "LAST", "BASES"];
-    columns.extend(has_timelines.then_some("TIMELINE"));
+    columns.extend(needs_timeline_column.then_some("TIMELINE"));
     let mut table = Table::new(&columns);
     for window in windows {
         let mut cells = vec![
@@ -98,7 +98,7 @@ pub(super) fn windows_table(windows: &[RecoveryWindowJson]) -> Table {
             window.last_index.to_string(),
             window.bases.to_string(),
         ];
-        cells.extend(has_timelines.then(|| window.timeline.to_string()));
+        cells.extend(needs_timeline_column.then(|| window.timeline.to_string()));
         table.add_row(cells, None);
     }
     table

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use raft_archive::{ArchiveError, ArchiveTarget, CheckedResult, FileName};
+use raft_archive::{ArchiveError, ArchiveTarget, FileName, FileReadResult};
 use raft_kv_server::KV_STORE;
 use raft_model::{Batch, LogTime};
 use raft_server::replay::{self, ReplayEngine, ReplayRequest};
@@ -29,17 +29,17 @@ enum ReplayBackend {
 }
 
 impl raft_archive::Replayable for ReplayMachine<'_> {
-    fn load(&mut self, target: &ArchiveTarget, name: &FileName) -> CheckedResult<()> {
+    fn load(&mut self, target: &ArchiveTarget, name: &FileName) -> FileReadResult<()> {
         let mut progress = Progress::message_spinner();
         let mut on_progress = |bytes| {
             progress.set_message(format!("reading a full backup: {}", output::format_bytes(bytes)))
         };
-        let fetched = FullBackupFile::download(target, name, self.identities, &mut on_progress)?;
-        if let Ok(backup) = &fetched {
+        let download = FullBackupFile::download(target, name, self.identities, &mut on_progress)?;
+        if let Ok(backup) = &download {
             self.execute(ReplayRequest::Load(backup.path()))
                 .map_err(|error| error.detail(name.path()))?;
         }
-        Ok(fetched.map(drop))
+        Ok(download.map(drop))
     }
 
     fn apply(&mut self, entries: Batch, file: &FileName) -> Result<(), ArchiveError> {
@@ -70,7 +70,7 @@ impl<'a> ReplayMachine<'a> {
 
     /// Advances log time to `time`, so that TTLs count down. Programs built with version 0.9 don't
     /// support this.
-    pub(super) fn idle_until(&mut self, time: LogTime) {
+    pub(super) fn advance_time_to(&mut self, time: LogTime) {
         if let Err(error) = self.send(ReplayRequest::AdvanceTime(time)) {
             log::warn!("TTLs will resume from the last entry, since {error}");
         }
@@ -87,7 +87,7 @@ impl<'a> ReplayMachine<'a> {
     /// Returns the key-value store, or `None` if the state is in a child process.
     pub(super) fn store(&self) -> Option<&kv::Machine> {
         match &self.backend {
-            ReplayBackend::InProcess(replay) => replay.machine(),
+            ReplayBackend::InProcess(engine) => engine.machine(),
             ReplayBackend::ChildProcess(_) => None,
         }
     }
@@ -105,7 +105,7 @@ impl<'a> ReplayMachine<'a> {
 
     fn send(&mut self, request: ReplayRequest) -> Result<u128, String> {
         match &mut self.backend {
-            ReplayBackend::InProcess(replay) => replay.handle_request(request),
+            ReplayBackend::InProcess(engine) => engine.handle_request(request),
             ReplayBackend::ChildProcess(connection) => request.send(connection),
         }
     }

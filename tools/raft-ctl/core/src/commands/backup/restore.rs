@@ -14,7 +14,7 @@ use crate::codes::ErrorCode;
 use crate::commands::snapshot::file::{SaveTarget, TempSnapshotFile};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{Blob, GOOD, Output, VERSION, styled};
+use crate::output::{Blob, GOOD, JSON_VERSION, Output, styled};
 use crate::progress::Progress;
 
 #[derive(Serialize)]
@@ -43,21 +43,21 @@ pub(super) fn run(
     let (mut replayer, outcome) =
         replay_archive(&archive, args.end.until, args.replay.program.as_deref())?;
     if let Some(time) = outcome.idle_until {
-        replayer.machine.idle_until(time);
+        replayer.machine.advance_time_to(time);
     }
     let hash = match file {
         Some(file) => save_snapshot(&mut replayer.machine, file)?,
         None => replayer.machine.state_hash()?,
     };
     let report = RestoreJson {
-        v: VERSION,
+        v: JSON_VERSION,
         outcome: "ok",
         dry_run: global.dry_run,
         file: Blob(args.file.as_os_str().as_bytes()),
         index: outcome.index.0,
         time: outcome.timestamp.wall,
         state_hash: format!("{hash:032x}"),
-        proved_index: replayer.last_matched.0,
+        proved_index: replayer.last_matched_index.0,
         timeline: outcome.timeline,
     };
     if out.is_json() {
@@ -79,7 +79,7 @@ fn save_snapshot(
 ) -> Result<u128, CliError> {
     let _progress = Progress::spinner("writing the snapshot");
     let hash = machine.save_snapshot(file.path())?;
-    if let Err(error) = file.read_back()? {
+    if let Err(error) = file.sync_and_read_back()? {
         let message =
             format!("the data read back from disk differs from what was written: {error}");
         return Err(CliError::new(ErrorCode::Corrupt, message).hint("the file was removed"));
@@ -97,8 +97,9 @@ pub(super) fn replay_archive<'a>(
     let Archive { timelines, identities } = archive;
     let mut replayer = Replayer::new(ReplayMachine::start(program, identities)?);
     let mut progress = Progress::percent("replaying");
-    let mut on_progress =
-        |done: usize, total: usize| progress.set_position_and_total(done as u64, total as u64);
+    let mut on_progress = |position: usize, total: usize| {
+        progress.set_position_and_total(position as u64, total as u64)
+    };
     let outcome =
         raft_archive::restore(timelines, until, identities, &mut replayer, &mut on_progress)?;
     drop(progress);

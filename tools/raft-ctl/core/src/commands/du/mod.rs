@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::input;
-use crate::output::{self, Blob, DIM, Output, Table, VERSION, styled};
+use crate::output::{self, Blob, DIM, JSON_VERSION, Output, Table, styled};
 use crate::progress::Progress;
 use crate::staleness::Staleness;
 
@@ -52,37 +52,38 @@ pub fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, C
     let GroupingArgs { depth, delimiter, limit } = &args.grouping;
     let mut aggregator = UsageAggregator::new(prefix.len(), *depth, delimiter.as_bytes(), *limit);
     let mut progress = Progress::counter("keys read");
-    let mut age = None;
+    let mut max_staleness = None;
     scanner.for_each_page(|page, keys_read| {
         for record in &page.answer.records {
             aggregator.add(&record.key, value_bytes(&record.content));
         }
         progress.set_position(keys_read);
-        age = Staleness::from_response(page, context).map(|page_age| page_age.max_with(age));
+        max_staleness = Staleness::from_response(page, context)
+            .map(|staleness| staleness.max_with(max_staleness));
         Ok(())
     })?;
     drop(progress);
     let report = aggregator.finish();
     let total = report.total();
     if out.is_json() {
-        let prefixes = report.prefixes.iter().map(|(prefix, SpaceUsage { keys, bytes })| {
-            PrefixJson { prefix: Blob(prefix), keys: *keys, bytes: *bytes }
+        let prefixes = report.prefixes.iter().map(|(prefix, SpaceUsage { key_count, bytes })| {
+            PrefixJson { prefix: Blob(prefix), keys: *key_count, bytes: *bytes }
         });
-        let SpaceUsage { keys, bytes } = report.omitted_usage;
+        let SpaceUsage { key_count, bytes } = report.omitted_usage;
         out.print_json(&DuJson {
-            v: VERSION,
-            keys: total.keys,
+            v: JSON_VERSION,
+            keys: total.key_count,
             bytes: total.bytes,
             prefixes: prefixes.collect(),
-            others: OmittedJson { prefixes: report.omitted_prefixes, keys, bytes },
+            others: OmittedJson { prefixes: report.omitted_prefix_count, keys: key_count, bytes },
             read_index: scanner.lowest_read_index().0,
-            age_seconds: age,
+            age_seconds: max_staleness,
         })?;
     } else {
         print_table(&report, total, out)?;
         out.flush()?;
-        if let Some(age) = age {
-            age.print();
+        if let Some(max_staleness) = max_staleness {
+            max_staleness.print();
         }
     }
     scanner.warn_if_inconsistent();
@@ -94,7 +95,7 @@ pub fn value_bytes(content: &RecordContent) -> u64 {
     match content {
         RecordContent::Length(length) => u64::from(*length),
         RecordContent::Value(value) => value.len() as u64,
-        RecordContent::CollectionChunk(collection) => collection.bytes,
+        RecordContent::CollectionChunk(collection) => collection.memory_bytes,
     }
 }
 
@@ -105,7 +106,7 @@ fn print_table(report: &UsageReport, total: SpaceUsage, out: &mut Output) -> Res
         vec![
             output::format_bytes(usage.bytes),
             format_share(usage.bytes),
-            output::format_count(usage.keys),
+            output::format_count(usage.key_count),
             name,
         ]
     };
@@ -116,13 +117,15 @@ fn print_table(report: &UsageReport, total: SpaceUsage, out: &mut Output) -> Res
             None,
         );
     }
-    if report.omitted_prefixes > 0 {
-        let name =
-            format!("{} more", output::pluralize(report.omitted_prefixes, "prefix", "prefixes"));
+    if report.omitted_prefix_count > 0 {
+        let name = format!(
+            "{} more",
+            output::pluralize(report.omitted_prefix_count, "prefix", "prefixes")
+        );
         table.add_row(row(report.omitted_usage, name), Some(DIM));
     }
     out.print_table(&table)?;
-    let keys = output::pluralize(total.keys, "key", "keys");
+    let keys = output::pluralize(total.key_count, "key", "keys");
     let bytes = output::format_bytes(total.bytes);
     out.print_line(styled(DIM, format!("{keys}, {bytes} with their values")))
 }

@@ -8,13 +8,13 @@ use std::ops::AddAssign;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct SpaceUsage {
     pub bytes: u64,
-    pub keys: u64,
+    pub key_count: u64,
 }
 
 impl AddAssign for SpaceUsage {
     fn add_assign(&mut self, other: SpaceUsage) {
         self.bytes += other.bytes;
-        self.keys += other.keys;
+        self.key_count += other.key_count;
     }
 }
 
@@ -24,7 +24,7 @@ pub struct UsageReport {
     /// Sorted by descending size.
     pub prefixes: Vec<(Vec<u8>, SpaceUsage)>,
     /// The number of prefixes beyond the limit.
-    pub omitted_prefixes: u64,
+    pub omitted_prefix_count: u64,
     pub(crate) omitted_usage: SpaceUsage,
 }
 
@@ -41,7 +41,7 @@ impl UsageReport {
 /// ends with a delimiter and has at most `depth` components after the common prefix.
 pub struct UsageAggregator<'a> {
     /// The length of the prefix that all keys share.
-    common_len: usize,
+    common_prefix_len: usize,
     depth: u32,
     delimiters: &'a [u8],
     limit: usize,
@@ -49,25 +49,25 @@ pub struct UsageAggregator<'a> {
     open_prefixes: Vec<(Vec<u8>, SpaceUsage)>,
     /// The largest closed prefixes, as a min-heap.
     top_prefixes: BinaryHeap<Reverse<(SpaceUsage, Vec<u8>)>>,
-    omitted_prefixes: u64,
+    omitted_prefix_count: u64,
     omitted_usage: SpaceUsage,
 }
 
 impl UsageAggregator<'_> {
     pub fn new(
-        common_len: usize,
+        common_prefix_len: usize,
         depth: u32,
         delimiters: &[u8],
         limit: u32,
     ) -> UsageAggregator<'_> {
         UsageAggregator {
-            common_len,
+            common_prefix_len,
             depth,
             delimiters,
             limit: limit as usize,
             open_prefixes: Vec::new(),
             top_prefixes: BinaryHeap::new(),
-            omitted_prefixes: 0,
+            omitted_prefix_count: 0,
             omitted_usage: SpaceUsage::default(),
         }
     }
@@ -79,13 +79,13 @@ impl UsageAggregator<'_> {
         {
             self.close_prefix(prefix, usage);
         }
-        let prefix = &key[..self.common_len
-            + components_len(&key[self.common_len..], self.depth, self.delimiters)];
+        let prefix = &key[..self.common_prefix_len
+            + components_len(&key[self.common_prefix_len..], self.depth, self.delimiters)];
         if self.open_prefixes.last().is_none_or(|(open, _)| open != prefix) {
             self.open_prefixes.push((prefix.to_vec(), SpaceUsage::default()));
         }
         if let Some((_, usage)) = self.open_prefixes.last_mut() {
-            *usage += SpaceUsage { bytes: key.len() as u64 + value_bytes, keys: 1 };
+            *usage += SpaceUsage { bytes: key.len() as u64 + value_bytes, key_count: 1 };
         }
     }
 
@@ -94,7 +94,7 @@ impl UsageAggregator<'_> {
         if self.top_prefixes.len() > self.limit
             && let Some(Reverse((usage, _))) = self.top_prefixes.pop()
         {
-            self.omitted_prefixes += 1;
+            self.omitted_prefix_count += 1;
             self.omitted_usage += usage;
         }
     }
@@ -107,7 +107,7 @@ impl UsageAggregator<'_> {
         let prefixes = sorted.map(|Reverse((usage, prefix))| (prefix, usage)).collect();
         UsageReport {
             prefixes,
-            omitted_prefixes: self.omitted_prefixes,
+            omitted_prefix_count: self.omitted_prefix_count,
             omitted_usage: self.omitted_usage,
         }
     }
@@ -137,15 +137,15 @@ mod tests {
 
     use super::*;
 
-    fn aggregate(keys: &[&str], common_len: usize, depth: u32, limit: u32) -> UsageReport {
-        let mut aggregator = UsageAggregator::new(common_len, depth, b"/:", limit);
+    fn aggregate(keys: &[&str], common_prefix_len: usize, depth: u32, limit: u32) -> UsageReport {
+        let mut aggregator = UsageAggregator::new(common_prefix_len, depth, b"/:", limit);
         keys.iter().for_each(|key| aggregator.add(key.as_bytes(), 100));
         aggregator.finish()
     }
 
     fn key_counts(report: &UsageReport) -> Vec<(&str, u64)> {
         let prefixes = report.prefixes.iter();
-        prefixes.map(|(prefix, usage)| (str::from_utf8(prefix).unwrap(), usage.keys)).collect()
+        prefixes.map(|(prefix, usage)| (str::from_utf8(prefix).unwrap(), usage.key_count)).collect()
     }
 
     #[test]
@@ -162,12 +162,12 @@ mod tests {
     fn random_keys_match_reference_model() {
         let mut rng = SmallRng::seed_from_u64(7);
         for _ in 0..500 {
-            let count = rng.random_range(0..60);
-            let key = |rng: &mut SmallRng| -> String {
+            let key_count = rng.random_range(0..60);
+            let random_key = |rng: &mut SmallRng| -> String {
                 let length = rng.random_range(1..8);
                 (0..length).map(|_| ['/', ':', 'a', 'b'][rng.random_range(0..4)]).collect()
             };
-            let keys: BTreeSet<String> = (0..count).map(|_| key(&mut rng)).collect();
+            let keys: BTreeSet<String> = (0..key_count).map(|_| random_key(&mut rng)).collect();
             let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
             let depth = rng.random_range(1..4);
             let limit = rng.random_range(1..9);
@@ -177,7 +177,7 @@ mod tests {
             for key in &keys {
                 let prefix = &key[..components_len(key.as_bytes(), depth, b"/:")];
                 *usages.entry(prefix).or_default() +=
-                    SpaceUsage { bytes: key.len() as u64 + 100, keys: 1 };
+                    SpaceUsage { bytes: key.len() as u64 + 100, key_count: 1 };
             }
             let mut usages: Vec<(SpaceUsage, &str)> =
                 usages.into_iter().map(|(prefix, usage)| (usage, prefix)).collect();
@@ -185,11 +185,11 @@ mod tests {
             let reported_len = usages.len().min(limit as usize);
             let expected: Vec<(&str, u64)> = usages[..reported_len]
                 .iter()
-                .map(|(usage, prefix)| (*prefix, usage.keys))
+                .map(|(usage, prefix)| (*prefix, usage.key_count))
                 .collect();
             assert_eq!(key_counts(&report), expected, "{keys:?}");
-            assert_eq!(report.omitted_prefixes, (usages.len() - reported_len) as u64);
-            assert_eq!(report.total().keys, keys.len() as u64);
+            assert_eq!(report.omitted_prefix_count, (usages.len() - reported_len) as u64);
+            assert_eq!(report.total().key_count, keys.len() as u64);
         }
     }
 }

@@ -37,19 +37,19 @@ pub(super) fn to_text(command: &Command<'_>, style: LineStyle<'_>) -> String {
     }
 }
 
-pub(super) fn custom_json(machine: &str, command: &[u8]) -> Value {
+pub(super) fn custom_json(machine_name: &str, command: &[u8]) -> Value {
     let decoded = custom::from_cbor::<Value>(command).ok();
-    json!({ "machine": machine, "command": decoded, "payload": Blob(command) })
+    json!({ "machine": machine_name, "command": decoded, "payload": Blob(command) })
 }
 
 /// Formats a custom state machine's command as JSON if it is CBOR, and otherwise as escaped bytes.
-pub(super) fn custom_text(machine: &str, command: &[u8]) -> String {
+pub(super) fn custom_text(machine_name: &str, command: &[u8]) -> String {
     let formatted = match custom::from_cbor::<Value>(command) {
         // JSON leaves some control characters unescaped.
         Ok(value) => value.to_string().replace(char::is_control, "?"),
         Err(_) => command.escape_ascii().to_string(),
     };
-    format!("{machine} {formatted}")
+    format!("{machine_name} {formatted}")
 }
 
 fn session_json(id: &SessionId<'_>) -> Value {
@@ -69,13 +69,12 @@ fn operation_json(operation: &Operation<'_>) -> Value {
             ExpectedState::Version(version) => fields["expected_version"] = json!(version),
         },
         Operation::Increment { by, .. } => fields["by"] = json!(by),
-        Operation::PutFor { lifetime, .. } | Operation::SetLifetime { lifetime, .. } => {
-            match lifetime {
-                ExpiryPolicy::Permanent => fields["ttl_seconds"] = Value::Null,
-                ExpiryPolicy::TimeToLive(ttl) => fields["ttl_seconds"] = json!(ttl.as_secs_f64()),
-                ExpiryPolicy::Session => fields["with_session"] = json!(true),
-            }
-        }
+        Operation::PutFor { lifetime: expiry, .. }
+        | Operation::SetLifetime { lifetime: expiry, .. } => match expiry {
+            ExpiryPolicy::Permanent => fields["ttl_seconds"] = Value::Null,
+            ExpiryPolicy::TimeToLive(ttl) => fields["ttl_seconds"] = json!(ttl.as_secs_f64()),
+            ExpiryPolicy::Session => fields["with_session"] = json!(true),
+        },
     }
     fields
 }
@@ -89,23 +88,23 @@ fn transaction_json(transaction: &Transaction<'_>) -> Value {
 }
 
 fn action_json(action: Action<'_>) -> Value {
-    let name = |operation| Command::Change { session: None, operation }.name();
+    let operation_name = |operation| Command::Change { session: None, operation }.name();
     let (name, mut fields) = match action {
         Action::Get { key } => ("get", json!({ "key": Blob(key) })),
-        Action::Change(operation) => (name(operation), operation_json(&operation)),
+        Action::Change(operation) => (operation_name(operation), operation_json(&operation)),
         Action::Replace { key, value } => {
             ("replace", json!({ "key": Blob(key), "value": Blob(value) }))
         }
         Action::PutWithSession { key, value, session } => {
             ("put", json!({ "key": Blob(key), "value": Blob(value), "session": Blob(session) }))
         }
-        Action::DeleteRange { from, to, most } => {
-            ("del", json!({ "from": Blob(from), "to": Blob(to), "most": most }))
+        Action::DeleteRange { from, to, most: max_keys } => {
+            ("del", json!({ "from": Blob(from), "to": Blob(to), "most": max_keys }))
         }
         Action::Attempt(operation) => {
             let mut fields = operation_json(&operation);
             fields["attempt"] = json!(true);
-            (name(operation), fields)
+            (operation_name(operation), fields)
         }
         Action::Nested(transaction) => ("txn", transaction_json(&transaction)),
         _ => ("unknown", json!({})),
@@ -134,10 +133,10 @@ fn operation_text(operation: &Operation<'_>, style: LineStyle<'_>) -> String {
         Operation::Put { value, .. } => {
             format!("{key} = {}", value_style.reserve_for(" = ").quote(value))
         }
-        Operation::PutFor { value, lifetime, .. } => {
-            let lifetime = format!("  for {}", transaction::format_expiry_policy(*lifetime));
-            let value = value_style.reserve_for(" = ").reserve_for(&lifetime).quote(value);
-            format!("{key} = {value}{lifetime}")
+        Operation::PutFor { value, lifetime: expiry, .. } => {
+            let expiry = format!("  for {}", transaction::format_expiry_policy(*expiry));
+            let value = value_style.reserve_for(" = ").reserve_for(&expiry).quote(value);
+            format!("{key} = {value}{expiry}")
         }
         Operation::CompareAndSwap { expected, value, .. } => {
             let half_style = value_style.reserve_for("  -> ").half_width();
@@ -149,8 +148,8 @@ fn operation_text(operation: &Operation<'_>, style: LineStyle<'_>) -> String {
             format!("{key} {old} -> {}", half_style.quote(value))
         }
         Operation::Increment { by, .. } => format!("{key} {by:+}"),
-        Operation::SetLifetime { lifetime, .. } => {
-            format!("{key} {}", transaction::format_expiry_policy(*lifetime))
+        Operation::SetLifetime { lifetime: expiry, .. } => {
+            format!("{key} {}", transaction::format_expiry_policy(*expiry))
         }
         Operation::Delete { key } => style.quote(key),
     }

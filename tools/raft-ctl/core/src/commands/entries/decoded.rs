@@ -121,7 +121,7 @@ impl<'a> EntryBody<'a> {
             return ExecutedCommand::decode(command).ok().map(EntryBody::Executed);
         }
         // A custom state machine's commands are prefixed with its name.
-        let (Some(machine), rest) = custom::split_name(command).ok()? else {
+        let (Some(machine), rest) = custom::split_machine_name(command).ok()? else {
             return Command::decode(command).ok().map(EntryBody::Command);
         };
         let (session, command) = custom::split_command(rest).ok()?;

@@ -53,7 +53,7 @@ impl fmt::Display for EntryDate {
 pub(in crate::commands) struct EntryFilter {
     pub(in crate::commands) indexes: RangeInclusive<Index>,
     times: RangeInclusive<WallTime>,
-    keys: Vec<KeyRange>,
+    key_ranges: Vec<KeyRange>,
     users: Vec<String>,
     types: Vec<String>,
 }
@@ -62,7 +62,7 @@ impl EntryFilter {
     pub(in crate::commands) const ALL: EntryFilter = EntryFilter {
         indexes: Index::ZERO..=Index(u64::MAX),
         times: WallTime(0)..=WallTime(u64::MAX),
-        keys: Vec::new(),
+        key_ranges: Vec::new(),
         users: Vec::new(),
         types: Vec::new(),
     };
@@ -72,15 +72,15 @@ impl EntryFilter {
         from: Option<RestorePoint>,
         to: Option<RestorePoint>,
     ) -> EntryFilter {
-        let (mut first, mut last) = EntryFilter::ALL.indexes.into_inner();
+        let (mut first_index, mut last_index) = EntryFilter::ALL.indexes.into_inner();
         let (mut earliest, mut latest) = EntryFilter::ALL.times.into_inner();
         match from {
-            Some(RestorePoint::Entry(index)) => first = index,
+            Some(RestorePoint::Entry(index)) => first_index = index,
             Some(RestorePoint::Time(time)) => earliest = time,
             None => {}
         }
         match to {
-            Some(RestorePoint::Entry(index)) => last = index,
+            Some(RestorePoint::Entry(index)) => last_index = index,
             Some(RestorePoint::Time(time)) => latest = time,
             None => {}
         }
@@ -90,9 +90,9 @@ impl EntryFilter {
         let keys = args.keys.iter().map(|key| KeyRange::key(key.as_bytes()));
         let prefixes = args.prefixes.iter().map(|prefix| KeyRange::prefix(prefix.as_bytes()));
         EntryFilter {
-            indexes: first..=last,
+            indexes: first_index..=last_index,
             times: earliest..=latest,
-            keys: keys.chain(prefixes).collect(),
+            key_ranges: keys.chain(prefixes).collect(),
             users: args.users.clone(),
             types: args.types.clone(),
         }
@@ -124,7 +124,7 @@ impl EntryFilter {
     }
 
     pub(super) const fn filters_by_key(&self) -> bool {
-        !self.keys.is_empty()
+        !self.key_ranges.is_empty()
     }
 
     pub(super) const fn filters_by_user(&self) -> bool {
@@ -152,7 +152,7 @@ impl EntryFilter {
     }
 
     fn matches_any_write(&self, decoded: &DecodedEntry<'_>) -> bool {
-        if self.keys.is_empty() {
+        if self.key_ranges.is_empty() {
             return true;
         }
         let mut is_match = false;
@@ -181,13 +181,13 @@ impl EntryFilter {
                     range.end().is_none_or(|end| from < end)
                         && (to.is_empty() || range.start() < to)
                 };
-                self.keys.is_empty() || self.keys.iter().any(overlaps)
+                self.key_ranges.is_empty() || self.key_ranges.iter().any(overlaps)
             }
         }
     }
 
     pub(super) fn matches_key(&self, key: &[u8]) -> bool {
-        self.keys.is_empty() || self.keys.iter().any(|range| range.contains(key))
+        self.key_ranges.is_empty() || self.key_ranges.iter().any(|range| range.contains(key))
     }
 
     pub(in crate::commands) fn requests_expiries(&self) -> bool {

@@ -6,7 +6,7 @@ use super::filter::{EntryDate, EntryFilter};
 #[derive(Default)]
 pub(in crate::commands) struct FilterWarnings {
     has_seen_user: bool,
-    has_seen_undated: bool,
+    has_seen_undated_entry: bool,
 }
 
 impl FilterWarnings {
@@ -16,12 +16,12 @@ impl FilterWarnings {
         date: EntryDate,
     ) {
         self.has_seen_user |= decoded.user.is_some();
-        self.has_seen_undated |= date.wall_clock().is_none();
+        self.has_seen_undated_entry |= date.wall_clock().is_none();
     }
 
     /// Prints why the filter may have missed entries.
     pub(in crate::commands) fn print(&self, filter: &EntryFilter) {
-        if filter.filters_by_time() && self.has_seen_undated {
+        if filter.filters_by_time() && self.has_seen_undated_entry {
             log::warn!(
                 "some entries have no date, so their log time was compared, which may be much earlier"
             );

@@ -54,11 +54,11 @@ impl FlushSummary {
     pub(super) fn to_text(&self, style: LineStyle<'_>) -> String {
         let [first, last] =
             [&self.first_key, &self.last_key].map(|key| style.half_width().quote(key));
-        let deleted = match self.key_count {
+        let deleted_keys = match self.key_count {
             0 => "no keys".to_owned(),
             1 => first,
             count => format!("{} keys, {first} to {last}", output::format_count(count)),
         };
-        format!("FLUSHALL/FLUSHDB {deleted}")
+        format!("FLUSHALL/FLUSHDB {deleted_keys}")
     }
 }

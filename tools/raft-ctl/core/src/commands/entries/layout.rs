@@ -70,11 +70,11 @@ impl ColumnLayout {
         self,
         [index, term, date, bytes, crc, location, type_name]: [&str; 7],
     ) -> String {
-        let storage = match self.width {
+        let storage_columns = match self.width {
             Some(..WIDE_LAYOUT_MIN_WIDTH) => String::new(),
             _ => format!("{bytes:>7}  {crc:<8}  {location:<19}  "),
         };
-        format!("{index:<8} {term:<5} {date:<25} {storage}{type_name:<TYPE_WIDTH$} ")
+        format!("{index:<8} {term:<5} {date:<25} {storage_columns}{type_name:<TYPE_WIDTH$} ")
     }
 }
 

@@ -32,13 +32,13 @@ pub(in crate::commands) struct EntryPrinter {
     /// The notes required by the lines printed so far.
     notes: Vec<&'static str>,
     /// How many of `notes` have been printed.
-    printed_notes: usize,
+    printed_note_count: usize,
 }
 
 /// The unprinted line of a `FLUSHALL` or `FLUSHDB` that later entries may continue.
 struct PendingFlush {
-    prefix: String,
-    user: String,
+    line_prefix: String,
+    user_prefix: String,
     summary: FlushSummary,
     /// The index of the last entry, if the flush spans several.
     last_index: Option<Index>,
@@ -52,7 +52,13 @@ impl EntryPrinter {
         layout: ColumnLayout,
         filter: EntryFilter,
     ) -> EntryPrinter {
-        EntryPrinter { layout, filter, pending_flush: None, notes: Vec::new(), printed_notes: 0 }
+        EntryPrinter {
+            layout,
+            filter,
+            pending_flush: None,
+            notes: Vec::new(),
+            printed_note_count: 0,
+        }
     }
 
     pub(in crate::commands) fn print<'a>(
@@ -70,13 +76,13 @@ impl EntryPrinter {
         let Some(result) = &selected.replay_result else {
             return self.print_entry(selected, located, out);
         };
-        let [before, after] = &result.expired;
+        let [expired_before, expired_after] = &result.expired_keys;
         let prefix = self.layout.line_prefix(selected, located, EXPIRED_TYPE);
-        self.print_expired(&prefix, before, out)?;
+        self.print_expired(&prefix, expired_before, out)?;
         if selected.matches_filter {
             self.print_entry(selected, located, out)?;
         }
-        self.print_expired(&prefix, after, out)
+        self.print_expired(&prefix, expired_after, out)
     }
 
     /// Prints why a range of entries can't be displayed, in place of those entries.
@@ -103,8 +109,8 @@ impl EntryPrinter {
     pub(in crate::commands) fn finish(&mut self, out: &mut Output) -> Result<(), CliError> {
         self.print_pending_flush(out)?;
         out.flush()?;
-        self.notes[self.printed_notes..].iter().copied().for_each(output::print_note);
-        self.printed_notes = self.notes.len();
+        self.notes[self.printed_note_count..].iter().copied().for_each(output::print_note);
+        self.printed_note_count = self.notes.len();
         Ok(())
     }
 
@@ -159,15 +165,15 @@ impl EntryPrinter {
 
     fn add_flush_page(
         &mut self,
-        prefix: String,
+        line_prefix: String,
         page: FlushSummary,
         selected: &SelectedEntry<'_>,
         out: &mut Output,
     ) -> Result<(), CliError> {
-        let user = selected.user_prefix();
+        let user_prefix = selected.user_prefix();
         let date_ms = selected.date.estimate().0;
         if let Some(flush) = &mut self.pending_flush
-            && flush.user == user
+            && flush.user_prefix == user_prefix
             && flush.date_ms.abs_diff(date_ms) <= MAX_FLUSH_PAGE_GAP_MS
             && flush.summary.is_continued_by(&page)
         {
@@ -178,8 +184,8 @@ impl EntryPrinter {
         }
         self.print_pending_flush(out)?;
         self.pending_flush = Some(PendingFlush {
-            prefix,
-            user,
+            line_prefix,
+            user_prefix,
             summary: page,
             last_index: None,
             date_ms,
@@ -193,9 +199,9 @@ impl EntryPrinter {
         let suffix =
             flush.last_index.map_or_else(String::new, |last| format!(", up to entry {last}"));
         let format_data = |style: LineStyle<'_>| {
-            format!("{}{}{suffix}", flush.user, flush.summary.to_text(style))
+            format!("{}{}{suffix}", flush.user_prefix, flush.summary.to_text(style))
         };
-        out.print_line(self.format_line(&flush.prefix, format_data))?;
+        out.print_line(self.format_line(&flush.line_prefix, format_data))?;
         flush.deferred_lines.iter().try_for_each(|line| out.print_line(line))
     }
 

@@ -21,7 +21,7 @@ pub(super) struct ReplayResult {
     /// The keys that a command changed. Empty for executed entries, whose effects are in the log.
     pub(super) changes: Vec<KeyChange>,
     /// The keys that expired before and after the entry's own writes.
-    pub(super) expired: [Vec<Vec<u8>>; 2],
+    pub(super) expired_keys: [Vec<Vec<u8>>; 2],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,8 +81,9 @@ impl EntryReplayer {
             _ => EntryOutcome::Applied,
         };
         let (before, after) = self.machine.expired();
-        let expired = [before.map(<[u8]>::to_vec).collect(), after.map(<[u8]>::to_vec).collect()];
-        Ok(ReplayResult { outcome, changes, expired })
+        let expired_keys =
+            [before.map(<[u8]>::to_vec).collect(), after.map(<[u8]>::to_vec).collect()];
+        Ok(ReplayResult { outcome, changes, expired_keys })
     }
 
     fn rejection_reason(
@@ -109,7 +110,9 @@ impl EntryReplayer {
 fn find_rejection(response: &Response<'_>) -> Option<&'static str> {
     match response {
         Response::Refused(rejection) => Some(rejection.name()),
-        Response::Transacted { answers, .. } => answers.iter().find_map(find_rejection),
+        Response::Transacted { answers: responses, .. } => {
+            responses.iter().find_map(find_rejection)
+        }
         _ => None,
     }
 }

@@ -215,5 +215,5 @@ fn add_outcome_fields(result: &ReplayResult, fields: &mut Value) {
         json!({ "type": change.type_name, "key": Blob(&change.key), "value": value })
     };
     fields["changes"] = result.changes.iter().map(change_json).collect();
-    fields["expired"] = result.expired.iter().flatten().map(|key| json!(Blob(key))).collect();
+    fields["expired"] = result.expired_keys.iter().flatten().map(|key| json!(Blob(key))).collect();
 }

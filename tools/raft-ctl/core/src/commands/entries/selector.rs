@@ -64,12 +64,14 @@ impl EntrySelector {
             return Ok(None);
         }
         let mut has_expiries = false;
-        for keys in replay_result.iter_mut().flat_map(|replay_result| &mut replay_result.expired) {
+        for keys in
+            replay_result.iter_mut().flat_map(|replay_result| &mut replay_result.expired_keys)
+        {
             keys.retain(|key| self.filter.matches_expiries() && self.filter.matches_key(key));
             has_expiries |= !keys.is_empty();
         }
         let duplicate_of = match replay_result.as_ref().map(|replay_result| replay_result.outcome) {
-            Some(EntryOutcome::DuplicateOf(first)) => Some(first),
+            Some(EntryOutcome::DuplicateOf(first_index)) => Some(first_index),
             Some(_) => None,
             None => first_attempt,
         };
@@ -97,12 +99,15 @@ impl EntrySelector {
         decoded: &DecodedEntry<'_>,
     ) -> Result<Option<ReplayResult>, CliError> {
         let Some(replayer) = &mut self.replayer else { return Ok(None) };
-        let (applied, id) = (replayer.last_applied(), decoded.entry.id());
-        if id.index < applied.index || id == applied {
+        let (last_applied, id) = (replayer.last_applied(), decoded.entry.id());
+        if id.index < last_applied.index || id == last_applied {
             return Ok(None);
         }
-        if id.index != applied.index.next() {
-            log::warn!("the replay ends with entry {}: the next one can't be read", applied.index);
+        if id.index != last_applied.index.next() {
+            log::warn!(
+                "the replay ends with entry {}: the next one can't be read",
+                last_applied.index
+            );
             self.replayer = None;
             return Ok(None);
         }

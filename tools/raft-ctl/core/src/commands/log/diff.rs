@@ -13,10 +13,10 @@ use super::source::{LogSource, print_json_result};
 use crate::commands::entries::{ColumnLayout, EntryFilter, EntryPrinter, SelectedEntry};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
+use crate::output::{self, BAD, GOOD, JSON_VERSION, Output, WARN, styled};
 
 /// The logs are compared in batches of this many entries, to bound memory use.
-const BATCH_ENTRIES: usize = 1 << 17;
+const ENTRIES_PER_BATCH: usize = 1 << 17;
 
 #[derive(Serialize)]
 struct DiffJson {
@@ -54,17 +54,18 @@ pub(super) fn run(
 ) -> Result<Exit, CliError> {
     let sources =
         [LogSource::from_path(args.dir.clone())?, LogSource::open(args.other.as_deref(), global)?];
-    let logs = sources.each_ref().map(|source| source.view.range());
-    let common =
-        logs[0].zip(logs[1]).map(|(left, right)| (left.0.max(right.0), left.1.min(right.1)));
-    let common = common.filter(|(first, last)| first <= last);
-    let difference = match common {
+    let log_ranges = sources.each_ref().map(|source| source.view.range());
+    let common_range = log_ranges[0]
+        .zip(log_ranges[1])
+        .map(|(left, right)| (left.0.max(right.0), left.1.min(right.1)));
+    let common_range = common_range.filter(|(first, last)| first <= last);
+    let divergence = match common_range {
         Some(range) => find_divergence(&sources, range)?,
         None => None,
     };
     let different_clusters =
         find_cluster_mismatch(&sources)?.map(|ids| ids.map(|id| id.to_string()));
-    let logs_differ = difference.is_some() || different_clusters.is_some();
+    let logs_differ = divergence.is_some() || different_clusters.is_some();
     let outcome = match sources.each_ref().map(LogSource::check_integrity) {
         [Err(left), Err(right)] => Err(left.detail(right.summary())),
         [left, right] => {
@@ -72,19 +73,26 @@ pub(super) fn run(
         }
     };
     if out.is_json() {
-        let is_known = logs_differ || (common.is_some() && outcome.is_ok());
+        let is_known = logs_differ || (common_range.is_some() && outcome.is_ok());
         let agree = is_known.then_some(!logs_differ);
-        let common = RangeJson::new(common);
-        let logs = logs.map(RangeJson::new);
-        let report = DiffJson { v: VERSION, agree, common, difference, logs, different_clusters };
+        let common_range = RangeJson::new(common_range);
+        let log_ranges = log_ranges.map(RangeJson::new);
+        let report = DiffJson {
+            v: JSON_VERSION,
+            agree,
+            common: common_range,
+            difference: divergence,
+            logs: log_ranges,
+            different_clusters,
+        };
         return print_json_result(&report, outcome, out);
     }
-    for (source, log_range) in sources.iter().zip(logs) {
+    for (source, log_range) in sources.iter().zip(log_ranges) {
         out.print_line(format!("{}  {}", format_range(log_range), source.path.display()))?;
         source.warn_if_live(out)?;
     }
     let label = styled(BAD, "different clusters");
-    match (different_clusters, difference) {
+    match (different_clusters, divergence) {
         (Some([left, right]), _) if left == right => {
             out.print_wrapped(
                 &format!("{label}: both have the id {left}, but they were bootstrapped separately"),
@@ -94,19 +102,19 @@ pub(super) fn run(
         (Some([left, right]), _) => {
             out.print_wrapped(&format!("{label}: {left} and {right}"), 2)?
         }
-        (None, Some(difference)) => print_divergence(difference, &sources, out)?,
-        _ if common.is_none() => out.print_line("the logs have no entry in common")?,
+        (None, Some(divergence)) => print_divergence(divergence, &sources, out)?,
+        _ if common_range.is_none() => out.print_line("the logs have no entry in common")?,
         _ if outcome.is_err() => {
             out.print_line(format!(
                 "{}: the intact ones of {} agree",
                 styled(BAD, "damaged"),
-                format_range(common)
+                format_range(common_range)
             ))?;
         }
         _ => out.print_line(format!(
             "{}: both hold {}",
             styled(GOOD, "equal"),
-            format_range(common)
+            format_range(common_range)
         ))?,
     }
     outcome
@@ -120,12 +128,12 @@ fn find_cluster_mismatch(
     let cluster_id =
         |source: &LogSource| source.view.identity()?.cluster.map(|(cluster_id, _)| cluster_id);
     let Some(ids) = cluster_id(left).zip(cluster_id(right)) else { return Ok(None) };
-    let histories = history_hash(left)?.zip(history_hash(right)?);
-    let is_mismatch = ids.0 != ids.1 || histories.is_some_and(|(left, right)| left != right);
+    let bootstrap_hashes = bootstrap_entry_hash(left)?.zip(bootstrap_entry_hash(right)?);
+    let is_mismatch = ids.0 != ids.1 || bootstrap_hashes.is_some_and(|(left, right)| left != right);
     Ok(is_mismatch.then_some(ids.into()))
 }
 
-fn history_hash(source: &LogSource) -> Result<Option<u128>, CliError> {
+fn bootstrap_entry_hash(source: &LogSource) -> Result<Option<u128>, CliError> {
     let snapshots = source.directory.as_ref().map(Inspector::snapshots).transpose()?;
     let mut headers = snapshots.into_iter().flatten().filter_map(|snapshot| snapshot.metadata.ok());
     let mut bootstrap = headers.next().map(|(_, header)| header.founding);
@@ -147,12 +155,12 @@ fn format_range(range: Option<(Index, Index)>) -> String {
 
 fn find_divergence(
     [left, right]: &[LogSource; 2],
-    (mut next, last): (Index, Index),
+    (mut next_index, last): (Index, Index),
 ) -> Result<Option<Divergence>, CliError> {
     loop {
-        let left_batch = read_fingerprints(left, next, last)?;
+        let left_batch = read_fingerprints(left, next_index, last)?;
         let Some(batch_end) = left_batch.last().map(|last| last.index) else { return Ok(None) };
-        let right_batch = read_fingerprints(right, next, batch_end)?;
+        let right_batch = read_fingerprints(right, next_index, batch_end)?;
         for right_entry in &right_batch {
             let position =
                 left_batch.binary_search_by_key(&right_entry.index, |left_entry| left_entry.index);
@@ -167,7 +175,7 @@ fn find_divergence(
                 }));
             }
         }
-        next = right_batch.last().map_or(batch_end, |last| last.index).next();
+        next_index = right_batch.last().map_or(batch_end, |last| last.index).next();
     }
 }
 
@@ -192,7 +200,7 @@ fn read_fingerprints(
             LogItem::Compacted { first, last } => compacted = Some((first, last)),
             _ => {}
         }
-        if fingerprints.len() < BATCH_ENTRIES {
+        if fingerprints.len() < ENTRIES_PER_BATCH {
             ControlFlow::Continue(())
         } else {
             ControlFlow::Break(())

@@ -22,13 +22,13 @@ pub(super) fn run(
         out.print_line(styled(DIM, format_header(&source)?))?;
         out.print_line(ColumnLayout::new(out, args.listing.full).header())?;
     }
-    let last = *filter.indexes.end();
-    let print_result = lister.print_up_to(&source, last, out);
+    let last_index = *filter.indexes.end();
+    let print_result = lister.print_up_to(&source, last_index, out);
     lister.print_warnings();
     source.print_compaction_note(&filter);
     source.warn_if_out_of_range([args.range.from, args.range.to]);
     // Report corruption even if a reader such as head(1) has closed the pipe.
-    source.check_integrity_up_to(last).and(print_result)?;
+    source.check_integrity_up_to(last_index).and(print_result)?;
     source.warn_if_live(out)?;
     Ok(Exit::Success)
 }

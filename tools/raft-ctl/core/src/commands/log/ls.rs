@@ -9,7 +9,7 @@ use super::RangeJson;
 use super::source::{LogSource, print_json_result};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, Output, Table, VERSION};
+use crate::output::{self, JSON_VERSION, Output, Table};
 
 const COLUMNS: &[&str] =
     &["ORDINAL", ">FIRST", ">LAST", ">ENTRIES", ">BLOCKS", ">USED", ">FILE", ""];
@@ -64,7 +64,7 @@ pub(super) fn run(
     if out.is_json() {
         let segments = source.view.segments().map(SegmentJson::from).collect();
         return print_json_result(
-            &ListJson { v: VERSION, live: source.is_live(), segments },
+            &ListJson { v: JSON_VERSION, live: source.is_live(), segments },
             outcome,
             out,
         );

@@ -32,11 +32,8 @@ struct RangeJson {
 }
 
 impl RangeJson {
-    fn new(entries: Option<(Index, Index)>) -> RangeJson {
-        RangeJson {
-            first: entries.map(|(first, _)| first.0),
-            last: entries.map(|(_, last)| last.0),
-        }
+    fn new(range: Option<(Index, Index)>) -> RangeJson {
+        RangeJson { first: range.map(|(first, _)| first.0), last: range.map(|(_, last)| last.0) }
     }
 }
 

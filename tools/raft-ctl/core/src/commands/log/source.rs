@@ -59,10 +59,10 @@ impl LogSource {
         self.view.range().map_or(self.view.base().index, |(_, last)| last)
     }
 
-    pub(super) fn entry_date(&self, entry: EntryHeader) -> EntryDate {
-        match self.view.unix_nanos(entry) {
-            Some(date) => EntryDate::WallClock(WallTime::from_nanos(date)),
-            None => EntryDate::LogTime(WallTime::from_nanos(entry.time.0)),
+    pub(super) fn entry_date(&self, header: EntryHeader) -> EntryDate {
+        match self.view.unix_nanos(header) {
+            Some(unix_nanos) => EntryDate::WallClock(WallTime::from_nanos(unix_nanos)),
+            None => EntryDate::LogTime(WallTime::from_nanos(header.time.0)),
         }
     }
 
@@ -89,25 +89,26 @@ impl LogSource {
 
     /// Like `check_integrity`, but only warns about corruption after index `last`.
     pub(super) fn check_integrity_up_to(&self, last: Index) -> Result<(), CliError> {
-        if let Some(torn) = self.view.torn_tail() {
-            let location = format!("{}: offset {:#x}", torn.segment, torn.offset);
+        if let Some(torn_tail) = self.view.torn_tail() {
+            let location = format!("{}: offset {:#x}", torn_tail.segment, torn_tail.offset);
             log::warn!(
                 "{location}: the last block is incomplete, as after a crash, and is left out"
             );
         }
-        let meta_corruption = self.meta_issues.iter().filter_map(|issue| match issue {
+        let meta_corruptions = self.meta_issues.iter().filter_map(|issue| match issue {
             VerifyIssue::Damage(corruption) => Some(corruption),
             VerifyIssue::Torn(_) | VerifyIssue::Note(_) => None,
         });
-        let corruption: Vec<&Corruption> = meta_corruption.chain(self.view.corruptions()).collect();
-        if corruption.is_empty() {
+        let corruptions: Vec<&Corruption> =
+            meta_corruptions.chain(self.view.corruptions()).collect();
+        if corruptions.is_empty() {
             return Ok(());
         }
         let path = output::shell_quote(self.path.as_os_str().as_encoded_bytes());
         let error =
             CliError::new(ErrorCode::Corrupt, format!("{} is damaged", self.path.display()))
                 .details(
-                    corruption
+                    corruptions
                         .iter()
                         .copied()
                         .take(MAX_LISTED_CORRUPTIONS)
@@ -121,7 +122,7 @@ impl LogSource {
                 "a later leader's blocks may be lost, so the entries before them may never have been committed",
             ));
         }
-        if corruption.iter().all(|corruption| corruption.last_intact_index() >= last) {
+        if corruptions.iter().all(|corruption| corruption.last_intact_index() >= last) {
             log::warn!("{}", error.summary());
             return Ok(());
         }

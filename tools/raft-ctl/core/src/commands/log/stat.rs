@@ -17,7 +17,7 @@ use crate::commands::du::usage::components_len;
 use crate::commands::entries::{DecodedEntry, EntryFilter, FilterWarnings, KeyWrite, UNDATED_NOTE};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, Blob, Output, Table, VERSION};
+use crate::output::{self, Blob, JSON_VERSION, Output, Table};
 
 /// Longer prefixes are truncated in the table.
 const MAX_PREFIX_WIDTH: usize = 28;
@@ -60,9 +60,9 @@ struct PrefixJson<'a> {
 
 #[derive(Default)]
 struct LogStats {
-    first: Option<EntryHeader>,
-    last: Option<EntryHeader>,
-    blocks: u64,
+    first_header: Option<EntryHeader>,
+    last_header: Option<EntryHeader>,
+    block_count: u64,
     types: SizeTally,
     users: SizeTally,
     /// Counts the bytes of keys and values, rather than of whole entries.
@@ -116,10 +116,10 @@ pub(super) fn run(
 /// requested prefix.
 fn group_prefix<'a>(key: &'a [u8], args: &StatArgs) -> &'a [u8] {
     let requested = args.filter.prefixes.iter().find(|prefix| key.starts_with(prefix.as_bytes()));
-    let common_len = requested.map_or(0, |prefix| prefix.len());
+    let common_prefix_len = requested.map_or(0, |prefix| prefix.len());
     let grouping = &args.grouping;
-    &key[..common_len
-        + components_len(&key[common_len..], grouping.depth, grouping.delimiter.as_bytes())]
+    &key[..common_prefix_len
+        + components_len(&key[common_prefix_len..], grouping.depth, grouping.delimiter.as_bytes())]
 }
 
 impl LogStats {
@@ -131,9 +131,9 @@ impl LogStats {
         args: &StatArgs,
     ) {
         let entry = located.entry;
-        self.first.get_or_insert(entry.header());
-        self.last = Some(entry.header());
-        self.blocks += u64::from(located.ends_block);
+        self.first_header.get_or_insert(entry.header());
+        self.last_header = Some(entry.header());
+        self.block_count += u64::from(located.ends_block);
         self.types.record(decoded.type_name().as_bytes(), entry.bytes().len());
         if let Some(user) = decoded.user {
             self.users.record(user.as_bytes(), entry.bytes().len());
@@ -148,7 +148,7 @@ impl LogStats {
     }
 
     fn to_json(&self, source: &LogSource, limit: usize) -> StatJson<'_> {
-        let bounds = [self.first, self.last];
+        let bounds = [self.first_header, self.last_header];
         let [first, last] = bounds.map(|header| Some(header?.id.index.0));
         let [first_term, last_term] = bounds.map(|header| Some(header?.id.term.0));
         let [first_time, last_time] =
@@ -158,13 +158,13 @@ impl LogStats {
             bounds.map(|header| header.map_or(0, |header| header.time.0));
         let prefixes = self.prefixes.sorted_by_size().take(limit);
         StatJson {
-            v: VERSION,
+            v: JSON_VERSION,
             live: source.is_live(),
             first,
             last,
             entries: self.types.total.count,
             bytes: self.types.total.bytes,
-            blocks: self.blocks,
+            blocks: self.block_count,
             first_term,
             last_term,
             first_time,
@@ -186,7 +186,7 @@ impl LogStats {
     }
 
     fn print(&self, source: &LogSource, limit: usize, out: &mut Output) -> Result<(), CliError> {
-        let (Some(first), Some(last)) = (self.first, self.last) else {
+        let (Some(first), Some(last)) = (self.first_header, self.last_header) else {
             return out.print_line(if source.view.range().is_some() {
                 "no entry matches"
             } else {
@@ -199,8 +199,8 @@ impl LogStats {
             output::format_count(first.id.index.0),
             output::format_count(last.id.index.0),
             output::format_bytes(total.bytes),
-            output::format_count(self.blocks),
-            total.count as f64 / self.blocks.max(1) as f64
+            output::format_count(self.block_count),
+            total.count as f64 / self.block_count.max(1) as f64
         ))?;
         let [first_date, last_date] = [first, last].map(|header| source.entry_date(header));
         out.print_line(format!(
@@ -253,7 +253,7 @@ fn entries_by_name(tally: &SizeTally) -> BTreeMap<String, EntryStatsJson> {
 
 /// Prints a table, or nothing if there are no rows.
 fn print_table(
-    [name, count]: [&'static str; 2],
+    [name_heading, count_heading]: [&'static str; 2],
     rows: impl Iterator<Item = (String, SizeStats)>,
     total: SizeStats,
     out: &mut Output,
@@ -262,7 +262,8 @@ fn print_table(
     if rows.peek().is_none() {
         return Ok(());
     }
-    let mut table = Table::new(&[name, count, ">BYTES", ">SHARE", ">MEAN", ">LARGEST"]);
+    let mut table =
+        Table::new(&[name_heading, count_heading, ">BYTES", ">SHARE", ">MEAN", ">LARGEST"]);
     for (name, stats) in rows {
         let cells = vec![
             name,

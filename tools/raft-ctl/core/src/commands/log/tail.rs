@@ -47,20 +47,20 @@ pub(super) fn run(
     source.check_integrity()?;
     while let Some(directory) = source.directory.as_ref().filter(|_| args.follow) {
         out.sleep(POLL_INTERVAL)?;
-        let last_seen = source.last_index();
-        let first_new = source.view.advance(directory)?;
-        if first_new <= last_seen.max(source.view.base().index) {
+        let last_seen_index = source.last_index();
+        let first_new_index = source.view.advance(directory)?;
+        if first_new_index <= last_seen_index.max(source.view.base().index) {
             // A replay can neither rewind nor skip entries, so start over.
             source = LogSource::from_path(source.path)?;
             for (last, reason) in
-                [(last_seen, REPLACED_MESSAGE), (source.view.base().index, COMPACTED_MESSAGE)]
+                [(last_seen_index, REPLACED_MESSAGE), (source.view.base().index, COMPACTED_MESSAGE)]
             {
-                if first_new <= last {
-                    lister.printer.print_gap((first_new, last), reason, out)?;
+                if first_new_index <= last {
+                    lister.printer.print_gap((first_new_index, last), reason, out)?;
                 }
             }
             drop(lister);
-            filter.indexes = first_new..=MAX_INDEX;
+            filter.indexes = first_new_index..=MAX_INDEX;
             lister = EntryLister::new(&source, &filter, &args.listing, out)?;
         }
         lister.print_up_to(&source, MAX_INDEX, out)?;

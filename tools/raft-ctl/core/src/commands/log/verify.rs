@@ -9,7 +9,7 @@ use super::ls::SegmentJson;
 use super::source::LogSource;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
+use crate::output::{self, BAD, GOOD, JSON_VERSION, Output, WARN, styled};
 
 #[derive(Serialize)]
 struct VerifyJson<'a> {
@@ -19,11 +19,11 @@ struct VerifyJson<'a> {
     #[serde(flatten)]
     range: RangeJson,
     segments: Vec<SegmentJson<'a>>,
-    findings: Vec<FindingJson>,
+    findings: Vec<IssueJson>,
 }
 
 #[derive(Default, Serialize)]
-struct FindingJson {
+struct IssueJson {
     kind: &'static str,
     file: Option<String>,
     offset: Option<u64>,
@@ -41,8 +41,8 @@ pub(super) fn run(
     let source = LogSource::open(args.dir.as_deref(), global)?;
     let mut issues = source.meta_issues.clone();
     if let Some(directory) = &source.directory {
-        let corruption = directory.verify_snapshots(source.view.base())?;
-        issues.extend(corruption.into_iter().map(VerifyIssue::Damage));
+        let corruptions = directory.verify_snapshots(source.view.base())?;
+        issues.extend(corruptions.into_iter().map(VerifyIssue::Damage));
     }
     let report = VerifyReport::new(&source.view, issues);
     let (verdict, exit) = match report.verdict {
@@ -53,12 +53,12 @@ pub(super) fn run(
     let range = RangeJson::new(report.entries);
     if out.is_json() {
         out.print_json(&VerifyJson {
-            v: VERSION,
+            v: JSON_VERSION,
             verdict,
             live: source.is_live(),
             range,
             segments: report.segments.iter().map(SegmentJson::from).collect(),
-            findings: report.findings.iter().map(finding_json).collect(),
+            findings: report.findings.iter().map(issue_json).collect(),
         })?;
     } else {
         print_details(&report, out)?;
@@ -68,9 +68,9 @@ pub(super) fn run(
     Ok(exit)
 }
 
-fn finding_json(issue: &VerifyIssue) -> FindingJson {
+fn issue_json(issue: &VerifyIssue) -> IssueJson {
     match issue {
-        VerifyIssue::Torn(torn) => FindingJson {
+        VerifyIssue::Torn(torn) => IssueJson {
             kind: "torn",
             file: Some(torn.segment.clone()),
             offset: Some(torn.offset),
@@ -78,7 +78,7 @@ fn finding_json(issue: &VerifyIssue) -> FindingJson {
             range: RangeJson::new(torn.entries),
             message: describe_torn_tail(torn),
         },
-        VerifyIssue::Damage(corruption) => FindingJson {
+        VerifyIssue::Damage(corruption) => IssueJson {
             kind: "corrupt",
             file: Some(corruption.file.display().to_string()),
             offset: Some(corruption.offset),
@@ -90,7 +90,7 @@ fn finding_json(issue: &VerifyIssue) -> FindingJson {
             message: corruption.what.clone(),
         },
         VerifyIssue::Note(note) => {
-            FindingJson { kind: "note", message: note.clone(), ..FindingJson::default() }
+            IssueJson { kind: "note", message: note.clone(), ..IssueJson::default() }
         }
     }
 }

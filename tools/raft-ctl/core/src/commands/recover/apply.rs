@@ -15,7 +15,7 @@ use crate::codes::ErrorCode;
 use crate::commands::log::storage_error;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{Blob, GOOD, Output, VERSION, styled};
+use crate::output::{Blob, GOOD, JSON_VERSION, Output, styled};
 
 #[derive(Serialize)]
 struct ApplyJson<'a> {
@@ -42,7 +42,7 @@ struct NodeJson<'a> {
 struct RecoveryTask<'a> {
     directory: &'a Path,
     survivor: &'a RetainedNode,
-    new_epoch: EpochPlan,
+    epoch_plan: EpochPlan,
 }
 
 pub(super) fn run(
@@ -56,26 +56,28 @@ pub(super) fn run(
         probe::ensure_unreachable(plan.given_up.iter())?;
     }
     // All directories are checked before the first one is changed.
-    let mut status = Vec::new();
+    let mut statuses = Vec::new();
     for task in &tasks {
-        let check_result = StorageDirectory::check_epoch(RealDisk, task.directory, &task.new_epoch);
-        status.push(check_result.map_err(|error| recovery_error(&error))?);
+        let check_result =
+            StorageDirectory::check_epoch(RealDisk, task.directory, &task.epoch_plan);
+        statuses.push(check_result.map_err(|error| recovery_error(&error))?);
     }
     if !dry_run {
         for (i, task) in tasks.iter().enumerate() {
-            let result = StorageDirectory::start_epoch(RealDisk, task.directory, &task.new_epoch);
+            let result = StorageDirectory::start_epoch(RealDisk, task.directory, &task.epoch_plan);
             result.map_err(|error| partial_failure_error(recovery_error(&error), i))?;
         }
     }
-    print_result(&plan, &tasks, &status, dry_run, out)?;
+    print_result(&plan, &tasks, &statuses, dry_run, out)?;
     Ok(Exit::Success)
 }
 
-fn partial_failure_error(error: CliError, completed: usize) -> CliError {
-    match completed {
+fn partial_failure_error(error: CliError, completed_count: usize) -> CliError {
+    match completed_count {
         0 => error,
         _ => error.detail(format!(
-            "the new epoch has begun in {completed} of the directories; the others are unchanged"
+            "the new epoch has begun in {completed_count} of the directories; the others are \
+             unchanged"
         )),
     }
     .detail("run the same command again once this is fixed")
@@ -158,7 +160,7 @@ fn build_tasks<'a>(
         tasks.push(RecoveryTask {
             directory,
             survivor,
-            new_epoch: plan.new_epoch_for(survivor, rand::random()),
+            epoch_plan: plan.epoch_plan_for(survivor, rand::random()),
         });
     }
     tasks.sort_by_key(|task| (task.survivor.node != plan.base, task.survivor.node));
@@ -168,36 +170,36 @@ fn build_tasks<'a>(
 fn print_result(
     plan: &RecoveryPlan,
     tasks: &[RecoveryTask<'_>],
-    status: &[EpochStart],
+    statuses: &[EpochStart],
     dry_run: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
     let has_task =
         |survivor: &&RetainedNode| tasks.iter().any(|task| task.survivor.node == survivor.node);
-    let missing: Vec<u16> = plan
+    let missing_nodes: Vec<u16> = plan
         .survivors
         .iter()
         .filter(|survivor| !has_task(survivor))
         .map(|survivor| survivor.node)
         .collect();
     if out.is_json() {
-        let nodes = tasks.iter().zip(status).map(|(task, status)| NodeJson {
+        let nodes = tasks.iter().zip(statuses).map(|(task, status)| NodeJson {
             node: task.survivor.node,
             directory: Blob(task.directory.as_os_str().as_bytes()),
             before: *status == EpochStart::Before,
         });
         return out.print_json(&ApplyJson {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
             dry_run,
             plan: plan.hash(),
             cluster: &plan.cluster,
             epoch: plan.epoch,
             nodes: nodes.collect(),
-            missing,
+            missing: missing_nodes,
         });
     }
-    for (task, status) in tasks.iter().zip(status) {
+    for (task, status) in tasks.iter().zip(statuses) {
         let description = match (status, dry_run) {
             (EpochStart::Before, _) => "was begun before",
             (EpochStart::Now, false) => "has begun",
@@ -210,7 +212,7 @@ fn print_result(
         )?;
     }
     if !dry_run {
-        display::print_next_steps(plan, &missing, out)?;
+        display::print_next_steps(plan, &missing_nodes, out)?;
     }
     Ok(())
 }

@@ -80,7 +80,7 @@ pub(super) fn print_plan(
         out.print_wrapped(&archive_advice(plan), 7)?;
     }
     out.print_wrapped(
-        &format!("next: raft-ctl recover apply --plan {hash} {}", apply_args(args)),
+        &format!("next: raft-ctl recover apply --plan {hash} {}", format_apply_args(args)),
         6,
     )?;
     out.flush()?;
@@ -158,11 +158,11 @@ fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
             styled(GOOD, "lost  ")
         )
     });
-    let voters = plan.seats.len();
+    let voter_count = plan.seats.len();
     lines.push(format!(
-        "then    {voters} {}, of which {} may fail; add members as soon as you can",
-        if voters == 1 { "voter" } else { "voters" },
-        (voters - 1) / 2
+        "then    {voter_count} {}, of which {} may fail; add members as soon as you can",
+        if voter_count == 1 { "voter" } else { "voters" },
+        (voter_count - 1) / 2
     ));
     lines
 }
@@ -179,7 +179,7 @@ fn archive_advice(plan: &RecoveryPlan) -> String {
 }
 
 /// Returns the remaining arguments of the suggested `recover apply` command.
-fn apply_args(args: &RecoverPlanArgs) -> String {
+fn format_apply_args(args: &RecoverPlanArgs) -> String {
     let quote = |path: &std::path::Path| output::shell_quote(path.as_os_str().as_encoded_bytes());
     if args.survivors.iter().all(|path| path.is_dir()) {
         let keep = join_ids(&args.keep, ",");
@@ -198,16 +198,16 @@ fn apply_args(args: &RecoverPlanArgs) -> String {
 /// Prints what remains to be done after the plan was applied on this host.
 pub(super) fn print_next_steps(
     plan: &RecoveryPlan,
-    missing: &[u16],
+    missing_nodes: &[u16],
     out: &mut Output,
 ) -> Result<(), CliError> {
     let node_ids: Vec<u16> = plan.seats.iter().map(|member| member.id).collect();
-    let text = if missing.is_empty() {
+    let text = if missing_nodes.is_empty() {
         format!("next: start raft on {}, then `raft-ctl status`", format_node_list(&node_ids))
     } else {
         format!(
             "next: the same command with --from, on {}; start the nodes when all are done",
-            format_node_list(missing)
+            format_node_list(missing_nodes)
         )
     };
     out.print_wrapped(&text, 6)

@@ -40,12 +40,12 @@ pub fn run(
 
 fn run_survey(
     dir: &Path,
-    file: Option<&Path>,
+    save_path: Option<&Path>,
     dry_run: bool,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let survivor = Survivor::from_directory(dir)?;
-    if let Some(path) = file.filter(|_| !dry_run) {
+    if let Some(path) = save_path.filter(|_| !dry_run) {
         write_new_file(path, &to_json_bytes(&survivor))?;
     }
     if out.is_json() {

@@ -17,7 +17,7 @@ use super::survivor::{self, LogPosition, MemberRecord, Survivor};
 use super::to_json_bytes;
 use crate::codes::ErrorCode;
 use crate::error::CliError;
-use crate::output::VERSION;
+use crate::output::JSON_VERSION;
 
 /// What a recovery will do, and why. The hash covers the serialized plan, which every directory
 /// stores as `recovery-<epoch>.json`.
@@ -108,12 +108,12 @@ pub(super) fn build_plan(survivors: &[Survivor], keep: &[u16]) -> Result<Recover
     let members = retained_members(&configuration, &retained)?;
     let has_survived = |member| survivors.iter().any(|survivor| survivor.member() == member);
     let is_lost = |member| !has_survived(member);
-    let is_retained = |info: &MemberRecord| {
-        retained.iter().any(|survivor| Some(&survivor.incarnation) == info.incarnation.as_ref())
+    let is_retained = |record: &MemberRecord| {
+        retained.iter().any(|survivor| Some(&survivor.incarnation) == record.incarnation.as_ref())
     };
     let snapshots = survivors.iter().filter_map(Survivor::newest_snapshot);
     Ok(RecoveryPlan {
-        v: VERSION,
+        v: JSON_VERSION,
         cluster: base.cluster.clone(),
         epoch_before: base.epoch,
         epoch: base.epoch + 1,
@@ -127,7 +127,7 @@ pub(super) fn build_plan(survivors: &[Survivor], keep: &[u16]) -> Result<Recover
         }),
         seats: members,
         survivors: retained.iter().map(|survivor| survivor.to_retained(base)).collect(),
-        given_up: base.seats.iter().filter(|info| !is_retained(info)).cloned().collect(),
+        given_up: base.seats.iter().filter(|record| !is_retained(record)).cloned().collect(),
         left_out: sorted
             .iter()
             .filter(|survivor| !retained.contains(*survivor))
@@ -194,7 +194,7 @@ fn check_same_cluster(survivors: &[Survivor]) -> Result<(), CliError> {
 fn check_no_fork(survivors: &[Survivor]) -> Result<(), CliError> {
     for (i, survivor) in survivors.iter().enumerate() {
         for other in &survivors[i + 1..] {
-            if let Some(fork_index) = survivor.fork_from(other) {
+            if let Some(fork_index) = survivor.find_fork(other) {
                 return Err(no_plan_error(format!(
                     "the logs of nodes {} and {} have forked at entry {fork_index}, and both may \
                      have acknowledged writes",
@@ -284,7 +284,7 @@ fn retained_members(
     configuration: &Configuration,
     retained: &[&Survivor],
 ) -> Result<Vec<MemberRecord>, CliError> {
-    let member = |survivor: &&Survivor| {
+    let to_voter_record = |survivor: &&Survivor| {
         let local_configuration = survivor.configuration();
         let find_member = |configuration: &Configuration| {
             let by_id =
@@ -305,7 +305,7 @@ fn retained_members(
             address,
         })
     };
-    retained.iter().map(member).collect()
+    retained.iter().map(to_voter_record).collect()
 }
 
 impl RecoveryPlan {
@@ -326,7 +326,7 @@ impl RecoveryPlan {
         let is_valid_member = |retained: &RetainedNode| {
             survivor::parse_member(retained.node, &retained.incarnation).is_some()
         };
-        self.v == VERSION
+        self.v == JSON_VERSION
             && counters.into_iter().all(survivor::is_valid_counter)
             && self.epoch > self.epoch_before
             && self.survivors.iter().all(|retained| self.term > retained.last.term)
@@ -340,7 +340,7 @@ impl RecoveryPlan {
     }
 
     /// Returns the epoch change for the data directory of `retained`.
-    pub(super) fn new_epoch_for(&self, retained: &RetainedNode, seed: u64) -> EpochPlan {
+    pub(super) fn epoch_plan_for(&self, retained: &RetainedNode, seed: u64) -> EpochPlan {
         let invariant = "the plan was validated when it was parsed";
         EpochPlan {
             member: survivor::parse_member(retained.node, &retained.incarnation).expect(invariant),

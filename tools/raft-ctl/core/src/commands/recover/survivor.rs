@@ -17,7 +17,7 @@ use crate::codes::ErrorCode;
 use crate::commands::log::storage_error;
 use crate::commands::member_list::member_role_name;
 use crate::error::CliError;
-use crate::output::VERSION;
+use crate::output::JSON_VERSION;
 
 /// The upper bound on a term, index or epoch in a file. A data directory has the same limit.
 const COUNTER_LIMIT: u64 = 1 << 62;
@@ -89,8 +89,8 @@ impl From<LogId> for LogPosition {
 }
 
 impl From<LogPosition> for LogId {
-    fn from(place: LogPosition) -> LogId {
-        LogId::new(Term(place.term), Index(place.index))
+    fn from(position: LogPosition) -> LogId {
+        LogId::new(Term(position.term), Index(position.index))
     }
 }
 
@@ -114,14 +114,14 @@ impl From<&MemberInfo> for MemberRecord {
 impl MemberRecord {
     fn to_member_info(&self) -> Option<MemberInfo> {
         let mut roles = MemberRole::ALL.into_iter();
-        let standing = roles.find(|role| member_role_name(*role) == self.standing)?;
+        let member_role = roles.find(|role| member_role_name(*role) == self.standing)?;
         let incarnation = match &self.incarnation {
             Some(text) => Some(parse_incarnation(text)?),
             None => None,
         };
         let address_fits = self.address.len() <= usize::from(MAX_ADDRESS_BYTES);
         let id = NodeId::new(self.id).filter(|_| address_fits)?;
-        Some(MemberInfo { id, incarnation, standing, address: self.address.clone() })
+        Some(MemberInfo { id, incarnation, standing: member_role, address: self.address.clone() })
     }
 }
 
@@ -196,7 +196,7 @@ impl Survivor {
             ));
         }
         Ok(Survivor {
-            v: VERSION,
+            v: JSON_VERSION,
             node: identity.node.number(),
             incarnation: identity.incarnation.to_string(),
             cluster: cluster.to_string(),
@@ -231,7 +231,7 @@ impl Survivor {
         counters.extend(self.terms.iter().flat_map(|run| [run.term, run.first]));
         let is_increasing =
             |pair: &[TermRunRecord]| pair[0].first < pair[1].first && pair[0].term < pair[1].term;
-        self.v == VERSION
+        self.v == JSON_VERSION
             && counters.into_iter().all(is_valid_counter)
             && self.terms.windows(2).all(is_increasing)
             && self.base.index <= self.last.index
@@ -257,13 +257,13 @@ impl Survivor {
     }
 
     /// The first index at which the two logs differ, if both may have acknowledged writes from there on.
-    pub(super) fn fork_from(&self, other: &Survivor) -> Option<Index> {
+    pub(super) fn find_fork(&self, other: &Survivor) -> Option<Index> {
         self.lineage()?.find_fork(&other.lineage()?)
     }
 
-    /// Whether this node would vote for `base` while a voter is missing.
-    pub(super) fn would_vote_for(&self, base: &Survivor) -> bool {
-        !self.in_doubt && self.election_floor <= Some(base.last)
+    /// Whether this node would vote for `candidate` while a voter is missing.
+    pub(super) fn would_vote_for(&self, candidate: &Survivor) -> bool {
+        !self.in_doubt && self.election_floor <= Some(candidate.last)
     }
 
     /// The last entry of the newest snapshot.

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, GOOD, Output, VERSION, styled};
+use crate::output::{self, GOOD, JSON_VERSION, Output, styled};
 
 /// The maximum number of segments that one invocation rebuilds.
 const MAX_REPAIRS: usize = 64;
@@ -36,14 +36,14 @@ struct RepairedSegmentJson {
 }
 
 pub(super) fn run(
-    hash: &str,
+    plan_hash: &str,
     directory: &Path,
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let (plan, mut repair) = plan::build_plan(directory)?;
-    if plan.hash != hash {
-        let message = format!("the plan has the hash {}, not {hash}", plan.hash);
+    if plan.hash != plan_hash {
+        let message = format!("the plan has the hash {}, not {plan_hash}", plan.hash);
         return Err(CliError::new(ErrorCode::PlanChanged, message).hint(
             "the directory has changed since: `raft-ctl repair plan` shows the current damage; \
              nothing was changed",
@@ -55,25 +55,25 @@ pub(super) fn run(
         print_result(plan.node, &[], dry_run, out)?;
         return Ok(Exit::Success);
     }
-    let mut repaired = Vec::new();
+    let mut reports = Vec::new();
     let mut current_plan = plan;
-    while let Some(next_repair) = repair.take().filter(|_| repaired.len() < MAX_REPAIRS) {
-        repaired.push(repair_segment(next_repair, context, repaired.len())?);
+    while let Some(next_repair) = repair.take().filter(|_| reports.len() < MAX_REPAIRS) {
+        reports.push(repair_segment(next_repair, context, reports.len())?);
         let previous_hash = current_plan.hash;
         (current_plan, repair) = plan::build_plan(directory)?;
         // Stop if the repair changed nothing, to avoid an endless loop.
         repair = repair.filter(|_| current_plan.hash != previous_hash);
     }
-    if !current_plan.corruption.is_empty() {
-        return Err(unrepairable_error(&current_plan, repaired.len()));
+    if !current_plan.corruptions.is_empty() {
+        return Err(unrepairable_error(&current_plan, reports.len()));
     }
-    print_result(current_plan.node, &repaired, dry_run, out)?;
+    print_result(current_plan.node, &reports, dry_run, out)?;
     Ok(Exit::Success)
 }
 
 fn unrepairable_error(plan: &RepairPlan, repaired: usize) -> CliError {
     let details = plan
-        .corruption
+        .corruptions
         .iter()
         .map(|corruption| format!("{}: {}", corruption.file.display(), corruption.what));
     let repaired = match repaired {
@@ -97,7 +97,7 @@ fn repair_segment(
 ) -> Result<RepairReport, CliError> {
     let (mut sources, mut diagnostics) = find_sources(&repair, context);
     match repair.attempt(&mut sources, &mut diagnostics).map_err(repair_error)? {
-        RepairOutcome::Done(repaired) => Ok(repaired),
+        RepairOutcome::Done(report) => Ok(report),
         RepairOutcome::Waits(_) => {
             let message = match repaired_count {
                 0 => "no node that is up has the lost entries; nothing was changed".to_owned(),
@@ -126,7 +126,7 @@ fn print_result(
         });
         let repairs = repairs.collect();
         return out.print_json(&ApplyJson {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
             dry_run,
             node,
@@ -134,14 +134,14 @@ fn print_result(
         });
     }
     for repair in repairs {
-        let retained = repair
+        let retained_file = repair
             .kept
             .as_ref()
-            .map_or(String::new(), |retained| format!("; kept: log/{retained}"));
-        let fetched = output::pluralize(repair.fetched, "entry", "entries");
+            .map_or(String::new(), |retained_file| format!("; kept: log/{retained_file}"));
+        let fetched_entries = output::pluralize(repair.fetched, "entry", "entries");
         let summary =
-            format!("log/{} was rebuilt, with {fetched} from other nodes", repair.segment);
-        out.print_wrapped(&format!("{} {summary}{retained}", styled(GOOD, "repaired")), 2)?;
+            format!("log/{} was rebuilt, with {fetched_entries} from other nodes", repair.segment);
+        out.print_wrapped(&format!("{} {summary}{retained_file}", styled(GOOD, "repaired")), 2)?;
     }
     if repairs.is_empty() {
         let message = if dry_run { "nothing was changed" } else { "there is nothing to repair" };

@@ -50,7 +50,7 @@ fn find_sources(
             }
             Some(_) => {
                 let endpoints = vec![node.endpoint.clone()];
-                let options = Options { endpoints, fixed: true, ..context.options() };
+                let options = Options { endpoints, fixed: true, ..context.client_options() };
                 sources.push(RepairClient::new(
                     name,
                     Client::from_setup(options.with_auth(&context.auth)),

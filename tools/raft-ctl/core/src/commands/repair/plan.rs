@@ -13,12 +13,12 @@ use super::{find_sources, repair_error};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
+use crate::output::{self, BAD, GOOD, JSON_VERSION, Output, WARN, styled};
 
 /// The corruption in a data directory, and the first step of its repair.
 pub(super) struct RepairPlan {
     pub(super) node: u16,
-    pub(super) corruption: Vec<Corruption>,
+    pub(super) corruptions: Vec<Corruption>,
     /// What the first step needs; `None` if nothing can be repaired.
     need: Option<RepairNeed>,
     pub(super) hash: String,
@@ -68,26 +68,26 @@ pub(super) fn build_plan(
         Diagnosis::Damaged(repair) => Some(*repair),
         Diagnosis::Whole | Diagnosis::BeyondRepair => None,
     };
-    let mut corruption = Vec::new();
+    let mut corruptions = Vec::new();
     for issue in inspector.verify().map_err(repair_error)?.findings {
         if let VerifyIssue::Damage(details) = issue {
-            corruption.push(details);
+            corruptions.push(details);
         }
     }
-    if let Some(repair) = repair.as_ref().filter(|_| corruption.is_empty()) {
-        corruption.push(repair.corruption().clone());
+    if let Some(repair) = repair.as_ref().filter(|_| corruptions.is_empty()) {
+        corruptions.push(repair.corruption().clone());
     }
     let need = repair.as_mut().map(LogRepair::next_need);
-    let mut hash = Hash128::new().bytes(&options.incarnation.0.to_le_bytes());
-    for corruption in &corruption {
-        let file = corruption.file.as_os_str().as_encoded_bytes();
-        hash = hash
+    let mut hasher = Hash128::new().bytes(&options.incarnation.0.to_le_bytes());
+    for corruptions in &corruptions {
+        let file = corruptions.file.as_os_str().as_encoded_bytes();
+        hasher = hasher
             .bytes(file)
-            .bytes(&corruption.offset.to_le_bytes())
-            .bytes(corruption.what.as_bytes());
+            .bytes(&corruptions.offset.to_le_bytes())
+            .bytes(corruptions.what.as_bytes());
     }
-    let hash = format!("{:016x}", hash.finish() as u64);
-    Ok((RepairPlan { node: options.node.number(), corruption, need, hash }, repair))
+    let hash = format!("{:016x}", hasher.finish() as u64);
+    Ok((RepairPlan { node: options.node.number(), corruptions, need, hash }, repair))
 }
 
 /// Accepts any snapshot state. Only the node, whose version may differ, can determine whether it
@@ -107,14 +107,14 @@ impl SnapshotSink for DiscardSink {
 
 pub(super) fn run(directory: &Path, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let (plan, repair) = build_plan(directory)?;
-    let (is_repairable, nodes) =
+    let (is_repairable, diagnostics) =
         repair.map(|repair| query_sources(&plan, &repair, context)).unwrap_or_default();
     let exit =
-        if plan.corruption.is_empty() || is_repairable { Exit::Success } else { Exit::Corrupt };
+        if plan.corruptions.is_empty() || is_repairable { Exit::Success } else { Exit::Corrupt };
     if out.is_json() {
-        out.print_json(&plan_json(plan, is_repairable, nodes))?
+        out.print_json(&plan_json(plan, is_repairable, diagnostics))?
     } else {
-        print_text(&plan, directory, is_repairable, &nodes, out)?
+        print_text(&plan, directory, is_repairable, &diagnostics, out)?
     }
     Ok(exit)
 }
@@ -155,7 +155,7 @@ fn query_sources(
     (is_repairable, diagnostics)
 }
 
-fn plan_json(plan: RepairPlan, is_repairable: bool, nodes: Vec<String>) -> PlanJson {
+fn plan_json(plan: RepairPlan, is_repairable: bool, diagnostics: Vec<String>) -> PlanJson {
     let (step, until) = match plan.need {
         None => (None, None),
         Some(RepairNeed::Nothing) => (Some("whole"), None),
@@ -163,15 +163,15 @@ fn plan_json(plan: RepairPlan, is_repairable: bool, nodes: Vec<String>) -> PlanJ
         Some(RepairNeed::Everything) => (Some("everything"), None),
     };
     PlanJson {
-        v: VERSION,
+        v: JSON_VERSION,
         hash: plan.hash,
         node: plan.node,
-        damage: plan.corruption.iter().map(corruption_json).collect(),
+        damage: plan.corruptions.iter().map(corruption_json).collect(),
         step,
         until_index: until.map(|until| until.index.0),
         until_term: until.map(|until| until.term.0),
         possible: is_repairable,
-        nodes,
+        nodes: diagnostics,
     }
 }
 
@@ -189,13 +189,13 @@ fn print_text(
     plan: &RepairPlan,
     directory: &Path,
     is_repairable: bool,
-    nodes: &[String],
+    diagnostics: &[String],
     out: &mut Output,
 ) -> Result<(), CliError> {
-    if plan.corruption.is_empty() {
+    if plan.corruptions.is_empty() {
         return out.print_line(format!("{}: nothing is damaged", styled(GOOD, "ok")));
     }
-    for corruption in &plan.corruption {
+    for corruption in &plan.corruptions {
         let entries = match corruption.entries {
             Some((first, Some(last))) => {
                 format!(
@@ -227,7 +227,7 @@ fn print_text(
         }
     };
     out.print_wrapped(&step, 2)?;
-    for node in nodes {
+    for node in diagnostics {
         out.print_wrapped(node, 2)?;
     }
     if is_repairable {

@@ -36,7 +36,7 @@ struct SnapshotDownload<'a> {
     /// The client for the current source.
     client: Client,
     /// Nodes that no longer have the snapshot, or that failed permanently.
-    excluded: Vec<DownloadSource>,
+    excluded_sources: Vec<DownloadSource>,
     /// How many bytes were read and passed on.
     offset: u64,
 }
@@ -46,13 +46,13 @@ struct SnapshotDownload<'a> {
 pub(in crate::commands) fn download_snapshot<E: From<CliError>>(
     id: SnapshotId,
     sources: Vec<DownloadSource>,
-    write: &mut dyn FnMut(&[u8]) -> Result<(), E>,
+    write_chunk: &mut dyn FnMut(&[u8]) -> Result<(), E>,
     context: &Context,
 ) -> Result<Vec<DownloadSource>, E> {
     let client = client_for(&sources[0], context);
     let sources = sources.into();
     let mut download =
-        SnapshotDownload { context, id, sources, client, excluded: Vec::new(), offset: 0 };
+        SnapshotDownload { context, id, sources, client, excluded_sources: Vec::new(), offset: 0 };
     let mut progress = Progress::bytes(id.bytes);
     let mut senders: Vec<DownloadSource> = Vec::new();
     while download.offset < id.bytes {
@@ -67,7 +67,7 @@ pub(in crate::commands) fn download_snapshot<E: From<CliError>>(
         if senders.iter().all(|sender| sender.endpoint != source.endpoint) {
             senders.push(source.clone());
         }
-        write(&chunk)?;
+        write_chunk(&chunk)?;
         download.offset += chunk.len() as u64;
         progress.set_position(download.offset);
         progress.set_message(format!("from {}", source.name));
@@ -95,7 +95,7 @@ impl SnapshotDownload<'_> {
                 self.sources.push_back(source);
                 failures_in_round += 1;
             } else {
-                self.excluded.push(source);
+                self.excluded_sources.push(source);
             }
             if failures_in_round >= self.sources.len() || Instant::now() >= deadline {
                 failures_in_round = 0;
@@ -114,7 +114,9 @@ impl SnapshotDownload<'_> {
             if let Ok(inventory) = SnapshotInventory::query(self.context) {
                 let mut sources = inventory.sources(self.id);
                 sources.retain(|source| {
-                    self.excluded.iter().all(|excluded| excluded.endpoint != source.endpoint)
+                    self.excluded_sources
+                        .iter()
+                        .all(|excluded| excluded.endpoint != source.endpoint)
                 });
                 if !sources.is_empty() {
                     self.sources = sources.into();
@@ -125,17 +127,17 @@ impl SnapshotDownload<'_> {
             }
         }
         Err(match last_error.code() {
-            ErrorCode::SnapshotGone => self.deleted_error(),
+            ErrorCode::SnapshotGone => self.snapshot_deleted_error(),
             _ => last_error.detail(self.describe_progress()).hint(
                 "nothing was written; `raft-ctl snapshot ls` shows which nodes keep snapshots",
             ),
         })
     }
 
-    fn deleted_error(&self) -> CliError {
+    fn snapshot_deleted_error(&self) -> CliError {
         let message = format!(
             "{} deleted snapshot {} while it was being read, and no other node keeps it",
-            self.excluded.last().map_or("the node", |source| &source.name),
+            self.excluded_sources.last().map_or("the node", |source| &source.name),
             super::display::format_id(self.id)
         );
         CliError::new(ErrorCode::SnapshotGone, message)

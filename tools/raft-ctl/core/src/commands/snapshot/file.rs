@@ -101,7 +101,7 @@ impl TempSnapshotFile {
     }
 
     /// Syncs the file, and verifies every byte of it, bypassing the page cache.
-    pub(in crate::commands) fn read_back(
+    pub(in crate::commands) fn sync_and_read_back(
         &self,
     ) -> Result<Result<SnapshotId, SnapshotFileError>, CliError> {
         self.file.sync_all().map_err(|error| CliError::file_io(&self.path, "synced", &error))?;
@@ -117,7 +117,7 @@ impl TempSnapshotFile {
 
     /// Checks that the file on disk is the snapshot `id`.
     pub(super) fn verify(&self, id: SnapshotId, sender: &str) -> Result<(), CliError> {
-        match self.read_back()? {
+        match self.sync_and_read_back()? {
             Ok(actual) if actual == id => Ok(()),
             Ok(actual) => {
                 Err(mismatch_error(id, sender, &format!("it is {}", describe_snapshot(actual))))

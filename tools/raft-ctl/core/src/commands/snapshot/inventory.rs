@@ -14,7 +14,7 @@ use crate::error::CliError;
 
 /// The snapshots of all nodes.
 pub(in crate::commands) struct SnapshotInventory {
-    nodes: ClusterStatus,
+    cluster: ClusterStatus,
     /// Each node's snapshots, or why the query failed, in the same order as `nodes`.
     responses: Vec<Result<Vec<RetainedSnapshot>, String>>,
 }
@@ -22,7 +22,7 @@ pub(in crate::commands) struct SnapshotInventory {
 /// A node that a snapshot can be downloaded from.
 #[derive(Clone, Debug)]
 pub(in crate::commands) struct DownloadSource {
-    pub(super) id: Option<u16>,
+    pub(super) node_id: Option<u16>,
     pub(super) name: String,
     pub(super) endpoint: Endpoint,
 }
@@ -30,8 +30,8 @@ pub(in crate::commands) struct DownloadSource {
 impl SnapshotInventory {
     /// Queries the nodes. Fails if none responds, or if none succeeds and one denies permission.
     pub(in crate::commands) fn query(context: &Context) -> Result<SnapshotInventory, CliError> {
-        let nodes = ClusterStatus::query_reachable(context)?;
-        let results = nodes.request_each(context, |client| client.snapshots());
+        let cluster = ClusterStatus::query_reachable(context)?;
+        let results = cluster.request_each(context, |client| client.snapshots());
         let responses = || results.iter().flatten();
         let mut errors = responses().filter_map(|response| response.as_ref().err());
         if !responses().any(Result::is_ok)
@@ -39,11 +39,11 @@ impl SnapshotInventory {
         {
             return Err(diagnose::to_cli_error(denied, context));
         }
-        let responses = nodes.nodes.iter().zip(results).map(|(node, response)| match response {
+        let responses = cluster.nodes.iter().zip(results).map(|(node, response)| match response {
             Some(response) => response.map_err(|error| short_reason(&error)),
             None => Err(node.down_reason().unwrap_or_default()),
         });
-        Ok(SnapshotInventory { responses: responses.collect(), nodes })
+        Ok(SnapshotInventory { responses: responses.collect(), cluster })
     }
 
     /// Returns each node with its snapshots, or with the reason why the query failed.
@@ -52,7 +52,7 @@ impl SnapshotInventory {
     ) -> impl Iterator<Item = (&QueriedNode, Result<&[RetainedSnapshot], &str>)> {
         let responses =
             self.responses.iter().map(|response| response.as_deref().map_err(String::as_str));
-        self.nodes.nodes.iter().zip(responses)
+        self.cluster.nodes.iter().zip(responses)
     }
 
     /// Returns each snapshot with the node that has it.
@@ -64,7 +64,7 @@ impl SnapshotInventory {
 
     /// Returns the snapshots taken at `index`, the leader's first.
     pub(super) fn at_index(&self, index: Index) -> Vec<(&QueriedNode, RetainedSnapshot)> {
-        let leader = self.nodes.leader().map(|leader| leader.node.id);
+        let leader = self.cluster.leader().map(|leader| leader.node.id);
         let mut snapshots: Vec<_> =
             self.snapshots().filter(|(_, snapshot)| snapshot.id.last.index == index).collect();
         snapshots.sort_by_key(|(node, _)| node.id() != leader);
@@ -76,7 +76,7 @@ impl SnapshotInventory {
         let holders =
             self.at_index(id.last.index).into_iter().filter(|(_, snapshot)| snapshot.id == id);
         let to_source = |node: &QueriedNode| DownloadSource {
-            id: node.raw_id(),
+            node_id: node.raw_id(),
             name: node.name(),
             endpoint: node.endpoint.clone(),
         };
@@ -84,7 +84,7 @@ impl SnapshotInventory {
     }
 
     pub(super) fn has_custom_machine(&self) -> bool {
-        self.nodes.nodes.iter().any(|node| node.status().is_some() && node.info.has_own_machine)
+        self.cluster.nodes.iter().any(|node| node.status().is_some() && node.info.has_own_machine)
     }
 
     /// Whether two snapshots count as the same state.
@@ -93,14 +93,14 @@ impl SnapshotInventory {
     /// compare state hashes at each snapshot's index: a node that differs from the majority
     /// quarantines its snapshots, and without a majority all nodes report a dispute.
     pub(super) fn is_same_state(&self, left: SnapshotId, right: SnapshotId) -> bool {
-        let mut reasons = self.nodes.live_statuses().flat_map(|status| &status.reasons);
+        let mut reasons = self.cluster.live_statuses().flat_map(|status| &status.reasons);
         let is_disputed = reasons.any(|reason| reason.code == "state_disputed");
         left == right || (left.last == right.last && self.has_custom_machine() && !is_disputed)
     }
 
     /// Returns whether all snapshots at the same index agree (`None` if no two share an index), and
     /// the indexes at which they differ.
-    pub(super) fn compare(&self) -> (Option<bool>, BTreeSet<Index>) {
+    pub(super) fn compare_snapshots(&self) -> (Option<bool>, BTreeSet<Index>) {
         let mut ids_by_index: BTreeMap<Index, Vec<SnapshotId>> = BTreeMap::new();
         for (_, snapshot) in self.snapshots() {
             ids_by_index.entry(snapshot.id.last.index).or_default().push(snapshot.id);
@@ -118,7 +118,7 @@ impl SnapshotInventory {
 
     /// Returns the current log time in nanoseconds, or 0 if no node reports it.
     pub(super) fn log_time(&self) -> u64 {
-        self.nodes.live_statuses().map(|status| status.log_time.0).max().unwrap_or(0)
+        self.cluster.live_statuses().map(|status| status.log_time.0).max().unwrap_or(0)
     }
 
     /// The log time that has passed since the snapshot's last entry.

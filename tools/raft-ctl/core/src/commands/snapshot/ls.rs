@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::log_time;
-use crate::output::{self, BAD, Output, Seconds, Table, VERSION, styled};
+use crate::output::{self, BAD, JSON_VERSION, Output, Seconds, Table, styled};
 
 /// How many digits of a hash are shown.
 const HASH_DIGITS: usize = 12;
@@ -46,12 +46,12 @@ struct RetainedSnapshotJson {
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let inventory = SnapshotInventory::query(context)?;
-    let (agree, mismatches) = inventory.compare();
+    let (agree, mismatched_indexes) = inventory.compare_snapshots();
     if out.is_json() {
-        let snapshot = |snapshot: &RetainedSnapshot| RetainedSnapshotJson {
+        let snapshot_json = |snapshot: &RetainedSnapshot| RetainedSnapshotJson {
             snapshot: SnapshotJson::new(snapshot.id, snapshot.log_time),
             age_seconds: Seconds(inventory.age(snapshot)),
-            differs: mismatches.contains(&snapshot.id.last.index),
+            differs: mismatched_indexes.contains(&snapshot.id.last.index),
         };
         let nodes = inventory.by_node().map(|(node, response)| NodeJson {
             id: node.raw_id(),
@@ -59,22 +59,22 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
             address: node.endpoint.address.to_string(),
             up: node.status().is_some(),
             error: response.err(),
-            snapshots: response.ok().map(|response| response.iter().map(snapshot).collect()),
+            snapshots: response.ok().map(|response| response.iter().map(snapshot_json).collect()),
         });
-        out.print_json(&ListJson { v: VERSION, agree, nodes: nodes.collect() })?;
+        out.print_json(&ListJson { v: JSON_VERSION, agree, nodes: nodes.collect() })?;
     } else {
-        print_text(&inventory, &mismatches, out)?;
+        print_text(&inventory, &mismatched_indexes, out)?;
         out.flush()?;
         if inventory.log_time() > 0 {
             log_time::report_current_skew(inventory.log_time());
         }
     }
-    Ok(if mismatches.is_empty() { Exit::Success } else { Exit::NegativeResult })
+    Ok(if mismatched_indexes.is_empty() { Exit::Success } else { Exit::NegativeResult })
 }
 
 fn print_text(
     inventory: &SnapshotInventory,
-    mismatches: &BTreeSet<Index>,
+    mismatched_indexes: &BTreeSet<Index>,
     out: &mut Output,
 ) -> Result<(), CliError> {
     let mut table = Table::new(&["NODE", ">INDEX", ">TERM", ">AGE", ">SIZE", "HASH", ""]);
@@ -82,7 +82,7 @@ fn print_text(
     // The nodes are already in order, and the sort is stable.
     snapshots.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.id.last.index));
     for (node, snapshot) in &snapshots {
-        let differs = mismatches.contains(&snapshot.id.last.index);
+        let differs = mismatched_indexes.contains(&snapshot.id.last.index);
         let cells = vec![
             node_cell(node),
             output::format_count(snapshot.id.last.index.0),
@@ -106,11 +106,11 @@ fn print_text(
         table.add_row(cells, style);
     }
     out.print_table(&table)?;
-    if inventory.has_custom_machine() && mismatches.is_empty() && !snapshots.is_empty() {
+    if inventory.has_custom_machine() && mismatched_indexes.is_empty() && !snapshots.is_empty() {
         let text = "this state machine's files may vary between nodes; `raft-ctl hash` compares the states";
         out.print_wrapped(text, 2)?;
     }
-    for index in mismatches {
+    for index in mismatched_indexes {
         let text = format!(
             "{} snapshots of entry {}: keep all data directories as they are; `raft-ctl hash` \
              compares the nodes' states",

@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, Blob, GOOD, Output, Seconds, VERSION, styled};
+use crate::output::{self, Blob, GOOD, JSON_VERSION, Output, Seconds, styled};
 use crate::progress::Progress;
 
 #[derive(Serialize)]
@@ -43,14 +43,14 @@ impl<'a> SaveJson<'a> {
         elapsed: Option<Duration>,
     ) -> Self {
         SaveJson {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
             dry_run: elapsed.is_none(),
             file: Blob(args.file.as_os_str().as_bytes()),
             snapshot: snapshot
                 .map(|snapshot| SnapshotJson::new(snapshot.id, snapshot.log_time))
                 .unwrap_or_default(),
-            nodes: sources.iter().map(|source| source.id).collect(),
+            nodes: sources.iter().map(|source| source.node_id).collect(),
             seconds: elapsed.map(Seconds),
         }
     }
@@ -103,9 +103,12 @@ fn select_snapshot(
     context: &Context,
 ) -> Result<(RetainedSnapshot, Vec<DownloadSource>), CliError> {
     let inventory = &SnapshotInventory::query(context)?;
-    let requested = triggered.map(|triggered| triggered.id.last.index).or(args.index.map(Index));
-    let newest = inventory.snapshots().map(|(_, snapshot)| snapshot.id.last.index).max();
-    let Some(index) = requested.or(newest) else { return Err(no_snapshot_error(inventory, None)) };
+    let requested_index =
+        triggered.map(|triggered| triggered.id.last.index).or(args.index.map(Index));
+    let newest_index = inventory.snapshots().map(|(_, snapshot)| snapshot.id.last.index).max();
+    let Some(index) = requested_index.or(newest_index) else {
+        return Err(no_snapshot_error(inventory, None));
+    };
     let candidates = inventory.at_index(index);
     let Some(&(_, snapshot)) = candidates.first() else {
         return Err(no_snapshot_error(inventory, Some(index)));

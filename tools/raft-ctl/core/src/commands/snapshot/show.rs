@@ -17,7 +17,7 @@ use crate::commands::{kv_format, scan};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::log_time;
-use crate::output::{self, BOLD, Blob, Output, VERSION, styled};
+use crate::output::{self, BOLD, Blob, JSON_VERSION, Output, styled};
 
 #[derive(Serialize)]
 struct ShowJson<'a> {
@@ -49,20 +49,20 @@ pub fn run(args: &SnapshotShowArgs, out: &mut Output) -> Result<Exit, CliError> 
         return list_keys(args, out);
     }
     let file = state::open_snapshot(&args.file)?;
-    let (header, (chunks, content_bytes)) = (file.header(), file.chunk_stats());
+    let (header, (chunk_count, content_bytes)) = (file.header(), file.chunk_stats());
     if !out.is_json() {
-        print_text(header, file.id(), (chunks, content_bytes), out)?;
+        print_text(header, file.id(), (chunk_count, content_bytes), out)?;
         out.flush()?;
         log_time::report_entry_skew(header.last.index.0, header.time.0);
         return Ok(Exit::Success);
     }
     out.print_json(&ShowJson {
-        v: VERSION,
+        v: JSON_VERSION,
         file: Blob(args.file.as_os_str().as_bytes()),
         cluster: header.cluster.to_string(),
         epoch: header.epoch.0,
         snapshot: SnapshotJson::new(file.id(), header.time),
-        chunks,
+        chunks: chunk_count,
         content_bytes,
         configuration_index: header.configuration.0.0,
         seats: members_json(header.configuration.1.members()),
@@ -92,7 +92,7 @@ fn list_keys(args: &SnapshotShowArgs, out: &mut Output) -> Result<Exit, CliError
 fn print_text(
     header: &SnapshotHeader,
     id: SnapshotId,
-    (chunks, content_bytes): (u64, u64),
+    (chunk_count, content_bytes): (u64, u64),
     out: &mut Output,
 ) -> Result<(), CliError> {
     out.print_line(styled(BOLD, format!("snapshot {}", format_id(id))))?;
@@ -112,7 +112,10 @@ fn print_text(
         out.print_wrapped(&format!("  restored from {description}"), 4)?;
     }
     let content = output::format_bytes(content_bytes);
-    out.print_line(format!("  content  {content} in {} chunks", output::format_count(chunks)))?;
+    out.print_line(format!(
+        "  content  {content} in {} chunks",
+        output::format_count(chunk_count)
+    ))?;
     let (configuration_index, configuration) = &header.configuration;
     out.print_line(format!(
         "  members  as of entry {}",

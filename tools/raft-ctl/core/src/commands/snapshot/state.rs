@@ -29,8 +29,10 @@ pub(in crate::commands) fn load_store(path: &Path) -> Result<Machine, CliError> 
     let mut loaded_bytes = 0;
     let mut last_error = None;
     let result = file.read(&mut |payload| {
-        last_error = match custom::split_name(payload) {
-            Ok((Some(machine), _)) if loaded_bytes == 0 => Some(custom_machine_error(machine)),
+        last_error = match custom::split_machine_name(payload) {
+            Ok((Some(machine_name), _)) if loaded_bytes == 0 => {
+                Some(custom_machine_error(machine_name))
+            }
             _ => loader.feed(payload).err().map(|error| load_error(path, &error)),
         };
         loaded_bytes += payload.len() as u64;
@@ -63,9 +65,12 @@ pub(in crate::commands) fn for_each_record(
     Ok(())
 }
 
-pub(in crate::commands) fn custom_machine_error(machine: &str) -> CliError {
-    CliError::usage(format!("this data belongs to {}", custom::describe_machine(Some(machine))))
-        .hint("raft-ctl can replay and list only the key-value store")
+pub(in crate::commands) fn custom_machine_error(machine_name: &str) -> CliError {
+    CliError::usage(format!(
+        "this data belongs to {}",
+        custom::describe_machine(Some(machine_name))
+    ))
+    .hint("raft-ctl can replay and list only the key-value store")
 }
 
 fn load_error(path: &Path, error: &LoadError) -> CliError {

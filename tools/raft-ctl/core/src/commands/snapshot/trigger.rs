@@ -14,7 +14,7 @@ use crate::diagnose;
 use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, GOOD, Output, Seconds, VERSION, styled};
+use crate::output::{self, GOOD, JSON_VERSION, Output, Seconds, styled};
 use crate::progress::Progress;
 
 /// How long to wait for the leader, unless `--timeout` is given: it may write many GiB while it
@@ -48,7 +48,7 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     let elapsed = started_at.elapsed();
     if out.is_json() {
         out.print_json(&TriggerJson {
-            v: VERSION,
+            v: JSON_VERSION,
             outcome: "ok",
             dry_run: false,
             snapshot: SnapshotJson::new(snapshot.id, snapshot.log_time),
@@ -79,7 +79,7 @@ pub(in crate::commands) fn take_snapshot_with_timeout(
     context: &Context,
 ) -> Result<RetainedSnapshot, CliError> {
     let _progress = Progress::spinner("taking a snapshot");
-    let options = Options { timeout, ..context.options() };
+    let options = Options { timeout, ..context.client_options() };
     let result = Client::from_setup(options.with_auth(&context.auth)).take_snapshot();
     result.map_err(|client_error| {
         let error = diagnose::to_cli_error(&client_error, context);
@@ -94,13 +94,18 @@ pub(in crate::commands) fn take_snapshot_with_timeout(
 }
 
 fn dry_run(context: &Context, out: &mut Output) -> Result<(), CliError> {
-    let leader = ClusterStatus::wait_for_leader(context)?.node.id.number();
+    let leader_id = ClusterStatus::wait_for_leader(context)?.node.id.number();
     dry_run::check_permission(IntendedAction::TakeSnapshot, context)?;
     if out.is_json() {
-        return out.print_json(&DryRunJson { v: VERSION, outcome: "ok", dry_run: true, leader });
+        return out.print_json(&DryRunJson {
+            v: JSON_VERSION,
+            outcome: "ok",
+            dry_run: true,
+            leader: leader_id,
+        });
     }
     out.print_line(format!(
-        "{} node {leader} for a snapshot on every node",
+        "{} node {leader_id} for a snapshot on every node",
         styled(GOOD, "would ask")
     ))
 }

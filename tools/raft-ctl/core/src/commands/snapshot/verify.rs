@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::display::{SnapshotJson, format_id};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, Blob, GOOD, Output, VERSION, styled};
+use crate::output::{self, BAD, Blob, GOOD, JSON_VERSION, Output, styled};
 use crate::progress::Progress;
 
 #[derive(Serialize)]
@@ -26,11 +26,11 @@ struct VerifyJson<'a> {
     keys: Option<u64>,
     sessions: Option<u64>,
     state_hash: Option<String>,
-    findings: Vec<FindingJson<'a>>,
+    findings: Vec<IssueJson<'a>>,
 }
 
 #[derive(Serialize)]
-struct FindingJson<'a> {
+struct IssueJson<'a> {
     kind: &'static str,
     file: Blob<'a>,
     offset: Option<u64>,
@@ -43,7 +43,7 @@ struct VerificationReport {
     header: Option<(SnapshotId, SnapshotHeader)>,
     machine: Option<Machine>,
     /// Each problem's file offset, if known, and its description.
-    findings: Vec<(Option<u64>, String)>,
+    issues: Vec<(Option<u64>, String)>,
 }
 
 pub fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> {
@@ -53,7 +53,7 @@ pub fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> 
     } else {
         print_text(&args.file, &report, out)?;
     }
-    Ok(if report.findings.is_empty() { Exit::Success } else { Exit::Corrupt })
+    Ok(if report.issues.is_empty() { Exit::Success } else { Exit::Corrupt })
 }
 
 /// Reads the whole file. Corruption goes into the report instead of being returned as an error.
@@ -66,7 +66,8 @@ fn verify_file(path: &Path) -> Result<VerificationReport, CliError> {
     let mut bytes_read = 0;
     let mut is_kv_store = true;
     let errors = SnapshotFile::find_errors(&RealDisk, path, &mut |payload| {
-        is_kv_store &= bytes_read > 0 || !matches!(custom::split_name(payload), Ok((Some(_), _)));
+        is_kv_store &=
+            bytes_read > 0 || !matches!(custom::split_machine_name(payload), Ok((Some(_), _)));
         bytes_read += payload.len() as u64;
         progress.set_position(bytes_read);
         if !is_kv_store {
@@ -81,23 +82,23 @@ fn verify_file(path: &Path) -> Result<VerificationReport, CliError> {
         })
     });
     drop(progress);
-    let findings = errors?.iter().map(offset_and_message).collect();
-    let mut report = VerificationReport { header, machine: None, findings };
+    let issues = errors?.iter().map(offset_and_message).collect();
+    let mut report = VerificationReport { header, machine: None, issues };
     if let Some(error) = load_error {
         classify_load_error(&error)?;
     }
     if let Some((_, header)) = &report.header
         && is_kv_store
-        && report.findings.is_empty()
+        && report.issues.is_empty()
     {
         match loader.finish() {
             Ok(machine) => {
                 report
-                    .findings
+                    .issues
                     .extend(find_header_mismatch(header, &machine).map(|message| (None, message)));
                 report.machine = Some(machine);
             }
-            Err(error) => report.findings.push((None, classify_load_error(&error)?)),
+            Err(error) => report.issues.push((None, classify_load_error(&error)?)),
         }
     }
     Ok(report)
@@ -140,15 +141,15 @@ fn report_json<'a>(path: &'a Path, report: &'a VerificationReport) -> VerifyJson
     let file = Blob(path.as_os_str().as_bytes());
     let header = report.header.as_ref();
     let machine = report.machine.as_ref();
-    let finding_json = |(offset, message): &(Option<u64>, String)| FindingJson {
+    let issue_json = |(offset, message): &(Option<u64>, String)| IssueJson {
         kind: "corrupt",
         file,
         offset: *offset,
         message: message.clone(),
     };
     VerifyJson {
-        v: VERSION,
-        verdict: if report.findings.is_empty() { "ok" } else { "corrupt" },
+        v: JSON_VERSION,
+        verdict: if report.issues.is_empty() { "ok" } else { "corrupt" },
         file,
         snapshot: header
             .map(|(id, header)| SnapshotJson::new(*id, header.time))
@@ -156,12 +157,12 @@ fn report_json<'a>(path: &'a Path, report: &'a VerificationReport) -> VerifyJson
         keys: machine.map(|machine| machine.key_count()),
         sessions: machine.map(|machine| machine.session_count()),
         state_hash: machine.map(|machine| format!("{:032x}", machine.state_hash())),
-        findings: report.findings.iter().map(finding_json).collect(),
+        findings: report.issues.iter().map(issue_json).collect(),
     }
 }
 
 fn print_text(path: &Path, report: &VerificationReport, out: &mut Output) -> Result<(), CliError> {
-    let is_intact = report.findings.is_empty();
+    let is_intact = report.issues.is_empty();
     if let Some((id, _)) = report.header {
         let verdict = if is_intact { styled(GOOD, "ok") } else { styled(BAD, "damaged") };
         out.print_line(format!(
@@ -170,7 +171,7 @@ fn print_text(path: &Path, report: &VerificationReport, out: &mut Output) -> Res
             output::format_bytes(id.bytes)
         ))?;
     }
-    for (offset, message) in &report.findings {
+    for (offset, message) in &report.issues {
         let offset = offset.map_or_else(String::new, |offset| format!("  offset {offset:#x}"));
         out.print_wrapped(
             &format!("{}  {}{offset}  {message}", styled(BAD, "BAD"), path.display()),

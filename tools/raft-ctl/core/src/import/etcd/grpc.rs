@@ -21,10 +21,10 @@ const PREFIX_BYTES: usize = 5;
 const NOT_COMPRESSED: u8 = 0;
 
 // Values of the header `grpc-status`.
-const OK: &[u8] = b"0";
-const DEADLINE_EXCEEDED: &[u8] = b"4";
-const UNAVAILABLE: &[u8] = b"14";
-const UNAUTHENTICATED: &[u8] = b"16";
+const STATUS_OK: &[u8] = b"0";
+const STATUS_DEADLINE_EXCEEDED: &[u8] = b"4";
+const STATUS_UNAVAILABLE: &[u8] = b"14";
+const STATUS_UNAUTHENTICATED: &[u8] = b"16";
 
 /// Why a call has failed.
 #[derive(Debug)]
@@ -161,11 +161,11 @@ fn check_status(headers: &HeaderMap) -> Result<(), RpcError> {
     let encoded_message = header("grpc-message").unwrap_or_default();
     let message = percent_decode(encoded_message).decode_utf8_lossy().into_owned();
     match header("grpc-status") {
-        None | Some(OK) => Ok(()),
-        Some(DEADLINE_EXCEEDED | UNAVAILABLE) => Err(RpcError::Transient(message)),
+        None | Some(STATUS_OK) => Ok(()),
+        Some(STATUS_DEADLINE_EXCEEDED | STATUS_UNAVAILABLE) => Err(RpcError::Transient(message)),
         // The token has expired, or predates a change to etcd's users. Authenticating again fixes
         // that.
-        Some(UNAUTHENTICATED) => Err(RpcError::Transient(message)),
+        Some(STATUS_UNAUTHENTICATED) => Err(RpcError::Transient(message)),
         Some(_) if message.contains("revision of auth store is old") => {
             Err(RpcError::Transient(message))
         }

@@ -67,7 +67,7 @@ pub(super) struct LeaseMirror {
     /// The state of each lease when etcd was first queried. A sweep removes expired leases.
     by_id: BTreeMap<i64, LeaseState>,
     /// The next sweep starts after this id, or from the beginning if it is `None`.
-    last_swept: Option<i64>,
+    last_swept_id: Option<i64>,
 }
 
 /// The TTL that a lease gets when it is released.
@@ -138,11 +138,11 @@ impl LeaseMirror {
         etcd: &mut EtcdClient,
         context: &Context,
     ) -> Result<(), CliError> {
-        let start = self.last_swept.map_or(Bound::Unbounded, Bound::Excluded);
+        let start = self.last_swept_id.map_or(Bound::Unbounded, Bound::Excluded);
         let unswept = self.by_id.range((start, Bound::Unbounded)).map(|(id, _lease)| *id);
         let ids: Vec<i64> = unswept.take(LEASES_PER_SWEEP).collect();
         let has_reached_end = ids.len() < LEASES_PER_SWEEP;
-        self.last_swept = if has_reached_end { None } else { ids.last().copied() };
+        self.last_swept_id = if has_reached_end { None } else { ids.last().copied() };
 
         let mut revocations = Vec::new();
         for &id in &ids {
@@ -218,10 +218,10 @@ fn apply_updates(updates: &[(i64, LeaseUpdate)], context: &Context) -> Result<()
 fn apply_chunk(updates: &[(i64, LeaseUpdate)], context: &Context) -> Result<(), ClientError> {
     let mut client = Client::from_setup(context.client_setup());
     for &(id, update) in updates {
-        let session = lease_session_name(id);
-        match apply_update(update, &session, &mut client) {
+        let session_name = lease_session_name(id);
+        match apply_update(update, &session_name, &mut client) {
             // The leader may have changed. Updates are idempotent, so a retry is safe.
-            Err(ClientError::Unknown(_)) => apply_update(update, &session, &mut client)?,
+            Err(ClientError::Unknown(_)) => apply_update(update, &session_name, &mut client)?,
             result => result?,
         }
     }
@@ -230,20 +230,20 @@ fn apply_chunk(updates: &[(i64, LeaseUpdate)], context: &Context) -> Result<(), 
 
 fn apply_update(
     update: LeaseUpdate,
-    session: &[u8],
+    session_name: &[u8],
     client: &mut Client,
 ) -> Result<(), ClientError> {
     match update {
         LeaseUpdate::Extend(ttl) => {
-            client.ensure_session(session, Some(ttl.max(MIN_SESSION_TIMEOUT)))?;
+            client.ensure_session(session_name, Some(ttl.max(MIN_SESSION_TIMEOUT)))?;
         }
         LeaseUpdate::Shorten(ttl) => {
             // The cluster shortens the timeout of a lease only if the old one is removed first.
-            client.ensure_session(session, None)?;
-            client.ensure_session(session, Some(ttl.max(MIN_SESSION_TIMEOUT)))?;
+            client.ensure_session(session_name, None)?;
+            client.ensure_session(session_name, Some(ttl.max(MIN_SESSION_TIMEOUT)))?;
         }
         LeaseUpdate::Revoke => {
-            client.end_session(session)?;
+            client.end_session(session_name)?;
         }
     }
     Ok(())

@@ -49,7 +49,7 @@ pub(super) struct EtcdSource {
     /// changes.
     revision: i64,
     /// How many connections write to the cluster.
-    connections: u16,
+    connection_count: u16,
     /// Whether the import has `--follow`.
     is_following: bool,
 }
@@ -74,7 +74,7 @@ impl EtcdSource {
             leases: LeaseMirror::default(),
             snapshot: None,
             revision: LATEST_REVISION,
-            connections: args.clients,
+            connection_count: args.clients,
             is_following: args.follow,
         })
     }
@@ -91,8 +91,8 @@ impl EtcdSource {
             let response = self.client.with_retries(|client| client.call(RANGE_METHOD, &request));
             let page: RangeResponse = match response {
                 Ok(page) => page,
-                Err(RpcError::TooLarge) if paginator.can_shrink() => {
-                    paginator.shrink();
+                Err(RpcError::TooLarge) if paginator.can_shrink_limit() => {
+                    paginator.shrink_limit();
                     continue;
                 }
                 Err(error) => return Err(self.client.to_cli_error(error)),
@@ -106,7 +106,7 @@ impl EtcdSource {
             keys_read += page.kvs.len() as u64;
             // Only the first request spans all keys, so only its count is the total.
             let total = *total_keys.get_or_insert(page.count.cast_unsigned());
-            sink(SourceItem::Progress { done: keys_read, total })?;
+            sink(SourceItem::Progress { position: keys_read, total })?;
             self.emit_records(page, sink)?;
         }
         Ok(file)

@@ -81,12 +81,12 @@ impl RangePaginator {
         })
     }
 
-    pub(super) fn can_shrink(&self) -> bool {
+    pub(super) fn can_shrink_limit(&self) -> bool {
         self.limit > 1
     }
 
     /// Lowers the limit for the next request.
-    pub(super) fn shrink(&mut self) {
+    pub(super) fn shrink_limit(&mut self) {
         self.limit = (self.limit / SHRINK_FACTOR).max(1);
     }
 
@@ -108,13 +108,13 @@ impl RangePaginator {
                 self.next_key = Some([&last.key[..], b"\0"].concat());
                 self.adapt_limit(&page.kvs);
             }
-            _ => self.leave_scope(&requested_key[..self.scope_len]),
+            _ => self.widen_scope(&requested_key[..self.scope_len]),
         }
     }
 
     /// Continues with a wider scope after an exhausted one. If no key with the imported prefix can
     /// follow, `next_key` stays `None`.
-    fn leave_scope(&mut self, scope: &[u8]) {
+    fn widen_scope(&mut self, scope: &[u8]) {
         let range = KeyRange::prefix(scope);
         let Some(end) = range.end() else { return };
         // The end of "/pods/a" is "/pods/b", so the two share all but the last byte.

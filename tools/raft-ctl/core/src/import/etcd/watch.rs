@@ -45,9 +45,9 @@ struct EtcdWatcher<'a> {
     /// `None` until the watch is opened, and after it has failed.
     stream: Option<GrpcStream>,
     /// etcd's last message, if that was a progress report.
-    progress: Option<ProgressReport>,
+    progress_report: Option<ProgressReport>,
     /// How many events were applied.
-    changes: u64,
+    change_count: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -70,10 +70,17 @@ pub(super) fn follow(
     context: &Context,
     observer: &mut dyn FollowObserver,
 ) -> Result<(), CliError> {
-    let writer = RecordWriter::start(context, etcd.connections)?;
+    let writer = RecordWriter::start(context, etcd.connection_count)?;
     let probe = ClusterProbe::new(context);
-    let mut watcher =
-        EtcdWatcher { etcd, context, writer, probe, stream: None, progress: None, changes: 0 };
+    let mut watcher = EtcdWatcher {
+        etcd,
+        context,
+        writer,
+        probe,
+        stream: None,
+        progress_report: None,
+        change_count: 0,
+    };
     let follow_result = watcher.run(observer);
     // Even after a failure, write all changes that preceded it.
     let finish_result = watcher.writer.finish();
@@ -91,12 +98,12 @@ impl EtcdWatcher<'_> {
             // Read the flag before querying etcd, so that the revision covers all writes before the
             // stop.
             let is_stopped = observer.is_stopped();
-            let latest = self.query_latest_revision()?;
+            let latest_revision = self.query_latest_revision()?;
             if is_stopped && final_revision.is_none() {
-                final_revision = Some(latest);
+                final_revision = Some(latest_revision);
             }
-            let changes_before = self.changes;
-            match self.run_round(latest) {
+            let changes_before = self.change_count;
+            match self.run_round(latest_revision) {
                 Ok(()) => last_success = Instant::now(),
                 Err(RoundError::Etcd(RpcError::Transient(_)))
                     if last_success.elapsed() < self.etcd.client.timeout =>
@@ -109,40 +116,43 @@ impl EtcdWatcher<'_> {
                 Err(RoundError::Apply(error)) => return Err(error),
             }
             self.writer.flush()?;
-            observer.report_lag(self.lag(latest, changes_before));
+            observer.report_lag(self.lag(latest_revision, changes_before));
             self.etcd.leases.sweep(&mut self.etcd.client, self.context)?;
         }
         Ok(())
     }
 
-    /// Returns the lag after a round. `latest` and `changes_before` are etcd's revision and the
+    /// Returns the lag after a round. `latest_revision` and `changes_before` are etcd's revision and the
     /// change count at the start of the round.
-    fn lag(&self, latest: i64, changes_before: u64) -> ReplicationLag {
+    fn lag(&self, latest_revision: i64, changes_before: u64) -> ReplicationLag {
         // If etcd has only reported progress, its later revisions concern other keys, and don't
         // count as lag.
-        let is_idle = self.changes == changes_before && self.progress.is_some();
-        let missing_revisions = latest.saturating_sub(self.etcd.revision).max(0);
+        let is_idle = self.change_count == changes_before && self.progress_report.is_some();
+        let missing_revisions = latest_revision.saturating_sub(self.etcd.revision).max(0);
         let behind = if is_idle { 0 } else { missing_revisions.cast_unsigned() };
-        ReplicationLag { behind, unit: "revisions", changes: self.changes }
+        ReplicationLag { behind, unit: "revisions", change_count: self.change_count }
     }
 
     fn query_latest_revision(&mut self) -> Result<i64, CliError> {
         let EtcdSource { client, prefix, .. } = &mut *self.etcd;
-        let latest = client.with_retries(|client| fetch_latest_revision(client, prefix));
-        latest.map_err(|error| client.to_cli_error(error))
+        let latest_revision = client.with_retries(|client| fetch_latest_revision(client, prefix));
+        latest_revision.map_err(|error| client.to_cli_error(error))
     }
 
     fn disconnect(&mut self) {
         self.stream = None;
-        self.progress = None;
+        self.progress_report = None;
         self.etcd.client.disconnect();
     }
 
     /// Applies the events that arrive during [`ROUND_DURATION`].
-    fn run_round(&mut self, latest: i64) -> Result<(), RoundError> {
+    fn run_round(&mut self, latest_revision: i64) -> Result<(), RoundError> {
         let deadline = Instant::now() + ROUND_DURATION;
-        let send_result =
-            if self.stream.is_none() { self.open_stream() } else { self.request_progress(latest) };
+        let send_result = if self.stream.is_none() {
+            self.open_stream()
+        } else {
+            self.request_progress(latest_revision)
+        };
         send_result.map_err(RoundError::Etcd)?;
         while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
             match self.receive(remaining).map_err(RoundError::Etcd)? {
@@ -170,10 +180,11 @@ impl EtcdWatcher<'_> {
     }
 
     /// Requests a progress report if etcd has revisions that the watch hasn't delivered.
-    fn request_progress(&mut self, latest: i64) -> Result<(), RpcError> {
-        let is_behind = self.etcd.revision < latest;
+    fn request_progress(&mut self, latest_revision: i64) -> Result<(), RpcError> {
+        let is_behind = self.etcd.revision < latest_revision;
         // A new report would start the settling time again.
-        let is_settling = self.progress.is_some_and(|report| report.revision > self.etcd.revision);
+        let is_settling =
+            self.progress_report.is_some_and(|report| report.revision > self.etcd.revision);
         match &mut self.stream {
             Some(stream) if is_behind && !is_settling => stream
                 .send(&WatchRequest { progress_request: Some(Empty {}), ..Default::default() }),
@@ -183,7 +194,7 @@ impl EtcdWatcher<'_> {
 
     /// Advances the revision to that of the last progress report, if that has settled.
     fn accept_settled_progress(&mut self) {
-        if let Some(report) = self.progress
+        if let Some(report) = self.progress_report
             && report.received_at.elapsed() >= SETTLING_TIME
         {
             self.etcd.revision = self.etcd.revision.max(report.revision);
@@ -210,7 +221,7 @@ impl EtcdWatcher<'_> {
         // The response that confirms a new watch has no events either, but says nothing about
         // progress.
         let is_progress_report = events.is_empty() && !created;
-        self.progress = match header {
+        self.progress_report = match header {
             Some(header) if is_progress_report => {
                 Some(ProgressReport { revision: header.revision, received_at: Instant::now() })
             }
@@ -249,7 +260,7 @@ impl EtcdWatcher<'_> {
 
     /// Queues a change. Fails if the cluster can't store its key or value.
     fn write_record(&mut self, record: ImportRecord) -> Result<(), CliError> {
-        self.changes += 1;
+        self.change_count += 1;
         let Some(reason) = self.probe.rejection_reason(&record, Permission::ReadWrite)? else {
             return self.writer.write(record);
         };

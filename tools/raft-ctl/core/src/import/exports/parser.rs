@@ -53,7 +53,7 @@ impl ExportEntry {
     }
 
     /// Whether the key is in a non-default Consul Enterprise namespace.
-    pub(super) fn is_in_namespace(&self) -> bool {
+    pub(super) fn has_custom_namespace(&self) -> bool {
         !matches!(self.namespace.as_deref(), None | Some("" | "default"))
     }
 }
@@ -110,13 +110,13 @@ pub(crate) fn is_export(input: impl BufRead) -> bool {
         if detected.is_some() { Err(STOP_PARSING) } else { Ok(()) }
     };
     let position = ParsePosition::default();
-    let parsed = open_json(input, &position).and_then(|mut json| {
+    let parse_result = open_json(input, &position).and_then(|mut json| {
         ExportVisitor { position: &position, callback: &mut callback }.deserialize(&mut json)
     });
     if let Some(detected) = detected {
         return detected;
     }
-    match parsed {
+    match parse_result {
         // An export without keys is an empty list, or only a header.
         Ok(RootKind::List) => true,
         Ok(RootKind::Object) => has_header,
@@ -158,33 +158,33 @@ fn open_json<R: BufRead>(
     input: R,
     position: &ParsePosition,
 ) -> serde_json::Result<JsonReader<impl Read>> {
-    let mut text = BoundedReader { text: Utf8Reader::new(input), position };
+    let mut bounded_reader = BoundedReader { inner: Utf8Reader::new(input), position };
     let mut prefix = Vec::new();
-    let mut first_bytes = text.by_ref().take(BYTE_ORDER_MARK.len() as u64);
+    let mut first_bytes = bounded_reader.by_ref().take(BYTE_ORDER_MARK.len() as u64);
     first_bytes.read_to_end(&mut prefix).map_err(serde_json::Error::io)?;
     if prefix == BYTE_ORDER_MARK.as_bytes() {
         prefix.clear();
     }
-    let reader = BufReader::new(Cursor::new(prefix).chain(text));
+    let reader = BufReader::new(Cursor::new(prefix).chain(bounded_reader));
     Ok(serde_json::Deserializer::from_reader(reader))
 }
 
 /// A reader that fails if an entry is too long. serde would buffer a string of any length.
 struct BoundedReader<'a, R> {
-    text: Utf8Reader<R>,
+    inner: Utf8Reader<R>,
     position: &'a ParsePosition,
 }
 
 impl<R: BufRead> Read for BoundedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let bytes_read = self.text.bytes_read();
+        let bytes_read = self.inner.bytes_read();
         self.position.bytes_read.set(bytes_read);
         let entry_bytes = bytes_read - self.position.last_entry_end.get();
         if entry_bytes > MAX_LINE_BYTES as u64 {
             let message = format!("a key takes more than {MAX_LINE_BYTES} bytes");
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
-        self.text.read(buffer)
+        self.inner.read(buffer)
     }
 }
 
@@ -238,9 +238,9 @@ impl<'de> Visitor<'de> for ExportVisitor<'_, '_> {
             match field.as_str() {
                 "kvs" => {
                     is_from_etcd = true;
-                    let list =
+                    let list_visitor =
                         ExportVisitor { position: self.position, callback: &mut *self.callback };
-                    object.next_value_seed(list)?;
+                    object.next_value_seed(list_visitor)?;
                 }
                 "header" => {
                     is_from_etcd = true;

@@ -32,11 +32,11 @@ fn random_export(rng: &mut StdRng) -> (Vec<u8>, Vec<SourceItem>) {
     for _ in 0..rng.random_range(0..5) {
         let key: String = (0..rng.random_range(1..9)).map(|_| rng.random::<char>()).collect();
         let value: Vec<u8> = (0..rng.random_range(1..40)).map(|_| rng.random()).collect();
-        let encoded = STANDARD.encode(&value);
+        let base64_value = STANDARD.encode(&value);
         entries.push(if is_etcd {
-            json!({ "key": STANDARD.encode(&key), "mod_revision": 2, "value": encoded })
+            json!({ "key": STANDARD.encode(&key), "mod_revision": 2, "value": base64_value })
         } else {
-            json!({ "key": key, "flags": 0, "value": encoded })
+            json!({ "key": key, "flags": 0, "value": base64_value })
         });
         let key = key.into_bytes();
         let value = RecordValue::String(value);

@@ -46,8 +46,9 @@ impl RedisServer {
         socket.set_write_timeout(Some(self.timeout))?;
         let transport: Box<dyn Transport> = match self.remote.tls.clone() {
             None => Box::new(socket.try_clone()?),
-            Some((config, name)) => {
-                let session = ClientConnection::new(config, name).map_err(io::Error::other)?;
+            Some((config, server_name)) => {
+                let session =
+                    ClientConnection::new(config, server_name).map_err(io::Error::other)?;
                 Box::new(StreamOwned::new(session, socket.try_clone()?))
             }
         };
@@ -75,7 +76,7 @@ impl RedisServer {
     }
 
     /// Converts a connection error into a user-facing error.
-    pub(super) fn explain_error(&self, error: &io::Error) -> CliError {
+    pub(super) fn to_cli_error(&self, error: &io::Error) -> CliError {
         let cause = match error.kind() {
             // This is how a blocking socket reports its timeout.
             ErrorKind::WouldBlock => "it doesn't respond".to_owned(),

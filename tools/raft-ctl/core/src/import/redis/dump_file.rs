@@ -99,7 +99,10 @@ impl DumpFile {
             }
             if self.reader.position() >= reported_position + PROGRESS_STEP_BYTES {
                 reported_position = self.reader.position();
-                sink(SourceItem::Progress { done: reported_position, total: self.reader.size() })?;
+                sink(SourceItem::Progress {
+                    position: reported_position,
+                    total: self.reader.size(),
+                })?;
             }
         }
     }
@@ -161,15 +164,15 @@ impl DumpFile {
     ) -> Result<ValueOutcome, CliError> {
         // A collection that an earlier pass found to be unsupported is parsed again, but its parts
         // are discarded.
-        let start = self.reader.position();
+        let value_offset = self.reader.position();
         let discard = &mut |_item| Ok(());
-        let is_known_unsupported = self.unsupported_collections.contains(&start);
+        let is_known_unsupported = self.unsupported_collections.contains(&value_offset);
         let sink: &mut ItemSink<'_> = if is_known_unsupported { discard } else { sink };
 
-        let mut parts = PartBuilder::new(target);
+        let mut builder = PartBuilder::new(target);
         let value =
-            self.reader.read_value(key, &mut |kind, element| parts.push(kind, element, sink))?;
-        let unsupported_reason = match (value, parts.first_error) {
+            self.reader.read_value(key, &mut |kind, element| builder.push(kind, element, sink))?;
+        let unsupported_reason = match (value, builder.first_error) {
             (rdb::RdbValue::Unsupported(reason), _) => reason,
             (_, Some(reason)) => reason.to_owned(),
             (rdb::RdbValue::String(string), None) => {
@@ -177,13 +180,13 @@ impl DumpFile {
                 return Ok(ValueOutcome::Accepted);
             }
             (rdb::RdbValue::Collection, None) => {
-                parts.finish(sink)?;
+                builder.finish(sink)?;
                 return Ok(ValueOutcome::Accepted);
             }
         };
-        let has_emitted_parts = parts.part.offset > 0;
+        let has_emitted_parts = builder.part.offset > 0;
         if has_emitted_parts {
-            self.unsupported_collections.insert(start);
+            self.unsupported_collections.insert(value_offset);
         }
         Ok(ValueOutcome::Unsupported(unsupported_reason))
     }
@@ -203,8 +206,8 @@ impl TargetKey {
     fn new(key: &RdbKey, expiry: RecordExpiry) -> Result<TargetKey, String> {
         let number = key.database.cast_signed();
         let database = Database::new(number).map_err(|_| no_such_database_message(number))?;
-        let prefixed = database.store_key(&key.name).map_err(|error| error.to_string())?;
-        Ok(TargetKey { database, key: prefixed.to_vec(), expiry })
+        let prefixed_key = database.store_key(&key.name).map_err(|error| error.to_string())?;
+        Ok(TargetKey { database, key: prefixed_key.to_vec(), expiry })
     }
 
     fn make_record(&self, value: RecordValue) -> SourceItem {
@@ -247,9 +250,9 @@ impl PartBuilder<'_> {
         }
         let element_bytes: usize =
             element.iter().map(|string| STRING_OVERHEAD_BYTES + string.len()).sum();
-        let count = self.part.elements.len();
-        let would_overflow = count > 0 && self.part_bytes + element_bytes > MAX_PART_BYTES;
-        if count == MAX_PART_ELEMENTS || would_overflow {
+        let element_count = self.part.elements.len();
+        let would_overflow = element_count > 0 && self.part_bytes + element_bytes > MAX_PART_BYTES;
+        if element_count == MAX_PART_ELEMENTS || would_overflow {
             self.emit_part(sink)?;
         }
         if self.first_error.is_none() {

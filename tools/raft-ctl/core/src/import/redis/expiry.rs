@@ -37,7 +37,7 @@ const MAX_POSTPONED_TTL_MS: i64 = MAX_TIME_TO_LIVE.as_millis() as i64 - POSTPONE
 const KEYS_PER_PAGE: u32 = 10_000;
 
 /// The number of connections that send a page's corrections in parallel.
-const CONNECTIONS: usize = 4;
+const CONNECTION_COUNT: usize = 4;
 
 /// Returns the expiry time to store in place of the original one. Both are Unix times in
 /// milliseconds.
@@ -50,20 +50,20 @@ pub(super) fn restore_expiries(
     databases: DatabaseFilter,
     context: &Context,
 ) -> Result<(), CliError> {
-    let mut runners: [_; CONNECTIONS] = std::array::from_fn(|_| BatchRunner::new(context));
+    let mut runners: [_; CONNECTION_COUNT] = std::array::from_fn(|_| BatchRunner::new(context));
     let mut progress = Progress::counter("times to live started");
-    let mut restored_keys = 0;
+    let mut restored_count = 0;
     let mut client = context.client();
     for database in databases.iter() {
-        let mut pages = PageCursor::new(database);
+        let mut cursor = PageCursor::new(database);
         let mut corrections = Vec::new();
-        while pages.has_more() || !corrections.is_empty() {
-            restored_keys += corrections.len() as u64;
+        while cursor.has_more() || !corrections.is_empty() {
+            restored_count += corrections.len() as u64;
             // The operator's clients are stopped until this is done. To save time, the next page is
             // read while the previous one is corrected.
-            let read_next_page = || pages.next_corrections(&mut client, context);
+            let read_next_page = || cursor.next_corrections(&mut client, context);
             corrections = execute_concurrently(&corrections, &mut runners, read_next_page)?;
-            progress.set_position(restored_keys);
+            progress.set_position(restored_count);
         }
     }
     runners.into_iter().try_for_each(BatchRunner::close)
@@ -122,12 +122,12 @@ impl PageCursor {
     ) -> Result<Vec<Call>, CliError> {
         let Some(first_key) = self.next_key.take() else { return Ok(Vec::new()) };
         let range = key_range(self.database);
-        let remaining = RangeQuery::new(&first_key, range.end().unwrap_or_default());
-        let query = RangeQuery { limit: KEYS_PER_PAGE, keys_only: true, ..remaining };
+        let remaining_range = RangeQuery::new(&first_key, range.end().unwrap_or_default());
+        let query = RangeQuery { limit: KEYS_PER_PAGE, keys_only: true, ..remaining_range };
         let inspection = Inspection { ranges: vec![query], sessions: Vec::new() };
         let mut response =
             client.inspect(&inspection).map_err(|error| diagnose::to_cli_error(&error, context))?;
-        let wall_ms = now_ms();
+        let wall_clock_ms = now_ms();
         let page = response.answer.ranges.pop().unwrap_or_default();
         if page.has_more {
             self.next_key = page.keys.last().map(|last| successor(&last.key));
@@ -136,7 +136,7 @@ impl PageCursor {
         for key in &page.keys {
             if let Some(ttl_ms) = original_ttl_ms(key, response.log_time) {
                 let name = Bytes::copy_from_slice(self.database.strip_prefix(&key.key));
-                let expires_at_ms = (wall_ms + ttl_ms).to_string();
+                let expires_at_ms = (wall_clock_ms + ttl_ms).to_string();
                 let command = vec!["PEXPIREAT".into(), name, expires_at_ms.into()];
                 corrections.push(Call::single(self.database, command));
             }

@@ -54,13 +54,13 @@ pub(super) struct ReplicationFeed {
 
 /// State shared between the reader and the receiver thread.
 struct SharedState {
-    buffer: Mutex<StreamBuffer>,
+    state: Mutex<FeedState>,
     /// Notified when data arrives, and when the receiver thread exits.
     changed: Condvar,
 }
 
 /// The received part of the stream, and the status of the receiver thread.
-struct StreamBuffer {
+struct FeedState {
     /// The end of the received data.
     received: ReplicationPosition,
     /// The offset up to which the cluster has applied the stream.
@@ -91,14 +91,14 @@ impl ReplicationFeed {
         start: ReplicationPosition,
     ) -> ReplicationFeed {
         let offset = start.offset;
-        let buffer = StreamBuffer {
+        let state = FeedState {
             received: start,
             applied_offset: offset,
             segments: VecDeque::new(),
             error: None,
             is_reader_dropped: false,
         };
-        let shared = Arc::new(SharedState { buffer: Mutex::new(buffer), changed: Condvar::new() });
+        let shared = Arc::new(SharedState { state: Mutex::new(state), changed: Condvar::new() });
         let receiver = Arc::clone(&shared);
         thread::spawn(move || {
             let result = receiver.run_receiver(&server, connection);
@@ -126,7 +126,7 @@ impl ReplicationFeed {
     /// Waits until the feed [is readable](ReplicationFeed::is_readable), at most for `timeout`.
     pub(super) fn wait_readable(&self, timeout: Duration) {
         let state = self.shared.lock();
-        let is_idle = |state: &mut StreamBuffer| !state.is_readable_at(self.offset);
+        let is_idle = |state: &mut FeedState| !state.is_readable_at(self.offset);
         let _guard = self.shared.changed.wait_timeout_while(state, timeout, is_idle);
     }
 }
@@ -165,8 +165,8 @@ impl Drop for ReplicationFeed {
 }
 
 impl SharedState {
-    fn lock(&self) -> MutexGuard<'_, StreamBuffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, FeedState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The main loop of the receiver thread. Returns `Ok` when the [`ReplicationFeed`] is dropped.
@@ -194,25 +194,25 @@ impl SharedState {
     fn receive_from(&self, connection: &mut RedisConnection) -> io::Result<()> {
         // A read must time out when the next acknowledgement is due.
         connection.socket.set_read_timeout(Some(ACK_INTERVAL))?;
-        let mut last_arrival = Instant::now();
-        let mut next_ack = Instant::now();
+        let mut last_received_at = Instant::now();
+        let mut next_ack_at = Instant::now();
         while !self.lock().is_reader_dropped {
-            if next_ack <= Instant::now() {
+            if next_ack_at <= Instant::now() {
                 let applied_offset = self.lock().applied_offset.to_string();
                 connection.send(&["REPLCONF", "ACK", &applied_offset])?;
-                next_ack = Instant::now() + ACK_INTERVAL;
+                next_ack_at = Instant::now() + ACK_INTERVAL;
             }
             match connection.reader.fill_buf() {
                 Ok([]) => return Err(connection_closed()),
                 Ok(bytes) => {
                     self.lock().append(bytes).map_err(temp_file_error)?;
                     self.changed.notify_all();
-                    let count = bytes.len();
-                    connection.reader.consume(count);
-                    last_arrival = Instant::now();
+                    let len = bytes.len();
+                    connection.reader.consume(len);
+                    last_received_at = Instant::now();
                 }
                 Err(error) if is_transient(&error) => {
-                    if last_arrival.elapsed() > IDLE_TIMEOUT {
+                    if last_received_at.elapsed() > IDLE_TIMEOUT {
                         return Err(ErrorKind::TimedOut.into());
                     }
                 }
@@ -228,12 +228,12 @@ impl SharedState {
         let position = self.lock().received.clone();
         loop {
             let attempt = server.connect().and_then(|mut connection| {
-                let stream_id = replication::resume_at(&mut connection, &position)?;
-                Ok((connection, stream_id))
+                let replication_id = replication::resume_at(&mut connection, &position)?;
+                Ok((connection, replication_id))
             });
             match attempt {
-                Ok((connection, Some(stream_id))) => {
-                    self.lock().received.id = stream_id;
+                Ok((connection, Some(replication_id))) => {
+                    self.lock().received.id = replication_id;
                     return Ok(connection);
                 }
                 // Redis is reachable, but can't resume at that position.
@@ -254,7 +254,7 @@ fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
-impl StreamBuffer {
+impl FeedState {
     /// Whether a reader at `offset` would get data or an error.
     fn is_readable_at(&self, offset: u64) -> bool {
         self.received.offset != offset || self.error.is_some()

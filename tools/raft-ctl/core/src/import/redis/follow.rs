@@ -52,9 +52,9 @@ impl<'a> RedisReplica<'a> {
         }
     }
 
-    /// Runs until `follower` is stopped and the cluster has applied every write that Redis had at
+    /// Runs until `observer` is stopped and the cluster has applied every write that Redis had at
     /// that moment.
-    pub(super) fn run(mut self, follower: &mut dyn FollowObserver) -> Result<(), CliError> {
+    pub(super) fn run(mut self, observer: &mut dyn FollowObserver) -> Result<(), CliError> {
         // Redis' offset when the operator stopped the import.
         let mut final_offset = None;
         // Warn only once for consecutive failures to reach Redis.
@@ -62,35 +62,35 @@ impl<'a> RedisReplica<'a> {
         while final_offset.is_none_or(|end_offset| self.offset() < end_offset) {
             // Check this before querying Redis, so that the offset covers all writes made before
             // the stop.
-            let was_just_stopped = final_offset.is_none() && follower.is_stopped();
+            let was_just_stopped = final_offset.is_none() && observer.is_stopped();
             match self.query_redis_offset() {
                 Ok(redis_offset) => {
                     has_warned = false;
                     if was_just_stopped {
                         final_offset = Some(redis_offset);
                     }
-                    self.report_lag(final_offset.unwrap_or(redis_offset), follower);
+                    self.report_lag(final_offset.unwrap_or(redis_offset), observer);
                 }
                 // Without the final offset, it is unknown whether the cluster has every write.
                 Err(error) if was_just_stopped => {
                     self.apply_all_received()?;
-                    return Err(self.server.explain_error(&error).detail(
+                    return Err(self.server.to_cli_error(&error).detail(
                         "all that has arrived from it is applied, but it may have had later writes",
                     ));
                 }
                 Err(error) => {
                     if !has_warned {
-                        log::warn!("{}", self.server.explain_error(&error).message());
+                        log::warn!("{}", self.server.to_cli_error(&error).message());
                         has_warned = true;
                     }
                     // Report an unknown lag as at least one byte, so that the cutover isn't
                     // declared safe.
-                    self.report_lag(self.feed().received_position().offset + 1, follower);
+                    self.report_lag(self.feed().received_position().offset + 1, observer);
                 }
             }
             self.apply_until_next_report(final_offset.unwrap_or(u64::MAX))?;
         }
-        self.report_lag(self.offset(), follower);
+        self.report_lag(self.offset(), observer);
         self.runner.close()
     }
 
@@ -103,12 +103,12 @@ impl<'a> RedisReplica<'a> {
         self.feed().offset - self.stream.buffer().len() as u64
     }
 
-    fn report_lag(&self, redis_offset: u64, follower: &mut dyn FollowObserver) {
+    fn report_lag(&self, redis_offset: u64, observer: &mut dyn FollowObserver) {
         let behind = redis_offset.saturating_sub(self.offset());
-        follower.report_lag(ReplicationLag {
+        observer.report_lag(ReplicationLag {
             behind,
             unit: "bytes",
-            changes: self.translator.client_writes,
+            change_count: self.translator.client_write_count,
         });
     }
 
@@ -122,8 +122,8 @@ impl<'a> RedisReplica<'a> {
         // Keep the connection only if the query succeeded.
         self.control_connection = Some(connection);
         info.check_link_to_primary()?;
-        let stream_id = self.feed().received_position().id;
-        if info.get("master_replid") != Some(&stream_id) {
+        let replication_id = self.feed().received_position().id;
+        if info.get("master_replid") != Some(&replication_id) {
             return Err(io::Error::other("it has been restarted or replaced"));
         }
         let offset = info.get("master_repl_offset").unwrap_or_default();
@@ -156,7 +156,7 @@ impl<'a> RedisReplica<'a> {
             for step in self.translator.steps.drain(..) {
                 match step {
                     ReplayStep::Execute(call) => self.runner.enqueue(call)?,
-                    ReplayStep::Clear(database) => self.runner.clear_database(database)?,
+                    ReplayStep::ClearDatabase(database) => self.runner.clear_database(database)?,
                 }
             }
         }
@@ -165,7 +165,7 @@ impl<'a> RedisReplica<'a> {
 
     fn translate_next_command(&mut self) -> Result<(), CliError> {
         let command =
-            self.stream.read_bulk_array().map_err(|error| self.server.explain_error(&error))?;
+            self.stream.read_bulk_array().map_err(|error| self.server.to_cli_error(&error))?;
         self.translator.translate(command)
     }
 

@@ -98,7 +98,7 @@ impl RedisSource {
         databases: DatabaseFilter,
         mode: ImportMode,
     ) -> Result<RedisSource, CliError> {
-        let to_cli_error = |error: io::Error| server.explain_error(&error);
+        let to_cli_error = |error: io::Error| server.to_cli_error(&error);
         let mut connection = server.connect().map_err(to_cli_error)?;
         let info = connection.info("default").map_err(to_cli_error)?;
         preflight::check_role(&info, &server)?;
@@ -150,9 +150,9 @@ fn databases_to_scan(
     if let DatabaseFilter::Only(database) = databases {
         return Ok(vec![database.number().into()]);
     }
-    let listed = info.databases();
-    if !listed.is_empty() {
-        return Ok(listed);
+    let listed_databases = info.databases();
+    if !listed_databases.is_empty() {
+        return Ok(listed_databases);
     }
     // Some proxies and managed servers list no database, even if they have keys.
     let count = scan::count_databases(connection)?;
@@ -179,14 +179,14 @@ impl ImportSource for RedisSource {
     fn follow(
         &mut self,
         context: &Context,
-        follower: &mut dyn FollowObserver,
+        observer: &mut dyn FollowObserver,
     ) -> Result<(), CliError> {
         let feed = self.feed.take();
         let (Some(server), Some(feed)) = (&self.server, feed) else {
             return Err(CliError::usage("only a server can be followed"));
         };
         let mut translator = CommandTranslator::new(self.databases, self.file.stream_database());
-        let result = RedisReplica::new(server, feed, &mut translator, context).run(follower);
+        let result = RedisReplica::new(server, feed, &mut translator, context).run(observer);
         // Even after a failure, `finish` must restore the expiry times that were postponed so far.
         self.file.has_postponed_expiries |= translator.has_postponed_expiries;
         result.map_err(|error| {

@@ -38,9 +38,9 @@ impl PipeEncoder {
         let (database, name) = self.select_database_for(&record.key);
         match &record.content {
             RecordContent::Value(value) => self.push_command(&[b"SET", &name, value]),
-            RecordContent::CollectionChunk(part) => {
-                let target = RestoreTarget { database, name: name.clone(), kind: part.kind };
-                self.push_part(&target, part);
+            RecordContent::CollectionChunk(chunk) => {
+                let target = RestoreTarget { database, name: name.clone(), kind: chunk.kind };
+                self.push_chunk(&target, chunk);
             }
             // An export requests contents, so it never receives lengths.
             RecordContent::Length(_) => {}
@@ -77,16 +77,16 @@ impl PipeEncoder {
     }
 
     /// Adds the commands for one record of a collection. A large collection has several such parts.
-    fn push_part(&mut self, target: &RestoreTarget, part: &CollectionChunk) {
+    fn push_chunk(&mut self, target: &RestoreTarget, chunk: &CollectionChunk) {
         // The first string of a stream element is a tag that identifies its type.
         let has_tag = |element: &Element, tag: &str| {
-            part.kind == MapKind::Stream && element.first().is_some_and(|first| first == tag)
+            chunk.kind == MapKind::Stream && element.first().is_some_and(|first| first == tag)
         };
-        let is_first_part = part.offset == 0;
+        let is_first_chunk = chunk.offset == 0;
         // Redis has no command that sets the times of a consumer, so consumers are only created.
         let (consumers, other_elements): (Vec<_>, Vec<_>) =
-            part.elements.iter().cloned().partition(|element| has_tag(element, "consumer"));
-        for batch in target.build_batches(&other_elements, is_first_part) {
+            chunk.elements.iter().cloned().partition(|element| has_tag(element, "consumer"));
+        for batch in target.build_batches(&other_elements, is_first_chunk) {
             for command in batch.calls.iter().flat_map(|call| &call.commands) {
                 encode_command(command, &mut self.out);
             }
@@ -97,11 +97,11 @@ impl PipeEncoder {
             }
         }
 
-        if is_first_part {
+        if is_first_chunk {
             self.groups.clear();
         }
         self.groups.extend(other_elements.into_iter().filter(|element| has_tag(element, "group")));
-        if !part.has_more {
+        if !chunk.has_more {
             self.push_group_counters(&target.name);
         }
     }
@@ -110,7 +110,7 @@ impl PipeEncoder {
     /// versions clamp the counter to the number of entries added to the stream so far.
     fn push_group_counters(&mut self, stream: &[u8]) {
         for group in mem::take(&mut self.groups) {
-            if let [_tag, name, last_id, read_count] = &group[..] {
+            if let [_tag, name, last_id, entries_read] = &group[..] {
                 self.push_command(&[
                     b"XGROUP",
                     b"SETID",
@@ -118,7 +118,7 @@ impl PipeEncoder {
                     name,
                     last_id,
                     b"ENTRIESREAD",
-                    read_count,
+                    entries_read,
                 ]);
             }
         }

@@ -32,7 +32,7 @@ pub(super) fn check_role(info: &ServerInfo, server: &RedisServer) -> Result<(), 
         Some("sentinel") => Err(not_importable("a Sentinel", "name the primary itself")),
         _ => info.check_link_to_primary().map_err(|error| {
             let hint = "it may lack writes: name the primary, or promote this replica";
-            server.explain_error(&error).hint(hint)
+            server.to_cli_error(&error).hint(hint)
         }),
     }
 }

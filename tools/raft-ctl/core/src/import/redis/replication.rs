@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Write};
 
 use super::ImportMode;
 use super::connection::RedisConnection;
-use super::resp::{BULK_STRING, ReadResp, connection_closed, is_error_reply, unexpected_reply};
+use super::resp::{BULK_MARKER, ReadResp, connection_closed, is_error_reply, unexpected_reply};
 use super::spool::SpoolFile;
 
 /// The latest version of Valkey whose dumps the import can read.
@@ -40,7 +40,7 @@ pub(super) fn fetch_snapshot(
     let header = connection.reader.read_text_line()?;
     if let Some(marker) = header.strip_prefix("$EOF:") {
         copy_until(marker.as_bytes(), &mut connection.reader, &mut spool)?;
-    } else if let Some(Ok(length)) = header.strip_prefix(BULK_STRING).map(str::parse) {
+    } else if let Some(Ok(length)) = header.strip_prefix(BULK_MARKER).map(str::parse) {
         connection.reader.copy_to(length, &mut spool)?;
     } else {
         return Err(unexpected_reply(&header));

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use crate::output;
 
 // Type markers: the first character of a value.
-const ERROR: char = '-';
-pub(super) const INTEGER: char = ':';
-pub(super) const BULK_STRING: char = '$';
-pub(super) const ARRAY: char = '*';
+const ERROR_MARKER: char = '-';
+pub(super) const INTEGER_MARKER: char = ':';
+pub(super) const BULK_MARKER: char = '$';
+pub(super) const ARRAY_MARKER: char = '*';
 
 pub(super) const CRLF: &[u8] = b"\r\n";
 
@@ -38,9 +38,9 @@ const ERROR_REPLY_KIND: ErrorKind = ErrorKind::Unsupported;
 
 /// Appends the encoding of a command to `out`.
 pub(super) fn encode_command(args: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
-    out.extend(format!("{ARRAY}{}\r\n", args.len()).bytes());
+    out.extend(format!("{ARRAY_MARKER}{}\r\n", args.len()).bytes());
     for arg in args.iter().map(AsRef::as_ref) {
-        out.extend(format!("{BULK_STRING}{}\r\n", arg.len()).bytes());
+        out.extend(format!("{BULK_MARKER}{}\r\n", arg.len()).bytes());
         out.extend(arg);
         out.extend(CRLF);
     }
@@ -76,7 +76,7 @@ pub(super) trait ReadResp: BufRead + Sized {
             if !line.ends_with(b"\n") {
                 return Err(connection_closed());
             }
-            if let Some(message) = text.strip_prefix(ERROR) {
+            if let Some(message) = text.strip_prefix(ERROR_MARKER) {
                 let message = output::quote_truncated(message.as_bytes(), MAX_ERROR_WIDTH);
                 return Err(io::Error::new(ERROR_REPLY_KIND, format!("it replied {message}")));
             }
@@ -97,8 +97,8 @@ pub(super) trait ReadResp: BufRead + Sized {
 
     /// Copies exactly `count` bytes.
     fn copy_to(&mut self, count: u64, target: &mut impl io::Write) -> io::Result<()> {
-        let copied = io::copy(&mut self.take(count), target)?;
-        if copied == count { Ok(()) } else { Err(connection_closed()) }
+        let copied_bytes = io::copy(&mut self.take(count), target)?;
+        if copied_bytes == count { Ok(()) } else { Err(connection_closed()) }
     }
 
     fn read_bulk(&mut self) -> io::Result<Bytes> {
@@ -109,25 +109,25 @@ pub(super) trait ReadResp: BufRead + Sized {
     /// Reads an array of bulk strings.
     fn read_bulk_array(&mut self) -> io::Result<Vec<Bytes>> {
         let mut budget_bytes = MAX_MESSAGE_BYTES;
-        let count = self.read_number(ARRAY)?;
+        let count = self.read_number(ARRAY_MARKER)?;
         (0..count).map(|_| self.read_bulk_with_budget(&mut budget_bytes)).collect()
     }
 
     /// Reads a bulk string, and subtracts its memory use from the budget.
     fn read_bulk_with_budget(&mut self, budget_bytes: &mut u64) -> io::Result<Bytes> {
-        let length = self.read_number(BULK_STRING)?;
+        let length = self.read_number(BULK_MARKER)?;
         // A negative length denotes null, and no bytes follow it.
         let length = u64::try_from(length)
-            .map_err(|_| unexpected_reply(&format!("{BULK_STRING}{length}")))?;
+            .map_err(|_| unexpected_reply(&format!("{BULK_MARKER}{length}")))?;
         let needed_bytes = length + BULK_OVERHEAD_BYTES;
         if needed_bytes > *budget_bytes {
             let limit = output::format_bytes(MAX_MESSAGE_BYTES);
             return Err(io::Error::other(format!("a message has more than {limit}")));
         }
         *budget_bytes -= needed_bytes;
-        let mut line = vec![0; length as usize + CRLF.len()];
-        self.read_exact(&mut line)?;
-        Ok(Bytes::from(line).slice(..length as usize))
+        let mut buffer = vec![0; length as usize + CRLF.len()];
+        self.read_exact(&mut buffer)?;
+        Ok(Bytes::from(buffer).slice(..length as usize))
     }
 }
 

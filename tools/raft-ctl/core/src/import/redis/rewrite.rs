@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft_commands::redis::{parse_integer, table};
 
 use super::expiry::postpone_expiry;
-use super::runner::apply_error;
+use super::runner::replay_error;
 use crate::error::CliError;
 use crate::import::source::now_ms;
 
@@ -22,7 +22,7 @@ pub(super) const MAX_ESTIMATED_SIZE: usize = 1 << 20;
 /// The overhead per argument, since each argument may become a separate change in the log entry.
 const ARG_OVERHEAD_BYTES: usize = 50;
 
-pub(super) const UNSUPPORTED_COMMAND: &str = "the cluster doesn't have it";
+pub(super) const UNSUPPORTED_REASON: &str = "the cluster doesn't have it";
 
 /// Estimates how many bytes these arguments add to a log entry.
 pub(super) fn estimated_size(args: &[Bytes]) -> usize {
@@ -55,12 +55,12 @@ pub(super) fn rewrite_command(name: &[u8], command: Argv) -> Result<Argv, CliErr
         }
         (b"eval" | b"evalsha", _) => {
             let reason = "Redis replicates scripts instead of their effects";
-            return Err(apply_error(&command[..1], reason));
+            return Err(replay_error(&command[..1], reason));
         }
         _ if table::find_command(name).is_some() => return Ok(command),
         _ => None,
     };
-    rewritten.ok_or_else(|| apply_error(&command, UNSUPPORTED_COMMAND))
+    rewritten.ok_or_else(|| replay_error(&command, UNSUPPORTED_REASON))
 }
 
 /// Builds a `PEXPIREAT` with the postponed expiry time. See [`postponed_expiry_arg`] for `unit` and
@@ -93,21 +93,21 @@ fn postponed_expiry_arg(unit: &[u8], time: &[u8]) -> Option<Bytes> {
 
 /// Keeps only the `SET` options that affect the TTL.
 fn rewrite_set_options(options: &[Bytes]) -> Argv {
-    let mut kept = Vec::new();
+    let mut ttl_options = Vec::new();
     let mut options = options.iter();
     while let Some(option) = options.next() {
         if is_one_of(option, &["keepttl"]) {
-            kept.push(option.clone());
+            ttl_options.push(option.clone());
         } else if !is_one_of(option, &["nx", "xx", "get"]) {
             // All other options have an argument: a time, or a value to compare with, as for IFEQ.
             let Some(argument) = options.next() else { break };
             // A comparison yields no expiry time, and is dropped like the other conditions.
             if let Some(expires_at) = postponed_expiry_arg(option, argument) {
-                kept.extend(["PXAT".into(), expires_at]);
+                ttl_options.extend(["PXAT".into(), expires_at]);
             }
         }
     }
-    kept
+    ttl_options
 }
 
 /// Removes `LIMIT` and `KEEPREF` from these commands:
@@ -117,10 +117,10 @@ fn rewrite_set_options(options: &[Bytes]) -> Argv {
 /// XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF]
 /// ```
 fn strip_unused_trim_options(command: &[Bytes]) -> Argv {
-    const FIRST_OPTION: usize = 2;
+    const FIRST_OPTION_INDEX: usize = 2;
 
     let mut args = command.to_vec();
-    let mut index = FIRST_OPTION;
+    let mut index = FIRST_OPTION_INDEX;
     while let Some(option) = args.get(index) {
         match &option.to_ascii_lowercase()[..] {
             b"nomkstream" => index += 1,

@@ -82,8 +82,8 @@ impl BatchRunner<'_> {
                     "the leader's response can't be decoded",
                 ));
             }
-            let executed = self.queued.calls.drain(..outcomes.len());
-            for (call, outcome) in executed.zip(outcomes) {
+            let executed_calls = self.queued.calls.drain(..outcomes.len());
+            for (call, outcome) in executed_calls.zip(outcomes) {
                 let reply = match outcome {
                     CallOutcome::Reply(reply) => reply,
                     _ => Reply::Null,
@@ -134,14 +134,14 @@ fn check_reply(call: &Call, reply: &Reply) -> Result<(), CliError> {
     };
     for (command, reply) in call.commands.iter().zip(replies) {
         if let Reply::Error(error) = reply {
-            return Err(apply_error(command, &format!("the cluster replied {error}")));
+            return Err(replay_error(command, &format!("the cluster replied {error}")));
         }
     }
     Ok(())
 }
 
 /// Builds the error for a replicated command that the cluster can't apply.
-pub(super) fn apply_error(command: &[Bytes], reason: &str) -> CliError {
+pub(super) fn replay_error(command: &[Bytes], reason: &str) -> CliError {
     // Only the name and the key are shown, since a value may be secret.
     let name_and_key: Vec<_> = command.iter().take(2).map(|arg| output::quote_short(arg)).collect();
     let message = format!("the command {} can't be applied: {reason}", name_and_key.join(" "));

@@ -8,7 +8,9 @@ use raft_commands::redis::DATABASE_COUNT;
 
 use super::connection::{RedisConnection, ServerInfo};
 use super::rdb;
-use super::resp::{ARRAY, BULK_STRING, CRLF, INTEGER, ReadResp, encode_command, is_error_reply};
+use super::resp::{
+    ARRAY_MARKER, BULK_MARKER, CRLF, INTEGER_MARKER, ReadResp, encode_command, is_error_reply,
+};
 use super::spool::SpoolFile;
 use crate::import::source::now_ms;
 
@@ -16,14 +18,14 @@ use crate::import::source::now_ms;
 const KEYS_PER_PAGE: &str = "256";
 
 /// A scan begins with this cursor, and has ended when Redis returns it.
-const FIRST_CURSOR: &str = "0";
+const INITIAL_CURSOR: &str = "0";
 
 /// The size of the version and checksum at the end of a `DUMP` reply. They follow the value type
 /// and the value, which are encoded as in an RDB file.
 const DUMP_TRAILER_BYTES: u64 = 10;
 
 /// The `PTTL` reply for a missing key. For a key without a TTL, the reply is -1.
-const NO_SUCH_KEY: i64 = -2;
+const PTTL_NO_SUCH_KEY: i64 = -2;
 
 /// How many of the cluster's databases the server lets this user select.
 pub(super) fn count_databases(connection: &mut RedisConnection) -> io::Result<u64> {
@@ -79,15 +81,15 @@ pub(super) fn fetch_keys(
 }
 
 fn copy_database(connection: &mut RedisConnection, spool: &mut SpoolFile) -> io::Result<()> {
-    let mut cursor = FIRST_CURSOR.to_owned();
+    let mut cursor = INITIAL_CURSOR.to_owned();
     loop {
         connection.send(&["SCAN", &cursor, "COUNT", KEYS_PER_PAGE])?;
         // The reply is an array of two values: the next cursor, and the keys.
-        connection.reader.read_number(ARRAY)?;
+        connection.reader.read_number(ARRAY_MARKER)?;
         cursor = String::from_utf8_lossy(&connection.reader.read_bulk()?).into_owned();
         let keys = connection.reader.read_bulk_array()?;
         copy_keys(connection, &keys, spool)?;
-        if cursor == FIRST_CURSOR {
+        if cursor == INITIAL_CURSOR {
             return Ok(());
         }
     }
@@ -114,17 +116,17 @@ fn copy_keys(
 /// Reads the replies to `PTTL` and `DUMP`, and writes the key's RDB records. The value is streamed,
 /// not held in memory.
 fn copy_key(key: &[u8], reader: &mut impl ReadResp, spool: &mut SpoolFile) -> io::Result<()> {
-    let ttl_ms = reader.read_number(INTEGER)?;
-    let Ok(dump_bytes) = u64::try_from(reader.read_number(BULK_STRING)?) else {
+    let ttl_ms = reader.read_number(INTEGER_MARKER)?;
+    let Ok(dump_bytes) = u64::try_from(reader.read_number(BULK_MARKER)?) else {
         // A negative length: the key was deleted after SCAN had listed it.
         return Ok(());
     };
-    let copied_bytes = match ttl_ms {
+    let bytes_to_copy = match ttl_ms {
         // The key was deleted, and then recreated between the two commands. Its expiry is unknown.
-        NO_SUCH_KEY => 0,
+        PTTL_NO_SUCH_KEY => 0,
         _ => dump_bytes.saturating_sub(DUMP_TRAILER_BYTES),
     };
-    if copied_bytes > 0 {
+    if bytes_to_copy > 0 {
         if ttl_ms >= 0 {
             let expires_at_ms = now_ms().saturating_add(ttl_ms);
             spool.write_all(&[rdb::OPCODE_EXPIRE_TIME_MS])?;
@@ -136,9 +138,9 @@ fn copy_key(key: &[u8], reader: &mut impl ReadResp, spool: &mut SpoolFile) -> io
         spool.write_all(&value_type)?;
         spool.write_all(&rdb::encode_number(key.len() as u64))?;
         spool.write_all(key)?;
-        reader.copy_to(copied_bytes - value_type.len() as u64, spool)?;
+        reader.copy_to(bytes_to_copy - value_type.len() as u64, spool)?;
     }
     // Discard the rest of the reply, so that the next reply can be read.
-    let remaining_bytes = dump_bytes - copied_bytes + CRLF.len() as u64;
+    let remaining_bytes = dump_bytes - bytes_to_copy + CRLF.len() as u64;
     reader.copy_to(remaining_bytes, &mut io::sink())
 }

@@ -8,9 +8,9 @@ use raft_commands::redis::{Call, Database, parse_integer};
 
 use super::databases::{DatabaseFilter, no_such_database_message};
 use super::rewrite::{
-    Argv, MAX_ESTIMATED_SIZE, UNSUPPORTED_COMMAND, estimated_size, rewrite_command, split_command,
+    Argv, MAX_ESTIMATED_SIZE, UNSUPPORTED_REASON, estimated_size, rewrite_command, split_command,
 };
-use super::runner::apply_error;
+use super::runner::replay_error;
 use crate::error::CliError;
 
 /// An operation to perform on the cluster.
@@ -18,7 +18,7 @@ use crate::error::CliError;
 pub(super) enum ReplayStep {
     Execute(Call),
     /// Delete all keys of the database.
-    Clear(Database),
+    ClearDatabase(Database),
 }
 
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(super) struct CommandTranslator {
     pub(super) steps: Vec<ReplayStep>,
     /// The number of commands that certainly came from clients. `DEL` and `UNLINK` aren't counted,
     /// because Redis also sends them when keys expire.
-    pub(super) client_writes: u64,
+    pub(super) client_write_count: u64,
     /// Whether `rewrite_command` may have postponed the expiry of a key. If so, the import must
     /// restore the original expiry times when it finishes.
     pub(super) has_postponed_expiries: bool,
@@ -67,7 +67,7 @@ impl CommandTranslator {
             b"function" => log::warn!("the functions of Redis have changed; the cluster has none"),
             b"select" => match integer_at(&command, 1) {
                 Some(number) => self.selected_database = number,
-                None => return Err(apply_error(&command, "its database number is invalid")),
+                None => return Err(replay_error(&command, "its database number is invalid")),
             },
             b"multi" => self.is_in_multi = true,
             b"exec" => {
@@ -78,7 +78,7 @@ impl CommandTranslator {
             b"flushdb" => {
                 self.clear_databases(Vec::from_iter(self.databases.get(self.selected_database)))
             }
-            b"swapdb" => return Err(apply_error(&command, UNSUPPORTED_COMMAND)),
+            b"swapdb" => return Err(replay_error(&command, UNSUPPORTED_REASON)),
             _ => self.translate_write(&name, command)?,
         }
         Ok(())
@@ -91,20 +91,20 @@ impl CommandTranslator {
         if let Some(number) = destination_database(name, &command) {
             let is_destination_imported = self.databases.get(number).is_some();
             if is_destination_imported != database.is_some() {
-                return Err(apply_error(&command, "one of its databases isn't imported"));
+                return Err(replay_error(&command, "one of its databases isn't imported"));
             }
         }
         let Some(database) = database else {
             return match self.databases {
                 DatabaseFilter::All => {
-                    Err(apply_error(&command, &no_such_database_message(self.selected_database)))
+                    Err(replay_error(&command, &no_such_database_message(self.selected_database)))
                 }
                 // The operator excluded this database.
                 DatabaseFilter::Only(_) => Ok(()),
             };
         };
         if !matches!(name, b"del" | b"unlink") {
-            self.client_writes += 1;
+            self.client_write_count += 1;
         }
         let command = rewrite_command(name, command)?;
         // After `rewrite_command`, each expiry has one of these forms. A false positive only costs
@@ -125,9 +125,9 @@ impl CommandTranslator {
         // Clearing takes several log entries, so it can't be part of a transaction.
         self.finish_block();
         if !databases.is_empty() {
-            self.client_writes += 1;
+            self.client_write_count += 1;
         }
-        self.steps.extend(databases.into_iter().map(ReplayStep::Clear));
+        self.steps.extend(databases.into_iter().map(ReplayStep::ClearDatabase));
     }
 
     /// Adds a command to the open block. A block that gets too large for one call is split into
@@ -196,7 +196,7 @@ mod tests {
         }
         let format_command = |args: &Argv| String::from_utf8(args.join(&b' ')).unwrap();
         let formatted = translator.steps.iter().map(|step| match step {
-            ReplayStep::Clear(database) => format!("{}:clear", database.number()),
+            ReplayStep::ClearDatabase(database) => format!("{}:clear", database.number()),
             ReplayStep::Execute(Call { database, commands, is_transaction, .. }) => {
                 let joined = commands.iter().map(format_command).collect::<Vec<_>>().join(", ");
                 let joined = if *is_transaction { format!("[{joined}]") } else { joined };
@@ -209,27 +209,27 @@ mod tests {
     #[test]
     fn commands_are_rewritten_to_supported_forms() {
         let postponed_ms = postpone_expiry(7000);
-        for (sent, applied) in [
+        for (command, expected) in [
             ("set k v ifeq px exat 7 get", format!("set k v PXAT {postponed_ms}")),
             ("SET k v XX KEEPTTL", "SET k v KEEPTTL".into()),
             ("PEXPIREAT k 7000 GT", format!("PEXPIREAT k {postponed_ms}")),
             ("xadd s maxlen = 5 limit 9 1-1 limit 3", "xadd s maxlen = 5 1-1 limit 3".into()),
             ("HSETEX h KEEPTTL FIELDS 1 f 1.5", "HSET h f 1.5".into()),
         ] {
-            assert_eq!(translate_all(None, sent), Ok(format!("0:{applied}")));
+            assert_eq!(translate_all(None, command), Ok(format!("0:{expected}")));
         }
     }
 
     #[test]
     fn hyperloglog_reads_are_dropped() {
-        let applied =
+        let steps =
             translate_all(None, "pfadd a x; PFCOUNT a; multi; pfcount a; pfmerge b a; exec");
-        assert_eq!(applied.unwrap(), "0:pfadd a x; 0:[pfmerge b a]");
+        assert_eq!(steps.unwrap(), "0:pfadd a x; 0:[pfmerge b a]");
     }
 
     #[test]
     fn postponed_expiries_are_detected() {
-        for (command, postpones) in [
+        for (command, is_postponed) in [
             ("set k v", false),
             ("set k v ex 7", true),
             ("setex k 7 v", true),
@@ -237,7 +237,7 @@ mod tests {
         ] {
             let mut translator = CommandTranslator::new(DatabaseFilter::All, 0);
             translator.translate(command.split(' ').map(Bytes::from).collect()).unwrap();
-            assert_eq!(translator.has_postponed_expiries, postpones, "{command}");
+            assert_eq!(translator.has_postponed_expiries, is_postponed, "{command}");
         }
     }
 

@@ -14,22 +14,24 @@ impl ClusterEvents {
         self
     }
 
-    /// Adds an event for `node`, `millis` after its last event named `after`.
+    /// Adds an event for `node`, `delay_millis` after its last event named `anchor_name`.
     fn with_event(
         mut self,
         node: u16,
-        (after, millis): (&str, u64),
+        (anchor_name, delay_millis): (&str, u64),
         payload: &str,
     ) -> ClusterEvents {
         let is_from_node = |event: &Event| event.node.number() == node;
-        let anchor = self.events.iter().rfind(|event| is_from_node(event) && event.name == after);
-        let anchor = anchor.expect(after);
-        let role = (anchor.term.unwrap_or_default(), anchor.role.as_deref().unwrap_or_default());
-        let time = anchor.time + Duration::from_millis(millis);
-        let added = Event { time, ..event(node, 0, role, payload) };
-        let previous =
+        let anchor =
+            self.events.iter().rfind(|event| is_from_node(event) && event.name == anchor_name);
+        let anchor = anchor.expect(anchor_name);
+        let term_and_role =
+            (anchor.term.unwrap_or_default(), anchor.role.as_deref().unwrap_or_default());
+        let time = anchor.time + Duration::from_millis(delay_millis);
+        let new_event = Event { time, ..event(node, 0, term_and_role, payload) };
+        let previous_index =
             self.events.iter().rposition(|event| is_from_node(event) && event.time <= time);
-        self.events.insert(previous.expect(after) + 1, added);
+        self.events.insert(previous_index.expect(anchor_name) + 1, new_event);
         self
     }
 
@@ -60,7 +62,7 @@ pub(super) fn cluster_with_leader(later_events: Vec<Event>) -> ClusterEvents {
     }
     events.push(event(1, 0, (1, "leader"), "\"leader_ready\""));
     events.extend(later_events);
-    ClusterEvents { events, running: [1, 2, 3].into(), ..ClusterEvents::default() }
+    ClusterEvents { events, running_nodes: [1, 2, 3].into(), ..ClusterEvents::default() }
 }
 
 /// The events in which node 2 is elected at `second`.
@@ -93,11 +95,11 @@ fn hung_node_is_not_reported_as_killed() {
     let is_stall_report = |event: &&Event| event.node.number() == 1 && event.name == "was_away";
     let resumed_at = fixture.events.iter().find(is_stall_report).expect("node 1 stalled").time;
     fixture.events.retain(|event| event.time < resumed_at - Duration::from_millis(100));
-    fixture.running = [2, 3].into();
-    fixture.unresponsive = [1].into();
+    fixture.running_nodes = [2, 3].into();
+    fixture.unresponsive_nodes = [1].into();
     fixture.assert_mentions("node 1, the leader, fell silent").assert_omits("killed");
-    fixture.running = [].into();
-    fixture.unresponsive = [1, 2, 3].into();
+    fixture.running_nodes = [].into();
+    fixture.unresponsive_nodes = [1, 2, 3].into();
     fixture.assert_omits("exited without shutting down");
 }
 
@@ -142,7 +144,7 @@ fn different_exit_kinds_are_distinguished() {
 fn silent_follower_is_reported_alongside_unreachable_one() {
     let mut fixture = load_fixture("both_directions");
     fixture.events.retain(|event| event.node.number() != 3);
-    fixture.running.remove(&3);
+    fixture.running_nodes.remove(&3);
     fixture.assert_mentions("node 3 can't be reached and node 2 didn't respond; no event says why");
 }
 
@@ -156,11 +158,11 @@ fn stalled_follower_does_not_determine_outage_start() {
 
 #[test]
 fn single_follower_timeout_does_not_determine_outage_start() {
-    let lost = "\"leader_lost\"";
+    let leader_lost = "\"leader_lost\"";
     let events = vec![
         event(2, 10, (1, "follower"), LEADER_SILENT),
-        event(2, 10, (1, "pre_candidate"), lost),
-        event(3, 50, (2, "follower"), lost),
+        event(2, 10, (1, "pre_candidate"), leader_lost),
+        event(3, 50, (2, "follower"), leader_lost),
     ];
     cluster_with_leader([events, node_2_elected(50)].concat())
         .assert_mentions("the start of the outage is unknown");
@@ -185,14 +187,15 @@ fn outage_start_is_unknown_if_old_leader_never_committed() {
 
 #[test]
 fn slow_minority_or_learner_does_not_stop_writes() {
-    let slow = "\"slow_sync\",\"last_seconds\":2";
-    let first_slow = vec![event(2, 10, (1, "follower"), slow)];
+    let slow_sync = "\"slow_sync\",\"last_seconds\":2";
+    let first_slow = vec![event(2, 10, (1, "follower"), slow_sync)];
     cluster_with_leader(first_slow.clone()).assert_omits("Writes stopped");
-    let members = "\"configuration\",\"index\":5,\"members\":\"1 voter a:1, 2 voter b:1, 3 voter c:1, \
+    let configuration = "\"configuration\",\"index\":5,\"members\":\"1 voter a:1, 2 voter b:1, 3 voter c:1, \
                    4 learner d:1\"";
-    let learner = vec![event(1, 1, (1, "leader"), members), event(4, 10, (1, "follower"), slow)];
-    cluster_with_leader([first_slow.clone(), learner].concat()).assert_omits("Writes stopped");
-    let second_slow = vec![event(3, 11, (1, "follower"), slow)];
+    let slow_learner =
+        vec![event(1, 1, (1, "leader"), configuration), event(4, 10, (1, "follower"), slow_sync)];
+    cluster_with_leader([first_slow.clone(), slow_learner].concat()).assert_omits("Writes stopped");
+    let second_slow = vec![event(3, 11, (1, "follower"), slow_sync)];
     cluster_with_leader([first_slow, second_slow].concat())
         .assert_mentions("Writes stopped for 1.0 s from 2026-11-23T13:00:09");
 }
@@ -241,10 +244,10 @@ fn mixed_run_and_cpu_wait_time_is_not_reported_as_suspension() {
 #[test]
 fn certificate_error_does_not_hide_other_follower_fault() {
     let revoked = "\"connection_dropped\",\"peer\":3,\"reason\":\"its certificate was revoked\"";
-    let lost = "\"quorum_lost\",\"seconds\":1,\"silent\":\"2, 3\"";
+    let quorum_lost = "\"quorum_lost\",\"seconds\":1,\"silent\":\"2, 3\"";
     let events = vec![
         event(1, 5, (1, "leader"), revoked),
-        event(1, 20, (1, "leader"), lost),
+        event(1, 20, (1, "leader"), quorum_lost),
         event(2, 21, (1, "follower"), "\"was_away\",\"seconds\":2"),
     ];
     cluster_with_leader([events, node_2_elected(22)].concat())
@@ -301,14 +304,14 @@ fn slow_scripts_are_not_reported_as_commit_stall() {
 
 #[test]
 fn slow_state_machine_on_leader_is_reported() {
-    let slow =
+    let slow_query =
         |node, role| event(node, 12, (1, role), r#""slow_machine","seconds":2,"method":"query""#);
-    cluster_with_leader(vec![slow(1, "leader")])
+    cluster_with_leader(vec![slow_query(1, "leader")])
         .assert_mentions("Writes were held up for at least 2.0 s")
         .assert_mentions("slow calls of its state machine's `query`");
-    cluster_with_leader(vec![slow(2, "follower")]).assert_omits("Writes were held up");
-    let chunks = r#""slow_machine","seconds":2,"method":"snapshot_chunks""#;
-    cluster_with_leader(vec![event(1, 12, (1, "leader"), chunks)])
+    cluster_with_leader(vec![slow_query(2, "follower")]).assert_omits("Writes were held up");
+    let slow_snapshot = r#""slow_machine","seconds":2,"method":"snapshot_chunks""#;
+    cluster_with_leader(vec![event(1, 12, (1, "leader"), slow_snapshot)])
         .assert_omits("Writes were held up");
 }
 
@@ -330,7 +333,7 @@ fn stale_events_of_unreachable_node_do_not_change_cause() {
             .expect("node 1 was the leader")
             .time;
         fixture.events.push(leader_event);
-        fixture.running.remove(&1);
+        fixture.running_nodes.remove(&1);
         fixture.missing = vec![missing_with_closed_port(1)];
         assert_eq!(causes(&fixture), expected, "{name}");
         fixture.assert_mentions("The last events of node 1 are missing");
@@ -339,9 +342,11 @@ fn stale_events_of_unreachable_node_do_not_change_cause() {
 
 #[test]
 fn follower_with_missing_last_events_is_not_reported_as_crashed() {
-    let lost = event(1, 20, (1, "leader"), "\"quorum_lost\",\"seconds\":1,\"silent\":\"2, 3\"");
-    let mut fixture = cluster_with_leader(vec![lost, event(1, 20, (1, "follower"), "\"role\"")]);
-    fixture.running = [1].into();
+    let quorum_lost =
+        event(1, 20, (1, "leader"), "\"quorum_lost\",\"seconds\":1,\"silent\":\"2, 3\"");
+    let mut fixture =
+        cluster_with_leader(vec![quorum_lost, event(1, 20, (1, "follower"), "\"role\"")]);
+    fixture.running_nodes = [1].into();
     fixture.missing = vec![missing_with_closed_port(2), missing_with_closed_port(3)];
     fixture.assert_mentions("nodes 2 and 3 can't be reached").assert_omits("without shutting down");
 }
@@ -357,9 +362,9 @@ const STOPPED: &str = "\"stopped\",\"code\":0";
 /// Node 3 records `node_3_events` in term 1, one per second, and misses term 2. Nodes 1 and 2 shut
 /// down. Then all three are restarted.
 fn restart_after_missed_term(node_3_events: &[&str]) -> ClusterEvents {
-    let seconds = (1..).zip(node_3_events);
+    let timed_payloads = (1..).zip(node_3_events);
     let mut events: Vec<Event> =
-        seconds.map(|(second, json)| event(3, second, (1, "follower"), json)).collect();
+        timed_payloads.map(|(second, json)| event(3, second, (1, "follower"), json)).collect();
     events.extend(node_2_elected(10));
     events.push(event(1, 10, (2, "follower"), "\"leader\",\"leader\":2"));
     events.extend([1, 2].map(|node| event(node, 11, (0, ""), STOPPED)));
@@ -387,9 +392,10 @@ fn earlier_shutdown_does_not_hide_later_crash() {
 
 #[test]
 fn network_is_not_blamed_if_follower_events_start_later() {
-    let lost = r#""quorum_lost","seconds":1,"silent":"2, 3""#;
+    let quorum_lost = r#""quorum_lost","seconds":1,"silent":"2, 3""#;
     let step_down = event(1, 10, (1, "follower"), r#""role""#);
-    let mut fixture = cluster_with_leader(vec![event(1, 10, (1, "leader"), lost), step_down]);
+    let mut fixture =
+        cluster_with_leader(vec![event(1, 10, (1, "leader"), quorum_lost), step_down]);
     fixture.events.retain(|event| event.node.number() == 1);
     fixture.events.extend([2, 3].map(|node| event(node, 20, (0, "forming"), r#""node_started""#)));
     fixture.assert_mentions("the events don't show why").assert_omits("network");
@@ -411,6 +417,6 @@ fn fd_exhaustion_in_earlier_version_is_not_blamed_on_disk() {
     let stopped = format!(r#""stopped","code":74,"reason":"{reason}""#);
     let mut fixture = cluster_with_leader(vec![event(1, 10, (1, "leader"), &stopped)]);
     fixture.events.extend(node_2_elected(11));
-    fixture.running.remove(&1);
+    fixture.running_nodes.remove(&1);
     fixture.assert_mentions("LimitNOFILE").assert_omits("disk");
 }

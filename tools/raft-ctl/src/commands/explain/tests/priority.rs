@@ -5,9 +5,10 @@ use super::*;
 
 /// Builds `count` short stalls of `leader`, ten seconds apart, starting at `first_second`.
 fn short_pauses(count: u32, leader: u16, first_second: u32) -> Vec<Event> {
-    let role = (leader.into(), "leader");
-    let stall =
-        |index| event(leader, first_second + 10 * index, role, "\"was_away\",\"seconds\":0.4");
+    let term_and_role = (leader.into(), "leader");
+    let stall = |index| {
+        event(leader, first_second + 10 * index, term_and_role, "\"was_away\",\"seconds\":0.4")
+    };
     (0..count).map(stall).collect()
 }
 

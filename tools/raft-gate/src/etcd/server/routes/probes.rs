@@ -16,8 +16,8 @@ const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
 /// The names of etcd's checks. A gate stores no data and is never a learner, so only
 /// [`CLUSTER_CHECK`] can fail.
-const LIVE_CHECKS: &[&str] = &["serializable_read"];
-const READY_CHECKS: &[&str] =
+const LIVENESS_CHECKS: &[&str] = &["serializable_read"];
+const READINESS_CHECKS: &[&str] =
     &["data_corruption", "serializable_read", CLUSTER_CHECK, "non_learner"];
 const CLUSTER_CHECK: &str = "linearizable_read";
 
@@ -27,7 +27,7 @@ const NOT_SERVING: u64 = 2;
 const SERVICE_UNKNOWN: u64 = 3;
 
 /// How often a health watch polls for a status change.
-const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+const WATCH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A request to one of the HTTP health endpoints.
 pub(super) enum HealthProbe {
@@ -49,9 +49,9 @@ impl HealthProbe {
             parameters().any(|parameter| parameter.strip_prefix("exclude=") == Some(name))
         };
         // The path is `/PAGE` or `/PAGE/CHECK`.
-        let mut path = uri.path().splitn(3, '/').skip(1);
-        let page = path.next()?;
-        let check_name = path.next();
+        let mut segments = uri.path().splitn(3, '/').skip(1);
+        let page = segments.next()?;
+        let check_name = segments.next();
         let checks = match (page, check_name) {
             ("health", None) if parameters().any(|parameter| parameter == "serializable=true") => {
                 return Some(HealthProbe::LegacyLiveness);
@@ -60,8 +60,8 @@ impl HealthProbe {
                 return Some(HealthProbe::MemberIgnoringSpace);
             }
             ("health", None) => return Some(HealthProbe::Member),
-            ("livez", _) => LIVE_CHECKS,
-            ("readyz", _) => READY_CHECKS,
+            ("livez", _) => LIVENESS_CHECKS,
+            ("readyz", _) => READINESS_CHECKS,
             _ => return None,
         };
         let names = match check_name {
@@ -76,7 +76,7 @@ impl HealthProbe {
     pub(super) fn is_liveness(&self) -> bool {
         match self {
             HealthProbe::LegacyLiveness => true,
-            HealthProbe::Checks { names, .. } => names == LIVE_CHECKS,
+            HealthProbe::Checks { names, .. } => names == LIVENESS_CHECKS,
             HealthProbe::Member | HealthProbe::MemberIgnoringSpace => false,
         }
     }
@@ -116,11 +116,11 @@ impl HealthProbe {
 /// Formats one line per check, as etcd does. `cluster_error` is the error of [`CLUSTER_CHECK`], if
 /// it failed.
 fn format_checks(names: &[&str], cluster_error: Option<&EtcdError>) -> String {
-    let line = |name: &&str| match cluster_error {
+    let format_line = |name: &&str| match cluster_error {
         Some(error) if *name == CLUSTER_CHECK => format!("[-]{name} failed: {}\n", error.message),
         _ => format!("[+]{name} ok\n"),
     };
-    names.iter().map(line).collect()
+    names.iter().map(format_line).collect()
 }
 
 /// Builds the response for `/health`.
@@ -186,7 +186,7 @@ pub(super) async fn handle_health_watch(
             if last_status != Some(status) {
                 return Some((Ok(HealthCheckResponse { status }), (call, Some(status))));
             }
-            sleep(WATCH_INTERVAL).await;
+            sleep(WATCH_POLL_INTERVAL).await;
         }
     };
     respond_with_stream(responder, stream::unfold((call, None), next_change).boxed()).await

@@ -32,9 +32,9 @@ impl WatchFeed {
             // The history may be missing for only some of the polled keys. So no watch is canceled
             // here: each stays at `from`, becomes unsynced, and learns from its catch-up poll
             // whether it is compacted.
-            for watch in self.all_watches() {
-                if self.is_synced(watch) {
-                    self.advance_watch(watch, from);
+            for watch_serial in self.all_watches() {
+                if self.is_synced(watch_serial) {
+                    self.advance_watch(watch_serial, from);
                 }
             }
             return;
@@ -47,13 +47,13 @@ impl WatchFeed {
         self.next_revision = changes.through + 1;
         self.notifier.mark_advanced();
         let events = EventIndex::new(&changes.events);
-        for watch in self.tree.matching_watches(events.keys()) {
-            if self.has_capacity_for(watch) {
-                self.deliver(watch, &events);
+        for watch_serial in self.tree.matching_watches(events.keys()) {
+            if self.has_capacity_for(watch_serial) {
+                self.deliver_events(watch_serial, &events);
             } else {
                 // The watch becomes unsynced, and polls for these events again once its client has
                 // read.
-                self.advance_watch(watch, from);
+                self.advance_watch(watch_serial, from);
             }
         }
     }
@@ -76,7 +76,7 @@ impl WatchFeed {
                     self.end_watch(watch_serial, Cancellation::compacted(changes.compact_revision));
                 }
             } else if is_check_current && self.has_capacity_for(watch_serial) {
-                self.deliver(watch_serial, &events);
+                self.deliver_events(watch_serial, &events);
                 self.advance_watch(watch_serial, changes.through + 1);
             }
         }
@@ -90,12 +90,12 @@ impl WatchFeed {
     }
 
     /// Sends a watch its matching events in one message.
-    fn deliver(&mut self, watch_serial: Serial, events: &EventIndex) {
+    fn deliver_events(&mut self, watch_serial: Serial, events: &EventIndex) {
         let Some(watch) = self.watches.get(&watch_serial) else { return };
         let Some(stream) = self.streams.get_mut(&watch.stream) else { return };
         let events = events.select(&watch.keys, |event| watch.accepts_event(event));
-        let Some(last) = events.last() else { return };
-        let revision = event_revision(&last.event);
+        let Some(last_event) = events.last() else { return };
+        let revision = event_revision(&last_event.event);
         let content =
             MessageContent::Events { events, prev_kv: watch.prev_kv, fragment: watch.fragment };
         stream.outbox.push(WatchMessage { watch_id: watch.id, revision, content });

@@ -68,8 +68,8 @@ impl WatchFeed {
                 self.is_shared_poll_in_flight = false;
                 // The feed may have reached the revision that a progress request is waiting for.
                 // The set is cloned because responding removes the stream from it.
-                for stream in self.awaiting_progress.clone() {
-                    self.resume_stream(stream);
+                for stream_serial in self.awaiting_progress.clone() {
+                    self.resume_stream(stream_serial);
                 }
             }
             JobKind::CatchUp { stream, .. } => {
@@ -171,8 +171,8 @@ impl WatchFeed {
         if is_transient(error) {
             return;
         }
-        for &watch in watches {
-            self.end_watch(watch, Cancellation::with_reason(error.message.clone()));
+        for &watch_serial in watches {
+            self.end_watch(watch_serial, Cancellation::with_reason(error.message.clone()));
         }
     }
 }

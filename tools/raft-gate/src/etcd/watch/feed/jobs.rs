@@ -66,8 +66,9 @@ pub enum JobRequest {
 pub fn access_check_request(span: Option<KeySpan>) -> Request {
     let mut txn = TxnRequest::default();
     if let Some(KeySpan { key, range_end }) = span {
-        let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-        txn.success.push(RequestOp { request_range: Some(count), ..RequestOp::default() });
+        let count_request =
+            RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+        txn.success.push(RequestOp { request_range: Some(count_request), ..RequestOp::default() });
     }
     Request { txn: Some(txn), ..Request::default() }
 }

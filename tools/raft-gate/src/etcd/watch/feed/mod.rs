@@ -83,7 +83,7 @@ pub struct WatchFeed {
     /// before it.
     next_revision: u64,
     /// The highest revision that the cluster has reported.
-    revision: u64,
+    cluster_revision: u64,
     /// The highest term that the cluster has reported.
     term: u64,
     /// The revision of the latest change of users or roles, as polls report it. An access check from
@@ -197,7 +197,7 @@ impl WatchFeed {
 
     /// Records the revision and the term of a cluster response.
     pub fn observe_header(&mut self, header: &ResponseHeader) {
-        self.revision = self.revision.max(header.revision.cast_unsigned());
+        self.cluster_revision = self.cluster_revision.max(header.revision.cast_unsigned());
         self.term = self.term.max(header.raft_term);
     }
 
@@ -213,7 +213,7 @@ impl WatchFeed {
     /// revision, even if the watch is unsynced: clients don't resume from such a message.
     pub(super) fn send(&mut self, stream_serial: Serial, watch_id: i64, content: MessageContent) {
         if let Some(stream) = self.streams.get_mut(&stream_serial) {
-            stream.outbox.push(WatchMessage { watch_id, revision: self.revision, content });
+            stream.outbox.push(WatchMessage { watch_id, revision: self.cluster_revision, content });
         }
     }
 

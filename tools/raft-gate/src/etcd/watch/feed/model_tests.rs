@@ -55,8 +55,8 @@ struct ModelCluster {
     permissions_revision: u64,
 }
 
-fn range_contains(key: &[u8], range_end: &[u8], other: &[u8]) -> bool {
-    to_key_range(key, range_end).contains(other)
+fn range_contains(key: &[u8], range_end: &[u8], candidate: &[u8]) -> bool {
+    to_key_range(key, range_end).contains(candidate)
 }
 
 fn event_key(event: &Event) -> &[u8] {
@@ -71,16 +71,16 @@ impl ModelCluster {
     /// Adds a revision that changes up to three random keys.
     fn write_random_keys(&mut self, rng: &mut StdRng) {
         let mod_revision = self.revision().cast_signed() + 1;
-        let count = rng.random_range(0..4);
-        let keys: Vec<_> = KEYS.sample(rng, count).collect();
-        let event = |key: &&'static [u8]| {
+        let key_count = rng.random_range(0..4);
+        let keys: Vec<_> = KEYS.sample(rng, key_count).collect();
+        let random_event = |key: &&'static [u8]| {
             let kv = KeyValue { key: Bytes::from_static(key), mod_revision, ..KeyValue::default() };
             let value = Bytes::from_static(if rng.random_bool(0.07) { &LARGE_VALUE } else { b"1" });
             let kind = if rng.random_bool(0.3) { EventType::Delete } else { EventType::Put };
             let prev_kv = rng.random_bool(0.8).then(|| kv.clone());
             Event { r#type: kind.into(), kv: Some(KeyValue { value, ..kv }), prev_kv }
         };
-        self.log.push(keys.into_iter().map(event).collect());
+        self.log.push(keys.into_iter().map(random_event).collect());
     }
 
     /// The events of the revisions `from..=through`.
@@ -99,10 +99,13 @@ impl ModelCluster {
     /// all keys that share their first byte with a key of the range.
     fn history_start(&self, key: &[u8], range_end: &[u8]) -> u64 {
         let range = to_key_range(key, range_end);
-        let shares_first_byte =
-            |other: &[u8]| key[0] <= other[0] && range.end().is_none_or(|to| other[..1] < *to);
-        let related_keys =
-            KEYS.iter().zip(self.history_starts).filter(|(other, _)| shares_first_byte(other));
+        let shares_first_byte = |other_key: &[u8]| {
+            key[0] <= other_key[0] && range.end().is_none_or(|end| other_key[..1] < *end)
+        };
+        let related_keys = KEYS
+            .iter()
+            .zip(self.history_starts)
+            .filter(|(other_key, _)| shares_first_byte(other_key));
         related_keys.map(|(_, start)| start).max().unwrap_or(0)
     }
 
@@ -112,8 +115,8 @@ impl ModelCluster {
         let history_starts =
             spans.iter().map(|span| self.history_start(&span.key, &span.range_end));
         // A compaction doesn't affect the poll with which a feed follows the leader.
-        let compacted = if *is_synced { 0 } else { self.compact_revision };
-        let oldest_available = history_starts.fold(compacted, u64::max);
+        let compaction_floor = if *is_synced { 0 } else { self.compact_revision };
+        let oldest_available = history_starts.fold(compaction_floor, u64::max);
         let is_compacted = *from < oldest_available;
         let compact_revision = if is_compacted { oldest_available } else { 0 };
         // A response without revisions ends just before `from`.
@@ -338,7 +341,7 @@ struct Simulation {
     /// The in-flight jobs, with their results once the cluster has responded.
     jobs: Vec<(FeedJob, Option<JobResult>)>,
     clients: Vec<ModelClient>,
-    counts: OutcomeCounts,
+    outcome_counts: OutcomeCounts,
 }
 
 impl Simulation {
@@ -459,7 +462,7 @@ impl Simulation {
                 messages.into_iter().flat_map(|message| message.into_responses(header.clone()))
             {
                 let kind = client.check_response(response.expect("no stream fails"), &self.cluster);
-                *self.counts.entry(kind).or_default() += 1;
+                *self.outcome_counts.entry(kind).or_default() += 1;
             }
         }
     }
@@ -485,7 +488,7 @@ impl Simulation {
                 // The real worker also checks for new jobs after each result.
                 Arc::clone(&self.worker_wake_flag).wake();
                 let is_full = self.feed.streams.values().any(|stream| stream.outbox.is_full());
-                *self.counts.entry("full").or_default() += u64::from(is_full);
+                *self.outcome_counts.entry("full").or_default() += u64::from(is_full);
             }
         }
     }
@@ -510,7 +513,7 @@ impl Simulation {
 
 #[test]
 fn watches_receive_exactly_their_events_and_progress_never_runs_ahead() {
-    let mut counts = OutcomeCounts::new();
+    let mut outcome_counts = OutcomeCounts::new();
     for seed in 0..300 {
         println!("seed {seed}");
         // Other users may have filled the gate's memory.
@@ -525,14 +528,14 @@ fn watches_receive_exactly_their_events_and_progress_never_runs_ahead() {
             worker_wake_flag: WakeFlag::new(),
             jobs: Vec::new(),
             clients: Vec::new(),
-            counts,
+            outcome_counts,
         };
         (0..=seed % 4).for_each(|_| sim.connect_client());
         (0..1500).for_each(|_| sim.step());
         sim.run_to_completion();
-        counts = sim.counts;
+        outcome_counts = sim.outcome_counts;
     }
     // The run must have seen all nine kinds of response, and full outboxes.
-    assert_eq!(counts.len(), 10, "{counts:?}");
-    assert!(counts.values().all(|count| *count >= 20), "{counts:?}");
+    assert_eq!(outcome_counts.len(), 10, "{outcome_counts:?}");
+    assert!(outcome_counts.values().all(|count| *count >= 20), "{outcome_counts:?}");
 }

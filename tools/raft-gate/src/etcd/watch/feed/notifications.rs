@@ -36,7 +36,7 @@ pub(super) struct ProgressNotifier {
     /// The last message of each watch that wants notifications.
     last_messages: BTreeMap<Serial, LastMessage>,
     /// When the last round started.
-    last_round: Time,
+    last_round_at: Time,
     /// Whether any watch may have advanced since the last round.
     has_advanced: bool,
 }
@@ -62,8 +62,8 @@ impl ProgressNotifier {
 
     /// Records that a watch was sent a message with this revision.
     pub(super) fn record_message(&mut self, watch: Serial, revision: u64) {
-        if let Some(last) = self.last_messages.get_mut(&watch) {
-            *last = LastMessage { revision, sent_at: None };
+        if let Some(last_message) = self.last_messages.get_mut(&watch) {
+            *last_message = LastMessage { revision, sent_at: None };
         }
     }
 
@@ -75,21 +75,22 @@ impl ProgressNotifier {
         let watch_count = u32::try_from(self.last_messages.len()).unwrap_or(u32::MAX);
         let min_interval = if self.has_advanced { MIN_ROUND_INTERVAL } else { IDLE_ROUND_INTERVAL };
         let interval = (INTERVAL_PER_WATCH * watch_count).clamp(min_interval, MAX_ROUND_INTERVAL);
-        now.since(self.last_round) >= interval
+        now.since(self.last_round_at) >= interval
     }
 
     /// Starts a round. Returns each watch with the minimum revision that justifies a notification.
     fn start_round(&mut self, now: Time) -> Vec<(Serial, u64)> {
-        self.last_round = now;
+        self.last_round_at = now;
         self.has_advanced = false;
         let mut watches = Vec::with_capacity(self.last_messages.len());
-        for (&watch, last) in &mut self.last_messages {
-            let sent_at = *last.sent_at.get_or_insert(now);
+        for (&watch, last_message) in &mut self.last_messages {
+            let sent_at = *last_message.sent_at.get_or_insert(now);
             let needs_heartbeat = now.since(sent_at) >= HEARTBEAT_INTERVAL;
             // Except for heartbeats, a notification must have a later revision than the last message.
             // Older Go clients resume *at* the revision of a notification. If that were the revision of
             // their last event, they would get this event twice.
-            let min_revision = if needs_heartbeat { last.revision } else { last.revision + 1 };
+            let min_revision =
+                if needs_heartbeat { last_message.revision } else { last_message.revision + 1 };
             watches.push((watch, min_revision));
         }
         watches
@@ -117,8 +118,8 @@ impl WatchFeed {
         let positions = stream.synced.iter().chain(&stream.unsynced);
         let watches: Vec<Serial> = positions.map(|(_, watch)| *watch).collect();
         for watch in watches {
-            if let Some(&last) = self.notifier.last_messages.get(&watch) {
-                self.send_progress(watch, last.revision + 1);
+            if let Some(&last_message) = self.notifier.last_messages.get(&watch) {
+                self.send_progress(watch, last_message.revision + 1);
             }
         }
     }

@@ -31,8 +31,8 @@ fn watch_request(key: &'static str) -> WatchCreateRequest {
     WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() }
 }
 
-fn put_event(key: &'static str, mod_revision: i64, bytes: usize) -> Event {
-    let value = Bytes::from(vec![0; bytes]);
+fn put_event(key: &'static str, mod_revision: i64, value_len: usize) -> Event {
+    let value = Bytes::from(vec![0; value_len]);
     let kv = KeyValue { key: key.into(), mod_revision, value, ..KeyValue::default() };
     Event { kv: Some(kv), ..Event::default() }
 }
@@ -67,7 +67,7 @@ impl Fixture {
 
     /// Reads the stream, and returns the watch and the revision of each notification.
     fn read_notifications(&mut self) -> Vec<(i64, i64)> {
-        let mut responses = self.read();
+        let mut responses = self.read_responses();
         responses.retain(|response| !response.created && response.events.is_empty());
         let id_and_revision =
             |response: WatchResponse| (response.watch_id, response.header.unwrap().revision);
@@ -82,7 +82,7 @@ impl Fixture {
         messages.into_iter().flat_map(|message| message.into_responses(header.clone())).collect()
     }
 
-    fn read(&mut self) -> Vec<WatchResponse> {
+    fn read_responses(&mut self) -> Vec<WatchResponse> {
         self.read_stream(self.stream)
             .into_iter()
             .map(|response| response.expect("the stream has not failed"))
@@ -105,7 +105,7 @@ fn assigned_ids_skip_explicit_ids_and_rejections_use_etcd_messages() {
             watch_request("a"),
         ],
     );
-    let responses = fixture.read();
+    let responses = fixture.read_responses();
     assert!(responses.iter().all(
         |response| response.created && response.canceled == (response.watch_id == NO_WATCH_ID)
     ));
@@ -128,7 +128,7 @@ fn assigned_ids_skip_explicit_ids_and_rejections_use_etcd_messages() {
     }
     let header = Some(ResponseHeader::default());
     let canceled = WatchResponse { header, canceled: true, ..WatchResponse::default() };
-    assert_eq!(fixture.read(), [canceled]);
+    assert_eq!(fixture.read_responses(), [canceled]);
     assert_eq!(fixture.quota.in_use(), 2);
 }
 
@@ -150,7 +150,7 @@ fn shared_poll_covers_only_first_bytes_of_watched_keys() {
 fn unread_stream_is_bounded_and_its_watches_share_catch_up_polls() {
     let mut fixture = Fixture::new(1000, &vec![watch_request("a"); 1000]);
     let events = [put_event("a", 11, MAX_OUTBOX_BYTES / 100)];
-    fixture.read();
+    fixture.read_responses();
     let job = fixture.next_job();
     fixture.finish_poll(job, &events);
     let _shared_poll = fixture.next_job();
@@ -158,7 +158,7 @@ fn unread_stream_is_bounded_and_its_watches_share_catch_up_polls() {
     // The outbox holds the event for about 100 watches. After each read, one poll serves the next 100.
     let mut ids = Vec::new();
     for round in 0..11 {
-        let responses = fixture.read();
+        let responses = fixture.read_responses();
         assert!(
             responses.len() <= 100 && responses.iter().all(|response| response.events == events)
         );
@@ -174,9 +174,9 @@ fn unread_stream_is_bounded_and_its_watches_share_catch_up_polls() {
 
 #[test]
 fn unread_streams_share_one_budget_without_starving_others() {
-    const BYTES: usize = 1 << 20;
+    const VALUE_LEN: usize = 1 << 20;
     let mut fixture = Fixture::new(1000, &[]);
-    fixture.feed = WatchFeed::new(Arc::new(Backlog::new(10 * BYTES, MAX_OUTBOX_BYTES)));
+    fixture.feed = WatchFeed::new(Arc::new(Backlog::new(10 * VALUE_LEN, MAX_OUTBOX_BYTES)));
     fixture.stream = fixture.feed.open_stream(false);
     let past_watch = WatchCreateRequest { start_revision: 5, ..watch_request("a") };
     let unread_streams = [(); 100].map(|()| fixture.feed.open_stream(false));
@@ -189,17 +189,17 @@ fn unread_streams_share_one_budget_without_starving_others() {
         );
     }
     let _shared_poll = fixture.next_job();
-    let events = [put_event("a", 10, BYTES)];
+    let events = [put_event("a", 10, VALUE_LEN)];
     while let Some(job) = fixture.feed.next_job(Waker::noop()) {
         fixture.finish_poll(job, &events);
     }
     // The unread streams have filled the backlog, so the last stream has only its confirmation. Its second
     // read finds nothing and waits, which entitles it to one message.
-    assert_eq!(fixture.read().len(), 1);
-    assert_eq!(fixture.read().len(), 0);
+    assert_eq!(fixture.read_responses().len(), 1);
+    assert_eq!(fixture.read_responses().len(), 0);
     let job = fixture.next_job();
     fixture.finish_poll(job, &events);
-    assert_eq!(fixture.read()[0].events, events);
+    assert_eq!(fixture.read_responses()[0].events, events);
     // The budget fits ten events. The streams that were served have a confirmation and an event.
     let served_count =
         unread_streams.into_iter().filter(|stream| fixture.read_stream(*stream).len() == 2).count();
@@ -216,7 +216,7 @@ fn unread_streams_share_one_budget_without_starving_others() {
 fn large_revision_is_fragmented_only_on_request() {
     let range_watch = WatchCreateRequest { range_end: "z".into(), ..watch_request("a") };
     let events = [("a", 900_000), ("b", 900_000), ("c", 3_000_000), ("d", 1)];
-    let events = events.map(|(key, bytes)| put_event(key, 11, bytes));
+    let events = events.map(|(key, value_len)| put_event(key, 11, value_len));
     // For each expected response: its number of events, and whether it is marked as a fragment.
     for (fragment, expected) in
         [(false, &[(4, false)][..]), (true, &[(2, true), (1, true), (1, false)])]
@@ -225,7 +225,7 @@ fn large_revision_is_fragmented_only_on_request() {
             Fixture::new(1, &[WatchCreateRequest { fragment, ..range_watch.clone() }]);
         let job = fixture.next_job();
         fixture.finish_poll(job, &events);
-        let parts = fixture.read().split_off(1);
+        let parts = fixture.read_responses().split_off(1);
         assert_eq!(
             Vec::from_iter(parts.iter().map(|part| (part.events.len(), part.fragment))),
             expected
@@ -267,12 +267,12 @@ fn idle_watch_is_notified_after_advancing_or_once_a_minute() {
 #[test]
 fn many_watches_are_notified_less_often() {
     let mut fixture = Fixture::new(1000, &vec![progress_watch_request("a"); 1000]);
-    let mut notifications = 0;
+    let mut notification_count = 0;
     for revision in 11..111 {
         fixture.finish_poll_after(Duration::from_millis(100), &[put_event("ab", revision, 1)]);
-        notifications += fixture.read_notifications().len();
+        notification_count += fixture.read_notifications().len();
     }
-    assert_eq!(notifications, 2000, "in ten seconds");
+    assert_eq!(notification_count, 2000, "in ten seconds");
 }
 
 #[test]
@@ -299,19 +299,19 @@ fn stream_receives_progress_before_its_error() {
 fn outage_ends_only_hasleader_streams_and_revoked_token_cancels_all_watches() {
     let mut fixture = Fixture::new(1, &[watch_request("a")]);
     let requires_leader = true;
-    let strict_stream = fixture.feed.open_stream(requires_leader);
-    fixture.read();
+    let hasleader_stream = fixture.feed.open_stream(requires_leader);
+    fixture.read_responses();
     for _ in 0..2 {
         let job = fixture.next_job();
         fixture.feed.finish_job(job, JobResult::Poll(Err(TIMED_OUT)), fixture.now);
     }
     assert_eq!(
-        (fixture.read(), fixture.read_stream(strict_stream)),
+        (fixture.read_responses(), fixture.read_stream(hasleader_stream)),
         (vec![], vec![Err(NO_LEADER)])
     );
     let job = fixture.next_job();
     fixture.feed.finish_job(job, JobResult::Poll(Err(BAD_TOKEN)), fixture.now);
-    let cancellation = fixture.read().remove(0);
+    let cancellation = fixture.read_responses().remove(0);
     assert_eq!(
         (cancellation.canceled, &cancellation.cancel_reason[..]),
         (true, &BAD_TOKEN.message[..])

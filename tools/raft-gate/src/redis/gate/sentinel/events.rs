@@ -61,8 +61,8 @@ impl Gate {
         for name in self.settings.sentinel.master_names.clone() {
             for id in &listeners {
                 let client = &self.clients[id.slot];
-                let (channel, text) = event.to_message(&name, master, client);
-                for message in subscription_messages(client, channel, &text) {
+                let (channel, payload) = event.to_message(&name, master, client);
+                for message in subscription_messages(client, channel, &payload) {
                     self.push_message(*id, &message);
                 }
             }
@@ -70,12 +70,12 @@ impl Gate {
     }
 }
 
-/// The `candidates` that aren't in `list`.
+/// The `candidates` that aren't in `roster`.
 fn missing_from<'a>(
-    list: &[GateInfo],
+    roster: &[GateInfo],
     candidates: &'a [GateInfo],
 ) -> impl Iterator<Item = &'a GateInfo> {
-    candidates.iter().filter(|candidate| list.iter().all(|gate| gate.id != candidate.id))
+    candidates.iter().filter(|candidate| roster.iter().all(|gate| gate.id != candidate.id))
 }
 
 impl SentinelEvent<'_> {
@@ -104,16 +104,16 @@ impl SentinelEvent<'_> {
 }
 
 /// One message for each of the client's subscriptions that covers the channel.
-fn subscription_messages(client: &Client, channel: &'static str, text: &str) -> Vec<Reply> {
-    let content = [Reply::bulk(channel), Reply::bulk(text.to_owned())];
-    let message = |head: &[Reply]| Reply::Push([head, &content].concat());
+fn subscription_messages(client: &Client, channel: &'static str, payload: &str) -> Vec<Reply> {
+    let content = [Reply::bulk(channel), Reply::bulk(payload.to_owned())];
+    let build_message = |prefix: &[Reply]| Reply::Push([prefix, &content].concat());
     let mut messages = Vec::new();
-    if client.subscriber.names(TopicKind::Channel).contains(channel.as_bytes()) {
-        messages.push(message(&[Reply::bulk("message")]));
+    if client.subscriber.topic_names(TopicKind::Channel).contains(channel.as_bytes()) {
+        messages.push(build_message(&[Reply::bulk("message")]));
     }
-    for pattern in client.subscriber.names(TopicKind::Pattern) {
+    for pattern in client.subscriber.topic_names(TopicKind::Pattern) {
         if glob::matches(pattern, channel.as_bytes()) {
-            messages.push(message(&[Reply::bulk("pmessage"), Reply::Bulk(pattern.clone())]));
+            messages.push(build_message(&[Reply::bulk("pmessage"), Reply::Bulk(pattern.clone())]));
         }
     }
     messages

@@ -51,8 +51,8 @@ impl Gate {
     /// Whether the client may have found this gate through Sentinel. If this gate has a Sentinel
     /// port, another gate may have directed any host here.
     pub(crate) fn uses_sentinel(&self, client: &Client) -> bool {
-        let has_port = self.settings.sentinel.local_gate().is_some();
-        client.host().is_some_and(|host| has_port || self.sentinel_hosts.contains(&host))
+        let has_sentinel_port = self.settings.sentinel.local_gate().is_some();
+        client.host().is_some_and(|host| has_sentinel_port || self.sentinel_hosts.contains(&host))
     }
 
     /// Closes a connection once the commands that were already read have their replies.

@@ -53,10 +53,10 @@ impl Gate {
         max_clients: usize,
     ) -> Option<ClientId> {
         // The port may need no login, so it leaves half of the connections to the data port.
-        if self.is_roster_stale || self.sentinel_connections >= max_clients.div_ceil(2) {
+        if self.is_roster_stale || self.sentinel_client_count >= max_clients.div_ceil(2) {
             return None;
         }
-        self.sentinel_connections += 1;
+        self.sentinel_client_count += 1;
         let id = self.connect(address);
         self.clients[id.slot].is_on_sentinel_port = true;
         self.clients[id.slot].needs_login = self.requires_login(id.slot);
@@ -99,24 +99,27 @@ impl Gate {
     /// The reply to `INFO` for the `requested` sections.
     pub(crate) fn sentinel_info(&self, slot: usize, requested: &[Bytes]) -> Reply {
         let client = &self.clients[slot];
-        let server = format!(
+        let server_section = format!(
             "redis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\n\
              uptime_in_seconds:{}\r\n",
             self.settings.sentinel.local_gate().map(run_id).unwrap_or_default(),
             client.dialed_address().map_or(0, |address| address.port),
             self.now.time.since(self.started_at).as_secs(),
         );
-        render_sections([("Server", server), ("Sentinel", self.masters_info(client))], requested)
+        render_sections(
+            [("Server", server_section), ("Sentinel", self.masters_info(client))],
+            requested,
+        )
     }
 
     fn masters_info(&self, client: &Client) -> String {
         let names = &self.settings.sentinel.master_names;
         let mut lines = format!("sentinel_masters:{}\r\nsentinel_tilt:0\r\n", names.len());
         let Some(master) = self.master_address(client) else { return lines };
-        let sentinels = self.roster.len();
+        let sentinel_count = self.roster.len();
         for (index, name) in names.iter().enumerate() {
             lines += &format!(
-                "master{index}:name={name},status=ok,address={master},slaves=0,sentinels={sentinels}\r\n"
+                "master{index}:name={name},status=ok,address={master},slaves=0,sentinels={sentinel_count}\r\n"
             );
         }
         lines

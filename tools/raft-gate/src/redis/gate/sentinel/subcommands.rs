@@ -77,8 +77,8 @@ impl Gate {
         // Clients may require a minimum number of sentinels to monitor a master. The voters fill
         // that role, even if only one gate remains.
         let quorum = self.quorum_size.unwrap_or(1);
-        let other_voters = 2 * (quorum - 1);
-        let other_sentinels = self.other_gates().count().max(other_voters);
+        let other_voter_count = 2 * (quorum - 1);
+        let other_sentinel_count = self.other_gates().count().max(other_voter_count);
         Reply::map([
             ("name", Reply::Bulk(name)),
             ("ip", Reply::bulk(address.host.clone())),
@@ -87,7 +87,7 @@ impl Gate {
             ("role-reported", Reply::bulk("master")),
             ("config-epoch", Reply::bulk("0")),
             ("num-slaves", Reply::bulk("0")),
-            ("num-other-sentinels", Reply::bulk(other_sentinels.to_string())),
+            ("num-other-sentinels", Reply::bulk(other_sentinel_count.to_string())),
             ("quorum", Reply::bulk(quorum.to_string())),
         ])
     }
@@ -97,8 +97,8 @@ impl Gate {
         if self.health.check_leader_contact().is_err() {
             return Reply::Error("NOQUORUM 0 usable Sentinels. The gate reaches no leader".into());
         }
-        let usable = self.other_gates().count() + 1;
-        Reply::Status(format!("OK {usable} usable Sentinels. The nodes have a quorum").into())
+        let usable_count = self.other_gates().count() + 1;
+        Reply::Status(format!("OK {usable_count} usable Sentinels. The nodes have a quorum").into())
     }
 }
 

@@ -31,10 +31,10 @@ impl Harness {
     /// registers there.
     pub(super) fn open_link(&mut self) -> Vec<WaitTicket> {
         self.gate.on_link_opened(USER);
-        let ticket = |change| {
+        let to_ticket = |change| {
             if let InterestChange::Wait(waiter) = change { Some(waiter.ticket) } else { None }
         };
-        self.ack_updates().into_iter().filter_map(ticket).collect()
+        self.ack_updates().into_iter().filter_map(to_ticket).collect()
     }
 
     /// Delivers notifications from the leader, covering the log up to index 7, and fires the
@@ -46,11 +46,11 @@ impl Harness {
 
     /// A harness with one idle client, and `N` clients that have sent `command` and are blocked.
     fn with_waiters<const N: usize>(command: &str) -> (Harness, ClientId, [ClientId; N]) {
-        let (mut harness, other) = Harness::with_client();
+        let (mut harness, idle_client) = Harness::with_client();
         let waiters = [(); N].map(|()| harness.connect());
         waiters.iter().for_each(|client| harness.feed(*client, &encode_pipeline(command)));
         assert_eq!(harness.run_and_read(waiters[0]), "");
-        (harness, other, waiters)
+        (harness, idle_client, waiters)
     }
 
     #[track_caller]
@@ -110,7 +110,7 @@ fn unexecuted_pop_is_not_resent_after_hangup() {
     harness.notify(tickets.into_iter().map(LinkNotification::Wake));
     let work = harness.next_work().unwrap();
     harness.gate.on_hangup(second.slot);
-    harness.max_calls = 1;
+    harness.max_calls_per_batch = 1;
     harness.complete(work);
     check_replies(&mut harness, pusher, &[("LLEN k", ":1")]);
 }
@@ -270,7 +270,7 @@ fn subscriber_that_would_miss_messages_is_disconnected() {
 #[test]
 fn only_short_confirmed_patterns_are_matched() {
     let (mut harness, client) = Harness::with_client();
-    let subscribe = |tail: usize| format!("PSUBSCRIBE c{}", "*".repeat(1 + tail));
+    let subscribe = |tail_len: usize| format!("PSUBSCRIBE c{}", "*".repeat(1 + tail_len));
     let error = "-ERR a pattern has at most 256 bytes after its first *";
     check_replies(&mut harness, client, &[(&subscribe(257), error), (&subscribe(256), "")]);
     let match_count = |harness: &Harness| {

@@ -117,18 +117,18 @@ fn many_keys_can_be_scanned_and_deleted() {
         let args: Vec<&str> = ["MSET"].into_iter().chain(pairs).collect();
         assert_eq!(harness.call(client, &args), "+OK\r\n");
     }
-    let mut scanned_keys = 0;
+    let mut scanned_count = 0;
     let mut cursor = "0".to_owned();
     loop {
         let reply = harness.call(client, &["SCAN", &cursor, "MATCH", "key:0*", "COUNT", "64"]);
         let lines: Vec<&str> = reply.split("\r\n").collect();
-        scanned_keys += lines.iter().filter(|line| line.starts_with("key:")).count();
+        scanned_count += lines.iter().filter(|line| line.starts_with("key:")).count();
         cursor = lines[2].to_owned();
         if cursor == "0" {
             break;
         }
     }
-    assert_eq!(scanned_keys, 1000);
+    assert_eq!(scanned_count, 1000);
     let delete_all = concat_args(&["DEL", "none"], &keys);
     assert_eq!(harness.call(client, &delete_all), ":1000\r\n");
     assert_eq!(harness.call(client, &["DBSIZE"]), ":0\r\n");
@@ -376,10 +376,10 @@ fn write_batch_lingers_only_behind_same_kind() {
         let client = harness.connect();
         harness.feed(client, &encode_pipeline(command));
     }
-    let mut next =
+    let mut poll_write =
         || harness.gate.poll_write(UserId::GATE, |kind| (kind == BatchKind::Direct).into());
-    assert!(matches!(next(), Some(WorkItem::Batch(Batch { kind: BatchKind::Executed, .. }))));
-    assert!(next().is_none());
+    assert!(matches!(poll_write(), Some(WorkItem::Batch(Batch { kind: BatchKind::Executed, .. }))));
+    assert!(poll_write().is_none());
 }
 
 #[test]

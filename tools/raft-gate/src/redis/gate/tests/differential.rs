@@ -28,8 +28,8 @@ impl RedisServer {
     pub(super) fn start() -> RedisServer {
         raft_test_support::deadline::start();
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let arguments = ["--port", &port.to_string(), "--save", "", "--bind", "127.0.0.1"];
-        let child = Program::new("redis-server").args(arguments).stdout(Stdio::null()).spawn();
+        let args = ["--port", &port.to_string(), "--save", "", "--bind", "127.0.0.1"];
+        let child = Program::new("redis-server").args(args).stdout(Stdio::null()).spawn();
         let child = child
             .expect("this test needs redis-server; tools/setup/install-test-tools installs it");
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -200,7 +200,7 @@ fn random_commands_match_redis() {
         redis.call(&["RESET"]);
         assert_eq!(redis.call(&["FLUSHALL"]), "+OK\r\n");
         let (mut harness, client) = redis.new_harness(["2", "3"][round % 2]);
-        let mut history = Vec::new();
+        let mut sent_commands = Vec::new();
         let mut remaining_in_multi = 0;
         for seconds in &seconds {
             let args = match remaining_in_multi {
@@ -222,9 +222,9 @@ fn random_commands_match_redis() {
                 &mut harness,
                 client,
                 &args,
-                &format!("round {round}, after {history:?}"),
+                &format!("round {round}, after {sent_commands:?}"),
             );
-            history.push(args);
+            sent_commands.push(args);
         }
     }
 }

@@ -5,15 +5,15 @@ use super::*;
 use crate::redis::gate::clients::InputBacklog;
 
 /// The length of the longest value that the test's gate accepts.
-const VALUE_LEN: usize = 1 << 20;
+const MAX_VALUE_LEN: usize = 1 << 20;
 
 /// The length of the reply to `GET` of such a value.
-const VALUE_REPLY_LEN: usize = "$1048576\r\n".len() + VALUE_LEN + "\r\n".len();
+const VALUE_REPLY_LEN: usize = "$1048576\r\n".len() + MAX_VALUE_LEN + "\r\n".len();
 
 /// A harness with a maximum-size value at key `k`.
 fn harness_with_large_value() -> (Harness, ClientId) {
     let (mut harness, client) = Harness::with_client();
-    assert_eq!(harness.call(client, &["SET", "k", &"v".repeat(VALUE_LEN)]), "+OK\r\n");
+    assert_eq!(harness.call(client, &["SET", "k", &"v".repeat(MAX_VALUE_LEN)]), "+OK\r\n");
     (harness, client)
 }
 
@@ -38,15 +38,19 @@ fn replies_stay_ordered_when_batch_executes_in_parts() {
 #[test]
 fn unread_output_is_capped_at_32_mib() {
     // The commands after a script go into the same log entry.
-    for first in [encode_request(&["PING"]), encode_request(&["EVAL", "return 1", "0"])] {
+    for first_request in [encode_request(&["PING"]), encode_request(&["EVAL", "return 1", "0"])] {
         let (mut harness, client) = harness_with_large_value();
-        harness.feed(client, &[first, repeat_request(&["GET", "k"], 100)].concat());
+        harness.feed(client, &[first_request, repeat_request(&["GET", "k"], 100)].concat());
         let mut received_bytes = 0;
         while received_bytes < 100 * VALUE_REPLY_LEN {
             while harness.step() {}
             let output = &mut harness.gate.clients[client.slot].output;
             assert!(!output.is_empty(), "{received_bytes} bytes were sent");
-            assert!(output.len() < (32 << 20) + 2 * VALUE_LEN, "{} bytes at once", output.len());
+            assert!(
+                output.len() < (32 << 20) + 2 * MAX_VALUE_LEN,
+                "{} bytes at once",
+                output.len()
+            );
             received_bytes += output.split().len();
             harness.gate.serve(client.slot, harness.now);
         }
@@ -104,16 +108,16 @@ fn request_memory_counts_until_reply() {
         harness.gate.update_memory_usage(client.slot);
         harness.gate.client_memory
     };
-    harness.feed(client, &encode_request(&["SET", "k", &"v".repeat(VALUE_LEN)]));
-    assert!(memory_usage(&mut harness) >= VALUE_LEN);
+    harness.feed(client, &encode_request(&["SET", "k", &"v".repeat(MAX_VALUE_LEN)]));
+    assert!(memory_usage(&mut harness) >= MAX_VALUE_LEN);
     while harness.step() {}
     assert!(memory_usage(&mut harness) < 100);
     harness.feed(
         client,
-        &[encode_request(&["MULTI"]), encode_request(&["SET", "k", &"v".repeat(VALUE_LEN)])]
+        &[encode_request(&["MULTI"]), encode_request(&["SET", "k", &"v".repeat(MAX_VALUE_LEN)])]
             .concat(),
     );
-    assert!(memory_usage(&mut harness) >= VALUE_LEN);
+    assert!(memory_usage(&mut harness) >= MAX_VALUE_LEN);
     harness.feed(client, &encode_request(&["DISCARD"]));
     assert!(memory_usage(&mut harness) < 100);
 }
@@ -183,8 +187,8 @@ fn pipeline_waits_only_once_for_leader() {
     harness.advance_time(Duration::from_secs(3));
     harness.serve_woken();
     let replies = harness.read_replies(client);
-    let errors = replies.matches("-LOADING").count() + replies.matches("-NOTREADY").count();
-    assert_eq!((errors, replies.matches("+QUEUED").count()), (15, 5), "{replies}");
+    let error_count = replies.matches("-LOADING").count() + replies.matches("-NOTREADY").count();
+    assert_eq!((error_count, replies.matches("+QUEUED").count()), (15, 5), "{replies}");
     assert_eq!(harness.call(client, &["INCR", "n"]), ":1\r\n");
 }
 
@@ -233,11 +237,13 @@ fn error_reply_follows_earlier_replies() {
 #[test]
 fn output_limit_shrinks_under_memory_pressure() {
     let (mut harness, client) = harness_with_large_value();
-    harness.gate.settings.max_client_memory = 8 * VALUE_LEN;
+    harness.gate.settings.max_client_memory = 8 * MAX_VALUE_LEN;
     let other = harness.connect();
     // The rest of the argument never comes.
-    harness
-        .feed(other, [&b"*1\r\n$9000000\r\n"[..], &b"x".repeat(5 * VALUE_LEN)].concat().as_slice());
+    harness.feed(
+        other,
+        [&b"*1\r\n$9000000\r\n"[..], &b"x".repeat(5 * MAX_VALUE_LEN)].concat().as_slice(),
+    );
     assert_eq!(harness.gate.update_memory_usage(other.slot), None);
     harness.feed(client, &repeat_request(&["GET", "k"], 5));
     while harness.step() {}
@@ -256,7 +262,7 @@ fn slow_pipeline_does_not_delay_other_clients_in_batch() {
     let (slow, other) = (harness.connect(), harness.connect());
     harness.feed(slow, &encode_pipeline("RPUSH l a; PING").repeat(5));
     harness.feed(other, &encode_pipeline("RPUSH l b; PING; LLEN l"));
-    harness.max_calls = 1;
+    harness.max_calls_per_batch = 1;
     assert!(harness.step() && harness.step());
     assert_eq!(harness.take_output(other), ":2\r\n+PONG\r\n");
     assert_eq!(harness.run_and_read(other), ":3\r\n");
@@ -266,7 +272,7 @@ fn slow_pipeline_does_not_delay_other_clients_in_batch() {
 #[test]
 fn resent_calls_get_fresh_timeout_and_stay_ordered() {
     let (mut harness, client) = Harness::with_client();
-    harness.max_calls = 1;
+    harness.max_calls_per_batch = 1;
     harness.feed(client, &encode_pipeline("RPUSH l a; RPUSH l b; RPUSH l c"));
     for _ in 0..3 {
         harness.advance_time(harness.gate.timeout() * 2 / 3);
@@ -279,7 +285,7 @@ fn resent_calls_get_fresh_timeout_and_stay_ordered() {
 #[test]
 fn calls_not_reached_in_time_are_rejected() {
     let mut harness = Harness::new();
-    harness.max_calls = 1;
+    harness.max_calls_per_batch = 1;
     let clients = [(); 4].map(|()| harness.connect());
     clients
         .iter()
@@ -300,11 +306,14 @@ fn calls_not_reached_in_time_are_rejected() {
 
 #[test]
 fn batch_is_capped_at_1024_commands_and_256_kib() {
-    for (length, count, expected) in [(1, 1500, 1024), (100 << 10, 5, 2), (VALUE_LEN, 2, 1)] {
+    for (value_len, request_count, expected_batch_len) in
+        [(1, 1500, 1024), (100 << 10, 5, 2), (MAX_VALUE_LEN, 2, 1)]
+    {
         let (mut harness, client) = Harness::with_client();
-        harness.feed(client, &repeat_request(&["RPUSH", "l", &"v".repeat(length)], count));
+        harness
+            .feed(client, &repeat_request(&["RPUSH", "l", &"v".repeat(value_len)], request_count));
         let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("expected a batch") };
-        assert_eq!(batch.command_count(), expected);
+        assert_eq!(batch.command_count(), expected_batch_len);
     }
 }
 
@@ -322,24 +331,24 @@ fn replies_stay_ordered_when_rejected_writes_are_resent() {
 
 #[test]
 fn rejected_batch_is_resent_once_and_rejected_client_is_isolated() {
-    let (mut harness, cache) = Harness::with_client();
+    let (mut harness, cache_client) = Harness::with_client();
     let worker = harness.connect();
     check_replies(&mut harness, worker, &[("SELECT 2; SET old 1", "+OK +OK")]);
     harness.node.env.size_limits.max_bytes = 0;
     let rejections = format!("-{}\r\n", raft_commands::redis::MEMORY_FULL).repeat(50);
-    harness.feed(cache, &repeat_request(&["SET", "new", "1"], 50));
+    harness.feed(cache_client, &repeat_request(&["SET", "new", "1"], 50));
     harness.feed(worker, &encode_pipeline("SET lock me NX PX 9000; ECHO a; DEL old lock"));
     let work = harness.next_work().unwrap();
     harness.gate.handle_response(work, Err(memory_full_error()), harness.now);
     assert_eq!(harness.run_batches(), [BatchKind::Executed]);
-    assert_eq!(harness.read_replies(cache), rejections);
+    assert_eq!(harness.read_replies(cache_client), rejections);
     assert_eq!(harness.read_replies(worker), "+OK\r\n$1\r\na\r\n:2\r\n");
 
-    check_replies(&mut harness, cache, &[("GET new", "$-1")]);
-    harness.feed(cache, &repeat_request(&["SET", "new", "1"], 50));
+    check_replies(&mut harness, cache_client, &[("GET new", "$-1")]);
+    harness.feed(cache_client, &repeat_request(&["SET", "new", "1"], 50));
     harness.feed(worker, &encode_pipeline("DEL lock"));
     assert_eq!(harness.run_batches(), [BatchKind::Executed, BatchKind::Direct]);
-    assert_eq!(harness.read_replies(cache), rejections);
+    assert_eq!(harness.read_replies(cache_client), rejections);
 }
 
 #[test]
@@ -362,6 +371,6 @@ fn large_exec_reply_interleaves_local_replies() {
         client,
         &encode_pipeline("MULTI; MGET k none; CLIENT GETNAME; SELECT 1; EXEC; GET k"),
     );
-    let values = format!("*2\r\n$1048576\r\n{}\r\n$-1\r\n", "v".repeat(VALUE_LEN));
+    let values = format!("*2\r\n$1048576\r\n{}\r\n$-1\r\n", "v".repeat(MAX_VALUE_LEN));
     assert!(replies.ends_with(&format!("+QUEUED\r\n*3\r\n{values}$-1\r\n+OK\r\n$-1\r\n")));
 }

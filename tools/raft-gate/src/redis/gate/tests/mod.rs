@@ -50,7 +50,7 @@ struct Harness {
     gate: Gate,
     node: LocalExecutor,
     /// The maximum number of calls that the node executes per batch.
-    max_calls: usize,
+    max_calls_per_batch: usize,
     /// The cached `RAFT.ONCE` responses, by session name and sequence number.
     once_responses: BTreeMap<(Bytes, u64), ReplyBody>,
     now: ClockReading,
@@ -74,7 +74,13 @@ impl Harness {
         let gate = Gate { next_client_serial: 1, ..Gate::new(settings, now) };
         let mut node = LocalExecutor::new(Box::new(ThreadRunner::new()));
         node.log_time = LogTime(now.time.as_nanos());
-        Harness { gate, node, max_calls: usize::MAX, once_responses: BTreeMap::new(), now }
+        Harness {
+            gate,
+            node,
+            max_calls_per_batch: usize::MAX,
+            once_responses: BTreeMap::new(),
+            now,
+        }
     }
 
     fn with_client() -> (Harness, ClientId) {
@@ -163,7 +169,7 @@ impl Harness {
     /// Takes the next work item of any user.
     fn next_work(&mut self) -> Option<WorkItem> {
         let users =
-            [vec![UserId::GATE], self.gate.users.with_unsent_batches(UserId::GATE)].concat();
+            [vec![UserId::GATE], self.gate.users.ids_with_unsent_batches(UserId::GATE)].concat();
         users.into_iter().find_map(|user| {
             let work = self.gate.poll_write(user, |_| 0).or_else(|| self.gate.poll_read(user));
             work.inspect(|work| assert_eq!(work.user(), user))
@@ -218,7 +224,7 @@ impl Harness {
 
     fn truncated_calls(&self, batch: &Batch) -> raft_commands::redis::Batch {
         let mut calls = batch.calls.clone();
-        calls.calls.truncate(self.max_calls);
+        calls.calls.truncate(self.max_calls_per_batch);
         calls
     }
 

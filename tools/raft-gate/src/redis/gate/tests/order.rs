@@ -18,7 +18,7 @@ use super::*;
 const KEYS: &[&str] = &["bot/1", "bot/2", "cat"];
 
 /// The number of clients whose replies are checked.
-const CHECKED_CLIENTS: usize = 3;
+const CHECKED_CLIENT_COUNT: usize = 3;
 
 /// The prefixes of replies that mean that the command had no effect.
 const REJECTION_PREFIXES: &[&str] = &["-OOM ", "-LOADING ", "-NOTREADY "];
@@ -59,7 +59,7 @@ fn two_gates_are_serializable_for_restricted_user() {
 fn check_serializable(config: TestConfig, seeds: Range<u64>) {
     for seed in seeds {
         let mut rng = TestRng(seed);
-        let requests = (0..CHECKED_CLIENTS).map(|client| random_requests(&mut rng, client));
+        let requests = (0..CHECKED_CLIENT_COUNT).map(|client| random_requests(&mut rng, client));
         let transcripts =
             requests.map(|requests| Transcript { requests, replies: String::new() }).collect();
         let mut case = TestCase { seed, transcripts };
@@ -110,8 +110,11 @@ impl Drop for TestCase {
         }
         println!("seed {}", self.seed);
         for (index, transcript) in self.transcripts.iter().enumerate() {
-            let name =
-                if index < CHECKED_CLIENTS { "a client" } else { "at the end, another client" };
+            let name = if index < CHECKED_CLIENT_COUNT {
+                "a client"
+            } else {
+                "at the end, another client"
+            };
             println!("{name} sends");
             transcript.requests.iter().for_each(|request| println!("    {}", request.join(" ")));
             println!("  and gets");
@@ -167,10 +170,10 @@ fn random_script(rng: &mut TestRng, unique_value: &str) -> Argv {
 }
 
 /// What one client sends: three random commands, scripts or transactions.
-fn random_requests(rng: &mut TestRng, client: usize) -> Vec<Argv> {
+fn random_requests(rng: &mut TestRng, client_index: usize) -> Vec<Argv> {
     let mut pipeline = Vec::new();
     for index in 0..3 {
-        let unique_value = format!("{client}{index}");
+        let unique_value = format!("{client_index}{index}");
         match rng.below(12) {
             0..=3 => pipeline.push(random_command(rng, &unique_value)),
             4..=6 => pipeline.push(random_script(rng, &unique_value)),
@@ -238,7 +241,7 @@ impl Network {
     /// Connects clients that will send these requests, and up to two that will disconnect.
     fn new(config: TestConfig, mut rng: TestRng, transcripts: &[Transcript]) -> Network {
         let mut harness = if config.is_restricted { Harness::with_users() } else { Harness::new() };
-        harness.node.scripts = Box::new(FakeScriptEngine);
+        harness.node.script_engine = Box::new(FakeScriptEngine);
         let mut network = Network {
             is_restricted: config.is_restricted,
             has_faults: rng.below(3) == 0,
@@ -344,7 +347,7 @@ impl Network {
         self.activate_gate(gate);
         // No two writes have the same timestamp, so `WATCH` detects every TTL update.
         self.harness.advance_clock(Duration::from_millis(1));
-        self.harness.max_calls = 1 + self.rng.below(4);
+        self.harness.max_calls_per_batch = 1 + self.rng.below(4);
         let fault = if self.has_faults { self.rng.below(20) } else { 20 };
         let response = self.harness.authorize(&work).and_then(|()| match fault {
             0 | 1 => Err(memory_full_error()),
@@ -360,9 +363,9 @@ impl Network {
 
     /// Occasionally disconnects one of the unchecked clients.
     fn maybe_disconnect(&mut self) {
-        let unchecked_clients = self.connections.len() - CHECKED_CLIENTS;
-        if unchecked_clients > 0 && self.rng.below(4) == 0 {
-            let index = CHECKED_CLIENTS + self.rng.below(unchecked_clients);
+        let unchecked_count = self.connections.len() - CHECKED_CLIENT_COUNT;
+        if unchecked_count > 0 && self.rng.below(4) == 0 {
+            let index = CHECKED_CLIENT_COUNT + self.rng.below(unchecked_count);
             let Connection { gate, id, .. } = self.connections.remove(index);
             self.activate_gate(gate);
             self.harness.gate.disconnect(id.slot);

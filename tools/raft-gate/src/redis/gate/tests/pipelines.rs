@@ -119,15 +119,15 @@ fn check_retry(harness: &mut Harness, parts: [&str; 3], fault: Fault, fault_inde
 #[test]
 fn no_write_is_duplicated_for_any_fault_at_any_position() {
     let mut harness = Harness::new();
-    harness.node.scripts = Box::new(FakeScriptEngine);
+    harness.node.script_engine = Box::new(FakeScriptEngine);
     let count = PIPELINE_PARTS.len();
     for combination in 0..count.pow(3) {
         // The three digits of `combination` in base `count` choose the parts, so all combinations
         // occur.
-        let parts =
-            [1, count, count * count].map(|step| PIPELINE_PARTS[combination / step % count]);
+        let parts = [1, count, count * count]
+            .map(|place_value| PIPELINE_PARTS[combination / place_value % count]);
         // The leader may leave calls to the next batch.
-        harness.max_calls = 1 + combination % 2;
+        harness.max_calls_per_batch = 1 + combination % 2;
         for fault in FAULTS {
             let mut fault_index = 0;
             while check_retry(&mut harness, parts, fault, fault_index) {
@@ -184,12 +184,12 @@ fn client_still_sending_gets_non_retryable_error() {
 
 #[test]
 fn earlier_pipelined_write_makes_errors_non_retryable() {
-    for first in ["GET x; INCR n", "INCR n; GET x"] {
+    for first_pipeline in ["GET x; INCR n", "INCR n; GET x"] {
         let (mut harness, client) = Harness::with_client();
-        harness.send(client, &encode_pipeline(first));
+        harness.send(client, &encode_pipeline(first_pipeline));
         harness.feed(client, &encode_pipeline("GET y"));
         assert!(harness.inject_fault(Fault::Expired));
-        assert_eq!(harness.reply_codes(client), "-NOTREADY", "{first}");
+        assert_eq!(harness.reply_codes(client), "-NOTREADY", "{first_pipeline}");
     }
 }
 

@@ -56,7 +56,7 @@ fn batched_script_calls_share_log_entry_and_script_text() {
     let Some(WorkItem::Batch(batch)) = harness.next_work() else { panic!("expected a batch") };
     assert_eq!((batch.calls.calls.len(), batch.calls.scripts.len()), (50, 1));
     // Resent calls need the script text too.
-    harness.max_calls = 20;
+    harness.max_calls_per_batch = 20;
     harness.complete(WorkItem::Batch(batch));
     for (number, client) in (1..).zip(clients) {
         assert_eq!(harness.run_and_read(client), format!(":{number}\r\n"));

@@ -324,8 +324,8 @@ fn denied_script_does_not_affect_its_pipeline() {
         script("bot/1"),
     ];
     let replies = harness.send(client, &commands.concat());
-    let read = "+OK\r\n+QUEUED\r\n*1\r\n$1\r\nx\r\n";
-    assert_eq!(replies, format!(":1\r\n{NOPERM}+OK\r\n{NOPERM}{read}:2\r\n"));
+    let transaction_replies = "+OK\r\n+QUEUED\r\n*1\r\n$1\r\nx\r\n";
+    assert_eq!(replies, format!(":1\r\n{NOPERM}+OK\r\n{NOPERM}{transaction_replies}:2\r\n"));
 }
 
 #[test]
@@ -356,8 +356,8 @@ fn denied_script_does_not_affect_scripts_on_same_key() {
     }
     while harness.step() {}
     let replies = clients.iter().map(|client| harness.take_output(*client));
-    let (done, denied) = ("$4\r\ndone\r\n", NOPERM);
-    assert_eq!(replies.collect::<Vec<_>>(), [done, denied, done, done]);
+    let (success, denied) = ("$4\r\ndone\r\n", NOPERM);
+    assert_eq!(replies.collect::<Vec<_>>(), [success, denied, success, success]);
     assert_eq!(harness.call(clients[0], &["GET", "bot/n"]), "$1\r\n3\r\n");
 }
 
@@ -402,10 +402,10 @@ fn logins_are_batched_with_one_request_in_flight() {
     for client in &clients {
         harness.feed(*client, &encode_pipeline("AUTH bot-token; GET bot"));
     }
-    let first = harness.next_work().unwrap();
-    assert!(matches!(first, WorkItem::Logins(_)) && harness.next_work().is_none());
+    let first_batch = harness.next_work().unwrap();
+    assert!(matches!(first_batch, WorkItem::Logins(_)) && harness.next_work().is_none());
     harness.gate.disconnect(clients.remove(0).slot);
-    harness.complete(first);
+    harness.complete(first_batch);
     let mut request_count = 1;
     while harness.step() {
         request_count += 1;

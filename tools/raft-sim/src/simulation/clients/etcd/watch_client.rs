@@ -92,7 +92,7 @@ impl WatchClient {
             return;
         }
         let from_now = 0;
-        let start = match rng.below(10) {
+        let start_revision = match rng.below(10) {
             0..4 => from_now,
             4..9 => latest.0.saturating_sub(rng.log_uniform(1, 200)).max(1),
             _ => latest.0 + rng.log_uniform(1, 20),
@@ -103,7 +103,7 @@ impl WatchClient {
         self.unsent.push_back(Watch {
             key: key.into(),
             range_end: range_end.into(),
-            start_revision: start.cast_signed(),
+            start_revision: start_revision.cast_signed(),
             progress_notify: rng.permille(700),
             filters,
             prev_kv: rng.flip_coin(),
@@ -150,7 +150,7 @@ impl WatchClient {
     }
 
     /// Reads all messages that the feed has for the stream. If the stream has ended, resumes on a new one.
-    pub(super) fn read_responses(&mut self, feed: &mut WatchFeed, revisions: &mut EtcdHistory) {
+    pub(super) fn read_responses(&mut self, feed: &mut WatchFeed, history: &mut EtcdHistory) {
         while let Poll::Ready(messages) = feed.poll_take(self.stream_id, Waker::noop()) {
             // Each message fills in its own revision. The client ignores the other header fields.
             let header = Some(ResponseHeader::default());
@@ -161,13 +161,13 @@ impl WatchClient {
                     feed.close_stream(self.stream_id);
                     return self.resume(feed);
                 };
-                self.handle_response(response, revisions);
+                self.handle_response(response, history);
             }
         }
     }
 
-    fn handle_response(&mut self, response: WatchResponse, revisions: &mut EtcdHistory) {
-        let id = response.watch_id;
+    fn handle_response(&mut self, response: WatchResponse, history: &mut EtcdHistory) {
+        let watch_id = response.watch_id;
         if response.created {
             assert!(!response.canceled, "a watch was rejected: {response:?}");
             let mut watch = self.unconfirmed.pop_front().expect("the client has requested a watch");
@@ -175,19 +175,20 @@ impl WatchClient {
             if watch.start_revision == 0 {
                 watch.start_revision = header_revision(&response) + 1;
             }
-            assert!(self.active.insert(id, watch).is_none(), "duplicate watch id {id}");
+            assert!(self.active.insert(watch_id, watch).is_none(), "duplicate watch id {watch_id}");
         } else if response.canceled {
             assert!(response.cancel_reason.is_empty(), "a watch failed: {response:?}");
-            let mut watch = self.active.remove(&id).expect("only an active watch can be canceled");
+            let mut watch =
+                self.active.remove(&watch_id).expect("only an active watch can be canceled");
             // Without a `compact_revision`, this only confirms the client's own cancellation.
             if response.compact_revision != 0 {
                 recorder::mark("world", "a watch of etcd is compacted");
-                record_delivery(&mut watch, response, revisions);
+                record_delivery(&mut watch, response, history);
             }
-        } else if id == BROADCAST_WATCH_ID {
+        } else if watch_id == BROADCAST_WATCH_ID {
             for watch in self.active.values_mut() {
                 recorder::mark("world", "a stream is told its progress");
-                record_delivery(watch, response.clone(), revisions);
+                record_delivery(watch, response.clone(), history);
             }
         } else {
             // A response without events is a progress notification for this one watch.
@@ -196,18 +197,19 @@ impl WatchClient {
             } else {
                 recorder::mark("world", "a watch of etcd gets events")
             }
-            let watch = self.active.get_mut(&id).expect("only an active watch receives messages");
-            record_delivery(watch, response, revisions);
+            let watch =
+                self.active.get_mut(&watch_id).expect("only an active watch receives messages");
+            record_delivery(watch, response, history);
         }
     }
 }
 
 /// Records a response for the check at the end of the run, and advances the watch past it.
-fn record_delivery(watch: &mut Watch, response: WatchResponse, revisions: &mut EtcdHistory) {
+fn record_delivery(watch: &mut Watch, response: WatchResponse, history: &mut EtcdHistory) {
     let index = Index(header_revision(&response).cast_unsigned());
     let delivery = WatchDelivery { watch: watch.clone(), response };
     watch.start_revision = delivery.last_revision() + 1;
-    revisions.record(index, EtcdObservation::Watched(Box::new(delivery)));
+    history.record(index, EtcdObservation::Watched(Box::new(delivery)));
 }
 
 fn header_revision(response: &WatchResponse) -> i64 {

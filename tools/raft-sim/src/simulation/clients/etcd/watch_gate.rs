@@ -40,10 +40,10 @@ use crate::simulation::scenario::Scenario;
 const GATE_REQUEST_PERMILLE: u64 = 850;
 
 /// The share of responses that the gate drops, as if its connection had broken.
-const LOSS_PERMILLE: u64 = 20;
+const RESPONSE_LOSS_PERMILLE: u64 = 20;
 
 /// The maximum number of steps that the gate and its clients take before each worker request.
-const MAX_STEPS: u64 = 16;
+const MAX_STEPS_PER_REQUEST: u64 = 16;
 
 const MAX_CLIENTS: u64 = 3;
 
@@ -97,8 +97,8 @@ pub(super) struct WatchGate {
 
 impl WatchGate {
     /// Creates the gate for the client with this index. Only the last worker has one.
-    pub(super) fn for_client(scenario: &Scenario, index: usize) -> Option<WatchGate> {
-        if index + 1 != scenario.total_clients() {
+    pub(super) fn for_client(scenario: &Scenario, client_index: usize) -> Option<WatchGate> {
+        if client_index + 1 != scenario.total_clients() {
             return None;
         }
         let mut rng = Random::stream(scenario.seed, "watches of etcd");
@@ -130,7 +130,7 @@ impl WatchGate {
     /// id, or `None` if the worker should send a request of its own.
     pub(super) fn next_request(
         &mut self,
-        revisions: &mut EtcdHistory,
+        history: &mut EtcdHistory,
     ) -> Option<(ClientRequest, u64)> {
         // The worker doesn't report errors, so a task that is still in flight has failed.
         if let Some(task) = self.in_flight.take() {
@@ -138,8 +138,8 @@ impl WatchGate {
         }
         self.now = self.now
             + Duration::from_millis(self.rng.log_uniform(CLOCK_STEP_MS.0, CLOCK_STEP_MS.1));
-        for _ in 0..self.rng.between(1, MAX_STEPS) {
-            self.step(revisions);
+        for _ in 0..self.rng.between(1, MAX_STEPS_PER_REQUEST) {
+            self.step(history);
             self.collect_tasks();
         }
         if !self.rng.permille(GATE_REQUEST_PERMILLE) {
@@ -158,7 +158,7 @@ impl WatchGate {
         &mut self,
         request_id: u64,
         body: ReplyBody,
-        revisions: &mut EtcdHistory,
+        history: &mut EtcdHistory,
     ) -> Result<Index, String> {
         let ReplyBody::Answer { read_index, answer: payload, .. } = body else {
             return Err(format!("unexpected response to a gate's query: {body:?}"));
@@ -170,27 +170,26 @@ impl WatchGate {
         let response =
             if let GateTask::FeedJob(FeedJob { request: JobRequest::Poll(poll), .. }) = &task {
                 let changes = PollResponse::decode(payload).map_err(|error| error.to_string())?;
-                revisions
-                    .record(read_index, EtcdObservation::Polled(poll.clone(), changes.clone()));
+                history.record(read_index, EtcdObservation::Polled(poll.clone(), changes.clone()));
                 TaskResponse::Changes(changes)
             } else {
                 let header = EtcdResponse::parse(payload)
                     .and_then(|payload| payload.into_result().ok()?.header);
                 TaskResponse::Header(header.ok_or("a gate's access check failed")?)
             };
-        let is_lost = self.rng.permille(LOSS_PERMILLE);
+        let is_lost = self.rng.permille(RESPONSE_LOSS_PERMILLE);
         self.completed.push((task, if is_lost { Err(TIMED_OUT) } else { Ok(response) }));
         Ok(read_index)
     }
 
     /// Performs one random action. Actions that create tasks are rare, because each worker request
     /// carries only one task, so tasks would otherwise pile up.
-    fn step(&mut self, revisions: &mut EtcdHistory) {
+    fn step(&mut self, history: &mut EtcdHistory) {
         let WatchGate { feed, rng, clients, .. } = self;
-        let index = rng.below(clients.len() as u64) as usize;
-        let client = &mut clients[index];
+        let client_index = rng.below(clients.len() as u64) as usize;
+        let client = &mut clients[client_index];
         match rng.below(1000) {
-            0..20 => client.add_watch(rng, revisions.last_observed_index()),
+            0..20 => client.add_watch(rng, history.last_observed_index()),
             20..26 => client.cancel_random_watch(feed, rng),
             26..36 => self.pending.push(GateTask::Progress(client.stream_id)),
             // The client's connection breaks.
@@ -203,18 +202,18 @@ impl WatchGate {
                 feed.close_stream(client.stream_id);
                 *client = WatchClient::connect(feed, rng);
             }
-            40 => self.restart(revisions),
+            40 => self.restart(history),
             41..500 => self.deliver_random_result(),
             _ => {
                 if client.should_read(rng) {
-                    client.read_responses(feed, revisions);
+                    client.read_responses(feed, history);
                 }
             }
         }
     }
 
     /// Shuts down or kills the gate. Its clients resume their watches on a new instance.
-    fn restart(&mut self, revisions: &mut EtcdHistory) {
+    fn restart(&mut self, history: &mut EtcdHistory) {
         let is_graceful = self.rng.flip_coin();
         if is_graceful {
             // Unlike a kill, a graceful shutdown lets the clients read their last messages.
@@ -222,7 +221,7 @@ impl WatchGate {
                 // Clients resume after any error, so this needn't be the error that a real shutdown
                 // sends.
                 self.feed.end_stream(client.stream_id, NO_LEADER);
-                client.read_responses(&mut self.feed, revisions);
+                client.read_responses(&mut self.feed, history);
             }
         }
         self.feed = WatchFeed::new(Arc::clone(&self.backlog));
@@ -301,8 +300,8 @@ impl GateTask {
 
 /// Converts a response into the feed's result type. A single access check is used for all of the
 /// job's key ranges.
-fn to_job_result(query: &JobRequest, response: Result<TaskResponse, EtcdError>) -> JobResult {
-    match (query, response) {
+fn to_job_result(request: &JobRequest, response: Result<TaskResponse, EtcdError>) -> JobResult {
+    match (request, response) {
         (JobRequest::Poll(_), Ok(TaskResponse::Changes(changes))) => JobResult::Poll(Ok(changes)),
         (JobRequest::Poll(_), Err(error)) => JobResult::Poll(Err(error)),
         (JobRequest::CheckAccess(spans), Ok(TaskResponse::Header(header))) => {
@@ -318,8 +317,8 @@ fn to_job_result(query: &JobRequest, response: Result<TaskResponse, EtcdError>) 
 fn remove_random<T>(items: &mut Vec<T>, rng: &mut Random) -> Option<T> {
     // Consume a random number even if there are no items. Skipping it would change the run of every
     // seed.
-    let index = rng.below(items.len() as u64) as usize;
-    (!items.is_empty()).then(|| items.swap_remove(index))
+    let position = rng.below(items.len() as u64) as usize;
+    (!items.is_empty()).then(|| items.swap_remove(position))
 }
 
 #[cfg(test)]
@@ -331,7 +330,7 @@ mod tests {
 
     #[test]
     fn watch_workload_reaches_all_markers_and_is_deterministic() {
-        let mut missing = BTreeSet::from([
+        let mut missing_markers = BTreeSet::from([
             "sends a watch of etcd events",
             "notifies a watch of etcd",
             "tells a stream of watches its progress",
@@ -348,15 +347,15 @@ mod tests {
         for scenario in scenarios.filter(|scenario| scenario.has_fault(Fault::Etcd)) {
             let report = run(&scenario, false);
             assert_eq!(report.violation, None, "seed {}", scenario.seed);
-            missing.retain(|marker| !report.markers.contains_key(marker));
-            if missing.is_empty() {
+            missing_markers.retain(|marker| !report.markers.contains_key(marker));
+            if missing_markers.is_empty() {
                 // Check determinism, because the feed uses hash maps, whose iteration order differs
                 // between runs.
                 let rerun = run(&scenario, false);
-                assert_eq!((rerun.hash, rerun.markers), (report.hash, report.markers));
+                assert_eq!((rerun.trace_hash, rerun.markers), (report.trace_hash, report.markers));
                 return;
             }
         }
-        panic!("no run reached {missing:?}");
+        panic!("no run reached {missing_markers:?}");
     }
 }

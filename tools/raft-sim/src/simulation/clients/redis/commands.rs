@@ -11,7 +11,7 @@ use bytes::Bytes;
 use raft_commands::redis::{self, Batch, Call, CallOutcome, Database, ExecutionEnv, WatchedKey};
 use raft_state::kv::State;
 
-use crate::check::redis_batches::{BatchHistory, RedisObservation, SHARED_COUNTER_KEY};
+use crate::check::redis_batches::{RedisBatchHistory, RedisObservation, SHARED_COUNTER_KEY};
 use crate::simulation::random::Random;
 
 /// The job queues that all workers share.
@@ -36,7 +36,7 @@ const LONG_JOB_PERMILLE: u64 = 60;
 
 /// `EXISTS` with this many keys is more work than a node does on its event loop, and ends its batch
 /// early.
-const LARGE_KEY_COUNT: usize = 8_200;
+const LARGE_EXISTS_KEY_COUNT: usize = 8_200;
 
 /// Generates names for one worker's jobs and mailboxes. The names are unique within the run.
 #[derive(Debug)]
@@ -113,7 +113,7 @@ pub(super) fn random_move(rng: &mut Random, watched: Vec<WatchedKey>) -> Call {
 pub(super) fn random_read(rng: &mut Random) -> Call {
     let list = pick_key(rng, &LIST_KEYS);
     match rng.below(100) {
-        0..2 => single_call(&[&["EXISTS"], &vec![list; LARGE_KEY_COUNT][..]].concat()),
+        0..2 => single_call(&[&["EXISTS"], &vec![list; LARGE_EXISTS_KEY_COUNT][..]].concat()),
         2..40 => single_call(&["LRANGE", list, "0", "-1"]),
         40..55 => single_call(&["HGET", HASH_KEY, MOVES_FIELD]),
         55..70 => single_call(&["GET", SHARED_COUNTER_KEY]),
@@ -123,14 +123,14 @@ pub(super) fn random_read(rng: &mut Random) -> Call {
 }
 
 /// Reads every key that a worker has written from the nodes' final state. The replies are recorded
-/// in `batches` as if a worker had received them, so that the final check also compares that state
+/// in `history` as if a worker had received them, so that the final check also compares that state
 /// with the model.
 pub(in crate::simulation) fn record_final_state(
     state: &State,
-    batches: &mut BatchHistory,
+    history: &mut RedisBatchHistory,
 ) -> Result<(), String> {
     // Collecting the keys of all pushes also finds the mailboxes.
-    let commands = batches.sent.values().flatten().flat_map(|call| &call.commands);
+    let commands = history.sent_batches.values().flatten().flat_map(|call| &call.commands);
     let pushed_keys = commands.filter(|args| args[0] == "RPUSH").map(|args| &args[1][..]);
     let lists = BTreeSet::from_iter(pushed_keys.chain(LIST_KEYS.map(str::as_bytes)));
     let mut calls = vec![
@@ -142,14 +142,18 @@ pub(in crate::simulation) fn record_final_state(
     }
     // Use one batch per call, since a node may execute only a prefix of a longer batch.
     for calls in calls.chunks(1) {
-        let time = state.log_time();
+        let log_time = state.log_time();
         let response =
-            redis::read(state, time, &build_batch(calls), &ExecutionEnv::default(), None).map_err(
-                |read_error| format!("failed to run {calls:?} on the final state: {read_error:?}"),
-            )?;
+            redis::read(state, log_time, &build_batch(calls), &ExecutionEnv::default(), None)
+                .map_err(|read_error| {
+                    format!("failed to run {calls:?} on the final state: {read_error:?}")
+                })?;
         let outcomes =
             CallOutcome::decode_all(&response.into()).map_err(|error| error.to_string())?;
-        batches.record(state.applied().index, RedisObservation::Read(calls.into(), time, outcomes));
+        history.record(
+            state.applied().index,
+            RedisObservation::Read(calls.into(), log_time, outcomes),
+        );
     }
     Ok(())
 }

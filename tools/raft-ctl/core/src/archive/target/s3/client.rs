@@ -76,7 +76,7 @@ impl S3Client {
             let text = read_text(request, &mut response)?;
             let document = Document::parse(&text);
             // S3 may send the status 200 before it knows the result.
-            if document.as_ref().is_some_and(|document| document.root == "Error") {
+            if document.as_ref().is_some_and(|document| document.root_name == "Error") {
                 return Err(self.response_error(response.status(), document));
             }
             extract(ParsedResponse { headers: response.headers(), document })
@@ -93,13 +93,11 @@ impl S3Client {
     ) -> io::Result<T> {
         let start = Instant::now();
         let mut backoff = Backoff::new(request.retry_budget);
-        let mut attempt = AttemptMode::Normal;
+        let mut mode = AttemptMode::Normal;
         loop {
-            let result = self.send(request, attempt).and_then(&mut receive);
+            let result = self.send(request, mode).and_then(&mut receive);
             match &result {
-                Err(S3Error { class: ErrorClass::NoResponse, .. }) => {
-                    attempt = AttemptMode::Cautious
-                }
+                Err(S3Error { class: ErrorClass::NoResponse, .. }) => mode = AttemptMode::Cautious,
                 _ => self.has_responded.store(true, Ordering::Relaxed),
             }
             let error = match result {
@@ -114,12 +112,12 @@ impl S3Client {
         }
     }
 
-    fn send(&self, request: &S3Request<'_>, attempt: AttemptMode) -> Result<Response, S3Error> {
-        let head = request.signed_builder(&self.bucket, &self.credentials, attempt);
-        let idle_timeout = request.idle_timeout(attempt);
+    fn send(&self, request: &S3Request<'_>, mode: AttemptMode) -> Result<Response, S3Error> {
+        let builder = request.signed_builder(&self.bucket, &self.credentials, mode);
+        let idle_timeout = request.idle_timeout(mode);
         let mut response = match request.body {
-            Some(body) => self.transmit(head, body, idle_timeout)?,
-            None => self.transmit(head, (), idle_timeout)?,
+            Some(body) => self.transmit(builder, body, idle_timeout)?,
+            None => self.transmit(builder, (), idle_timeout)?,
         };
         if response.status().is_success() {
             return Ok(response);
@@ -130,13 +128,13 @@ impl S3Client {
 
     fn transmit(
         &self,
-        head: http::request::Builder,
+        builder: http::request::Builder,
         body: impl AsSendBody,
         idle_timeout: Duration,
     ) -> Result<Response, ureq::Error> {
         let request = self
             .agent
-            .configure_request(head.body(body)?)
+            .configure_request(builder.body(body)?)
             .timeout_per_write(Some(idle_timeout))
             .timeout_recv_response(Some(idle_timeout))
             .timeout_per_read(Some(idle_timeout))

@@ -24,7 +24,7 @@ pub(super) struct Download {
 /// The object's ETag and length, if the first response had them, and the number of bytes received.
 struct DownloadProgress {
     etag: Option<String>,
-    length: Option<u64>,
+    total_len: Option<u64>,
     position: u64,
 }
 
@@ -33,7 +33,7 @@ impl Download {
         let response = client.stream(&S3Request::new(Method::Get, &key), Ok)?;
         let etag = strong_etag(&response).map(str::to_owned);
         let progress =
-            DownloadProgress { etag, length: response.body().content_length(), position: 0 };
+            DownloadProgress { etag, total_len: response.body().content_length(), position: 0 };
         let body = Some(response.into_body().into_reader());
         Ok(Download { client, key, body, progress })
     }
@@ -74,7 +74,7 @@ impl Read for Download {
 impl DownloadProgress {
     fn read(&mut self, body: &mut impl Read, buffer: &mut [u8]) -> Result<usize, S3Error> {
         let length = body.read(buffer)?;
-        if length == 0 && self.length.is_some_and(|total| self.position < total) {
+        if length == 0 && self.total_len.is_some_and(|total| self.position < total) {
             return Err(truncated_error());
         }
         self.position += length as u64;
@@ -87,12 +87,13 @@ impl DownloadProgress {
         if self.etag.as_deref().zip(strong_etag(&response)).is_some_and(|(old, new)| old != new) {
             return Err(S3Error::permanent("it was replaced during the download"));
         }
-        let overlap = range_start(&response).and_then(|start| self.position.checked_sub(start));
-        let overlap =
-            overlap.ok_or_else(|| S3Error::permanent("the server sent the wrong range"))?;
+        let overlap_bytes =
+            range_start(&response).and_then(|start| self.position.checked_sub(start));
+        let overlap_bytes =
+            overlap_bytes.ok_or_else(|| S3Error::permanent("the server sent the wrong range"))?;
         let mut body = response.into_body().into_reader();
-        let skipped = io::copy(&mut body.by_ref().take(overlap), &mut io::sink())?;
-        if skipped < overlap {
+        let skipped_bytes = io::copy(&mut body.by_ref().take(overlap_bytes), &mut io::sink())?;
+        if skipped_bytes < overlap_bytes {
             return Err(truncated_error());
         }
         Ok(body)
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     fn half_done_progress() -> DownloadProgress {
-        DownloadProgress { etag: Some("same".to_owned()), length: Some(4), position: 2 }
+        DownloadProgress { etag: Some("same".to_owned()), total_len: Some(4), position: 2 }
     }
 
     fn read_remaining(etag: &str, range: &str, body: &str) -> Option<String> {

@@ -71,13 +71,17 @@ impl S3Error {
     pub(super) fn from_response(
         status: StatusCode,
         document: Option<&Document<'_>>,
-        has_token: bool,
+        has_session_token: bool,
     ) -> S3Error {
         let field = |name| document?.field(name);
         let code = field("Code");
         let message = field("Message");
-        let class =
-            classify(status, code.unwrap_or_default(), message.unwrap_or_default(), has_token);
+        let class = classify(
+            status,
+            code.unwrap_or_default(),
+            message.unwrap_or_default(),
+            has_session_token,
+        );
         let title = code.or(status.canonical_reason()).unwrap_or_default();
         let description = match message {
             Some(message) => format!("{title}: {message}"),
@@ -115,7 +119,7 @@ impl From<ureq::Error> for S3Error {
 
 /// Classifies an error response. The status alone is not enough: a missing bucket also gives 404,
 /// and a bad signature or a filtering proxy also gives 403.
-fn classify(status: StatusCode, code: &str, message: &str, has_token: bool) -> ErrorClass {
+fn classify(status: StatusCode, code: &str, message: &str, has_session_token: bool) -> ErrorClass {
     let kind = match code {
         _ if status == StatusCode::TOO_MANY_REQUESTS => return ErrorClass::Transient,
         _ if status == StatusCode::INSUFFICIENT_STORAGE => ErrorKind::StorageFull,
@@ -125,7 +129,7 @@ fn classify(status: StatusCode, code: &str, message: &str, has_token: bool) -> E
         }
         // MinIO and R2 report expired temporary keys as unknown. A permanent key may be enabled
         // again.
-        "InvalidAccessKeyId" | "Unauthorized" if has_token => ErrorKind::InvalidInput,
+        "InvalidAccessKeyId" | "Unauthorized" if has_session_token => ErrorKind::InvalidInput,
         "InsufficientCapacity" | "XMinioStorageFull" => ErrorKind::StorageFull,
         _ if code.ends_with("QuotaExceeded") => ErrorKind::StorageFull,
         "AccessDenied" | "AllAccessDisabled" | "KMS.AccessDeniedException" => {
@@ -161,14 +165,14 @@ fn classify_access_denied(message: &str) -> ErrorKind {
 mod tests {
     use super::*;
 
-    fn response_error(status: u16, code: &str, message: &str, has_token: bool) -> S3Error {
+    fn response_error(status: u16, code: &str, message: &str, has_session_token: bool) -> S3Error {
         let xml = format!(
             "<Error><Code>{code}</Code><Message>{message}</Message><Token>t</Token></Error>"
         );
         S3Error::from_response(
             status.try_into().unwrap(),
             Document::parse(&xml).as_ref(),
-            has_token,
+            has_session_token,
         )
     }
 

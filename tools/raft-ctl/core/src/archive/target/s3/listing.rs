@@ -11,7 +11,7 @@ use super::xml::Document;
 
 /// The limits of one listing. An archiver produces four pages of keys per hour.
 const MAX_PAGES: usize = 1000;
-const MAX_BYTES: usize = 256 << 20;
+const MAX_LISTING_BYTES: usize = 256 << 20;
 
 struct ListPage {
     keys: Vec<String>,
@@ -20,7 +20,7 @@ struct ListPage {
 
 impl ListPage {
     fn parse(document: &Document<'_>) -> Option<ListPage> {
-        if document.root != "ListBucketResult" {
+        if document.root_name != "ListBucketResult" {
             return None;
         }
         let token = document.field("NextContinuationToken").map(str::to_owned);
@@ -40,12 +40,14 @@ impl ListPage {
 pub(super) fn list_keys(client: &S3Client, dir_key: &str) -> io::Result<Vec<String>> {
     let mut request = list_request(dir_key);
     let mut keys = Vec::new();
-    let mut bytes = 0;
+    let mut listing_bytes = 0;
     for _ in 0..MAX_PAGES {
         let page = client.fetch(&request, |response| ListPage::parse(&response.document?))?;
-        bytes += page.keys.iter().map(|key| size_of::<String>() + key.len()).sum::<usize>();
-        if bytes > MAX_BYTES {
-            return Err(io::Error::other(format!("the listing has more than {MAX_BYTES} bytes")));
+        listing_bytes += page.keys.iter().map(|key| size_of::<String>() + key.len()).sum::<usize>();
+        if listing_bytes > MAX_LISTING_BYTES {
+            return Err(io::Error::other(format!(
+                "the listing has more than {MAX_LISTING_BYTES} bytes"
+            )));
         }
         keys.extend(page.keys);
         match page.next_token {

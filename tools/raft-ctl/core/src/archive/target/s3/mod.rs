@@ -33,12 +33,13 @@ pub(super) struct S3Store {
 impl S3Store {
     /// Reads the endpoint and the credentials from the environment.
     pub(super) fn new(bucket_and_prefix: &str) -> Result<S3Store, CliError> {
-        let (name, prefix) = bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
-        let bucket = settings::resolve_bucket(name, &settings::env_var)?;
+        let (bucket_name, prefix) =
+            bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
+        let bucket = settings::resolve_bucket(bucket_name, &settings::env_var)?;
         let prefix = settings::normalize_prefix(prefix)?;
-        let credentials = settings::credentials(&settings::env_var)?;
-        let trusted = settings::trusted_certificates(&settings::env_var)?;
-        let client = S3Client::new(bucket, credentials, verifier::tls_config(trusted));
+        let credentials = settings::load_credentials(&settings::env_var)?;
+        let trusted_certs = settings::load_trusted_certificates(&settings::env_var)?;
+        let client = S3Client::new(bucket, credentials, verifier::tls_config(trusted_certs));
         Ok(S3Store { client: Arc::new(client), prefix })
     }
 

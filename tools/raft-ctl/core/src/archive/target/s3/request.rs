@@ -78,8 +78,8 @@ impl<'a> S3Request<'a> {
         self
     }
 
-    pub(super) fn idle_timeout(&self, attempt: AttemptMode) -> Duration {
-        let rate = match attempt {
+    pub(super) fn idle_timeout(&self, mode: AttemptMode) -> Duration {
+        let rate = match mode {
             AttemptMode::Normal => EXPECTED_BYTES_PER_SECOND,
             AttemptMode::Cautious => MIN_BYTES_PER_SECOND,
         };
@@ -90,7 +90,7 @@ impl<'a> S3Request<'a> {
         &self,
         bucket: &Bucket,
         credentials: &Credentials,
-        attempt: AttemptMode,
+        mode: AttemptMode,
     ) -> http::request::Builder {
         let url = signing::sign(
             &Timestamp::now(),
@@ -110,7 +110,7 @@ impl<'a> S3Request<'a> {
         }
         // A server that rejects a large body disconnects, which hides the reason. `Expect` avoids
         // that, but costs a round trip.
-        if attempt == AttemptMode::Cautious && self.body_len() > 0 {
+        if mode == AttemptMode::Cautious && self.body_len() > 0 {
             builder = builder.header(http::header::EXPECT, "100-continue");
         }
         builder

@@ -38,14 +38,14 @@ impl Backoff {
         has_responded: bool,
     ) -> Option<Duration> {
         let first_failure = *self.first_failure.get_or_insert(elapsed);
-        let limit = match class {
+        let deadline = match class {
             ErrorClass::Permanent(_) => return None,
             ErrorClass::NoResponse if !has_responded => STARTUP_RETRY_BUDGET,
             ErrorClass::NoResponse | ErrorClass::Transient => first_failure + self.retry_budget,
         };
         let delay = rand::random_range(self.delay_ceiling / 2..=self.delay_ceiling);
         self.delay_ceiling = MAX_DELAY.min(self.delay_ceiling * 2);
-        (elapsed < limit).then_some(delay)
+        (elapsed < deadline).then_some(delay)
     }
 }
 

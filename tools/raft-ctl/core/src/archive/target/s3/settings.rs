@@ -78,32 +78,32 @@ pub(super) fn normalize_prefix(text: &str) -> Result<String, CliError> {
     Ok(segments.flat_map(|segment| [segment, "/"]).collect())
 }
 
-pub(super) fn credentials(get_env: EnvLookup<'_>) -> Result<Credentials, CliError> {
-    let pair = get_env("AWS_ACCESS_KEY_ID").zip(get_env("AWS_SECRET_ACCESS_KEY"));
-    let (key, secret) = pair.ok_or_else(|| {
+pub(super) fn load_credentials(get_env: EnvLookup<'_>) -> Result<Credentials, CliError> {
+    let key_pair = get_env("AWS_ACCESS_KEY_ID").zip(get_env("AWS_SECRET_ACCESS_KEY"));
+    let (key_id, secret) = key_pair.ok_or_else(|| {
         CliError::usage("there are no credentials for the bucket")
             .hint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
     })?;
     Ok(match get_env("AWS_SESSION_TOKEN") {
-        Some(token) => Credentials::new_with_token(key, secret, token),
-        None => Credentials::new(key, secret),
+        Some(token) => Credentials::new_with_token(key_id, secret, token),
+        None => Credentials::new(key_id, secret),
     })
 }
 
 /// Loads the system's root certificates and the certificates in `AWS_CA_BUNDLE`.
-pub(super) fn trusted_certificates(
+pub(super) fn load_trusted_certificates(
     get_env: EnvLookup<'_>,
 ) -> Result<Vec<CertificateDer<'static>>, CliError> {
-    let mut trusted = rustls_native_certs::load_native_certs().certs;
-    let Some(file) = get_env("AWS_CA_BUNDLE") else { return Ok(trusted) };
-    let bundle = rustls_native_certs::load_certs_from_paths(Some(Path::new(&file)), None);
+    let mut trusted_certs = rustls_native_certs::load_native_certs().certs;
+    let Some(bundle_path) = get_env("AWS_CA_BUNDLE") else { return Ok(trusted_certs) };
+    let bundle = rustls_native_certs::load_certs_from_paths(Some(Path::new(&bundle_path)), None);
     if bundle.certs.is_empty() {
-        return Err(CliError::usage(format!("no certificate can be read from {file}"))
+        return Err(CliError::usage(format!("no certificate can be read from {bundle_path}"))
             .details(bundle.errors.first().map(ToString::to_string))
             .hint("set AWS_CA_BUNDLE to a file with certificates in PEM"));
     }
-    trusted.extend(bundle.certs);
-    Ok(trusted)
+    trusted_certs.extend(bundle.certs);
+    Ok(trusted_certs)
 }
 
 #[cfg(test)]

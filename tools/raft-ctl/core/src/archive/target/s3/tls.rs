@@ -33,9 +33,9 @@ impl<Plain: Transport> Connector<Plain> for TlsConnector {
             return Ok(Some(Either::A(transport)));
         }
         let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned())
+        let server_name = ServerName::try_from(host.to_owned())
             .map_err(|_| Error::Tls("the host isn't a valid TLS server name"))?;
-        let mut connection = ClientConnection::new(self.0.clone(), name)
+        let mut connection = ClientConnection::new(self.0.clone(), server_name)
             .map_err(|error| Error::Other(error.into()))?;
         let mut socket = TransportAdapter::new(transport, details.current_time.clone());
         socket.set_timeout(details.timeout);

@@ -39,16 +39,16 @@ impl ObjectUpload<'_> {
 
     /// Returns the id of the multipart upload, and starts the upload if necessary.
     fn ensure_multipart_upload(&mut self) -> io::Result<String> {
-        if let Some(id) = &self.upload_id {
-            return Ok(id.clone());
+        if let Some(upload_id) = &self.upload_id {
+            return Ok(upload_id.clone());
         }
         let mut request = S3Request::post(&self.key, "");
         request.query.insert("uploads", "");
-        let id = self
+        let upload_id = self
             .client
             .fetch(&request, |response| response.document?.field("UploadId").map(str::to_owned))?;
-        self.upload_id = Some(id.clone());
-        Ok(id)
+        self.upload_id = Some(upload_id.clone());
+        Ok(upload_id)
     }
 
     fn send_part(&mut self) -> io::Result<()> {
@@ -56,8 +56,8 @@ impl ObjectUpload<'_> {
         if part_number > MAX_PARTS {
             return Err(io::Error::other(format!("it has more than {MAX_PARTS} parts")));
         }
-        let id = self.ensure_multipart_upload()?;
-        let mut request = S3Request::put(&self.key, &self.buffer).with_upload_id(&id);
+        let upload_id = self.ensure_multipart_upload()?;
+        let mut request = S3Request::put(&self.key, &self.buffer).with_upload_id(&upload_id);
         request.query.insert("partNumber", part_number.to_string());
         let etag = self.client.fetch(&request, |response| {
             response.headers.get(ETAG)?.to_str().ok().map(str::to_owned)
@@ -69,12 +69,12 @@ impl ObjectUpload<'_> {
     }
 
     fn complete_multipart_upload(&mut self) -> io::Result<()> {
-        let id = self.ensure_multipart_upload()?;
+        let upload_id = self.ensure_multipart_upload()?;
         let body = completion_xml(&self.etags);
-        let mut request = S3Request::post(&self.key, &body).with_upload_id(&id);
+        let mut request = S3Request::post(&self.key, &body).with_upload_id(&upload_id);
         request.headers.insert("content-type", "application/xml");
         let result = self.client.fetch(&request, |response| {
-            (response.document?.root == "CompleteMultipartUploadResult").then_some(())
+            (response.document?.root_name == "CompleteMultipartUploadResult").then_some(())
         });
         // If the response to a successful attempt was lost, the retry fails because the upload no
         // longer exists.
@@ -119,9 +119,9 @@ impl Upload for ObjectUpload<'_> {
 
 impl Drop for ObjectUpload<'_> {
     fn drop(&mut self) {
-        let Some(id) = &self.upload_id else { return };
+        let Some(upload_id) = &self.upload_id else { return };
         let mut request = S3Request::new(Method::Delete, &self.key);
-        request.query.insert("uploadId", id);
+        request.query.insert("uploadId", upload_id);
         // If the abort fails too, the parts use space until a lifecycle rule of the bucket removes
         // them.
         let _ = self.client.execute(&request);

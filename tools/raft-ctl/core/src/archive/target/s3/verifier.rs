@@ -16,22 +16,26 @@ use rustls::{
 
 #[derive(Debug)]
 struct CertVerifier {
-    trusted: Vec<CertificateDer<'static>>,
+    trusted_certs: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, as for the nodes")]
-pub(super) fn tls_config(trusted: Vec<CertificateDer<'static>>) -> ClientConfig {
+pub(super) fn tls_config(trusted_certs: Vec<CertificateDer<'static>>) -> ClientConfig {
     let provider = crypto::ring::default_provider();
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(trusted.iter().cloned());
+    roots.add_parsable_certificates(trusted_certs.iter().cloned());
     let algorithms = provider.signature_verification_algorithms;
     ClientConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(CertVerifier { trusted, roots, algorithms }))
+        .with_custom_certificate_verifier(Arc::new(CertVerifier {
+            trusted_certs,
+            roots,
+            algorithms,
+        }))
         .with_no_client_auth()
 }
 
@@ -45,7 +49,7 @@ impl ServerCertVerifier for CertVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
-        if self.trusted.contains(certificate) {
+        if self.trusted_certs.contains(certificate) {
             verify_validity_period(certificate, now)?;
         } else {
             verify_server_cert_signed_by_trust_anchor(

@@ -7,7 +7,7 @@ use xmlparser::{ElementEnd, Reference, Stream, Token, Tokenizer};
 const MAX_ELEMENTS: usize = 200_000;
 
 pub(super) struct Document<'a> {
-    pub(super) root: &'a str,
+    pub(super) root_name: &'a str,
     elements: Vec<Element<'a>>,
 }
 
@@ -39,8 +39,8 @@ impl<'a> Document<'a> {
                 _ => {}
             }
         }
-        let root = elements.pop()?.name;
-        stack.is_empty().then_some(Document { root, elements })
+        let root_name = elements.pop()?.name;
+        stack.is_empty().then_some(Document { root_name, elements })
     }
 
     /// The texts of all elements with this name and parent, in order.
@@ -53,7 +53,7 @@ impl<'a> Document<'a> {
     pub(super) fn field(&self, name: &str) -> Option<&str> {
         self.elements
             .iter()
-            .find(|element| element.parent == self.root && element.name == name)
+            .find(|element| element.parent == self.root_name && element.name == name)
             .map(|element| element.text.trim())
             .filter(|text| !text.is_empty())
     }
@@ -92,7 +92,7 @@ mod tests {
             "<s3:R xmlns:s3='any'><s3:Empty/><s3:Id><![CDATA[a&b]]></s3:Id></s3:R>",
         ] {
             let document = Document::parse(text).unwrap();
-            assert_eq!((document.root, document.field("Id")), ("R", Some("a&b")));
+            assert_eq!((document.root_name, document.field("Id")), ("R", Some("a&b")));
         }
         assert_eq!(unescape("&#x1;&\u{e4}&lt;&"), "&#x1;&\u{e4}<&");
     }

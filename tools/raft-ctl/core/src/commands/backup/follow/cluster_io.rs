@@ -85,17 +85,17 @@ impl ArchiverIo for ClusterIo {
         download::download_snapshot(id, sources, write, context).map(drop)
     }
 
-    fn report_status(&self, status: &(dyn Fn() -> ArchiverStatus + Sync)) {
+    fn report_status(&self, get_status: &(dyn Fn() -> ArchiverStatus + Sync)) {
         let context = self.context();
-        let nodes = ClusterStatus::query(&context);
+        let cluster = ClusterStatus::query(&context);
         // Over time, every node that raft.ini listed at startup may be replaced.
-        if nodes.has_quorum() {
-            self.lock_context().endpoints = status::member_endpoints(&nodes, &context.endpoints);
+        if cluster.has_quorum() {
+            self.lock_context().endpoints = status::member_endpoints(&cluster, &context.endpoints);
         }
         let responses =
-            nodes.request_each(&context, |client| status::send_status(client, status()));
-        let mut states = responses.into_iter().filter_map(|response| response?.ok()?);
-        if states.any(|state| state.age.is_some() && !state.is_configured) {
+            cluster.request_each(&context, |client| status::send_status(client, get_status()));
+        let mut archive_states = responses.into_iter().filter_map(|response| response?.ok()?);
+        if archive_states.any(|state| state.age.is_some() && !state.is_configured) {
             self.config_warning.call_once(|| {
                 log::warn!(
                     "set MaxArchiveAge in [Cluster] of the nodes' raft.ini: without it, a node \

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::archive::wall_time;
 use crate::error::CliError;
-use crate::output::{self, BAD, Output, Seconds, VERSION, styled};
+use crate::output::{self, BAD, JSON_VERSION, Output, Seconds, styled};
 
 pub(super) struct EventPrinter<'a>(pub(super) &'a ArchiverConfig);
 
@@ -60,7 +60,7 @@ impl EventPrinter<'_> {
     pub(super) fn print(&self, event: ArchiverEvent, out: &mut Output) -> Result<(), CliError> {
         let time = wall_time();
         if out.is_json() {
-            out.print_json(&EventJson { v: VERSION, time, fields: self.json_fields(event) })?
+            out.print_json(&EventJson { v: JSON_VERSION, time, fields: self.json_fields(event) })?
         } else {
             out.print_line(format!("{time} {}", self.format_event(event)))?
         }
@@ -88,8 +88,8 @@ impl EventPrinter<'_> {
             ArchiverEvent::Repaired { first, last } => {
                 EventFields::Mended { first_index: first.0, last_index: last.0 }
             }
-            ArchiverEvent::RolledBack { lost, timeline } => {
-                EventFields::RolledBack { lost_index: lost.0, timeline }
+            ArchiverEvent::RolledBack { lost_index, timeline } => {
+                EventFields::RolledBack { lost_index: lost_index.0, timeline }
             }
         }
     }
@@ -134,8 +134,8 @@ impl EventPrinter<'_> {
             ArchiverEvent::Repaired { first, last } => {
                 format!("stored entries {first} to {last} again")
             }
-            ArchiverEvent::RolledBack { lost, timeline } => format!(
-                "{} the nodes have lost the archived entry {lost}. Beginning timeline {timeline}; \
+            ArchiverEvent::RolledBack { lost_index, timeline } => format!(
+                "{} the nodes have lost the archived entry {lost_index}. Beginning timeline {timeline}; \
                  the earlier one can be restored until it expires",
                 highlight("rolled back:")
             ),

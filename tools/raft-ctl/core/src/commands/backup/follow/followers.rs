@@ -25,11 +25,11 @@ pub(super) struct FollowerReader {
 }
 
 impl FollowerReader {
-    pub(super) fn new(nodes: &ClusterStatus, context: &Context) -> FollowerReader {
+    pub(super) fn new(cluster: &ClusterStatus, context: &Context) -> FollowerReader {
         let id_and_client = |node: &QueriedNode| {
             Some((node.id()?, context.direct_client(&node.endpoint, STATUS_POLL_TIMEOUT)))
         };
-        let clients = nodes.nodes.iter().filter_map(id_and_client).collect();
+        let clients = cluster.nodes.iter().filter_map(id_and_client).collect();
         FollowerReader { clients, selected: None, failed_at: None }
     }
 

@@ -21,12 +21,12 @@ use crate::error::CliError;
 /// The default request timeout. After this long, another node may have become leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-const BOOTSTRAP_ID: LogId = LogId { term: Term::ZERO, index: Index(1) };
+const BOOTSTRAP_LOG_ID: LogId = LogId { term: Term::ZERO, index: Index(1) };
 
 /// A client for one specific leader.
 pub(super) struct LeaderClient {
     connection: NodeConnection,
-    followers: FollowerReader,
+    follower_reader: FollowerReader,
     /// Identifies the leader's data directory. A wiped node at the same address may lead another
     /// cluster.
     member: Member,
@@ -40,13 +40,13 @@ struct NodeConnection {
 
 impl LeaderClient {
     pub(super) fn find(context: &Context) -> Result<LeaderClient, CliError> {
-        let nodes = ClusterStatus::query(context);
-        if let Some(error) = wrong_cluster_error(&nodes) {
+        let cluster = ClusterStatus::query(context);
+        if let Some(error) = wrong_cluster_error(&cluster) {
             return Err(diagnose::to_cli_error(error, context));
         }
-        nodes.require_reachable()?;
-        let member = nodes.leader().ok_or(ArchiveError::NoLeader)?.node;
-        let mut candidates = nodes.nodes.iter();
+        cluster.require_reachable()?;
+        let member = cluster.leader().ok_or(ArchiveError::NoLeader)?.node;
+        let mut candidates = cluster.nodes.iter();
         let node =
             candidates.find(|node| node.status().is_some_and(|status| status.node == member));
         let endpoint = &node.expect("the leader is one of the nodes").endpoint;
@@ -55,7 +55,7 @@ impl LeaderClient {
         let cluster_hash = connection.read_cluster_hash()?;
         Ok(LeaderClient {
             connection,
-            followers: FollowerReader::new(&nodes, context),
+            follower_reader: FollowerReader::new(&cluster, context),
             member,
             cluster_hash,
         })
@@ -79,7 +79,7 @@ impl archiver::LeaderConnection for LeaderClient {
         if page.behind.is_none() {
             return Err(ArchiveError::NoLeader);
         }
-        self.followers.select_follower(&status);
+        self.follower_reader.select_follower(&status);
         let checkpoint =
             CheckpointReport { index: status.state_hash_index, hash: status.state_hash };
         Ok(LogHead {
@@ -92,7 +92,7 @@ impl archiver::LeaderConnection for LeaderClient {
     }
 
     fn read_log(&mut self, request: LogRequest) -> Result<LogPage, ArchiveError> {
-        match self.followers.read_log(request.clone()) {
+        match self.follower_reader.read_log(request.clone()) {
             Some(page) => Ok(page),
             None => Ok(self.connection.request(|client| client.log(request))?),
         }
@@ -102,7 +102,7 @@ impl archiver::LeaderConnection for LeaderClient {
 impl NodeConnection {
     /// Hashes the bootstrap entry, which is read from the log or else from a snapshot.
     fn read_cluster_hash(&mut self) -> Result<ClusterHash, CliError> {
-        let bootstrap_entry = self.read_log(LogId::ORIGIN, BOOTSTRAP_ID)?.entries;
+        let bootstrap_entry = self.read_log(LogId::ORIGIN, BOOTSTRAP_LOG_ID)?.entries;
         if !bootstrap_entry.is_empty() {
             return Ok(ClusterHash::from_bootstrap_entry(&bootstrap_entry));
         }
@@ -133,7 +133,7 @@ fn cluster_hash_from_snapshot(first_chunk: &[u8]) -> Result<ClusterHash, CliErro
 }
 
 /// Returns one node's rejection if every node reports that it belongs to another cluster.
-fn wrong_cluster_error(nodes: &ClusterStatus) -> Option<&ClientError> {
+fn wrong_cluster_error(cluster: &ClusterStatus) -> Option<&ClientError> {
     let is_wrong_cluster = |error: &&ClientError| match error {
         ClientError::Refused(rejection) => {
             matches!(
@@ -144,6 +144,6 @@ fn wrong_cluster_error(nodes: &ClusterStatus) -> Option<&ClientError> {
         ClientError::Unknown(_) => false,
     };
     let rejections =
-        nodes.nodes.iter().map(|node| node.response.as_ref().err().filter(is_wrong_cluster));
+        cluster.nodes.iter().map(|node| node.response.as_ref().err().filter(is_wrong_cluster));
     rejections.collect::<Option<Vec<_>>>()?.pop()
 }

@@ -30,7 +30,7 @@ use crate::signals;
 /// The configuration for `backup base`, which takes a single full backup. It archives log entries
 /// only to avoid a gap before that backup.
 const ONE_SHOT_CONFIG: ArchiverConfig = ArchiverConfig {
-    interval: Duration::from_secs(1),
+    shipping_interval: Duration::from_secs(1),
     full_backup_interval: Duration::MAX,
     retention_period: Duration::MAX,
     files_per_merge: 0,
@@ -49,7 +49,7 @@ struct ArchiverHandle {
 
 pub(super) fn run(args: &FollowArgs, context: Context, out: &mut Output) -> Result<Exit, CliError> {
     let config = ArchiverConfig {
-        interval: args.interval,
+        shipping_interval: args.interval,
         full_backup_interval: args.base_interval,
         retention_period: args.keep.duration,
         files_per_merge: args.merge.into(),
@@ -139,7 +139,7 @@ impl ArchiverHandle {
         }
         let recipients = Recipients::parse(&args.recipient)?;
         let config = ArchiverConfig {
-            key_set: recipients.id,
+            key_set: recipients.key_set_id,
             allows_plaintext: args.allow_plaintext,
             ..config
         };

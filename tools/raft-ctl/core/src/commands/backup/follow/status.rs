@@ -25,23 +25,26 @@ pub(super) fn send_status(
 
 /// Returns the endpoints of the current members. A member that is down keeps its known address,
 /// since its advertised address may not be reachable from here.
-pub(super) fn member_endpoints(nodes: &ClusterStatus, known: &[Endpoint]) -> Vec<Endpoint> {
-    let mut endpoints = known.to_vec();
-    for node in &nodes.nodes {
-        let is_new = known.iter().all(|endpoint| endpoint.node != node.id());
-        if (is_new || node.status().is_some()) && !known.contains(&node.endpoint) {
+pub(super) fn member_endpoints(
+    cluster: &ClusterStatus,
+    known_endpoints: &[Endpoint],
+) -> Vec<Endpoint> {
+    let mut endpoints = known_endpoints.to_vec();
+    for node in &cluster.nodes {
+        let is_new = known_endpoints.iter().all(|endpoint| endpoint.node != node.id());
+        if (is_new || node.status().is_some()) && !known_endpoints.contains(&node.endpoint) {
             endpoints.push(node.endpoint.clone());
         }
     }
-    endpoints.retain(|endpoint| nodes.may_be_member(endpoint.node));
+    endpoints.retain(|endpoint| cluster.may_be_member(endpoint.node));
     endpoints
 }
 
 /// Returns how long ago the archive was last up to date, according to the leader or else another
 /// node. Returns `None` if there is no continuous backup.
-pub fn archive_age(nodes: &ClusterStatus, context: &Context) -> Option<Duration> {
-    let member = nodes.most_up_to_date()?.node;
-    let node = nodes
+pub fn archive_age(cluster: &ClusterStatus, context: &Context) -> Option<Duration> {
+    let member = cluster.most_up_to_date()?.node;
+    let node = cluster
         .nodes
         .iter()
         .find(|node| node.status().is_some_and(|status| status.node == member))?;

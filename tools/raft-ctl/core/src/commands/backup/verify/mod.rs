@@ -17,7 +17,7 @@ use super::replay_machine::ReplayMachine;
 use crate::archive::MISSING_KEY_HINT;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, Output, VERSION, styled};
+use crate::output::{self, BAD, GOOD, JSON_VERSION, Output, styled};
 
 /// Limits the output, since every file fails if the decryption key is wrong.
 const MAX_PRINTED_ERRORS: usize = 100;
@@ -28,13 +28,13 @@ struct VerifyJson {
     verdict: &'static str,
     files: usize,
     matched_hashes: u64,
-    findings: Vec<FindingJson>,
+    findings: Vec<FileErrorJson>,
     /// The recovery windows that remain without the bad files.
     periods: Vec<RecoveryWindowJson>,
 }
 
 #[derive(Serialize)]
-struct FindingJson {
+struct FileErrorJson {
     kind: &'static str,
     file: String,
     message: String,
@@ -46,27 +46,31 @@ pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, Cli
     if let Some(since) = args.since {
         remove_before(&mut timelines, WallTime::from(since));
     }
-    let mut report = VerifyJson { v: VERSION, ..VerifyJson::default() };
+    let mut report = VerifyJson { v: JSON_VERSION, ..VerifyJson::default() };
     // Start with the newest timeline, since its last good full backup supersedes all earlier bad
     // files.
     let mut newest_good_backup = None;
-    for (age, timeline) in timelines.iter().rev().enumerate() {
+    for (newer_timeline_count, timeline) in timelines.iter().rev().enumerate() {
         let machine = ReplayMachine::start(args.replay.program.as_deref(), &identities)?;
-        let mut result = verifier::verify_timeline(timeline, &identities, machine)?;
-        result.file_errors.retain(|error| age == 0 || error.kind != FileErrorKind::Overdue);
-        newest_good_backup = newest_good_backup.or(result
+        let mut timeline_report = verifier::verify_timeline(timeline, &identities, machine)?;
+        timeline_report
+            .file_errors
+            .retain(|error| newer_timeline_count == 0 || error.kind != FileErrorKind::Overdue);
+        newest_good_backup = newest_good_backup.or(timeline_report
             .restorable
             .full_backups
             .last()
             .map(|backup| (timeline.number(), *backup)));
-        let findings = result
+        let file_errors = timeline_report
             .file_errors
             .into_iter()
-            .map(|error| finding_json(error, timeline, newest_good_backup));
-        report.findings.extend(findings);
-        report.periods.splice(..0, ls::recovery_windows(&result.restorable, timeline.number()));
+            .map(|error| file_error_json(error, timeline, newest_good_backup));
+        report.findings.extend(file_errors);
+        report
+            .periods
+            .splice(..0, ls::recovery_windows(&timeline_report.restorable, timeline.number()));
         report.files += timeline.catalog.full_backups.len() + timeline.catalog.logs.len();
-        report.matched_hashes += result.matched_hashes;
+        report.matched_hashes += timeline_report.matched_hash_count;
         print_warnings(timeline);
     }
     let is_intact = report.findings.is_empty();
@@ -99,16 +103,17 @@ fn remove_before(timelines: &mut Vec<Timeline>, time: WallTime) {
 
 /// Describes a file error and its remedy. `newest_good_backup` is the archive's newest intact full
 /// backup, with its timeline number.
-fn finding_json(
+fn file_error_json(
     error: FileError,
     timeline: &Timeline,
     newest_good_backup: Option<(u32, FileName)>,
-) -> FindingJson {
+) -> FileErrorJson {
     let FileError { kind, file, message } = error;
     let name = FileName::parse(&file);
     let position = name.map(|name| (timeline.number(), name.last.index));
-    let later_backup = newest_good_backup
-        .filter(|(timeline, backup)| Some((*timeline, backup.last.index)) >= position);
+    let later_backup = newest_good_backup.filter(|(timeline_number, backup)| {
+        Some((*timeline_number, backup.last.index)) >= position
+    });
     let is_log_file = name.is_some_and(|name| name.kind == FileKind::Log);
     let remedy = match later_backup {
         _ if kind == FileErrorKind::Undecryptable => MISSING_KEY_HINT.to_owned(),
@@ -132,7 +137,7 @@ fn finding_json(
              without the bad files"
             .to_owned(),
     };
-    FindingJson { kind: kind.name(), file: timeline.target.full_path(&file), message, remedy }
+    FileErrorJson { kind: kind.name(), file: timeline.target.full_path(&file), message, remedy }
 }
 
 /// Warns about gaps and unknown files, which don't count as corruption.
@@ -152,7 +157,7 @@ fn print_warnings(timeline: &Timeline) {
 }
 
 fn print_report(report: &VerifyJson, out: &mut Output) -> Result<(), CliError> {
-    for FindingJson { file, message, .. } in report.findings.iter().take(MAX_PRINTED_ERRORS) {
+    for FileErrorJson { file, message, .. } in report.findings.iter().take(MAX_PRINTED_ERRORS) {
         out.print_wrapped(
             &format!("{}  {}: {message}", styled(BAD, "BAD"), file.escape_debug()),
             2,
@@ -168,8 +173,7 @@ fn print_report(report: &VerifyJson, out: &mut Output) -> Result<(), CliError> {
         &format!("{verdict}: read {files}, and matched {hashes} of the cluster's state hashes"),
         2,
     )?;
-    let remedies: BTreeSet<&String> =
-        report.findings.iter().map(|finding| &finding.remedy).collect();
+    let remedies: BTreeSet<&String> = report.findings.iter().map(|error| &error.remedy).collect();
     for remedy in remedies {
         out.print_wrapped(&format!("what to do: {remedy}"), 2)?;
     }

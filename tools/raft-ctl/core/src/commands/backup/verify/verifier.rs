@@ -17,7 +17,7 @@ pub(super) struct TimelineReport {
     pub(super) file_errors: Vec<FileError>,
     /// The intact files.
     pub(super) restorable: Catalog,
-    pub(super) matched_hashes: u64,
+    pub(super) matched_hash_count: u64,
 }
 
 struct TimelineVerifier<'a> {
@@ -46,18 +46,18 @@ pub(super) fn verify_timeline(
         holes: catalog.holes(),
         file_errors: BTreeMap::new(),
     };
-    verifier.read_all(identities)?;
+    verifier.check_all_files(identities)?;
     verifier.finish()
 }
 
 impl TimelineVerifier<'_> {
-    fn read_all(&mut self, identities: &Identities) -> Result<(), ArchiveError> {
+    fn check_all_files(&mut self, identities: &Identities) -> Result<(), ArchiveError> {
         let logs = &self.catalog.logs;
         let mut progress = Progress::percent("verifying");
         let mut reader = LogFileReader::new(self.target, identities, logs);
         while let Some(result) = reader.next_from(Index::ZERO)? {
             progress.set_position_and_total(
-                (logs.len() - reader.unread_files()) as u64,
+                (logs.len() - reader.unread_file_count()) as u64,
                 logs.len() as u64,
             );
             match result {
@@ -122,14 +122,16 @@ impl TimelineVerifier<'_> {
                 "this full backup is missing",
             ));
         }
-        let Some(previous) = file.previous else { return };
-        let is_within_previous = |(_, next): &(Index, FileName)| {
-            previous.after < next.after && next.after <= previous.last.index
+        let Some(previous) = file.previous_file else { return };
+        let is_within_previous = |(_, next_file): &(Index, FileName)| {
+            previous.after < next_file.after && next_file.after <= previous.last.index
         };
-        if let Some((first, _)) = self.holes.iter().copied().find(is_within_previous) {
+        if let Some((first_missing, _)) = self.holes.iter().copied().find(is_within_previous) {
             self.holes.retain(|hole| !is_within_previous(hole));
-            let message =
-                format!("it is missing: no file has entries {first} to {}", previous.last.index);
+            let message = format!(
+                "it is missing: no file has entries {first_missing} to {}",
+                previous.last.index
+            );
             self.record_error(FileError::new(FileErrorKind::Missing, &previous, message));
         }
     }
@@ -145,7 +147,7 @@ impl TimelineVerifier<'_> {
         let mut names = self.target.list_files(FULL_BACKUP_DIR)?;
         names.retain(|name| !foreign_paths.contains(&name.path()));
         let fresh_catalog = Catalog::from_names(names);
-        let horizon = fresh_catalog.horizon.max(self.catalog.horizon);
+        let retention_horizon = fresh_catalog.horizon.max(self.catalog.horizon);
         // A state mismatch in an original file also invalidates the merged file that contains it.
         let mismatched =
             self.file_errors.values().filter(|error| error.kind == FileErrorKind::StateMismatch);
@@ -160,15 +162,17 @@ impl TimelineVerifier<'_> {
         );
         self.file_errors.retain(|path, error| {
             let is_false_alarm = |name: FileName| {
-                name.has_expired(horizon) || fresh_catalog.full_backups.contains(&name)
+                name.has_expired(retention_horizon) || fresh_catalog.full_backups.contains(&name)
             };
             error.kind != FileErrorKind::Missing
                 || !FileName::parse(path).is_some_and(is_false_alarm)
         });
 
         let mut file_errors: Vec<FileError> = self.file_errors.into_values().collect();
-        let holes = self.holes.iter().filter(|(_, next)| next.after > horizon);
-        file_errors.extend(holes.map(|(first, next)| FileError::hole(*first, next)));
+        let holes = self.holes.iter().filter(|(_, next_file)| next_file.after > retention_horizon);
+        file_errors.extend(
+            holes.map(|(first_missing, next_file)| FileError::hole(*first_missing, next_file)),
+        );
         for path in foreign_paths {
             let message = "it belongs to another cluster".to_owned();
             file_errors.push(FileError {
@@ -184,6 +188,10 @@ impl TimelineVerifier<'_> {
             );
             file_errors.push(FileError::new(FileErrorKind::Overdue, &marker, message));
         }
-        Ok(TimelineReport { file_errors, restorable, matched_hashes: self.replayer.matched_hashes })
+        Ok(TimelineReport {
+            file_errors,
+            restorable,
+            matched_hash_count: self.replayer.matched_hash_count,
+        })
     }
 }

@@ -87,9 +87,9 @@ fn data_loss_is_possible_only_if_lost_nodes_were_a_majority() {
     );
     // Node 2 knows of a membership change from {1, 2, 3} to {1, 2, 4, 5, 6} that may have been
     // committed.
-    let roles = [("voter", 1), ("voter", 2), ("outgoing", 3)];
-    let incoming = [("incoming", 4), ("incoming", 5), ("incoming", 6)];
-    let joint = roles.iter().chain(&incoming).map(|(role, id)| member_json(*id, role));
+    let old_voters = [("voter", 1), ("voter", 2), ("outgoing", 3)];
+    let new_voters = [("incoming", 4), ("incoming", 5), ("incoming", 6)];
+    let joint = old_voters.iter().chain(&new_voters).map(|(role, id)| member_json(*id, role));
     let joint: Value = joint.collect();
     let survivors = [new_survivor(1, &[0, 1], &joint), new_survivor(2, &[0, 1, 1], &joint)];
     assert!(build_plan(&survivors, &[]).unwrap().may_lose);

@@ -40,7 +40,7 @@ pub(crate) const CHECKSUM_BYTES: u64 = 8;
 const NO_CHECKSUM: u64 = 0;
 
 /// How much of the file is read at once to compute the checksum.
-const CHUNK_BYTES: u64 = 64 << 10;
+const CHECKSUM_CHUNK_BYTES: u64 = 64 << 10;
 
 static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
@@ -79,14 +79,14 @@ pub(crate) fn encode_number(number: u64) -> Vec<u8> {
     }
 }
 
-fn read_error(error: io::Error) -> CliError {
+fn io_error(error: io::Error) -> CliError {
     CliError::local_io("the Redis dump can't be read", error)
 }
 
 impl<R: Read + Seek> RdbInput<R> {
     pub(super) fn new(mut file: R) -> Result<RdbInput<R>> {
-        let size = file.seek(SeekFrom::End(0)).map_err(read_error)?;
-        file.rewind().map_err(read_error)?;
+        let size = file.seek(SeekFrom::End(0)).map_err(io_error)?;
+        file.rewind().map_err(io_error)?;
         Ok(RdbInput { file, position: 0, size, oversized_string_len: None })
     }
 
@@ -103,16 +103,16 @@ impl<R: Read + Seek> RdbInput<R> {
     /// Reads the whole file, and returns whether its checksum is valid or disabled.
     pub(super) fn verify_checksum(&mut self) -> Result<bool> {
         let mut digest = CRC.digest();
-        let mut buffer = vec![0; CHUNK_BYTES as usize];
+        let mut buffer = vec![0; CHECKSUM_CHUNK_BYTES as usize];
         self.seek_to(0)?;
         while self.remaining_bytes() > CHECKSUM_BYTES {
-            let chunk_bytes = CHUNK_BYTES.min(self.remaining_bytes() - CHECKSUM_BYTES);
+            let chunk_bytes = CHECKSUM_CHUNK_BYTES.min(self.remaining_bytes() - CHECKSUM_BYTES);
             let chunk = &mut buffer[..chunk_bytes as usize];
             self.read_exact(chunk)?;
             digest.update(chunk);
         }
-        let stored = u64::from_le_bytes(self.read_array()?);
-        Ok(stored == NO_CHECKSUM || stored == digest.finalize())
+        let stored_checksum = u64::from_le_bytes(self.read_array()?);
+        Ok(stored_checksum == NO_CHECKSUM || stored_checksum == digest.finalize())
     }
 
     /// `position` must be within the file.
@@ -120,7 +120,7 @@ impl<R: Read + Seek> RdbInput<R> {
         let distance = position.cast_signed() - self.position.cast_signed();
         self.position = position;
         // Unlike an absolute seek, a relative one keeps the buffer of a `BufReader`.
-        self.file.seek_relative(distance).map_err(read_error)
+        self.file.seek_relative(distance).map_err(io_error)
     }
 
     /// The position after `count` more bytes. Fails if the file has fewer.
@@ -138,7 +138,7 @@ impl<R: Read + Seek> RdbInput<R> {
 
     fn read_exact(&mut self, buffer: &mut [u8]) -> Result<()> {
         self.position = self.position_after(buffer.len() as u64)?;
-        self.file.read_exact(buffer).map_err(read_error)
+        self.file.read_exact(buffer).map_err(io_error)
     }
 
     pub(super) fn read_array<const N: usize>(&mut self) -> Result<[u8; N]> {
@@ -266,14 +266,14 @@ fn decompress_lzf(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
             output.extend(literal);
             continue;
         }
-        let mut count = MIN_COPY_BYTES + high_bits;
+        let mut copy_len = MIN_COPY_BYTES + high_bits;
         if high_bits == LONG_COPY {
-            count += next_byte(&mut input)?;
+            copy_len += next_byte(&mut input)?;
         }
         let distance = (low_bits << 8) + next_byte(&mut input)? + 1;
         let start = output.len().checked_sub(distance)?;
         // Byte by byte, because the copy may include bytes that it has appended itself.
-        for index in start..start + count {
+        for index in start..start + copy_len {
             output.push(output[index]);
         }
     }

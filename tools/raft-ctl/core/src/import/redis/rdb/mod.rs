@@ -209,7 +209,7 @@ impl<R: Read + Seek> RdbReader<R> {
             return Err(unknown_type_error(key));
         };
         match self.input.oversized_string_len {
-            Some(bytes) => Ok(RdbValue::Unsupported(format!("it holds a string of {bytes} bytes"))),
+            Some(len) => Ok(RdbValue::Unsupported(format!("it holds a string of {len} bytes"))),
             None => Ok(value),
         }
     }

@@ -218,9 +218,9 @@ fn take_listpack_item(rest: &mut Bytes) -> Option<Bytes> {
 /// Skips the length that follows a listpack item. `item_bytes` is the value of that length.
 fn skip_trailing_length(rest: &mut Bytes, item_bytes: usize) -> Option<()> {
     /// The high bit of each byte only indicates whether it is the first byte of the length.
-    const BITS_PER_BYTE: usize = 7;
+    const LENGTH_BITS_PER_BYTE: usize = 7;
 
-    let length_bytes = item_bytes.ilog2() as usize / BITS_PER_BYTE + 1;
+    let length_bytes = item_bytes.ilog2() as usize / LENGTH_BITS_PER_BYTE + 1;
     // Some Redis versions put a zero before the maximum length that fits into two or three bytes.
     // No other length starts with a zero.
     let has_padding = rest.first() == Some(&0);

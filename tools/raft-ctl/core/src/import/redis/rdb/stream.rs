@@ -38,7 +38,7 @@ const FLAG_DELETED: i64 = 1;
 const FLAG_SAME_FIELDS: i64 = 2;
 
 /// The "entries read" of a group if the dump doesn't have that counter.
-const UNKNOWN_COUNT: i64 = -1;
+const UNKNOWN_ENTRIES_READ: i64 = -1;
 
 /// Beyond this size, a group's pending entries spill to a temporary file.
 const MAX_PENDING_MEMORY_BYTES: usize = 8 << 20;
@@ -147,7 +147,7 @@ impl<R: Read + Seek> RdbInput<R> {
     ) -> Result<bool> {
         let group = self.read_string()?;
         let last_delivered_id = self.read_id()?;
-        let mut entries_read = UNKNOWN_COUNT;
+        let mut entries_read = UNKNOWN_ENTRIES_READ;
         if version >= StreamVersion::Redis7_0 {
             entries_read = self.read_number()?.cast_signed();
         }
@@ -180,9 +180,11 @@ impl<R: Read + Seek> RdbInput<R> {
         let count = self.read_number()?;
         for _ in 0..count {
             let id = self.read_array()?;
-            let last_time_ms = self.read_time_ms()?;
+            let delivered_at_ms = self.read_time_ms()?;
             let delivery_count = self.read_number()?;
-            pending.append(id, Delivery { last_time_ms, delivery_count }).map_err(spool_error)?;
+            pending
+                .append(id, Delivery { delivered_at_ms, delivery_count })
+                .map_err(temp_file_error)?;
         }
         Ok(pending)
     }
@@ -204,7 +206,7 @@ impl<R: Read + Seek> RdbInput<R> {
         let owned_count = self.read_number()?;
         for _ in 0..owned_count {
             let id = self.read_array()?;
-            let Some(delivery) = pending.find(id).map_err(spool_error)? else {
+            let Some(delivery) = pending.find(id).map_err(temp_file_error)? else {
                 return Err(self.corruption_error("an entry isn't pending"));
             };
             let element = vec![
@@ -212,7 +214,7 @@ impl<R: Read + Seek> RdbInput<R> {
                 group.clone(),
                 StreamId::from_raw(id).to_text(),
                 consumer.clone(),
-                to_decimal(delivery.last_time_ms),
+                to_decimal(delivery.delivered_at_ms),
                 to_decimal(delivery.delivery_count),
             ];
             on_element(MapKind::Stream, element)?;
@@ -263,7 +265,7 @@ impl<R: Read + Seek> RdbInput<R> {
     }
 }
 
-fn spool_error(error: io::Error) -> CliError {
+fn temp_file_error(error: io::Error) -> CliError {
     CliError::local_io("a temporary file can't be used", error)
 }
 
@@ -329,7 +331,7 @@ impl StreamNode {
 
 /// When a pending entry was last delivered, and how often.
 struct Delivery {
-    last_time_ms: i64,
+    delivered_at_ms: i64,
     delivery_count: u64,
 }
 
@@ -350,9 +352,9 @@ impl PendingEntries {
 
     fn append(&mut self, id: RawId, delivery: Delivery) -> io::Result<()> {
         self.count += 1;
-        let last_time_ms = delivery.last_time_ms.to_le_bytes();
+        let delivered_at_ms = delivery.delivered_at_ms.to_le_bytes();
         let delivery_count = delivery.delivery_count.to_le_bytes();
-        self.file.write_all(&[&id[..], &last_time_ms, &delivery_count].concat())
+        self.file.write_all(&[&id[..], &delivered_at_ms, &delivery_count].concat())
     }
 
     /// Finds the delivery of an entry by a binary search in the file.
@@ -365,13 +367,13 @@ impl PendingEntries {
             let mut record = [[0; 8]; 4];
             self.file.seek(SeekFrom::Start(middle * Self::RECORD_BYTES))?;
             self.file.read_exact(record.as_flattened_mut())?;
-            let [found_id @ .., last_time_ms, delivery_count] = record;
+            let [found_id @ .., delivered_at_ms, delivery_count] = record;
             match found_id.as_flattened().cmp(&id) {
                 Ordering::Less => candidates.start = middle + 1,
                 Ordering::Greater => candidates.end = middle,
                 Ordering::Equal => {
                     return Ok(Some(Delivery {
-                        last_time_ms: i64::from_le_bytes(last_time_ms),
+                        delivered_at_ms: i64::from_le_bytes(delivered_at_ms),
                         delivery_count: u64::from_le_bytes(delivery_count),
                     }));
                 }

@@ -50,7 +50,7 @@ fn describe_keys(bytes: &[u8]) -> Result<Vec<String>> {
 }
 
 /// Appends an all-zero checksum, which disables verification.
-fn without_checksum(body: &[u8]) -> Vec<u8> {
+fn with_zero_checksum(body: &[u8]) -> Vec<u8> {
     [body, &[0; 8]].concat()
 }
 
@@ -58,10 +58,10 @@ fn without_checksum(body: &[u8]) -> Vec<u8> {
 fn dumps_of_all_versions_are_parsed() {
     for dump in DUMPS {
         // Redis 6.2 lacks some stream counters, and its hash fields can't expire.
-        let is_old = dump == DUMPS[0];
-        let entries_read = if is_old { -1 } else { 2 };
-        let end = if is_old { "2 0-0" } else { "3 2-0" };
-        let expiring = |plain| if is_old { plain } else { FIELD_TTL_MESSAGE };
+        let is_redis_6 = dump == DUMPS[0];
+        let entries_read = if is_redis_6 { -1 } else { 2 };
+        let end_counters = if is_redis_6 { "2 0-0" } else { "3 2-0" };
+        let expiring_hash = |plain| if is_redis_6 { plain } else { FIELD_TTL_MESSAGE };
         let numbers = "0, 12, 13, -1, 127, 128, -4096, 4096, -32769, 8388608, -2147483649";
         let expected = [
             "0/integers: -3, 70000",
@@ -75,11 +75,11 @@ fn dumps_of_all_versions_are_parsed() {
             &format!(
                 "0/stream: group group 2-0 {entries_read}, pending group 2-0 ann 2000 1, consumer \
                  group ann, pending group 1-5 ben 1000 7, consumer group ben, entry 1-5 a 1, \
-                 entry 3-0 b 3 c 4, end 3-0 {end}"
+                 entry 3-0 b 3 c 4, end 3-0 {end_counters}"
             ),
             "0/text: LONG",
-            &format!("3/expiring: {}", expiring("a 1")),
-            &format!("3/long-expiring: {}", expiring("LONG 1")),
+            &format!("3/expiring: {}", expiring_hash("a 1")),
+            &format!("3/long-expiring: {}", expiring_hash("LONG 1")),
         ];
         assert_eq!(describe_keys(dump).unwrap(), expected);
     }
@@ -106,7 +106,7 @@ fn modules_and_oversized_strings_are_reported_and_skipped() {
         "0/k: it holds a string of 17825792 bytes",
         "data of the module ReJSON-RL",
     ];
-    assert_eq!(describe_keys(&without_checksum(&body.concat())).unwrap(), expected);
+    assert_eq!(describe_keys(&with_zero_checksum(&body.concat())).unwrap(), expected);
 }
 
 #[test]
@@ -123,7 +123,11 @@ fn oversized_aux_field_does_not_affect_next_key() {
             b"\0\x01k\x01v", // the key "k", with the string "v"
             &[OPCODE_EOF],
         ];
-        assert_eq!(describe_keys(&without_checksum(&body.concat())).unwrap(), ["0/k: v"], "{name}");
+        assert_eq!(
+            describe_keys(&with_zero_checksum(&body.concat())).unwrap(),
+            ["0/k: v"],
+            "{name}"
+        );
     }
 }
 
@@ -143,7 +147,7 @@ fn truncation_and_bit_flips_are_detected() {
 #[test]
 fn corruption_without_checksum_does_not_panic() {
     let mut rng = StdRng::seed_from_u64(1);
-    let mut errors = 0;
+    let mut error_count = 0;
     for dump in DUMPS.iter().cycle().take(20_000) {
         let mut body = dump[..dump.len() - CHECKSUM_BYTES as usize].to_vec();
         for _ in 0..rng.random_range(1..4) {
@@ -161,7 +165,7 @@ fn corruption_without_checksum_does_not_panic() {
                 _ => body[offset] = rng.random(),
             }
         }
-        errors += usize::from(describe_keys(&without_checksum(&body)).is_err());
+        error_count += usize::from(describe_keys(&with_zero_checksum(&body)).is_err());
     }
-    assert!((5000..19_000).contains(&errors), "{errors}");
+    assert!((5000..19_000).contains(&error_count), "{error_count}");
 }

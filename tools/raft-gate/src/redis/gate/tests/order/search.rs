@@ -57,9 +57,9 @@ impl ReferenceModel {
     fn watched_key(&mut self, database: Database, name: &str) -> WatchedKey {
         let call = Call { database, ..Call::default() };
         let reply = self.execute(&[split_args(&format!("RAFT.WATCH {name}"))], call);
-        let Reply::Array(state) = reply else { panic!("{reply:?}") };
-        let [Reply::Integer(index), Reply::Integer(expiry)] = state[..] else {
-            panic!("{state:?}")
+        let Reply::Array(version) = reply else { panic!("{reply:?}") };
+        let [Reply::Integer(index), Reply::Integer(expiry)] = version[..] else {
+            panic!("{version:?}")
         };
         let key = database.store_key(&name.to_owned().into()).unwrap();
         WatchedKey { key, mod_index: Index(index as u64), expires_at: LogTime(expiry as u64) }
@@ -144,10 +144,10 @@ impl OrderSearch<'_> {
     ) -> bool {
         let has_remaining =
             |index: &usize| clients[*index].next_request < self.transcripts[*index].requests.len();
-        let last = clients.len() - 1;
-        let mut candidates: Vec<usize> = (0..last).filter(has_remaining).collect();
+        let last_client = clients.len() - 1;
+        let mut candidates: Vec<usize> = (0..last_client).filter(has_remaining).collect();
         if candidates.is_empty() {
-            candidates.extend(Some(last).filter(has_remaining));
+            candidates.extend(Some(last_client).filter(has_remaining));
         }
         if candidates.is_empty() {
             let mut pairs = clients.iter().zip(self.transcripts);
@@ -213,7 +213,7 @@ impl OrderSearch<'_> {
             client.has_failed_watch |= request[0] == "WATCH";
             return vec![(model.clone(), client)];
         }
-        let unknown = client.clone().match_reply(transcript, "-UNKNOWN ");
+        let after_unknown_outcome = client.clone().match_reply(transcript, "-UNKNOWN ");
         let mut next_model = model.clone();
         let reply = if request[0] == "WATCH" {
             let key = next_model.watched_key(client.database, &request[1]);
@@ -226,7 +226,7 @@ impl OrderSearch<'_> {
             let call = Call { database, is_transaction, watched, ..Call::default() };
             encode_reply(&next_model.execute(commands, call))
         };
-        if let Some(client) = unknown {
+        if let Some(client) = after_unknown_outcome {
             return vec![(model.clone(), client.clone()), (next_model, client)];
         }
         client

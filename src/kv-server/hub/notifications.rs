@@ -26,14 +26,14 @@ const ENTRIES_PER_STEP: usize = 8;
 
 /// The maximum size of one entry's notices. They are sent in a single reply, so they may be as
 /// large as an entry.
-const MAX_NOTICE_BYTES: usize = MAX_COMMAND_BYTES;
+const MAX_NOTIFICATION_BYTES: usize = MAX_COMMAND_BYTES;
 
 /// If the changed keys of an entry exceed this size, the gate's clients flush their caches instead.
 const MAX_CHANGED_KEY_BYTES: usize = 1 << 20;
 
 /// The content of one reply on a link.
-pub(super) struct EncodedNotices {
-    pub(super) notices: Vec<u8>,
+pub(super) struct EncodedNotifications {
+    pub(super) payload: Vec<u8>,
     /// The last entry that the reply covers.
     pub(super) through: Index,
     /// The cost of encoding and sending the reply.
@@ -47,28 +47,28 @@ pub(super) fn encode_batch(
     link: &GateLink,
     batch: &AppliedBatch,
     delivered_through: Index,
-    setting_after_batch: NotificationFlags,
-) -> EncodedNotices {
-    let mut writer = NoticeWriter::new(link, batch.notifications, setting_after_batch);
-    let mut notices = Vec::new();
+    flags_after_batch: NotificationFlags,
+) -> EncodedNotifications {
+    let mut encoder = NotificationEncoder::new(link, batch.keyspace_flags, flags_after_batch);
+    let mut payload = Vec::new();
     let mut through = delivered_through;
     for (entry, changes) in batch.entries_from(batch.first_index()) {
         if entry.id().index <= delivered_through {
-            writer.track_setting(changes);
+            encoder.update_keyspace_flags(changes);
             continue;
         }
-        writer.encode_entry(entry, changes);
-        if !notices.is_empty() && notices.len() + writer.encoded.len() > TARGET_REPLY_BYTES {
+        encoder.encode_entry(entry, changes);
+        if !payload.is_empty() && payload.len() + encoder.encoded.len() > TARGET_REPLY_BYTES {
             break;
         }
-        notices.append(&mut writer.encoded);
+        payload.append(&mut encoder.encoded);
         through = entry.id().index;
-        if writer.steps > STEPS_PER_ITERATION {
+        if encoder.steps > STEPS_PER_ITERATION {
             break;
         }
     }
-    let steps = 1 + writer.steps + batch.len() / ENTRIES_PER_STEP + notices.len() / BYTES_PER_STEP;
-    EncodedNotices { notices, through, steps }
+    let steps = 1 + encoder.steps + batch.len() / ENTRIES_PER_STEP + payload.len() / BYTES_PER_STEP;
+    EncodedNotifications { payload, through, steps }
 }
 
 /// The changed keys of an entry can't be listed, so caches must be flushed.
@@ -78,30 +78,30 @@ struct FlushRequiredError;
 struct MessageGapError;
 
 /// Encodes the notices of consecutive entries for one link.
-struct NoticeWriter<'a> {
+struct NotificationEncoder<'a> {
     link: &'a GateLink,
     /// The keyspace notification setting that applies to the next entry.
-    notifications: NotificationFlags,
+    keyspace_flags: NotificationFlags,
     /// Whether entries must be checked for changes to that setting.
-    tracks_setting: bool,
+    should_track_flags: bool,
     /// The notices of the most recently encoded entry.
     encoded: Vec<u8>,
     /// The work so far.
     steps: usize,
 }
 
-impl NoticeWriter<'_> {
-    /// `before` and `after` are the keyspace notification settings before and after the batch.
+impl NotificationEncoder<'_> {
+    /// `flags_before` and `flags_after` are the keyspace notification settings before and after the batch.
     fn new(
         link: &GateLink,
-        before: NotificationFlags,
-        after: NotificationFlags,
-    ) -> NoticeWriter<'_> {
+        flags_before: NotificationFlags,
+        flags_after: NotificationFlags,
+    ) -> NotificationEncoder<'_> {
         let wants_events = link.topics.may_match_prefix(CHANNEL_PREFIX);
-        NoticeWriter {
+        NotificationEncoder {
             link,
-            notifications: if wants_events { before } else { NotificationFlags::OFF },
-            tracks_setting: wants_events && before != after,
+            keyspace_flags: if wants_events { flags_before } else { NotificationFlags::OFF },
+            should_track_flags: wants_events && flags_before != flags_after,
             encoded: Vec::new(),
             steps: 0,
         }
@@ -109,20 +109,20 @@ impl NoticeWriter<'_> {
 
     /// Updates the notification setting if an entry changed it. This is all that an already
     /// delivered entry needs.
-    fn track_setting<'c>(&mut self, changes: impl Iterator<Item = Change<'c>>) {
-        if !self.tracks_setting {
+    fn update_keyspace_flags<'c>(&mut self, changes: impl Iterator<Item = Change<'c>>) {
+        if !self.should_track_flags {
             return;
         }
         for change in changes {
             self.steps += 1;
             if change.key == SETTING_KEY && change.kind != ChangeKind::ExpiryChanged {
                 let value = change.new_version.map(|write| write.value.bytes());
-                self.notifications = NotificationFlags::from_value(value.unwrap_or_default());
+                self.keyspace_flags = NotificationFlags::from_value(value.unwrap_or_default());
             }
         }
     }
 
-    /// Replaces [`NoticeWriter::encoded`] with the notices of the next entry.
+    /// Replaces [`NotificationEncoder::encoded`] with the notices of the next entry.
     fn encode_entry<'c>(
         &mut self,
         entry: EntryRef<'_>,
@@ -141,7 +141,7 @@ impl NoticeWriter<'_> {
                 LinkNotification::Flushed.encode(&mut self.encoded);
             }
         }
-        self.track_setting(changes);
+        self.update_keyspace_flags(changes);
     }
 
     fn put_messages<'c>(
@@ -175,7 +175,7 @@ impl NoticeWriter<'_> {
         &mut self,
         executed: ExecutedCommand<'_>,
     ) -> Result<usize, MessageGapError> {
-        if self.notifications.is_off() {
+        if self.keyspace_flags.is_off() {
             return Ok(0);
         }
         for (position, (channel, effect)) in executed.effects().enumerate() {
@@ -196,7 +196,7 @@ impl NoticeWriter<'_> {
         &mut self,
         changes: impl Iterator<Item = Change<'c>>,
     ) -> Result<(), MessageGapError> {
-        if self.notifications.is_off() {
+        if self.keyspace_flags.is_off() {
             return Ok(());
         }
         for change in changes {
@@ -213,7 +213,7 @@ impl NoticeWriter<'_> {
         event: &str,
         key: &[u8],
     ) -> Result<(), MessageGapError> {
-        for (channel, message) in self.notifications.messages(class, event, key) {
+        for (channel, message) in self.keyspace_flags.messages(class, event, key) {
             self.steps += 1;
             self.put_message(&channel, message)?;
         }
@@ -224,7 +224,7 @@ impl NoticeWriter<'_> {
         if self.link.topics.matches_channel(channel, &mut self.steps) {
             LinkNotification::put_message(channel, message, &mut self.encoded);
         }
-        if self.encoded.len() <= MAX_NOTICE_BYTES { Ok(()) } else { Err(MessageGapError) }
+        if self.encoded.len() <= MAX_NOTIFICATION_BYTES { Ok(()) } else { Err(MessageGapError) }
     }
 
     /// Adds the keys that the entry has changed.
@@ -240,7 +240,7 @@ impl NoticeWriter<'_> {
             return Err(FlushRequiredError);
         }
         let index = entry.id().index;
-        let max_length = (self.encoded.len() + MAX_CHANGED_KEY_BYTES).min(MAX_NOTICE_BYTES);
+        let max_length = (self.encoded.len() + MAX_CHANGED_KEY_BYTES).min(MAX_NOTIFICATION_BYTES);
         for change in changes {
             if change.kind.is_expiry() {
                 self.put_changed_key(index, change.key, ChangeCause::Expiry, max_length)?;
