@@ -26,7 +26,7 @@ const NODE_COUNT: u16 = 3;
 /// The simulated time per round, so that heartbeats are sent occasionally.
 const ROUND_DURATION: Duration = Duration::from_micros(100);
 
-/// A node, and the state that its driver would keep.
+/// A Raft core, and the state that the server would keep around it.
 struct Node {
     raft: Raft,
     builder: BatchBuilder,

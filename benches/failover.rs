@@ -53,6 +53,7 @@ fn main() {
             cluster.status(leader).is_some_and(|status| status.applied >= response.id.index)
         });
     }
+    // This final time closes the period of the last kill.
     kill_times.push(Instant::now());
     let client_stats = workload.stop();
 

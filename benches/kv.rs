@@ -72,6 +72,8 @@ impl Fixture {
             let key = choose_key(self.next_random());
             let value = [index.0 as u8; VALUE_BYTES];
             let session = session.map(|id| {
+                // The log index serves as the sequence number, and the lowest pending one is 64
+                // behind it.
                 let lowest_seq = index.0.saturating_sub(64).max(1);
                 SessionHeader { id, number: index.0, lowest: lowest_seq }
             });
@@ -100,7 +102,8 @@ fn key(number: u64) -> [u8; 16] {
     *text.as_bytes().first_chunk().expect("the key has 16 bytes")
 }
 
-/// Returns the time taken to apply `entry_count` entries. `make_batch` runs outside the measured time.
+/// Returns the time taken to apply `entry_count` entries. `make_batch` runs outside the measured
+/// time.
 fn time_apply(
     fixture: &mut Fixture,
     entry_count: u64,
@@ -149,6 +152,8 @@ fn apply(criterion: &mut Criterion) {
             })
         });
     });
+    // A view is a copy-on-write clone of the state. While one is alive, puts must copy shared tree
+    // nodes.
     group.bench_function("put_existing_beside_views", |bencher| {
         let mut fixture = Fixture::prefilled();
         let mut view: Option<State> = None;

@@ -57,6 +57,7 @@ impl Cache {
                     }
                 }
             }
+            // The missed events are no longer available, so rebuild the cache.
             Err(WatchError::Gone { .. } | WatchError::Anew) => {
                 *self = Cache::open(self.options.clone())?;
             }

@@ -41,7 +41,7 @@
 //!     type Command = u64;
 //!     type Reply = ();
 //!     type Query = ();
-//!     type Response = u64;
+//!     type Answer = u64;
 //!
 //!     fn apply(&mut self, _: &Context<'_>, by: u64) {
 //!         self.0 = self.0.saturating_add(by);

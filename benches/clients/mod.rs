@@ -1,5 +1,5 @@
-// Clients that increment counters in a three-node cluster, one request at a time. Benchmarks use
-// them to measure how long clients stall during a leader change.
+//! Clients that increment counters in a three-node cluster, one request at a time. Benchmarks use
+//! them to measure how long clients stall during a leader change.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 /// Digests and sums have 62 bits, since SQLite's integers don't wrap.
 const MASK: i64 = (1 << 62) - 1;
-/// A table can have more columns than an SQL function accepts arguments.
+/// A table can have more columns than the argument limit of an SQL function.
 const COLUMNS_PER_CALL: usize = 100;
 const DML_VERBS: [&str; 6] = ["insert", "update", "delete", "replace", "select", "with"];
 const SCHEMA: &str = "(SELECT * FROM sqlite_schema WHERE tbl_name NOT GLOB 'sqlite_*'

@@ -158,7 +158,7 @@ impl Machine for Sqlite {
 
     fn restored(&mut self) -> Result<(), Error> {
         let incoming = self.directory.join(INCOMING_FILE);
-        // Discard the bookmark of the node that wrote the snapshot.
+        // Discard the bookmark (the record of applied entries) of the snapshot's source node.
         Connection::open(&incoming)?.execute_batch("DELETE FROM raft_bookmark")?;
         self.db.restore(MAIN_DB, &incoming, NO_PROGRESS)?;
         fs::remove_file(incoming)?;

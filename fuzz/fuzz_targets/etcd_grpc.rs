@@ -1,4 +1,4 @@
-//! Fuzzes the gate's decoding of etcd gRPC request bodies.
+//! Fuzzes the decoding of etcd gRPC request bodies in the `raft-gate` proxy.
 
 #![no_main]
 

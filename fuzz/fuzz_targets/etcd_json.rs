@@ -1,4 +1,4 @@
-//! Fuzzes the gate's decoding of etcd JSON request bodies.
+//! Fuzzes the decoding of etcd JSON request bodies in the `raft-gate` proxy.
 
 #![no_main]
 

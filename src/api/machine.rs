@@ -1,7 +1,7 @@
 //! Replicated state machines: implement [`Machine`] or [`SerdeMachine`], and the node does the
 //! rest. The [crate documentation](crate) has a complete example.
 //!
-//! This module also maintains the state that all state machines have in common: sessions (for
+//! The node also maintains the state that all state machines have in common: sessions (for
 //! exactly-once commands), users and roles, the settings, the feature level, and the state hash.
 
 #[cfg(feature = "serde")]

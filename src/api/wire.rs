@@ -1,4 +1,5 @@
-//! The types of the wire protocol that clients see: the handshake, [`Request`]s, [`Reply`]s and error codes.
+//! The types of the wire protocol that clients see: the handshake, [`Request`]s, [`Reply`]s and
+//! error codes.
 //!
 //! Frames and the messages between members are in the crate `raft-wire`.
 

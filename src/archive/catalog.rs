@@ -23,7 +23,8 @@ pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
 /// if the next listing has it too.
 const MAX_LISTING_ATTEMPTS: usize = 4;
 
-/// The files of one timeline. Each list of names is sorted by log index.
+/// The files of one timeline (the archive starts a new one whenever all nodes are rolled back).
+/// Each list of names is sorted by log index.
 #[derive(Default, Debug)]
 pub struct Catalog {
     /// Everything before this entry has expired, so it may be missing.
@@ -121,6 +122,8 @@ impl Catalog {
         windows
     }
 
+    /// Returns the recovery window that starts at `backup`. Each log file holds the entries in
+    /// `(after, last]`.
     pub fn window_from(&self, backup: &FileName) -> RecoveryWindow {
         let start_time = backup.timestamp.wall;
         let mut window = RecoveryWindow {
@@ -198,6 +201,8 @@ mod tests {
     use super::FileKind::{FullBackup, Gap, Horizon, Log};
     use super::*;
 
+    /// Builds a catalog from `(kind, after, last)`, where a file covers the entries in
+    /// `(after, last]`.
     fn build_catalog(files: &[(FileKind, u64, u64)]) -> Catalog {
         let name = |&(kind, after, last): &(FileKind, u64, u64)| {
             FileName::example(kind, after, last, last)
@@ -205,6 +210,7 @@ mod tests {
         Catalog::from_names(files.iter().map(name).collect())
     }
 
+    /// Returns the first and last index of each recovery window.
     fn window_ranges(catalog: &Catalog) -> Vec<(u64, u64)> {
         catalog
             .recovery_windows()

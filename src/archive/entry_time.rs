@@ -45,6 +45,7 @@ impl EntryTimeResolver {
         file.iter().for_each(|entry| self.leader_clock.observe(&entry));
     }
 
+    /// Returns the bounds on the time at which `entry`, which is in `file`, was created.
     pub fn resolve(&self, entry: EntryRef<'_>, file: &LogFile) -> TimeBounds {
         let latest = file.name.timestamp.at_log_time(entry.time()).wall;
         let earliest = self.anchor.map_or(latest, |anchor| anchor.at_log_time(entry.time()).wall);

@@ -46,7 +46,8 @@ pub enum ArchiveError {
          that time again at entry {again}"
     )]
     AmbiguousTime { time: WallTime, first: Index, again: Index },
-    /// `reached` is the last entry before `point` that can be restored.
+    /// `last_restorable` is the index and time of the last entry before `point` that can be
+    /// restored.
     #[error("{point} can't be restored")]
     Unrestorable {
         point: RestorePoint,
@@ -129,7 +130,8 @@ impl FileError {
         FileError::new(FileErrorKind::Missing, name, "it has just been deleted")
     }
 
-    /// Creates the error for one of the catalog's [holes](super::Catalog::holes).
+    /// Creates the error for one of the catalog's [holes](super::Catalog::holes): the entries from
+    /// `first_missing` up to the start of `next_file` are in no file.
     pub fn hole(first_missing: Index, next_file: &FileName) -> FileError {
         let message =
             format!("entries {first_missing} to {} are missing before it", next_file.after);

@@ -14,7 +14,7 @@ pub(super) const LOG_DIR: &str = "log/";
 
 const ENCRYPTED_SUFFIX: &str = ".age";
 
-/// Identifies a cluster by the hash of its bootstrap entry. The cluster id isn't enough: if
+/// Identifies a cluster by the hash of its bootstrap (first) entry. The cluster id isn't enough: if
 /// `ClusterId` is configured, nodes that have all lost their data start a new log under the same
 /// id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -39,6 +39,7 @@ pub enum FileKind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileName {
     pub kind: FileKind,
+    /// The index before the file's first entry: the file covers the entries in `(after, last]`.
     pub after: Index,
     pub last: LogId,
     /// A time at which `last` was the cluster's latest entry.
@@ -70,6 +71,7 @@ impl EntryFingerprint {
 }
 
 impl FileTag {
+    // The low 20 bits are the value, and the high 12 bits the class.
     const VALUE_MASK: u32 = 0x000f_ffff;
     const CLASS_SMALL: u32 = 0xa210_0000;
     const CLASS_STANDALONE: u32 = 0xa220_0000;
@@ -110,6 +112,7 @@ impl FileTag {
         self.class() == FileTag::CLASS_MERGED
     }
 
+    /// Whether the tag has no known class, like `NONE` and the random numbers of version 0.9.
     pub(super) fn is_unclassified(self) -> bool {
         self.fingerprint().is_none() && !self.is_merged()
     }
@@ -258,8 +261,7 @@ impl FileName {
 mod tests {
     use super::*;
 
-    const EXAMPLE_PATH: &str = "log/2026-12-27T00/0000000000000000040-52-2-1798329600000-1798329600000-\
-                        0000000000000abc-00000007.log";
+    const EXAMPLE_PATH: &str = "log/2026-12-27T00/0000000000000000040-52-2-1798329600000-1798329600000-0000000000000abc-00000007.log";
 
     #[test]
     fn name_has_exactly_one_valid_path() {

@@ -84,7 +84,8 @@ impl LogFile {
         self.entries.iter().flat_map(Batch::iter)
     }
 
-    /// Returns the fingerprint of the entry that precedes this file.
+    /// Returns the fingerprint (part of the checksum) of the entry that precedes this file, from
+    /// the tag in the previous file's name.
     pub(super) fn previous_fingerprint(&self) -> Option<EntryFingerprint> {
         // A random tag from version 0.9 may look like a fingerprint, but then this file's own tag
         // doesn't match its last entry.
@@ -203,7 +204,10 @@ mod tests {
         let bytes = example_file();
         assert_eq!(LogFile::decode(&bytes.clone().into()).unwrap().encode(), bytes);
         for offset in 0..bytes.len() {
-            assert!(LogFile::decode(&bytes[..offset].to_vec().into()).is_err(), "cut at {offset}");
+            assert!(
+                LogFile::decode(&bytes[..offset].to_vec().into()).is_err(),
+                "truncated at {offset}"
+            );
             for bit in 0..8 {
                 let mut corrupted = bytes.clone();
                 corrupted[offset] ^= 1 << bit;
@@ -227,7 +231,7 @@ mod tests {
         for offset in 0..bytes.len() {
             assert!(
                 MergedFile::decode(&bytes[..offset].to_vec().into()).is_err(),
-                "cut at {offset}"
+                "truncated at {offset}"
             );
             let mut corrupted = bytes.clone();
             corrupted[offset] ^= 1 << (offset % 8);

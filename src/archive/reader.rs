@@ -58,6 +58,7 @@ impl<'a> LogFileReader<'a> {
         start_index: Index,
     ) -> Result<Option<Result<LogFile, FileError>>, ArchiveError> {
         loop {
+            // Where the next prefetched file starts. A file covers the entries in `(after, last]`.
             let prefetched_after = self.prefetched.front().map(|(name, _)| name.after);
             let can_skip = |name: &&FileName| {
                 let is_consumed = prefetched_after.is_some()

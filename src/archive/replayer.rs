@@ -22,7 +22,8 @@ pub struct Replayer<M> {
     pub machine: M,
     /// The last applied entry. `None` if there is no trustworthy state.
     pub applied_index: Option<Index>,
-    /// The fingerprint of the last applied entry. `None` right after loading a full backup.
+    /// The fingerprint (part of the checksum) of the last applied entry. `None` right after loading
+    /// a full backup.
     applied_fingerprint: Option<EntryFingerprint>,
     /// The number of the cluster's state hashes that the replay has matched, and the index of the
     /// last match.
@@ -57,8 +58,9 @@ impl<M: Replayable> Replayer<M> {
         self.applied_index >= Some(file.after)
     }
 
-    /// Applies a file's entries up to `last_index`. Requires [`Replayer::can_apply`]. If the state then
-    /// differs from the cluster's, it is invalidated.
+    /// Applies a file's entries up to `last_index`. Requires [`Replayer::can_apply`]. If the file
+    /// has a checkpoint (the cluster's state hash at one entry) and the state differs from it, the
+    /// state is invalidated.
     pub fn advance(&mut self, file: &LogFile, last_index: Index) -> FileReadResult<()> {
         if self.conflicts_with(file) {
             self.applied_index = None;
@@ -90,8 +92,8 @@ impl<M: Replayable> Replayer<M> {
         let index = self.applied_index.expect("a state is loaded");
         if replayed_hash != recorded_hash {
             let message = format!(
-                "the replay has the state hash {replayed_hash:032x} at entry {index}, and the cluster \
-                 had {recorded_hash:032x}"
+                "the replay has the state hash {replayed_hash:032x} at entry {index}, and the \
+                 cluster had {recorded_hash:032x}"
             );
             return Err(FileError::new(FileErrorKind::StateMismatch, file, message));
         }

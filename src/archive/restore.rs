@@ -1,4 +1,8 @@
 //! Point-in-time recovery: loads a full backup and replays log files up to a restore point.
+//!
+//! A *recovery window* is a full backup with the contiguous entries after it. It ends at a *gap*
+//! (entries that the archiver skipped) or a *hole* (entries that the archive lost). A new
+//! *timeline* starts whenever all nodes are rolled back.
 
 use std::ops::ControlFlow;
 
@@ -22,7 +26,8 @@ pub struct RestoreOutcome {
     /// The last restored entry, and when it was created.
     pub index: Index,
     pub timestamp: DualTimestamp,
-    /// The log time at the restore point, if that is after the last restored entry.
+    /// The log time (the clock of the entries' timestamps) at the restore point, if that is after
+    /// the last restored entry.
     pub idle_until: Option<LogTime>,
     /// Whether the next entry's time is uncertain, and may be before the requested time.
     pub may_lack_entries: bool,
@@ -101,8 +106,8 @@ fn newest_window(catalog: &Catalog) -> Result<RecoveryWindow, ArchiveError> {
     }
     if catalog.gaps.iter().any(|gap| gap.last.index > last_index) {
         log::warn!(target: log_target::ARCHIVE,
-            "a gap follows entry {last_index}, and the entries after it can't be restored without a \
-             full backup"
+            "a gap follows entry {last_index}, and the entries after it can't be restored without \
+             a full backup"
         );
     }
     Ok(newest)

@@ -11,7 +11,7 @@ use super::file_name::{FULL_BACKUP_DIR, FileName, LOG_DIR};
 use super::log_file::MAX_FILE_BYTES;
 
 /// The first timeline's files are at the root of the archive. Each later
-/// [timeline](super::Timeline) has its own directory.
+/// [timeline](super::Timeline), which starts when all nodes are rolled back, has its own directory.
 pub const FIRST_TIMELINE: u32 = 1;
 const TIMELINES_DIR: &str = "timelines/";
 

@@ -59,6 +59,8 @@ impl Timeline {
         self.target.timeline()
     }
 
+    /// Returns the recovery window (a full backup and the contiguous entries after it) that
+    /// contains `point`.
     pub(super) fn window_containing(&self, point: RestorePoint) -> Option<RecoveryWindow> {
         self.catalog.recovery_windows().into_iter().find(|window| {
             point.cmp_entry(window.first_index, window.start_time).is_ge()

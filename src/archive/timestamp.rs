@@ -17,6 +17,7 @@ pub struct WallTime(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DualTimestamp {
     pub wall: WallTime,
+    /// The log time, in milliseconds. It stops while the cluster is down.
     pub log_ms: u64,
 }
 

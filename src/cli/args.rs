@@ -122,6 +122,7 @@ pub(crate) struct CliArgs {
     #[arg(long, hide = true, requires = "node")]
     pub(crate) one_of_all: bool,
 
+    // The name of the program's custom state machine. `None` for the key-value store.
     #[arg(skip)]
     pub(crate) machine_name: Option<&'static str>,
 }
@@ -206,7 +207,8 @@ impl CliArgs {
         }
     }
 
-    /// Returns the flag, if any, that `raft-ctl` needs to reach the same nodes.
+    /// Returns the flag, with a leading space, that `raft-ctl` needs to reach the same nodes. Empty
+    /// if it needs none.
     pub(crate) fn raft_ctl_flag(&self, config: &Config) -> String {
         if self.single {
             return format!(" -e {}", config.nodes[0].address());

@@ -18,8 +18,8 @@ enum FileScope {
     SharedFiles,
 }
 
-/// Prints any problems with the TLS files of the `selected_node` node, or else of all nodes on this
-/// host. Returns whether the nodes would start.
+/// Prints any problems with the TLS files of `selected_node`, or else of all nodes on this host.
+/// Returns whether the nodes would start.
 pub(super) fn check_tls_files(
     loaded: &LoadedConfig,
     selected_node: Option<&NodeConfig>,

@@ -38,6 +38,7 @@ pub(crate) fn shell_code(status: ExitStatus) -> u8 {
 /// Briefly describes how a process exited.
 pub(crate) fn describe_status(status: ExitStatus) -> String {
     match status.signal() {
+        // SIGABRT
         Some(6) => "aborted: a bug, or SIGABRT from another process".to_owned(),
         Some(signal) => format!("killed by signal {signal}"),
         None => match code_description(shell_code(status)) {
@@ -76,6 +77,7 @@ mod tests {
 
     #[test]
     fn exit_status_is_described() {
+        // A raw wait status has the exit code in its second byte, or the signal in its first.
         let exited = |code| ExitStatus::from_raw(code << 8);
         assert_eq!(describe_status(exited(76)), "exit 76: the disk didn't respond for too long");
         assert_eq!(describe_status(exited(1)), "exit 1");

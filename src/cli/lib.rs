@@ -38,6 +38,7 @@ use raft_state::machine::{Error, Machine, StateMachine};
 use raft_storage::{Disk, MACHINE_DIRECTORY, RealDisk};
 use supervisor::{EventChannel, LaunchPlan};
 
+/// The executable of the gate, the Redis/etcd proxy.
 const GATE_PROGRAM: &str = "raft-gate";
 
 /// Runs this program as a node with the `raft` command line: `-c raft.ini -n 3`, `--all` and so on.
@@ -66,6 +67,7 @@ pub fn run<M: StateMachine>() -> ExitCode {
     run_as(MachineType::of::<M>(), env::args_os())
 }
 
+/// Runs the command line `argv` with the given state machine.
 #[doc(hidden)]
 #[must_use]
 pub fn run_as(machine: MachineType, argv: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -134,7 +136,8 @@ fn open_machine(
     })
 }
 
-/// Runs the selected mode and returns the exit code. `Err` means that nothing was started.
+/// Runs the selected mode and returns the exit code. Here and below, `Err` is also an exit code,
+/// and means that nothing was started.
 fn dispatch(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Result<u8, u8> {
     match args {
         CliArgs { pages: Some(directory), .. } => {
@@ -204,6 +207,7 @@ fn check_config(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
     }
 }
 
+/// Runs the nodes and the gate as child processes.
 fn supervise(args: &CliArgs, output: &LineQueue) -> Result<u8, u8> {
     let events = EventChannel::new().map_err(|error| {
         output.print_with_level(

@@ -30,7 +30,7 @@ pub(crate) fn is_same_host(a: &NodeConfig, b: &NodeConfig) -> bool {
 /// address here, although other nodes are on other hosts. IP addresses were already checked when
 /// the file was loaded.
 pub(crate) fn unreachable_warning(config: &Config, node: &NodeConfig) -> Option<String> {
-    // An explicit `ListenAddress` is assumed to be deliberate, for example behind a tunnel.
+    // An explicit `Listen` is assumed to be deliberate, for example behind a tunnel.
     let binds_host_name = node.listen.is_none() && node.host.parse::<IpAddr>().is_err();
     let local_ips = if binds_host_name { resolve_host(node) } else { Vec::new() };
     let loopback_ip = local_ips.first().filter(|_| local_ips.iter().all(IpAddr::is_loopback))?;
@@ -39,8 +39,8 @@ pub(crate) fn unreachable_warning(config: &Config, node: &NodeConfig) -> Option<
     let NodeConfig { id, label, host, .. } = node;
     (!all_peers_local).then(|| {
         format!(
-            "Host = {host} of node {id} resolves to {loopback_ip} on this machine: started here, the \
-             node listens only there, and no other host can reach it. Give the name its real \
+            "Host = {host} of node {id} resolves to {loopback_ip} on this machine: started here, \
+             the node listens only there, and no other host can reach it. Give the name its real \
              address in /etc/hosts, or set Listen = 0.0.0.0 in [Node.{label}]"
         )
     })
@@ -58,7 +58,7 @@ pub(crate) fn warn_if_unreachable<'a>(
     }
 }
 
-/// Resolves the node's host to the addresses that it listens on without `ListenAddress`. Empty if
+/// Resolves the node's host to the addresses that it listens on without `Listen`. Empty if
 /// resolution fails.
 fn resolve_host(node: &NodeConfig) -> Vec<IpAddr> {
     let resolved = (node.host.as_str(), node.port).to_socket_addrs();

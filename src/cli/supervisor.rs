@@ -343,6 +343,7 @@ impl Supervisor<'_> {
     /// Returns a child's exit code, and a description of how it exited.
     fn classify_exit(&self, status: ExitStatus) -> (u8, String) {
         match status.signal() {
+            // A child only dies from these signals before it has installed its handlers.
             Some(SIGINT | SIGTERM) if self.is_stopping() => {
                 (exit::CLEAN, "stopped before it had started".to_owned())
             }

@@ -101,6 +101,8 @@ impl ClientAuth {
         self
     }
 
+    /// The hash of the first log entry of the cluster that the clients are bound to, once it is
+    /// known.
     pub(super) fn known_history_hash(&self) -> Option<u128> {
         self.binding.as_ref()?.history_hash()
     }
@@ -203,7 +205,8 @@ impl ClientAuth {
         self.with_token(TokenSource::File(token))
     }
 
-    /// Removes the token and the impersonated user, but keeps the TLS credentials.
+    /// Removes the identity that the client claims in the handshake (the token and the impersonated
+    /// user), but keeps the TLS credentials.
     pub(super) fn without_claim(mut self) -> ClientAuth {
         self.token = None;
         self.on_behalf_of = None;

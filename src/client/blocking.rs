@@ -64,9 +64,11 @@ const DIAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// ```
 #[derive(Debug)]
 pub struct Client {
-    /// Only pipelines use the `u64` tags, which hold the sequence numbers of their writes.
+    /// Tags each request with a `u64`. Only pipelines use the tags, for the sequence numbers of
+    /// their writes.
     pub(super) dispatcher: Dispatcher<DeadlineSocket, u64>,
     pub(super) sequencer: Sequencer,
+    /// Decides whether an expired session may be replaced automatically.
     pub(super) reopen_state: ReopenState,
     /// When the last request succeeded, if it did. After a rejection, the node may close the
     /// connection.
@@ -270,7 +272,8 @@ impl Client {
         self.disconnect_if_unreadable(WriteResponse::decode(reply, decode))
     }
 
-    /// Like [`Client::write`], but assigns the next sequence number. May reopen an expired session.
+    /// Like [`Client::write`], but assigns the next sequence number. If the write is *orphaned*
+    /// (rejected without effect because its session has ended), it may be resent in a new session.
     pub(super) fn write_sequenced<T>(
         &mut self,
         dependency: SessionDependency,
@@ -368,8 +371,8 @@ impl Client {
 
     /// Sends a request, and waits for its outcome.
     fn run_to_completion(&mut self, tracker: RequestTracker) -> Result<ReplyBody, ClientError> {
-        // Don't log the delay if the caller does its own retries (`patient` is off), or for a
-        // snapshot, which may be slow.
+        // Don't log a slow call if the caller does its own retries (`patient` is off), or for a
+        // snapshot, which may take a long time.
         let should_log_slow = self.options().patient && !tracker.request.is_take_snapshot();
         let mut log_slow_at = should_log_slow.then(|| self.clock.now() + SLOW_CALL_THRESHOLD);
         let deadline = tracker.deadline;
@@ -424,6 +427,7 @@ impl Client {
             // Sending fails if the client has switched to another node in the meantime.
             let _ = sender.send(DeadlineSocket::dial(&thread_address, deadline));
         };
+        // Without a leader probe, nothing would interrupt the dial, so it needs no thread.
         let has_spawned = self.dispatcher.can_probe()
             && thread::Builder::new().name("connect".to_owned()).spawn(dial).is_ok();
         if !has_spawned {

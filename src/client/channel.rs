@@ -19,6 +19,7 @@ use super::routes::RouteTable;
 /// The parameters that a client sends in its hello, the handshake message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HandshakeOptions {
+    /// The expected cluster name, or an empty string if any is accepted.
     cluster: String,
     start_number: StartNumber,
     auth: ClientAuth,
@@ -143,6 +144,7 @@ pub struct Channel {
     reader: FrameReader,
     is_handshake_done: bool,
     pub(super) output: BytesMut,
+    /// A reusable buffer for encoding commands and queries.
     scratch: Vec<u8>,
 }
 
@@ -152,6 +154,7 @@ pub struct Channel {
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeInfo {
+    /// Identifies the node's cluster by its first log entry.
     pub history: Option<HistoryId>,
     /// The node's `MaxFeatureLevel`, if that setting holds the cluster back.
     pub held_level: Option<u32>,
@@ -187,7 +190,8 @@ impl Channel {
     ) -> Channel {
         let mut output = BytesMut::new();
         let mut tags = HelloTags::default();
-        // Nodes compare only the hash.
+        // Nodes compare only the hash of the cluster's first log entry, so the other fields are
+        // placeholders.
         let to_history_id = |hash| HistoryId { hash, created_at: LogTime(0), restored: None };
         tags.identity.history = handshake.auth.known_history_hash().map(to_history_id);
         handshake.build_hello(recipient, authentication).encode_with_tags(&tags, &mut output);

@@ -38,6 +38,7 @@ pub struct Connection<S> {
     auth_revision: u64,
     /// The node's description of itself. `Some` once it has accepted the handshake.
     pub(super) node: Option<PeerInfo>,
+    /// Whether the node has replied to a request on this connection.
     has_replied: bool,
 }
 
@@ -101,6 +102,8 @@ impl<S: Read + Write> Connection<S> {
         self.channel.node_info()
     }
 
+    /// The hash of the first log entry of the node's cluster, which distinguishes clusters with the
+    /// same id.
     fn history_hash(&self) -> Option<u128> {
         self.node_info().history.map(|history| history.hash)
     }

@@ -2,7 +2,7 @@
 //!
 //! Each call has two forms. The typed form encodes with CBOR and requires the `serde` feature. The
 //! `_bytes` form leaves the encoding to the caller. The node wraps the state machine's reply to
-//! distinguish it from the node's own responses, and `own::decode_reply` unwraps it.
+//! distinguish it from the node's own responses, and `custom::decode_reply` unwraps it.
 
 #[cfg(feature = "serde")]
 use raft_model::log_target;

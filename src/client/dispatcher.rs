@@ -2,10 +2,11 @@
 //! opens no sockets, never blocks, and uses no clock or randomness. A [`LeaderProbe`] informs it of
 //! new leaders.
 //!
-//! The blocking client, the async client and the gate each drive a [`Dispatcher`] from their own
-//! event loop. An *attempt* is one transmission of a request to one node. Each request's
-//! [`RequestTracker`] decides whether a reply completes the request or requires another attempt,
-//! and the [`LeaderFinder`] chooses the node. All requests share one [`DispatchState`]:
+//! The blocking client, the async client and the gate (the Redis/etcd proxy) each drive a
+//! [`Dispatcher`] from their own event loop. An *attempt* is one transmission of a request to one
+//! node. Each request's [`RequestTracker`] decides whether a reply completes the request or
+//! requires another attempt, and the [`LeaderFinder`] chooses the node. All requests share one
+//! [`DispatchState`]:
 //!
 //! ```text
 //! Backoff <---> Searching ---> Connecting ---> Sending
@@ -66,7 +67,7 @@ pub struct Dispatcher<S, T> {
     pub(super) finder: LeaderFinder,
     /// The node that is connected or being dialed.
     endpoint: Endpoint,
-    /// The route by which `endpoint` was dialed.
+    /// The route by which `endpoint` was dialed: its host name or its observed IP address.
     route: Route,
     /// The alternative route to `endpoint`, set after `route` has failed. The next node selection
     /// consumes it.
@@ -97,8 +98,8 @@ pub struct Dispatcher<S, T> {
     stall_detector: StallDetector,
     /// The outcomes that the event loop hasn't taken yet, each with its request's tag.
     pub(super) completed: VecDeque<(T, Result<ReplyBody, ClientError>)>,
-    /// A connection that was [handed over](detached) to a completed request. The event loop takes
-    /// it with that outcome.
+    /// A connection on which the rest of a completed request's large response arrives. The event
+    /// loop takes it together with that request's outcome.
     pub(super) detached_connection: Option<Box<DetachedConnection<S>>>,
     /// Writes that were rejected because their session ended, and that the pipeline may resend in a
     /// new session.
@@ -342,6 +343,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             };
             if id == PING_ID {
                 self.last_reply = LastReplyTime::JustNow;
+                // The node also uses the ping's id to report which requests are long-running.
                 match &body {
                     ReplyBody::Part { answer, .. } => self.mark_long_running(answer),
                     _ => self.stall_detector.on_pong(),
@@ -380,8 +382,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Marks the requests that the node reports as long-running. `ids` replaces the previous list,
-    /// whose requests have finished executing.
+    /// Marks the requests that the node reports as long-running. `ids` holds their ids as
+    /// little-endian `u64`s. It replaces the previous list, whose requests have finished executing.
     fn mark_long_running(&mut self, ids: &[u8]) {
         let (ids, _) = ids.as_chunks();
         for request in &mut self.requests {

@@ -1,5 +1,5 @@
-//! Chooses the node to try next: the last known leader, the target of a leader hint, or the next
-//! endpoint in round-robin order. It does no I/O and has no clock.
+//! Chooses the node to try next: the last known leader, the leader named in a redirect (a *leader
+//! hint*), or the next endpoint in round-robin order. It does no I/O and has no clock.
 
 use std::time::Duration;
 
@@ -229,6 +229,7 @@ mod tests {
             let endpoints: Vec<Endpoint> = (1..=node_count).map(endpoint).collect();
             let mut second_choices = vec![0; usize::from(node_count)];
             for seed in 0..1000 {
+                // A seed that is a multiple of the node count starts at the first node.
                 let mut finder =
                     LeaderFinder::new(endpoints.clone(), false, seed * u64::from(node_count));
                 let mut ports: Vec<u16> = (0..node_count).map(|_| next_port(&mut finder)).collect();

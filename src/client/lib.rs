@@ -1,6 +1,6 @@
 //! The client library, and the TLS layer shared by clients and nodes.
 //!
-//! Applications use this crate through `raft_node::build_client_config`, which is stable and has an
+//! Applications use this crate through `raft_node::client`, which is stable and has an
 //! introduction. The [`Dispatcher`] holds the sans-I/O retry logic. The blocking [`Client`], the
 //! async client and the gate (the Redis/etcd proxy) each drive one.
 //!

@@ -77,6 +77,7 @@ pub struct Lock {
     queue_prefix: Vec<u8>,
     /// This waiter's key.
     key: Vec<u8>,
+    /// The fencing token: the index of the entry that wrote this waiter's key.
     token: Index,
     ttl: Duration,
     alive_until: Instant,
@@ -121,6 +122,7 @@ impl Lock {
         let queue_prefix = [name, WAITER_INFIX].concat();
         let key = [&queue_prefix[..], waiter_id.as_bytes()].concat();
         let mut sent_at = Instant::now();
+        // Reserve a quarter of the timeout for the cleanup below.
         let put_result = client.with_time_limit(total_timeout / 4 * 3, |client| {
             client.open_session_for(session_name.as_bytes(), Some(ttl))?;
             sent_at = Instant::now();
@@ -211,8 +213,8 @@ impl Lock {
     pub fn renew(&mut self) -> Result<(), ClientError> {
         let sent_at = Instant::now();
         let remaining = self.alive_until.saturating_duration_since(sent_at);
-        // A client that waits for the response until the lock expires has no time left to stop its
-        // work.
+        // Use only half of the remaining time: a client that waits for the response until the lock
+        // expires has no time left to stop its work. After the expiry, the usual timeout applies.
         let timeout = if remaining.is_zero() {
             Duration::MAX
         } else {
@@ -380,6 +382,7 @@ fn find_nearest_waiter(
     queue_prefix: &[u8],
     mut distance: impl FnMut(Index) -> Option<u64>,
 ) -> Result<(Option<Record>, Index), ClientError> {
+    // The candidates up to this distance have turned out not to be waiters.
     let mut skipped_distance = 0;
     client.with_shared_deadline(|client| {
         loop {

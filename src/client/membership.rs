@@ -142,6 +142,7 @@ impl Client {
     }
 }
 
+/// Whether the node at `endpoint` is already a joining member.
 fn is_joining_at(endpoint: &Endpoint, leader_status: &StatusReply) -> bool {
     let address = endpoint.address.to_string();
     let mut members = leader_status.configuration.members().iter();

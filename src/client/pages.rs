@@ -1,4 +1,5 @@
-//! Iterators over the streamed pages of a scan or an inspection.
+//! Iterators over the streamed pages of a scan, or of an inspection (a read that returns keys with
+//! all of their metadata).
 
 use bytes::Bytes;
 use raft_model::DecodeError;
@@ -15,6 +16,7 @@ use super::{AttemptResult, Client, ClientError, InspectedKey, Page, ReadResponse
 #[derive(Debug)]
 pub struct Pages<'a> {
     replies: ReplyStream<'a>,
+    /// The key at which a new scan can resume if this one is interrupted.
     cursor: Vec<u8>,
 }
 
@@ -22,6 +24,7 @@ pub struct Pages<'a> {
 #[derive(Debug)]
 pub struct InspectedPages<'a> {
     replies: ReplyStream<'a>,
+    /// The key at which a new inspection can resume if this one is interrupted.
     cursor: Vec<u8>,
 }
 

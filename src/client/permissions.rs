@@ -31,7 +31,7 @@ impl Client {
     /// let mut client = Client::new(Options::new(vec![endpoint]));
     /// let known = client.known_users(&[TokenHash::from_token(b"a guess")])?.answer;
     /// assert_eq!(known.owners, [None]);
-    /// The client has presented neither a token nor a certificate.
+    /// // The client has presented neither a token nor a certificate.
     /// assert_eq!(known.client, None);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -60,6 +60,7 @@ impl Client {
     }
 
     fn check_intent(&mut self, intent: IntendedAction) -> Result<(), ClientError> {
+        // The response is the rejection message, or empty if the action is permitted.
         let rejection = self.admin_request(&AdminRequest::CheckPermission(intent))?;
         if rejection.is_empty() {
             return Ok(());

@@ -56,6 +56,7 @@ const MAX_IN_FLIGHT_BYTES: usize = 1 << 20;
 /// ```
 #[derive(Debug)]
 pub struct Pipeline {
+    /// Its dispatcher tags each write with the write's sequence number.
     client: Client,
     session: Session,
 }
@@ -167,6 +168,7 @@ impl Pipeline {
     #[must_use]
     pub fn has_capacity(&self) -> bool {
         let dispatcher = &self.client.dispatcher;
+        // Orphaned writes, which were rejected because their session ended, must be resent first.
         dispatcher.orphaned_writes.is_empty()
             && dispatcher.pending_bytes < MAX_IN_FLIGHT_BYTES
             && self.session.has_capacity(self.lowest_pending_seq())

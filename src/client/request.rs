@@ -169,8 +169,8 @@ impl ClientRequest {
     }
 
     /// Creates a request that polls for changes. The reply is a single [`ReplyBody::Answer`] with
-    /// an encoded `Changes`. The request goes to the leader, which sees changes first, and whose
-    /// change journal can't just have been cleared by a snapshot installation.
+    /// an encoded `PollResponse`. The request goes to the leader, which sees changes first, and
+    /// whose change journal can't just have been cleared by a snapshot installation.
     #[cfg(feature = "etcd")]
     #[doc(hidden)]
     #[must_use]
@@ -180,8 +180,8 @@ impl ClientRequest {
         ClientRequest::encoded_pages(query, Consistency::Lease)
     }
 
-    /// Creates a request that turns the connection into a gate's link to the leader. `update` is
-    /// the encoded link update.
+    /// Creates a request that turns the connection into a *link*, over which the leader pushes
+    /// notifications to a gate (the Redis/etcd proxy). `update` is the encoded link update.
     #[doc(hidden)]
     #[must_use]
     pub fn link(update: Vec<u8>) -> ClientRequest {
@@ -191,13 +191,13 @@ impl ClientRequest {
         })
     }
 
-    /// Returns a copy of this sequenced write with its session part replaced.
+    /// Returns a copy of this sequenced write with its session header replaced.
     pub(super) fn with_session(&self, session: &SessionHeader<'_>) -> ClientRequest {
         const ENCODED_LOCALLY: &str = "this client encoded the command";
         let RequestKind::Write { command, .. } = &self.0 else {
             unreachable!("only writes have sequence numbers")
         };
-        // The session part follows the state machine name if there is one, and the command's tag
+        // The session header follows the state machine name if there is one, and the command's tag
         // byte otherwise.
         let (_, after_term) = custom::split_term_fence(command);
         let header_start = match custom::split_machine_name(after_term).expect(ENCODED_LOCALLY) {
@@ -211,8 +211,8 @@ impl ClientRequest {
         ClientRequest(RequestKind::Write { command: rewritten, is_idempotent: true })
     }
 
-    /// Whether this is a Redis or etcd request for the node's executor. Large responses to these
-    /// arrive in parts that must be joined.
+    /// Whether this is a Redis or etcd request, which the node runs on its executor thread. Large
+    /// responses to these requests arrive in parts that must be joined.
     pub(super) fn is_redis_or_etcd(&self) -> bool {
         matches!(self.payload_tag(), Some(&(EXECUTE_REDIS_TAG | EXECUTE_ETCD_TAG)))
     }
@@ -225,6 +225,7 @@ impl ClientRequest {
             || matches!(self.payload_tag(), Some(&(custom::CUSTOM_TAG | custom::TERM_FENCE_TAG)))
     }
 
+    /// The first byte of the encoded command or query, which identifies its kind.
     fn payload_tag(&self) -> Option<&u8> {
         match (&self.0, self.body()) {
             (

@@ -38,6 +38,7 @@ pub(super) struct RequestTracker {
     /// The client's call timeout.
     timeout: Duration,
     retries_until_deadline: bool,
+    /// Whether the client ignores leader hints, and uses only its configured endpoints.
     has_fixed_endpoints: bool,
     /// Whether there is only one attempt at one node, which then gets the full timeout.
     is_single_attempt: bool,
@@ -176,7 +177,7 @@ impl RequestTracker {
         }
     }
 
-    /// Records that connecting failed, so nothing was sent. `dial_deadline` was the deadline of the dial.
+    /// Records that connecting failed, so nothing was sent.
     pub(super) fn on_connect_failed(
         &mut self,
         endpoint: &Endpoint,
@@ -291,7 +292,7 @@ impl RequestTracker {
         }
     }
 
-    /// Sends the next request straight to `endpoint`, which has decided this one.
+    /// Sends the next request straight to `endpoint`, which has decided the outcome of this one.
     fn prefer_node(&self, finder: &mut LeaderFinder, endpoint: &Endpoint) {
         if self.request.can_use_any_node() {
             finder.on_any_node_success(endpoint)

@@ -40,7 +40,7 @@ pub(super) struct Route {
     pub(super) recipient: Recipient,
     /// The IP address that the socket connected to, once it is open.
     pub(super) peer_ip: Option<IpAddr>,
-    /// Whether no fallback remains after this route.
+    /// Whether the other route has already failed, so that none remains after this one.
     is_fallback: bool,
 }
 
@@ -116,6 +116,7 @@ impl RouteTable {
 /// Whether the node has restarted at a new IP address. A different address alone proves nothing,
 /// because behind NAT each node may observe a different one.
 fn has_moved(previous: &ObservedAddress, current: &ObservedAddress) -> bool {
+    // `boot` counts the starts on a data directory.
     let has_restarted = previous.member != current.member || previous.boot != current.boot;
     has_restarted && previous.ip != current.ip
 }
@@ -126,6 +127,8 @@ mod tests {
 
     use super::*;
 
+    /// Reports that node 2 (`db:3111`) was observed at `ip` with the boot count `boot`. Returns its
+    /// endpoint.
     fn report_address(routes: &RouteTable, boot: u64, ip: &str) -> Endpoint {
         let member = Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(5) };
         let address = "db:3111".to_owned();

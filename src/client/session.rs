@@ -159,7 +159,8 @@ pub(super) fn session_state_request(
     ClientRequest::query(&Query::Session { name }, consistency)
 }
 
-/// A client session, identified by its name and the log time at which it was opened.
+/// A client session, identified by its name and the log time (the leader-assigned clock) at which
+/// it was opened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Session {
     name: Vec<u8>,
@@ -250,7 +251,7 @@ impl Session {
         self.next_seq < lowest_seq.saturating_add(SESSION_WINDOW)
     }
 
-    /// The session data to send with write `seq`, while `lowest_seq` is the oldest pending write.
+    /// The session header to send with write `seq`, while `lowest_seq` is the oldest pending write.
     pub(super) fn header(&self, seq: u64, lowest_seq: u64) -> SessionHeader<'_> {
         SessionHeader { id: self.id(), number: seq, lowest: lowest_seq.min(seq) }
     }

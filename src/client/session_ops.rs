@@ -1,5 +1,6 @@
 //! The blocking client's session operations. A session deduplicates retried writes, and can own
-//! keys that expire with it.
+//! keys that expire with it. Sessions expire by *log time*, the timestamp that the leader puts into
+//! each entry.
 
 use std::time::Duration;
 
@@ -272,8 +273,8 @@ impl Client {
         })
     }
 
-    /// Opens the successor of an ended session, if that is allowed. After a failure, the next write
-    /// tries again.
+    /// Opens the successor of an ended session (a new session with the same name), if that is
+    /// allowed. After a failure, the next write tries again.
     pub(super) fn reopen_session(&mut self, old_session: &Session) -> Option<Session> {
         if !self.reopen_state.try_start_reopen() {
             return None;

@@ -40,6 +40,7 @@ impl SessionDependency {
             }
             other => other.expiry_policy() == Some(ExpiryPolicy::Session),
         };
+        // Check both branches of the transaction.
         let mut actions = transaction.actions(true).chain(transaction.actions(false));
         if actions.any(attaches_key) { SessionDependency::Key } else { SessionDependency::None }
     }
@@ -117,6 +118,7 @@ impl ReopenState {
     ) -> Option<LogTime> {
         match response.answer {
             None => self.attempted_successor = Some(response.log_time),
+            // An earlier attempt has opened the successor, but its response was lost.
             Some(state)
                 if !state.is_closed() && Some(state.opened_at) == self.attempted_successor => {}
             // The write referred to another session, and only that one has ended.

@@ -125,8 +125,8 @@ impl DeadlineSocket {
         self.set_allowance(allowed_reads, BlockingMode::Blocking)
     }
 
-    /// Allows `allowed_reads` reads, and always one write, because even a read may have to continue the TLS
-    /// handshake.
+    /// Sets the number of allowed reads. One write is always allowed, because even a read may have
+    /// to continue the TLS handshake.
     fn set_allowance(&self, allowed_reads: usize, mode: BlockingMode) -> io::Result<()> {
         self.allowed_reads.store(allowed_reads, Ordering::Relaxed);
         self.allowed_writes.store(1, Ordering::Relaxed);

@@ -58,6 +58,7 @@ pub struct Watch {
     next_action: Option<WatchAction>,
     /// Changes that were received but not yet returned.
     pending_batch: Option<WatchBatch>,
+    /// The node's last log index, if the watch was opened beyond the next entry.
     ahead_of: Option<Index>,
     /// The id of the latest watch request, as opposed to pings.
     watch_request_id: u64,
@@ -267,6 +268,8 @@ impl Watch {
         Ok(true)
     }
 
+    /// Saves an unfinished action for the next step. Always returns `false`, as the result of
+    /// `step`.
     fn defer(&mut self, action: WatchAction) -> bool {
         self.next_action = Some(action);
         false

@@ -30,7 +30,7 @@ pub struct WatchCall {
     delivered_in_entry: usize,
     /// How many of those changes the current node is still going to resend.
     duplicates_to_skip: usize,
-    /// The cluster that the entries belong to.
+    /// The cluster that the entries belong to, with its epoch (generation).
     cluster: Option<(ClusterId, Epoch)>,
     state: WatchState,
 }
@@ -55,23 +55,23 @@ pub enum WatchAction {
     Connect {
         /// The node to connect to.
         endpoint: Endpoint,
-        /// When to report [`Event::TimePassed`] instead.
+        /// When to report [`CallEvent::TimePassed`] instead.
         until: Time,
     },
     /// Send the request encoded by [`WatchCall::write_request`], then continue as for
     /// [`WatchAction::Wait`].
     Send {
-        /// When to report [`Event::TimePassed`] instead.
+        /// When to report [`CallEvent::TimePassed`] instead.
         until: Time,
     },
-    /// Wait for a reply, then report [`Event::Replied`] or [`Event::Lost`].
+    /// Wait for a reply, then report [`CallEvent::Replied`] or [`CallEvent::Lost`].
     Wait {
-        /// When to report [`Event::TimePassed`] instead.
+        /// When to report [`CallEvent::TimePassed`] instead.
         until: Time,
     },
     /// Back off before the next attempt.
     Pause {
-        /// When to report [`Event::TimePassed`].
+        /// When to report [`CallEvent::TimePassed`].
         until: Time,
     },
     /// Deliver a batch of changes, then continue as for [`WatchAction::Wait`].
@@ -79,7 +79,7 @@ pub enum WatchAction {
     Told {
         /// The batch of changes.
         told: WatchBatch,
-        /// When to report [`Event::TimePassed`] instead.
+        /// When to report [`CallEvent::TimePassed`] instead.
         until: Time,
     },
     /// The watch has ended.
@@ -289,7 +289,8 @@ impl WatchCall {
         Ok(events.map(|event| DetailedEvent { event, written: None }).collect())
     }
 
-    /// Decodes the changes in a reply, skips duplicates, and advances the resume position.
+    /// Decodes the changes in a reply, skips duplicates, and advances the resume position. The
+    /// reply completes all entries up to `through`, and may have some changes of the next entry.
     fn take_new_events(
         &mut self,
         through: Index,

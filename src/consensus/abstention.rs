@@ -1,8 +1,8 @@
 //! Keeps a node that may have lost durable state out of quorums.
 //!
 //! Raft assumes that durable state is never lost. Restoring a stale copy of a data directory breaks
-//! that assumption, and only other nodes can detect it. The caller evaluates their evidence and has
-//! three mechanisms:
+//! that assumption, and only other nodes can detect it (see docs/rollback-protocol.md). The caller
+//! evaluates their evidence and has three mechanisms:
 //!
 //! - A node that *abstains* receives entries, but doesn't count towards any election, commit, read
 //!   or lease.
@@ -32,7 +32,8 @@ impl Raft {
         self.abstention.is_some()
     }
 
-    /// Whether the node is part of a quorum that has committed an entry in this term, and still has its leader.
+    /// Whether the node isn't abstaining, has an active leader, and knows of a committed entry in
+    /// the current term.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         !self.is_abstaining() && self.has_committed_in_term() && self.has_active_leader()
@@ -62,6 +63,7 @@ impl Raft {
         }
     }
 
+    /// Becomes a follower in `term` if it exceeds the current term, by at most `MAX_TERM_JUMP`.
     fn maybe_adopt_term(&mut self, term: Term) {
         if (1..=MAX_TERM_JUMP).contains(&term.0.saturating_sub(self.durability.current_term().0)) {
             self.become_follower(term, None, "heard of a higher term");

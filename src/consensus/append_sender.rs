@@ -26,7 +26,8 @@ impl Raft {
         }
     }
 
-    /// Handles the completion of a disk read for `peer`.
+    /// Handles the completion of a disk read for `peer`. `ticket` is the id of the read, by which a
+    /// stale result is recognized.
     pub(super) fn on_log_read(
         &mut self,
         peer: Member,
@@ -72,6 +73,7 @@ pub(super) struct Replicator<'a> {
     pub(super) term: Term,
     commit_index: Index,
     pub(super) now: Time,
+    /// The id of the most recent disk read.
     pub(super) last_ticket: &'a mut u64,
     pub(super) outputs: &'a mut OutputQueue,
 }
@@ -88,6 +90,7 @@ impl Replicator<'_> {
         {
             progress.restart_probing(self.log.base().index, None);
         }
+        // The peer needs entries that have been compacted.
         if progress.outgoing_snapshot().is_none() && self.prev_log_id(progress).is_none() {
             self.start_snapshot_transfer(progress);
         }
@@ -207,6 +210,7 @@ impl Replicator<'_> {
         }
     }
 
+    /// Sends the entries in `range`. Returns `false` if the entry before them has been compacted.
     fn send_append_entries(
         &mut self,
         progress: &mut Progress,

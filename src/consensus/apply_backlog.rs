@@ -84,8 +84,9 @@ impl Raft {
         if let Role::Follower(follower_state) = &mut self.role {
             follower_state.deferred_failover_from = lost_leader;
         }
-        // In a failover round, this node's own PreVote would prompt an earlier candidate to retry.
-        // Since this node sends none, it responds to that candidate a second time.
+        // In a failover round (the first pre-vote round after losing a leader; see failover.rs),
+        // this node's own PreVote would prompt an earlier candidate to retry. Since this node sends
+        // none, it responds to that candidate a second time.
         if let Some(EarlyPreVote { from, candidate_term, last_log_id, received_at }) =
             early_pre_vote
             && self.now < received_at + self.config.election_timeout

@@ -23,6 +23,7 @@ pub(super) struct SnapshotRetention {
     last_compaction: Option<CompactionRequest>,
 }
 
+/// The arguments and time of an `Output::Compact`.
 #[derive(Clone, Copy, Debug)]
 struct CompactionRequest {
     max_index: Index,
@@ -153,6 +154,7 @@ impl Raft {
         }
         let preferred_index = self.min_peer_index().min(max_index);
         let election_timeout = self.config.election_timeout;
+        // If only the peers have advanced, repeat the request at most once per election timeout.
         let should_compact = self.snapshots.last_compaction.is_none_or(|previous| {
             max_index > previous.max_index
                 || preferred_index > previous.preferred_index

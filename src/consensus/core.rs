@@ -44,6 +44,7 @@ pub struct Raft {
     pub(super) now: Time,
     pub(super) rng: TimeoutRng,
     pub(super) timers: Timers,
+    /// The source of *log time*, the timestamp in each entry.
     pub(super) clock: LogClock,
     /// Whether the caller has been blocking all client writes for a long time.
     pub(super) are_writes_blocked: bool,
@@ -272,7 +273,7 @@ impl Raft {
     }
 
     /// Produces the outputs for all inputs since the last flush. Writes come before messages,
-    /// because a write seals the entries that the messages carry.
+    /// because a write seals the batch of entries that the messages carry.
     fn flush(&mut self) {
         self.advance_membership_change();
         self.update_stored_lease_grant();
@@ -366,6 +367,7 @@ impl Raft {
         index
     }
 
+    /// Hands the newly committed entries to the caller to apply.
     fn issue_apply(&mut self) {
         if self.last_apply_issued < self.commit_index {
             let range =

@@ -14,7 +14,8 @@ pub(super) struct DiskWaitReport {
     reported_at: Time,
 }
 
-/// The settings of [`Config`](super::Config) that a node lowers while its disk is too small for them.
+/// The settings of [`Config`](super::Config) that a node lowers while its disk is too small for
+/// them.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimits {
     pub max_unpersisted_bytes: u64,

@@ -5,7 +5,7 @@
 //!   [`DurabilityTracker::assert_term_durable`].
 //! - A granted vote is sent only after that vote is durable. Likewise, a candidate counts its own
 //!   vote only then.
-//! - A lease grant is never longer than the one in the durable hard state.
+//! - A lease grant (see lease.rs) is never longer than the one in the durable hard state.
 //! - An entry is written only after its term is durable. Hard state and entries share a numbered
 //!   write, and the hard state is made durable first.
 //! - A follower acknowledges `min(match_index, durable_index)`, computed when the message is sent.
@@ -329,6 +329,7 @@ mod tests {
 
     use super::*;
 
+    /// A log with entries of these terms, 10 bytes each.
     fn build_log(terms: &[u64]) -> LogView {
         let mut log = LogView::new(LogId::ORIGIN, Vec::new(), Index::ZERO);
         for term in terms {

@@ -19,10 +19,11 @@ pub(super) const REASON_LEADER_SILENT: &str = "no message from a leader";
 /// The state of a candidate or pre-candidate: the votes that it has received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CandidateState {
+    /// Each voter that has responded, and whether it granted its vote.
     votes: Vec<(Member, bool)>,
     /// Whether the election is part of a leadership transfer.
     is_transfer: bool,
-    /// `Some` during the first pre-vote round after losing a leader.
+    /// `Some` during the first pre-vote round after losing a leader; see failover.rs.
     pub(super) failover: Option<FailoverRound>,
 }
 
@@ -67,6 +68,7 @@ impl Raft {
     }
 
     pub(super) fn on_election_timeout(&mut self) {
+        // The failover must wait until the lease that this node granted has expired.
         if self.last_followed_leader.is_some() && self.has_granted_lease() {
             return self.timers.set(Timer::Election, self.lease_granted_until);
         }
@@ -96,6 +98,7 @@ impl Raft {
         self.emit_event(Event::LeaderSilent { leader, since_last_contact, is_connected, reason });
     }
 
+    /// Becomes a follower without a known leader, in the same term.
     fn clear_leader(&mut self, reason: &'static str) {
         if self.leader().is_some() || self.role.kind() != RoleKind::Follower {
             self.become_follower(self.durability.current_term(), None, reason);
@@ -187,6 +190,7 @@ impl Raft {
             (VoteResult::Pending, _) => {}
             // Voters that rejected the pre-vote may detect the leader's failure a moment later.
             (VoteResult::Lost, _) if candidate_state.failover.is_some() => {}
+            // This node's own log hasn't reached the election floor; see abstention.rs.
             (VoteResult::Won, _) if !self.is_up_to_date(self.log.last_log_id()) => {}
             (VoteResult::Won, _) if self.should_wait_for_better_candidate(candidate_state) => {}
             (VoteResult::Lost, _) => {
@@ -349,7 +353,7 @@ impl Raft {
         }
     }
 
-    /// Term and vote are durable, although the disk has no space for entries.
+    /// Handles a write whose term and vote are durable, while its entries wait for disk space.
     pub(super) fn on_hard_state_persisted(&mut self, seq: WriteSeq) {
         self.durability.on_hard_state_persisted(seq);
         self.tally_votes();

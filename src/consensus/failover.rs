@@ -49,8 +49,8 @@ impl Raft {
         self.timers.set(Timer::Election, self.now + self.config.election_timeout);
     }
 
-    /// Handles the report that a node's port has refused a connection. It matters only if that node is the
-    /// leader, and no connection to it is left.
+    /// Handles the report that a node's port has refused a connection. It matters only if that node
+    /// is the leader and is no longer connected.
     pub(super) fn on_port_closed(&mut self, node: NodeId) {
         if self.leader().is_some_and(|leader| leader.id == node && !self.is_connected(leader)) {
             self.suspect_leader("the leader's port is closed");

@@ -26,7 +26,8 @@ pub(super) struct FollowerState {
     /// The durable index that was last reported to the leader.
     pub(super) acked_index: Index,
     pub(super) offered_snapshot: Option<Box<OfferedSnapshot>>,
-    /// The lost leader, while this node defers its campaign because of an apply backlog.
+    /// The lost leader, while this node defers its campaign because it has too many entries to
+    /// apply; see apply_backlog.rs.
     pub(super) deferred_failover_from: Option<Member>,
     /// The PreVote request to respond to again when this node defers its campaign.
     pub(super) early_pre_vote: Option<EarlyPreVote>,
@@ -185,6 +186,7 @@ impl Raft {
             Some(meta) if meta.id.index <= immutable_index => {
                 LogMatch::Invalid("an entry contradicts what is committed or matched")
             }
+            // By the Log Matching Property, no entry after a conflict can match.
             Some(_) if metadata.any(|later| self.log.contains(later.id)) => {
                 LogMatch::Invalid("an entry contradicts the log and a later one doesn't")
             }
@@ -241,8 +243,8 @@ impl Raft {
     /// Sends the pending replies to the leader, and the durable index if it has advanced.
     pub(super) fn send_pending_replies(&mut self) {
         let (log, durable) = (&self.log, self.durability.durable_index());
-        // An abstaining node only acknowledges committed entries. That reports its progress without
-        // affecting any commit.
+        // An abstaining node (one that may have lost state) only acknowledges committed entries.
+        // That reports its progress without affecting any commit.
         let durable = if self.is_abstaining() { durable.min(self.commit_index) } else { durable };
         let Role::Follower(follower_state) = &mut self.role else { return };
         let Some(leader) = follower_state.leader else { return };

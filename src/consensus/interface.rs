@@ -1,4 +1,5 @@
-//! The interface of the Raft core: its settings, inputs, outputs and errors.
+//! The interface of the Raft core: its settings, inputs, outputs and errors. docs/architecture.md
+//! defines the project's terms, such as incarnation, boot count and log time.
 
 use std::time::Duration;
 
@@ -118,7 +119,8 @@ pub enum Input {
         /// Returned with the response.
         token: RequestToken,
         /// The transfer target. `None` chooses the voter with the longest log, preferring one
-        /// without an apply backlog. Only members that will remain voters are eligible.
+        /// without a backlog of entries to apply. Only members that will remain voters are
+        /// eligible.
         to: Option<NodeId>,
         /// A short reason, only used in events.
         reason: &'static str,
@@ -170,6 +172,7 @@ pub enum Input {
     LogRead {
         /// The peer for which they were read.
         peer: Member,
+        /// The id of the read, from the request.
         ticket: u64,
         /// The index of the first entry that was read.
         first: Index,
@@ -184,6 +187,7 @@ pub enum Input {
     ChunkRead {
         /// The peer for which they were read.
         peer: Member,
+        /// The id of the read, from the request.
         ticket: u64,
         /// The number of bytes read, at least one. Fewer than requested only at the end of the
         /// file.
@@ -316,6 +320,7 @@ pub enum Output {
         snapshot: SnapshotId,
         /// The offset of the first byte in its file.
         offset: u64,
+        /// The length of the chunk.
         bytes: u64,
     },
     /// Write these bytes to the incoming snapshot's file, then report [`Input::ChunkStored`]. Any

@@ -133,6 +133,8 @@ impl Raft {
         assert!(first_term.is_none_or(|term| term == self.durability.current_term()));
         let prev_term = self.log.term(leader_state.term_start_index.previous());
         assert!(prev_term.is_none_or(|term| term < self.durability.current_term()));
+        // Match indexes only have to back a commit that this leader made under the current
+        // configuration, after it last reset a peer's progress.
         let is_committed_by_quorum = self.commit_index >= leader_state.term_start_index
             && self.commit_index > leader_state.commit_at_reset;
         if is_committed_by_quorum && self.commit_index >= self.configurations.current_index() {
@@ -260,6 +262,8 @@ impl Raft {
         if is_leader && before.is_leader && term == before.hard_state.term {
             assert!(self.log.contains(before.last_log_id), "the leader truncated its own log");
         }
+        // A leader commits only entries of its own term (paper, section 5.4.2), unless a snapshot
+        // advanced the commit index.
         let snapshot_index = self.snapshots.newest().map(|newest| newest.last.index);
         if is_leader
             && self.commit_index > before.last_committed.index

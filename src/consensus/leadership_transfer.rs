@@ -1,6 +1,7 @@
 //! Leadership transfer (dissertation, section 3.10). An operator can request one, and so can a node
 //! that is shutting down. A leader also starts one automatically if its disk is stalled, it is no
-//! longer a voter, or it was elected with an apply backlog.
+//! longer a voter, or it was elected with a backlog of entries to apply. A follower with such a
+//! backlog *declines* leadership; see apply_backlog.rs.
 
 use raft_model::{Member, MemberRole, MessageBody, NodeId, Time};
 
@@ -20,8 +21,8 @@ pub(super) struct LeadershipTransfer {
     is_explicit_target: bool,
     /// When TimeoutNow was last sent to the target.
     timeout_now_sent_at: Option<Time>,
-    /// Whether the leader steps down even if the target doesn't take over. It remains the leader
-    /// only if its disk has recovered and it is still a voter.
+    /// Whether the leader should step down even if the target doesn't take over. `abort_transfer`
+    /// has the exceptions, such as a disk that has recovered.
     must_step_down: bool,
     /// A short reason for the transfer.
     reason: &'static str,

@@ -10,7 +10,8 @@
 //!
 //! # Guarantees
 //!
-//! Messages may be lost, delayed, duplicated or reordered. If [`Input::Persisted`] reports only durable writes:
+//! Messages may be lost, delayed, duplicated or reordered. If [`Input::Persisted`] reports only
+//! durable writes:
 //!
 //! - A term has at most one leader, and a committed entry is never replaced.
 //! - A vote is sent only once it is durable, and an entry commits only once it is durable on a quorum.

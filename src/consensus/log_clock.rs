@@ -101,11 +101,13 @@ mod tests {
         Time::from_nanos(nanoseconds)
     }
 
+    /// The log time `time`, as announced by the leader of `term`.
     const fn timestamp(term: u64, time: u64) -> LeaderTimestamp {
         LeaderTimestamp { term: Term(term), time: LogTime(time) }
     }
 
-    /// A clock whose last entry has term 1 and time 1000, with an election timeout of 10.
+    /// A clock created at local time 50, with an election timeout of 10. The last entry has term 1
+    /// and log time 1000. All times are in nanoseconds.
     fn new_clock() -> LogClock {
         LogClock::new(timestamp(1, 1000), at(50), Duration::from_nanos(10))
     }
@@ -116,6 +118,7 @@ mod tests {
             self.read().0
         }
 
+        /// Acts as the leader of term 9, to which a quorum has just responded.
         fn lead_at(&mut self, now: u64) {
             self.advance_to(at(now));
             self.on_leader_active(Term(9), at(now));

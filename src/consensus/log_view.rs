@@ -41,6 +41,7 @@ impl LogView {
     pub(super) fn new(base: LogId, runs: Vec<TermRun>, last_index: Index) -> LogView {
         let mut previous = TermRun { term: base.term, first: base.index };
         for run in &runs {
+            // Only the first run may continue the term of the base.
             let is_term_valid = run.term > previous.term
                 || (run.term == base.term && run.first.previous() == base.index);
             assert!(is_term_valid && run.first > previous.first, "run {run:?} after {previous:?}");
@@ -340,6 +341,7 @@ mod tests {
     #[test]
     fn batch_range_respects_size_limit_but_has_at_least_one_entry() {
         let log = build_log(LogId::ORIGIN, &[1; 10]);
+        // Returns the first index, last index and encoded size of the range.
         let batch_range = |first, max_bytes| {
             let (range, range_bytes) = log.batch_range(Index(first), max_bytes);
             (range.first.0, range.last.0, range_bytes)
@@ -398,6 +400,7 @@ mod tests {
     fn memory_estimate_includes_per_entry_overhead() {
         let mut log = build_log(LogId::ORIGIN, &[1; 1000]);
         assert_eq!(log.estimated_cache_bytes(), 1000 * BYTES_PER_ENTRY);
+        // 72 entries fit into 10,000 bytes.
         assert_eq!(log.release(10_000, Index(1000)), Some(Index(928)));
         assert_eq!(
             (log.bytes_in_memory(), log.estimated_cache_bytes()),

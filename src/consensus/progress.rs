@@ -27,8 +27,8 @@ pub(super) struct Progress {
     pub(super) pending_read_ticket: Option<u64>,
     /// When the peer last responded, or when this node became leader.
     pub(super) last_contact: Time,
-    /// While the peer abstains from quorums, the time of its last response before it started
-    /// abstaining.
+    /// While the peer abstains from quorums because it may have lost state, the time of its last
+    /// response before it started abstaining.
     pub(super) abstaining_since: Option<Time>,
     pub(super) has_responded_in_term: bool,
     /// Whether the peer has disconnected since its last response.
@@ -218,7 +218,7 @@ impl Progress {
 
     /// Returns to probing because inflight messages may have been lost. If entries are missing, the
     /// response indicates where to resume. The next probe is timed from `last_sent_at`, or sent
-    /// immediately for `None`. The leader never probes below `base`.
+    /// immediately for `None`. The leader never probes below `base`, its last compacted index.
     pub(super) fn restart_probing(&mut self, base: Index, last_sent_at: Option<Time>) {
         self.pending_read_ticket = None;
         if let ProgressState::Snapshot(transfer) = &mut self.state {

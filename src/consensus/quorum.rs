@@ -108,7 +108,7 @@ mod tests {
         Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(u128::from(id)) }
     }
 
-    /// Up to nine members: the role of each, whether it is vacant, and its value.
+    /// Up to nine members, each as (index into `MemberRole::ALL`, whether it is vacant, value).
     fn arb_members() -> impl Strategy<Value = Vec<(usize, bool, u64)>> {
         prop::collection::vec((0..8_usize, prop::bool::weighted(0.2), 0..6_u64), 0..10)
     }

@@ -96,6 +96,7 @@ impl FollowerReads {
 
 impl Raft {
     pub(super) fn on_read(&mut self, token: RequestToken, allow_lease: bool) {
+        // A leader with a backlog of entries to apply is about to transfer leadership.
         if self.needs_handoff() {
             return self
                 .complete_read(ReadOrigin::Local(token), Err(RaftError::TransferInProgress));

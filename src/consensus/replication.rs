@@ -18,7 +18,7 @@ use super::progress::Progress;
 use super::read_index::PendingReadIndex;
 use super::timers::Timer;
 
-/// The number of heartbeat rounds whose start time is kept, to measure round-trip times.
+/// The number of heartbeat rounds whose start time is kept, to measure round-trip times and leases.
 const MAX_TRACKED_ROUNDS: usize = 16;
 
 /// The state that only a leader has.
@@ -38,7 +38,8 @@ pub(super) struct LeaderState {
     pub(super) transfer: Option<LeadershipTransfer>,
     /// Whether the leader has sent TimeoutNow to any peer in this term.
     pub(super) has_sent_timeout_now: bool,
-    /// The voter that was last selected to take over because this leader has an apply backlog.
+    /// The voter that was last selected to take over because this leader has a backlog of entries
+    /// to apply; see apply_backlog.rs.
     pub(super) last_handoff_target: Option<Member>,
     /// The commit index when a peer's progress was last reset. The match indexes may no longer show
     /// a quorum for it.
@@ -253,9 +254,9 @@ impl Raft {
                 leader_state.peers.iter().position(|progress| progress.member == from)
         {
             let progress = &mut leader_state.peers[position];
-            // An abstaining peer declines leadership and responds with round zero. Otherwise round
-            // zero is the response to a heartbeat from an earlier term, and implies nothing about
-            // an apply backlog.
+            // An abstaining peer (one that may have lost state) declines leadership and responds
+            // with round zero. Otherwise round zero is the response to a heartbeat from an earlier
+            // term, and implies nothing about an apply backlog.
             let is_abstaining = round == Round::ZERO
                 && progress.leadership_readiness == LeadershipReadiness::JustDeclined;
             if round > Round::ZERO || is_abstaining {
@@ -280,6 +281,7 @@ impl Raft {
         self.on_ack(from, matched, durable);
     }
 
+    /// Records that the sender's log matches up to `matched` and is durable up to `durable`.
     pub(super) fn on_ack(&mut self, from: Member, matched: Index, durable: Index) {
         let (now, last_index) = (self.now, self.log.last_index());
         let Role::Leader(leader_state) = &mut self.role else { return };
@@ -333,7 +335,7 @@ impl Raft {
         })
     }
 
-    /// The latest time since which a quorum has responded.
+    /// The latest time such that every member of some quorum has responded at or after it.
     pub(super) fn quorum_contact_time(&self, leader_state: &LeaderState) -> Time {
         let (local_member, now) = (self.config.local_member, self.now);
         self.configurations.voters().quorum_value(Time::ZERO, |voter| {

@@ -31,6 +31,7 @@ pub(super) struct IncomingSnapshot {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OfferedSnapshot {
     snapshot: SnapshotId,
+    /// The snapshot and the number of stored bytes in the last reply.
     last_reported: Option<(SnapshotId, u64)>,
     /// Whether to reply even if the progress hasn't changed.
     needs_reply: bool,
@@ -63,6 +64,7 @@ impl IncomingSnapshot {
         }
     }
 
+    /// The snapshot and the number of its bytes that are stored.
     pub(super) const fn progress(&self) -> (SnapshotId, u64) {
         (self.snapshot, self.stored_bytes)
     }
@@ -131,8 +133,8 @@ impl Raft {
         }
     }
 
-    /// Records the leader's offer, so that this node reports its progress. A probe always gets a
-    /// reply; the reply to a chunk with data follows once the chunk is stored.
+    /// Records the leader's offer, so that this node reports its progress. A probe (an empty chunk)
+    /// always gets a reply; the reply to a chunk with data follows once the chunk is stored.
     fn record_snapshot_offer(&mut self, snapshot: SnapshotId, is_probe: bool) {
         let Role::Follower(follower_state) = &mut self.role else { return };
         let previous = follower_state.offered_snapshot.take();

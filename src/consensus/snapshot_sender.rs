@@ -172,7 +172,7 @@ impl Raft {
         }
     }
 
-    /// Sends a chunk that has been read from disk.
+    /// Sends a chunk that has been read from disk. `ticket` is the id of the read.
     pub(super) fn on_chunk_read(&mut self, peer: Member, ticket: u64, bytes: u64) {
         let Some(mut transfer) = self.finish_chunk_read(peer, ticket) else { return };
         assert!(bytes > 0, "read an empty chunk of snapshot {}", transfer.snapshot);

@@ -82,6 +82,7 @@ pub struct Status {
     /// The snapshot that is being received, and how many bytes of it are stored.
     pub incoming_snapshot: Option<(SnapshotId, u64)>,
     pub log_time: LogTime,
+    /// The current configuration and its log index.
     pub configuration: (Index, Configuration),
     /// The stage of the membership change in progress, if any.
     pub membership_change: Option<MembershipChangeStage>,

@@ -29,6 +29,7 @@ impl Raft {
             return self.report_dropped(from, reason);
         }
         if let MessageBody::PreVote { last, .. } | MessageBody::Vote { last, .. } = *body {
+            // A node that may have lost state defers vote requests; see abstention.rs.
             if let Some(deferred_requests) = &mut self.abstention {
                 deferred_requests.insert(from.id, message);
                 return;
@@ -126,6 +127,7 @@ impl Raft {
         }
     }
 
+    /// Handles a new connection to `peer`. A higher boot count shows that the peer has restarted.
     pub(super) fn on_connected(&mut self, peer: Member, boot: Boot) {
         let connection = self.connections.entry(peer).or_default();
         let was_restarted = connection.boot != Boot::default() && boot > connection.boot;

@@ -82,6 +82,7 @@ fn check_transaction(
             _ => unreachable!("the lint above checks that each variant has an arm"),
         }
     }
+    // Check both branches, since it isn't known yet which one will run.
     for action in transaction.actions(true).chain(transaction.actions(false)) {
         match action {
             Action::Get { key } => requester.check_key(AccessRight::Read, key)?,
@@ -144,8 +145,8 @@ pub(super) fn check_etcd_request(
     Ok(())
 }
 
-/// Checks that the requester may attach a key to a lease. A lease with an owner is restricted to
-/// that user.
+/// Checks that the requester may attach a key to an etcd lease, which is stored as the session
+/// `name`. A lease with an owner is restricted to that user.
 fn check_lease(requester: &Requester, name: &[u8], state: &State) -> Result<(), AuthorizeError> {
     if state.session_owner(name).is_some_and(|owner| requester.user() != Some(owner)) {
         return Err(AuthorizeError::Denied(Denial::ForeignSession));
@@ -172,6 +173,7 @@ pub(super) fn check_query(
     query: &[u8],
     state: &State,
 ) -> Result<(), AuthorizeError> {
+    // The keys and channels of these requests are checked when they are processed.
     if executor::needs_execution(query) || LinkUpdate::matches_tag(query) {
         return requester.require_user("read");
     }
@@ -207,6 +209,7 @@ pub(super) fn check_query(
 pub(super) fn reads_all_keys(query: &[u8]) -> bool {
     let scans_all = |scan: &Scan<'_>| !scan.keys_only && covers_all_keys(&scan.range());
     if executor::is_etcd_request(query) {
+        // Skip the tag byte.
         return etcd_reads_all_keys(&query[1..]);
     }
     if TypedScan::matches_tag(query) {

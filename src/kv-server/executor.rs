@@ -1,5 +1,5 @@
-//! Executes Redis command batches and etcd requests for the driver, checks their users'
-//! permissions, and encodes the replies.
+//! Executes Redis command batches and etcd requests for the driver (the node's request-handling
+//! layer), checks their users' permissions, and encodes the replies.
 //!
 //! A read is first tried inline, on the event loop. If it is too expensive, it is rerun as a *job*
 //! on the executor thread. Writes always run as a job, on a clone of the state. Each write produces
@@ -42,8 +42,8 @@ const RESPONSE_PART_BYTES: usize = 4 << 20;
 /// request can use nearly the whole budget.
 const RESULT_BUDGET_DIVISOR: usize = 8;
 
-/// The memory that a script that may write can use even on a full node. Job queue libraries drain a
-/// queue with one script, which first fetches all job ids. This amount is enough for 100,000 ids.
+/// The memory that a writing script can use even on a full node. Job queue libraries drain a queue
+/// with one script, which first fetches all job ids. This amount is enough for 100,000 ids.
 const MIN_SCRIPT_MEMORY_BYTES: usize = 72 << 20;
 
 /// The script engine, which the executor thread locks for the duration of a job.
@@ -74,8 +74,8 @@ pub(super) fn decode_session(
     Ok((SessionHeader::decode(&mut reader)?, reader.offset()))
 }
 
-/// The clock for `SLOWLOG`. It is only read for gates that request slow-command reports, which
-/// simulated gates don't.
+/// The clock for `SLOWLOG`. It is only read for gates (`raft-gate` proxies) that request
+/// slow-command reports, which simulated gates don't.
 fn slowlog_clock() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()
@@ -407,7 +407,8 @@ const fn out_of_memory_error(budget: MemoryBudget) -> RequestError {
     }
 }
 
-/// Returns a denial for the audit trail if a command of the last batch was denied, and resets that flag.
+/// Returns a denial for the audit trail if a command of the last Redis batch was denied, and resets
+/// `permission_denied`.
 fn take_denial(env: &ExecutionEnv) -> Option<Denial> {
     env.permission_denied.take().then_some(Denial::Partial { reason: redis::DENIAL_REASON })
 }
@@ -488,8 +489,8 @@ fn execute_writes(
                 ExecutedWrite { result: ExecutionResult::Rejected(error), ends_job: false }
             }
         };
-        // The node keeps only a few prepared stores. For further entries, it reapplies the effects
-        // instead.
+        // The node keeps only a few prepared stores (see prepared.rs). For further entries, it
+        // reapplies the effects instead.
         if results.len() >= free_slots
             && let ExecutionResult::Entry { prepared, .. } = &mut result
         {

@@ -26,6 +26,7 @@ const MAX_REGISTRATIONS: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct GateRegistry(Vec<Registration>);
 
+/// Identifies a group: the user of its gates, and the id that they announce.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct GroupKey {
     owner: String,
@@ -38,6 +39,7 @@ struct Registration {
     group: GroupKey,
     /// The time since which the group has continuously had gates.
     group_active_since: Time,
+    /// The gate's position in the previous leader's roster, or `GateAnnouncement::UNRANKED`.
     rank: u8,
     last_seen: Time,
     gate: GateInfo,
@@ -168,6 +170,7 @@ mod tests {
     #[test]
     fn new_leader_restores_order_and_returning_gate_comes_last() {
         let mut registry = GateRegistry::default();
+        // Gate `id` announces itself. Returns whether the roster is complete, and its gate ids.
         let mut announce = |now_secs, id, rank| {
             let now = Time::ZERO + Duration::from_secs(now_secs);
             registry.remove_stale(now, |_| true);
@@ -203,6 +206,7 @@ mod tests {
     #[test]
     fn registrations_are_limited_per_connection_and_in_total() {
         let mut registry = GateRegistry::default();
+        // Announces gate `id` over the connection `client`, and returns the length of the roster.
         let mut announce = |client, id| {
             registry
                 .register(ClientId(client), String::new(), announcement(id, 0), Time::ZERO)

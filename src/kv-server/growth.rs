@@ -1,5 +1,5 @@
-//! Classifies how a command may grow the store. Under memory pressure, the driver uses the result
-//! to decide whether to admit the command.
+//! Classifies how a command may grow the store. Under memory pressure, the node uses the result to
+//! decide whether to admit the command.
 
 use raft_commands::redis::reserves::{MAX_COUNTER_BYTES, MAX_LOCK_BYTES, MAX_LOCK_TTL};
 use raft_server::driver::StateGrowth;

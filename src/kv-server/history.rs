@@ -3,7 +3,7 @@
 //!
 //! Entries are added in two steps. [`ChangeHistory::apply`] applies one entry and collects its
 //! changes. After the last entry of a batch, [`ChangeHistory::append_and_evict`] adds the batch
-//! with these changes. Only then are they visible to watches, etcd polls and gate links.
+//! with these changes. Only then are they visible to watches, etcd polls and Redis subscribers.
 //!
 //! The history needs little extra memory: the entries share their buffers with the in-memory log,
 //! and the changes point into the entries.
@@ -208,8 +208,12 @@ fn normalize_executed_changes(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
 /// events.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum EventOrder<'a> {
+    /// An expired key that the entry deleted before running its command.
     ExpiredBefore,
-    CommandChange { key: &'a [u8] },
+    CommandChange {
+        key: &'a [u8],
+    },
+    /// An expired key that the entry deleted after running its command.
     ExpiredAfter,
 }
 

@@ -88,13 +88,14 @@ pub struct StoreService {
     history: ChangeHistory,
     scans: ScanQueue,
     watches: WatchRegistry,
+    /// The long polls with which gates serve etcd watches.
     polls: PollQueue,
     last_compaction: ObservedCompaction,
     /// Blocked Redis clients and subscriptions. Empty unless this node is the leader.
     hub: NotificationHub,
     /// The gates that are advertised to Redis Sentinel clients.
     gate_registry: GateRegistry,
-    /// The work that streams may still do in this event loop iteration.
+    /// The work that streams (scans, watches and polls) may still do in this event loop iteration.
     stream_budget: StreamBudget,
     /// The Lua script engine.
     script_engine: executor::SharedScriptEngine,
@@ -103,6 +104,7 @@ pub struct StoreService {
     /// Large maps that were removed by the entries applied in this iteration. Freeing them is slow,
     /// so they are handed to the file thread.
     garbage: Vec<Value>,
+    /// The stores that the executor thread has precomputed for entries that aren't applied yet.
     prepared_stores: PreparedStores,
 }
 
@@ -282,8 +284,9 @@ impl MachineService for StoreService {
     }
 
     fn might_read_expired(&self, query: &[u8], now: LogTime) -> bool {
-        // An update of a gate's link reads no keys. An etcd read reflects one revision, so, as in
-        // etcd, a key stays visible until the entry that deletes it.
+        // An update of a gate's link (its stream of Redis notifications) reads no keys. An etcd
+        // read reflects one revision, so, as in etcd, a key stays visible until the entry that
+        // deletes it.
         !LinkUpdate::matches_tag(query)
             && !executor::is_etcd_request(query)
             && self.state_machine.might_show_expired(query, now)

@@ -47,6 +47,7 @@ const MAX_ENTRY_EVENT_BYTES: usize = 64 << 20;
 /// The cost of inspecting one change, expressed in encoded bytes.
 const WORK_PER_CHANGE: usize = 128;
 
+/// The polls that are waiting for their responses, in order of arrival.
 #[derive(Debug)]
 pub(super) struct PollQueue {
     pending: VecDeque<PendingPoll>,
@@ -264,7 +265,8 @@ impl EventCollector<'_> {
         }
     }
 
-    /// The index below which entries count as compacted for this poll, even if the node still has their changes.
+    /// The index below which entries count as compacted for this poll, even if the node still has
+    /// their changes.
     fn compaction_floor(&self) -> Index {
         let journal = &self.store.journal;
         if self.poll.is_synced {

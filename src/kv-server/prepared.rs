@@ -1,7 +1,8 @@
 //! Store states that the executor has precomputed for entries that aren't applied yet.
 //!
-//! The executor runs each write on a clone of the store. When the write's entry is applied, the
-//! leader adopts that clone instead of applying the same effects a second time.
+//! The executor thread runs each Redis or etcd write on a clone of the store. When the write's
+//! entry is applied, the leader adopts that clone, the *prepared store*, instead of applying the
+//! same effects a second time.
 
 use std::collections::VecDeque;
 

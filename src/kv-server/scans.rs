@@ -266,8 +266,8 @@ impl ScanQueue {
         Some(reply_bytes + progress.counted * WORK_PER_COUNTED_KEY)
     }
 
-    /// Aborts the oldest scan for as long as it is too old, or the retained states use too much
-    /// memory.
+    /// Aborts scans, oldest first, until none is too old and the retained states fit into the
+    /// memory limit.
     pub(super) fn abort_expired(
         &mut self,
         context: &mut StreamContext<'_>,

@@ -2,9 +2,9 @@
 //! arrive. These are scans, watches, etcd polls, and the links over which gates (`raft-gate`
 //! proxies) receive Redis notifications.
 //!
-//! Each kind of stream has its own module. This module forwards the driver's calls to them, and
-//! divides each iteration's work among them: every tick refills a [`StreamBudget`], which is then
-//! spent on newly applied entries and on pending replies.
+//! Each kind of stream has its own module. This module forwards the calls of the driver (the node's
+//! request-handling layer) to them, and divides each iteration's work among them: every tick
+//! refills a [`StreamBudget`], which is then spent on newly applied entries and on pending replies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,8 +34,8 @@ const CATCH_UP_COMPARISONS_PER_ITERATION: usize = 1 << 16;
 /// this much. Every reply is charged a fixed overhead.
 const EVENT_BYTES_PER_ITERATION: usize = 2 << 20;
 
-/// How long the change journal keeps compacted changes after a compaction. An up-to-date watch may
-/// not have polled them yet.
+/// How long the change journal (the store's record of old values) keeps compacted changes after an
+/// etcd compaction. An up-to-date watch may not have polled them yet.
 const COMPACTION_DELAY: Duration = Duration::from_secs(5);
 
 /// The number of compacted changes that each iteration drops once `COMPACTION_DELAY` has passed.
@@ -173,7 +173,8 @@ impl StreamService for StoreService {
             return;
         }
         if is_isolated {
-            // A client can't distinguish an isolated node from one on which nothing changes.
+            // A client can't distinguish a node that has lost its leader from one on which nothing
+            // changes.
             self.cancel_all_watches(context, &RequestError::Isolated)
         } else {
             self.watches.send_progress(context.now, self.history.last_index(), context.clients)
@@ -268,7 +269,8 @@ impl StreamService for StoreService {
 }
 
 impl StoreService {
-    /// Updates the journal's memory limit, and drops compacted changes once [`COMPACTION_DELAY`] has passed.
+    /// Updates the journal's memory limit, and drops compacted changes once [`COMPACTION_DELAY`]
+    /// has passed.
     fn trim_journal(&mut self, context: &StreamContext<'_>) {
         let journal = &mut self.state_machine.store_mut().journal;
         journal.max_bytes = context.history_bytes;

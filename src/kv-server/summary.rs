@@ -66,6 +66,7 @@ fn describe_command(summary: MessageSummary, bytes: &Bytes) -> MessageSummary {
     if PermissionChange::matches_tag(bytes) {
         return with_command(summary, "permissions", None);
     }
+    // This only succeeds for a Redis batch or an etcd request.
     if let Ok((session, body_offset)) = executor::decode_session(bytes) {
         return with_seq(describe_redis_or_etcd(summary, bytes, body_offset), session);
     }
@@ -91,6 +92,7 @@ fn first_key(transaction: Transaction<'_>) -> Option<&[u8]> {
 
 fn describe_query(summary: MessageSummary, query: &Bytes) -> MessageSummary {
     if executor::needs_execution(query) {
+        // The body follows the tag byte.
         return describe_redis_or_etcd(summary, query, 1);
     }
     if let Ok(lookup) = Lookup::decode(query) {

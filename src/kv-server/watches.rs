@@ -41,6 +41,7 @@ const COMPARISONS_PER_ENTRY: usize = 8;
 /// The id of a watch: its client, and a number that is never reused.
 pub(crate) type WatchId = (ClientId, u64);
 
+/// All open watches of the node.
 #[derive(Debug, Default)]
 pub(crate) struct WatchRegistry {
     active: BTreeMap<WatchId, Watch>,
@@ -60,6 +61,7 @@ pub(crate) struct WatchRegistry {
 struct Watch {
     request_id: u64,
     keys: Arc<KeyRange>,
+    /// Whether the client requested the `DetailedEvent` encoding.
     is_detailed: bool,
     /// The first entry whose events haven't all been sent. For a synced watch, this may be an
     /// earlier entry that didn't change the watched keys.

@@ -268,7 +268,7 @@ impl BatchBuilder {
         self.metadata.push(EntryMeta { id: header.id, kind: header.kind, end_offset });
     }
 
-    /// Replaces the empty buffer with one that has a capacity of at least `needed_bytes` bytes.
+    /// Replaces the empty buffer with one that has a capacity of at least `needed_bytes`.
     fn switch_buffer(&mut self, needed_bytes: usize) {
         if needed_bytes > LARGE_ENTRY_BYTES {
             let old_buffer =
@@ -295,8 +295,8 @@ impl BatchBuilder {
         ENTRY_HEADER_BYTES + payload.len()
     }
 
-    /// The entries that were pushed, or `None` if there are none. The builder is empty afterwards
-    /// and keeps the rest of its buffer for the next batch.
+    /// Takes the entries that were pushed, or returns `None` if there are none. The builder is
+    /// empty afterwards and keeps the rest of its buffer for the next batch.
     pub fn take(&mut self) -> Option<Batch> {
         if self.metadata.is_empty() {
             return None;
@@ -351,6 +351,7 @@ mod tests {
     #[test]
     fn large_entries_do_not_waste_the_shared_buffer() {
         let mut builder = BatchBuilder::default();
+        // Returns the encoded entry and the capacity that remains in the builder's buffer.
         let mut push = |index, payload: &[u8]| {
             builder.push(header(1, index), payload);
             (builder.take().unwrap().bytes(), builder.buffer.capacity())
@@ -360,6 +361,7 @@ mod tests {
         assert_eq!(spare_capacity, 0);
         let (second, _) = push(3, b"short");
         assert_eq!(second.as_ptr(), first.as_ptr_range().end);
+        // The first of these entries still fits into the shared buffer; the second doesn't.
         push(4, &[0; 150 << 10]);
         assert_eq!(push(5, &[0; 150 << 10]).1, 0);
     }
@@ -378,6 +380,7 @@ mod tests {
         EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(index) }
     }
 
+    /// Builds a batch from `(term, index)` pairs.
     fn build_batch(ids: &[(u64, u64)]) -> Batch {
         let mut builder = BatchBuilder::default();
         for &(term, index) in ids {
@@ -416,6 +419,7 @@ mod tests {
 
     #[test]
     fn parse_rejects_non_consecutive_entries() {
+        // `(term, index)` pairs with a gap, a repeated index and a decreasing term.
         for ids in [[(1, 5), (1, 7)], [(1, 5), (1, 5)], [(2, 5), (1, 6)]] {
             let mut buffer = BytesMut::new();
             for (term, index) in ids {

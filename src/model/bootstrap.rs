@@ -14,7 +14,7 @@ use super::{
 pub struct Bootstrap {
     /// The cluster id, chosen at random by the bootstrap node.
     pub cluster: ClusterId,
-    /// The cluster's epoch, see [`Epoch`].
+    /// The cluster's generation; see [`Epoch`].
     pub epoch: Epoch,
     /// The bootstrap node, which created this entry. If two nodes have each bootstrapped a cluster
     /// and neither log has grown since, the entry with the lower node id wins.
@@ -82,12 +82,12 @@ struct BootstrapEntryInner {
     bootstrap: Bootstrap,
 }
 
-/// Identifies a cluster by its bootstrap entry. This distinguishes two clusters even if raft.ini
-/// gives them the same name and id.
+/// Identifies a cluster's *history*: the log that starts with one particular bootstrap entry. This
+/// distinguishes two clusters even if raft.ini gives them the same name and id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryId {
-    /// The hash of the bootstrap entry, which includes the random incarnations of the initial
-    /// members.
+    /// The hash of the bootstrap entry, which includes the incarnations (random data directory ids)
+    /// of the initial members.
     pub hash: u128,
     /// When the cluster was bootstrapped, according to the bootstrap node's clock.
     pub created_at: LogTime,
@@ -197,6 +197,7 @@ mod tests {
         let mut bytes = Vec::new();
         bootstrap.encode(&mut bytes);
         assert_eq!(&Bootstrap::decode(&bytes).unwrap(), bootstrap);
+        // Cutting off exactly the optional 40-byte snapshot id leaves a valid encoding.
         let len_without_snapshot = bootstrap.restored.map_or(usize::MAX, |_| bytes.len() - 40);
         for length in (0..bytes.len()).filter(|length| *length != len_without_snapshot) {
             assert!(Bootstrap::decode(&bytes[..length]).is_err());

@@ -1,13 +1,13 @@
 //! Maps the log time of entries to wall-clock time.
 //!
-//! Log time pauses while there is no leader, so it differs from wall-clock time. While a leader is
-//! active, both advance at the same rate. The log therefore records only their difference, whenever
-//! it changes.
+//! *Log time* is the timestamp that a leader puts into each entry. It pauses while there is no
+//! leader, so it differs from wall-clock time. While a leader is active, both advance at the same
+//! rate. The log therefore records only their difference, whenever it changes.
 
 use super::{ByteReader, DecodeError, Index, LogTime, PutBytes};
 
-/// How far a leader's wall clock is ahead of log time. This is the payload of a
-/// [`FAKE_CLOCK_SOURCE`](super::EntryKind::CLOCK) entry, and applies to entries of the same term.
+/// How far a leader's wall clock is ahead of log time. This is the payload of a [clock
+/// entry](super::EntryKind::CLOCK), and applies to entries of the same term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ClockOffset {

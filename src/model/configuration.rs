@@ -1,4 +1,7 @@
 //! The cluster configuration: its members and their roles. Membership changes use joint consensus.
+//!
+//! A member is identified by its node id and its *incarnation*, the random id of its data
+//! directory.
 
 use super::{ByteReader, DecodeError, Incarnation, Member, NodeId, PutBytes};
 
@@ -423,6 +426,7 @@ mod tests {
     #[test]
     fn decode_rejects_unordered_members() {
         let mut bytes = Vec::new();
+        // Two members and no removed ones. Both members are the same vacant voter, node 1.
         bytes.put_u32_le(2);
         for _ in 0..2 {
             bytes.put_u16_le(1);

@@ -37,7 +37,7 @@ impl EntryKind {
     pub const SETTINGS: EntryKind = EntryKind(4);
     /// A checkpoint: every replica reports the hash of its state after this entry.
     pub const CHECKPOINT: EntryKind = EntryKind(5);
-    /// Raises the cluster's feature level.
+    /// Raises the cluster's feature level; see docs/compatibility.md.
     pub const FEATURE_LEVEL: EntryKind = EntryKind(6);
     /// A client's update to users and roles.
     pub const PERMISSIONS: EntryKind = EntryKind(7);
@@ -310,6 +310,7 @@ mod tests {
     #[test]
     fn newer_format_yields_format_error() {
         let mut bytes = encoded_entry();
+        // Raise the format version at offset 8, then recompute the checksum.
         bytes[8] = 2;
         let crc = crc32fast::hash(&bytes[8..]);
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());

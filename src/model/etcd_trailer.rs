@@ -42,6 +42,7 @@ mod tests {
     #[test]
     fn snapshot_length_round_trips_through_trailer() {
         for length in 0..=2 * SECTOR_BYTES {
+            // The snapshot and the SHA-256 are arbitrary bytes.
             let file = [vec![7; length as usize], padding_and_marker(length), vec![9; 32]].concat();
             let offset = marker_offset(file.len() as u64).unwrap() as usize;
             assert_eq!(parse_marker(file[offset..].first_chunk().unwrap()), Some(length));

@@ -8,8 +8,8 @@ use super::{Boot, Configuration, HardState, Index, LogId, LogTime, SnapshotId, T
 pub struct InitialState {
     /// Term, vote and lease grant.
     pub hard_state: HardState,
-    /// The id before the first entry of the log: [`LogId::ORIGIN`], or the id of an entry that a
-    /// snapshot covers.
+    /// The id of the entry before the first one of the log: [`LogId::ORIGIN`], or the id of an
+    /// entry that a snapshot covers.
     pub base: LogId,
     /// The terms of the entries after `base`, in order.
     pub runs: Vec<TermRun>,

@@ -2,7 +2,7 @@
 //!
 //! Raft never commits two different entries at one index. But a majority that includes a stale copy
 //! of a data directory can, and may even elect a second leader for a term. The logs have then
-//! *forked*, and comparing their lineages shows where.
+//! *forked*, and comparing their lineages shows where. See docs/rollback-protocol.md.
 
 use super::{ByteReader, DecodeError, Index, LogId, PutBytes, StartNumber, Term};
 
@@ -15,7 +15,7 @@ pub(super) struct TermSpan {
     pub(super) term: Term,
     pub(super) first: Index,
     pub(super) last: Index,
-    /// The process that led the term. Earlier releases didn't always record it.
+    /// The random nonce of the process that led the term. Earlier releases didn't always record it.
     pub(super) leader: Option<StartNumber>,
 }
 
@@ -111,9 +111,11 @@ impl Lineage {
         conflicts.chain(leader_fork).min()
     }
 
-    /// Whether this log contradicts an entry that `other` has committed. That is normal only for the uncommitted
-    /// entries of a leader that was deposed before the commit.
+    /// Whether this log contradicts an entry that `other` has committed. That is normal only for
+    /// the uncommitted entries of a leader that was deposed before the commit.
     fn contradicts_commit(&self, other: &Lineage) -> bool {
+        // If this log ends in the commit term or later, compare all of it. Otherwise compare only
+        // its committed prefix.
         let is_after_commit =
             |last: &&TermSpan| other.commit_term.is_some_and(|term| last.term >= term);
         let end = self
@@ -185,7 +187,7 @@ impl Lineage {
         out.put_u64_le(self.commit_term.unwrap_or_default().0);
     }
 
-    /// Reads the term in which the commit became known.
+    /// Decodes the output of `encode_commit_term`. Zero means that the term is unknown.
     pub fn decode_commit_term(reader: &mut ByteReader<'_>) -> Result<Option<Term>, DecodeError> {
         Ok(Some(Term(reader.u64("term of the commit")?)).filter(|term| *term > Term::ZERO))
     }
@@ -243,6 +245,7 @@ pub(super) mod tests {
 
     #[test]
     fn uncommitted_entries_are_a_fork_only_if_their_leader_came_after_the_commit() {
+        // This log has the terms 1, 3, 3, and `committed` has 1, 2.
         let uncommitted = build_lineage(&build_log(&[1, 2, 0]), 1);
         // Term 4 may commit an entry of term 2, as in figure 8 of the Raft paper.
         for (term, expected_fork) in [(2, Some(Index(2))), (4, None)] {

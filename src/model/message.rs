@@ -14,8 +14,8 @@ pub struct Message {
     /// AppendEntries and InstallSnapshot.
     #[doc(alias("candidateId", "candidate_id", "leaderId", "leader_id"))]
     pub from: Member,
-    /// The recipient. A node drops messages addressed to another incarnation of itself before it
-    /// checks their term.
+    /// The recipient. A node drops messages addressed to another incarnation (data directory) of
+    /// itself before it checks their term.
     pub to: Member,
     /// The sender's `currentTerm`. It is durable before the message is sent.
     pub term: Term,
@@ -80,7 +80,8 @@ pub enum MessageBody {
     /// The response to a [`MessageBody::Heartbeat`]: the sender follows the leader of this term, or
     /// has a later term than the heartbeat.
     HeartbeatReply {
-        /// The acknowledged round. Zero if the heartbeat had a stale term.
+        /// The acknowledged round. Zero if the heartbeat had a stale term, or if the sender
+        /// abstains from quorums because it may have lost state.
         round: Round,
         /// As in [`AppendEntriesReply::Accepted`]. Zero if nothing has matched in this term yet.
         matched: Index,
@@ -119,7 +120,7 @@ pub enum MessageBody {
 /// Identifies a [`MessageBody::ReadIndex`] request. A member never reuses an id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadIndexId {
-    /// The boot count of the requesting node.
+    /// The boot count of the requesting node: how many times it has started on its data directory.
     pub boot: Boot,
     /// The sequence number, which increases with each request since that node started.
     pub number: u64,

@@ -13,7 +13,8 @@ pub struct PermissionEntries {
 }
 
 impl PermissionEntries {
-    /// The payload prefix of an entry that enables permissions.
+    /// The payload prefix of an entry that enables permissions: the command tag of permission
+    /// changes, then the code of the enable operation.
     pub const ENABLE_PREFIX: [u8; 2] = [9, 7];
 
     /// Records that a permissions entry with this payload was appended at `index`.

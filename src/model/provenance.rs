@@ -1,16 +1,18 @@
-//! The durable record with which a node detects forks and remembers a rollback.
+//! The *provenance* of a log: the durable record with which a node detects forks and remembers a
+//! rollback.
 //!
 //! A *rollback* replaces a data directory with a stale copy, and a *fork* is the divergence of logs
-//! that can result. A node with evidence that it has lost state is *in doubt*. See
-//! docs/rollback-protocol.md.
+//! that can result. Nodes detect a fork by comparing *lineages*, the recent terms of their logs. A
+//! node with evidence that it has lost state is *in doubt*. To *quarantine* a log is to move it to
+//! `set-aside/`. See docs/rollback-protocol.md.
 
 use std::collections::BTreeMap;
 
 use super::lineage::{MAX_LINEAGE_TERMS, TermSpan};
 use super::{ByteReader, DecodeError, Index, Lineage, LogId, PutBytes, StartNumber, Term};
 
-/// Enough for the terms of the log and of two leaders' logs that overwrite it. This many fit into
-/// the hard state's page.
+/// The maximum number of recorded terms: enough for the local log and for two leaders' logs that
+/// overwrite it. This many fit into the hard state's page.
 const MAX_STORED_TERMS: usize = 3 * MAX_LINEAGE_TERMS;
 
 /// Which terms and leaders produced a log, and whether it may have lost entries. Stored with the
@@ -44,6 +46,7 @@ pub enum DoubtReason {
     Suspended,
 }
 
+/// Where a term starts in the log, and which process led it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct TermStart {
     first: Index,
@@ -89,6 +92,8 @@ impl Provenance {
         let mut prev_term = None;
         for &TermSpan { term, first, leader, .. } in &lineage.spans {
             let recorded = self.terms.entry(term).or_insert(TermStart { first, prev_term, leader });
+            // The first span may start in the middle of its term, so it can only move the recorded
+            // start backwards.
             if prev_term.is_some() || first < recorded.first {
                 (recorded.first, recorded.prev_term) = (first, prev_term);
             }
@@ -147,6 +152,7 @@ impl Provenance {
         for (term, start) in &self.terms {
             out.put_u64_le(term.0);
             out.put_u64_le(start.first.0);
+            // An unknown previous term is encoded as the term itself.
             out.put_u64_le(start.prev_term.unwrap_or(*term).0);
             out.put_u64_le(start.leader.map_or(0, |leader| leader.0));
         }

@@ -70,6 +70,7 @@ macro_rules! limit_huge_pages_at_start {
 pub extern "C" fn limit_huge_pages() {
     let is_too_large = match huge_page_bytes() {
         Some(bytes) => bytes > EXPECTED_HUGE_PAGE_BYTES,
+        // If the huge page size is unknown, infer it from the base page size.
         None => getpagesize() > EXPECTED_PAGE_BYTES,
     };
     if is_too_large {

@@ -29,7 +29,7 @@ use raft_wire::{HelloRejection, MissingNode};
 /// incarnation.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
-/// The first epoch of every cluster. 0 means none.
+/// The first epoch (generation) of every cluster. Epoch 0 means no cluster.
 const FIRST_EPOCH: Epoch = Epoch(1);
 
 /// Explains why a quorum hasn't bootstrapped the cluster. Displayed next to the lowest voter that
@@ -45,8 +45,8 @@ const LOCAL_JOIN_HINT: &str = "was started with --join, so it doesn't bootstrap 
                                though all nodes of raft.ini are up and in no cluster: for a new \
                                cluster, start it without --join";
 
-/// Displayed when all nodes are up and empty, and a peer is the founder. The peer's hello doesn't
-/// reveal whether it was started with `--join`.
+/// Displayed when all nodes are up and empty, and a peer is the founder. The peer's hello (its
+/// handshake message) doesn't reveal whether it was started with `--join`.
 const PEER_JOIN_HINT: &str = "bootstraps the cluster, now that all nodes are up; if it doesn't, \
                               it was started with --join: start it without that flag";
 
@@ -104,13 +104,13 @@ pub(crate) struct Bootstrapper {
     local_member: Member,
     plan: BootstrapPlan,
     connected_peers: BTreeMap<NodeId, ConnectedPeer>,
-    /// Why each of the remaining peers isn't connected.
+    /// The reason why each missing peer isn't connected.
     absence_reasons: BTreeMap<NodeId, String>,
     /// The members that reject this node, and why. Tracked separately because they keep dialing
     /// this node and disconnecting, and the disconnect is less informative than the rejection.
     rejections: BTreeMap<NodeId, (HelloRejection, String)>,
-    /// The highest feature level supported by this node and by each peer that has connected since
-    /// startup.
+    /// The highest feature level (the version of the replicated behaviour) supported by this node
+    /// and by each peer that has connected since startup.
     feature_levels: BTreeMap<NodeId, (Member, u32)>,
     /// When a node last connected or disconnected.
     peers_changed_at: Time,
@@ -173,7 +173,7 @@ impl Bootstrapper {
             .unwrap_or(0)
     }
 
-    /// Records that a node isn't connected or can't take part, and why.
+    /// Records that a node is disconnected or can't participate, and why.
     pub(crate) fn on_unavailable(&mut self, id: NodeId, reason: String, now: Time) {
         match self.connected_peers.remove(&id) {
             Some(_) => self.peers_changed_at = now,
@@ -199,8 +199,8 @@ impl Bootstrapper {
         self.rejections.values().any(|(code, _)| *code == HelloRejection::WIPED)
     }
 
-    /// Returns the bootstrap entry if this node should create it now. `random_id` becomes the cluster
-    /// id unless raft.ini sets one.
+    /// Returns the bootstrap entry if this node should create it now. `random_id` becomes the
+    /// cluster id unless raft.ini sets one.
     pub(crate) fn try_bootstrap(
         &self,
         now: Time,
@@ -321,6 +321,7 @@ impl Bootstrapper {
             };
         }
         let form_flag_would_help = !join_only && !self.needs_all_nodes && self.has_quorum();
+        // The hint applies to a founder without `--form`, and to any other node with it.
         (form_flag_would_help && is_founder != self.plan.quorum_suffices).then_some(NEEDS_FORM_HINT)
     }
 
@@ -429,7 +430,8 @@ fn describe_restore_mismatch(offered: Option<SnapshotId>, local: Option<Snapshot
     }
 }
 
-/// A node's bootstrap entry and last log term, which rank it against a competing bootstrap entry.
+/// One side of a conflict between two clusters: a node's bootstrap entry, and the last term in its
+/// log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BootstrapCandidate<'a> {
     pub(crate) bootstrap: &'a Bootstrap,
@@ -501,6 +503,7 @@ pub(crate) fn describe_missing_votes(
         known_voters().filter(|member| !is_up(*member)).map(|member| member.id).collect();
     let quorum = voters.len() / 2 + 1;
     let shortfall = quorum.saturating_sub(known_voters().count() - down_voters.len());
+    // Give advice only if vacancies are involved and starting known voters would restore a quorum.
     if vacancies.is_empty()
         || configuration.is_joint()
         || shortfall == 0

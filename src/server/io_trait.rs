@@ -28,7 +28,7 @@ pub trait Io {
     /// The monotonic time, measured from an arbitrary instant before startup.
     fn now(&self) -> Time;
 
-    /// The wall-clock time, from which log time is derived.
+    /// The wall-clock time, from which log time (the timestamp in each entry) is derived.
     fn wall_time(&self) -> LogTime;
 
     /// The calling thread's cumulative scheduler statistics, if the system provides them.
@@ -36,6 +36,7 @@ pub trait Io {
         None
     }
 
+    /// Returns 128 random bits.
     fn random(&mut self) -> u128;
 
     /// The highest feature level that the node supports. The simulator overrides it to run nodes of
@@ -90,8 +91,8 @@ pub trait Io {
     /// Submits work to the file thread, which must be idle. A [`WorkerReport::File`] follows.
     fn submit_file_work(&mut self, work: FileWork);
 
-    /// Submits a job to the executor thread, which must be idle. A [`WorkerReport::Executed`]
-    /// follows.
+    /// Submits a job to the executor thread, which runs commands outside the event loop and must be
+    /// idle. A [`WorkerReport::Executed`] follows.
     fn submit_executor_job(&mut self, job: Job);
 
     /// Submits a job to the snapshot thread, which must be idle. A [`WorkerReport::SnapshotJob`]

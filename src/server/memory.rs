@@ -76,6 +76,7 @@ impl MemoryLimit {
     pub(super) fn record_usage(&mut self, usage: u64) -> bool {
         let Some(limit) = self.limit else { return false };
         let tolerance = (limit / TOLERANCE_DIVISOR).max(MIN_TOLERANCE_BYTES);
+        // Hysteresis: to leave the over-limit state, usage must fall to within half the tolerance.
         let threshold =
             limit + if self.over_limit_usage.is_some() { tolerance / 2 } else { tolerance };
         let over_limit_usage = (usage > threshold).then_some(usage);
@@ -180,6 +181,7 @@ mod tests {
         assert!(!memory.record_usage(1 << 40), "there is no limit");
         let limit = 1600 << 20;
         assert!(memory.set(Some(limit)) && !memory.set(Some(limit)));
+        // The tolerance is 100 MiB. Returns whether the state changed, and the advertised limit.
         let mut record_usage_mib =
             |mebibytes: u64| (memory.record_usage(mebibytes << 20), memory.advertised_limit());
         assert_eq!(record_usage_mib(1700), (false, Some(limit)));

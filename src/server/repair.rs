@@ -25,8 +25,8 @@ pub struct RepairClient {
 }
 
 impl RepairClient {
-    /// `client` must be pinned to one node, and not follow the leader. `peer_name` identifies that node
-    /// in messages.
+    /// `client` must be pinned to one node, and not follow the leader. `peer_name` identifies that
+    /// node in messages.
     #[must_use]
     pub const fn new(peer_name: String, client: Client) -> RepairClient {
         RepairClient { peer_name, client }
@@ -45,6 +45,8 @@ impl LogProvider for RepairClient {
         Ok(RemoteLog { term, leads, last, behind: after, entries })
     }
 
+    /// Fetches the peer's lineage, the recent terms of its log, which reveals whether two logs have
+    /// forked.
     fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
         let response = match self.client.admin_request(&AdminRequest::PeerState) {
             // Releases up to 0.10 don't support this request.

@@ -41,6 +41,7 @@ const MAX_MESSAGE_BYTES: u32 = 64 << 20;
 /// The response to a request that doesn't need the state hash, which may be slow to compute.
 const NO_HASH: u128 = 0;
 
+/// A command for a `ReplayEngine`.
 #[derive(Debug)]
 pub enum ReplayRequest {
     /// Replace the state with the contents of this snapshot file.
@@ -51,10 +52,11 @@ pub enum ReplayRequest {
     Hash,
     /// Write a snapshot to this empty file, and return its state hash.
     Save(PathBuf),
-    /// Advance log time without applying an entry.
+    /// Advance log time, the replicated clock by which keys expire, without applying an entry.
     AdvanceTime(LogTime),
 }
 
+/// Holds one state machine, and executes replay requests on it.
 #[derive(Debug)]
 pub struct ReplayEngine {
     machine_type: MachineType,
@@ -74,6 +76,7 @@ impl ReplayEngine {
         ReplayEngine { machine_type, state: None }
     }
 
+    /// Executes a request. Returns the state hash for `Hash` and `Save`, and 0 otherwise.
     pub fn handle_request(&mut self, request: ReplayRequest) -> Result<u128, String> {
         self.execute(request).map_err(|error| error.to_string())
     }

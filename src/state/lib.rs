@@ -13,7 +13,8 @@
 //!   puts into each entry.
 //! - A command with a session and a sequence number takes effect at most once, even across
 //!   snapshots.
-//! - An entry that requires a newer feature level is an error, and leaves the state unchanged.
+//! - An entry that requires a newer *feature level* (the version of the state machine rules that
+//!   the cluster has agreed on) is an error, and leaves the state unchanged.
 //! - Cloning the store takes constant time, and later writes don't affect the clone.
 
 #[cfg(feature = "etcd")]

@@ -9,7 +9,8 @@ use super::page::{MAX_COUNTER, checksum};
 /// The length of a block header. The block's entries follow it directly.
 pub(super) const BLOCK_HEADER_BYTES: usize = 64;
 
-/// Every block header starts with this value XORed with the segment's salt.
+/// Every block header starts with this value XORed with the segment's salt, a random value from the
+/// segment header.
 const BLOCK_MAGIC: u64 = u64::from_le_bytes(*b"RAFTBLOK");
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

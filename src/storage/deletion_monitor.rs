@@ -21,8 +21,9 @@ pub struct DeletionMonitor {
     /// The files that the node never replaces while it runs. They are kept open, so that their
     /// inode numbers can't be reused by other files.
     pinned_files: Vec<(PathBuf, File)>,
-    /// The highest ordinal of a log segment that any check has seen. The node removes a segment only when a
-    /// later one exists, so the highest ordinal in the directory never falls unless someone else deletes files.
+    /// The highest ordinal (sequence number) of a log segment that any check has seen. The node
+    /// removes a segment only when a later one exists, so the highest ordinal in the directory
+    /// never decreases unless someone else deletes files.
     max_segment_ordinal: Option<u64>,
 }
 

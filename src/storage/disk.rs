@@ -81,6 +81,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
 
     /// Truncates the file to `length` bytes, which must not exceed its current length. The file
     /// must not be mapped by this process.
+    #[doc(alias = "truncate")]
     fn cut(&self, length: u64) -> io::Result<()>;
 
     /// Makes the file's contents and length durable.

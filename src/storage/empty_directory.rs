@@ -35,10 +35,11 @@ pub struct EmptyDirectory<D: Disk> {
 /// The initial state of a cluster that is restored from a backup.
 #[derive(Debug)]
 pub struct RestoreState {
-    /// The last entry whose effects the state contains. The log continues after it.
+    /// The last entry that was applied to the state. The log continues after it.
     pub last: LogId,
     /// The log time of that entry.
     pub time: LogTime,
+    /// Produces the state for the initial snapshot.
     pub source: Box<dyn SnapshotSource>,
     /// A sink into which the state has already been loaded.
     pub sink: Box<dyn SnapshotSink>,
@@ -51,7 +52,7 @@ impl<D: Disk> EmptyDirectory<D> {
         self.hard_state.record().identity
     }
 
-    /// The boot count of this run, which is already durable.
+    /// The number of times the node has started on this directory. The count is already durable.
     #[must_use]
     pub fn boot(&self) -> Boot {
         self.hard_state.record().boot
@@ -72,7 +73,7 @@ impl<D: Disk> EmptyDirectory<D> {
     }
 
     /// Like [`EmptyDirectory::bootstrap`], but for a node that joins a cluster that has since
-    /// advanced to `epoch`.
+    /// advanced to `epoch` (a later cluster generation).
     pub fn bootstrap_in_epoch(
         mut self,
         bootstrap: &BootstrapEntry,

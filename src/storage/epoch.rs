@@ -26,7 +26,7 @@ use super::{AccessMode, Disk, DiskFile, StorageError, SyncMode};
 /// The part of a recovery plan that applies to one data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EpochPlan {
-    /// The node and the incarnation that the directory must belong to.
+    /// The node id and incarnation (the directory's random id) that the directory must have.
     pub member: Member,
     /// The cluster that the directory must belong to.
     pub cluster: ClusterId,

@@ -79,7 +79,7 @@ pub enum StorageError {
         path: PathBuf,
         /// The node that owns the directory.
         found: NodeId,
-        /// The incarnation of that node.
+        /// The directory's incarnation (its random id).
         incarnation: Incarnation,
         /// The node that tried to open the directory.
         expected: NodeId,
@@ -98,7 +98,7 @@ pub enum StorageError {
     /// There is no data directory at this path.
     #[error("{}: not the data directory of a node: it has no identity file", path.display())]
     NoDirectory { path: PathBuf },
-    /// The directory has changed since a new epoch was planned.
+    /// The directory has changed since a new epoch (cluster generation) was planned.
     #[error("{}: {reason}; nothing was changed here", path.display())]
     Changed {
         path: PathBuf,
@@ -147,6 +147,8 @@ pub struct Corruption {
     pub file: PathBuf,
     /// The file offset at which the corruption starts.
     pub offset: u64,
+    /// A description of the corruption.
+    #[doc(alias = "reason")]
     pub what: String,
     /// The unreadable entries, if known: the first index, and the last index if it can be
     /// determined.

@@ -150,7 +150,8 @@ impl<D: Disk> FileWorker<D> {
         Ok(Some(batch.expect("each entry was verified, and the map holds them in order")))
     }
 
-    /// Returns the extents starting at `first`, each with its segment header.
+    /// Returns the extents (contiguous runs of entries) starting at `first`, each with its segment
+    /// header.
     fn extents(&self, first: Index, last: Index) -> Vec<(Extent, SegmentHeader)> {
         let map = self.shared.log_map();
         let extents = map.extents_from(first, last, MAX_EXTENTS_PER_READ).into_iter();

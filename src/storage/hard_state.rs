@@ -1,5 +1,6 @@
 //! The `hardstate` file: term, vote, boot count, the position up to which the log is durable, and
-//! the log's provenance (the persistent state of the rollback protocol).
+//! the log's provenance (the state that is needed to detect a rolled-back directory; see
+//! docs/rollback-protocol.md).
 //!
 //! The file holds two copies of the record. An update is written and synced to the first copy, then
 //! to the second. One copy is therefore intact at all times, and later bit rot in a single copy
@@ -38,7 +39,7 @@ pub(super) const MAX_STARTUP_COUNTER: u64 = MAX_COUNTER / 2;
 /// A position in the log files before which everything is known to be durable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct DurableFloor {
-    /// The segment's ordinal, or 0 if there is no segment yet.
+    /// The segment's ordinal (sequence number), or 0 if there is no segment yet.
     pub ordinal: u64,
     pub offset: u64,
 }
@@ -261,7 +262,8 @@ impl<D: Disk> HardStateFile<D> {
         &self.record
     }
 
-    /// Applies `modify` to the record and durably writes both copies.
+    /// Applies `modify` to the record and durably writes both copies. A change of cluster or epoch
+    /// clears the pending quarantine and the provenance.
     pub(super) fn update(
         &mut self,
         modify: impl FnOnce(&mut HardStateRecord),

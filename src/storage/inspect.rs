@@ -35,6 +35,7 @@ pub struct DirectoryMetadata {
     pub boot: Boot,
     /// The log is known to be durable up to this position.
     pub floor: DurableFloor,
+    /// Whether the node shut down cleanly.
     pub clean: bool,
     /// Which copies of the hard state are valid, in file order.
     pub hard_state_copies: [bool; 2],
@@ -50,8 +51,10 @@ pub struct StoredEntry {
     pub payload: Bytes,
     pub checksum: u32,
     pub encoded_bytes: u32,
+    /// The name of the segment file.
     pub segment: String,
     pub offset: u64,
+    /// Whether this is the last entry of its block (one group commit).
     pub ends_block: bool,
 }
 
@@ -59,14 +62,17 @@ pub struct StoredEntry {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentSummary {
     pub name: String,
+    /// The segment's sequence number.
     pub ordinal: u64,
     /// The last entry of the log when the segment was created.
+    #[doc(alias = "prev")]
     pub before: LogId,
     /// Whether the segment resets the log, making all earlier segments obsolete.
     pub reset: bool,
     pub file_bytes: u64,
     /// The end of the last intact block.
     pub end: u64,
+    /// The number of blocks.
     pub blocks: u64,
     /// The first and last index of its entries, including replaced ones.
     pub entries: Option<(Index, Index)>,
@@ -94,6 +100,7 @@ pub struct VerifyReport {
     pub entries: Option<(Index, Index)>,
     pub segments: Vec<SegmentSummary>,
     /// All issues that were found.
+    #[doc(alias = "issues")]
     pub findings: Vec<VerifyIssue>,
 }
 
@@ -103,6 +110,7 @@ pub enum VerifyIssue {
     /// A torn block at the end of the log.
     Torn(TornTail),
     /// Corruption of durable data.
+    #[doc(alias = "Corruption")]
     Damage(Corruption),
     /// A harmless irregularity, such as one of two copies being invalid.
     Note(String),
@@ -129,7 +137,7 @@ impl<D: Disk> Inspector<D> {
         self.is_live
     }
 
-    /// Reads identity, hard state and floor.
+    /// Reads the identity and hard state files.
     pub fn metadata(&self) -> Result<DirectoryMetadata, StorageError> {
         let identity = self.identity()?;
         let loaded = hard_state::read(&self.disk, &self.layout, self.access_mode())?;

@@ -1,4 +1,4 @@
-//! The file names in a data directory.
+//! The file names in a data directory. docs/file-formats.md describes the files.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,9 @@ pub(super) struct DirectoryLayout {
     pub(super) hard_state: PathBuf,
     pub(super) log: PathBuf,
     pub(super) snapshots: PathBuf,
+    /// Per-segment summaries that speed up startup; see outline.rs.
     pub(super) outlines: PathBuf,
+    /// The log's recent terms and commit index; see lineage.rs.
     pub(super) lineage: PathBuf,
     pub(super) quarantine: PathBuf,
 }

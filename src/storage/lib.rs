@@ -58,7 +58,7 @@
 //! // The first segment of a node that has just bootstrapped its cluster.
 //! let path = data_directory.join("log/0000000000000001-00000000000000000001.seg");
 //! let segment = LogView::open_segment(RealDisk, &path)?;
-//! assert!(segment.damage().is_empty());
+//! assert!(segment.corruptions().is_empty());
 //!
 //! let (first, last) = segment.range().expect("the segment has entries");
 //! let mut indexes = Vec::new();

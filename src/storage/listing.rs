@@ -13,7 +13,7 @@ use super::{AccessMode, Disk, DiskFile, StorageError};
 
 #[derive(Debug, Default)]
 pub(super) struct LogListing {
-    /// Sorted by ordinal.
+    /// Sorted by ordinal (the sequence number in the file name).
     pub(super) segments: Vec<SegmentFile>,
     pub(super) temp_files: Vec<String>,
     /// Corrupt segments that a repair has saved as `.bad` files.

@@ -1,5 +1,9 @@
 //! The in-memory index of where log entries are on disk. Recovery builds it, the log thread updates
 //! it, and the file thread uses it to read entries.
+//!
+//! A segment file is identified by its *ordinal* (sequence number) and holds *blocks*, one per
+//! group commit. Each segment and block names the entry that it follows (`prev`), and a block
+//! replaces any entries after that one.
 
 use std::collections::VecDeque;
 
@@ -32,6 +36,7 @@ pub(super) struct Extent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentInfo {
     pub(super) header: SegmentHeader,
+    /// The file offset at which the segment's last block ends.
     pub(super) end: u64,
     /// The lowest `prev` index in the segment header or in any of the segment's blocks.
     pub(super) min_prev_index: Index,
@@ -89,6 +94,7 @@ impl BlockLocation {
 /// `LogId::ORIGIN`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogMap {
+    /// The entry that precedes the first entry of the log.
     base: LogId,
     last: LogId,
     runs: Vec<TermRun>,
@@ -158,6 +164,7 @@ impl LogMap {
     /// hold the entry that the block follows.
     pub(super) fn add_block(&mut self, block: &BlockLocation) -> bool {
         let prev = block.header.prev;
+        // The block overwrites entries of a segment that has since been removed.
         if prev.index < self.base.index
             && self.segments.front().is_some_and(|first| first.header.continues_log())
         {
@@ -211,6 +218,8 @@ impl LogMap {
         self.last = keep;
     }
 
+    /// Appends `extent`, or merges it into the last extent if that consists of whole blocks, is
+    /// adjacent in the same segment, and stays within `EXTENT_BYTES`.
     fn add_extent(&mut self, extent: Extent) {
         if let Some(tail) = self.extents.back_mut()
             && tail.starts_block
@@ -264,6 +273,7 @@ impl LogMap {
         max_bytes: u64,
     ) -> RemovableSegments {
         let (mut min_prev_index, mut bytes) = (Index(u64::MAX), 0);
+        // Each candidate is (segments removed, new base index, remaining bytes).
         let mut candidates = Vec::new();
         for (count, segment) in self.segments.iter().enumerate().skip(1).rev() {
             min_prev_index = min_prev_index.min(segment.min_prev_index);

@@ -1,5 +1,5 @@
 //! The log thread's worker. It appends blocks of entries, persists the hard state and rotates
-//! segments.
+//! segments. A new segment is made from a *spare*, a file that the file thread has preallocated.
 
 use std::sync::Arc;
 
@@ -22,6 +22,7 @@ pub struct LogWriter<D: Disk> {
     shared: Arc<SharedStorage<D>>,
     hard_state: HardStateFile<D>,
     segment: OpenSegment<D>,
+    /// Opened on first use; see lineage.rs.
     lineage_file: Option<D::File>,
     /// Set after a fatal error or a clean shutdown. No further writes are accepted.
     is_closed: bool,
@@ -90,7 +91,7 @@ impl<D: Disk> LogWriter<D> {
         }
     }
 
-    /// The number of bytes by which the log has grown since the given position.
+    /// The number of bytes by which the log has grown since the given segment and offset.
     fn growth_since(&self, (ordinal, end): (u64, u64)) -> u64 {
         if self.segment.header.ordinal == ordinal {
             self.segment.end() - end

@@ -24,7 +24,8 @@ pub(super) struct OpenSegment<D: Disk> {
     block_count: u64,
     /// Everything before this offset is durable.
     synced_end: u64,
-    /// Whether the last block has entries, so that no later block records its durability yet.
+    /// Whether the last block has entries, so that a mark (an empty block) is needed to record that
+    /// the block is durable.
     needs_mark: bool,
     /// The vectors of an earlier block, kept to reuse their allocations.
     recycled: (Vec<TermRun>, Vec<Extent>),

@@ -1,5 +1,6 @@
-//! Quarantines superseded or forked data in a subdirectory of `set-aside/`, which is itself a valid
-//! data directory.
+//! Quarantines data in a subdirectory of `set-aside/`, which is itself a valid data directory. Data
+//! is quarantined if it is *superseded* (the cluster has moved on without this directory) or
+//! *forked* (the log has diverged from the leader's). See docs/rollback-protocol.md.
 //!
 //! A running node only records the [`QuarantineReason`] in its hard state. The next startup moves
 //! the data before it reads anything else, and repeats the procedure after a crash. The hard state
@@ -165,8 +166,8 @@ impl<D: Disk> PendingQuarantine<D> {
         sync_if_exists(disk, &layout.root)
     }
 
-    /// Creates a new log and marks the node as in doubt. If the bootstrap entry is lost, a repair
-    /// fetches the leader's log.
+    /// Creates a new log and marks the node as in doubt (its data may have been rolled back). If
+    /// the bootstrap entry is lost, a repair fetches the leader's log.
     fn create_log(
         self,
         bootstrap: Option<BootstrapEntry>,

@@ -33,8 +33,8 @@ impl<D: Disk> EntryReader<D> {
         self.files.remove(&ordinal);
     }
 
-    /// Calls `visit` for each entry of `extent`, in order. `header` is the header of the extent's
-    /// segment.
+    /// Calls `visit` for each entry of `extent` (a contiguous run of entries), in order. `header`
+    /// is the header of the extent's segment.
     pub(super) fn read(
         &mut self,
         disk: &D,

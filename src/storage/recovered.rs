@@ -27,6 +27,7 @@ pub struct RecoveredStorage<D: Disk> {
     pub bootstrap: BootstrapEntry,
     /// The initial state of the Raft core.
     pub initial_state: InitialState,
+    /// The state that is needed to detect a rolled-back directory; see docs/rollback-protocol.md.
     pub provenance: Provenance,
     pub pending_quarantine: Option<QuarantineReason>,
     /// The snapshot that was loaded. The log continues after it.
@@ -47,6 +48,7 @@ pub struct RecoveredStorage<D: Disk> {
     pub file_worker: FileWorker<D>,
 }
 
+/// The inputs from which a `RecoveredStorage` is assembled.
 pub(super) struct RecoveredParts<D: Disk> {
     pub(super) shared: SharedStorage<D>,
     pub(super) hard_state: HardStateFile<D>,

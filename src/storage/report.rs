@@ -23,6 +23,7 @@ pub struct RecoveryReport {
 /// An incomplete write that a crash left at the end of the log. None of it was ever acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TornTail {
+    /// The name of the segment file.
     pub segment: String,
     /// The offset at which the last intact block ends.
     pub offset: u64,

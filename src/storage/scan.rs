@@ -56,7 +56,7 @@ impl SegmentScan {
     }
 
     /// Returns whether durable data is missing after the last intact block of the last segment,
-    /// based on the durable floor and on the contents of the tail.
+    /// based on `floor` (the durable position in the hard state) and on the contents of the tail.
     pub(super) fn is_tail_lost(&self, header: &SegmentHeader, floor: DurableFloor) -> bool {
         let offset = header.align_up(self.end);
         let is_below_floor = floor.ordinal == header.ordinal && floor.offset > offset;
@@ -262,6 +262,7 @@ pub(super) fn read_block<F: DiskFile>(
     let mut position = header.entries_offset();
     for _ in 0..header.entry_count {
         let remaining = (header.end() - position) as usize;
+        // An entry starts with its length, in 4 bytes.
         let length = match window.get(position, remaining.min(4))? {
             [a, b, c, d] => u32::from_le_bytes([*a, *b, *c, *d]) as usize,
             _ => return invalid(position, "its entries end too early".to_owned(), true),

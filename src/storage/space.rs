@@ -19,8 +19,8 @@ const SEGMENTS_PER_LARGE_LOG: u64 = 16;
 /// `INITIAL_SEGMENT_BYTES`.
 const MIN_SEGMENTS_PER_VOLUME: u64 = 32;
 
-/// The space, in segments, that holds no live entries: two spares, the unused tail of the open
-/// segment, and the start of the first segment.
+/// The space, in segments, that holds no live entries: two spares (preallocated segments), the
+/// unused tail of the open segment, and the start of the first segment.
 const OVERHEAD_SEGMENTS: u64 = 4;
 
 /// The disk space available to a node, excluding the `MinFreeSpace` reserve.

@@ -489,6 +489,7 @@ fn start_or_reopen_segment<D: Disk>(
 }
 
 /// Starts the segment that this run writes to. It replaces the last segment if that has no blocks.
+/// With `reset_base`, the log is reset to start after that entry instead.
 fn start_segment<D: Disk>(
     shared: &SharedStorage<D>,
     last_segment: &ScannedSegment,

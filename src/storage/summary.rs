@@ -7,13 +7,14 @@ use super::recover::{ScannedLog, read_log};
 use super::startup::log_cluster;
 use super::{Disk, SnapshotFileError, SnapshotHeader, StorageError, TornTail};
 
-/// Everything that the plan for a new epoch needs to know about one directory.
+/// Everything that the plan for a new epoch (cluster generation) needs to know about one directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirectorySummary {
-    /// Identity, term and vote.
+    /// The directory's metadata: identity, term and vote.
     pub meta: DirectoryMetadata,
-    /// Whether the node can vote, and for which logs.
+    /// The rollback protocol's state: whether the node can vote, and for which logs.
     pub provenance: Provenance,
+    /// The log's recent terms.
     pub lineage: Lineage,
     /// The id before the first entry of the log.
     pub base: LogId,
@@ -30,6 +31,7 @@ pub struct DirectorySummary {
     /// A torn block at the end of the log, left by a crash. Nothing in it was acknowledged.
     pub torn: Option<TornTail>,
     /// The operation that a crash interrupted, if any. Only startup recovery can resolve it.
+    #[doc(alias = "interrupted")]
     pub cut_short: Option<&'static str>,
 }
 

@@ -49,12 +49,14 @@ pub enum LogWork {
     SaveMetadata(MetadataUpdate),
 }
 
-/// An update to the metadata of the rollback protocol.
+/// An update to the metadata of the rollback protocol (see docs/rollback-protocol.md).
 #[derive(Clone, Debug)]
 pub enum MetadataUpdate {
-    /// Written without a sync.
+    /// The log's recent terms and commit index. Written without a sync.
     Lineage(Lineage),
+    /// The rollback protocol's durable state.
     Provenance(Provenance),
+    /// The next startup must quarantine data.
     Quarantine(QuarantineReason),
     /// The node has raised its boot count above that of another copy of its directory.
     Boot(Boot),

@@ -1,5 +1,8 @@
 //! Administrative requests, which address the node itself rather than its state machine. They are
 //! sent as read queries, which every protocol version supports.
+//!
+//! Some come from a *gate* (the `raft-gate` proxy) or an *archiver* (the process that runs the
+//! continuous backup).
 
 use bytes::Bytes;
 use raft_model::{AuditRecord, ByteReader, DecodeError, Index, PutBytes};
@@ -74,6 +77,7 @@ pub enum AdminRequest {
 pub enum IntendedAction {
     /// Submit this command.
     Write(Bytes),
+    /// Transfer leadership.
     Transfer,
     TakeSnapshot,
     ChangeMembers,

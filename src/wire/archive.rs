@@ -31,6 +31,7 @@ pub struct ArchiverStatus {
     pub audit_age: Duration,
     /// Whether no full backup connects to the newest entries without a gap.
     pub is_broken: bool,
+    /// Whether the next full backup is overdue.
     pub is_base_overdue: bool,
 }
 

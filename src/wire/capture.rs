@@ -91,6 +91,6 @@ fn detect_reader(first_bytes: &[u8]) -> FrameReader {
     let traffic = [TrafficKind::Peers, TrafficKind::Requests, TrafficKind::Replies]
         .into_iter()
         .find(matches_header);
-    // Otherwise expect a hello. That reader also detects foreign protocols.
+    // If no frame header matches, expect a hello. That reader also detects foreign protocols.
     traffic.map_or_else(FrameReader::inbound, FrameReader::after_handshake)
 }

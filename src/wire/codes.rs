@@ -1,4 +1,7 @@
 //! The error codes with which a node rejects a request or a connection.
+//!
+//! An *incarnation* is the random id of a node's data directory, and the *boot count* is the number
+//! of starts on that directory. docs/rollback-protocol.md explains the checks that use them.
 
 /// Declares the codes for rejected requests. Each row has: variant, number, name, whether a retry
 /// is safe and may succeed, description.

@@ -24,7 +24,7 @@ impl EventPage {
         out.put_slice(&self.lines);
     }
 
-    /// Reads what [`EventPage::encode`] wrote.
+    /// Decodes the output of [`EventPage::encode`].
     pub fn decode(bytes: &Bytes) -> Result<EventPage, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let (first, next) = (reader.u64("first event")?, reader.u64("next page")?);
@@ -43,6 +43,7 @@ mod tests {
         page.encode(&mut bytes);
         let bytes = Bytes::from(bytes);
         assert_eq!(EventPage::decode(&bytes), Ok(page));
+        // Only the 16-byte header has a fixed length.
         for length in 0..16 {
             assert!(EventPage::decode(&bytes.slice(..length)).is_err(), "{length}");
         }

@@ -85,7 +85,7 @@ pub(super) fn put_optional_node_id(node: Option<NodeId>, out: &mut BytesMut) {
     out.put_u16_le(node.map_or(0, NodeId::number));
 }
 
-/// Reads a node id and an incarnation.
+/// Reads a node id and an incarnation (the id of the node's data directory).
 pub(super) fn read_member(
     reader: &mut ByteReader<'_>,
     [node_field, incarnation_field]: [&'static str; 2],
@@ -189,6 +189,7 @@ pub(super) fn put_short_text(text: &str, out: &mut BytesMut) {
     out[start] = (out.len() - start - 1) as u8;
 }
 
+/// Writes `text`, replacing each control character with a space.
 fn put_printable(text: &str, out: &mut BytesMut) {
     for (i, part) in text.split(char::is_control).enumerate() {
         if i > 0 {

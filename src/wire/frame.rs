@@ -1,4 +1,7 @@
 //! Length-prefixed, checksummed frames, which carry everything that follows the handshake.
+//!
+//! The names of the frame kinds are part of the released protocol. In them, *piece* means a
+//! snapshot chunk, *point* a checkpoint, and *founding* the bootstrap entry.
 
 use std::fmt;
 

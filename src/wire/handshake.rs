@@ -15,7 +15,8 @@ pub(super) const HANDSHAKE_HEADER_BYTES: usize = 16;
 /// authentication method with an empty proof.
 const MIN_HELLO_BYTES: usize = HANDSHAKE_HEADER_BYTES + FIXED_FIELDS_BYTES + 2 + 3;
 
-/// The size of the fields from the protocol versions through the node list hash.
+/// The size of the fixed fields, in order: version ranges, cluster id, epoch, sender, boot count,
+/// start number, term, last log id, recipient, connection kind and node list hash.
 const FIXED_FIELDS_BYTES: usize = 16 + 16 + 8 + 18 + 8 + 8 + 8 + 16 + 18 + 1 + 8;
 
 /// Writes a header with placeholders for the length and checksum. Returns its offset in `out`.
@@ -43,6 +44,7 @@ fn checksum(message: &[u8]) -> u32 {
     hasher.finalize()
 }
 
+/// Returns a reader positioned after the header of a verified message.
 pub(super) fn body_reader(bytes: &[u8]) -> ByteReader<'_> {
     let mut reader = ByteReader::new(bytes);
     reader.take("header", HANDSHAKE_HEADER_BYTES).expect("the reader has verified the header");

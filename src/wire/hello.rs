@@ -61,6 +61,7 @@ pub struct HelloTags {
     pub identity: IdentityTags,
 }
 
+// Wire tags of the `ConnectionKind` variants.
 const KIND_PEER: u8 = 1;
 const KIND_CLIENT: u8 = 2;
 
@@ -113,11 +114,11 @@ pub enum ConnectionKind {
 pub struct PeerInfo {
     /// The supported protocol versions.
     pub protocol: VersionRange,
-    /// The supported feature levels.
+    /// The supported feature levels; see docs/compatibility.md.
     pub features: VersionRange,
     /// The cluster id. `None` if the sender isn't in a cluster yet.
     pub cluster: Option<ClusterId>,
-    /// The cluster epoch.
+    /// The cluster's generation, which increases when an operator abandons a lost quorum.
     pub epoch: Epoch,
     /// The node id and incarnation (the identity of the data directory). `None` for a client.
     pub member: Option<Member>,
@@ -375,6 +376,7 @@ impl HelloReply {
     }
 }
 
+/// Writes the result fields of a hello reply. Code 0 means that the connection is accepted.
 fn put_result(
     code: HelloRejection,
     protocol: u32,
@@ -390,7 +392,7 @@ fn put_result(
     fields::put_text(text, out);
 }
 
-/// The offset of the sender's node id in a hello.
+/// The offset of the sender's node id in a hello, after the version ranges, cluster id and epoch.
 const SENDER_OFFSET: usize = HANDSHAKE_HEADER_BYTES + 16 + 16 + 8;
 
 fn put_peer_info(

@@ -1,6 +1,9 @@
 //! The tagged handshake fields with which nodes detect a rolled-back or cloned data directory; see
 //! docs/rollback-protocol.md. They identify the sender's log, and report what the sender knows
 //! about the recipient.
+//!
+//! An *incarnation* identifies a data directory, the *boot count* is the number of starts on that
+//! directory, and a *start number* is a random nonce that identifies one process.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{
@@ -60,7 +63,7 @@ pub struct KnownProgress {
 }
 
 impl KnownProgress {
-    /// Records a report from the leader of `term`, whose commit index is `commit_index`.
+    /// Records a report from the leader of `term`, which has committed up to `commit_index`.
     pub fn record(&mut self, term: Term, commit_index: Index, report: PeerMatch) {
         self.boot = self.boot.max(report.boot);
         self.committed_floor = self.committed_floor.max(report.matched.min(commit_index));

@@ -7,8 +7,8 @@
 //!
 //! # Guarantees
 //!
-//! - Input never causes a panic. A protocol violation is a [`WireError`], after which the caller must close the
-//!   connection.
+//! - Input never causes a panic. A protocol violation is a [`WireError`], after which the caller
+//!   must close the connection.
 //! - A frame's length is checked against the limit for its [`FrameKind`] before its body is buffered.
 //! - A frame is decoded only if its checksums match.
 //!
@@ -121,8 +121,8 @@ pub const MAX_BULK_FRAME_BYTES: usize = 64 << 10;
 /// limit, since only its effects are logged.
 pub const MAX_REDIS_BATCH_BYTES: usize = 17 << 20;
 
-/// The feature level from which all nodes accept Redis batches that exceed the entry size limit.
-/// Older nodes close the connection.
+/// The feature level (see docs/compatibility.md) from which all nodes accept Redis batches that
+/// exceed the entry size limit. Older nodes close the connection.
 pub const LARGE_REDIS_BATCH_LEVEL: u32 = 9;
 
 /// The request id of the ping by which a client subscribes to reports of its long-running requests.

@@ -1,4 +1,5 @@
-//! Encoding and decoding of the Raft messages that peers exchange.
+//! Encoding and decoding of the Raft messages that peers exchange. `Piece` is InstallSnapshot,
+//! which carries one chunk of a snapshot.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use raft_model::{
@@ -23,6 +24,7 @@ const TAG_ACCEPTED: u8 = 1;
 const TAG_CONFLICT: u8 = 2;
 const TAG_BUSY: u8 = 3;
 
+// The names of log id fields, for error messages.
 const LAST_LOG_ID_FIELDS: [&str; 2] = ["last term", "last index"];
 const PREV_LOG_ID_FIELDS: [&str; 2] = ["previous term", "previous index"];
 

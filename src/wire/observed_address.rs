@@ -17,9 +17,9 @@ const MAX_LIST_BYTES: usize = 5 << 10;
 pub struct ObservedAddress {
     /// The observed member.
     pub member: Member,
-    /// The member's boot count at the time.
+    /// The member's boot count (number of starts) at the time.
     pub boot: Boot,
-    /// The address that the member advertised in its hello, as `name:port`.
+    /// The address that the member advertised in the handshake, as `name:port`.
     pub address: String,
     /// The IP address at which the member was observed.
     pub ip: IpAddr,
@@ -80,6 +80,7 @@ mod tests {
                 ObservedAddress { member, boot: Boot(3), address, ip: ip.parse().unwrap() };
             let observations = vec![observation; 64];
             let bytes = ObservedAddress::encode_list(&observations);
+            // Each item takes 248 bytes, so 20 of them fit.
             assert_eq!(
                 ObservedAddress::decode_list(&mut ByteReader::new(&bytes)).unwrap(),
                 observations[..20]

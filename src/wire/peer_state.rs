@@ -1,5 +1,5 @@
-//! The log state that a member reports to its peers, so that they can detect forks and recover from
-//! a rolled-back disk. See docs/rollback-protocol.md.
+//! The log state that a member reports to its peers, so that they can detect forks (diverged logs)
+//! and recover from a rolled-back disk. See docs/rollback-protocol.md.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{ByteReader, Configuration, DecodeError, Lineage, LogId, Term};
@@ -23,7 +23,7 @@ pub struct PeerState {
     pub is_serving: bool,
     /// Whether the member may have lost state, and hasn't caught up since.
     pub is_in_doubt: bool,
-    /// Whether this is a partial state, derived from the hello of release 0.10 or earlier.
+    /// Whether this is a partial state, derived from the handshake of release 0.10 or earlier.
     pub is_legacy: bool,
     /// The most recent terms in the log.
     pub lineage: Lineage,
@@ -72,7 +72,7 @@ impl PeerState {
         }
     }
 
-    /// Reads an encoded state.
+    /// Decodes the output of `encode`.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<PeerState, DecodeError> {
         PeerState::decode_after_lineage(Lineage::decode(reader)?, reader)
     }
@@ -115,6 +115,7 @@ mod tests {
             mut words in vec(prop_oneof![8 => 0..3_u64, 1 => any::<u64>()], 15),
             tail in vec(0..2_u8, 2..6),
         ) {
+            // The third word is the number of terms. There are 7 fixed words, and 4 for each term.
             words[2] = term_count as u64;
             words.truncate(7 + 4 * term_count);
             let bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).chain(tail).collect();

@@ -78,7 +78,8 @@ pub enum RequestBody {
     Scan {
         /// The consistency level of the scan.
         consistency: Consistency,
-        /// A scan or an inspection, as a query in the state machine's encoding.
+        /// A scan or an inspection (a read of several ranges and sessions), as a query in the state
+        /// machine's encoding.
         query: Bytes,
     },
     /// Stream every change to the given keys as it happens. There is no final reply.
@@ -231,6 +232,7 @@ pub(super) fn decode(frame: &Frame) -> Result<Request, DecodeError> {
         TAG_SNAPSHOTS => RequestBody::Snapshots,
         TAG_SNAPSHOT_CHUNK => {
             let snapshot = SnapshotId::decode(&mut reader)?;
+            // At least one byte of the file must follow the offset.
             let offset = snapshot::read_offset(snapshot.bytes, 1, &mut reader)?;
             RequestBody::SnapshotPiece { snapshot, offset }
         }

@@ -32,7 +32,7 @@ pub struct StatusReply {
     pub cluster_name: String,
     /// The cluster id. `None` before bootstrap.
     pub cluster: Option<ClusterId>,
-    /// The cluster epoch.
+    /// The cluster's generation, which increases when an operator abandons a lost quorum.
     pub epoch: Epoch,
     /// The current role.
     pub role: StatusRole,
@@ -79,7 +79,7 @@ pub struct StatusReply {
     pub disk_ok: bool,
     /// The 99th percentile of recent sync latencies. `None` if there were no syncs.
     pub sync_p99: Option<Duration>,
-    /// The feature level of the cluster.
+    /// The feature level of the cluster; see docs/compatibility.md.
     pub feature_level: u32,
     /// The state hash at the latest checkpoint, an entry at which all nodes compare their states.
     pub state_hash: u128,
@@ -335,6 +335,7 @@ pub(super) fn decode(reader: &mut ByteReader<'_>) -> Result<StatusReply, DecodeE
         configuration_index: fields::read_index(reader, "configuration index")?,
         configuration: Configuration::decode(reader)?,
         peers: read_list(reader, "peers", MAX_MEMBERS, PEER_REPORT_BYTES, read_peer_report)?,
+        // The minimum size of these items is a node id plus the length prefixes of two strings.
         waits_for: read_list(reader, "missing nodes", MAX_MEMBERS, 2 + 1 + 2, read_missing_node)?,
         reasons: read_list(reader, "reasons", MAX_HEALTH_REASONS, 1 + 2 + 2, read_health_reason)?,
     };

@@ -75,6 +75,7 @@ impl RawClient {
     }
 }
 
+/// A client's handshake message.
 fn client_hello() -> Hello {
     Hello {
         party: PeerInfo {
@@ -176,8 +177,8 @@ fn node_serves_clients_limits_connections_and_shuts_down_cleanly() {
         wait_until_closed(&mut short_lived_client.stream);
     }
 
-    // A client beyond `MaxConnections` can request the node's status, but can neither write nor
-    // read until another client disconnects.
+    // A client beyond `MaxConnections` (3 here) can request the node's status, but can neither
+    // write nor read until another client disconnects.
     let other_clients = [RawClient::connect(address), RawClient::connect(address)];
     for body in [get("k"), put("k", b"v")] {
         let (mut excess_client, _) = RawClient::connect(address);

@@ -1,5 +1,5 @@
-//! Computes the version tag that is printed with each seed: a hash of all sources that affect a
-//! simulation, both the simulator's and the product's.
+//! Computes the source hash that is printed with each seed, as the TAG in `NUMBER@TAG`. It covers
+//! all sources that affect a simulation, both the simulator's and the product's.
 
 use std::env;
 use std::fs;
@@ -20,6 +20,7 @@ fn main() -> io::Result<()> {
         collect_source_files(&directory, &mut files)?;
     }
     files.sort();
+    // 64-bit FNV-1a, folded to 32 bits below.
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for file in files {
         for byte in fs::read(file)? {

@@ -173,7 +173,7 @@ impl<M> Node<M> {
                 } else {
                     BootstrapMode::AllNodes
                 },
-                // The banner callback runs as soon as the node is listening.
+                // This callback runs as soon as the node is listening.
                 on_started: Box::new(move |banner| {
                     banner.log(log_target::EMBEDDED);
                     let _ = listening_tx.send(());

@@ -1,5 +1,8 @@
-//! Periodically checks that the target still has a full backup and all entries after it, and
-//! re-fetches lost entries.
+//! Periodically checks that the target (the backup storage) still has a full backup and all entries
+//! after it, and re-fetches lost entries.
+//!
+//! A *gap* is a range of entries that an archiver skipped and marked as such. A *hole* is a range
+//! that is missing without a marker.
 
 use std::time::Duration;
 
@@ -168,6 +171,7 @@ fn repair_holes(
             copier.source.find_last_entry(last_file)?.ensure_not_rolled_back()?;
             if copier.source.find_last_entry(&last_contiguous)?.ensure_not_rolled_back()?.is_none()
             {
+                // The leader has compacted the entries, so only a new full backup helps.
                 archiver.update_state(target, |state| state.require_backup_from(last));
                 return Ok(());
             }

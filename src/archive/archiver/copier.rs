@@ -1,4 +1,8 @@
-//! Copies entries from the leader into archive log files, and writes gap markers.
+//! Copies entries from the leader into archive log files, and writes gap markers for entries that
+//! it has to skip.
+//!
+//! A file's name has a *fingerprint* (part of the checksum) of its last entry, by which a rollback
+//! of all nodes is detected later.
 
 use raft_model::{Batch, Index};
 
@@ -9,7 +13,7 @@ use super::source::LogSource;
 use crate::file_name::{EntryFingerprint, FileTag};
 use crate::{ArchiveError, ArchiveTarget, DualTimestamp, FileKind, FileName, LogFile};
 
-/// Copies entries from one source to one timeline.
+/// Copies entries from one leader to one timeline (see `timeline.rs`).
 pub(super) struct LogCopier<'a> {
     pub(super) archiver: &'a Archiver,
     pub(super) target: ArchiveTarget,

@@ -54,8 +54,10 @@ pub struct LogHead {
     /// The last entry that the leader has applied, which is from its own term. No later entry was
     /// acknowledged.
     pub last: LogId,
+    /// The log time (the leader's timestamp) of that entry.
     pub last_time: LogTime,
     pub timestamp: DualTimestamp,
+    /// The leader's state hash at a recent entry, against which a restore is verified.
     pub checkpoint: CheckpointReport,
     /// The leader has only the entries after this one.
     pub compacted: LogId,
@@ -72,12 +74,13 @@ pub enum ArchiverEvent {
         bytes: u64,
     },
     /// These entries were compacted before they were archived, were skipped in a recovery, or
-    /// didn't fit on the target.
+    /// didn't fit on the target (the backup storage).
     Gap {
         first: Index,
         last: Index,
         from: WallTime,
     },
+    /// Expired files were deleted. `oldest` is the time of the oldest remaining full backup.
     Expired {
         files: u64,
         oldest: WallTime,
@@ -93,7 +96,8 @@ pub enum ArchiverEvent {
         first: Index,
         last: Index,
     },
-    /// The nodes no longer have the archived entry `lost`, so a new timeline starts.
+    /// The nodes no longer have the archived entry at `lost_index`, so a new timeline (a separate
+    /// set of files) starts.
     RolledBack {
         lost_index: Index,
         timeline: u32,

@@ -1,5 +1,8 @@
-//! Schedules and stores full backups: snapshots that are streamed from a node to the target in
-//! chunks.
+//! Schedules and stores full backups: snapshots that are streamed from a node to the target (the
+//! backup storage) in chunks.
+//!
+//! The schedule relies on the latest *audit*, a periodic check of the files that the target has;
+//! see `audit.rs`.
 
 use std::time::Duration;
 

@@ -1,5 +1,9 @@
 //! Ships the leader's log to the archive in *rounds*. Each round stores the entries committed since
 //! the previous one.
+//!
+//! A round first checks that the cluster still has the last archived entry, by its *fingerprint*
+//! (part of its checksum). If not, the nodes were rolled back, and a new *timeline* (a separate set
+//! of files) starts.
 
 use std::mem;
 use std::time::Duration;
@@ -28,7 +32,8 @@ const IDLE_FILE_INTERVAL: Duration = Duration::from_secs(30);
 /// A round that is delayed by more than this counts as an interruption, as a failure does.
 const MAX_ROUND_LATENESS: Duration = Duration::from_secs(5);
 
-/// The minimum delay between rounds, so that the next round sees a later log time.
+/// The minimum delay between rounds, so that the next round sees a later log time (the leader's
+/// clock for entry timestamps).
 const MIN_ROUND_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
@@ -151,6 +156,7 @@ fn check_continuity(
         return Ok(LogContinuity::Detached(None));
     };
     let LogHead { last, last_time, compacted, .. } = source.head;
+    // If the log head hasn't changed since the previous round, no lookup is needed.
     if matches!(resume_point, ResumePoint::PreviousHead(previous) if (previous.last, previous.last_time) == (last, last_time))
         && let Some(fingerprint) = last_file.tag.fingerprint()
     {

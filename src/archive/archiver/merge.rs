@@ -1,7 +1,8 @@
 //! Merges small log files, since a restore needs one round trip per file.
 //!
-//! Originals are deleted only after the merged file was read back, and a merged file is never merged again.
-//! So neither a crash nor a second archiver can lose an entry: at worst, two files have it.
+//! The input files (*originals*) are deleted only after the merged file was read back, and a merged
+//! file is never merged again. So neither a crash nor a second archiver can lose an entry: at
+//! worst, two files have it.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -94,13 +95,15 @@ impl LogMerger {
         last_file: &FileName,
     ) -> Result<(), ArchiveError> {
         let mut names = archiver.list_files(target, hour)?;
-        // The newest file stays, since its name has the fingerprint that the next start needs.
+        // The newest file stays, since its name has the fingerprint (partial checksum) of the last
+        // entry, which the next start needs.
         names.retain(|name| name.timestamp.wall < last_file.timestamp.wall);
         names.retain(|name| !self.unmergeable_paths.contains(&name.path()));
         let group_size = archiver.config.files_per_merge;
         let runs = split_into_runs(&names);
         let mut groups: Vec<&[FileName]> =
             runs.iter().flat_map(|run| run.chunks(group_size)).collect();
+        // In the current hour, an incomplete last group waits for more files.
         let may_grow = hour == hour_directory(last_file.timestamp.wall);
         groups.pop_if(|group| may_grow && group.len() < group_size);
         groups.retain(|group| group.len() > 1);
@@ -226,6 +229,7 @@ mod tests {
     use super::*;
     use crate::KeySetId;
 
+    /// A log file with the entries in `(after, last]`, stored at the time `second`.
     fn log_file(after: u64, last: u64, second: u64) -> FileName {
         FileName::example(FileKind::Log, after, last, second * 1000)
     }

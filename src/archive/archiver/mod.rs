@@ -1,5 +1,6 @@
-//! The archiver, which continuously copies a cluster's data to an archive. It has no persistent
-//! state: the file names in the archive show where to resume.
+//! The archiver, which continuously copies a cluster's data to an archive on a *target* (the backup
+//! storage). It has no persistent state: the file names in the archive show where to resume. When
+//! all nodes are rolled back, it starts a new *timeline*, a separate set of files.
 //!
 //! Each task has its own thread, so that no task delays the newest entries:
 //!
@@ -58,7 +59,7 @@ pub struct ArchiverConfig {
     pub retention_period: Duration,
     /// The number of small files that are merged into one. A value below 2 disables merging.
     pub files_per_merge: usize,
-    /// `None` without encryption.
+    /// Identifies the public keys for which files are encrypted. `None` without encryption.
     pub key_set: Option<KeySetId>,
     /// Whether an encrypted archive may be continued without encryption.
     pub allows_plaintext: bool,
@@ -107,6 +108,7 @@ impl Archiver {
         self.lock_state().had_full_backup = true;
     }
 
+    /// Runs the log shipping task until it hits a fatal error.
     pub fn ship_log(&self) -> ArchiveError {
         self.run_task(SHORT_BACKOFF, |shipper: &mut LogShipper, archiver| {
             let delay = shipper.run_round(archiver);
@@ -150,6 +152,7 @@ impl Archiver {
         self.state.lock().expect("the state mutex isn't poisoned")
     }
 
+    /// Returns a copy of the shared state.
     fn state(&self) -> ArchiverState {
         *self.lock_state()
     }

@@ -1,4 +1,7 @@
 //! Deletes the files that aren't needed for any restore within the retention period.
+//!
+//! The *horizon* is the index of the oldest full backup that is still needed. The *target* is the
+//! backup storage.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -74,7 +77,7 @@ pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveErr
     Ok(())
 }
 
-/// Returns how many files were deleted.
+/// Deletes the files that no restore to `cutoff` or later needs. Returns how many were deleted.
 fn delete_expired(
     archiver: &Archiver,
     target: &ArchiveTarget,
@@ -116,8 +119,8 @@ fn delete_expired(
     Ok(deleted_count)
 }
 
-/// Deletes an earlier timeline. It ended before the oldest needed full backup, unless a version 0.9
-/// archiver is still writing to it.
+/// Deletes an earlier timeline (the files from before a rollback of all nodes). It ended before the
+/// oldest needed full backup, unless a version 0.9 archiver is still writing to it.
 fn delete_timeline(
     archiver: &Archiver,
     old_timeline: &ArchiveTarget,

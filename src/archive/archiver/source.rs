@@ -37,7 +37,8 @@ pub(super) enum EntryLookup {
 }
 
 impl EntryLookup {
-    /// Fails if the entry is absent.
+    /// Fails if the entry is absent. Otherwise returns its fingerprint (part of its checksum), or
+    /// `None` if it has been compacted.
     pub(super) fn ensure_not_rolled_back(self) -> Result<Option<EntryFingerprint>, ArchiveError> {
         match self {
             EntryLookup::Found(fingerprint) => Ok(Some(fingerprint)),
@@ -53,8 +54,8 @@ impl LogSource {
         Ok(LogSource { leader, head })
     }
 
-    /// Looks up the last entry of a file. Without a fingerprint, only the log time distinguishes it
-    /// from another entry.
+    /// Looks up the last entry of a file. Without a fingerprint, only the log time (the entry's
+    /// timestamp) distinguishes it from another entry.
     pub(super) fn find_last_entry(&mut self, file: &FileName) -> Result<EntryLookup, ArchiveError> {
         self.find_entry(file.last, |actual, time| match file.tag.fingerprint() {
             Some(archived) => actual == archived,
@@ -70,6 +71,8 @@ impl LogSource {
         self.find_entry(last, |_, time| time == last_time)
     }
 
+    /// Looks up the entry `id`. It only counts as found if `is_match` accepts it, since terms and
+    /// indexes are reused after a rollback.
     pub(super) fn find_entry(
         &mut self,
         id: LogId,
@@ -98,6 +101,7 @@ impl LogSource {
                     EntryLookup::Absent
                 });
             }
+            // No candidate matched, so check whether the node has the entry at all.
             let probe = self.request_log(vec![id], id)?;
             if id.index <= probe.base.index {
                 return Ok(EntryLookup::Compacted);
@@ -133,6 +137,8 @@ impl LogSource {
         Batch::parse(bytes.freeze()).map_err(|_| ENTRIES_UNAVAILABLE)
     }
 
+    /// Requests the entries after one of `predecessors`, up to `until`. In the response, `behind`
+    /// is the predecessor that matched, if any.
     fn request_log(
         &mut self,
         predecessors: Vec<LogId>,

@@ -1,5 +1,5 @@
-//! The state that the archiver's tasks share for the current timeline, and the health status
-//! derived from it.
+//! The state that the archiver's tasks share for the current timeline (the files since the last
+//! rollback of all nodes), and the health status derived from it.
 
 use std::time::Duration;
 
@@ -31,14 +31,15 @@ pub(super) struct ArchiverState {
     pub(super) are_backups_failing: bool,
     /// The time of the last failure or alarm. Cleared once the recovery has been reported.
     pub(super) last_failure_at: Option<Time>,
-    /// Since when the target has had no free space for new entries.
+    /// Since when the target (the backup storage) has had no free space for new entries.
     pub(super) target_full_since: Option<Time>,
     /// When the archive last had all committed entries: on the monotonic clock, and as wall and log
     /// time.
     pub(super) complete_at: Option<(Time, DualTimestamp)>,
 }
 
-/// The result of auditing a listing of the target.
+/// The result of an audit, which lists the target's files to check that the newest state can be
+/// restored.
 #[derive(Clone, Copy)]
 pub(super) struct AuditResult {
     pub(super) started_at: Time,
@@ -54,7 +55,7 @@ pub(super) struct AuditResult {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AuditStatus {
-    /// All entries follow the full backup without a gap or hole.
+    /// All entries follow the full backup, and none was skipped or lost.
     Complete,
     /// Missing entries are being fetched again.
     Repairing,

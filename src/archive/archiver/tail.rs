@@ -15,11 +15,11 @@ use crate::file_name::EntryFingerprint;
 use crate::log_file::{LogFile, MergedFile};
 use crate::{ArchiveError, ArchiveTarget, FileName};
 
-/// The newest files of a timeline.
+/// The newest files of a timeline (the files since a rollback of all nodes).
 pub(super) struct ArchiveTail {
     /// The file with the highest entry.
     last_file: FileName,
-    /// The fingerprint of that entry, if the file's name or content has it.
+    /// The fingerprint (part of the checksum) of that entry, if the file's name or content has it.
     fingerprint: Option<EntryFingerprint>,
     /// The last file with a fingerprint in its name. A version 0.9 archiver may have continued
     /// after a rollback, in which case `last_file` doesn't reveal the rollback.
@@ -60,6 +60,8 @@ impl ArchiveTail {
         let mut names = list_recent_files(archiver, &target)?;
         let has_fingerprint = |name: &FileName| name.tag.fingerprint().is_some();
         let is_verifiable = |name: &FileName| has_fingerprint(name) || name.has_entries();
+        // Among files with the same last entry, prefer one that can be verified against the
+        // cluster's log.
         names.sort_by_key(|name| {
             (name.last.index, has_fingerprint(name), is_verifiable(name), name.timestamp.wall)
         });

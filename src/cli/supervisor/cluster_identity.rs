@@ -1,5 +1,5 @@
-//! Reads the cluster identity from the node's data directory, so that `--gate` can pin the gate to
-//! that cluster.
+//! Reads the cluster identity from the node's data directory, so that `--gate` can pin the gate
+//! (the Redis/etcd proxy) to that cluster.
 //!
 //! Otherwise the gate would stay with the first cluster that serves it. That may be an empty
 //! cluster, which the other hosts bootstrapped while their volumes weren't mounted. The node itself
@@ -14,7 +14,8 @@ use raft_storage::{Inspector, RealDisk};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClusterIdentity {
     pub(super) id: ClusterId,
-    /// The history id (the hash of the bootstrap entry). `None` if that entry is corrupt.
+    /// The history id: the hash of the bootstrap entry, the first in the cluster's log. `None` if
+    /// that entry is corrupt.
     pub(super) history_id: Option<u128>,
 }
 

@@ -45,6 +45,7 @@ impl LocalNodes {
             return Err(exit::CONFIGURATION);
         }
         let all_ports_in_use = self.port_conflicts.len() == self.nodes.len();
+        // An existing cluster can run without some of its nodes, but a new one needs all of them.
         if all_ports_in_use || !self.port_conflicts.is_empty() && self.is_new_cluster(config) {
             for (NodeConfig { id, label, .. }, reason) in &self.port_conflicts {
                 error!(target: log_target::CLI, node:% = id, label, reason; "not_started");

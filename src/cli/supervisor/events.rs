@@ -17,13 +17,15 @@ pub(super) enum SupervisorEvent {
     Signal(i32),
     /// The nodes on this host have been determined.
     NodesResolved(LocalNodes),
-    /// The node's data directory was read, so its gate can start.
+    /// The cluster identity was read from the node's data directory, so the gate (the Redis/etcd
+    /// proxy) can start.
     ClusterIdentified(Option<ClusterIdentity>),
     /// A child sent an sd_notify(3) notification.
     Notification(Pid, String),
     /// All output of a child is written to the log.
     OutputClosed(Pid),
-    /// The result of the readiness probe with this generation.
+    /// The result of a readiness probe. The number is the probe's generation, which identifies
+    /// stale results.
     ProbeResult(u64, Readiness),
 }
 

@@ -34,7 +34,7 @@ pub(super) enum Readiness {
 
 /// Polls a cluster on a background thread. Starting a new probe cancels the previous one.
 pub(super) struct ReadinessProbe {
-    /// The generation of the latest probe.
+    /// The generation of the latest probe: the number of probes started so far.
     latest_generation: Arc<AtomicU64>,
     auth: ClientAuth,
 }

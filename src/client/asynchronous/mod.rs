@@ -462,8 +462,8 @@ impl AsyncClient {
         Ok(reply)
     }
 
-    /// Returns the successor of an ended session, if one is allowed. The first caller opens it.
-    /// After a failure, the next write tries again.
+    /// Returns the successor of an ended session (a new session with the same name), if one is
+    /// allowed. The first caller opens it. After a failure, the next write tries again.
     async fn reopen_session(
         &self,
         old_window: &Arc<SequenceWindow>,

@@ -92,7 +92,7 @@ impl SequenceWindow {
 }
 
 impl SequenceGuard {
-    /// The session data to send with the write.
+    /// The session header to send with the write.
     #[must_use]
     pub fn part(&self) -> SessionHeader<'_> {
         self.window.session.header(self.seq, self.lowest_seq)

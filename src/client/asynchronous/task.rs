@@ -1,7 +1,8 @@
 //! The task that owns the connection of an asynchronous client.
 //!
 //! The [`Dispatcher`] decides what to send and when to retry or reconnect, but never waits. This
-//! event loop waits on its behalf for new jobs, the socket and the timer.
+//! event loop waits on its behalf for the socket, the timer, and new *jobs*: the requests that the
+//! client's clones submit.
 
 use std::future::pending;
 use std::io::{self, Read, Write};

@@ -1,5 +1,5 @@
 //! The dispatcher's connection setup: requesting a dial, starting the handshake, and handling their
-//! failures.
+//! failures. A node is dialed by one of two *routes*: its host name or its observed IP address.
 
 use std::io::{self, Read, Write};
 use std::net::IpAddr;

@@ -262,6 +262,7 @@ mod tests {
             detector.start(Time::ZERO);
             detector.next_deadline().unwrap().since(Time::ZERO).as_millis()
         };
+        // The ping is due after `PING_DELAY` (50 ms), and a pong adds `DELAY_AFTER_PONG` (200 ms).
         assert_eq!(ping_ms_after(&[]), 50);
         assert_eq!(ping_ms_after(&[StallDetector::on_pong]), 250);
         assert_eq!(ping_ms_after(&[StallDetector::on_pong, StallDetector::clear]), 50);

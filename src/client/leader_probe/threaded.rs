@@ -263,6 +263,7 @@ mod tests {
         let leader = status.configuration.members()[0].id;
         (status.leader, status.heard_ago) = (Some(leader), Some(Duration::ZERO));
         let follower = NodeId::new(99).unwrap();
+        // The leader reports itself at endpoint 0, and then a follower at endpoint 1 confirms it.
         for (index, node, term) in [(0, leader, 2), (1, follower, 2), (1, follower, 3)] {
             (status.node.id, status.term) = (node, Term(term));
             probe.record_status(index, &status);

@@ -48,6 +48,7 @@ async fn redirected_writes_reach_the_leader_exactly_once() {
     let follower = FakeNode::start(move |_| redirect_to(port));
     let client = AsyncClient::new(follower.options(LONG_TIMEOUT));
     assert!(put_many(&client, 3000).await.iter().all(Result::is_ok));
+    // Each connection sends one hello (handshake), so all writes shared a connection.
     assert_eq!((leader.request_count(), leader.hellos().len()), (3000, 1));
 }
 
@@ -76,7 +77,8 @@ async fn writes_to_unresponsive_node_time_out_as_unknown() {
     );
 }
 
-/// The first write's future is dropped, and the write gets no response until the window is full.
+/// The first write's future is dropped, and the write gets no response until the session's window
+/// of `SESSION_WINDOW` sequence numbers is full.
 #[tokio::test]
 async fn dropped_in_flight_write_holds_the_window_and_is_not_retried() {
     let (arrival_tx, arrival_rx) = tokio::sync::oneshot::channel();

@@ -1,4 +1,5 @@
-//! Tests of TLS and token authentication over real sockets.
+//! Tests of TLS and token authentication over real sockets. A fake node records the *hello* (the
+//! handshake message) of each connection.
 
 use std::io;
 use std::net::IpAddr;
@@ -144,6 +145,7 @@ fn client_learns_why_its_certificate_is_rejected() {
 #[test]
 fn token_is_sent_only_over_tls_or_loopback() {
     let auth = ClientAuth::new().token(b"secret").unwrap();
+    // Method 1 is token authentication.
     let expected_auth = Authentication { method: 1, proof: b"secret".to_vec() };
     let local_node = FakeNode::start(|_| reply_to_write(7, &PUT_RESPONSE));
     put_once(local_node.options(LONG_TIMEOUT), &auth).unwrap();

@@ -76,6 +76,8 @@ fn session_write_is_retried_with_the_same_seq() {
     client.put(b"a", b"1").unwrap();
     client.put(b"b", b"2").unwrap();
     client.close_session().unwrap();
+    // Each element is `(seq, lowest pending seq, session opening time)`. The fake node's log time
+    // is 77.
     let headers: Vec<_> = node.requests().iter().filter_map(session_fields).collect();
     let opened_at = LogTime(77);
     assert_eq!(
@@ -135,6 +137,7 @@ fn read_fails_over_from_unresponsive_node() {
 
 #[test]
 fn unreachable_cluster_error_lists_every_node() {
+    // The listeners are dropped, so nothing accepts connections on their ports.
     let endpoints = [listen(), listen()].map(|(_, endpoint)| endpoint).to_vec();
     let mut client = Client::new(Options { timeout: SHORT_TIMEOUT, ..Options::new(endpoints) });
     let error = client.put(b"k", b"v").unwrap_err();
@@ -194,6 +197,7 @@ fn connection_closed_while_idle_is_replaced_before_sending() {
 #[test]
 fn failed_session_close_can_be_retried() {
     let mut remaining_rejections = 1;
+    // `default_reaction` closes sessions at index 9, so this rejects the first close.
     let node = FakeNode::start(move |request| match default_reaction(request) {
         Reaction::Reply(ReplyBody::Done { at, .. })
             if at.index == Index(9) && remaining_rejections > 0 =>
@@ -239,6 +243,7 @@ fn explicit_seq_is_sent_with_the_session_opening_time() {
     let mut client = node.client(LONG_TIMEOUT);
     client.number_next(b"job", 7).unwrap();
     client.put(b"k", b"v").unwrap();
+    // The lowest sequence number (3) and the opening time (40) come from `OPEN_SESSION`.
     assert_eq!(session_fields(&node.requests()[1]), Some((7, 3, LogTime(40))));
 }
 

@@ -1,4 +1,8 @@
 //! Tests of the retry logic of a single call, with scripted events instead of a socket.
+//!
+//! Nodes are identified by their ports. The client knows ports 1 to 3, and tries them in that
+//! order. `connect_and_send` returns the port that was chosen, and `redirect` takes the term and
+//! the port of the leader. A call times out after 6 seconds.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -27,7 +31,7 @@ use crate::{
 /// The time that one node gets when failover is possible.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The request that the call sends, as a node decodes it.
+/// The request that the call sends with request id 9, as a node decodes it.
 fn decode_sent_request(call: &Call) -> Request {
     let mut channel = Channel::new(&HandshakeOptions::new(None, StartNumber(1)), None);
     call.write_request(&mut channel, 9);
@@ -42,6 +46,7 @@ fn decode_sent_request(call: &Call) -> Request {
     }
 }
 
+/// The `(seq, lowest pending seq, session opening time)` that `request` is sent with.
 fn sent_session_fields(request: ClientRequest) -> Option<(u64, u64, LogTime)> {
     session_fields(&decode_sent_request(&start_and_send(request).call))
 }
@@ -100,6 +105,7 @@ fn redirect_loop_backs_off_and_fails_with_no_leader() {
         }
     }
     assert!(write.now <= write.deadline);
+    // Each round tries the three nodes and at most one hint.
     assert!(
         attempt_count <= (backoff_count + 1) * 4,
         "{attempt_count} requests, {backoff_count} backoffs"
@@ -419,6 +425,7 @@ fn explicit_seq_is_used_once_and_preserves_cached_responses() {
         |answer| ReadResponse { read_index: Index(9), log_time: LogTime(90), heard_ago, answer };
     let mut sequencer = Sequencer::default();
     sequencer.set_next_seq(b"job", 7, &response(Some(OPEN_SESSION))).unwrap();
+    // The lowest sequence number (3) and the opening time (40) come from `OPEN_SESSION`.
     assert_eq!(
         sent_session_fields(sequencer.write_request(PUT_OPERATION).unwrap()),
         Some((7, 3, LogTime(40)))
@@ -463,8 +470,8 @@ fn bad_request_rejection_of_valid_request_becomes_unsupported() {
     assert_eq!(reported_code(empty_key), RejectionCode::BadRequest);
 }
 
-/// Returns why a lease read fails when the followers redirect to port 1, and `script_leader` scripts
-/// that node.
+/// Returns why a lease read fails when the followers redirect to port 1, and `script_leader`
+/// supplies the events of that node.
 fn lease_read_rejection(mut script_leader: impl FnMut(&mut CallHarness)) -> RejectionReason {
     let query = Query::Get { keys: vec![b"k"] };
     let mut read = start_call(ClientRequest::query(&query, Consistency::Lease).unwrap());
@@ -486,6 +493,7 @@ fn lease_read_rejection(mut script_leader: impl FnMut(&mut CallHarness)) -> Reje
 #[test]
 fn leader_overload_is_reported_despite_later_redirects() {
     for code in [RejectionCode::TimedOut, RejectionCode::Busy] {
+        // The leader rejects the first attempt, and is unresponsive afterwards.
         let mut rejections = 0..1;
         let reason = lease_read_rejection(|read| {
             read.connect_and_send();
@@ -509,6 +517,7 @@ fn unresponsive_leader_is_reported_as_timeout() {
 
 #[test]
 fn overload_is_not_reported_after_the_leader_exits() {
+    // The leader rejects the first attempt, and is unreachable afterwards.
     let mut rejections = 0..1;
     let reason = lease_read_rejection(|read| match rejections.next() {
         Some(_) => {

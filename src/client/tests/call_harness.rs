@@ -25,6 +25,7 @@ pub(super) struct CallHarness {
     pub(super) now: Time,
     pub(super) deadline: Time,
     pub(super) call: Call,
+    /// The action that the call has requested last.
     pub(super) action: CallAction,
 }
 
@@ -94,6 +95,7 @@ impl CallHarness {
         )));
     }
 
+    /// Replies that the write was applied, with the result `response`.
     pub(super) fn respond(&mut self, response: &Response<'_>) {
         self.inject(CallEvent::Replied(write_reply(5, response)));
     }

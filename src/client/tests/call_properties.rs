@@ -22,6 +22,7 @@ use crate::{
 struct RandomStep {
     event_selector: u8,
     rejection_selector: u8,
+    /// The port in a rejection's leader hint. 5 means that there is no hint.
     hint_port: u16,
     hint_term: u64,
     /// The share of the action's timeout that elapses before the event, in units of 1/2550.
@@ -52,6 +53,7 @@ fn arb_request() -> impl Strategy<Value = (ClientRequest, bool, bool)> {
     ]
 }
 
+/// Picks the store's response to a write: a rejection or a success, with equal probability.
 fn store_response(step: RandomStep) -> Response<'static> {
     let rejections = [
         CommandRejection::NotANumber,

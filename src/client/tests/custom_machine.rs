@@ -93,6 +93,7 @@ fn command_without_session_is_sent_once() {
 
 #[test]
 fn undecodable_reply_is_an_unknown_outcome() {
+    // The echoed `None` can't be decoded as the `u32` reply.
     let error = start_echo_node().client(LONG_TIMEOUT).propose::<EchoMachine>(&None).unwrap_err();
     assert!(matches!(unknown_outcome_reason(error), UnknownOutcomeReason::Answer(_)));
 }
@@ -112,6 +113,7 @@ fn pipeline_resends_commands_and_decodes_replies() {
 
 #[test]
 fn cached_reply_can_be_read_from_the_session() {
+    // A session caches this rejection instead of a reply that is too large.
     let too_large_response =
         encode_response(&Response::Refused(CommandRejection::NumberForgotten { lowest: 3 }));
     let node = FakeNode::start(move |request| {

@@ -37,6 +37,8 @@ fn dispatcher_with_two_requests(ping_at: Time) -> (FakeNode, Dispatcher<TcpStrea
 #[test]
 fn expiring_request_does_not_shorten_the_handshake() {
     let (_node, mut dispatcher) = dispatcher_with_two_requests(at_ms(8999));
+    // The status request has 1 ms remaining, but the dial gets the full connect timeout of 1
+    // second.
     assert_eq!(dispatcher.send(at_ms(8999)).unwrap().deadline, at_ms(9999));
     assert_eq!(dispatcher.next_deadline(), Some(at_ms(9000)));
     dispatcher.handle_timeout(at_ms(9000));
@@ -175,6 +177,7 @@ fn error_after_disconnects(
 #[test]
 fn only_long_running_request_is_not_retried_after_disconnect() {
     let read = || ClientRequest::execute_read(b"", Consistency::Lease).unwrap();
+    // The read is the dispatcher's first request, so its id is 1.
     assert!(error_after_disconnects(read(), 2).is_none(), "a different request was long-running");
     let error = error_after_disconnects(read(), 1).unwrap();
     assert!(error.may_have_crashed_node() && matches!(error, ClientError::Refused(_)), "{error}");

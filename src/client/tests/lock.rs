@@ -1,4 +1,5 @@
-//! Tests of lock waiters whose requests fail in various ways.
+//! Tests of lock waiters whose requests fail in various ways. A *waiter* is a client's key in the
+//! queue of a distributed lock, and its *predecessor* is the waiter just ahead of it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,6 +58,7 @@ fn handle_request(request: &Request, has_predecessor: bool) -> Reaction {
 
 #[test]
 fn enqueue_timeout_closes_the_session() {
+    // The node never acknowledges the write of the waiter's key.
     let node = FakeNode::start(|request| match handle_request(request, false) {
         Reaction::Reply(ReplyBody::Done { at, .. }) if at.index == Index(5) => Reaction::Ignore,
         reaction => reaction,

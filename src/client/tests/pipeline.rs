@@ -159,6 +159,7 @@ fn response_that_arrived_while_idle_is_received() {
     pipeline.flush();
     idle_for(SHORT_TIMEOUT * 5 / 4);
     assert_eq!(submit_and_drain(&mut pipeline, 0), ["done"]);
+    // Two of the requests opened the session.
     assert_eq!(node.request_count(), 3, "the write must be sent only once");
 }
 
@@ -193,6 +194,7 @@ fn in_flight_writes_are_limited_to_the_session_window() {
 #[test]
 fn rejection_after_unknown_attempt_is_unknown() {
     let mut seen_seqs = BTreeSet::new();
+    // The first attempt of each write fails in a different way, and every retry is rejected.
     let node = start_session_node(move |seq| match seq {
         _ if !seen_seqs.insert(seq) => reject(RejectionCode::TooLarge),
         1 => reject(RejectionCode::Busy),

@@ -12,11 +12,13 @@ use super::support::{FakeNodeExt, LONG_TIMEOUT, OPEN_SESSION, reply_to_read, rep
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Starts a node that reports `session` as the session's state, and has a session timeout of one
-/// minute.
+/// Starts a node at log time 77 that reports `session` as the session's state, and has a session
+/// timeout of one minute.
 fn start_node(session: Option<SessionState>) -> FakeNode {
     FakeNode::start(move |request| match &request.body {
         RequestBody::Read { .. } => reply_to_read(77, &Response::Session(session)),
+        // The client reads the cluster's session timeout with an inspection, which is sent as a
+        // scan.
         RequestBody::Scan { .. } => {
             let (id, log_time) = (LogId::new(Term(3), Index(9)), LogTime(77));
             let page = InspectedPage { id, log_time, session_timeout: MINUTE, parts: Vec::new() };

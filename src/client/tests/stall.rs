@@ -19,8 +19,8 @@ use crate::{Client, ClientAuth, ClientRequest, Endpoint, LeaderFinder, Options};
 /// Longer than any test may run, so that a client can't recover through a timeout.
 const FOREVER: Duration = Duration::from_secs(86_400);
 
-/// Node 2, which serves all reads and writes, and reports a leader when probed. In the handshake,
-/// every fake node claims to be node 1 in term 1.
+/// Node 2, which serves all reads, acknowledges all writes at index 2, and reports a leader when
+/// probed. In the handshake, every fake node claims to be node 1 in term 1.
 struct ProbedNode {
     node: FakeNode,
     /// The node id reported as the leader of term 2, or 0 for none.
@@ -45,8 +45,8 @@ impl ProbedNode {
         Arc::new(ProbedNode { node, leader_id })
     }
 
-    /// Starts a node that delays its reaction to a request until this node has reported `leader_id` a
-    /// few times.
+    /// Starts a node that delays its reaction to a request until this node has reported `leader_id`
+    /// a few times.
     fn start_slow_node(self: &Arc<Self>, leader_id: u16, reaction: Reaction) -> FakeNode {
         let probed = Arc::clone(self);
         FakeNode::start(move |_| {
@@ -110,6 +110,7 @@ fn clients_stay_with_slow_leader_and_share_the_probe_connection() {
     let reads = clients.map(|mut client| thread::spawn(move || client.get(&[b"k"]).unwrap()));
     reads.into_iter().for_each(|read| drop(read.join().unwrap()));
     assert_eq!(leader.request_count(), 8);
+    // Each connection sends one hello (handshake).
     assert!(probed.node.hellos().len() < 4);
 }
 

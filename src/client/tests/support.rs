@@ -91,6 +91,7 @@ pub(super) fn encode_response(response: &Response<'_>) -> Bytes {
     bytes.into()
 }
 
+/// The reply to a write that was applied at `index` in term 3.
 pub(super) fn write_reply(index: u64, response: &Response<'_>) -> ReplyBody {
     ReplyBody::Done { at: LogId::new(Term(3), Index(index)), answer: encode_response(response) }
 }
@@ -99,6 +100,7 @@ pub(super) fn reply_to_write(index: u64, response: &Response<'_>) -> Reaction {
     Reaction::Reply(write_reply(index, response))
 }
 
+/// Replies to a read at read index 9.
 pub(super) fn reply_to_read(log_time: u64, response: &Response<'_>) -> Reaction {
     Reaction::Reply(ReplyBody::Answer {
         read_index: Index(9),

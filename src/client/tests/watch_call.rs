@@ -26,6 +26,7 @@ fn new_watch(from: Option<u64>) -> (WatchCall, LeaderFinder) {
     (WatchCall::new(options, KeyRange::all(), from.map(Index)), finder)
 }
 
+/// A reply with `changes` that completes all entries up to `through`.
 fn events_reply(through: u64, changes: &[ChangeId]) -> ReplyBody {
     let mut events = BytesMut::new();
     for (index, position) in changes {
@@ -63,12 +64,14 @@ proptest! {
         chunk_sizes in prop::collection::vec(1..5_usize, 1..8),
         faults in prop::collection::vec(0..10_u8, 1..200),
     ) {
+        // `entries` holds the number of changes in each log entry.
         let changes: Vec<ChangeId> = (1..)
             .zip(&entries)
             .flat_map(|(index, count)| (0..*count).map(move |position| (index, position)))
             .collect();
         let (mut watch, mut finder) = new_watch(Some(1));
         let (mut now, mut delivered) = (Time::ZERO, Vec::new());
+        // Fault 0 fails a dial, 1 is a timeout, 2 is a disconnect, and any other value is harmless.
         // Eventually the connections stop failing.
         let mut faults = faults.into_iter().chain(std::iter::repeat(u8::MAX));
         let mut replies = VecDeque::new();
@@ -154,6 +157,7 @@ impl WatchHarness {
     }
 }
 
+/// The reply of a node that only has the changes from entry `first_retained` on.
 fn compacted(first_retained: u64) -> CallEvent {
     CallEvent::Replied(ReplyBody::Gone { first: Index(first_retained) })
 }

@@ -23,6 +23,8 @@ const MAX_NAMES: usize = 64;
 /// [`TlsSession::peer`](super::TlsSession::peer) was verified in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
+    /// The *default names*: those in the format of `raft-ctl tls`, such as
+    /// `node-3.CLUSTER.raft.internal`.
     names: Vec<CertificateName>,
     /// The subjects assigned by the name rules in raft.ini, each with the name that matched.
     mapped_subjects: Vec<(CertificateSubject, String)>,

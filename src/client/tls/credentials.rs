@@ -38,6 +38,7 @@ pub struct Credentials {
     validity: Validity,
     /// Verifies the certificates of inbound connections.
     client_verifier: Arc<dyn ClientCertVerifier>,
+    /// The rules that map certificate names to nodes and users.
     name_rules: Arc<CertificateNames>,
 }
 
@@ -234,6 +235,7 @@ impl fmt::Debug for Credentials {
 
 /// The local certificate, with its intermediates and its private key.
 pub(super) struct LocalIdentity<'a> {
+    /// The paths of the certificate and of the private key.
     paths: (&'a Path, &'a Path),
     certificate: Certificate,
     chain: Vec<CertificateDer<'static>>,
@@ -241,6 +243,7 @@ pub(super) struct LocalIdentity<'a> {
 }
 
 impl LocalIdentity<'_> {
+    /// Reads and verifies the local certificate. Returns `None` if `files` has none.
     fn load<'a>(
         files: &'a TlsFiles,
         cas: &[CertificateDer<'_>],
@@ -271,6 +274,7 @@ impl LocalIdentity<'_> {
         Ok(Some(identity))
     }
 
+    /// Reads a certificate chain and its private key, without verifying them.
     pub(super) fn read<'a>(
         cert_path: &'a Path,
         key_path: &'a Path,

@@ -42,7 +42,8 @@ pub struct LoadError {
     is_revoked: bool,
 }
 
-/// The change times of a set of files. If two values differ, the files must be reloaded.
+/// The change times of a set of files: `(ctime seconds, ctime nanoseconds, inode)` for each file
+/// that exists. If two values differ, the files must be reloaded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileTimestamps(Vec<Option<(i64, i64, u64)>>);
 

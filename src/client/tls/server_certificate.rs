@@ -22,7 +22,8 @@ use super::validity::Validity;
 /// It can come from any CA, and clients need no certificate. When the files change, new connections
 /// use the new contents. Clones share the certificate.
 ///
-/// Clients may use TLS 1.2 if the application enables the rustls feature `tls12`, as the gate does.
+/// Clients may use TLS 1.2 if the application enables the rustls feature `tls12`, as the
+/// `raft-gate` proxy does.
 #[derive(Clone)]
 pub struct ServerCertificate {
     configs: Reloadable<ServerConfigs>,
@@ -30,7 +31,9 @@ pub struct ServerCertificate {
 }
 
 struct ServerConfigs {
+    /// For raw TCP protocols. It requests no client certificate.
     tcp: Arc<ServerConfig>,
+    /// For HTTP, with ALPN and optional client certificates.
     http: Arc<ServerConfig>,
     validity: Validity,
 }

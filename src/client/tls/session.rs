@@ -278,7 +278,7 @@ impl TlsSession {
 
     /// Records the peer's certificate. A resumed session doesn't verify the certificate again, so
     /// the client checks here whether it has expired. The server reports an expired client
-    /// certificate later, in its hello reply.
+    /// certificate later, in the wire protocol's own handshake.
     fn finish_handshake(&mut self) -> io::Result<()> {
         self.peer = self
             .peer_certificates()

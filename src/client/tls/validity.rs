@@ -82,7 +82,8 @@ impl Validity {
         Ok(Validity { periods, file: None })
     }
 
-    /// Reads the validity of the CA that expires last. The others may be being phased out.
+    /// Reads the validity of the CA that expires last, since the other CAs may be about to be
+    /// retired.
     pub(super) fn from_cas(cas: &[CertificateDer<'_>]) -> Option<Validity> {
         let periods = parse_issuers(cas, ChainRole::Ca).into_iter().map(|issuer| issuer.period);
         let last_to_expire = periods.max_by_key(|period| period.not_after)?;

@@ -107,6 +107,7 @@ pub(super) struct NodeVerifier {
     pub(super) algorithms: WebPkiSupportedAlgorithms,
     /// Verifies client certificates.
     pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
+    /// The rules that map certificate names to nodes and users.
     pub(super) name_rules: Arc<CertificateNames>,
 }
 

@@ -1,13 +1,13 @@
-//! Encodes the response to a standalone `Range` request chunk by chunk, as the gate (the etcd
-//! proxy) reads it.
+//! Encodes the response to a standalone `Range` request (one that is not part of a client's
+//! transaction) chunk by chunk, as the gate (the etcd proxy) reads it.
 //!
 //! The response shares all but the shortest values with the store, so a range of any size needs
 //! little more memory than its keys. Concatenated, the chunks are identical to the complete encoded
 //! [`EtcdResponse`]:
 //!
 //! ```text
-//! Answer { header, txn { succeeded, responses { response_range { header, kvs ..., more, count } } } }
-//! '------------------------------ head -------------------------------'          '--- tail ---'
+//! { header, txn { succeeded, responses { response_range { header, kvs ..., more, count } } } }
+//! '-------------------------- head ----------------------------'           '--- tail ---'
 //! ```
 
 use std::{mem, vec};
@@ -33,6 +33,7 @@ pub struct ChunkedRange {
     /// The bytes before the first key. Empty once the first chunk has been written.
     head: Vec<u8>,
     kvs: vec::IntoIter<KeyValue>,
+    /// The bytes after the last key.
     tail: Vec<u8>,
     remaining_bytes: usize,
     owned_bytes: usize,
@@ -128,6 +129,7 @@ mod tests {
             let mut chunked_range = ChunkedRange::new(header(9), range, 0);
             let mut out = BytesMut::new();
             for _ in 0..chunk_count {
+                // The extra byte is the `EXECUTED_RESPONSE_TAG` tag.
                 assert_eq!(chunked_range.remaining_bytes(), 1 + expected.len() - out.len());
                 assert_ne!(chunked_range.remaining_bytes(), 0);
                 chunked_range.write_next_chunk(&mut out);

@@ -22,8 +22,9 @@ use super::txn::{StoreAccess, TxnExecutor};
 use super::validation::check_txn;
 use super::{ChunkedRange, EtcdResponse, Request, TxnLimit, to_key_range};
 
-/// If a request's effects exceed this size, the executor thread finishes its job so that other
-/// writes can run. Even a small request, such as a range deletion, can produce that much.
+/// If a request's effects exceed this size, the executor thread ends its current job (a run of
+/// consecutive requests), so that other writes can run. Even a small request, such as a range
+/// deletion, can produce that much.
 const YIELD_AFTER_BYTES: usize = 1 << 20;
 
 /// The maximum number of expired keys that are checked against a read's ranges. If more keys have
@@ -68,7 +69,7 @@ impl ReadLimits {
 pub enum ReadOutcome {
     /// The encoded [`EtcdResponse`].
     Complete(Vec<u8>),
-    /// The response to a standalone `Range` request that ran on the executor thread.
+    /// The response to a `Range` request outside a transaction that ran on the executor thread.
     Chunked(ChunkedRange),
     /// An encoded error response: the read needs more memory than it may use.
     OutOfMemory(Vec<u8>),

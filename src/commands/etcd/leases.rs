@@ -1,5 +1,6 @@
-//! Read-only queries about etcd leases. A lease is a session with a special name, so the gate (the
-//! etcd proxy) grants, renews and revokes it with the ordinary session commands.
+//! Read-only queries about etcd leases. A lease is stored as a client session whose name encodes
+//! the lease id, so the gate (the etcd proxy) grants, renews and revokes it with the ordinary
+//! session commands.
 
 use bytes::Bytes;
 use raft_model::LogTime;

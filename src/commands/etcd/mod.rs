@@ -18,5 +18,6 @@ pub use leases::read_leases;
 pub use raft_state::etcd::*;
 pub use {executor::response_header, range::to_key_value};
 
-/// The feature level that etcd writes require.
+/// The feature level (the version of the log entries that all nodes support) that etcd writes
+/// require.
 pub const MIN_FEATURE_LEVEL: u32 = 8;

@@ -63,7 +63,7 @@ impl Budget {
         is_exhausted: false,
     };
 
-    /// The budget of a standalone `Range` request on the executor thread.
+    /// The budget of a `Range` request outside a transaction, on the executor thread.
     pub(super) const CHUNKED: Budget =
         Budget { response_bytes: MAX_CHUNKED_RESPONSE_BYTES, is_chunked: true, ..Budget::FULL };
 
@@ -191,7 +191,8 @@ pub(super) fn current_keys<'a>(
         // The iterator must step over the hidden keys to find the visible ones.
         budget.charge_steps(hidden_count / HIDDEN_KEYS_PER_STEP)?;
     }
-    // This iterator yields a hidden key without an item, and runs past the end of the range; `take` ends it there.
+    // `iter_from` yields hidden keys with `None` as their item. It also runs past the end of the
+    // range, so `take(count)` stops it there.
     let keys = live_view.iter_from(range.start());
     let keys =
         keys.filter_map(move |(key, item)| item.and_then(|_| live_view.store.key_version(key)));

@@ -10,7 +10,8 @@ use raft_state::kv::KeyRange;
 #[derive(Default)]
 pub(super) struct KeyRangeSet(BTreeMap<Vec<u8>, RangeEnd>);
 
-/// The exclusive end of a range. In the derived order, `Open` comes after every key.
+/// The exclusive end of a range. In the derived order, `Open` (no upper bound) comes after every
+/// key.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum RangeEnd {
     Before(Vec<u8>),

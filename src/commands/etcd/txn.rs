@@ -10,7 +10,8 @@
 //!    immediately and added to the [`EffectLog`], which becomes the log entry. That entry's index
 //!    is the new revision.
 //!
-//! A key is *hidden* if it has expired but is still stored. It counts as absent.
+//! A key is *hidden* if it has expired but is still stored. It counts as absent. The *gate* is the
+//! proxy that forwards the requests of etcd clients.
 
 use raft_model::Index;
 use raft_state::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
@@ -108,7 +109,7 @@ impl StoreAccess<'_> {
 }
 
 impl TxnExecutor<'_> {
-    /// Executes a transaction that has been [validated](super::check_each).
+    /// Executes a transaction that has passed the checks of the `validation` module.
     pub(super) fn execute_txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, EtcdError> {
         // As in etcd, comparisons are evaluated first, then puts are checked, then ranges.
         let plan = self.plan(txn)?;

@@ -1,4 +1,4 @@
-//! Validates requests before they run, following etcd's rules.
+//! Validates etcd transactions before they run, following etcd's rules.
 
 use std::collections::HashSet;
 

@@ -6,8 +6,8 @@ use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 use super::limits::{LimitError, MAX_MESSAGE_BYTES, MAX_REPLY_DEPTH};
 use crate::redis::{Reply, RespVersion, format_double};
 
-/// The bytes that a message may still use. A small table can expand to a huge reply if it contains
-/// the same string many times.
+/// The bytes that a message between the interpreter process and the node may still use. A small
+/// table can expand to a huge reply if it contains the same string many times.
 pub(super) struct MessageBudget {
     message_bytes: usize,
     /// The memory that the message may still use in transit, in the interpreter and the node
@@ -69,6 +69,7 @@ impl LuaValueBuilder<'_> {
             Reply::Boolean(value) if is_resp3 => Ok(Value::Boolean(*value)),
             Reply::Boolean(value) => Ok(Value::Integer((*value).into())),
             Reply::Double(number) if is_resp3 => tagged_table("double", Value::Number(*number)),
+            // `format_double` drops the sign of negative zero.
             Reply::Double(number) if number.to_bits() == (-0_f64).to_bits() => {
                 self.build_string(b"-0")
             }
@@ -236,6 +237,7 @@ impl ReplyBuilder {
         }
     }
 
+    /// Converts the text of a single-line reply, such as a status or an error.
     fn convert_line(&mut self, text: &LuaString) -> Result<String> {
         let text = text.to_string_lossy();
         self.budget.charge(text.len())?;

@@ -9,8 +9,9 @@ use super::memory::memory_limit;
 use super::state::UncaughtError;
 use crate::redis::{Reply, quote_arg};
 
-/// The chunk name of `prelude.lua` in Lua errors. Users don't know that file, so such a location is
-/// removed, or replaced with the script line that called the prelude.
+/// The chunk name in Lua errors of `prelude.lua`, which sets up the environment of scripts. Users
+/// don't know that file, so such a location is removed, or replaced with the script line that
+/// called the prelude.
 pub(super) const PRELUDE_CHUNK_NAME: &str = "prelude";
 
 /// The chunk name of every script in Lua errors.
@@ -96,8 +97,8 @@ fn strip_prelude_location(text: &[u8]) -> Option<&[u8]> {
     rest[digit_count..].strip_prefix(b": ")
 }
 
-/// The value that a script gets when it catches an error. A [`RedisError`] error becomes a table with the field
-/// `err`, and any other error from Rust a string.
+/// Returns the value that a script gets when it catches an error. A [`RedisError`] becomes a table
+/// with the field `err`, and any other error from Rust becomes a string.
 pub(super) fn convert_caught_error(lua: &Lua, error_value: Value) -> Result<Value> {
     let error = match error_value {
         Value::Error(error) => error,

@@ -1,5 +1,6 @@
-//! The Lua instance that compiles and runs all scripts, one at a time. The interpreter's main loop
-//! passes it each request from the node, and replaces it when it retains too much memory.
+//! The Lua instance that compiles and runs all scripts, one at a time. The main loop of the
+//! interpreter process passes it each request from the node, and replaces it when it retains too
+//! much memory.
 //!
 //! The *prelude* (`prelude.lua`) is loaded first. It builds the environment that scripts see, and
 //! returns the two functions that compile and run them.
@@ -38,6 +39,7 @@ impl ScriptOutcome {
     fn from_limit(limit: LimitError, request: &RunRequest<'_>) -> ScriptOutcome {
         match limit {
             LimitError::NodeMemory => ScriptOutcome::OutOfMemory,
+            // The heap limit was below its maximum only because the node is short of memory.
             LimitError::LuaMemory if request.lua_memory_limit() < MAX_LUA_BYTES => {
                 ScriptOutcome::OutOfMemory
             }

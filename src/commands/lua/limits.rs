@@ -1,4 +1,5 @@
-//! The limits on a script's time and memory. No other Redis command is executed while a script runs.
+//! The limits on a Lua script's time and memory. Scripts run in a child process of the node, the
+//! *interpreter*. No other Redis command is executed while a script runs.
 
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ pub(super) fn max_wait(max_time: Duration) -> Duration {
 /// The kernel-enforced memory limit of the interpreter process. It covers Lua's heap, messages, and
 /// their copies.
 pub(super) const MAX_PROCESS_BYTES: u64 = 512 << 20;
+/// The stack size of the interpreter.
 pub(super) const STACK_BYTES: usize = 8 << 20;
 
 /// The maximum size of Lua's heap, if the node can spare that much memory.

@@ -1,8 +1,8 @@
 //! Transfers messages between the node and its Lua interpreter process through shared memory.
 //!
-//! The two sides alternate. The side that *holds* the mailbox writes a message and hands the
-//! mailbox over. A long message is sent in chunks, and the receiver hands the mailbox back for each
-//! further chunk.
+//! The two sides alternate. The side that *holds* the mailbox writes a message and passes the
+//! mailbox to its peer. A long message is sent in chunks, and the receiver passes the mailbox back
+//! for each further chunk.
 //!
 //! A system call costs more than most commands, so the waiting side spins briefly, if the node
 //! allows it. Then it sleeps on a pipe, and the other side wakes it by writing a byte. The pipes
@@ -22,6 +22,7 @@ use raft_model::read_uint_le;
 
 use super::shared_memory::{self, SharedMemory};
 
+/// The shared memory is an array of atomic integers, called *cells*.
 const CELL_BYTES: usize = size_of::<AtomicU64>();
 const MAILBOX_BYTES: usize = 64 << 10;
 
@@ -37,8 +38,8 @@ pub(super) const CHUNK_BYTES: usize = MAILBOX_BYTES - PAYLOAD_CELL * CELL_BYTES;
 /// How many times a spinning side polls the header between two clock reads.
 const POLLS_PER_CLOCK_READ: usize = 128;
 
-/// Longer than waking a process usually takes. Otherwise each side would fall asleep while the
-/// other wakes up.
+/// How long a waiting side spins. This is longer than waking a process usually takes. Otherwise
+/// each side would fall asleep while the other wakes up.
 const MAX_SPIN: Duration = Duration::from_micros(50);
 
 /// The two sides of the mailbox. New memory is zeroed, so the interpreter holds the mailbox first.
@@ -332,7 +333,8 @@ mod tests {
             drop(interpreter);
             assert_eq!(node.receive(0).unwrap_err().kind(), ErrorKind::UnexpectedEof);
             node.assume_peer_asleep();
-            // A child process spawned by another test briefly holds a copy of the pipe.
+            // Retry, because a child process spawned by another test may briefly hold a copy of the
+            // pipe.
             let error = (0..MAILBOX_BYTES * 2).find_map(|_| node.send(0, b"").err());
             assert_eq!(error.unwrap().kind(), ErrorKind::BrokenPipe);
         }

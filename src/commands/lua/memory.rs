@@ -25,6 +25,7 @@ pub(super) struct UsesCoroutines;
 struct MemoryLimit(usize);
 
 pub(super) fn set_memory_limit(lua: &Lua, bytes: usize) -> Result<()> {
+    // A limit of 0 would mean no limit.
     let bytes = bytes.max(NO_LIMIT + 1);
     lua.set_app_data(MemoryLimit(bytes));
     lua.set_memory_limit(bytes).map(drop)

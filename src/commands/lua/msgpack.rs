@@ -163,8 +163,8 @@ fn put_container_header(fixed_tag: u8, tag_16: u8, count: u64, out: &mut Vec<u8>
     }
 }
 
-/// Decodes values from `text`. Without a limit and an offset, it returns all of them. Otherwise it returns the
-/// offset at which to continue, followed by at most `limit` values.
+/// Decodes values from `input`. Without a limit and an offset, it returns all of them. Otherwise it
+/// returns the offset at which to continue, followed by at most `limit` values.
 fn unpack(lua: &Lua, (input, limit, offset): (LuaString, i64, Option<i64>)) -> Result<MultiValue> {
     let input = input.as_bytes();
     let offset = offset.unwrap_or(0);

@@ -1,6 +1,6 @@
-//! Pins the executor thread and the Lua interpreter process to CPUs according to their
-//! [`Placement`]. Otherwise Linux may wake another CPU for each `redis.call`, or let one side spin
-//! on the CPU that the other needs.
+//! Pins the executor thread (which runs a script's Redis commands) and the Lua interpreter process
+//! to CPUs according to their [`Placement`]. Otherwise Linux may wake another CPU for each
+//! `redis.call`, or let one side spin on the CPU that the other needs.
 
 use std::process::Child;
 

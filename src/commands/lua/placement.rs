@@ -5,7 +5,8 @@
 //! mostly compute, and on a busy host the two seldom run at the same time. So the node measures
 //! both placements.
 //!
-//! The placement is applied once per *time slice*, which is one job of the executor thread.
+//! The placement is applied once per *time slice*, which is one job (a run of consecutive requests)
+//! of the executor thread. A *round trip* is one message to the interpreter and its response.
 
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ pub(super) enum Placement {
     SeparateCpus,
 }
 
+/// Measures the throughput of both placements, and picks the better one.
 #[derive(Debug, Default)]
 pub(super) struct PlacementTuner {
     /// The round trips per second with each placement; 0 until it is measured.
@@ -70,7 +72,7 @@ impl PlacementTuner {
         }
     }
 
-    /// The first trial follows the first period.
+    /// Whether the current period is a trial. The first trial follows the first period.
     const fn is_trial(&self) -> bool {
         self.period_index == 1
     }
@@ -121,6 +123,8 @@ mod tests {
     fn second_cpu_is_used_only_while_it_gives_a_large_speedup() {
         let mut tuner = PlacementTuner::default();
         let non_trial_periods = PERIODS_PER_TRIAL - 1;
+        // Round trips on one CPU, round trips on two, and the expected periods on two. A single
+        // such period is the trial. The last case has too few round trips even for a trial.
         let cases = [
             (100, 200, non_trial_periods),
             (100, 50, 1),

@@ -46,7 +46,7 @@ pub(super) const NEEDS_SOURCE: u8 = b'?';
 /// The size of the length prefix of each argument.
 const LENGTH_PREFIX_BYTES: usize = size_of::<u32>();
 
-/// One side of the mailbox, with a buffer for encoding outgoing messages.
+/// One side of the shared-memory mailbox, with a buffer for encoding outgoing messages.
 #[derive(Debug)]
 pub(super) struct MessageChannel {
     pub(super) mailbox: Mailbox,
@@ -132,7 +132,7 @@ pub(super) struct RunRequest<'a, List = Vec<&'a [u8]>> {
     pub(super) seed: u32,
     /// How long Lua may compute for all scripts of the command or transaction.
     pub(super) max_time: Duration,
-    /// [`ScriptInvocation::max_memory_bytes`](crate::redis::ScriptInvocation::max_memory_bytes).
+    /// The memory that the node can spare for the script's Lua values.
     pub(super) max_memory_bytes: usize,
     /// The key under which the interpreter caches the compiled script.
     pub(super) digest: &'a [u8],

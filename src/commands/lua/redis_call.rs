@@ -82,7 +82,7 @@ fn send_command(lua: &Lua, state: &ScriptState, args: MultiValue) -> Result<Comm
     let mut channel = state.channel.borrow_mut();
     encode_command(&args, state.message_budget(), channel.start_message())?;
     channel.finish_message(CALL).map_err(|_| state.abort(lua, LimitError::AbortedByNode))?;
-    // Free the values now, while the node is executing the command.
+    // Free the arguments now, while the node is executing the command.
     drop(args);
     let response =
         channel.receive_reply().and_then(|message| CommandResponse::decode(&message.into()));

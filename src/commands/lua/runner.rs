@@ -13,8 +13,8 @@
 //! script fails, and the next one starts a new interpreter.
 //!
 //! Time is accounted at two levels. A *call* is a client's command or transaction; its scripts
-//! share one time limit. A *time slice* is one job of the executor thread, which may contain many
-//! calls; it ends early if scripts are slow.
+//! share one time limit. A *time slice* is one job of the executor thread, which may contain
+//! several *batches* of calls from gates (Redis proxies); it ends early if scripts are slow.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -54,8 +54,8 @@ const MAX_STARTUP_TIME: Duration = Duration::from_secs(2);
 /// The maximum number of `redis.log` lines kept per batch.
 const MAX_LOG_LINES: usize = 64;
 
-/// The memory that an entry of `InterpreterHandle::sent_sources` needs in addition to its digest and
-/// source code.
+/// The memory that an entry of `InterpreterHandle::sent_sources` needs in addition to its digest
+/// and source code.
 const SOURCE_OVERHEAD_BYTES: usize = 128;
 
 /// Runs scripts in a child process. The child is started for the first script, and dies with the thread that
@@ -228,7 +228,7 @@ struct InterpreterHandle {
     /// could send different code under a known digest. A compiled script is therefore reused only
     /// if the source matches.
     sent_sources: HashMap<Box<[u8]>, Box<[u8]>>,
-    /// The memory added to `sources` since it was last cleared.
+    /// The memory added to `sent_sources` since it was last cleared.
     source_bytes: usize,
     /// The child's memory usage at the last sample.
     process_bytes: usize,
@@ -271,6 +271,7 @@ impl InterpreterHandle {
         Ok(interpreter)
     }
 
+    /// Starts a time slice: pins both sides to CPUs, and lets them spin if their CPUs differ.
     fn start_slice(&mut self) {
         let requested =
             if self.has_multiple_cpus { self.tuner.placement() } else { Placement::SameCpu };

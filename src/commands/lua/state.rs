@@ -60,7 +60,7 @@ pub(super) struct ScriptState {
     resumed_at: Cell<Instant>,
     /// How long the scripts of the call may compute.
     max_time: Cell<Duration>,
-    /// [`RunRequest::max_memory_bytes`] of the running script.
+    /// The memory that the node can spare for the running script's Lua values.
     max_memory_bytes: Cell<usize>,
     /// The limit that has aborted the script, if any.
     pub(super) aborted_by: Cell<Option<LimitError>>,
@@ -145,7 +145,8 @@ impl ScriptState {
         if previous_abort.is_some() { self.install_time_check(lua) } else { Ok(()) }
     }
 
-    /// Returns the budget for one command or for the reply of the running script.
+    /// Returns the budget for one command or for the reply of the running script. A message in
+    /// transit may use twice the memory limit of the script's Lua values.
     pub(super) fn message_budget(&self) -> MessageBudget {
         MessageBudget::new(self.max_memory_bytes.get().saturating_mul(2))
     }

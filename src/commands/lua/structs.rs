@@ -127,6 +127,7 @@ impl<'a> FormatParser<'a> {
     }
 }
 
+/// `struct.pack`: encodes the values according to the format.
 fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaString> {
     let format = format.as_bytes();
     let mut parser = FormatParser::new(&format, "pack");
@@ -229,6 +230,7 @@ fn read_number(letter: u8, bytes: &[u8], is_big_endian: bool) -> f64 {
     }
 }
 
+/// `struct.size`: returns the packed size of a format whose fields all have a fixed size.
 fn size(_: &Lua, format: LuaString) -> Result<usize> {
     let format = format.as_bytes();
     let mut parser = FormatParser::new(&format, "size");

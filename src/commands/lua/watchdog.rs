@@ -8,8 +8,8 @@
 //! 1. Before a read or write, the executor thread publishes a [`PendingIo`] for the watchdog.
 //! 2. With each sample, the watchdog adds to the wait time. If a limit is exceeded, it records the
 //!    limit and kills the interpreter.
-//! 3. When the read or write returns, the executor thread takes the record back, and fails if it
-//!    contains a limit.
+//! 3. When the read or write returns, the executor thread takes the `PendingIo` back, and fails if
+//!    a limit was exceeded.
 
 use std::io::{self, ErrorKind};
 use std::process::Child;

@@ -16,7 +16,7 @@ const DATABASE_MARKER: u8 = 0xff;
 const OVERLONG_KEY_BYTES: usize = MAX_KEY_BYTES as usize + 1;
 
 /// A placeholder for names in database 0 that start with the marker byte, and would otherwise
-/// address keys of other databases.
+/// address keys of other databases. It is too long for the store, so no lookup finds it.
 static RESERVED_PREFIX_KEY: [u8; OVERLONG_KEY_BYTES] = [DATABASE_MARKER; OVERLONG_KEY_BYTES];
 
 /// An error in a command's arguments.

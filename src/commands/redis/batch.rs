@@ -43,7 +43,8 @@ const WAIT_TAG: u8 = b'W';
 /// calls of a batch, it encodes [`Batch::wants_log`].
 const LOG_LINE_TAG: u8 = b'L';
 
-/// In a longer response, the gate leaves collections encoded.
+/// The maximum length of a response that the gate decodes completely. In a longer response, it
+/// leaves collections encoded.
 const MAX_EAGER_DECODE_BYTES: usize = 256 << 10;
 
 /// Decodes a reply, which shares the memory of the whole response.
@@ -93,7 +94,7 @@ pub struct Batch {
     pub calls: Vec<Call>,
     /// Whether the response should include the lines that scripts write with `redis.log`.
     pub wants_log: bool,
-    /// Whether the response should include a [`BatchReport`].
+    /// If set, the response should include a [`BatchReport`].
     pub report: Option<ReportRequest>,
 }
 
@@ -107,9 +108,10 @@ pub struct ResponseTrailer {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Script {
-    /// The name that `EVALSHA` uses: the SHA-1 of the text in lower-case hex. Nodes don't verify
-    /// it.
+    /// The name that `EVALSHA` uses: the SHA-1 of the source code in lower-case hex. Nodes don't
+    /// verify it.
     pub digest: Bytes,
+    /// The Lua source code.
     pub text: Bytes,
 }
 
@@ -154,7 +156,8 @@ pub enum CallOutcome {
 /// What a blocking command waits for. If it times out, the reply is [`Reply::NullArray`].
 #[derive(Clone, PartialEq, Debug)]
 pub struct WaitCondition {
-    /// A list or sorted set is ready if it exists, a stream if it has changed.
+    /// The type of the keys. A list or sorted set is ready if it exists, a stream if it has
+    /// changed.
     pub kind: MapKind,
     /// The store keys.
     pub keys: Vec<Bytes>,

@@ -1,4 +1,5 @@
-//! Encodes a long [listing](super::listing) chunk by chunk, as the gate (the Redis proxy) reads it.
+//! Encodes a long reply that [lists stored elements](super::listing), such as that of `LRANGE`,
+//! chunk by chunk, as the gate (the Redis proxy) reads it.
 //!
 //! The reply shares its collection or strings with the store. They are copy-on-write, so later
 //! writes are not visible. Concatenated, the chunks are identical to a response that is built all
@@ -16,7 +17,7 @@ use super::reply::ReplyShape;
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 const CHUNK_ITEMS: usize = 4096;
 
-/// The response to a read-only batch.
+/// The response to a read-only batch of commands.
 #[derive(Debug)]
 pub enum BatchReadResponse {
     Complete(Vec<u8>),
@@ -48,6 +49,7 @@ pub struct ChunkedReply {
     /// The bytes before the first item. Empty once the first chunk has been written.
     head: Vec<u8>,
     source: ItemSource,
+    /// The bytes after the last item.
     tail: Vec<u8>,
     remaining_bytes: usize,
     owned_bytes: usize,
@@ -152,6 +154,7 @@ mod tests {
 
     #[test]
     fn reply_is_encoded_between_head_and_tail() {
+        // The string takes a tag, a four-byte length and one byte. The null takes only a tag.
         let size = ReplySize { count: 2, encoded_len: 7 };
         let source = ItemSource::Strings(vec![Some("a".into()), None].into_iter());
         let reply = LongReply { shape: ReplyShape::Array, size, source, owned_bytes: 0 };

@@ -92,7 +92,7 @@ struct CursorTable {
 #[derive(Debug)]
 struct CachedCursor {
     name: Box<[u8]>,
-    /// Only nodes use this.
+    /// How far the scan has advanced. Only nodes use this.
     progress: ScanProgress,
     /// The number of scans that received this cursor and haven't resumed yet. Scans of the same
     /// keys get the same cursors.

@@ -1,5 +1,5 @@
-//! Exports a collection as a list of elements, and restores it from them. A typed scan reads
-//! elements, and `raft-ctl import` writes them.
+//! Exports a collection as a list of elements, and restores it from them. The `typed_scan` module
+//! reads elements, and `raft-ctl import` writes them.
 //!
 //! An element is a short list of byte strings, and is independent of how its type is stored. A
 //! collection is restored with ordinary Redis commands, so no input can produce an invalid map.
@@ -49,7 +49,7 @@ pub(super) fn collection_len(map: Map<'_>) -> usize {
 pub(super) fn iter_from<'a>(map: Map<'a>, offset: usize) -> Box<dyn Iterator<Item = Element> + 'a> {
     let fields = map.range(offset..usize::MAX);
     let copy = Bytes::copy_from_slice;
-    // The fields of hashes and sets begin with a hash of their name, which `unhashed` strips.
+    // The fields of hashes and sets begin with a hash of their name, which `field_to_name` strips.
     match map.kind() {
         MapKind::Hash => Box::new(
             fields.map(move |(field, value)| vec![copy(field_to_name(&[], field)), copy(value)]),
@@ -126,8 +126,8 @@ pub struct RestoreTarget {
 
 impl RestoreTarget {
     /// Builds the batches that add `elements`, which must have passed [`validate`]. Each batch is
-    /// one transaction. A large collection is restored in parts; `is_first_part` marks the first part,
-    /// which replaces the key's current value.
+    /// one transaction. A large collection is restored in parts, and the first part replaces the
+    /// key's current value.
     pub fn build_batches(&self, elements: &[Element], is_first_part: bool) -> Vec<Batch> {
         let mut builder = BatchBuilder { target: self, batches: Vec::new() };
         // This starts the first batch. Only stream commands depend on the clock, and they set it

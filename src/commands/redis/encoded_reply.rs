@@ -71,6 +71,7 @@ impl EncodedReply {
         Reply::read(&mut ByteReader::new(&self.bytes), &self.bytes).expect(ALREADY_VALIDATED)
     }
 
+    /// Appends the RESP encoding.
     pub(super) fn encode(&self, version: RespVersion, out: &mut BytesMut) {
         // Growing the buffer incrementally would copy long replies several times.
         out.reserve(self.bytes.len() + self.value_count * RESP_EXTRA_BYTES);

@@ -1,6 +1,7 @@
 //! The ways in which a command can finish without its normal reply.
 //!
-//! A *call* is a single command, a script or a transaction.
+//! A *call* is a single command, a script or a transaction. Calls arrive in *batches*, and the
+//! calls of a batch share one budget.
 //!
 //! | Variant | Can a script catch it? | The call's earlier writes |
 //! |---|---|---|
@@ -41,9 +42,10 @@ pub(super) enum CommandError {
     /// An error that Redis would also return, such as `WRONGTYPE`. The call's earlier writes are
     /// kept.
     Redis(Reply),
-    /// Redis would accept this command, but the cluster doesn't support it: its key is too long, for
-    /// example. A script can catch the error with `redis.pcall` and continue. If the error ends the
-    /// call instead, it becomes a [`AbortError::LimitExceeded`], and the whole call is rolled back.
+    /// Redis would accept this command, but the cluster doesn't support it: its key is too long,
+    /// for example. A script can catch the error with `redis.pcall` and continue. If the error ends
+    /// the call instead, it becomes an [`AbortError::LimitExceeded`], and the whole call is rolled
+    /// back.
     Unsupported(Reply),
     /// A blocking command, such as `BLPOP`, has found no element, so its client must wait.
     Blocked(Box<WaitCondition>),
@@ -68,8 +70,8 @@ pub enum AbortError {
     /// The batch has used up the memory that the node granted it. As with `BudgetExhausted`, the
     /// call may be retried. Otherwise its reply is [`NO_MEMORY`].
     OutOfMemory,
-    /// A read has found a key that has expired since the last entry. The read is retried after the next
-    /// entry, which makes the expiry final on all nodes.
+    /// A read has found a key that has expired since the last log entry. The read is retried after
+    /// the next entry, which makes the expiry final on all nodes.
     PendingExpiry,
 }
 

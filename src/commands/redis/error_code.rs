@@ -2,7 +2,7 @@
 //! parsed here.
 //!
 //! The error kind can't be sent separately from the string: a script can return any string,
-//! sessions store it, and clients act on its first word no matter who produced it.
+//! sessions cache it for retries, and clients act on its first word no matter who produced it.
 
 use std::fmt::Display;
 

@@ -50,7 +50,7 @@ use super::{
 };
 
 /// The budget of a batch on the executor thread, and thus the maximum for one call: about a second
-/// of work.
+/// of work. `Budget` explains the units.
 const FULL_BUDGET: Budget =
     Budget { steps: 20_000_000, reply_bytes: 64 << 20, changes: MAX_CHANGES };
 
@@ -149,8 +149,8 @@ pub fn execute(
             let mode = ExecutionMode::Write { original_store: &original_store, session_capacity };
             let (outcomes, _) =
                 keyspace.run_batch(mode).expect("only a read-only batch can be deferred");
-            // After an expensive batch, the executor thread also finishes its job so that other writes
-            // can run.
+            // After an expensive batch, the executor thread runs no further batches in this job, so
+            // that other writes can run.
             let should_yield = keyspace.should_yield(FULL_BUDGET, outcomes.len());
             keyspace.put_trailer(id.term, &mut trailer);
             copied_bytes = keyspace.memory.writes.copied_bytes();
@@ -181,8 +181,8 @@ pub enum ReadDeferredError {
     NeedsExecutor,
 }
 
-/// Serves a read-only batch. The event loop passes no `engine`, and gets a small budget. On
-/// [`ReadDeferredError::NeedsExecutor`], the executor thread retries the read with `engine` and
+/// Serves a read-only batch. The event loop passes no script `engine`, and gets a small budget. On
+/// [`ReadDeferredError::NeedsExecutor`], the executor thread retries the read with an engine and
 /// the full budget.
 pub fn read_chunked(
     state: &State,
@@ -424,7 +424,7 @@ impl<'a> Keyspace<'a> {
             let budget = self.budget.get();
             let steps = budget.steps.saturating_sub(EFFECT_STEPS * replayed_effects);
             self.budget.set(Budget { steps, ..budget });
-            // The call may have changed the setting.
+            // The call may have changed `notify-keyspace-events`.
             self.notifications = NotificationFlags::from_store(store);
         }
     }
@@ -436,6 +436,7 @@ impl<'a> Keyspace<'a> {
         self.is_first_attempt = call.is_first_attempt;
         self.footprint = WriteFootprint::default();
         self.removals = RemovalCounter::default();
+        // A call may omit its notifications only if no earlier call has added effects to the entry.
         self.notification_overflow =
             NotificationOverflow::new(self.effect_bytes() == 0 && !self.notifications.is_off());
         self.reporter.start_call(call);

@@ -7,8 +7,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_with_budget(pattern, text, &mut unlimited) == Some(true)
 }
 
-/// Like `matches`, but deducts one from `budget` for each pattern byte examined. Returns
-/// `None` if that budget runs out.
+/// Like `matches`, but deducts one from `budget` for each pattern byte examined. Returns `None` if
+/// the budget runs out.
 ///
 /// A typical match costs about `text.len()` comparisons, and the worst case
 /// `pattern.len() * text.len()`.
@@ -138,6 +138,8 @@ mod tests {
             matches_with_budget(pattern.as_bytes(), text.as_bytes(), &mut remaining)
                 .map(|_| 100 - remaining)
         };
+        // Expected: the pattern bytes up to the star, plus those examined for each byte of
+        // "channel".
         assert_eq!(count_comparisons("my:*abc", "your:channel"), Some(1));
         assert_eq!(count_comparisons("my:*xyz", "my:channel"), Some(4 + 7));
         assert_eq!(count_comparisons("my:*", "my:channel"), Some(4));

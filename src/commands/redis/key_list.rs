@@ -55,6 +55,7 @@ impl KeyList {
         self.into_array(keyspace)
     }
 
+    /// Builds an array reply that is never chunked, so it can be nested in another reply.
     pub(super) fn into_array(self, keyspace: &Keyspace<'_>) -> Result {
         let ReplySize { count, encoded_len } = self.size;
         keyspace.reserve_memory(encoded_len)?;

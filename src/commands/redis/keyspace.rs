@@ -116,9 +116,10 @@ pub(super) struct Keyspace<'a> {
     /// The running batch. Commands that take or return a timestamp, such as `EXPIREAT`, use its
     /// wall clock.
     pub(super) batch: &'a Batch,
-    /// The script runner. It is `None` on the event loop, and while a script is running.
+    /// `None` on the event loop, and while a script is running.
     pub(super) script_engine: Option<&'a mut dyn super::ScriptEngine>,
-    /// The current log time, which determines when keys expire.
+    /// The current log time (the clock that the leader records in each entry), which determines
+    /// when keys expire.
     pub(super) now: LogTime,
     /// Keys that have expired by this time count as absent. For a write this is `now`, and for a read it is
     /// the log time of the last applied entry.
@@ -144,12 +145,14 @@ pub(super) struct Keyspace<'a> {
     pub(super) may_block: bool,
     /// Whether this is the first attempt of a blocking command; see [`Keyspace::has_unclaimed_element`].
     pub(super) is_first_attempt: bool,
-    /// Decides which reserve of a full store the call may use.
+    /// A summary of the call's writes. It decides whether the call may grow a full store; see the
+    /// `reserves` module.
     pub(super) footprint: WriteFootprint,
     /// How many bytes of values the call may still patch; see [`PATCH_BUDGET_BYTES`].
     pub(super) patch_budget: usize,
     /// The call's effects that remove fields. They count toward the limits of an entry only when the call ends.
     pub(super) removals: RemovalCounter,
+    /// Drops the call's keyspace notifications if they don't fit into the entry.
     pub(super) notification_overflow: NotificationOverflow,
 }
 
@@ -513,8 +516,8 @@ impl Keyspace<'_> {
         if !self.notification_overflow.admit_effect(key, effect) {
             return Ok(());
         }
-        // A removal costs one change less here. `count_removals` charges that one at the end of the call,
-        // when it knows whether the removals can be merged into ranges.
+        // A removal costs one change less here. `charge_removals` charges that change at the end of
+        // the call, when it knows whether the removals can be merged into ranges.
         let is_removal = matches!(effect, Effect::RemoveFields { .. });
         self.charge_changes(changes - usize::from(is_removal))?;
         self.charge_steps(EFFECT_STEPS)?;

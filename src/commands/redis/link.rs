@@ -31,7 +31,7 @@ const LINK_UPDATE_TAG: u8 = 13;
 /// The maximum total [weight](InterestChange::weight) of the changes in one update.
 pub const MAX_UPDATE_WEIGHT: usize = 512 << 10;
 
-/// The leader's memory overhead per name.
+/// The leader's memory overhead per channel, pattern or key.
 const NAME_OVERHEAD_BYTES: usize = 192;
 
 /// The maximum length of a pattern after its first star.
@@ -83,8 +83,8 @@ pub struct Topic {
     pub name: Bytes,
 }
 
-/// A blocked client's position in the queue: the entry index of its first attempt, and its call's
-/// position in that batch.
+/// A blocked client's position in the queue: the log index of its first attempt, and its command's
+/// position in the batch that produced that entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct WaitTicket(pub Index, pub u32);
 

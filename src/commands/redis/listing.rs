@@ -23,6 +23,7 @@ pub(super) enum ReplyItem<'a> {
     Null,
     Bulk(&'a [u8]),
     Pair(&'a [u8], &'a [u8]),
+    /// A sorted set member and its score.
     Scored(&'a [u8], f64),
 }
 
@@ -150,8 +151,8 @@ impl Keyspace<'_> {
         Ok(Some(stored.value.to_shared_bytes()))
     }
 
-    /// Whether the reply may be chunked. Transactions, scripts and the session of a write all need
-    /// the complete reply. Replies built on the event loop are short anyway.
+    /// Whether the reply may be chunked. Transactions, scripts and writes (whose session caches the
+    /// reply) all need the complete reply. Replies built on the event loop are short anyway.
     pub(super) const fn can_chunk_reply(&self) -> bool {
         let is_plain_command = self.may_block;
         let is_on_executor_thread = self.script_engine.is_some();
@@ -186,6 +187,8 @@ impl Keyspace<'_> {
         Ok(None)
     }
 
+    /// Returns the early exit with which a command passes a long reply to the executor. It is not a
+    /// failure.
     pub(super) fn chunked_reply(
         &self,
         shape: ReplyShape,

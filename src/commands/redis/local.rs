@@ -39,6 +39,7 @@ impl LocalExecutor {
             wall_clock_ms: 1_700_000_000_000,
             published: Vec::new(),
         };
+        // Enable all features of this version.
         let mut payload = Vec::new();
         FeatureLevel { level: FEATURE_LEVEL, version: FEATURE_LEVEL_SINCE }.encode(&mut payload);
         executor.apply(EntryKind::FEATURE_LEVEL, &payload);

@@ -1,8 +1,9 @@
 //! Keyspace notifications: which ones are enabled, and the messages that they publish.
 //!
-//! Only a command knows the name of its event, such as `lpush`. So the commands that the leader executes publish
-//! their notifications in their entries (`keyspace/notify.rs`). For all other changes, such as an expiry, the
-//! leader derives them from the record of changes (`kv_server/hub/notices.rs`).
+//! Only a command knows the name of its event, such as `lpush`. So the commands that the leader
+//! executes publish their notifications in their log entries (`keyspace/notify.rs`). For all other
+//! changes, such as an expiry, the leader derives the notifications from the store's change journal
+//! (in the `hub` module of `raft-kv-server`).
 
 use std::fmt::{self, Write};
 
@@ -47,7 +48,8 @@ pub enum EventClass {
     NewKey = b'n',
 }
 
-/// The notifications that didn't fit into an entry. They belong to the effects before the marker.
+/// The notifications that didn't fit into a log entry. The entry holds an *omission marker* in
+/// their place, a message that covers the effects (primitive writes) before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OmittedEvents {
     /// The event `del` for each deleted key, which the leader can derive.

@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-/// Iterates over the entries whose key is a prefix of `name`, longest first. Adds the number of
+/// Iterates over the entries whose key is a prefix of `name`, longest first. Adds the number of map
 /// lookups to `lookup_count`.
 pub fn find_prefixes<'a, T>(
     name: &'a [u8],

@@ -1,7 +1,9 @@
 //! The statistics that a node returns to a gate (the Redis proxy) along with a batch's replies, for
 //! `INFO`, `SLOWLOG` and `CLIENT TRACKING`. See docs/state-machine.md for the encodings.
 //!
-//! Sessions don't cache reports, so a batch that is retried after an election may not get one.
+//! A *batch* is a list of *calls*, each a client's command or transaction. The response that a
+//! session caches for retries excludes the report, so a batch that is retried after an election may
+//! not get one.
 
 use std::time::Duration;
 

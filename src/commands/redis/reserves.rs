@@ -1,4 +1,5 @@
-//! Decides which calls may grow a full store.
+//! Decides which calls may grow a full store. Some kinds of call get a *reserve* above the normal
+//! size limit, so that clients can still take locks and drain their job queues.
 //!
 //! A *call* is a client's command, script or transaction. After it has run, it is classified by its
 //! `WriteFootprint`, and rolled back if the store exceeds the size limit for that kind of call:
@@ -116,7 +117,8 @@ impl WriteFootprint {
         !self.writes_record && !self.is_producer && added_bytes <= MAX_LOCK_BYTES as u64
     }
 
-    /// As for scripts in Redis, the first write decides for the whole call.
+    /// Whether the call counts as a consumer. As for scripts in Redis, the first write decides for
+    /// the whole call.
     fn is_consumer(&self) -> bool {
         self.allows_oom || self.first_write_command.is_some_and(is_consumer_command)
     }

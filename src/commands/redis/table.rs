@@ -122,7 +122,8 @@ pub fn find_command(name: &[u8]) -> Option<&'static CommandSpec> {
     candidates.find(|spec| name.eq_ignore_ascii_case(spec.name.as_bytes()))
 }
 
-/// The size of the hash table of [`find`]: a prime, and enough for most commands to have a bucket of their own.
+/// The size of the hash table of `find_command`: a prime, and enough for most commands to have a
+/// bucket of their own.
 const BUCKET_COUNT: usize = 509;
 
 /// Hashes the beginning of a name. The table never changes, so no client can cause collisions.

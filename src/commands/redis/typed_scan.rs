@@ -22,8 +22,8 @@ use super::reply_codec::{read_bytes, read_list};
 const TYPED_SCAN_TAG: u8 = 16;
 const TYPED_PAGE_TAG: u8 = 41;
 
-/// The tags within a page. Each record begins with `LENGTH`, `VALUE` or `COLLECTION`. The page ends with
-/// `CURSOR` if more keys follow, and otherwise with `LAST`.
+/// The tags within a page. Each record begins with `LENGTH_TAG`, `VALUE_TAG` or `COLLECTION_TAG`.
+/// The page ends with `CURSOR_TAG` if more keys follow, and otherwise with `END_TAG`.
 const END_TAG: u8 = 0;
 const LENGTH_TAG: u8 = 1;
 const VALUE_TAG: u8 = 2;

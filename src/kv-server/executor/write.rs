@@ -1,4 +1,5 @@
-//! Executes one Redis or etcd write, and produces its log entry and its reply.
+//! Executes one Redis or etcd write, and produces its log entry and its reply. This is part of a
+//! *job*: a group of writes that the executor thread runs on a clone of the state.
 
 use bytes::{Bytes, BytesMut};
 use raft_commands::etcd;
@@ -105,7 +106,8 @@ fn etcd_write_limits(env: &ExecutionEnv, budget: MemoryBudget) -> etcd::WriteLim
     }
 }
 
-/// Decodes a batch within `budget`. Also returns the memory that remains for its execution.
+/// Decodes a batch of Redis commands within `budget`. Also returns the memory that remains for its
+/// execution.
 fn decode_write_batch(body: &Bytes, budget: MemoryBudget) -> Result<(Batch, usize), RequestError> {
     Batch::decode_with_limit(body, budget.bytes).map_err(|reason| match reason {
         BatchDecodeError::Malformed(error) => {

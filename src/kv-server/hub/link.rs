@@ -3,10 +3,10 @@
 //!
 //! ```text
 //! gate                                   leader
-//!   |--- Update::Open ---------------------->|   names the last entry whose messages the gate has
-//!   |--- Update::Restore ------------------->|   repeats what the previous leader knew
-//!   |--- Update::Change -------------------->|   a client blocks, subscribes or leaves
-//!   |<-- notices, as replies to Open --------|   messages, changed keys, wake-ups, rejections
+//!   |--- LinkUpdate::Open ------------------>|   names the last entry whose messages the gate has
+//!   |--- LinkUpdate::Restore --------------->|   repeats what the previous leader knew
+//!   |--- LinkUpdate::Change ---------------->|   a client blocks, subscribes or leaves
+//!   |<-- notifications, as replies to Open --|   messages, changed keys, wake-ups, rejections
 //! ```
 //!
 //! Each *update* is a separate request, and the gate waits for its response before it sends the
@@ -38,7 +38,7 @@ use crate::history::AppliedBatch;
 pub(super) struct GateLink {
     /// The gate's connection.
     pub(super) client: ClientId,
-    /// The id of the request that opened the link. All notices are replies to this request.
+    /// The id of the request that opened the link. All notifications are replies to this request.
     pub(super) open_request_id: u64,
     /// The gate's user; `None` if permissions aren't checked.
     pub(super) requester: Option<Arc<Requester>>,
@@ -147,7 +147,7 @@ impl GateLink {
     }
 }
 
-/// Notices, from the leader to the gate.
+/// Notifications, from the leader to the gate.
 impl GateLink {
     /// Whether there are entries whose messages can be sent now.
     pub(super) fn is_lagging(&self, last_applied: Index) -> bool {
@@ -192,7 +192,8 @@ impl GateLink {
         steps
     }
 
-    /// Sends a reply without notices, which shows that the leader is alive and reports the cursor.
+    /// Sends a reply without notifications, which shows that the leader is alive and reports the
+    /// cursor.
     pub(super) fn send_heartbeat(&self, clients: &mut Clients) {
         self.send_encoded(Vec::new(), clients);
     }
@@ -203,6 +204,7 @@ impl GateLink {
         self.send_encoded(encoded, clients);
     }
 
+    /// Sends one reply with these encoded notifications and the cursor.
     pub(super) fn send_encoded(&self, encoded: Vec<u8>, clients: &mut Clients) {
         let body =
             ReplyBody::Events { through: self.delivered_through, events: Bytes::from(encoded) };

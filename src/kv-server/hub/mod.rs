@@ -1,8 +1,10 @@
-//! The leader's side of Redis blocking commands, pub/sub and client tracking.
+//! The notification *hub*: the leader's side of Redis blocking commands, pub/sub and client
+//! tracking.
 //!
-//! Each gate (the `raft-gate` proxy) keeps one [link] to the leader, over which it registers its
-//! blocked clients ([`waiters`]) and its subscriptions ([`topics`]). The hub notifies the gate when
-//! to wake a client, and forwards published messages and changed keys ([`notifications`]).
+//! Each gate (the `raft-gate` proxy) keeps one [link] to the leader: a long-lived stream for which
+//! it registers its blocked clients ([`waiters`]) and its subscriptions ([`topics`]). The hub
+//! notifies the gate when to wake a client, and forwards published messages and changed keys
+//! ([`notifications`]).
 //!
 //! None of this state is in the log, and messages are never queued. A link is a position in the
 //! [`ChangeHistory`], which every node has, so after a leader change a gate resumes where it left
@@ -345,7 +347,7 @@ impl NotificationHub {
         steps
     }
 
-    /// Applies one change from an update. On failure, returns the rejection notice for the gate.
+    /// Applies one change from an update. On failure, returns the rejection to send to the gate.
     fn apply_change(
         &mut self,
         client: ClientId,
@@ -357,7 +359,8 @@ impl NotificationHub {
                 self.waiters.remove(WaiterId { link: client, ticket });
             }
             InterestChange::Wait(waiter) => {
-                // If a woken client waits again, this releases its claim on an element.
+                // If a woken client waits again, this releases its claim (the element reserved for
+                // it).
                 self.waiters.remove(WaiterId { link: client, ticket: waiter.ticket });
                 if !link.can_wait(&waiter) {
                     return Err(LinkNotification::WaitRejected(

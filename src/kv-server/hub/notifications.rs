@@ -1,8 +1,9 @@
-//! Derives the *notices* that a gate receives over its link for each applied entry: published
-//! messages, keyspace notifications, and changed keys for client-side caching.
+//! Derives the notifications that a gate (the `raft-gate` proxy) receives for each applied entry:
+//! published messages, keyspace events, and changed keys for client-side caching. They are sent
+//! over the gate's *link*, a stream of replies from the leader (see link.rs).
 //!
-//! The notices depend only on the entry and its recorded changes, which are the same on every node.
-//! A new leader therefore sends exactly the notices that a gate has missed.
+//! The notifications depend only on the entry and its recorded changes, which are the same on every
+//! node. A new leader therefore sends exactly the notifications that a gate has missed.
 
 use raft_commands::redis::Database;
 use raft_commands::redis::link::{ChangeCause, FLUSH_CHANNEL, LinkNotification};
@@ -16,7 +17,7 @@ use super::STEPS_PER_ITERATION;
 use super::link::GateLink;
 use crate::history::AppliedBatch;
 
-/// The notices of another entry are only added to a reply if it stays within this size.
+/// The notifications of another entry are only added to a reply if it stays within this size.
 const TARGET_REPLY_BYTES: usize = 64 << 10;
 
 /// Sending this many bytes costs one step of the hub's work budget.
@@ -24,8 +25,8 @@ const BYTES_PER_STEP: usize = 256;
 /// Iterating over this many entries costs one step.
 const ENTRIES_PER_STEP: usize = 8;
 
-/// The maximum size of one entry's notices. They are sent in a single reply, so they may be as
-/// large as an entry.
+/// The maximum size of one entry's notifications. They are sent in a single reply, so they may be
+/// as large as an entry.
 const MAX_NOTIFICATION_BYTES: usize = MAX_COMMAND_BYTES;
 
 /// If the changed keys of an entry exceed this size, the gate's clients flush their caches instead.
@@ -40,9 +41,9 @@ pub(super) struct EncodedNotifications {
     pub(super) steps: usize,
 }
 
-/// Encodes the notices of the entries after `delivered_through`, up to the limits of one reply and
-/// one event loop iteration. An entry is never split, so an index identifies exactly what a gate
-/// has received.
+/// Encodes the notifications of the entries after `delivered_through`, up to the limits of one
+/// reply and one event loop iteration. An entry is never split, so an index identifies exactly what
+/// a gate has received.
 pub(super) fn encode_batch(
     link: &GateLink,
     batch: &AppliedBatch,
@@ -77,21 +78,21 @@ struct FlushRequiredError;
 /// The messages of an entry are unknown or too large, so subscribers miss them.
 struct MessageGapError;
 
-/// Encodes the notices of consecutive entries for one link.
+/// Encodes the notifications of consecutive entries for one link.
 struct NotificationEncoder<'a> {
     link: &'a GateLink,
     /// The keyspace notification setting that applies to the next entry.
     keyspace_flags: NotificationFlags,
     /// Whether entries must be checked for changes to that setting.
     should_track_flags: bool,
-    /// The notices of the most recently encoded entry.
+    /// The notifications of the most recently encoded entry.
     encoded: Vec<u8>,
     /// The work so far.
     steps: usize,
 }
 
 impl NotificationEncoder<'_> {
-    /// `flags_before` and `flags_after` are the keyspace notification settings before and after the batch.
+    /// Takes the keyspace notification settings before and after the batch.
     fn new(
         link: &GateLink,
         flags_before: NotificationFlags,
@@ -122,7 +123,7 @@ impl NotificationEncoder<'_> {
         }
     }
 
-    /// Replaces [`NotificationEncoder::encoded`] with the notices of the next entry.
+    /// Replaces `self.encoded` with the notifications of the next entry.
     fn encode_entry<'c>(
         &mut self,
         entry: EntryRef<'_>,
@@ -144,6 +145,7 @@ impl NotificationEncoder<'_> {
         self.update_keyspace_flags(changes);
     }
 
+    /// Adds the entry's published messages and keyspace events.
     fn put_messages<'c>(
         &mut self,
         redis_command: Option<ExecutedCommand<'_>>,
@@ -265,8 +267,8 @@ impl NotificationEncoder<'_> {
         Ok(())
     }
 
-    /// Adds `key` if the link tracks it and may read it. Fails if the notices then exceed
-    /// `max_length`.
+    /// Adds `key` if the link tracks it and may read it. Fails if the encoded notifications then
+    /// exceed `max_length`.
     fn put_changed_key(
         &mut self,
         index: Index,

@@ -1,4 +1,5 @@
-//! Totals and limits for the Redis subscriptions of all gate links.
+//! Totals and limits for the Redis subscriptions of all *links*: the streams over which the leader
+//! notifies `raft-gate` proxies.
 //!
 //! The *weight* of a topic (such as a channel or pattern) is an estimate of its memory usage in
 //! bytes. A topic counts once for each link that subscribes to it.

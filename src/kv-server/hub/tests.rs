@@ -1,4 +1,9 @@
-//! Tests of the hub, with two simulated gates and a standalone leader.
+//! Tests of the notification hub, with a standalone leader and two simulated gates (`raft-gate`
+//! proxies).
+//!
+//! A gate receives notifications over its *link* to the leader. A *waiter* is a blocked Redis
+//! client, its *ticket* gives its order of arrival, and a *claim* reserves an element for a woken
+//! waiter.
 
 mod keyspace;
 
@@ -23,7 +28,7 @@ const GATE_B: ClientId = ClientId(2);
 /// Opens a link that skips all earlier messages.
 const OPEN_FROM_NOW: LinkUpdate = LinkUpdate::Open(Index(u64::MAX));
 
-/// Represents the acknowledgement of an update among the notices that a gate reads.
+/// Represents the acknowledgement of an update among the notifications that a gate reads.
 const UPDATE_ACK: Option<LinkNotification> = None;
 
 /// A leader that commits each entry immediately.
@@ -129,8 +134,8 @@ impl TestLeader {
         self.send_update(client, LinkUpdate::Change(changes.into_iter().collect()));
     }
 
-    /// Reads a gate's replies until no more arrive. Returns the notices, with an [`UPDATE_ACK`] for
-    /// each other reply.
+    /// Reads a gate's replies until no more arrive. Returns the notifications, with an
+    /// [`UPDATE_ACK`] for each other reply.
     fn read_replies(&mut self, client: ClientId) -> Vec<Option<LinkNotification>> {
         let mut received = Vec::new();
         loop {
@@ -149,8 +154,8 @@ impl TestLeader {
                     DecodedFrame::Reply(Reply {
                         body: ReplyBody::Events { events, .. }, ..
                     }) => {
-                        let notifications =
-                            LinkNotification::decode_all(&events).expect("the notices decode");
+                        let notifications = LinkNotification::decode_all(&events)
+                            .expect("the notifications decode");
                         received.extend(notifications.into_iter().map(Some));
                     }
                     _ => received.push(UPDATE_ACK),
@@ -231,6 +236,7 @@ fn each_element_wakes_the_earliest_waiter_across_links() {
         (vec![wake(2)], vec![wake(1)])
     );
     leader.send_changes(GATE_B, [wait(6, WakeCondition::SortedSet, Index(1), &["set"])]);
+    // A sorted set stores one element as two fields.
     leader.set_fields("set", MapKind::SortedSet, &["member", "its score"]);
     assert_eq!(
         (leader.read_notifications(GATE_A), leader.read_notifications(GATE_B)),
@@ -349,6 +355,7 @@ fn link_resumes_at_its_cursor_or_is_notified_of_a_gap() {
     ];
     assert_eq!(leader.read_replies(GATE_A), expected);
 
+    // Evict the entries that gate B needs.
     leader.max_history_bytes = 0;
     leader.publish("c", "5");
     leader.send_update(GATE_B, LinkUpdate::Open(resume_index));
@@ -411,6 +418,7 @@ fn patterns_over_the_limit_are_rejected_until_others_are_removed() {
 fn patterns_that_are_slow_to_match_reach_the_limit_sooner() {
     let mut leader = TestLeader::with_links();
     let pattern = |i: usize| subscribe(TopicKind::Pattern, format!("*{i:256}"));
+    // 125 of these patterns reach the limit, so only the last one is rejected.
     leader.send_changes(GATE_A, (0..126).map(pattern));
     assert!(matches!(
         leader.read_notifications(GATE_A)[..],

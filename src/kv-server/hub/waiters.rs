@@ -84,10 +84,10 @@ struct WaitQueue {
 }
 
 /// A waiter's entry in a queue. The derived `Ord` compares the fields from top to bottom, so
-/// waiters of the same kind are adjacent, and the first of them is the next to be woken.
+/// waiters with the same condition are adjacent, and the first of them is the next to be woken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct QueueEntry {
-    /// The kind of waiter. Clients may wait on one key for different types of value.
+    /// What the client waits for. Clients may wait on one key for different types of value.
     condition: WakeCondition,
     /// For a stream reader, the log index of its last attempt, so that the reader that is furthest
     /// behind comes first. Zero for all other waiters, so that they are ordered by ticket.
@@ -116,7 +116,7 @@ impl QueueEntry {
     }
 }
 
-/// Whether this kind of waiter removes an element when it is served, and so needs a claim.
+/// Whether a waiter with this condition removes an element when it is served, and so needs a claim.
 const fn consumes_element(condition: WakeCondition) -> bool {
     matches!(condition, WakeCondition::List | WakeCondition::SortedSet)
 }

@@ -299,6 +299,7 @@ fn format_rules<T: ToString>(rules: &[NameRule<T>]) -> Option<String> {
 mod tests {
     use super::*;
 
+    /// Splits the names of one certificate, which the tests separate with `|`.
     fn split_names(text: &str) -> Vec<String> {
         text.split('|').map(str::to_owned).collect()
     }

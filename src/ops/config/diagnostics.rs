@@ -162,7 +162,8 @@ impl std::error::Error for Diagnostics {
     }
 }
 
-/// Sorts by location. The sort is stable.
+/// Sorts the diagnostics of the file by line and column, followed by those of the environment and
+/// then those of the flags. The sort is stable.
 pub(super) fn sort_by_location(diagnostics: &mut [Diagnostic]) {
     let sort_key = |location: &Location| match location {
         Location::File { .. } => (0, 0, 0),

@@ -1,8 +1,9 @@
-//! Estimates the disk space that a configuration requires. docs/limits.md derives the formula.
+//! Estimates the disk space that a configuration requires, as a multiple of the data size plus a
+//! fixed amount. docs/limits.md derives the formula.
 
 use super::settings::{AUTO_LOG_RATIO, Config, StorageClass};
 
-/// The maximum segment size while the log is short.
+/// The maximum size of a segment (log file) while the log is short.
 const SHORT_LOG_SEGMENT_BYTES: u64 = 32 << 20;
 
 /// Segments grow up to this size only when there is so much data that the formula's "N times the
@@ -20,6 +21,8 @@ pub fn describe_disk_requirement(config: &Config) -> Option<String> {
         size => size,
     };
     let snapshot_interval_bytes = snapshot.min_log_size + config.cluster.max_unpersisted_bytes;
+    // The log after two snapshots, the log after a third or for a lagging member, and four spare or
+    // partly used segments.
     let fixed_bytes = 2 * snapshot_interval_bytes
         + snapshot_interval_bytes.max(snapshot.max_lag_size)
         + 4 * segment_bytes;
@@ -28,6 +31,7 @@ pub fn describe_disk_requirement(config: &Config) -> Option<String> {
         AUTO_LOG_RATIO => format!("up to 5 times the data + {fixed_mib} MiB"),
         ratio => format!(
             "up to {} times the data + {fixed_mib} MiB + what is written during a snapshot",
+            // Three snapshots, and two intervals of `ratio` times the data.
             3 + 2 * ratio
         ),
     };

@@ -1,5 +1,5 @@
-//! The `[Gate]` section: the settings of the Redis/etcd proxy `raft-gate`, and their key
-//! definitions.
+//! The `[Gate]` section: the settings of the gate (`raft-gate`, the Redis/etcd proxy), and their
+//! key definitions.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -279,8 +279,8 @@ impl Default for GateConfig {
     }
 }
 
-/// Parses a listen address. Host names are rejected, since they would have to be resolved and may
-/// have several addresses.
+/// Parses a listen address, or `off` as `None`. Host names are rejected, since they would have to
+/// be resolved and may have several addresses.
 fn parse_listen_or_off(text: &str) -> Result<Option<SocketAddr>, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(None);

@@ -99,6 +99,8 @@ struct Parser {
     /// The indentation of the last header or key. After a key, a line that is indented further
     /// continues its value.
     indent: usize,
+    /// Whether a key has been parsed since the last header, so that a line could continue its
+    /// value.
     in_value: bool,
     has_reported_missing_section: bool,
 }

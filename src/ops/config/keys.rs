@@ -25,7 +25,8 @@ pub(super) struct KeySpec<T> {
 pub(super) enum KeyDefault {
     /// A default value, which is parsed as if it were in the file.
     Text(&'static str),
-    /// No value. The text explains the effect on the reference page.
+    /// No value. The text describes the resulting behaviour for the reference page
+    /// (docs/raft-ini.md).
     Absent(&'static str),
     /// The key must be set.
     Required,
@@ -50,7 +51,7 @@ pub(super) enum ValueKind<T> {
     },
     /// A value with a custom parser.
     Text {
-        /// Describes the allowed values on the reference page.
+        /// A description of the allowed values, for the reference page.
         allowed: &'static str,
         /// Parses and stores the value, or returns an error that describes the allowed values.
         store: fn(&mut T, &str) -> Result<(), String>,

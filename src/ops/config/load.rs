@@ -53,8 +53,10 @@ pub struct LoadedConfig {
     pub warnings: Vec<Diagnostic>,
     /// Paths and names that were probably not meant literally.
     pub(super) suspicious_values: Vec<SuspiciousValue>,
+    /// `AutoJoin`: whether a node with an empty directory joins the cluster by itself.
     #[doc(hidden)]
     pub auto_join: bool,
+    /// `FormCluster`: whether empty nodes may bootstrap a new cluster.
     #[doc(hidden)]
     pub form_cluster: bool,
     #[doc(hidden)]
@@ -197,6 +199,8 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
     loader.run(overrides)
 }
 
+/// The state while one configuration is loaded. Errors accumulate in `report`, so that all of them
+/// are reported at once.
 struct Loader<'a> {
     document: &'a Document,
     /// Maps each section name to its indexes in the document.
@@ -290,6 +294,7 @@ impl Loader<'_> {
             let section = &document.sections[*index];
             match section.state {
                 SectionState::Valid => self.apply_section(section, keys, target),
+                // Check the keys, but discard their values.
                 SectionState::Duplicate => self.apply_section(section, keys, &mut target.clone()),
                 SectionState::Invalid => {}
             }
@@ -333,6 +338,7 @@ impl Loader<'_> {
         value: Option<&str>,
         origin: Origin,
     ) {
+        // The error is the message that remains to be reported, if any.
         let result = match value {
             Some(text) => key.store(target, text).map_err(|reason| {
                 let setting = match text {

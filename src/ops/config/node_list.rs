@@ -25,6 +25,7 @@ pub(super) struct NodeList {
     pub(super) entry_count: usize,
 }
 
+/// The origin of every value that comes from the list.
 pub(super) fn origin() -> Origin {
     Origin::Environment(NODES_VARIABLE.to_owned())
 }

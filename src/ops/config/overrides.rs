@@ -18,7 +18,7 @@ pub struct Overrides {
     pub node: Option<String>,
     /// The value of `--host`: the node's `Host`.
     pub host: Option<String>,
-    /// The value of `--port`: the node's `TestServer`.
+    /// The value of `--port`: the node's `Port`.
     pub port: Option<String>,
     /// The value of `--data`: the node's own `DataDirectory`.
     pub data: Option<String>,
@@ -97,6 +97,7 @@ impl EnvOverrides {
         EnvOverrides { variables: key_variables, unused_names, service_links, node_list }
     }
 
+    /// Returns the value of the variable for this key, if set, and marks the variable as used.
     pub(super) fn consume(&mut self, section: &str, key: &str) -> Option<OverrideValue> {
         let name = variable_name(section, key);
         let value = self.variables.get(&name)?;
@@ -110,7 +111,8 @@ impl EnvOverrides {
         self.unused_names.iter().map(String::as_str)
     }
 
-    /// The Kubernetes or Docker service links, whose variables are ignored.
+    /// The variables that Kubernetes or Docker set for a service. They look like overrides, but are
+    /// ignored.
     pub(super) fn service_links(&self) -> &[ServiceLink] {
         &self.service_links
     }
@@ -174,6 +176,7 @@ impl FlagOverrides {
         }
     }
 
+    /// Returns the values of the flags for this key, and marks the flags as used.
     pub(super) fn consume(&mut self, section: &str, key: &str) -> Vec<OverrideValue> {
         let key = normalize_key(key);
         let matching = self

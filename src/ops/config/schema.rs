@@ -31,7 +31,8 @@ pub(super) const fn millis(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// The space that a segment needs beyond one batch: one maximum-size entry, plus headers.
+/// The space that a log segment needs beyond one batch of entries (`MaxBatchBytes`): one
+/// maximum-size entry, plus headers.
 pub(super) const SEGMENT_RESERVE_BYTES: u64 = MAX_ENTRY_BYTES as u64 + MIB;
 
 /// The upper bound of `MaxValueSize`. It is below the entry size limit because a transaction is a
@@ -373,6 +374,8 @@ pub fn default_max_script_time() -> Duration {
     ClientSection::default().max_script_time
 }
 
+/// Overwrites the placeholder values in `target` with the defaults from `keys`, so that each
+/// default is written only once.
 pub(super) fn with_defaults<T: Clone>(mut target: T, keys: &[KeySpec<T>]) -> T {
     for key in keys {
         if let KeyDefault::Text(text) = key.default {

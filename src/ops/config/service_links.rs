@@ -3,7 +3,7 @@
 //!
 //! For a service named `raft-node-a`, Kubernetes sets `RAFT_NODE_A_PORT=tcp://10.96.0.7:3111`,
 //! `RAFT_NODE_A_SERVICE_HOST` and more in every pod. A Docker link does nearly the same in its
-//! container. `RAFT_NODE_A_PORT` is also the variable that overrides node A's `TestServer`.
+//! container. `RAFT_NODE_A_PORT` is also the variable that overrides node A's `Port`.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -54,6 +54,7 @@ pub(super) fn take_service_links(variables: &mut BTreeMap<String, OsString>) -> 
 fn detect_service<'a>(variable: &'a str, value: &str) -> Option<&'a str> {
     let starts_with_digit = |rest: &str| rest.starts_with(|c: char| c.is_ascii_digit());
     if is_service_url(value) {
+        // The variable is `{service}_PORT`, or has the form `{service}_PORT_3111_TCP`.
         let port_split = variable.rsplit_once("_PORT_").filter(|(_, rest)| starts_with_digit(rest));
         return variable.strip_suffix("_PORT").or(port_split.map(|(name, _)| name));
     }

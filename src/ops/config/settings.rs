@@ -12,7 +12,7 @@ use raft_model::{ClusterId, NodeId};
 /// # mod raft_node { pub use raft_ops::config; }
 /// use raft_node::config::{self, Overrides};
 ///
-/// let file = "[Nodes]\nNode1 = A\n[NodeConfig.A]\nHost = 10.0.0.1\nPort = 3111\n";
+/// let file = "[Nodes]\nNode1 = A\n[Node.A]\nHost = 10.0.0.1\nPort = 3111\n";
 /// let environment: [(&str, &str); 0] = [];
 /// let loaded = config::parse("raft.ini", file.as_bytes(), &Overrides::default(), environment)?;
 /// let node = loaded.config.node("A").expect("node A is in the file");
@@ -147,9 +147,9 @@ pub struct StorageConfig {
 /// Whether writes are synced before they are acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SyncPolicy {
-    /// Always.
+    /// Every write is synced.
     Always,
-    /// Never: a power failure may lose acknowledged writes.
+    /// Writes aren't synced, so a power failure may lose acknowledged writes.
     None,
 }
 
@@ -236,7 +236,7 @@ pub enum Role {
 pub struct ListenAddress {
     /// A name or address of this host.
     pub host: String,
-    /// The port, if it isn't the node's `TestServer`.
+    /// The port, if it isn't the node's `Port`.
     pub port: Option<u16>,
 }
 

@@ -120,12 +120,14 @@ impl LoadedConfig {
 fn affected_nodes<'a>(config: &'a Config, value: &SuspiciousValue) -> Vec<&'a NodeConfig> {
     let is_affected = |node: &&NodeConfig| match value.section.strip_prefix("Node.") {
         Some(label) => node.label == label,
+        // The cluster's `DataDirectory` doesn't apply to a node that has its own.
         None => value.key != "DataDirectory" || node.data_directory.is_none(),
     };
     config.nodes.iter().filter(is_affected).collect()
 }
 
 impl SuspiciousValue {
+    /// Returns a warning if the value is tolerated, and an error otherwise.
     fn to_diagnostic(&self, is_tolerated: bool) -> Diagnostic {
         let SuspiciousValue { key, location, setting, suggested_fix, .. } = self;
         let (severity, message) = match (is_tolerated, *key) {

@@ -1,4 +1,6 @@
 //! Reports unknown sections, keys and variables, with a suggestion or a list of the known names.
+//!
+//! Throughout, `labels` are the labels of the configured nodes: the X of each `[Node.X]`.
 
 use super::diagnostics::sanitize;
 use super::gate::GATE_KEYS;

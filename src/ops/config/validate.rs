@@ -29,8 +29,8 @@ pub(super) const MAX_NODES: usize = MAX_MEMBERS as usize;
 /// More voters slow down every write, and only protect against unlikely failures.
 const MAX_RECOMMENDED_VOTERS: usize = 7;
 
-/// Checks the values against each other. `listed_node_count` is the number of nodes that the file lists,
-/// including invalid ones.
+/// Checks the values against each other. `listed_node_count` is the number of nodes that the file
+/// lists, including invalid ones.
 pub(super) fn check_constraints(
     config: &Config,
     names: &CertificateNames,
@@ -265,6 +265,8 @@ impl Validator<'_, '_> {
         }
     }
 
+    /// Whether one of `keys` has already been reported as invalid, so that checking it again would
+    /// only add a follow-up error.
     fn has_invalid_value(&self, section: &str, keys: &[&'static str]) -> bool {
         keys.iter().any(|key| self.report.is_invalid(section, key))
     }

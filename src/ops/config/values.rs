@@ -74,6 +74,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
 }
 
 pub(super) fn format_size(bytes: u64) -> String {
+    // Only the binary units, from TiB down to B.
     format_with_unit(bytes, &SIZE_UNITS[..5])
 }
 

@@ -33,8 +33,8 @@ pub(super) const REJECTION_EVENTS: [&str; 2] = ["request_denied", "login_failed"
 /// Identifies a group of similar rejections.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct GroupKey {
-    /// The gate or admin that acted on behalf of the user, without its port. Empty if the user
-    /// connected directly.
+    /// The reporter: the gate or admin that acted on behalf of the user, without its port. Empty if
+    /// the user connected directly.
     via: String,
     host: String,
     kind: AuditKind,
@@ -198,6 +198,8 @@ mod tests {
         let events = throttled_events(
             (0..1000).map(|user| failed_login(user, 1, 0)).chain([failed_login(7, 2, 0)]),
         );
+        // The 3 are the overflow group's first rejection, its summary, and the other host's
+        // rejection.
         assert_eq!(events.len(), MAX_GROUPS_PER_HOST + 3);
         assert!(events.contains(&failed_login(7, 2, 0)));
         assert_eq!(events.iter().map(|event| event.count).sum::<u32>(), 1001);
@@ -213,6 +215,8 @@ mod tests {
             (0..1000).map(|n| reported_via(format!("-@10.1.0.1:{n}"), failed_login(n, n / 10, 0)));
         let genuine = reported_via("gate@10.1.0.2:1".to_owned(), failed_login(7, 0, 0));
         let events = throttled_events(flood.chain([genuine.clone()]));
+        // Each of the flood's groups, including the overflow group, logs a first rejection and a
+        // summary at most.
         assert!(events.contains(&genuine) && events.len() <= 2 * (MAX_GROUPS_PER_REPORTER + 1) + 1);
         assert_eq!(events.iter().map(|event| event.count).sum::<u32>(), 1001);
     }

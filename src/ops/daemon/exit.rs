@@ -13,7 +13,8 @@ pub const CONFIGURATION: u8 = 78;
 /// The program aborted because an invariant was violated.
 pub const BUG: u8 = 134;
 
-/// Returns the exit code of a program that `signal` terminated immediately.
+/// Returns the exit code of a program that `signal` terminated immediately: 128 + `signal`, as in a
+/// shell.
 #[must_use]
 pub fn from_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)

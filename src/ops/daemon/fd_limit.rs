@@ -10,8 +10,8 @@ pub fn raise_fd_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-/// Lowers `max_clients`, the value of the setting `setting_name`, to fit the file descriptor limit, and
-/// returns a warning if it did. The process itself needs `reserved_fds` descriptors.
+/// Lowers `max_clients`, the value of the setting `setting_name`, to fit the file descriptor limit,
+/// and returns a warning if it did. The process itself needs `reserved_fds` descriptors.
 pub fn cap_max_clients(
     setting_name: &str,
     max_clients: &mut u64,
@@ -25,13 +25,14 @@ pub fn cap_max_clients(
     }
     *max_clients = allowed_clients;
     Some(format!(
-        "the process may open {fd_limit} files: {allowed_clients} clients may connect, not {configured_clients} as \
-         {setting_name} says. Raise the limit (`ulimit -Hn`, or LimitNOFILE in a systemd unit)"
+        "the process may open {fd_limit} files: {allowed_clients} clients may connect, not \
+         {configured_clients} as {setting_name} says. Raise the limit (`ulimit -Hn`, or \
+         LimitNOFILE in a systemd unit)"
     ))
 }
 
-/// Returns the number of clients that leaves `reserved_fds` descriptors for the process. With a very
-/// low limit, clients get a quarter of it, since the process rarely needs its whole reserve.
+/// Returns the number of clients that leaves `reserved_fds` descriptors for the process. With a
+/// very low limit, clients get a quarter of it, since the process rarely needs its whole reserve.
 fn client_limit(fd_limit: u64, reserved_fds: u64) -> u64 {
     fd_limit.saturating_sub(reserved_fds).max(fd_limit / 4).max(1)
 }

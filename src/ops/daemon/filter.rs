@@ -36,7 +36,7 @@ impl LogFilter {
         self
     }
 
-    /// The default level.
+    /// The level of modules without an override; `Info` unless the filter sets one.
     pub(super) fn default_level(&self) -> LevelFilter {
         self.default_level.unwrap_or(LevelFilter::Info)
     }

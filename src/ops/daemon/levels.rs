@@ -13,7 +13,7 @@ static LOGGER: OnceLock<ReloadableLogger> = OnceLock::new();
 struct ReloadableLogger {
     /// Formats and writes every event that passes the filter.
     output: Logger,
-    /// Feeds the event recorder, regardless of the filter.
+    /// Feeds the event recorder, which retains a node's recent events, regardless of the filter.
     recorder: Option<Logger>,
     /// The filter that the process was started with.
     initial_filter: LogFilter,

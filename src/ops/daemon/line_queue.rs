@@ -40,8 +40,8 @@ struct QueueState {
 }
 
 impl LineQueue {
-    /// Spawns a thread that writes the queued lines to `output`. `format_drop_warning` formats the line
-    /// that reports how many lines were dropped.
+    /// Spawns a thread that writes the queued lines to `output`. `format_drop_warning` formats the
+    /// line that reports how many lines were dropped.
     pub(super) fn start(
         output: impl Write + AsFd + Send + 'static,
         format_drop_warning: impl Fn(u64) -> String + Send + 'static,

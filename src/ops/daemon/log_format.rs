@@ -59,6 +59,7 @@ pub fn write_text_event(
     };
     let term = fields.term.as_ref().map_or("-", |term| term.as_str());
     let role = fields.role.as_ref().map_or("-", |role| role.as_str());
+    // An empty style means that colors are disabled.
     let bold = if style == Style::new() { style } else { Style::new().effects(Effects::BOLD) };
     write!(out, "{time} {style}{level:<5}{style:#} {label} {term} {role:<9} ")?;
     write!(out, "{bold}{}{bold:#}", EscapeControl(&record.args().to_string()))?;
@@ -71,7 +72,8 @@ pub(super) fn write_brief(out: &mut impl Write, record: &Record<'_>) -> io::Resu
     EventFields::from_record(record).write(out)
 }
 
-/// Whether the event only repeats what the startup banner or the following events show.
+/// Whether the event only repeats what the startup banner or the following events show. `founding`
+/// in an event name means the cluster's bootstrap entry.
 pub(super) fn is_routine(record: &Record<'_>) -> bool {
     let event = record.args().to_string();
     ["listening", "founding_accepted", "founding_stored"].contains(&event.as_str())
@@ -87,6 +89,7 @@ pub(super) fn write_json(
     let event_fields = EventFields::from_record(record);
     let level = record.level().as_str().to_lowercase();
     let mut fields = vec![
+        // The version of the JSON format.
         ("v".to_owned(), FieldValue::Unquoted("1".to_owned())),
         ("time".to_owned(), FieldValue::Text(time.to_string())),
         ("level".to_owned(), FieldValue::Text(level)),
@@ -164,7 +167,7 @@ impl<'kvs> VisitSource<'kvs> for EventFields {
 
 /// The value of a field. Its `Display` output is JSON.
 enum FieldValue {
-    /// A number, `true` or `false`: the same in text and in JSON.
+    /// A number, `true`, `false` or `null`: the same in text and in JSON.
     Unquoted(String),
     /// Anything else.
     Text(String),

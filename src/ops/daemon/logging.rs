@@ -1,4 +1,7 @@
 //! Sets up logging (filter, format and output) and the panic hook.
+//!
+//! A node's events also go to the *event recorder*, which retains the recent ones regardless of the
+//! log level; see `recorder/mod.rs`.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
@@ -114,6 +117,7 @@ impl LogHandle {
 
     /// Logs the exit code and the reason why the process exits.
     pub fn log_exit(&self, code: u8, cause: &impl Display) {
+        // Codes from 128 upwards stand for signals.
         let was_requested = code == exit::CLEAN || code >= exit::from_signal(0);
         match self.format {
             _ if was_requested => {

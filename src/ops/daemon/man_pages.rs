@@ -54,6 +54,8 @@ fn preserve_tables(page: &str) -> String {
     let paragraphs: Vec<String> = extra
         .split("\n\n")
         .map(|paragraph| {
+            // Two spaces indicate a table or an example. roff doesn't reflow text between `.nf` and
+            // `.fi`.
             if paragraph.contains("  ") {
                 format!(".nf\n{}\n.fi", paragraph.trim_end())
             } else {

@@ -1,4 +1,5 @@
-//! Support for a node or gate that runs as a child of the `raft` supervisor.
+//! Support for a node or gate (the Redis/etcd proxy) that runs as a child of the supervisor, the
+//! `raft` process that starts and monitors them.
 //!
 //! The supervisor passes its process id in [`SUPERVISOR_PID_VARIABLE`]. The child's standard input is a
 //! socket, on which it sends the supervisor the notifications that it would otherwise send to

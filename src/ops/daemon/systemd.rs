@@ -21,7 +21,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A client for the service manager that started this process. If there is none, all methods are
 /// no-ops.
 pub struct ServiceManager {
-    /// Without an address, the socket is connected to the supervisor.
+    /// The notification socket and systemd's address. Without an address, the socket is connected
+    /// to the supervisor (a parent `raft` process; see `supervised.rs`).
     socket: Option<(UnixDatagram, Option<SocketAddr>)>,
     /// The variables that are still to be sent, each with its latest value.
     pending_variables: Vec<(&'static str, String)>,
@@ -262,6 +263,7 @@ mod tests {
     fn latest_values_are_resent_after_full_socket() {
         let (mut manager, listener) = manager_and_listener("full", None);
         let mut status_count = 0;
+        // Send until the socket is full. The last status stays pending.
         while manager.max_wait().is_none() {
             status_count += 1;
             manager.set_status(&status_count.to_string());

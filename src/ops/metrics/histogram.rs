@@ -102,6 +102,7 @@ mod tests {
         let metric = Metric::new("x_seconds", "How long x takes.");
         histogram.write_samples(metric, &Labels::default().with("node", 1), &mut output);
         let lines: Vec<&str> = output.lines().collect();
+        // The other 3 lines are the `+Inf` bucket, the sum and the count.
         assert_eq!(lines.len(), BUCKET_BOUNDS_NANOS.len() + 3);
         for line in [
             "x_seconds_bucket{node=\"1\",le=\"0.000025\"} 2",

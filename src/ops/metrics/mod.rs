@@ -90,7 +90,8 @@ pub fn problem_samples(
 #[derive(Clone, Copy, Debug)]
 pub struct NodeObservation<'a> {
     pub status: &'a StatusReply,
-    /// The number of committed entries that the node is missing, and the log time that they span.
+    /// The number of committed entries that the node is missing, and the time that they span, by
+    /// the entries' timestamps.
     pub lag: (u64, Duration),
     /// The round-trip time from the leader to the node.
     pub round_trip: Option<Duration>,

@@ -39,13 +39,14 @@ fn spare_voter_count(leader: &StatusReply, is_in_set: fn(MemberRole) -> bool) ->
 }
 
 fn is_healthy_voter(member: &MemberInfo, leader: &StatusReply) -> bool {
-    // A member without an incarnation is a placeholder that no node has claimed yet.
+    // A member without an incarnation (the id of a data directory) is a placeholder that no node
+    // has taken yet.
     let Some(identity) = member.identity() else { return false };
     if identity == leader.node {
         return true;
     }
-    // `log_time` is the leader's current log time, and `applied_time` is the log time of its last
-    // applied entry.
+    // Both times are on the clock with which the leader timestamps entries: `log_time` is its
+    // current reading, and `applied_time` is the timestamp of the last applied entry.
     let since_last_entry =
         Duration::from_nanos(leader.log_time.0.saturating_sub(leader.applied_time.0));
     let is_healthy = |peer: &PeerReport| {

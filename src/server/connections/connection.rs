@@ -1,5 +1,6 @@
 //! The state of one connection: its socket, its read and write buffers, and the identity of the
-//! remote side.
+//! remote side. That identity comes from the *hello*, the first message on a connection; see
+//! `handshake`.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
@@ -55,6 +56,7 @@ pub(crate) enum ConnectionStage {
         epoch: Epoch,
         /// The peer's last log entry, from its hello.
         last_log_id: LogId,
+        /// Identifies the peer's process.
         start: StartNumber,
     },
     /// The handshake with a client is complete.
@@ -110,7 +112,7 @@ pub(crate) struct Connection<S> {
     /// Set while the peer is being probed for liveness: the start number of the *rival*, another
     /// process that claims to be the same member.
     pub(crate) probe_rival: Option<StartNumber>,
-    /// The latest rival for which the peer has responded to a probe.
+    /// The latest rival that the peer has exposed as a clone, by responding to a probe.
     pub(crate) refuted_rival: Option<StartNumber>,
     /// How many more bytes may be read and discarded while the connection is closing.
     pub(crate) drain_budget: usize,

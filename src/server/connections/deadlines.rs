@@ -33,7 +33,6 @@ impl<K: Ord + Copy> Deadlines<K> {
         }
     }
 
-    /// The earliest deadline.
     pub(crate) fn earliest(&self) -> Option<Time> {
         self.by_time.first().map(|(deadline, _)| *deadline)
     }

@@ -18,7 +18,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(50);
 
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// The initial backoff after an urgent dial, which an exiting process may still accept.
+/// The initial backoff after an urgent dial (see `dial_urgently`). It is short because an exiting
+/// process may still accept that dial.
 const URGENT_BACKOFF: Duration = Duration::from_millis(2);
 
 /// The minimum interval between urgent dials to a peer, so that connections that close immediately
@@ -34,7 +35,7 @@ const OBSERVED_DIAL_DELAYS: [Duration; 3] =
 /// Where a peer's address came from, ordered from most to least reliable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum AddressSource {
-    /// The peer's own latest hello.
+    /// The peer's own latest hello (its handshake message).
     Hello,
     /// The configuration in the log.
     Log,
@@ -98,6 +99,8 @@ impl TargetState {
             .min()
     }
 
+    /// The address to dial next. Failures rotate through the distinct addresses, most reliable
+    /// first.
     fn address(&self) -> Option<&Address> {
         let mut distinct: Vec<&Address> = Vec::new();
         for address in self.addresses.values() {

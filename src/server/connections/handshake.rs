@@ -7,7 +7,8 @@
 //! restored from a copy.
 //!
 //! An *incarnation* identifies a data directory, the *boot* count is the number of starts on that
-//! directory, and a *start number* identifies one process.
+//! directory, and a *start number* identifies one process. An *epoch* is a generation of the
+//! cluster, which `raft-ctl recover` increments.
 
 mod bootstrap_plan;
 mod rollback_detection;
@@ -33,6 +34,7 @@ pub(crate) struct LocalNode {
     pub(crate) boot: Boot,
     pub(crate) start: StartNumber,
     pub(crate) cluster_name: String,
+    /// A hash of the node list in raft.ini.
     pub(crate) nodes_hash: u64,
     /// The snapshot from which the new cluster is restored, if this node was started with
     /// `--restore`.
@@ -97,7 +99,7 @@ pub(crate) enum PeerRelation {
 struct KnownStart {
     boot: Boot,
     start: StartNumber,
-    /// The value of `accepted_hellos` at the node's latest hello, for LRU eviction.
+    /// The value of `accepted_hello_count` at the node's latest hello, for LRU eviction.
     hello_seq: u64,
 }
 
@@ -110,8 +112,9 @@ pub(crate) struct Handshaker {
     /// The acknowledged progress of each member, and of the other nodes in the leader's latest
     /// report.
     peer_progress: BTreeMap<Member, KnownProgress>,
-    /// Starts that were rejected as `outdated`, with the member's known progress at the first
-    /// rejection, and the time of that rejection.
+    /// Processes that were rejected as `outdated`, because their hello was behind their known
+    /// progress but may only have been delayed. Holds the start number, and the progress and time
+    /// at the first rejection.
     outdated_starts: BTreeMap<Member, (StartNumber, KnownProgress, Time)>,
     now: Time,
     accepted_hello_count: u64,
@@ -384,7 +387,8 @@ impl Handshaker {
         Ok(PeerRelation::SameCluster)
     }
 
-    /// Checks whether the configuration lists `member`, or has a vacancy for it.
+    /// Checks whether the configuration lists `member`, or has a vacancy for it: a slot with its id
+    /// and no incarnation yet.
     fn check_membership(
         &self,
         member: Member,
@@ -392,7 +396,8 @@ impl Handshaker {
         local: &LocalState<'_>,
     ) -> Result<(), HandshakeError> {
         let Some((index, configuration)) = local.latest_config else { return Ok(()) };
-        // A bootstrap entry isn't binding until an entry after it is committed.
+        // The peer is in a different cluster, and one of the two may still be abandoned, so this
+        // configuration doesn't apply to it.
         if peer.cluster.is_some() && Some(peer.cluster) != local.cluster.map(|(id, _)| Some(id)) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! The connections to each member, and which one this node sends on.
+//! The established connections (*links*) to each member, and which one this node sends on.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ pub(crate) struct PeerLink {
     pub(crate) connection: ConnectionId,
     /// Whether this node dialed the connection.
     pub(crate) is_outbound: bool,
-    /// The boot count in the member's hello.
+    /// The boot count in the member's hello (its handshake message). It increases with each
+    /// restart.
     pub(crate) boot: Boot,
     /// The address in the member's hello.
     pub(crate) address: String,

@@ -56,6 +56,7 @@ impl Transport {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => FillStopReason::Blocked,
                 Err(error) => return Err(error),
             };
+            // `Budget` means that the byte was read.
             if end != FillStopReason::Budget {
                 return Ok(FillResult { bytes: 0, end });
             }

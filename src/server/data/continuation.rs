@@ -17,7 +17,7 @@ const NANOS_PER_INDEX: u64 = 1000;
 /// entries per second.
 const FALLBACK_INDEX_GAP: u64 = 1 << 40;
 
-/// Returns the new index for a state whose last applied entry is `last_applied`.
+/// Returns the index at which a state continues whose log ended at `last_applied`.
 pub(super) fn continuation_index(last_applied: Index, wall_time: LogTime) -> Index {
     let clock_index = wall_time.0 / NANOS_PER_INDEX;
     // A host without a real-time clock boots in 1970.

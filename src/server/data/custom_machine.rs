@@ -20,8 +20,8 @@ use crate::driver::{MachineInstance, MachineState};
 use crate::exit::ExitReason;
 
 /// The reason given for a rebuild that is the state machine's fault.
-pub const INCONSISTENT_MACHINE_REASON: &str = "its state doesn't match its bookmark: `commit` must store \
-                                        both atomically, and nothing else may change them";
+pub const INCONSISTENT_MACHINE_REASON: &str = "its state doesn't match its bookmark: `commit` \
+    must store both atomically, and nothing else may change them";
 
 /// Whether the state machine can resume from its bookmark.
 pub(super) enum ResumeDecision {
@@ -79,8 +79,9 @@ fn can_resume_after(log: &InitialState, entry: LogId) -> bool {
     (log.applied..=log.last).contains(&entry.index) && term == entry.term
 }
 
-/// Prepares the state machine once the directory is open. Clears it unless it has resumed or loaded
-/// a snapshot.
+/// Prepares the state machine once the directory is open. Unless it has resumed or loaded a
+/// snapshot, clears it, and checks that its hash equals the hash of the empty state that the
+/// directory has stored.
 pub(super) fn prepare<D: Disk>(
     instance: Arc<dyn MachineInstance>,
     outcome: &OpenOutcome<D>,
@@ -120,6 +121,7 @@ pub(super) fn prepare<D: Disk>(
     )))
 }
 
+/// The random id of the data directory.
 fn incarnation<D: Disk>(outcome: &OpenOutcome<D>) -> Incarnation {
     match outcome {
         OpenOutcome::Empty(empty_dir) => empty_dir.identity().incarnation,

@@ -39,7 +39,7 @@ pub enum DataDirectory {
 }
 
 impl DataDirectory {
-    /// The node that the directory belongs to, with its incarnation.
+    /// The node that the directory belongs to, with its incarnation (the directory's random id).
     #[must_use]
     pub fn member(&self) -> Member {
         match self {
@@ -88,6 +88,7 @@ pub struct BootstrappedDirectory {
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: Epoch,
     pub(crate) initial_state: InitialState,
+    /// The durable state of the rollback protocol; see docs/rollback-protocol.md.
     pub(crate) provenance: Provenance,
     pub(crate) pending_quarantine: Option<QuarantineReason>,
     /// The state of the newest snapshot, or an empty one.
@@ -251,7 +252,7 @@ fn open_with_sink<D: Disk>(
     Ok((data_dir, report))
 }
 
-/// Quarantines data if the previous run requested it.
+/// Quarantines data, by moving it to `set-aside/`, if the previous run requested it.
 fn finish_pending_quarantine<D: Disk>(
     disk: &D,
     directory: &Path,

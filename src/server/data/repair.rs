@@ -31,7 +31,7 @@ const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const SNAPSHOT_FETCHED_MESSAGE: &str =
     "the data directory is complete again, with a snapshot from another node";
 
-/// Reported if the log has forked, and so must not be repaired.
+/// Reported if the log has forked (it contradicts the cluster's log), and so must not be repaired.
 const FORKED_MESSAGE: &str = "the damaged log has forked from the leader's, and was set aside";
 
 /// The automatic repair of a data directory that failed to open.
@@ -165,7 +165,7 @@ fn connect_to_peers(
     connections
 }
 
-/// Connects to the node at `address`, which must hold the same history, in the same epoch.
+/// Connects to the node at `address`, which must be in the same cluster and epoch.
 ///
 /// # Errors
 ///

@@ -158,7 +158,7 @@ fn snapshot_error_to_exit(path: &Path, file_error: SnapshotFileError) -> ExitRea
         return ExitReason::Configuration(format!("{path}: {reason}; nothing was restored"));
     }
     ExitReason::Corrupt(format!(
-        "{path}: {file_error}; nothing was restored: use another copy of the file, and check it with \
-         `raft-ctl snapshot verify {path}`"
+        "{path}: {file_error}; nothing was restored: use another copy of the file, and check it \
+         with `raft-ctl snapshot verify {path}`"
     ))
 }

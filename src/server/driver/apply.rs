@@ -1,5 +1,6 @@
 //! Applies committed entries and installs snapshots, and notifies the affected clients and
-//! components.
+//! components. The event loop applies most entries itself. The rest are applied by a *job*, a unit
+//! of work on the executor thread.
 
 use raft_model::{Batch, EntryKind, EntryRef, LogId, SnapshotId};
 use raft_state::machine::apply::ApplyResult;
@@ -37,8 +38,8 @@ impl Driver {
         true
     }
 
-    /// Applies as many of `entries` as the budget allows. Stops at a *heavy* entry, which needs an
-    /// executor job.
+    /// Applies as many of `entries` as the budget allows. Stops at a *heavy* entry, which has so
+    /// many effects that it needs an executor job.
     fn apply_batch(&mut self, entries: &Batch) -> Result<(), FatalError> {
         for entry in entries.iter() {
             if self.budget.apply_steps == 0 || self.replica.defer_if_heavy(entry, entries) {
@@ -157,7 +158,7 @@ impl Driver {
         self.snapshots.load_received(self.log.files(), &self.replica, snapshot, fits_in_memory);
     }
 
-    /// Switches to a received snapshot, after which the core now continues.
+    /// Switches to a received snapshot that the core has just adopted.
     pub(super) fn install_snapshot(&mut self, snapshot: SnapshotId, resets_log: bool) {
         let Driver { consensus, clients, log, replica, access, snapshots, execution, .. } = self;
         if resets_log {
@@ -169,6 +170,7 @@ impl Driver {
         if let Some(state) = loaded_state {
             return self.activate_snapshot(state);
         }
+        // The snapshot is loaded in place, so the current data must be dropped first.
         // Streamed responses and scans would keep the old data in memory.
         execution.abort_streaming_responses(
             consensus.outbox(),

@@ -12,7 +12,7 @@ use super::Driver;
 use super::clients::{ClientIdentity, ClientOrigin, RequestError};
 use super::consensus::{ClientId, JobReport};
 
-/// An event that the shell passes to the driver.
+/// An event that the shell (the node's I/O layer) passes to the driver.
 #[derive(Debug)]
 pub enum DriverInput {
     /// Time has passed. This is the last input of each iteration, except for
@@ -25,7 +25,8 @@ pub enum DriverInput {
     Message(Message),
     /// A member reports its state hash at a checkpoint.
     CheckpointReport { from: Member, report: CheckpointReport },
-    /// A new connection to a member was established. The fields come from the member's hello.
+    /// A new connection to a member was established. The fields come from the member's hello, its
+    /// handshake message.
     PeerConnected {
         peer: Member,
         boot: Boot,

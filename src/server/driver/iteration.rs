@@ -67,8 +67,8 @@ impl Driver {
 
     /// Runs the first stage of the write pipeline that has work. Returns false if no stage has any.
     fn step(&mut self) -> bool {
-        // Propose. Client writes were proposed on arrival, and these requests are batched with
-        // them.
+        // Propose. Client writes were proposed on arrival. The read index request and the clock
+        // offset are batched with them.
         self.replica.request_read_index(&mut self.consensus)
             || self.propose_clock_offset()
             // Replicate and persist. Frames go first, because they have to cross the network.

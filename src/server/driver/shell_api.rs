@@ -139,7 +139,7 @@ impl Driver {
     }
 }
 
-/// Support for the handshake.
+/// Support for the handshake and the rollback protocol (docs/rollback-protocol.md).
 impl Driver {
     pub(crate) fn required_feature_level(&self) -> u32 {
         self.members.required_level(&self.replica)

@@ -59,7 +59,7 @@ pub struct Metrics {
     pub leader_changes: u64,
     /// The requests and logins that this node has rejected.
     pub local_rejections: RejectionCounts,
-    /// The rejections that gates have reported to this node.
+    /// The rejections that gates (the Redis and etcd proxies) have reported to this node.
     pub gate_rejections: RejectionCounts,
     /// The number of user and role changes that this node has appended for clients.
     pub permission_changes: u64,
@@ -213,7 +213,7 @@ impl Driver {
 
     /// Whether this node is healthy enough to lead. If it isn't, it advertises no priority, since a
     /// leader can only see whether this node's log keeps up. A short replay is ignored, because
-    /// every priority change requires new hellos.
+    /// every priority change requires new handshakes.
     #[must_use]
     pub fn is_eligible_leader(&self) -> bool {
         !self.log.is_full_or_corrupt()

@@ -1,5 +1,5 @@
 //! Dispatches the results of the worker threads to the components that wait for them, and starts
-//! executor jobs.
+//! *jobs*, the executor thread's units of work. docs/architecture.md describes the threads.
 
 use std::time::Duration;
 

@@ -13,7 +13,8 @@ use super::consensus::{Proposal, RaftHandle, Waiter};
 use super::execution::is_machine_overloaded;
 
 impl Driver {
-    /// Proposes a command, or queues it for the executor.
+    /// Proposes a command, or queues it for the executor thread, which turns it into an entry; see
+    /// `execution`.
     pub(super) fn handle_write(
         &mut self,
         waiter: Waiter,

@@ -22,7 +22,7 @@ pub(crate) enum IdConflictKind {
     CopiedDirectory,
     /// The process has no data, and the member still responds.
     EmptyDirectory,
-    /// The process belongs to a cluster with a different history.
+    /// The process belongs to a cluster with a different bootstrap entry.
     OtherCluster,
 }
 

@@ -8,7 +8,8 @@ use raft_wire::KnownProgress;
 pub const LOST_STATE_MARKER: &str = "has lost durable state";
 
 /// Describes the state lost by a member that is in `term` and whose log ends at `last_index`.
-/// Always returns `None` for an intact node, no matter how stale `known` is.
+/// `known` is what leaders have seen the member acknowledge. Always returns `None` for an intact
+/// node, no matter how stale `known` is.
 pub(crate) fn detect_lost_state(
     known: &KnownProgress,
     term: Term,
@@ -39,8 +40,8 @@ pub(crate) fn describe_data_loss(node: NodeId, detail: &str) -> String {
     )
 }
 
-/// Describes a boot count lower than the known one. This does not prove data loss: an intact
-/// original also has a lower count than its clone.
+/// Describes a boot count (the number of starts on a directory) lower than the known one. This does
+/// not prove data loss: an intact original also has a lower count than its clone.
 pub(crate) fn describe_lower_boot(node: NodeId, known_boot: Boot, boot: Boot) -> String {
     format!(
         "node {node} was started {known_boot} times, but this directory records {boot} starts: \

@@ -1,5 +1,6 @@
 //! Fork detection: keeps the log's [`Lineage`] (its recent terms) up to date, and stops messages
-//! from peers with a forked log before they reach the Raft core.
+//! from peers with a forked log before they reach the Raft core. The lineage is stored in the
+//! *provenance*, the durable state of the rollback protocol. See docs/rollback-protocol.md.
 
 use raft_consensus::Raft;
 use raft_model::{Index, Lineage, LogId, MAX_MEMBERS, Member, Message, MessageBody, StartNumber};
@@ -8,8 +9,8 @@ use raft_wire::PeerState;
 use super::protection::{ForkedPeer, PeerVerdict, RECONNECT_WINDOW, RollbackProtection};
 
 impl RollbackProtection {
-    /// Checks a message before it is passed to the core. `start_number` and `state` are the latest values
-    /// received on the sender's connection.
+    /// Checks a message before it is passed to the core. `start_number`, which identifies the
+    /// sender's process, and `state` are the latest values received on the sender's connection.
     pub fn on_message(
         &mut self,
         raft: &Raft,
@@ -115,8 +116,8 @@ impl RollbackProtection {
     }
 }
 
-/// Returns the index at which a leader's message contradicts the local lineage, if it does. `start_number`
-/// identifies the leader's process.
+/// Returns the index at which a leader's message contradicts the local lineage, if it does.
+/// `start_number` identifies the leader's process.
 fn find_fork_in_message(
     local_lineage: &Lineage,
     message: &Message,

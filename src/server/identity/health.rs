@@ -37,6 +37,8 @@ impl RollbackProtection {
         ))
     }
 
+    /// Reports that no leader is known and the log is below the election floor, the entry that a
+    /// candidate needs for this node's vote.
     fn election_floor_reason(&self, raft: &Raft) -> Option<(&str, String)> {
         let floor = self.provenance.election_floor;
         (floor > raft.last_log_id() && raft.term_and_leader().1.is_none()).then(|| {

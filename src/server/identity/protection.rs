@@ -2,8 +2,10 @@
 //! checks on a peer's handshake.
 //!
 //! A node is *in doubt* from the first evidence that it has lost acknowledged state until it has
-//! caught up. Its *provenance* is the durable record of where its log comes from and what the log
-//! may lack. See docs/rollback-protocol.md.
+//! caught up. It is *serving* if it isn't in doubt and belongs to a quorum that has a leader and
+//! has committed an entry in this term. Its *provenance* is the durable record of where its log
+//! comes from and what the log may lack, and its *lineage* is the log's recent terms. See
+//! docs/rollback-protocol.md.
 
 use std::collections::BTreeMap;
 use std::mem;

@@ -22,6 +22,7 @@ pub(crate) enum RejectionAction {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RejectionContext<'a> {
     pub(crate) rejected_by: NodeId,
+    /// What the peer reports about the member that has this node's id.
     pub(crate) member_state: Option<MemberState>,
     /// Whether this rejection alone counts as much as rejections from a majority.
     pub(crate) is_decisive: bool,
@@ -118,6 +119,7 @@ mod tests {
     #[test]
     fn node_exits_when_majority_of_voters_rejects_it() {
         let mut rejections = RejectionTracker::default();
+        // Node 9 isn't a voter, so its rejection doesn't count.
         for peer in [1, 2, 9] {
             assert_eq!(rejections.reject(peer, None, false), RejectionAction::Wait);
         }

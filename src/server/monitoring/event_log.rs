@@ -463,7 +463,8 @@ const fn role_name(role: RoleKind) -> &'static str {
     }
 }
 
-/// Formats the members: `1 voter host:port, 2 vacant voter host:port`.
+/// Formats the members: `1 voter host:port, 2 vacant voter host:port`. A member is vacant if no
+/// data directory is assigned to it yet.
 fn format_members(configuration: &Configuration) -> String {
     let members = configuration.members().iter().map(|member| {
         let vacant = if member.incarnation.is_none() { "vacant " } else { "" };

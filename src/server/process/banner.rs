@@ -40,11 +40,15 @@ const fn security_summary(mode: TlsMode) -> &'static str {
 pub struct StartupBanner {
     /// The node's id and label.
     pub(super) node: String,
+    /// The path of the configuration file.
     pub(super) configuration: String,
+    /// The cluster name.
     pub(super) cluster: String,
     /// `None` until the cluster has been bootstrapped.
     pub(super) cluster_id: Option<ClusterId>,
+    /// The data directory's random id.
     pub(super) incarnation: Incarnation,
+    /// The number of starts on this data directory.
     pub(super) boot: Boot,
     /// `None` with `InMemoryStorage`.
     pub(super) directory: Option<PathBuf>,
@@ -63,7 +67,7 @@ pub struct StartupBanner {
 
 impl StartupBanner {
     /// Writes the banner to the log. With the text format, the structured event goes only to the
-    /// recorder.
+    /// recorder, which stores events for `raft-ctl explain`.
     pub fn print(&self, log: &LogHandle) {
         match log.format() {
             LogFormat::Text => {

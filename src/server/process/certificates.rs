@@ -18,8 +18,7 @@ use crate::exit::ExitReason;
 /// How often the node checks whether the files have changed.
 pub(super) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Loads the TLS credentials of node `local_id` in the cluster `name`. Returns `None` if TLS is
-/// off.
+/// Loads the TLS credentials of node `local_id` in the named cluster. Returns `None` if TLS is off.
 ///
 /// # Errors
 ///

@@ -179,7 +179,8 @@ impl EventLoop {
     }
 
     /// Drops the server, so that a custom state machine is dropped before the process exits. A job
-    /// may still hold the state machine, and gets the rest of `ShutdownTimeout` to finish.
+    /// on a worker thread may still hold the state machine, and gets the rest of `ShutdownTimeout`
+    /// to finish.
     fn drop_custom_machine(self) {
         let timeout = self.server.config().cluster.shutdown_timeout;
         let elapsed = self.server.shutdown_elapsed().unwrap_or_default();

@@ -174,6 +174,7 @@ mod tests {
         let name = "process::threads::tests::panic_on_disk_thread_aborts_process";
         let mut child = Command::new(env::current_exe().unwrap());
         let output = child.args(["--exact", name]).env(CHILD_ENV_VAR, "1").output().unwrap();
+        // Signal 6 is SIGABRT.
         assert_eq!(output.status.signal(), Some(6), "{:?}", output.status);
     }
 }

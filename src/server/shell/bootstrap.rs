@@ -53,7 +53,7 @@ impl<I: Io> Server<I> {
         self.logger.log_missing_votes(self.now, reason.as_deref());
     }
 
-    /// Stores the bootstrap entry and starts serving. `epoch` is the cluster's current epoch.
+    /// Stores the bootstrap entry and starts serving. `epoch` is the cluster's current generation.
     fn store_bootstrap(
         &mut self,
         offer: &BootstrapEntry,
@@ -101,6 +101,7 @@ impl<I: Io> Server<I> {
     ) -> Result<(), ExitReason> {
         match frame {
             DecodedFrame::Founding(offer) => {
+                // Between members, an offer is only a liveness probe; see peer_identity.rs.
                 let is_probe = self.connections.supports_probes(id);
                 let reply = self.handle_bootstrap_offer(id, offer)?;
                 self.send(id, |out| reply.encode(out));

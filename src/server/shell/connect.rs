@@ -57,7 +57,8 @@ impl<I: Io> Server<I> {
             return;
         }
         let local_node = self.handshaker.local_node();
-        // The configuration of a node in doubt may be far out of date.
+        // The configuration of a node in doubt (its data may have been rolled back) may be far out
+        // of date.
         let is_discoverable = serving.protection.provenance().doubt.is_none()
             && configuration
                 .member(local_node.member)
@@ -81,7 +82,7 @@ impl<I: Io> Server<I> {
             .retain(|target| target.node_id().is_some_and(|id| is_listed(id) || !is_discoverable));
     }
 
-    /// Records the address that member `id` advertised in its hello.
+    /// Records the address that member `id` advertised in its hello (handshake message).
     pub(super) fn record_advertised_address(&mut self, id: NodeId, address: &str) {
         if let Ok(address) = address.parse()
             && self.dialer.address(DialTarget::Node(id)).is_some()

@@ -1,5 +1,7 @@
 //! Inbound and outbound handshakes. The dialing side sends a *hello*, and the accepting side
-//! replies by admitting or rejecting it.
+//! replies by admitting or rejecting it. *Tags* are the optional fields of both messages. Two nodes
+//! share a *history* if they have the same bootstrap entry, and a *link* is an established
+//! connection between members.
 
 use std::net::SocketAddr;
 
@@ -379,7 +381,7 @@ impl<I: Io> Server<I> {
         // A member's objection counts even if it responded at another member's former address.
         let expected =
             target.node_id().filter(|_| self.same_cluster_member(id, &reply.party).is_none());
-        // A guard rejection tells this node to stop, because it could break an earlier promise.
+        // A safety rejection requires this node to stop, because it could break an earlier promise.
         let mut is_safety_rejection = self.handshaker.is_safety_rejection(expected, reply);
         let tags = self
             .connections
@@ -413,9 +415,10 @@ impl<I: Io> Server<I> {
         if is_safety_rejection { self.on_safety_rejection(reply, &tags) } else { Ok(()) }
     }
 
-    /// Stops this node if a later epoch was started without it, since such nodes could together
-    /// form a majority of the old epoch. A node that has a leader keeps serving: in that case the
-    /// majority wasn't lost, and only an operator can decide which side to keep.
+    /// Stops this node if a later epoch (cluster generation) was started without it, since such
+    /// nodes could together form a majority of the old epoch. A node that has a leader keeps
+    /// serving: in that case the majority wasn't lost, and only an operator can decide which side
+    /// to keep.
     fn stop_if_superseded(&mut self, peer_info: &PeerInfo) -> Result<(), ExitReason> {
         let local_state = self.phase.local_state(self.is_stopping());
         let NodePhase::Serving(serving) = &self.phase else { return Ok(()) };
@@ -496,6 +499,7 @@ impl<I: Io> Server<I> {
         match self.links.remove(member, id) {
             None => {}
             Some(Some(next_link)) => self.notify_driver(peer_connected_input(member, next_link)),
+            // That was the last link to the member.
             Some(None) => {
                 if let NodePhase::Serving(serving) = &mut self.phase {
                     serving.protection.on_disconnect(serving.driver.raft(), member);

@@ -268,6 +268,8 @@ impl<I: Io> Server<I> {
                     }
                     serving.driver.handle(self.now, DriverInput::Message(message));
                 }
+                // A checkpoint report with index 0 carries the peer's state for the rollback
+                // protocol.
                 (DecodedFrame::PointReport { index: Index::ZERO, .. }, Some(_)) => {
                     if let Some(state) = frame.peer_state() {
                         self.handle_peer_state(id, from, state);

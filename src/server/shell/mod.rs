@@ -1,5 +1,6 @@
-//! The shell: the I/O layer around a node's driver. It owns the connections, performs handshakes,
-//! bootstraps the cluster, and processes the driver's outputs.
+//! The shell: the I/O layer around a node's driver, which runs the Raft core and handles requests
+//! without doing I/O. The shell owns the connections, performs handshakes, bootstraps the cluster,
+//! and processes the driver's outputs.
 //!
 //! It accesses sockets, clocks and threads only through [`Io`], so the simulator can run it too.
 //! One event loop iteration consists of:
@@ -91,6 +92,7 @@ pub struct Server<I: Io> {
     budget: RequestBudget,
     listener: ListenerState,
     dialer: Dialer,
+    /// The established connections to each member.
     links: PeerLinks,
     handshaker: Handshaker,
     tls: TlsState,
@@ -99,8 +101,8 @@ pub struct Server<I: Io> {
 }
 
 impl<I: Io> Server<I> {
-    /// Creates the server for node `local_id` with the opened data directory `data_dir`. `mode`
-    /// determines what the node does if the directory is empty.
+    /// Creates the server for node `local_id` with an opened data directory. `mode` determines what
+    /// the node does if the directory is empty.
     pub fn new(
         mut io: I,
         config: Config,
@@ -235,7 +237,8 @@ impl<I: Io> Server<I> {
     pub fn finish_iteration(&mut self) -> Result<(), ExitReason> {
         self.tls.start_iteration();
         self.reverify_certificates();
-        // Read before accepting: each hello frees a slot for another pending handshake.
+        // Read before accepting: each hello (handshake message) frees a slot for another pending
+        // handshake.
         self.read_ready_connections()?;
         self.accept_connections();
         // After a process pause, defer timeouts to the next iteration, so that the node first reads

@@ -69,7 +69,7 @@ impl<I: Io> Server<I> {
     }
 
     /// Runs the peer checks that must precede the handshake's own checks, which would record the
-    /// peer's start number.
+    /// peer's start number (the random id of its process).
     pub(super) fn check_peer_identity(
         &mut self,
         id: ConnectionId,
@@ -218,6 +218,7 @@ impl<I: Io> Server<I> {
     ) -> Option<MemberState> {
         let node = peer_info.member?.id;
         let (_, configuration) = self.driver()?.raft().configuration();
+        // Ignore a node id that no member has.
         configuration.target_members().iter().find(|info| info.id == node)?;
         let is_empty = peer_info.cluster.is_none();
         if code == HelloRejection::WRONG_CLUSTER && !is_empty {

@@ -13,7 +13,7 @@ use crate::identity::rejections::{RejectionAction, RejectionContext};
 use crate::io_trait::Io;
 
 impl<I: Io> Server<I> {
-    /// Handles a *guard* rejection, with which a member demands that this node stop because it
+    /// Handles a *safety* rejection, with which a member demands that this node stop because it
     /// could break an earlier promise.
     pub(super) fn on_safety_rejection(
         &mut self,
@@ -41,7 +41,7 @@ impl<I: Io> Server<I> {
         let is_temporary = match *code {
             HelloRejection::REMOVED => false,
             HelloRejection::WIPED => is_peer_lagging,
-            // The peer admits this node once it is in doubt.
+            // The peer admits this node once this node is in doubt; see docs/rollback-protocol.md.
             _ => !is_id_taken && tags.known_progress.is_some(),
         };
         if is_temporary

@@ -1,8 +1,9 @@
 //! Connects [`RollbackProtection`](crate::identity::RollbackProtection) to the handshakes, the peer
 //! connections and the disk.
 //!
-//! A node is *in doubt* after evidence that it may have lost acknowledged state. See
-//! docs/rollback-protocol.md.
+//! A node is *in doubt* after evidence that it may have lost acknowledged state, and *abstains*
+//! while it counts towards no quorum. The *boot* count is the number of starts on a data directory,
+//! and the *start* number is a random id of one process. See docs/rollback-protocol.md.
 
 use std::time::Duration;
 
@@ -157,6 +158,7 @@ impl<I: Io> Server<I> {
             let local_state = serving.protection.local_state(serving.driver.raft());
             self.send(id, |out| local_state.encode_frame(out));
         } else {
+            // An earlier release sends no state reports, so derive its state from the handshake.
             let state = tags.peer_state(peer_info);
             self.handle_peer_state(id, peer, state);
         }

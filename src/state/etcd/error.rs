@@ -29,6 +29,7 @@ crate::enumerations! {
     }
 }
 
+/// Declares error constants. Each is written as `NAME = StatusCode "message";`.
 macro_rules! etcd_errors {
     ($($name:ident = $code:ident $text:literal;)*) => {$(
         pub const $name: EtcdError = EtcdError { code: Code::$code, message: Cow::Borrowed($text) };
@@ -72,7 +73,8 @@ impl EtcdError {
         EtcdError::new(Code::try_from(code.cast_signed()).unwrap_or(Code::Internal), message)
     }
 
-    /// Whether the error means that the cluster has no leader, or that the gate can't reach it.
+    /// Whether the error means that the cluster has no leader, or that the gate (the `raft-gate`
+    /// proxy) can't reach the leader.
     #[must_use]
     pub fn is_outage(&self) -> bool {
         [NO_LEADER, TIMED_OUT].contains(self)

@@ -15,7 +15,7 @@ crate::messages! {
 
     /// The response to a [`LeaseQuery`].
     Lease {
-        /// The log time at which the query was evaluated.
+        /// The log time (the leader's timestamp in the log) at which the query was evaluated.
         1 log_time: u64 [uint64],
         /// When the lease's session was opened, or `None` if the lease doesn't exist.
         2 opened_at: Option<u64> [uint64, optional],
@@ -23,6 +23,7 @@ crate::messages! {
         3 timeout_nanos: u64 [uint64],
         /// The remaining TTL, relative to `log_time`.
         4 remaining_nanos: u64 [uint64],
+        /// The attached keys, if the query requested them.
         5 keys: Vec<Bytes> [bytes = "bytes", repeated],
         /// The maximum TTL that the cluster grants at its current feature level.
         6 max_ttl_seconds: i64 [int64],

@@ -25,7 +25,8 @@ pub(super) fn seek_to_field(message: &mut &[u8], target_tag: u32) -> Option<usiz
     }
 }
 
-/// Reads a field header, and returns the field number and the content length.
+/// Reads a field header, and returns the field number and the content length. The value of a varint
+/// field is consumed with the header, so its content length is 0.
 fn read_field_header(message: &mut &[u8]) -> Option<(u32, usize)> {
     let (tag, wire_type) = decode_key(message).ok()?;
     let length = match wire_type {

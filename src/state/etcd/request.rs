@@ -46,11 +46,13 @@ const MAX_POLL_BYTES: usize = 16 << 10;
 /// An encoded [`PollRequest`] has one field per key range, plus three others.
 const MAX_POLL_FIELDS: usize = MAX_POLL_SPANS + 3;
 
-/// The field numbers of `header` and `txn` in a node's response, of `responses` in a
-/// [`TxnResponse`], and of `response_range` in a `ResponseOp`.
+/// The field number of `header` in an `EtcdResponse`.
 const RESPONSE_HEADER_TAG: u32 = 1;
+/// The field number of `txn` in an `EtcdResponse`.
 pub const RESPONSE_TXN_TAG: u32 = 4;
+/// The field number of `responses` in a [`TxnResponse`].
 pub const RESPONSES_TAG: u32 = 3;
+/// The field number of `response_range` in a `ResponseOp`.
 pub const RESPONSE_RANGE_TAG: u32 = 1;
 
 /// The number of hex digits of the lease id in a session name.
@@ -118,6 +120,7 @@ crate::messages! {
         1 header: Option<ResponseHeader> [message, optional],
         /// All changes from `from` through `through`, in order.
         2 events: Vec<Event> [message, repeated],
+        /// The first log index that the events cover.
         3 from: u64 [uint64],
         /// The last log index that the events cover; the next poll starts after it. Equals
         /// `from - 1` if there is no new entry.
@@ -241,7 +244,8 @@ impl EtcdResponse {
         let range_len = seek_to_field(&mut unread, RESPONSE_RANGE_TAG)?;
         let received = unread.get(..range_len).unwrap_or(unread);
         let remaining_bytes = range_len - received.len();
-        // Skip the response's header. It is the first field: one byte for the tag, then a length and the content.
+        // Skip the header of the `RangeResponse`. It is the first field: one byte for the tag, then
+        // a length and the content.
         let mut after_header = received.get(1..)?;
         ResponseHeader::decode_length_delimited(&mut after_header).ok()?;
         let header = ResponseHeader::decode(find_field(encoded, RESPONSE_HEADER_TAG)?).ok();
@@ -278,7 +282,7 @@ pub fn to_key_range(key: &[u8], range_end: &[u8]) -> KeyRange {
     }
 }
 
-/// The name of the session that implements `lease_id`.
+/// The name of the session that implements a lease.
 #[must_use]
 pub fn lease_session_name(lease_id: i64) -> Vec<u8> {
     [LEASE_PREFIX, format!("{lease_id:0LEASE_ID_DIGITS$x}").as_bytes()].concat()

@@ -1,4 +1,7 @@
 //! Actions: the steps that make up the two branches of a transaction.
+//!
+//! Newer actions require a minimum *feature level*, the version of the state machine rules that the
+//! cluster has agreed on.
 
 use raft_model::{ByteReader, DecodeError, PutBytes};
 

@@ -15,6 +15,7 @@ use crate::machine::command::{
     Envelope, InvalidCommandError, SessionHeader, SessionId, check_size,
 };
 
+/// The tag of an encoded transaction. A single-key write uses the tag of its operation.
 const TRANSACTION_TAG: u8 = 8;
 
 /// A write to the replicated state, borrowed from its encoding.
@@ -54,8 +55,9 @@ pub enum Command<'a> {
     OpenSession {
         /// The session to open.
         id: SessionId<'a>,
-        /// The idle timeout in log time, from 1 second to 366 days. The timeout in the
-        /// [settings](super::Settings) applies instead if it is shorter, or if this is `None`.
+        /// The idle timeout in log time (measured by the entries' timestamps), from 1 second to 366
+        /// days. The timeout in the [settings](super::Settings) applies instead if it is shorter,
+        /// or if this is `None`.
         timeout: Option<Duration>,
     },
     /// Closes a session. None of its commands takes effect afterwards, not even one that was sent
@@ -140,11 +142,13 @@ impl<'a> Command<'a> {
         Command::decode_with_requirements(bytes).map(|(command, _)| command)
     }
 
+    /// Decodes a command, and collects its requirements and its cost in the same pass.
     #[inline(always)]
     pub(super) fn decode_with_requirements(
         bytes: &'a [u8],
     ) -> Result<(Command<'a>, CommandRequirements), DecodeError> {
         let mut requirements = CommandRequirements::default();
+        // The commands that open and close sessions are common to all state machines.
         match Envelope::is_session_command(bytes).then(|| Envelope::decode(bytes)).transpose()? {
             Some(envelope @ Envelope::Open { id, timeout }) => {
                 requirements.feature_level = envelope.feature_level();
@@ -170,6 +174,7 @@ impl<'a> Command<'a> {
                 Command::Change { session, operation }
             }
         };
+        // A command without a session can't attach a key to its own session.
         if session.is_none() && requirements.needs_session {
             return Err(reader.invalid("lifetime", 0, 0));
         }

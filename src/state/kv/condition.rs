@@ -174,6 +174,7 @@ impl<'a> Condition<'a> {
                 keys: reader.u32("keys")?,
                 newest: Index(reader.u64("modification index")?),
             },
+            // For this comparand, `key` is a session name, which has a lower length limit.
             SESSION_OPENED_TAG if key.len() <= usize::from(MAX_SESSION_NAME_BYTES) => {
                 Comparand::SessionOpened(LogTime(reader.u64("opening time")?))
             }

@@ -74,6 +74,7 @@ impl WatchQuery {
         let mut reader = ByteReader::new(bytes);
         let keys = KeyRange::decode_from(&mut reader)?;
         let is_detailed = reader.remaining() > 0;
+        // The flag is encoded only if it is true.
         if is_detailed && !reader.bool("details")? {
             return Err(reader.invalid("details", 1, 0));
         }
@@ -97,6 +98,7 @@ impl<'a> DetailedEvent<'a> {
     ) {
         for_each_event(entry, response, range_deleted_keys, &mut |event, expiry| {
             let details = match event.kind {
+                // Version 1 means that this write created the key, so there is no expiry to keep.
                 EventKind::Put { version: 1, .. } => {
                     Some(WriteDetails { created: event.index, end: expiry.or(Some(Expiry::Never)) })
                 }
@@ -136,6 +138,7 @@ impl<'a> DetailedEvent<'a> {
     /// The length of the encoding, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
+        // The details are the 8-byte creation index, and the expiry or the "unchanged" tag.
         let details_len = self
             .written
             .map_or(0, |details| 8 + details.end.map_or(1, |expiry| expiry.encoded_len()));
@@ -156,6 +159,7 @@ impl<'a> DetailedEvent<'a> {
         if reader.clone().u8("event")? != DETAILED_PUT_TAG {
             let event = Event::decode(reader)?;
             return match event.kind {
+                // In a detailed watch, a put without details (tag 1) is invalid.
                 EventKind::Put { .. } => Err(reader.invalid("event", 1, 1)),
                 _ => Ok(DetailedEvent { event, written: None }),
             };

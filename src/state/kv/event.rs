@@ -111,6 +111,8 @@ impl<'a> Event<'a> {
     /// The length of the encoding, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
+        // Every event has a tag, an index and a length-prefixed key. A put adds a version and a
+        // length-prefixed value.
         let put_len = match &self.kind {
             EventKind::Put { value, .. } => 8 + 4 + value.len(),
             EventKind::Deleted | EventKind::Expired => 0,
@@ -235,6 +237,7 @@ fn for_each_operation<'a>(
                 visit(&Operation::Put { key, value }, expiry, response);
             }
             Action::DeleteRange { .. } => {
+                // An empty key terminates the keys of each range deletion.
                 for key in range_deleted_keys.by_ref().take_while(|key| !key.is_empty()) {
                     visit(&Operation::Delete { key }, None, response);
                 }

@@ -13,8 +13,8 @@ use crate::machine::Context;
 use crate::machine::command::Envelope;
 use crate::machine::fields::MAX_CACHED_RESPONSE_BYTES;
 
-/// The approximate size of a store page. A request runs on a clone of the store, so the first write
-/// to a key copies the key's page.
+/// The approximate size of a store page, which packs neighbouring keys and their short values. A
+/// request runs on a clone of the store, so the first write to a key copies the key's page.
 pub const PAGE_BYTES: usize = 2 << 10;
 
 /// The result of executing a request.
@@ -27,8 +27,8 @@ pub struct ExecutionResult {
     /// request is a retry or its session rejected it; the client then gets the response from
     /// applying the entry.
     pub response: Option<Vec<u8>>,
-    /// Whether the request did so much work that the executor job should end after it, to let other
-    /// writes run.
+    /// Whether the request did so much work that the executor should end its job (the group of
+    /// requests that it is running) after this request, to let other writes run.
     pub should_yield: bool,
     /// The store after this entry, which the leader can adopt instead of applying the effects again.
     pub prepared: Option<PreparedStore>,
@@ -75,8 +75,8 @@ impl State {
         run: impl FnOnce(&mut Store, &Context<'_>, &mut EffectLog, usize) -> (Vec<u8>, bool),
     ) -> ExecutionResult {
         let mut effects = EffectLog::default();
-        // The closure below sets these four. It isn't called if the request is a retry or its
-        // session rejects it.
+        // The closure below sets these four variables. It isn't called if the request is a retry or
+        // its session rejects it.
         let mut prepared = None;
         let mut response = None;
         let mut is_cached = false;

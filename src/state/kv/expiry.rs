@@ -1,5 +1,5 @@
 //! Key expiry: the policy that a command sets, and the resulting expiry that is reported to
-//! clients.
+//! clients. Keys expire by *log time*, the timestamp that the leader puts into each entry.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use super::limits::read_session_name;
 /// The maximum TTL of a key: 100 years.
 pub const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
+// The encodings of `ExpiryPolicy` and `Expiry` share these tags.
 const PERMANENT_TAG: u8 = 0;
 const TIME_TAG: u8 = 1;
 const SESSION_TAG: u8 = 2;

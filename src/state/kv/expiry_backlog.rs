@@ -14,7 +14,8 @@
 //! 3. [`Store::drain_backlog`] deletes a few more keys from the backlog.
 //!
 //! A *step* is the unit in which a node measures the work of an entry: roughly one key lookup or
-//! modification.
+//! modification. A *plain* command is one that every node executes, as opposed to the effects of a
+//! request that only the leader executed.
 
 use super::action::Action;
 use super::changes::ChangeKind;
@@ -45,7 +46,8 @@ impl Store {
         if !has_backlog {
             self.expire_oldest(MAX_REMOVED_PER_ENTRY, context);
         }
-        // From here on, `expiry_kind` classifies keys as having expired after the entry's command.
+        // From here on, `expiry_change_kind` classifies keys as having expired after the entry's
+        // command.
         self.has_started_command = true;
     }
 
@@ -55,8 +57,7 @@ impl Store {
     }
 
     /// Deletes one backlog key per step of a command, so that clients can't grow the backlog faster
-    /// than it drains. `step_count` returns the command's step count, and is called only if there is a
-    /// backlog.
+    /// than it drains. `step_count` is called only if there is a backlog.
     pub(super) fn drain_backlog(
         &mut self,
         step_count: impl FnOnce() -> usize,

@@ -46,6 +46,7 @@ fn referenced_keys(query: &[u8]) -> Option<Vec<&[u8]>> {
     if let Ok(Inspection { ranges, .. }) = Inspection::decode(query) {
         return ranges.iter().map(single_key).collect();
     }
+    // Queries about sessions and users read no keys.
     if CommonState::handles_query(query) {
         return Some(Vec::new());
     }
@@ -56,7 +57,8 @@ fn referenced_keys(query: &[u8]) -> Option<Vec<&[u8]>> {
     }
 }
 
-/// Returns the key if `range` covers exactly one possible key.
+/// Returns the key if `range` covers exactly one possible key, that is, if `to` is `from` plus a
+/// zero byte.
 fn single_key<'a>(range: &RangeQuery<'a>) -> Option<&'a [u8]> {
     (range.to.strip_suffix(b"\0") == Some(range.from)).then_some(range.from)
 }

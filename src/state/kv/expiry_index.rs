@@ -1,4 +1,5 @@
-//! An index of the keys that expire, either at a log time or when their session ends.
+//! An index of the keys that expire, either at a log time (the timestamp of a log entry) or when
+//! their session ends.
 
 use std::ops::Bound;
 

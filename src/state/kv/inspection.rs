@@ -78,7 +78,7 @@ pub struct RangeQuery<'a> {
 pub struct InspectedPage<'a> {
     /// The last applied entry. It is the same in all pages of a response.
     pub id: LogId,
-    /// The highest log time of any entry up to and including that one.
+    /// The highest log time (the leader's timestamp) of any entry up to and including `id`.
     pub log_time: LogTime,
     /// The session timeout in the [settings](super::Settings), which caps the timeout of every
     /// session.
@@ -176,7 +176,7 @@ impl<'a> RangeQuery<'a> {
     }
 }
 
-/// The minimum encoded length of a range query.
+/// The minimum encoded length of a range query: the flags, two length prefixes and two limits.
 const MIN_ENCODED_RANGE_BYTES: usize = 1 + 4 * 4;
 
 impl<'a> Inspection<'a> {
@@ -203,6 +203,7 @@ impl<'a> Inspection<'a> {
         let range_count = reader.count("ranges", MAX_KEYS, MIN_ENCODED_RANGE_BYTES)?;
         let ranges =
             (0..range_count).map(|_| RangeQuery::decode(&mut reader)).collect::<Result<_, _>>()?;
+        // An encoded session name takes at least 2 bytes, including its length.
         let session_count = reader.count("sessions", MAX_KEYS, 2)?;
         let sessions =
             (0..session_count).map(|_| read_session_name(&mut reader)).collect::<Result<_, _>>()?;

@@ -59,6 +59,7 @@ impl State {
         out: &mut BytesMut,
     ) -> InspectionProgress {
         let max_len = out.len() + max_bytes;
+        // A page without parts is just the header. The parts are appended below.
         InspectedPage {
             id: self.applied,
             log_time: self.log_time,
@@ -68,6 +69,7 @@ impl State {
         .encode(out);
         let mut page = PageWriter { parts_start: out.len(), max_len, skipped_keys: 0, out };
         let is_last = loop {
+            // The ranges come first, and then the sessions.
             let session_index = position.completed_count.checked_sub(inspection.ranges.len());
             let is_finished = match session_index {
                 None => {
@@ -105,6 +107,7 @@ impl State {
                 break page.try_append(&position.range_end(false));
             };
             let Some(stored) = stored else {
+                // The key has expired, but hasn't been deleted yet.
                 if !page.try_skip_key() {
                     break false;
                 }
@@ -132,6 +135,7 @@ impl State {
             last_key = Some(key);
         };
         if !is_finished {
+            // Appending a zero byte gives the smallest key after `key`.
             position.next_key = last_key.map_or(resume_key, |key| [key, &[0]].concat());
         }
         is_finished
@@ -183,11 +187,13 @@ impl InspectionPosition {
     /// to `total_bytes`.
     fn can_return_key(&self, query: &RangeQuery<'_>, total_bytes: u64) -> bool {
         let is_within = |value, limit| limit == u32::MAX || value <= u64::from(limit);
+        // Once a key has been omitted, all later keys are omitted too.
         self.returned_keys == self.counted_keys
             && is_within(self.returned_keys + 1, query.limit)
             && (self.returned_keys == 0 || is_within(total_bytes, query.max_bytes))
     }
 
+    /// The end marker for the current range.
     const fn range_end(&self, has_more: bool) -> InspectedPart<'static> {
         let has_more = has_more || self.counted_keys > self.returned_keys;
         InspectedPart::RangeEnd { has_more, keys: self.counted_keys }

@@ -4,6 +4,7 @@ use raft_model::{ByteReader, DecodeError, Index, MAX_ENTRY_BYTES, PutBytes};
 
 use super::limits::{MAX_KEYS, read_key};
 
+// The tags of an encoded `PreviousState`.
 const STATE_ABSENT: u8 = 0;
 const STATE_WITH_VALUE: u8 = 1;
 const STATE_VALUE_OMITTED: u8 = 2;
@@ -84,7 +85,8 @@ pub struct PageItem<'a> {
     pub mod_index: Index,
 }
 
-/// The encoded length of one element of a `Values` response.
+/// The encoded length of one element of a `Values` response: a presence flag, and for an existing
+/// key the version, the modification index and the length-prefixed value.
 pub(super) fn encoded_value_len(item: Option<Item<'_>>) -> usize {
     1 + item.map_or(0, |item| 8 + 8 + 4 + item.value.len())
 }
@@ -97,12 +99,14 @@ pub(super) fn put_value(item: Option<Item<'_>>, out: &mut impl PutBytes) {
     }
 }
 
-/// One of these tags precedes each item of a page, and another terminates the page.
+/// The tags in a page of scan results. Each item is a key, with or without its value. The page ends
+/// with a cursor, or with a marker if it is the last page.
 const PAGE_KEY: u8 = 1;
 const PAGE_KEY_AND_VALUE: u8 = 2;
 const PAGE_CURSOR: u8 = 3;
 const PAGE_LAST: u8 = 0;
 
+/// The number of bytes that `put_page_item` appends.
 pub(super) fn encoded_page_item_len(item: PageItem<'_>) -> usize {
     1 + 4 + item.key.len() + 8 + 8 + item.value.map_or(0, |value| 4 + value.len())
 }

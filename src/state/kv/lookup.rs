@@ -6,7 +6,6 @@ use super::expiry::Expiry;
 use super::limits::{MAX_ENCODED_VALUE_BYTES, MAX_KEYS, reader_after_tag};
 use super::query::{put_keys, read_keys};
 
-/// The tags of the query and of its response.
 const LOOKUP_TAG: u8 = 7;
 const LOOKUP_RESPONSE_TAG: u8 = 38;
 
@@ -114,7 +113,8 @@ impl<'a> KeyState<'a> {
         }
     }
 
-    /// The encoded length of one element of the response.
+    /// The encoded length of one element of the response: a tag, and for an existing key the
+    /// version, the modification index, the expiry, the value's length and the value if requested.
     pub(super) fn encoded_len(state: Option<&KeyState<'_>>) -> usize {
         1 + state.map_or(0, |state| {
             8 + 8 + state.end.encoded_len() + 4 + state.value.map_or(0, <[u8]>::len)

@@ -1,4 +1,9 @@
-//! Implements the state machine interface for the key-value store.
+//! Implements the state machine interface for the key-value store. `NativeMachine` documents the
+//! methods.
+//!
+//! The *backlog* consists of expired keys that haven't been deleted yet (see `expiry_backlog.rs`).
+//! A *prepared* store is the result of an entry, computed in advance on a clone (see
+//! `store/prepared.rs`).
 
 use bytes::BytesMut;
 use raft_model::{DecodeError, LogTime};
@@ -49,6 +54,8 @@ impl NativeMachine for Store {
         }
         match &command {
             StoreCommand::Plain(Command::Change { operation, .. }, _) => {
+                // etcd clients can read earlier revisions, so the change journal must cover their
+                // keys.
                 if is_etcd_put(operation, context) {
                     self.journal.cover(operation.key());
                 }
@@ -167,14 +174,15 @@ impl NativeMachine for Store {
     }
 }
 
-/// Whether the operation is a put from an etcd client. The gate sends simple etcd puts as plain
-/// commands, so only the session name identifies them.
+/// Whether the operation is a put from an etcd client. The gate (the `raft-gate` proxy) sends
+/// simple etcd puts as plain commands, so only the session name identifies them.
 fn is_etcd_put(operation: &Operation<'_>, context: &Context<'_>) -> bool {
     let is_gate_session = |session: &[u8]| session.starts_with(GATE_SESSION_PREFIX.as_bytes());
     matches!(operation, Operation::Put { .. }) && context.session().is_some_and(is_gate_session)
 }
 
-/// Whether an action in either branch attaches a key to a session for which `is_foreign` holds.
+/// Whether an action in either branch attaches a key to a session of another user, as determined by
+/// `is_foreign`.
 fn attaches_to_foreign_session(
     transaction: &Transaction<'_>,
     is_foreign: &dyn Fn(&[u8]) -> bool,

@@ -12,6 +12,7 @@ const INCREMENT_TAG: u8 = 4;
 const PUT_WITH_EXPIRY_TAG: u8 = 5;
 const SET_EXPIRY_TAG: u8 = 6;
 
+// The tags of an encoded `ExpectedState`.
 const EXPECT_ABSENT: u8 = 0;
 const EXPECT_VALUE: u8 = 1;
 const EXPECT_VERSION: u8 = 2;
@@ -130,6 +131,7 @@ impl<'a> Operation<'a> {
         }
     }
 
+    /// Appends the operation without its tag, which the caller writes.
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
         out.put_long_bytes(self.key());
         match self {
@@ -158,6 +160,7 @@ impl<'a> Operation<'a> {
         }
     }
 
+    /// Decodes the fields of an operation. The caller must have checked `tag` with `is_valid_tag`.
     #[inline(always)]
     pub(super) fn decode(
         tag: u8,

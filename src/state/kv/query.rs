@@ -114,6 +114,8 @@ impl Scan<'_> {
 
     /// The exclusive upper bound implied by `prefix` and `to`, or `None` if the scan is unbounded.
     pub(super) fn upper_bound(&self) -> Option<Vec<u8>> {
+        // The smallest key after all keys with the prefix: drop trailing 0xff bytes, and increment
+        // the last remaining byte.
         let prefix_end = self.prefix.iter().rposition(|&byte| byte < u8::MAX).map(|position| {
             let mut end = self.prefix[..=position].to_vec();
             end[position] += 1;
@@ -206,7 +208,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// The encoded length of the shortest key.
+/// The encoded length of the shortest key: a length prefix and one byte.
 const MIN_ENCODED_KEY_BYTES: usize = 4 + 1;
 
 pub(super) fn put_keys(keys: &[&[u8]], out: &mut impl PutBytes) {

@@ -148,8 +148,8 @@ fn put_page<'a>(
             mod_index,
         });
         total_bytes += item.map_or(0, item::encoded_page_item_len);
-        // If the page is full, this key is left for the next one. The first key may exceed the budget, so that the
-        // client makes progress.
+        // If the page is full, this key is left for the next one. The first key may exceed
+        // `max_bytes`, so that the client makes progress.
         let is_full = match item {
             Some(_) => key_count == scan.limit || (key_count > 0 && total_bytes > max_bytes),
             None => {

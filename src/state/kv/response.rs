@@ -88,7 +88,7 @@ pub enum Response<'a> {
     },
     /// The state of the session, or `None` if the session is unknown.
     Session(Option<SessionState>),
-    /// Sessions, ordered by name. If the list has [`MAX_PAGE_KEYS`](super::MAX_PAGE_KEYS) elements,
+    /// Sessions, ordered by name. If the list has [`MAX_KEYS`](super::MAX_KEYS) elements,
     /// more may follow.
     Sessions(Vec<(&'a [u8], SessionState)>),
     /// The outcome of one command of a session.
@@ -170,6 +170,7 @@ impl<'a> Response<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<Response<'a>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let response = match reader.u8("answer")? {
+            // A depth of 2 allows a transaction and one level of nested transactions.
             tag @ REJECTED_TAG..=TRANSACTED_TAG => {
                 Response::decode_write_response(tag, 2, &mut reader)?
             }
@@ -241,6 +242,7 @@ pub fn has_nested_response(response: &[u8]) -> bool {
     else {
         return false;
     };
+    // The response to a nested transaction is either its own list of responses or a rejection.
     let is_nested = |response: &Response<'_>| {
         matches!(response, Response::Transacted { .. } | Response::Refused(_))
     };
@@ -248,8 +250,8 @@ pub fn has_nested_response(response: &[u8]) -> bool {
         if responses.iter().any(is_nested))
 }
 
-/// Whether a query response embeds the response to a leader-executed batch, which requires feature
-/// level 7.
+/// Whether a query response embeds the response to a Redis or etcd request that the leader
+/// executed, which requires feature level 7.
 pub fn has_executed_response(response: &[u8]) -> bool {
     SessionResponse::is_outcome(response)
         && matches!(Response::decode(response), Ok(Response::Outcome(SequenceOutcome::Done { answer: response, .. }))

@@ -94,7 +94,7 @@ impl<'a> StorePart<'a> {
             KEY_WITH_CREATE_INDEX_TAG => {
                 let (version, mod_index) = read_version_and_mod_index(&mut reader)?;
                 let create_index = Index(reader.u64("creation index")?);
-                // Such a key would have been written with the tag `KEY`.
+                // Such a key would have been written with `KEY_TAG`.
                 if version < 2 || create_index <= UNKNOWN_CREATION {
                     return Err(reader.invalid("creation index", 8, create_index.0));
                 }
@@ -168,7 +168,8 @@ fn release_written_fields(store: &mut Store, cursor: &mut SnapshotCursor) {
 struct SnapshotCursor {
     /// The last key that was written. Initially empty, which sorts before all keys.
     last_key: Vec<u8>,
-    /// The rank of the next field, if `last_key` holds a partially written map.
+    /// The rank (zero-based position) of the next field, if `last_key` holds a partially written
+    /// map.
     next_field_rank: Option<usize>,
 }
 

@@ -238,7 +238,7 @@ impl Store {
         keys.len()
     }
 
-    /// The kind of change for a key that expires now: before or after the entry's command.
+    /// The change kind for a key that expires now: before or after the entry's command.
     pub(super) const fn expiry_change_kind(&self) -> ChangeKind {
         if self.has_started_command { ChangeKind::ExpiredAfter } else { ChangeKind::ExpiredBefore }
     }
@@ -348,6 +348,7 @@ impl StoreBuilder {
         self.push_record(record.as_ref());
     }
 
+    /// Adds `record` under `last_key`, and updates the hash sum and the total size.
     fn push_record(&mut self, record: RecordRef<'_>) {
         let key = &self.last_key;
         self.records.push(key, record);
@@ -450,6 +451,8 @@ mod tests {
         }
         let mut image =
             ReplicatedState { machine: store.clone(), ..ReplicatedState::default() }.image();
+        // This writes about half of the keys: key 100, but not key 1900. A later put has to copy a
+        // value only if the snapshot still shares it.
         image.next_chunk(&mut BytesMut::new(), 300_000);
         let is_copied = [100_u16, 1900].map(u16::to_be_bytes).map(|key| {
             let old_address = store.get(&key).unwrap().value.as_ptr();
@@ -478,6 +481,8 @@ mod tests {
         let [early_address, late_address] = [100, 1900].map(|number| set_field(&mut store, number));
         let mut image =
             ReplicatedState { machine: store.clone(), ..ReplicatedState::default() }.image();
+        // This writes about half of the fields, so the snapshot still shares field 1900, but not
+        // field 100.
         image.next_chunk(&mut BytesMut::new(), 300_000);
         assert_eq!(set_field(&mut store, 100), early_address);
         assert_ne!(set_field(&mut store, 1900), late_address);
@@ -492,6 +497,7 @@ mod tests {
             store.put(&[number], b"value", None, Index(u64::from(number)));
         }
         assert!(snapshot_passes_hash_check(&store));
+        // Bypass `put`, so that the hash sum isn't updated.
         let corrupted = store.records.get(&[7]).unwrap().with_value(ValueRef::Plain(b"valuf"));
         store.records.update(&[7], |slot| slot.set(corrupted));
         assert!(!snapshot_passes_hash_check(&store));

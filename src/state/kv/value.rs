@@ -24,8 +24,8 @@ pub enum Value {
     LargeMap(MapKind, Arc<Branch>),
 }
 
-/// A borrowed value. A short value is borrowed as bytes inside a store page, and any other as a
-/// [`Value`].
+/// A borrowed value. A short value is borrowed as bytes inside a store page (see
+/// `records/page.rs`), and any other as a [`Value`].
 #[derive(Clone, Copy)]
 pub enum ValueRef<'a> {
     Plain(&'a [u8]),
@@ -128,12 +128,14 @@ impl Value {
         Value::from_root(kind, root)
     }
 
-    /// Returns the map without the fields at `ranks`. At least one field must remain.
+    /// Returns the map without the fields at `ranks` (zero-based positions). At least one field
+    /// must remain.
     pub(super) fn without_fields(self, ranks: Range<usize>) -> Value {
         let (kind, root) = self.into_root().expect("the value is a map");
         Value::from_root(kind, root.remove(ranks).expect("at least one field remains"))
     }
 
+    /// Returns the kind and the root node of a map, or `None` for a plain value.
     fn into_root(self) -> Option<(MapKind, MapNode)> {
         match self {
             Value::Empty | Value::Plain(_) => None,

@@ -1,5 +1,8 @@
 //! The write path: applies single-key operations and transactions to the store, and encodes their
 //! responses.
+//!
+//! Throughout, `value_budget` is the number of value bytes that the command's response may still
+//! include.
 
 use std::io::Write;
 
@@ -65,6 +68,7 @@ impl Store {
             Ok(all_hold && self.evaluate_condition(&condition, context)?)
         });
         let result = matched.and_then(|matched| {
+            // The action count is a placeholder, which is filled in below.
             put_txn_header(matched, 0, out);
             self.execute_branch(
                 transaction.actions(matched),
@@ -206,8 +210,8 @@ impl Store {
                         self.execute_operation(&operation, context, value_budget, out)
                     {
                         // Redis returns different errors for incrementing a map and a non-numeric
-                        // string. For a map, respond with the key's state, so that the gate can
-                        // distinguish the two cases.
+                        // string. For a map, respond with the key's state, so that the gate (the
+                        // `raft-gate` proxy) can distinguish the two cases.
                         let key = operation.key();
                         match (rejection, self.get_typed(key)) {
                             (CommandRejection::NotANumber, Some((TypedValue::Map(_), _))) => {
@@ -362,6 +366,7 @@ impl Store {
 /// Whether an action may be rejected after an earlier action has modified the store. The rejected
 /// action itself changes nothing.
 fn may_need_rollback<'a>(mut actions: impl Iterator<Item = Action<'a>>) -> bool {
+    // The first `any` stops at the first write, so the second checks only the later actions.
     let has_write = actions.any(|action| !matches!(action, Action::Get { .. }));
     has_write && actions.any(|action| action.may_abort_transaction())
 }
@@ -424,6 +429,7 @@ fn format_decimal(number: i64) -> ArrayVec<u8, 20> {
 fn parse_decimal(value: &[u8]) -> Option<i64> {
     let digits = value.strip_prefix(b"-").unwrap_or(value);
     let is_canonical = match digits {
+        // Accept "0", but not "-0".
         [b'0'] => digits.len() == value.len(),
         [first, ..] => (b'1'..=b'9').contains(first),
         [] => false,

@@ -1,5 +1,6 @@
 //! Checkpoints and the feature level: entries that the leader proposes for the state machine
-//! itself, not for a client.
+//! itself, not for a client. At a *checkpoint*, the replicas compare their state hashes. The
+//! *feature level* determines which commands the cluster's log may contain.
 
 use raft_model::{ByteReader, ClockOffset, DecodeError, Index, PutBytes};
 

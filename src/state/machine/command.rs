@@ -45,8 +45,8 @@ pub enum Envelope<'a> {
 pub struct SessionId<'a> {
     /// A name of the client's choice, 1 to [`MAX_SESSION_NAME_BYTES`](crate::kv::MAX_SESSION_NAME_BYTES) bytes.
     pub name: &'a [u8],
-    /// The log time that the cluster reported to the client when the session started. It is the
-    /// same in every command of the session and in every retry.
+    /// The log time (the leader's timestamp in the log) that the cluster reported to the client
+    /// when the session started. It is the same in every command of the session and in every retry.
     pub opened_at: LogTime,
 }
 
@@ -176,6 +176,7 @@ impl<'a> SessionId<'a> {
         put_timeout(timeout, out);
     }
 
+    /// Appends the command that closes this session.
     #[doc(hidden)]
     pub fn encode_close(&self, out: &mut impl PutBytes) {
         out.put_slice(&[CLOSE_SESSION, NO_FLAGS]);
@@ -205,6 +206,7 @@ impl<'a> SessionHeader<'a> {
         }
     }
 
+    /// Decodes the flags byte, and the header if there is one.
     #[inline(always)]
     #[doc(hidden)]
     pub fn decode(reader: &mut ByteReader<'a>) -> Result<Option<Self>, DecodeError> {

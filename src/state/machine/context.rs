@@ -12,12 +12,14 @@ use super::state::CommonState;
 /// command, the context is identical on every node.
 #[derive(Debug)]
 pub struct Context<'a> {
+    /// The sessions, users and settings.
     #[doc(hidden)]
     pub common: &'a CommonState,
     pub(super) index: Index,
     pub(super) time: LogTime,
     pub(super) session: Option<&'a [u8]>,
     pub(super) user: Option<&'a str>,
+    /// The work reported through `count_steps`.
     pub(super) steps: Cell<usize>,
 }
 

@@ -1,4 +1,5 @@
-//! Compares the state hashes that the replicas report at checkpoints.
+//! Compares the state hashes that the replicas report at *checkpoints*, the log entries that the
+//! leader proposes for this purpose.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -47,6 +48,7 @@ impl DivergenceDetector {
             Some(last) if last.index > report.index => {}
             _ => {
                 if reports.len() == RETAINED_CHECKPOINTS {
+                    // Drop the oldest report, or the second oldest if the oldest is pinned.
                     let oldest_index = reports.front().map(|report| report.index);
                     reports.remove(usize::from(oldest_index == pinned));
                 }
@@ -104,6 +106,7 @@ impl DivergenceDetector {
         }
     }
 
+    /// Whether a majority of each voter set has reported `hash` at `index`.
     fn has_majority(&self, hash: u128, index: Index, configuration: &Configuration) -> bool {
         let has_reported_hash = |info: &MemberInfo| {
             info.identity().is_some_and(|member| self.reported_hash(member, index) == Some(hash))

@@ -24,8 +24,8 @@ pub const MAX_KEYS: u32 = 1024;
 /// Later entries remove the rest, so that no entry takes long to apply.
 pub(crate) const MAX_REMOVED_PER_ENTRY: usize = 1024;
 
-/// The size up to which a session always caches a response. A full window of such responses fits in
-/// the smallest response cache that the settings allow.
+/// The size up to which a session always caches a response. One such response for each sequence
+/// number in a session's window fits in the smallest response cache that the settings allow.
 pub(crate) const MAX_CACHED_RESPONSE_BYTES: u64 = 7360;
 
 /// Checks that the first byte is `tag`, and returns a reader for the rest. `field` names that byte
@@ -88,6 +88,7 @@ pub(crate) fn read_timeout(reader: &mut ByteReader<'_>) -> Result<Option<Duratio
     read_bounded_timeout(MAX_SESSION_TIMEOUT, reader)
 }
 
+/// Reads the output of `put_timeout`, and rejects a timeout outside `MIN_SESSION_TIMEOUT..=max`.
 pub(crate) fn read_bounded_timeout(
     max: Duration,
     reader: &mut ByteReader<'_>,

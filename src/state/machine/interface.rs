@@ -28,14 +28,14 @@ use super::{Context, Error, SnapshotChunks, default_hash};
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::machine; }
-/// use std::sync::mpsc::Replicator;
+/// use std::sync::mpsc::Sender;
 ///
 /// use raft_node::machine::{BytesMut, SnapshotChunks, Context, Error, Machine};
 ///
 /// /// A counter in memory that tells the program of each new value.
 /// struct Counter {
 ///     value: u64,
-///     changes: Replicator<u64>,
+///     changes: Sender<u64>,
 /// }
 ///
 /// impl Machine for Counter {
@@ -179,8 +179,8 @@ pub trait Machine: Send + 'static {
         true
     }
 
-    /// The earliest log time at which [`Machine::expire`] has something to do. The leader of an
-    /// idle cluster then appends an entry, within a second.
+    /// The earliest log time (see [`Context::time`]) at which [`Machine::expire`] has something to
+    /// do. The leader of an idle cluster then appends an entry, within a second.
     fn deadline(&mut self) -> Result<Option<LogTime>, Error> {
         Ok(None)
     }

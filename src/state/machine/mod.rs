@@ -103,8 +103,8 @@ pub trait StateMachine: Default + Send + 'static {
         true
     }
 
-    /// The earliest log time at which [`StateMachine::expire`] has something to do. The leader of an
-    /// idle cluster then appends an entry, within a second.
+    /// The earliest log time (see [`Context::time`]) at which [`StateMachine::expire`] has
+    /// something to do. The leader of an idle cluster then appends an entry, within a second.
     fn deadline(&self) -> Option<LogTime> {
         None
     }

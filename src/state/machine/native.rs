@@ -61,8 +61,8 @@ pub trait NativeMachine: Send + Sized + 'static {
         0
     }
 
-    /// The number of steps that a command costs beyond the first, whether it is executed or is a
-    /// retry.
+    /// The number of steps (see `Context::count_steps`) that a command costs beyond the first,
+    /// whether it is executed or is a retry.
     fn extra_steps(_command: &Self::Command<'_>) -> usize {
         0
     }
@@ -73,7 +73,8 @@ pub trait NativeMachine: Send + Sized + 'static {
         false
     }
 
-    /// Whether a command attaches a key to a session whose name satisfies the predicate.
+    /// Whether a command attaches a key to a session of another user. The predicate checks that for
+    /// a session name.
     fn attaches_to_foreign_session(
         _command: &Self::Command<'_>,
         _is_foreign: &dyn Fn(&[u8]) -> bool,

@@ -19,9 +19,9 @@ use super::{Context, Error, SnapshotChunks, StateMachine};
 /// use raft_node::machine::{Context, SerdeMachine};
 ///
 /// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-/// struct CertificateNames(Vec<String>);
+/// struct Names(Vec<String>);
 ///
-/// impl SerdeMachine for CertificateNames {
+/// impl SerdeMachine for Names {
 ///     const NAME: &'static str = "names";
 ///     type Command = String;
 ///     type Reply = usize;

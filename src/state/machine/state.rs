@@ -30,13 +30,13 @@ pub struct CommonState {
     /// The users and roles.
     #[doc(hidden)]
     pub permissions: Arc<Permissions>,
-    /// The feature level of the cluster.
+    /// The feature level of the cluster, which determines the commands that its log may contain.
     #[doc(hidden)]
     pub feature_level: u32,
     /// The last applied entry.
     #[doc(hidden)]
     pub applied: LogId,
-    /// The log time of that entry.
+    /// The log time (the leader's timestamp) of the last applied entry.
     #[doc(hidden)]
     pub log_time: LogTime,
 }
@@ -85,7 +85,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
     }
 
     /// The earliest log time at which something expires. A checkpoint is worth proposing then,
-    /// since only an entry removes it.
+    /// since expired items are removed only when an entry is applied.
     #[must_use]
     pub fn next_deadline(&self) -> Option<LogTime> {
         let session_deadline = self.sessions.next_deadline(&self.settings, self.has_lease_limits());

@@ -181,7 +181,8 @@ impl<K: Ord + Clone, V: TreeValue> Tree<K, V> {
         }
     }
 
-    /// The caller must not change the value's weight.
+    /// Returns a mutable reference to the value of a key. The caller must not change the value's
+    /// weight.
     pub(crate) fn get_mut<Q: KeyComparator<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
         let mut node = self.root.as_mut()?;
         loop {

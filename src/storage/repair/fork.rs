@@ -1,6 +1,6 @@
-//! Prevents a repair from using a node whose log has forked from the corrupt one. Entries from
-//! another branch would be spliced into the log, or would replace the only copy of acknowledged
-//! writes.
+//! Prevents a repair from using a node whose log has forked from the corrupt one (see
+//! docs/rollback-protocol.md). Entries from another branch would be spliced into the log, or would
+//! replace the only copy of acknowledged writes.
 
 use raft_model::Lineage;
 

@@ -73,9 +73,11 @@ impl std::fmt::Debug for SinkFactory {
 /// What [`LogRepair::diagnose`] found in a directory that startup rejected as corrupt.
 #[derive(Debug)]
 pub enum Diagnosis<D: Disk> {
-    /// There is no corruption, or it has been repaired.
+    /// The log is intact: there is no corruption, or it has been repaired.
+    #[doc(alias = "Intact")]
     Whole,
     /// The corruption can be repaired.
+    #[doc(alias = "Repairable")]
     Damaged(Box<LogRepair<D>>),
     /// The corruption can't be repaired from other nodes.
     BeyondRepair,
@@ -97,7 +99,9 @@ pub enum RepairNeed {
 /// has all entries in between.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MissingEntries {
-    /// Intact local entries that may directly precede the lost range, newest first.
+    /// The candidate predecessors: intact local entries that may directly precede the lost range,
+    /// newest first.
+    #[doc(alias = "prev_candidates")]
     pub behind: Vec<LogId>,
     /// The last lost entry.
     pub until: LogId,
@@ -109,6 +113,7 @@ pub struct RepairReport {
     /// The file name of the new segment.
     pub segment: String,
     /// The file name of the corrupt segment's backup, if that segment existed.
+    #[doc(alias = "backup")]
     pub kept: Option<String>,
     /// The number of entries that came from other nodes.
     pub fetched: u64,
@@ -128,7 +133,7 @@ impl<D: Disk> LogRepair<D> {
     /// Locks the directory at `path`, which startup rejected as corrupt, and determines whether it
     /// can be repaired. Modifies nothing.
     ///
-    /// The hard state records the node's own promises. If it is lost or older than the log, no
+    /// The hard state records the node's own term and vote. If it is lost or older than the log, no
     /// other node can replace it.
     pub fn diagnose(
         disk: D,
@@ -206,7 +211,7 @@ impl<D: Disk> LogRepair<D> {
         self.hard_state.record.identity.cluster.expect("only a node in a cluster is repaired")
     }
 
-    /// The node's term. All its promises are from this term or earlier ones.
+    /// The node's term. All its votes and acknowledgements are from this term or earlier ones.
     #[must_use]
     pub fn term(&self) -> Term {
         self.hard_state.record.hard_state.term

@@ -20,17 +20,21 @@ pub trait LogProvider {
     /// Fetches the entries after the first of `prev_candidates` that the node has, together with
     /// the node's state at the same moment. If `until` is given, the node returns entries only if
     /// it has that entry, and none beyond it.
+    #[doc(alias = "fetch_log")]
     fn log(&mut self, prev_candidates: &[LogId], until: Option<LogId>)
     -> Result<RemoteLog, String>;
 
-    /// Fetches the lineage of the node's log. It is empty if the node can't provide one.
+    /// Fetches the lineage (recent terms) of the node's log. It is empty if the node can't provide
+    /// one.
     fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
         Ok(PeerLineage::default())
     }
 
+    /// Fetches the id of the node's newest snapshot, if it has one.
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String>;
 
     /// Fetches the chunk of a snapshot file that starts at `offset`.
+    #[doc(alias = "fetch_chunk")]
     fn piece(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String>;
 
     /// Waits a moment, so that the node's disk can finish a write.
@@ -42,10 +46,12 @@ pub trait LogProvider {
 pub struct RemoteLog {
     pub term: Term,
     /// Whether the node is the leader of `term`.
+    #[doc(alias = "is_leader")]
     pub leads: bool,
     pub last: LogId,
     /// The entry that precedes `entries`. `None` if the node has none of the candidates, or lacks
     /// the `until` entry.
+    #[doc(alias = "prev")]
     pub behind: Option<LogId>,
     /// Consecutive entries: as many as are on the node's disk and fit in one response.
     pub entries: Bytes,
@@ -56,8 +62,9 @@ pub struct RemoteLog {
 pub enum RepairOutcome<D: Disk> {
     /// This corruption is repaired. Read the directory again, because there may be more.
     Done(RepairReport),
-    /// No node can help at the moment. `None` means that the partial repair was discarded, and the
-    /// directory must be diagnosed again.
+    /// The repair is pending, because no node can help at the moment. `None` means that the partial
+    /// repair was discarded, and the directory must be diagnosed again.
+    #[doc(alias = "Pending")]
     Waits(Option<Box<LogRepair<D>>>),
 }
 
@@ -95,8 +102,9 @@ impl<D: Disk> LogRepair<D> {
         }
     }
 
-    /// Fetches the lost entries from any nodes that hold them. A node can continue where another
-    /// one has stopped: all nodes that hold the last lost entry have the same entries before it.
+    /// Fetches the lost entries from any nodes that hold them, and returns whether the gap was
+    /// filled. A node can continue where another one has stopped: all nodes that hold the last lost
+    /// entry have the same entries before it.
     fn fetch_missing<P: LogProvider>(
         &mut self,
         sources: &mut [P],

@@ -52,8 +52,8 @@ impl<D: Disk> SegmentWriter<D> {
     ) -> Result<(), StorageError> {
         let offset = self.header.align_up(self.end);
         let entry_bytes = u32::try_from(entries.len()).expect("a block is smaller than 4 GiB");
-        // This watermark is valid, because the whole file is synced before it becomes part of the
-        // log.
+        // The watermark claims that everything before this block is durable. That holds because the
+        // whole file is synced before it becomes part of the log.
         let block = BlockHeader { offset, prev, entry_count, entry_bytes, watermark: offset };
         self.write(offset, &block.encode(self.header.salt))?;
         self.write(block.entries_offset(), entries)?;
@@ -62,7 +62,7 @@ impl<D: Disk> SegmentWriter<D> {
         Ok(())
     }
 
-    /// Appends marks (empty blocks) until the segment reaches the offset `min_offset`, and at least one.
+    /// Appends marks (empty blocks) until the segment reaches `min_offset`, and at least one.
     pub(super) fn pad_to(&mut self, last: LogId, min_offset: u64) -> Result<(), StorageError> {
         self.append_block(last, 0, &[])?;
         while self.header.align_up(self.end) < min_offset {

@@ -43,6 +43,7 @@ pub struct SnapshotHeader {
     pub configuration: (Index, Configuration),
     /// The bootstrap entry. The log may have been compacted past it, but an initial member that
     /// starts late still needs it.
+    #[doc(alias = "bootstrap")]
     pub founding: BootstrapEntry,
 }
 
@@ -61,6 +62,7 @@ impl SnapshotHeader {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
+        // The header length, which is filled in below, and a reserved field.
         body.put_u32_le(0);
         body.put_u32_le(0);
         body.put_u128_le(self.cluster.0);

@@ -55,6 +55,7 @@ pub trait SnapshotSink: Any + Send + Debug {
     /// # Errors
     ///
     /// Fails if the bytes are invalid. The sink is then dropped.
+    #[doc(alias = "consume")]
     fn take(&mut self, payload: &[u8]) -> Result<(), PayloadError>;
 
     /// Signals the end of the payload.
@@ -89,15 +90,18 @@ pub enum PayloadError {
 /// Why a snapshot file can't be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SnapshotFileError {
-    /// The file's contents differ from what was written.
+    /// The file is corrupt: its contents differ from what was written.
     #[error("offset {offset:#x}: {what}")]
+    #[doc(alias = "Corrupt")]
     Damaged {
         /// Where the corruption starts; 0 if that isn't known.
         offset: u64,
+        /// A description of the corruption.
         what: String,
     },
     /// The file is intact, but the sink rejected the payload.
     #[error(transparent)]
+    #[doc(alias = "Rejected")]
     Refused(#[from] PayloadError),
 }
 

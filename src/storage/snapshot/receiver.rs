@@ -1,6 +1,6 @@
-//! Receives a snapshot from a peer, chunk by chunk. Each section is verified on arrival. The data
-//! is synced periodically and the progress is recorded in the `receipt` file, so that the transfer
-//! can resume after a restart.
+//! Receives a snapshot from a peer, chunk by chunk. Each section (header, chunk or footer) is
+//! verified on arrival. The data is synced periodically and the progress is recorded in the
+//! `receipt` file, so that the transfer can resume after a restart.
 
 use std::path::PathBuf;
 

@@ -62,6 +62,8 @@ pub(crate) fn list<D: Disk>(
 #[derive(Debug)]
 pub struct LoadedSnapshot {
     pub id: SnapshotId,
+    /// The snapshot's header.
+    #[doc(alias = "header")]
     pub head: SnapshotHeader,
     pub sink: Box<dyn SnapshotSink>,
 }

@@ -9,6 +9,8 @@ use crate::recover::ScannedLog;
 use crate::snapshot::{self, SnapshotListing, SnapshotSelection};
 use crate::{AccessMode, Corruption, Disk, StorageError};
 
+/// Checks that the identity file and the hard state name the same node and incarnation (the
+/// directory's random id).
 pub(crate) fn check_owner(
     layout: &DirectoryLayout,
     identity: &DirectoryIdentity,
@@ -44,6 +46,8 @@ pub(super) fn check_cluster(
     {
         return Ok(());
     }
+    // Each value is (cluster, epoch). An epoch change updates the log, then the hard state, and
+    // then the identity.
     if let (Some(in_identity), Some(in_hard_state), Some(in_log)) =
         (identity.cluster, record.identity.cluster, current)
         && (in_identity.0, in_hard_state.0) == (in_hard_state.0, in_log.0)

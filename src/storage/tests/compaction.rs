@@ -1,4 +1,5 @@
-//! Tests log resets and compaction, after which the log no longer starts at index 1.
+//! Tests log resets and compaction, after which the log no longer starts at index 1 but after its
+//! *base* entry. Entries are named by `log_id(term, index)`; see harness.rs for the other helpers.
 
 use super::*;
 
@@ -168,6 +169,7 @@ fn compaction_preserves_terms_of_remaining_entries() {
 #[test]
 fn compaction_retains_entries_within_size_limit() {
     let (_, mut node) = log_with_cross_segment_overwrite();
+    // Returns (segments removed, base index, log bytes).
     let mut compact = |retain_after, max_bytes| {
         let (through, retain_after) = (Index(37), Index(retain_after));
         let work = FileWork::Compact { through, retain_after, max_bytes };
@@ -264,6 +266,7 @@ fn compact_with_power_loss(
     disk.inject_fault(DiskFault::PowerLoss(fault_op));
     let is_complete = node.file_worker.perform(compact_work(37)).is_ok();
     drop(node);
+    // Each bit of the pattern decides whether one unsynced change survives.
     for pattern in 0..8_u32 {
         let mut bits = pattern;
         let crashed_disk = disk.after_power_loss(&mut || {

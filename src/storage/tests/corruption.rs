@@ -1,4 +1,7 @@
 //! Tests recovery from on-disk corruption of the log and the hard state.
+//!
+//! Offsets follow docs/file-formats.md: a segment has a 4096-byte header, followed by
+//! 512-byte-aligned blocks with 64-byte headers.
 
 use super::*;
 
@@ -65,7 +68,7 @@ fn assert_unchanged_or_corrupt(
 /// Flips one bit in each byte of each file in turn, and passes the recovery result to `check`.
 fn flip_every_byte(disk: &FaultyDisk, check: &mut dyn FnMut(&Path, usize, RecoveryResult)) {
     for path in disk.files() {
-        // The bytes between the two copies of the hard state are never read.
+        // The bytes between the two copies of the hard state are never read, so only sample them.
         let is_skipped = |offset: usize| {
             path.ends_with("hardstate") && offset % 32_768 >= 4096 && !offset.is_multiple_of(97)
         };
@@ -182,6 +185,7 @@ fn block_at_wrong_offset_is_ignored() {
 fn extreme_values_with_valid_checksums_do_not_panic() {
     let (disk, _) = small_directory(false);
     let values = [u64::MAX, u64::MAX / 2, 1 << 62, 1 << 40, 4096, 1, 0];
+    // Each item is (file, offset, checksum offset, length, range of the fields to modify).
     let mut checksummed = Vec::new();
     for path in disk.files() {
         let bytes = disk.device_bytes(&path);

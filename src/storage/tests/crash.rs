@@ -15,7 +15,7 @@ struct ExpectedState {
 enum ScriptStep {
     /// The process starts, for the first time or again.
     Start,
-    /// The log is bootstrapped, for the first time or again.
+    /// The log is bootstrapped with this cluster id, for the first time or again.
     Bootstrap(u128),
     /// Writes `count` entries with payloads of `bytes` bytes in `term`, after `prev_index`.
     Write {
@@ -26,7 +26,9 @@ enum ScriptStep {
     },
     /// Votes in the given term for the given node.
     Vote(u64, u16),
+    /// Appends a mark, an empty block that records that the log is durable.
     Mark,
+    /// Preallocates a segment.
     CreateSpare,
     Stop,
 }
@@ -341,6 +343,7 @@ fn crash_during_recovery_loses_nothing() {
 #[test]
 fn crash_during_recovery_on_full_disk_loses_nothing() {
     let script = full_script();
+    // Start after the last bootstrap, which is the sixth step.
     for fault_op in (count_operations(&script[..6]) + 1..=count_operations(&script)).step_by(5) {
         let crashed = run_until_fault(DiskFault::PowerLoss(fault_op));
         let first_crash = crashed.disk.after_power_loss(&mut TestRng::survival_picker(fault_op));

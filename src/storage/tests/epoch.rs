@@ -1,5 +1,5 @@
-//! Tests starting a new epoch after a loss of quorum, including crashes and I/O errors at every
-//! disk operation.
+//! Tests starting a new epoch (cluster generation) after a loss of quorum, including crashes and
+//! I/O errors at every disk operation.
 
 use super::*;
 
@@ -28,7 +28,7 @@ fn epoch_plan(with_first_entry: bool) -> EpochPlan {
     }
 }
 
-/// A directory whose log ends with `9@2`, and whose node has voted in term 3.
+/// A directory whose log ends with `LAST_ENTRY`, and whose node has voted in term 3.
 fn old_epoch_disk() -> FaultyDisk {
     let (disk, mut node) = node_with_commands(5, 900);
     append(&mut node.writer, log_id(1, 6), commands(2, 7, 3, 900));

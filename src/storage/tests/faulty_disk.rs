@@ -495,7 +495,8 @@ pub(super) fn crash_outcomes(disk: &FaultyDisk, seeds: std::ops::Range<u64>) -> 
 }
 
 /// Runs `work` on copies of `initial`, injecting the fault at each operation in turn. Each of these
-/// runs must fail. A final run completes before the fault is reached.
+/// runs must fail. A final run completes before the fault is reached. Yields the operation number,
+/// the disk and the error of each run.
 pub(super) fn fault_sweep<T>(
     initial: &FaultyDisk,
     fault: fn(u64) -> DiskFault,

@@ -52,7 +52,7 @@ pub(super) fn bootstrap_entry_with(cluster: u128, restored: Option<SnapshotId>) 
     BootstrapEntry::make(bootstrap, LogTime(1000))
 }
 
-/// A batch of `count` commands in `term`, with distinct payloads of `payload_bytes` bytes each.
+/// A batch of `count` commands in `term`, starting at index `first`. Their payloads are distinct.
 pub(super) fn commands(term: u64, first: u64, count: u64, payload_bytes: usize) -> Batch {
     let mut builder = BatchBuilder::default();
     for index in first..first + count {
@@ -156,8 +156,8 @@ pub(super) fn node_with_blocks(
     (disk, node)
 }
 
-/// A log that starts after 11@1 and ends with 40@1, with snapshots up to 19@1 and 25@1. Also
-/// returns all 40 entries.
+/// A log in term 1 with the entries 12 to 40, and snapshots up to indexes 19 and 25. Also returns
+/// all 40 entries.
 pub(super) fn compacted_disk() -> (FaultyDisk, Vec<Vec<u8>>) {
     let (disk, mut node) = node_with_commands(10, 1000);
     append(&mut node.writer, log_id(1, 11), commands(1, 12, 9, 1000));
@@ -210,6 +210,7 @@ pub(super) fn compact_work(through: u64) -> FileWork {
     FileWork::Compact { through: Index(through), retain_after: Index(u64::MAX), max_bytes: 0 }
 }
 
+/// Appends a batch after `prev`. If the batch is in a later term, also persists that term.
 pub(super) fn append<D: Disk>(writer: &mut LogWriter<D>, prev: LogId, batch: Batch) {
     let term = batch.last().term;
     let hard_state = (term > prev.term).then_some(hard_state_in_term(term.0));

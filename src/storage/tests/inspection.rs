@@ -30,6 +30,7 @@ fn entries_report_their_location() {
         let offset = entry.offset as usize;
         let stored = &disk.device_bytes(&path)[offset..offset + entry.encoded_bytes as usize];
         assert_eq!(stored, bytes);
+        // The entry header is 36 bytes long.
         assert_eq!(entry.payload, bytes[36..]);
     }
     assert_eq!(entries[0].header.kind, EntryKind::BOOTSTRAP);
@@ -84,6 +85,7 @@ fn metadata_reports_identity_hard_state_and_floor() {
         (vote(3, 2), node.initial_state.boot, false)
     );
     assert_eq!(metadata.identity, node.identity);
+    // The block header is 64 bytes long, and the segment header 4096.
     let block_bytes = 64 + collect_entries(&inspect(&disk), 1, 1)[0].encoded_bytes as u64;
     assert_eq!(metadata.floor, DurableFloor { ordinal: 1, offset: 4096 + block_bytes });
     assert_eq!(
@@ -98,6 +100,7 @@ fn metadata_reports_identity_hard_state_and_floor() {
 #[test]
 fn torn_tail_is_distinguished_from_corruption() {
     let (disk, mut node) = node_with_commands(3, 100);
+    // Lose power after the block header and the batch are stored, but before the sync.
     disk.inject_fault(DiskFault::PowerLoss(3));
     node.writer.perform(write_work(None, log_id(1, 4), vec![commands(1, 5, 3, 1000)])).unwrap_err();
     drop(node);

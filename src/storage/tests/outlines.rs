@@ -27,6 +27,8 @@ proptest::proptest! {
         let mut log = vec![log_id(0, 1)];
         let mut term = 1;
         for (choice, count) in blocks {
+            // Choice 0 overwrites a suffix in a new term, 1 starts a new term, and 2 appends a
+            // configuration.
             term += u64::from(choice < 2);
             if choice == 0 {
                 log.truncate(log.len().saturating_sub(4 * count as usize).max(1));

@@ -1,5 +1,8 @@
 //! Tests the recovery rules for the log, the hard state and the identity, as listed under "What a
 //! start finds" in docs/file-formats.md.
+//!
+//! A block header is 64 bytes long, and an entry with a 100-byte payload is 136. The two copies of
+//! the hard state are at offsets 0 and 32,768.
 
 use super::*;
 
@@ -199,7 +202,8 @@ fn corruption_in_obsolete_segment_is_ignored() {
 fn log_from_another_cluster_is_corruption() {
     let (disk, segments) = rebootstrapped_disk();
     disk.delete_file(&segments[1]);
-    // The floor is in the missing segment. With an older hard state, the cluster id shows the loss.
+    // The hard state's durable position is in the missing segment. With an older hard state, the
+    // cluster id shows the loss.
     assert!(expect_corruption(&disk).what.contains("missing"));
     let (older, _) = node_with_commands(2, 100);
     let (newer, segments) = rebootstrapped_disk();
@@ -278,6 +282,8 @@ fn corrupt_hard_state_copy_is_rewritten_before_valid_copy() {
 fn inconsistent_last_block_with_valid_checksum_is_corruption() {
     let disk = crashed_disk();
     let segment = disk.files_with_extension("seg")[0].clone();
+    // The header has the entry count at offset 12, the previous index at 32, and the length of the
+    // entries at 48.
     for (field_offset, value) in [(12, 1), (12, 3), (32, 6), (48, 136)] {
         let corrupted = disk.deep_clone();
         corrupted.corrupt(&segment, |bytes| {
@@ -369,6 +375,7 @@ fn newer_format_is_rejected_without_modifying_files() {
     {
         let newer = disk.deep_clone();
         newer.corrupt(&file, |bytes| {
+            // Byte 8 of a page or an entry is its format version.
             bytes[offset + 8] = 2;
             fix_checksum(&mut bytes[offset..offset + 4096], 12);
         });

@@ -131,7 +131,8 @@ fn run_repair(disk: &FaultyDisk, log: &[Vec<u8>]) -> Result<Option<[u64; 2]>, St
     Ok((counts != [0, 0]).then_some(counts))
 }
 
-/// Corrupts a copy of a directory, repairs it and checks the result.
+/// Corrupts a copy of a directory, repairs it and checks the result. Returns the counts from
+/// `run_repair`.
 fn corrupt_and_repair(
     (disk, expected): &(FaultyDisk, PersistedState),
     context: &str,

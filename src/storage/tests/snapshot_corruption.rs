@@ -1,4 +1,5 @@
-//! Tests recovery from on-disk corruption of snapshots.
+//! Tests recovery from on-disk corruption of snapshots. A snapshot file has a 4096-byte header,
+//! chunks of 61,440 bytes, and a 64-byte footer.
 
 use super::*;
 

@@ -228,6 +228,7 @@ fn recovered_transfer_contains_only_received_bytes() {
         let disk = initial.with_fault(DiskFault::PowerLoss(fault_op));
         let Ok(mut node) = start(&disk) else { continue };
         let mut received_bytes = 0;
+        // A full chunk is 61,440 bytes long.
         for chunk in file.chunks(61_440) {
             let Ok(next_offset) =
                 try_store_chunk(&mut node.file_worker, snapshot, received_bytes, chunk)

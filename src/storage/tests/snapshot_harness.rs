@@ -102,6 +102,7 @@ pub(super) fn snapshot_header(last: LogId) -> SnapshotHeader {
 /// Encodes a snapshot file according to docs/file-formats.md.
 pub(super) fn encode_snapshot(header: &SnapshotHeader, payload: &[u8]) -> Vec<u8> {
     let mut bytes = b"RAFTSNAP".to_vec();
+    // Format version, flags, and placeholders for the checksum and the header length.
     bytes.put_u16_le(1);
     bytes.put_u16_le(0);
     bytes.put_u32_le(0);
@@ -118,6 +119,7 @@ pub(super) fn encode_snapshot(header: &SnapshotHeader, payload: &[u8]) -> Vec<u8
     let length = bytes.len() as u32;
     bytes[16..20].copy_from_slice(&length.to_le_bytes());
     fix_checksum(&mut bytes, 12);
+    // A chunk is 61,440 bytes long, including 8 bytes of length and checksum.
     let chunks = payload.chunks(61_432);
     let chunk_count = chunks.len() as u64;
     for (number, chunk) in chunks.enumerate() {

@@ -1,5 +1,6 @@
 //! Tests the recovery rules for snapshots, as listed under "What a start finds" in
-//! docs/file-formats.md.
+//! docs/file-formats.md. A snapshot file has a 4096-byte header, chunks of up to 61,440 bytes, and
+//! a footer.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! Tests building, sending, receiving, loading and removing snapshots.
+//! Tests building, sending, receiving, loading and removing snapshots. A snapshot file has a
+//! 4096-byte header, chunks of up to 61,440 bytes (61,432 of them payload), and a footer.
 
 use bytes::BytesMut;
 

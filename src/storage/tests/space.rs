@@ -1,4 +1,5 @@
-//! Tests the behaviour on a full disk.
+//! Tests the storage layer on a full disk. Segments are 16 KiB, so a second 9000-byte entry needs a
+//! new one.
 
 use super::*;
 

@@ -147,6 +147,7 @@ fn lost_block_of_later_term_marks_entries_as_possibly_stale() {
         append(&mut node.writer, log_id(1, prev_index), commands(term, prev_index + 1, 3, 10));
         node.writer.perform(LogWork::Stop).unwrap();
         let disk = disk.after_process_exit();
+        // Zero the third block, which was just appended.
         disk.corrupt(&disk.files_with_extension("seg")[0], |bytes| bytes[5120..5632].fill(0));
         let view = inspect(&disk).view().unwrap();
         assert_eq!((view.corruptions().len(), view.may_have_stale_entries()), (1, may_be_stale));
@@ -157,6 +158,7 @@ fn lost_block_of_later_term_marks_entries_as_possibly_stale() {
 fn invalid_tail_of_standalone_segment_is_corruption() {
     let disk = node_with_commands(3, 10).0.after_process_exit();
     let path = &disk.files_with_extension("seg")[0];
+    // Flip a bit in the first entry of the second block.
     disk.corrupt(path, |bytes| bytes[4608 + 64 + 40] ^= 1);
     let view = LogView::open_segment(disk, path).unwrap();
     assert_eq!((view.corruptions().len(), view.torn_tail()), (1, None));

@@ -1,4 +1,5 @@
-//! Tests the log writer and the file worker on a healthy disk.
+//! Tests the log writer and the file worker on a healthy disk. A *spare* is a preallocated segment,
+//! and a *mark* is an empty block that records that the log is durable.
 
 use super::*;
 

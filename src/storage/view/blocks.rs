@@ -129,6 +129,7 @@ impl<D: Disk> BlockReader<'_, D> {
 
     fn add_block(&mut self, block: &BlockLocation) {
         let header = block.header;
+        // The block overwrites entries of a segment that has since been removed.
         if header.prev.index < self.view.base().index
             && self.view.segments.first().is_some_and(|first| first.header.continues_log())
         {

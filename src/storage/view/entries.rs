@@ -1,4 +1,5 @@
-//! Streams the entries of a view.
+//! Streams the entries of a `LogView`, reading them from the locations that its first pass
+//! recorded.
 
 use std::ops::{ControlFlow, RangeInclusive};
 

@@ -45,6 +45,7 @@ impl<D: Disk> BlockReader<'_, D> {
             self.view.runs.set_last(corrupt_block.prev.index);
         }
         let end = next_block.map_or(scan.written_end, |next_block| next_block.offset);
+        // Whole blocks may be lost, unless the corrupt block's header accounts for the entire gap.
         if corrupt_block.is_none_or(|corrupt_block| self.header.align_up(corrupt_block.end()) < end)
         {
             self.view.record_lost_blocks(gap_end);
@@ -155,6 +156,7 @@ impl<D: Disk> BlockReader<'_, D> {
         Ok(ProbeResult::Intact { end })
     }
 
+    /// Returns the unverified length and index of the entry at `offset`.
     fn peek(&mut self, offset: u64) -> Result<Option<(usize, Index)>, StorageError> {
         Ok(EntryRef::peek(self.window.get(offset, ENTRY_HEADER_BYTES)?))
     }

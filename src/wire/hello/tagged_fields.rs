@@ -1,4 +1,6 @@
 //! Encodes and decodes the optional tagged fields that end both handshake messages.
+//!
+//! Each field is a two-byte tag, a two-byte length and the value. identity.rs has the tags above 8.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{ByteReader, DecodeError, SnapshotId};

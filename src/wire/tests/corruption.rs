@@ -1,5 +1,7 @@
 //! Tests with truncated, corrupted and random input. Invalid input must always produce a clear
 //! error, never a panic.
+//!
+//! A frame starts with its length (bytes 0..4), its checksum (4..8) and its kind (byte 8).
 
 use super::*;
 
@@ -17,7 +19,7 @@ fn truncated_frame_waits_for_more_input_and_fails_at_eof() {
     }
 }
 
-/// The frames whose last field can have any length.
+/// The names of the sample frames whose last field can have any length.
 const VARIABLE_LENGTH_FRAMES: [&str; 12] = [
     "piece",
     "request write",
@@ -132,6 +134,7 @@ fn assert_canonical_encoding(traffic: TrafficKind, kind: u8, body: &[u8]) {
 fn control_characters_in_configurations_and_bootstrap_entries_are_rejected() {
     for (name, traffic, bytes, decoded) in sample_frames() {
         let mut body = bytes[FRAME_HEADER_BYTES..].to_vec();
+        // The text to corrupt, and the offset of the log entry that contains it, if any.
         let (text, entry_offset) = match decoded {
             DecodedFrame::Founding(_) => (&b"raft"[..], Some(0)),
             DecodedFrame::FoundingReply(BootstrapReply::Prefers(_)) => (&b"raft"[..], Some(1)),
@@ -141,10 +144,12 @@ fn control_characters_in_configurations_and_bootstrap_entries_are_rejected() {
             }
             _ => continue,
         };
-        // The last occurrence, which is in the configuration.
+        // Put an ESC (27) into the last occurrence, which is in the configuration or bootstrap
+        // entry.
         let offset = body.windows(text.len()).rposition(|window| window == text).unwrap();
         body[offset] = 0x1b;
         if let Some(entry_start) = entry_offset {
+            // Recompute the entry's own checksum.
             let crc = crc32fast::hash(&body[entry_start + 8..]);
             body[entry_start + 4..entry_start + 8].copy_from_slice(&crc.to_le_bytes());
         }

@@ -129,6 +129,7 @@ fn frame_offset_counts_from_the_start_of_the_connection() {
     let ping = reader.next_frame().unwrap().unwrap();
     assert_eq!(ping.offset(), encode_to_bytes(|out| hello.encode(out)).len() as u64);
     let goodbye = reader.next_frame().unwrap().unwrap();
+    // The goodbye has a 10-byte header, a 2-byte length prefix and 4 bytes of text.
     assert_eq!(goodbye.offset(), (stream.len() - 16) as u64);
 }
 
@@ -299,6 +300,7 @@ fn read_size_grows_on_a_busy_connection() {
             decoded.extend(drain_frames(&mut reader));
         }
         assert_eq!(decoded, vec![DecodedFrame::Request(request.clone()); 90]);
+        // The first iterations let the read size grow.
         if iteration > 10 {
             assert!(fill_count <= 2, "{fill_count} reads for data that was available all at once");
             min_read_size = min_read_size.min(socket.max_buf_len);

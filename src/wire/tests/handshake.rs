@@ -1,4 +1,5 @@
-//! Tests of the handshake: validation, detection of foreign protocols, and forward compatibility.
+//! Tests of the handshake (a *hello* and its reply): validation, detection of foreign protocols,
+//! and forward compatibility.
 
 use super::*;
 
@@ -52,6 +53,7 @@ fn short_foreign_input_is_detected_at_eof() {
 fn newline_conversion_is_detected_in_the_magic_bytes() {
     let hello = encode_to_bytes(|out| sample_hellos()[0].1.encode(out));
     let mut mangled = hello.to_vec();
+    // Turn the CRLF into an LF.
     mangled.remove(5);
     let error = read_hello(&mangled).unwrap_err();
     assert!(matches!(error, WireError::Foreign(ForeignProtocol::Magic(_))), "{error}");
@@ -75,6 +77,8 @@ fn wrong_handshake_message_is_named_in_the_error() {
 fn unknown_tagged_fields_are_skipped() {
     let (_, hello) = sample_hellos().remove(0);
     let mut bytes = encode_to_bytes(|out| hello.encode(out)).to_vec();
+    // Each field is a two-byte tag, a two-byte length and the value. Tags 70, 90 and 256 are
+    // unknown.
     bytes.extend([70, 0, 3, 0, b'n', b'e', b'w', 90, 0, 0, 0]);
     fix_length_and_checksum(&mut bytes);
     assert_eq!(read_hello(&bytes), Ok(Some(hello)));
@@ -105,6 +109,8 @@ fn handshake_carries_the_memory_limit() {
 
 #[test]
 fn truncated_or_unordered_tagged_fields_are_rejected() {
+    // In order: a truncated value, a truncated tag, descending tags, a repeated tag, and two known
+    // tags whose values are too short.
     for (tail, expected_field) in [
         (&[1, 0, 3, 0, b'n'][..], "tagged field"),
         (&[1], "tag"),

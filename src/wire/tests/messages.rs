@@ -1,4 +1,7 @@
 //! Tests of cross-field validation in messages, and of splitting entries into frames.
+//!
+//! Errors print log ids as `index@term`. The entries of an AppendEntries frame start at offset 42,
+//! and each has a 36-byte header.
 
 use super::*;
 
@@ -8,6 +11,7 @@ fn decode_error(term: u64, body: &MessageBody) -> String {
     decode_frame(TrafficKind::Peers, &bytes).unwrap_err().to_string()
 }
 
+/// Builds an AppendEntries message with entries of the given `(term, index)` ids.
 fn append_message(prev: LogId, ids: &[(u64, u64)]) -> MessageBody {
     MessageBody::Append(AppendEntries { prev, commit: Index(0), batch: Some(build_batch(ids)) })
 }
@@ -79,6 +83,7 @@ fn small_batches_do_not_pin_the_receive_buffer() {
         let bytes = message_bytes(Term(7), &append_message(log_id(6, 810), &ids));
         let mut reader = fill_reader(FrameReader::after_handshake(TrafficKind::Peers), &bytes);
         let frame = reader.next_frame().unwrap().unwrap();
+        // Decode twice: the two batches have the same address only if neither was copied.
         let buffers = [(); 2].map(|()| match frame.decode().unwrap() {
             DecodedFrame::Message {
                 body: MessageBody::Append(AppendEntries { batch: Some(batch), .. }),
@@ -150,6 +155,7 @@ fn unknown_tagged_fields_in_a_status_are_skipped() {
     let reply = Reply { id: 1, body: ReplyBody::Status(Box::new(sample_status())) };
     let bytes = encode_to_bytes(|out| reply.encode(out));
     let mut body = bytes[FRAME_HEADER_BYTES..].to_vec();
+    // Tag 7, with a two-byte value.
     body.extend([7, 0, 2, 0, 1, 2]);
     let decoded = decode_frame(TrafficKind::Replies, &build_raw_frame(bytes[8], &body));
     assert_eq!(decoded, Ok(Some(DecodedFrame::Reply(reply))));

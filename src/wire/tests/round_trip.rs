@@ -447,6 +447,7 @@ proptest! {
         method in any::<u8>(),
         proof in prop::collection::vec(any::<u8>(), 0..100),
     ) {
+        // Only a sender with a node id may open a peer connection (tag 1).
         let kind_tag = if party.member.is_some() { kind_tag - 1 } else { kind_tag };
         let authentication = Authentication { method, proof };
         let hello = Hello { party, to, purpose: connection_kind(kind_tag), authentication };

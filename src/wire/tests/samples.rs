@@ -78,6 +78,7 @@ pub(super) fn client_peer_info() -> PeerInfo {
     }
 }
 
+/// The named handshake requests: first a peer's, then a client's.
 pub(super) fn sample_hellos() -> Vec<(&'static str, Hello)> {
     let to = Recipient { id: Some(node(2)), incarnation: Some(member(2).incarnation) };
     let credentials = Authentication { method: 1, proof: b"secret".to_vec() };
@@ -103,6 +104,7 @@ pub(super) fn sample_hellos() -> Vec<(&'static str, Hello)> {
     ]
 }
 
+/// The named handshake replies: first one that accepts a client, then one that rejects a peer.
 pub(super) fn sample_hello_replies() -> Vec<(&'static str, HelloReply)> {
     let reply = |to, purpose, verdict| HelloReply { party: node_peer_info(), to, purpose, verdict };
     let peer = Recipient { id: Some(node(3)), incarnation: Some(member(3).incarnation) };
@@ -206,6 +208,7 @@ pub(super) fn bootstrap_replies() -> Vec<(&'static str, BootstrapReply)> {
 }
 
 fn requests() -> Vec<(&'static str, RequestBody)> {
+    // The payloads use the key-value store's encoding, which is opaque to this crate.
     let command = Bytes::from_static(b"\x01\x00\x06\0\0\0user:1\x03\0\0\0ann");
     let query = Bytes::from_static(b"\x01\x01\0\0\0\x06\0\0\0user:1");
     let scan =
@@ -437,6 +440,7 @@ pub(super) fn encode_frame(frame: &DecodedFrame) -> Bytes {
 /// Builds a frame as docs/wire-protocol.md specifies it, independently of the code under test.
 pub(super) fn build_raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut frame = (10 + body.len() as u32).to_le_bytes().to_vec();
+    // For AppendEntries (kind 5), the checksum covers only the 32 bytes before the entries.
     let checksummed_len = if kind == 5 { body.len().min(32) } else { body.len() };
     let mut checksum_input = frame.clone();
     checksum_input.extend([kind, 0]);

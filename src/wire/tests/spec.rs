@@ -60,6 +60,7 @@ fn encodings_match_the_test_vectors() {
 fn every_frame_kind_has_a_sample_and_is_documented() {
     let mut items = Vec::new();
     for kind in FrameKind::ALL {
+        // Byte 8 of a frame is its kind.
         let has_sample = sample_frames().iter().any(|(_, _, bytes, _)| bytes[8] == *kind as u8);
         assert!(has_sample, "{kind}");
         let (min_len, max_len) = kind.bounds();
@@ -136,6 +137,7 @@ fn names_are_snake_case_and_unique() {
 
 #[test]
 fn constants_have_their_documented_values() {
+    // The standard check value of CRC-32.
     assert_eq!(crc32fast::hash(b"123456789"), 0xcbf4_3926);
     assert_eq!((MAX_TEXT_BYTES, MAX_HELLO_BYTES, MAX_BULK_FRAME_BYTES), (1_024, 8_192, 65_536));
     assert_eq!(MAX_COUNTER, 1 << 62);

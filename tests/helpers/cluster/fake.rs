@@ -1,4 +1,4 @@
-//! A mock node for client tests. It speaks the wire protocol, and the test decides how it reacts to
+//! A fake node for client tests. It speaks the wire protocol, and the test decides how it reacts to
 //! each request.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -43,7 +43,7 @@ pub trait AcceptedStream: Read + Write {}
 
 impl<S: Read + Write> AcceptedStream for S {}
 
-/// A mock node that passes each request to a handler supplied by the test.
+/// A fake node that passes each request to a handler supplied by the test.
 pub struct FakeNode {
     port: u16,
     shared: Arc<SharedState>,
@@ -68,6 +68,8 @@ impl FakeNode {
         FakeNode::start_on_port(0, Some(code), |_| Reaction::Ignore)
     }
 
+    /// Starts a node on `port`, or on a free port if `port` is 0. With a `rejection`, the node
+    /// rejects every handshake.
     pub fn start_on_port(
         port: u16,
         rejection: Option<HelloRejection>,

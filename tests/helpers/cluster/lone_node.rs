@@ -26,8 +26,8 @@ pub fn free_port() -> u16 {
     address.as_socket().expect("the socket has an IP address").port()
 }
 
-/// Returns a raft.ini for one in-memory voter on `port`. `extra_nodes` is appended to `[Nodes]`, and
-/// `extra_sections` to the file.
+/// Returns a raft.ini for one in-memory voter on `port`. `extra_nodes` is appended to `[Nodes]`,
+/// and `extra_sections` to the file.
 pub fn config_text(port: u16, extra_nodes: &str, extra_sections: &str) -> String {
     format!(
         "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\

@@ -1,7 +1,8 @@
 //! Recomputes the checksums of mutated data, so that fuzzing reaches the code behind the checksum
 //! checks.
 //!
-//! This module follows the format documentation and doesn't use the code under test.
+//! This module doesn't use the code under test. Its offsets and lengths come from
+//! docs/file-formats.md and docs/wire-protocol.md.
 
 const ENTRY_HEADER_BYTES: usize = 36;
 
@@ -36,6 +37,7 @@ pub(crate) fn fix_entries(mut bytes: &mut [u8]) {
 
 /// Fixes the handshake message at the start of a stream. Returns the rest of the stream.
 pub(crate) fn fix_handshake(stream: &mut [u8]) -> &mut [u8] {
+    // The first 16 bytes include the length (at 8) and the checksum (at 12).
     let length = u32_at(stream, 8);
     if !(16..=stream.len()).contains(&length) {
         return &mut [];
@@ -47,6 +49,7 @@ pub(crate) fn fix_handshake(stream: &mut [u8]) -> &mut [u8] {
 
 /// Fixes consecutive frames and the entries in them, up to the first invalid length.
 pub(crate) fn fix_frames(mut stream: &mut [u8]) {
+    // The 10-byte frame header has the length (at 0), the checksum (at 4) and the kind (at 8).
     while stream.len() >= 10 {
         let length = u32_at(stream, 0);
         if !(10..=stream.len()).contains(&length) {
@@ -57,6 +60,7 @@ pub(crate) fn fix_frames(mut stream: &mut [u8]) {
         match kind {
             // The entries of an AppendEntries frame follow its header.
             0x05 if length > 42 => fix_entries(&mut frame[42..]),
+            // The bootstrap entry, and the reply to it.
             0x10 => fix_entries(&mut frame[10..]),
             0x11 if length > 11 => fix_entries(&mut frame[11..]),
             _ => {}
@@ -72,7 +76,7 @@ pub(crate) const PAGE_BYTES: usize = 4096;
 /// The offset of the second copy in the hard state file.
 pub(crate) const SECOND_HARD_STATE_OFFSET: usize = 32_768;
 
-/// Fixes a page, or several pages that share one checksum.
+/// Fixes a metadata page, or several pages that share one checksum.
 pub(crate) fn fix_page(page: &mut [u8]) {
     if page.len() >= PAGE_BYTES {
         write_crc(page, 12);
@@ -102,7 +106,7 @@ pub(crate) fn fix_file(name: &str, contents: &mut [u8]) {
 /// The alignment of the blocks in a segment.
 const SECTOR_BYTES: usize = 512;
 
-/// The offsets of everything that looks like a block.
+/// Returns the offsets of everything that looks like a block (the entries of one group commit).
 pub(crate) fn block_offsets(segment: &[u8]) -> Vec<usize> {
     let Some(salt) = segment.get(88..96) else { return Vec::new() };
     let magic: Vec<u8> = salt.iter().zip(b"RAFTBLOK").map(|(salt, magic)| salt ^ magic).collect();
@@ -119,6 +123,8 @@ fn fix_segment(segment: &mut [u8]) {
         if segment.len() < offset + 64 {
             return;
         }
+        // The 64-byte block header has its checksum (at 8), its own offset (at 16) and the length
+        // of the entries (at 48).
         let end = (offset + 64).saturating_add(u32_at(segment, offset + 48)).min(segment.len());
         fix_entries(&mut segment[offset + 64..end]);
         let header = &mut segment[offset..offset + 64];
@@ -182,6 +188,7 @@ fn bootstrap_entry_offset(header: &[u8]) -> usize {
     let [member_count, removed_count] =
         [80, 82].map(|offset| usize::from(header[offset]) | usize::from(header[offset + 1]) << 8);
     let mut offset = 84;
+    // A member takes 21 bytes plus its address, and a removed member takes 18.
     for _ in 0..member_count {
         let address_len = header.get(offset + 20).copied().unwrap_or_default();
         offset = (offset + 21 + usize::from(address_len)).min(header.len());

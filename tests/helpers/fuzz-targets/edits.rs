@@ -54,6 +54,7 @@ pub(crate) fn apply_edits(
         let operation = input.read_u8();
         let name = names[usize::from(input.read_u8()) % names.len()].clone();
         let Some(contents) = files.get_mut(&name) else { continue };
+        // Each edit starts with an operation, a file and an offset. Its operands follow.
         let offset = pick_offset(field_offsets(&name, contents), contents.len(), input);
         match operation % 11 {
             0 => {

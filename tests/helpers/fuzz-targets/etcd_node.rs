@@ -1,4 +1,5 @@
-//! Fuzzes the protobuf messages between the gate and a node: etcd requests, polls and responses.
+//! Fuzzes the protobuf messages between the gate (the proxy for etcd clients) and a node: requests,
+//! watch polls and responses.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;

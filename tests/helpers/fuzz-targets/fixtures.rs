@@ -49,6 +49,7 @@ pub(crate) fn snapshot_fixture() -> &'static (String, Vec<u8>) {
     SNAPSHOT.get_or_init(|| {
         let mut builder = FixtureBuilder::new();
         builder.append_commands(2, 5);
+        // Large enough for the snapshot to have two chunks.
         builder.append_commands(1, 66_000);
         builder.take_snapshot();
         let files = read_files(&builder.disk);
@@ -87,6 +88,7 @@ pub(crate) fn bootstrap_entry() -> BootstrapEntry {
 struct FixtureBuilder {
     disk: MemoryDisk,
     storage: RecoveredStorage<MemoryDisk>,
+    /// One batch per log block, which holds the entries of one write.
     log: Vec<Batch>,
     written_entries: BTreeSet<Vec<u8>>,
     term: Term,
@@ -276,6 +278,7 @@ fn empty_directory() -> DirectoryFixture {
 fn crashed_directory() -> DirectoryFixture {
     let mut builder = FixtureBuilder::new();
     builder.append_commands(3, 10);
+    // A mark is an empty block that records how much of the log is durable.
     builder.perform(LogWork::Mark);
     builder.append_commands(1, 1500);
     builder.append_commands(4, 400);

@@ -1,5 +1,6 @@
 //! Fuzzes the identity and hard state files, comparing the storage layer with a simple reference
-//! parser that follows docs/file-formats.md.
+//! parser. Each file holds two copies of one checksummed page. See docs/file-formats.md for the
+//! fields and their offsets.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -93,7 +94,9 @@ enum ReferenceError {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct ParsedIdentity {
+    /// The cluster id and the epoch, once the node belongs to a cluster.
     cluster: Option<(u128, u64)>,
+    /// The random id of the data directory.
     incarnation: u128,
     node_id: u16,
 }
@@ -108,8 +111,10 @@ struct ParsedHardState {
     vote_incarnation: u128,
     vote: Option<u16>,
     lease_grant_ms: u64,
+    /// The segment ordinal and the offset up to which the log is known to be durable.
     durable_floor: (u64, u64),
     is_clean_shutdown: bool,
+    /// This field and the following ones are described in docs/rollback-protocol.md.
     rollback_status: u64,
     is_suspended: bool,
     /// The index of the fork, the election floor, and the last commit with its term.
@@ -144,6 +149,7 @@ fn parse_copies<T>(
             continue;
         }
         let page = Page(checksummed);
+        // The format version.
         if page.u64_at(8) & 0xffff > 1 {
             return PageCopies::NewerVersion;
         }
@@ -167,6 +173,7 @@ impl Page {
         u16::from_le_bytes([self.0[offset], self.0[offset + 1]])
     }
 
+    /// Reads a counter. A value above 2^62 counts as corruption.
     fn counter_at(&self, offset: usize) -> Option<u64> {
         Some(self.u64_at(offset)).filter(|value| *value <= 1 << 62)
     }

@@ -132,6 +132,7 @@ fn check_diagnostic(file: &[u8], diagnostic: &Diagnostic) {
         (1..=char_count + 1).contains(&(*column as usize)),
         "{diagnostic}: the column is out of range"
     );
+    // Invalid UTF-8 is quoted with replacement characters, so such a line isn't compared.
     let valid_text = text.chars().filter(|character| *character != '\u{fffd}').collect::<String>();
     let file_text = String::from_utf8_lossy(file);
     let is_in_file = valid_text.len() < text.len() || file_text.contains(text);

@@ -56,11 +56,14 @@ pub fn recovery(input: &[u8]) {
     }
 }
 
-/// Returns the offsets of headers, blocks, entries, chunks and footers.
+/// Returns the offsets of headers, blocks, entries, chunks and footers, as specified in
+/// docs/file-formats.md.
 fn field_offsets(name: &str, contents: &[u8]) -> Vec<usize> {
     if name.ends_with(".seg") {
         let mut offsets = vec![0, 64];
         for block in checksums::block_offsets(contents) {
+            // The entries follow the 64-byte block header, which has their total length at
+            // offset 48.
             let mut offset = block + 64;
             offsets.extend([block, offset]);
             let end =
@@ -121,6 +124,7 @@ fn check_first_recovery(
 ) -> ExpectedLog {
     let mut log = read_entries(&mut recovered);
     check_recovered(&recovered, &log);
+    // With fixed checksums, recovery can't distinguish edited entries from written ones.
     if !fix_checksums {
         let phantom_entry = log.iter().find(|entry| !fixture.written_entries.contains(*entry));
         assert_eq!(
@@ -138,6 +142,7 @@ fn check_first_recovery(
         }
     }
     let term = recovered.initial_state.hard_state.term;
+    // An edited term may be too close to the format's limit to be incremented.
     if term < Term(1 << 61) {
         log.push(append_entry(&mut recovered, term));
     }

@@ -1,4 +1,5 @@
-//! Fuzzes the execution of Redis commands, and the encodings of their batches, replies and effects.
+//! Fuzzes the execution of Redis commands, and the encodings of their batches (commands that are
+//! sent to a node together), replies and effects (the resulting writes, as they are logged).
 
 use bytes::{Bytes, BytesMut};
 use raft_commands::redis::elements::{self, RestoreTarget};
@@ -29,6 +30,7 @@ const SETUP_COMMANDS: &[&str] = &[
     "XREADGROUP GROUP a b COUNT 2 STREAMS stream >",
 ];
 
+// The space-separated pools from which arguments are drawn.
 const KEYS: &str = "string hash list set sorted-set stream hyperloglog absent";
 const ELEMENT_NAMES: &str = "a a a b 1";
 const STREAM_IDS: &str = "1-1 2 5-0 0 6-* * $ > - + (1-1 18446744073709551615-18446744073709551615";
@@ -127,6 +129,7 @@ fn generate_args(group: &str, spec: &CommandSpec, reader: &mut InputReader<'_>) 
         let pick = |options: &'static str, separator| {
             options.split(separator).cycle().nth(index).expect("the iterator is infinite")
         };
+        // Skip half of the optional groups, along with the groups nested in them.
         if skipped_depth > 0 || token.starts_with('[') && choice >= 128 {
             skipped_depth += token.matches('[').count();
             skipped_depth = skipped_depth.saturating_sub(token.matches(']').count());
@@ -138,8 +141,10 @@ fn generate_args(group: &str, spec: &CommandSpec, reader: &mut InputReader<'_>) 
             _ if name == "..." || name.is_empty() => continue,
             0 => pick(EDGE_CASES, ' '),
             1 => pick(SUBCOMMANDS, ' '),
+            // A keyword stands for itself.
             _ if !name.contains(char::is_lowercase) => name,
             _ if name_contains_any("subcommand") => pick(SUBCOMMANDS, ' '),
+            // Usually pick the key whose type matches the command.
             8.. if name_contains_any("key source destination")
                 && !name_contains_any("num")
                 && KEYS.contains(group) =>

@@ -1,4 +1,4 @@
-//! Fuzzes the gate's parser for Redis (RESP) requests.
+//! Fuzzes the parser for Redis (RESP) requests in the gate, the proxy for Redis and etcd clients.
 
 use bytes::Bytes;
 use raft_gate::fuzzing::{

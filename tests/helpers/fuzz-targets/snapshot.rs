@@ -162,6 +162,7 @@ fn read_snapshot(disk: &MemoryDisk, path: &Path) -> ReadResult {
 
 /// Returns the snapshot file that a node writes for this state.
 fn write_snapshot(machine: &Machine, header: SnapshotHeader) -> Vec<u8> {
+    // Any bootstrapped fixture provides a file worker. Fixture 0 is the empty directory.
     let disk = disk_with_files(&fixtures()[1].files);
     let mut worker = file_worker(&disk);
     let source = Box::new(machine.image());
@@ -231,6 +232,7 @@ fn check_transfer(contents: Vec<u8>, chunk_selector: u8, fix_checksums: bool) {
     );
 }
 
+/// Stores a chunk, and returns the offset that the receiver expects next.
 fn store_chunk(
     worker: &mut FileWorker<MemoryDisk>,
     snapshot: SnapshotId,

@@ -63,7 +63,8 @@ pub fn wire(input: &[u8]) {
     );
 }
 
-/// Reads a stream as `raft-ctl log wire` does. Returns the offsets of its messages, and the error that ends it.
+/// Reads a stream as `raft-ctl log wire` does. Returns the offsets of its messages, and the error
+/// that stopped parsing, if any.
 fn parse_capture(stream: impl io::BufRead) -> (Vec<u64>, Option<String>) {
     let mut capture =
         CaptureReader::open(stream, describe).expect("reading from memory can't fail");
@@ -119,6 +120,7 @@ impl ReaderMode {
 /// Yields a stream in chunks of 1 to `max_chunk_len` bytes, and returns `WouldBlock` between them.
 struct ChunkedReader<'a> {
     stream: &'a [u8],
+    /// `usize::MAX` disables both chunking and blocking.
     max_chunk_len: usize,
     read_count: usize,
 }

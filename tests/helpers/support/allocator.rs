@@ -13,7 +13,8 @@ pub fn block_bytes(requested_bytes: usize) -> usize {
 
     let layout = Layout::from_size_align(requested_bytes.max(1), align_of::<usize>()).unwrap();
     let layout = layout.pad_to_align();
-    // SAFETY: The layout isn't empty. The block is mimalloc's, and is measured before it is freed with that layout.
+    // SAFETY: The layout has a non-zero size. The block comes from mimalloc, and is measured before
+    // it is freed with the same layout.
     unsafe {
         let block = MiMalloc.alloc(layout);
         assert!(!block.is_null());

@@ -1,4 +1,5 @@
-//! Checks that a warmed-up node stays within a budget of heap allocations per write.
+//! Checks that a warmed-up node stays within a budget of heap allocations per write, both in its
+//! driver (the I/O-free part of the event loop) and in its log thread.
 
 mod largest_replies;
 
@@ -158,6 +159,7 @@ fn watches_on_other_keys_add_few_allocations_per_put() {
 
 #[test]
 fn put_needs_few_allocations_after_warm_up() {
+    // The number of puts per batch, and the limits for the driver and for the log thread.
     for (depth, limits) in [(1, [2.1, 0.01]), (32, [0.1, 0.01])] {
         let actual = TestNode::new_leader().allocations_per_put(depth);
         println!(

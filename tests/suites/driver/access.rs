@@ -1,4 +1,7 @@
 //! Tests when changes to users and roles take effect across a cluster.
+//!
+//! The test users come from permissions.rs: `root` is an admin, and `alice` may read `a/` and write
+//! `a/b/`. `CLIENT` is anonymous. A denied request has the rejection code `unsupported`.
 
 use raft_model::{Index, LogId};
 use raft_server::driver::{ClientId, ClientIdentity, NodeEvent};
@@ -142,6 +145,7 @@ fn admin_requests_require_a_privilege() {
         let ReplyBody::Answer { answer: response, .. } = &cluster.wait_for_reply(request) else {
             panic!()
         };
+        // The harness responds to an admin request with its `Debug` text.
         assert_eq!(response, &b"Clients"[..]);
     }
 }
@@ -259,6 +263,7 @@ fn permissions_cannot_be_enabled_while_last_admin_token_is_being_removed() {
 fn permission_change_replaced_by_snapshot_does_not_block_writes() {
     let (mut cluster, old_leader) = cluster_with_auth(frequent_snapshots());
     cluster.isolate(old_leader);
+    // These writes put the permission change beyond the end of the next leader's log.
     for _ in 0..400 {
         cluster.send_as(ROOT, old_leader, 0, put(b"lost"));
     }

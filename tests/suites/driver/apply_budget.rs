@@ -26,6 +26,7 @@ fn mass_expiry_is_spread_over_several_iterations() {
         let driver = &cluster.node(leader).driver;
         let first_expiry =
             raft_kv_server::kv_state_machine(driver).next_deadline().expect("the keys have a TTL");
+        // The puts took 20 ms, so the last key has expired 30 ms after the first.
         driver.raft().log_time().0 > first_expiry.0 + 30_000_000
     });
     for _ in 0..200 {

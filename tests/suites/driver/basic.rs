@@ -1,4 +1,5 @@
-//! Writes, reads, elections, leadership transfers and shutdowns in a whole cluster.
+//! Tests writes, reads, elections, leadership transfers and shutdowns on the simulated cluster of
+//! cluster.rs. Its election timeout is 100 ms, and its heartbeat interval 10 ms.
 
 use std::time::Duration;
 
@@ -206,6 +207,7 @@ fn lagging_follower_catches_up_from_disk() {
 #[test]
 fn catch_up_from_disk_survives_reconnects() {
     let (mut cluster, lagging) = cluster_with_returning_follower();
+    // Reconnect both with and without first notifying the driver of the disconnect.
     cluster.pending_reconnects = [(lagging, true), (lagging, false)].repeat(2);
     cluster
         .run_until("all reconnects have happened", |cluster| cluster.pending_reconnects.is_empty());
@@ -242,6 +244,7 @@ fn total_size_of_pending_queries_is_limited() {
         let (consistency, query) = (Consistency::Linearizable, query.clone());
         cluster.send(leader, 50, RequestBody::Read { consistency, query })
     };
+    // 64 queries of 1 MiB reach the limit.
     let request_ids: Vec<u64> = (0..65).map(|_| send_read(&mut cluster)).collect();
     cluster.step();
     assert_eq!(cluster.outcome(request_ids[63]), None);
@@ -305,6 +308,7 @@ fn malformed_commands_never_reach_the_log() {
     assert_eq!(cluster.node(leader).driver.raft().last_log_id(), last_id_before);
 }
 
+/// A checkpoint is a log entry at which all nodes compare their state hashes.
 #[test]
 fn all_replicas_report_the_same_state_at_checkpoints() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::default());
@@ -383,6 +387,7 @@ fn transfer_picks_another_target_if_the_first_is_killed() {
     let started_at = cluster.now;
     cluster.stop(leader, Duration::from_secs(5));
     cluster.handle(leader, DriverInput::Tick);
+    // Discard the outputs, so that the target never learns of the transfer.
     while cluster.node(leader).driver.poll().is_some() {}
     let target = cluster
         .node(leader)
@@ -392,6 +397,7 @@ fn transfer_picks_another_target_if_the_first_is_killed() {
         .transfer_target
         .expect("a transfer is in progress");
     cluster.kill(target.id.number());
+    // The node ids add up to 6.
     let remaining_node = 6 - leader - target.id.number();
     cluster
         .run_until("the remaining node leads", |cluster| cluster.leader() == Some(remaining_node));

@@ -1,5 +1,8 @@
 //! The test harness: a cluster of drivers with a simulated network, disks and clients, and switches
 //! for injecting faults.
+//!
+//! A driver is the I/O-free part of a node. The harness does the work of the node's log, file,
+//! executor and snapshot threads inline; see "Threads" in docs/architecture.md.
 
 mod clients;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -75,6 +78,7 @@ impl Default for ClusterSpec {
     }
 }
 
+/// A simulated cluster. Nodes are identified by their `u16` node id, starting at 1.
 #[derive(Default)]
 pub(super) struct Cluster {
     spec: ClusterSpec,
@@ -121,6 +125,7 @@ pub(super) struct Cluster {
     /// The match indexes that each leader has reported.
     pub(super) match_reports: Vec<(u16, PeerMatch)>,
     pub(super) fatal_errors: Vec<(u16, FatalError)>,
+    /// Nodes that have completed a graceful shutdown.
     pub(super) stopped_nodes: BTreeSet<u16>,
 }
 
@@ -130,7 +135,9 @@ pub(super) struct TestNode {
     file_worker: FileWorker<MemoryDisk>,
     log_queue: VecDeque<LogWork>,
     file_queue: VecDeque<FileWork>,
+    /// The work that is queued for the executor thread.
     pub(super) executor_job: Option<Job>,
+    /// The work that is queued for the snapshot thread.
     pub(super) snapshot_job: Option<Job>,
     /// The bytes in flight from each other node, and the reader for them.
     inbound: BTreeMap<u16, (BytesMut, FrameReader)>,
@@ -239,7 +246,8 @@ impl Cluster {
         }
     }
 
-    /// Gives `node_id` a new connection to `peer_id`.
+    /// Gives `node_id` a new connection to `peer_id`. `boot` is the number of times that the peer
+    /// claims to have started.
     fn connect(&mut self, node_id: u16, peer_id: u16, boot: Boot) {
         let reader = FrameReader::behind_greeting(TrafficKind::Peers);
         self.node(node_id).inbound.insert(peer_id, (BytesMut::new(), reader));

@@ -1,4 +1,7 @@
 //! Tests a cluster that runs a custom state machine.
+//!
+//! `NotesMachine` stores each command as a note. See machine_wrapper.rs for the commands that
+//! trigger special behaviour, such as `huge` and `brief`.
 
 use std::sync::mpsc::channel;
 use std::thread;
@@ -170,6 +173,7 @@ fn leader_with_stalled_machine_reports_it_and_later_steps_down() {
     cluster.converge();
     cluster.stalled_executors.insert(leader);
     cluster.send(leader, 0, add_note(b"stalls"));
+    // The leader steps down after a stall of 20 s.
     cluster.run_ms(19_000);
     let status = cluster.node(leader).driver.status();
     assert!(status.reasons.iter().any(|reason| reason.code == "writes_blocked"), "{status:?}");
@@ -290,6 +294,7 @@ fn slow_default_hash_is_reported_and_keeps_leadership() {
     let job = cluster.node(leader).executor_job.take().unwrap();
     let (started_tx, started_rx) = channel();
     let (release_tx, release_rx) = channel();
+    // The default hash iterates over a snapshot, so the hook blocks it until it is released.
     let executor = thread::spawn(move || {
         BEFORE_SNAPSHOT.set(Some(Box::new(move || {
             started_tx.send(()).unwrap();

@@ -48,6 +48,7 @@ fn leader_with_full_disk_rejects_writes_and_transfers_leadership() {
 fn nodes_with_full_disks_vote_and_follow_and_recover_when_there_is_space() {
     let (mut cluster, old_leader) = Cluster::start_and_settle(ClusterSpec::default());
     let full_node = if old_leader == 1 { 2 } else { 1 };
+    // The third node: the node ids add up to 6.
     let new_leader = 6 - old_leader - full_node;
     cluster.no_space_for_log.insert(full_node);
     assert_eq!(cluster.write(old_leader, "k", "v"), "done");

@@ -1,4 +1,6 @@
-//! Tests nodes whose file thread is stalled.
+//! Tests nodes whose file thread is stalled. That thread does the disk work outside the commit
+//! path, such as reading old entries and preallocating segments. A read that stalls for 20 s is
+//! fatal.
 
 use std::time::Duration;
 

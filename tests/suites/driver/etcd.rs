@@ -1,5 +1,7 @@
-//! Tests etcd requests: reads at earlier revisions, polls (with which the gate serves watches),
-//! limits and permissions.
+//! Tests etcd requests: reads at earlier revisions, polls, limits and permissions.
+//!
+//! The tests stand in for the gate, the proxy for etcd clients, which serves watches by polling a
+//! node for changes. Writes and expensive reads run as jobs on the node's executor thread.
 
 mod history;
 mod memory;
@@ -56,6 +58,7 @@ pub(super) fn delete(keys: &str) -> RequestOp {
     RequestOp { request_delete_range, ..RequestOp::default() }
 }
 
+/// A range read. A `revision` of 0 means the latest, and a `limit` of 0 means no limit.
 fn range(keys: &str, revision: i64, limit: i64) -> RequestOp {
     let (key, range_end) = parse_range(keys);
     let range = RangeRequest { key, range_end, revision, limit, ..RangeRequest::default() };
@@ -276,6 +279,7 @@ fn range_in_entry_that_expires_a_lease_has_that_revision() {
         max_bytes_for_locks: unlimited,
         memory_bytes: usize::MAX,
     };
+    // The range has the previous revision, unless its own entry has expired the 60 s lease.
     for (elapsed_secs, expected_count, revision_lag) in [(1, 1, 1), (61, 0, 0)] {
         let mut state = etcd.cluster.node(1).store().view();
         let id = LogId::new(state.applied().term, state.applied().index.next());
@@ -366,6 +370,7 @@ fn small_but_expensive_requests_run_on_executor_in_separate_jobs() {
 fn first_poll_of_client_is_admitted_despite_polls_of_other_clients() {
     let mut etcd = EtcdClient::start(ClusterSpec::single_node());
     let first_revision = etcd.write(vec![put("a", "1")]);
+    // 16 clients with 256 pending polls each.
     for client in 0..16 * 256 {
         etcd.cluster.send_as(
             ClientId(1000 + client % 16),

@@ -1,4 +1,5 @@
-//! Tests etcd leases: their session names, their renewal, and who may see them.
+//! Tests etcd leases: their names, their renewal, and who may see them. A lease is stored as a
+//! client session that is named after the lease id.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,8 @@
-//! Tests batches of Redis commands, which the leader runs as jobs on its executor thread before it
-//! logs their effects.
+//! Tests the execution of Redis commands.
+//!
+//! A request holds a batch of calls, each a single command or a transaction. The leader runs
+//! batches on its executor thread, in units of work called jobs, and then logs their effects (the
+//! resulting writes).
 
 use std::time::Duration;
 
@@ -34,6 +37,7 @@ fn encode_batch(text: &str) -> Vec<u8> {
     Batch { calls: text.split("; ").map(call).collect(), ..Batch::default() }.encode()
 }
 
+/// A write request. `session` is the time at which the session was opened, and the sequence number.
 fn sequenced_write(session: Option<(LogTime, u64)>, text: &str) -> RequestBody {
     let session_header = session.map(|(opened_at, seq)| SessionHeader {
         id: SessionId { name: b"s", opened_at },
@@ -92,6 +96,7 @@ fn call_as(cluster: &mut Cluster, client: ClientId, node_id: u16, body: RequestB
     wait_for_replies(cluster, request)
 }
 
+/// Sends a batch, and returns the reply to its last call.
 #[track_caller]
 pub(super) fn call(cluster: &mut Cluster, node_id: u16, body: RequestBody) -> Reply {
     call_as(cluster, CLIENT, node_id, body).pop().expect("a call was executed")
@@ -352,6 +357,7 @@ fn used_percent(cluster: &mut Cluster, leader: u16) -> i64 {
     100 * used / max
 }
 
+/// Some kinds of write may exceed the limit by a reserve. See "Reserves" in docs/limits.md.
 #[test]
 fn memory_and_disk_keep_tiered_reserves_for_hashes_and_locks() {
     for (memory_mib, volume_mib, error) in [(28, 1024, MEMORY_FULL), (1024, 30, VOLUME_FULL)] {
@@ -520,6 +526,7 @@ fn reply_too_large_to_cache_does_not_share_its_entry() {
     assert_eq!(call(&mut cluster, leader, redis_read("GET n")), Reply::bulk("1"));
 }
 
+/// Log time is the leader's clock for entries, by which keys and sessions expire.
 #[test]
 fn long_job_times_out_writes_pauses_log_time_and_shows_in_health() {
     let (mut cluster, leader) = redis_cluster(ClusterSpec::default());

@@ -23,6 +23,7 @@ impl Cluster {
     fn corrupt_log(&mut self, node_id: u16) {
         let path = self.first_segment(node_id);
         let file = self.disks[&node_id].open(&path, AccessMode::Write).expect("the segment exists");
+        // The entries follow the segment's header of 4096 bytes.
         file.write_at(4096 + 200, &[0xA5; 64]).expect("failed to corrupt the segment");
     }
 

@@ -1,5 +1,5 @@
-//! Leadership while a node replays its log. A replay reads the log from disk, so it lasts for as long as the
-//! node's file thread is stalled. The election timeout is 100 ms.
+//! Tests leadership while a restarted node replays its log. A replay reads the log from disk, so it
+//! lasts for as long as the node's file thread is stalled. The election timeout is 100 ms.
 
 use std::time::Duration;
 

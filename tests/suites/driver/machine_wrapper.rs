@@ -17,7 +17,13 @@ use raft_state::machine::users::{PERMISSIONS_LEVEL, PermissionChange, Role};
 use raft_state::machine::*;
 
 /// Stores each command as a note, and echoes it. Each note is one snapshot chunk. Some commands
-/// trigger special behaviour.
+/// trigger special behaviour:
+///
+/// - `newer` fails to decode, and `panic` panics.
+/// - `random` stores a different note on each node.
+/// - `who` stores the user's name, and `huge` a note of 9 MiB.
+/// - `brief` expires at once.
+/// - `unreadable` makes a restore fail, and `forgotten` is lost in a restore.
 #[derive(Default)]
 pub(crate) struct NotesMachine(pub(crate) Vec<Vec<u8>>);
 
@@ -245,13 +251,14 @@ fn bookmark_commit_writes_only_changed_records() {
     let mut state = state_with_notes(&[&b"note"[..]; 500]);
     let mut stored = BTreeMap::new();
     commit_bookmark(&state, &empty_state(), &mut stored);
+    // The manifest, the header, the session and its 500 cached responses.
     assert_eq!(stored.len(), 503);
     let previous = state.clone();
     apply(&mut state, &command(501, b"note")).unwrap();
     assert_eq!(
         commit_bookmark(&state, &previous, &mut stored),
         4,
-        "seal, header, session and response"
+        "manifest, header, session and response"
     );
 }
 

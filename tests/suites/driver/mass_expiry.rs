@@ -13,7 +13,7 @@ use super::etcd::{EtcdClient, delete, put, txn};
 use super::execution::{self, call, redis_write};
 use super::permissions::{encoded, read};
 
-/// Deleting this many keys takes 40 checkpoints.
+/// Deleting this many keys takes 40 checkpoint entries, at 1,024 keys per entry.
 const KEY_COUNT: usize = 40_000;
 
 /// Returns a cluster in which the keys `k00000` and up have just expired and `z` has no TTL, and

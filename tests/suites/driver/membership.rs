@@ -1,5 +1,8 @@
 //! Tests membership changes, both those requested by operators and those that the leader makes when
 //! nodes connect.
+//!
+//! A member is a node id plus an incarnation, which identifies the node's data directory. The
+//! feature level is the cluster-wide version that determines which commands may be logged.
 
 use raft_model::{Boot, Configuration, Incarnation, Index, Member, MemberInfo, MemberRole};
 use raft_server::driver::DriverInput;
@@ -163,6 +166,7 @@ fn advertised_memory_limit_applies_once_node_is_a_member() {
     let learner = MemberInfo { standing: MemberRole::Learner, ..voter(4) };
     let members = Configuration::new(vec![voter(1), voter(2), voter(3), learner]);
     cluster.call(leader, RequestBody::ChangeMembers { expected: Index(1), members });
+    // A full memory has the same rejection code as a full disk.
     assert_eq!(cluster.write(leader, "other", "v"), "disk_full");
 }
 

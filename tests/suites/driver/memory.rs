@@ -1,4 +1,5 @@
-//! Tests nodes that reach their memory limit.
+//! Tests nodes that reach their memory limit. They reject writes with the code `disk_full`, except
+//! for those that have a reserve; see "Reserves" in docs/limits.md.
 
 use std::time::Duration;
 
@@ -46,8 +47,8 @@ fn delete(cluster: &mut Cluster, leader: u16, key: &str) {
     assert_eq!(cluster.wait_for_outcome(delete), "done");
 }
 
-/// Runs `action` if `condition` holds, in a nested transaction like those that gates send. Returns
-/// the outcome.
+/// Runs `action` if `condition` holds, in a nested transaction like those that the proxy
+/// `raft-gate` sends. Returns the outcome.
 fn write_if(
     cluster: &mut Cluster,
     leader: u16,

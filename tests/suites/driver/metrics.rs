@@ -7,6 +7,7 @@ use raft_wire::{Consistency, RequestBody};
 
 use super::cluster::{Cluster, ClusterSpec, id};
 
+/// Why the node isn't ready, or an empty string if it is.
 fn unready_reason(cluster: &mut Cluster, node_id: u16) -> String {
     cluster.node(node_id).driver.unready_reason().unwrap_or_default()
 }

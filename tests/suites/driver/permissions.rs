@@ -168,6 +168,7 @@ fn required_permission(request: &RequestBody, machine: &Machine) -> &'static str
     if authorize(&anonymous, request, machine).is_ok() {
         return "nothing";
     }
+    // Each user, and the label of the matching row in docs/permissions.md.
     let rows = [
         ("nobody", "being a user"),
         ("reader", "read"),

@@ -10,6 +10,7 @@ use super::cluster::{Cluster, ClusterSpec, id};
 
 /// Announces the priority of `node` to all nodes, as its handshakes do.
 fn set_priority(cluster: &mut Cluster, node: u16, priority: u16) {
+    // No node has the id 0, so these are all running nodes.
     for recipient in cluster.peers(0) {
         cluster.handle(recipient, DriverInput::Priority { node: id(node), priority });
     }
@@ -31,6 +32,7 @@ fn wait_until_leader(cluster: &mut Cluster, node: u16) -> u64 {
     cluster.now.since(started_at).as_secs()
 }
 
+/// Asserts that `leader` keeps its term for six runs of 700 ms. Calls `between_runs` after each.
 #[track_caller]
 fn assert_keeps_leadership(
     cluster: &mut Cluster,

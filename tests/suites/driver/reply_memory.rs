@@ -1,5 +1,5 @@
 //! Tests the memory budget for replies, and the notifications with which a node reports a client's
-//! slow requests (suspects).
+//! slow requests. In the Redis command lines, commas separate the commands of a transaction.
 
 use std::time::Duration;
 
@@ -129,6 +129,7 @@ fn streamed_reply_is_aborted_if_it_pins_a_large_deleted_list() {
 #[test]
 fn batch_whose_arguments_exceed_the_budget_is_not_decoded() {
     let mut cluster = low_memory_cluster();
+    // A million empty arguments.
     let line = format!("EXISTS{}", " ".repeat(1_000_000));
     for request in [redis_read(&line), redis_write(&line)] {
         assert_eq!(cluster.request(1, request), "too_large");
@@ -189,7 +190,7 @@ fn stalled_clients_share_one_budget_and_small_reads_continue() {
     assert_eq!(call(&mut cluster, 1, redis_read("STRLEN k")), Reply::count(VALUE_BYTES));
 }
 
-/// The request ids in each suspect notification that the client has received.
+/// The request ids in each slow-request notification that the client has received.
 fn slow_request_notifications(cluster: &Cluster) -> Vec<Vec<u64>> {
     let decode_ids = |payload: &[u8]| -> Vec<u64> {
         payload.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
@@ -218,6 +219,7 @@ fn subscribed_client_is_notified_when_its_job_is_slow_and_when_it_ends() {
     run_job(&mut cluster, 550);
     assert!(slow_request_notifications(&cluster).is_empty(), "the client hasn't subscribed yet");
 
+    // A ping with this id subscribes to the notifications.
     let request = Request { id: SLOW_REQUESTS_PING_ID, timeout_ms: 0, body: RequestBody::Ping };
     cluster.handle(node, DriverInput::Request { client: CLIENT, request });
     cluster.wait_for_reply(SLOW_REQUESTS_PING_ID);

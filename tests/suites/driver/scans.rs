@@ -125,6 +125,7 @@ fn expired_scan_reports_the_key_to_resume_from() {
     cluster.stalled_clients.insert(CLIENT);
     let scan_id = cluster.send(1, 0, scan_request(&Scan::ALL));
     cluster.run_ms(20);
+    // Exceed the time limit of a scan.
     cluster.now = cluster.now + Duration::from_secs(61);
     cluster.step();
     cluster.resume_client(CLIENT);
@@ -164,6 +165,7 @@ fn scans_per_client_are_limited() {
     assert_eq!(cluster.outcome(scan_ids[8]).as_deref(), Some("busy"));
 }
 
+/// An inspection is a streamed query for several key ranges and sessions at once.
 #[test]
 fn inspection_reads_all_ranges_at_one_index_despite_concurrent_writes() {
     let mut cluster = cluster_with_keys(1000);
@@ -223,6 +225,7 @@ fn shutdown_aborts_scans_with_stopping() {
 #[test]
 fn disconnect_frees_scan_slots_for_other_clients() {
     let mut cluster = cluster_with_keys(600);
+    // 8 clients with 8 scans each take all of the node's slots.
     let clients: Vec<ClientId> = (100..108).map(ClientId).collect();
     for client in &clients {
         cluster.stalled_clients.insert(*client);

@@ -1,4 +1,5 @@
-//! Tests that a session belongs to the user who opened it.
+//! Tests that a session belongs to the user who opened it. A session numbers a client's writes, so
+//! that each takes effect once. A denied request has the rejection code `unsupported`.
 
 use raft_model::LogTime;
 use raft_server::driver::{ClientId, ClientIdentity};
@@ -94,6 +95,7 @@ fn restarted_leader_enforces_session_ownership() {
     // first.
     let mut cluster = Cluster::new(ClusterSpec::default());
     cluster.kill(3);
+    // Feature level 5 has users, but no session owners. It stays in force while node 3 is down.
     cluster.nodes.values_mut().for_each(|node| node.driver.record_initial_feature_level(5));
     let leader = cluster.wait_for_leader();
     cluster.run_ms(20);
@@ -135,6 +137,7 @@ fn restarted_leader_enforces_session_ownership() {
     );
 }
 
+/// The sessions of a gate (the proxy for Redis and etcd clients) are recognized by their names.
 #[test]
 fn only_gate_sessions_are_shared_between_users() {
     let (mut cluster, leader) = start_cluster();

@@ -1,4 +1,8 @@
 //! Tests how a cluster takes, retains, sends and installs snapshots.
+//!
+//! Snapshots are taken at checkpoints: log entries at which all nodes compare their state hashes. A
+//! snapshot is disputed if a peer has reported a different hash and no majority confirms the local
+//! one.
 
 use std::path::Path;
 use std::time::Duration;
@@ -302,6 +306,7 @@ fn disputed_snapshot_is_withheld_from_peers_until_majority_agrees() {
     let (checkpoint_index, hash) = checkpoint_hash(&mut cluster, leader);
     assert_eq!(checkpoint_index, index);
     let report_hash = |cluster: &mut Cluster, hash| {
+        // The report comes from the third node: the node ids add up to 6.
         let (from, report) = (member(6 - leader - lagging), CheckpointReport { index, hash });
         cluster.handle(leader, DriverInput::CheckpointReport { from, report });
     };
@@ -385,6 +390,7 @@ fn partial_snapshot_is_deleted_when_entries_arrive_first() {
         first_index(cluster, leader) > Index(2)
     });
     cluster.heal();
+    // A transfer has a `.part` file for the data and a `receipt` file for its progress.
     let partial_file_count = |cluster: &Cluster| {
         let names = cluster.disks[&lagging].list(Path::new("/data/snapshots")).unwrap_or_default();
         names.iter().filter(|name| name.ends_with(".part") || *name == "receipt").count()

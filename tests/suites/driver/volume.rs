@@ -1,4 +1,5 @@
-//! Tests the size limits of the log, and volumes that are nearly too small for the data.
+//! Tests the size limits of the log, and volumes (the file systems of data directories) that are
+//! nearly too small for the data.
 
 use raft_model::{LogTime, NodeId};
 use raft_server::driver::{NodeEvent, SnapshotPolicy};
@@ -34,6 +35,7 @@ fn member_with_small_volume_compacts_its_log_independently_of_leader() {
     let leader = cluster.wait_for_leader();
     let small_node = leader % 3 + 1;
     cluster.usable_bytes.insert(small_node, 10 * MIB);
+    // Wait for the next measurement of the free space.
     cluster.run_ms(1001);
     let value = "v".repeat(VALUE_BYTES);
     let mut max_log_bytes = 0;

@@ -1,4 +1,4 @@
-//! Watches: no change is missed or repeated, and a slow client delays no others.
+//! Tests watches: no change is missed or repeated, and a slow client delays no other client.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,6 +79,7 @@ fn commit_write(cluster: &mut Cluster, leader: u16, operation: Operation<'_>) {
     assert_eq!(cluster.wait_for_outcome(request), "done");
 }
 
+/// Commits `count` puts that cycle through the keys `k0` to `k49`.
 fn put_many(cluster: &mut Cluster, leader: u16, count: usize, value_len: usize) {
     let value = "v".repeat(value_len);
     let puts: Vec<u64> =
@@ -127,6 +128,7 @@ fn historical_watch_gets_past_changes_then_new_ones() {
     put_many(&mut cluster, leader, 1000, 10);
     let historical_watch = start_watch(&mut cluster, leader, Some(1), &KeyRange::key(b"k7"));
     put_many(&mut cluster, leader, 100, 10);
+    // Every 50th of the 1,100 puts writes `k7`.
     cluster.run_until("all events", |cluster| {
         watch_progress(cluster, historical_watch).events.len() == 22
     });

@@ -10,6 +10,7 @@ use std::{fs, thread};
 use raft_node::machine::{Bookmark, BytesMut, Commit, Context, Error, Machine, SnapshotChunks};
 use raft_state::machine::custom::{from_cbor, to_cbor};
 
+/// The names of the methods that have been called. Clones share one log.
 #[derive(Clone, Default)]
 pub(crate) struct CallLog(Arc<Mutex<Vec<&'static str>>>);
 
@@ -31,7 +32,9 @@ pub(crate) struct Counter {
     /// A deliberate bug: each command reaches the file before its bookmark (the node's record of
     /// what has been applied).
     pub(crate) saves_early: bool,
+    /// The amount that each command adds.
     pub(crate) step: u64,
+    /// Makes `apply` fail after it has changed the value.
     pub(crate) has_full_disk: bool,
 }
 
@@ -114,6 +117,7 @@ impl Machine for Counter {
     }
 
     fn disk_bytes(&mut self) -> Result<u64, Error> {
+        // This lets a test simulate a large state machine with a large `step`.
         Ok(self.value)
     }
 

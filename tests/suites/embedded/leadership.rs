@@ -1,5 +1,5 @@
 //! Tests that a slow state machine causes no election, and that an embedding program can observe
-//! its node.
+//! its node. Each command or query of the counter is the number of milliseconds that it takes.
 
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -32,7 +32,8 @@ async fn slow_commands_and_a_slow_query_cause_no_election() {
     }
     assert_eq!(commands.join_all().await, [term; 2000]);
     assert_eq!([1, 2, 3].map(|node| read_counter(&hosts, node)), [2001; 3]);
-    // A batch has several commands, and ends after 20 ms.
+    // Each of the 3 nodes commits once per batch. A batch has several commands, and ends after 20
+    // ms.
     assert!((3 * 200..3 * 2000).contains(&calls.count("commit")), "{}", calls.count("commit"));
 }
 

@@ -141,6 +141,7 @@ fn assert_stops_with_snapshot_error<M: StateMachine>() {
     let error = node.wait().expect_err("the node must fail");
     assert!(error.text.contains("can't encode its state: no ink"), "{error}");
     assert!(!error.text.contains("panicked"), "{error}");
+    // 134 is the exit code for a bug.
     assert_eq!(node.shut_down().expect_err("the node must fail").code, 134);
 }
 
@@ -197,6 +198,7 @@ fn eventually<T>(mut call: impl FnMut() -> Result<T, ClientError>) -> T {
 #[test]
 fn programmatic_settings_ignore_the_environment() {
     const ENV_VAR: &str = "RAFT_CLUSTER_ELECTIONTIMEOUT";
+    // Rerun this test in a child process that has an invalid value in the variable.
     if env::var_os(ENV_VAR).is_none() {
         let mut child = Command::new(env::current_exe().unwrap());
         child.args(["--exact", thread::current().name().unwrap()]);
@@ -219,6 +221,7 @@ fn invalid_programmatic_settings_are_rejected() {
     for nodes in [vec![], vec![(1, "no\nhost:1")], vec![(2, &*address)], vec![(1, &*address); 2]] {
         let options = Options::without_file(1, nodes, directory.path());
         let error = Node::<FailingSnapshotMachine<true>>::start(options).err().unwrap();
+        // 78 is the exit code for a configuration error.
         assert_eq!(error.code, 78, "{error}");
     }
 }

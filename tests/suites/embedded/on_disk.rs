@@ -1,5 +1,8 @@
 //! Tests that an on-disk state machine resumes from its bookmark (the node's record of what has
 //! been applied), and that its bugs are detected.
+//!
+//! Errors carry the node's exit code: 65 for corrupt data, 70 for a diverged state, 75 for a
+//! directory in use, and 78 for a configuration error.
 
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -103,6 +106,7 @@ fn diverged_node_rebuilds_its_machine() {
     assert_eq!(read_counter(&hosts, 3), 1);
 }
 
+/// An outline is a summary of a finished log segment, which startup reads instead of the segment.
 #[test]
 fn startup_reads_neither_snapshot_nor_outlined_segments() {
     let hosts = TestHosts::new(1);
@@ -157,6 +161,7 @@ fn machine_starts_empty_each_time_with_in_memory_log() {
 fn machine_that_outgrows_its_volume_gets_no_more_commands() {
     let hosts = TestHosts::new(1);
     let mut counter = hosts.open_counter(1);
+    // The counter reports its value as its size on disk.
     counter.step = 1 << 50;
     let node = Node::start_with(hosts.options(1), counter).unwrap();
     let mut client = session_client(&node);

@@ -41,6 +41,7 @@ fn workload(rng: &mut Random) -> Request {
     Request::Command(encode_statement(&statement))
 }
 
+/// Checks that transfers conserve money. Each account starts with 100.
 fn check_total_balance(sqlite: &Sqlite) -> Result<(), String> {
     match sqlite.db.query_row("SELECT total(balance - 100) FROM accounts", [], |row| row.get(0)) {
         Ok(0.0_f64) => Ok(()),
@@ -133,7 +134,7 @@ const ACCOUNTS_SETUP: [&str; 2] = [
     "INSERT INTO accounts VALUES ('annabel', 100)",
 ];
 
-/// Applies a statement as a batch, and returns whether it has succeeded.
+/// Applies and commits a statement, and returns whether it succeeded.
 fn execute(sqlite: &mut Sqlite, statement: &str) -> bool {
     let context = Context::for_test(Index(1), LogTime(0));
     let mut reply = BytesMut::new();

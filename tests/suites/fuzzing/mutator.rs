@@ -58,6 +58,7 @@ impl<'a> Mutator<'a> {
             }
             6 => input.truncate(offset),
             _ => {
+                // Crossover: splice in a part of another input.
                 let other_input = self.pick_input();
                 let from = self.rng.random_range(0..=other_input.len());
                 let length = self.rng.random_range(0..=other_input.len() - from);

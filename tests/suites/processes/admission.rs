@@ -1,5 +1,7 @@
 //! Tests that conflicting processes and unwanted connections are rejected: a directory or port in
 //! use, the wrong node, the wrong cluster, or the wrong protocol.
+//!
+//! A node exits with 75 if a resource is unavailable, and with 6 if the cluster rejects it.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -145,7 +147,8 @@ fn rejected_client_that_keeps_sending_does_not_block_others() {
     let mut requests = client_hello_with(|hello| hello.party.protocol = unsupported_version);
     requests.extend(raw::repeat_request(20_000, &RequestBody::Ping));
     for id in cluster.ids() {
-        // The hello reply must arrive regardless of what the client sends after its hello.
+        // The reply to the hello (the handshake message) must arrive regardless of what the client
+        // sends next.
         let mut stream = raw::connect(&cluster, id);
         stream.write_all(&requests).expect("the node should keep reading");
         let rejection =

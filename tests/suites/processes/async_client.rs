@@ -90,6 +90,7 @@ async fn concurrent_writes_apply_once_despite_cancellation_and_leader_kills() {
     });
     let cancelled_keys = tasks.join_all().await.concat();
     let _cluster = killer.join().unwrap();
+    // A cancelled increment may or may not have been applied, but never twice.
     let mut applied_count = 0;
     for keys in cancelled_keys.chunks(100) {
         let keys: Vec<&[u8]> = keys.iter().map(String::as_bytes).collect();

@@ -1,5 +1,7 @@
 //! Tests of `AutoJoin`, which lets a node with an empty data directory join the cluster without a
 //! special command line, and of empty nodes when it is off.
+//!
+//! A node exits with 6 if the cluster rejects it, and with 78 on a configuration error.
 
 use std::fs;
 
@@ -190,7 +192,7 @@ fn replacement_is_aborted_if_lost_directory_returns_first() {
     let unmounted_dir = cluster.directory().join("unmounted");
     cluster.node(3).kill();
     fs::rename(cluster.data_directory(3), &unmounted_dir).unwrap();
-    // This successor never catches up, because it waits for another cluster.
+    // This replacement never catches up, because it waits for another cluster.
     cluster.start_node_with(3, &["--join", "--set", &format!("Cluster.ClusterId={:032x}", 7)]);
     let replacement = wait_for_identity(&cluster, 3);
     let replace_process = cluster.start_ctl("members replace 3");

@@ -32,6 +32,7 @@ fn assert_has_fields(report: &Value, expected: &Value) {
     }
 }
 
+/// Returns the field `name` of each object in a JSON array.
 fn field_values(list: &Value, name: &str) -> Vec<Value> {
     list.as_array().expect("a JSON array").iter().map(|item| item[name].clone()).collect()
 }
@@ -60,6 +61,7 @@ fn start_bench(cluster: &Cluster, args: &str) -> Process {
     process
 }
 
+/// Stops the benchmark with SIGINT, and returns its JSON report.
 fn interrupt(mut process: Process) -> Value {
     process.signal(Signal::INT);
     assert_eq!(process.wait(), 130, "{}", process.output());

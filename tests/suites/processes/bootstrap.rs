@@ -1,4 +1,7 @@
 //! Tests of cluster bootstrap and of the first restarts after it.
+//!
+//! Empty nodes wait for all configured nodes, or with `--form` only for a quorum. One of them then
+//! creates the cluster's first entry and offers it to its peers.
 
 use std::{fs, thread};
 
@@ -100,7 +103,8 @@ fn form_flag_is_rejected_with_fixed_cluster_id() {
     cluster.wait_for_convergence();
 }
 
-/// Waits until node 2 has applied this feature level.
+/// Waits until node 2 has applied this feature level (the cluster-wide version that enables new
+/// features).
 #[track_caller]
 pub(crate) fn wait_for_feature_level(cluster: &Cluster, level: u32) {
     wait_for("the feature level", || {
@@ -114,12 +118,12 @@ pub(crate) fn bootstrap_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
     let fake_peer = FakePeer::new(cluster.address(3), init_third_node(cluster));
     let offer_thread = thread::spawn(|| fake_peer.wait_for_offer());
     cluster.start_node_with(1, flags);
-    // The fake node serves one connection at a time, which must be that of the bootstrapping node.
+    // The fake peer serves one connection at a time, which must be that of the bootstrapping node.
     wait_for("node 1 to connect to node 3", || {
         cluster.status(1).filter(|status| status.waits_for.iter().all(|node| node.id.number() != 3))
     });
     cluster.start_node_with(2, flags);
-    offer_thread.join().expect("node 1 bootstraps the cluster");
+    offer_thread.join().expect("node 1 should bootstrap the cluster");
     for id in [1, 2] {
         cluster.node(id).kill();
         cluster.start_node_with(id, flags);

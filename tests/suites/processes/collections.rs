@@ -1,4 +1,6 @@
 //! Tests of `raft-ctl` with Redis collections: hashes, lists, sets, sorted sets and streams.
+//!
+//! An export splits a large collection over several JSON lines, linked by `offset` and `more`.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};

@@ -1,4 +1,5 @@
-//! Tests of the command line of `raft`.
+//! Tests of the command line of `raft`. It exits with 2 on a usage error, and with 78 on a
+//! configuration error.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, ProcessOutput, assert_contains, raft_command, run,
@@ -17,6 +18,7 @@ fn invalid_command_line_exits_with_2() {
     }
 }
 
+/// `--runtime` is a flag of the Python project from which this project is derived.
 #[test]
 fn python_projects_runtime_flag_is_rejected_with_hint() {
     for flags in ["-n 1 -r ThreadedRuntime", "-r AsyncRuntime", "--runtime=AsyncRuntime -n 1"] {

@@ -368,6 +368,7 @@ fn lock_is_exclusive_and_fencing_tokens_increase_across_leader_failures() {
     let tokens =
         holders.into_iter().flat_map(|holder| holder.join().expect("the client thread panicked"));
     let counts_by_token: BTreeMap<u64, u32> = tokens.collect();
+    // In fencing token order, the 3 * 10 acquisitions must have read consecutive counts.
     assert_eq!(counts_by_token.into_values().collect::<Vec<_>>(), (0..30).collect::<Vec<_>>());
 }
 

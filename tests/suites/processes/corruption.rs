@@ -1,4 +1,6 @@
-//! Tests with corrupt files: a node either repairs itself from its peers or refuses to start.
+//! Tests with corrupt files: a node either repairs itself from its peers or exits with 65.
+//!
+//! `raft-ctl` exits with 7 if it finds corruption, and with 6 if it rejects an unsafe command.
 
 use std::fs;
 
@@ -37,6 +39,7 @@ fn write_keys(cluster: &Cluster, prefix: &str) {
     }
 }
 
+/// Checks that the cluster has the keys that `write_keys` wrote for each of `prefixes`.
 fn assert_written(cluster: &Cluster, prefixes: &[&str]) {
     let stored = cluster.client().scan();
     for prefix in prefixes {

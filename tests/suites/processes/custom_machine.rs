@@ -1,5 +1,7 @@
 //! Tests of custom state machines, mostly the ledger of examples/ledger, both as separate processes
 //! and embedded in the test process.
+//!
+//! A node exits with 78 if its data needs another program or version, and with 134 if it aborts.
 
 #[path = "../../../examples/ledger/machine.rs"]
 mod machine;

@@ -23,6 +23,7 @@ fn acknowledged_writes_survive_power_loss_on_all_nodes() {
     cluster.wait_for_leader();
     let load = Load::start(&cluster, 4);
     for round in 0..rounds.unwrap_or(DEFAULT_POWER_LOSS_COUNT) {
+        // Vary the number of writes between power losses.
         load.wait_for_writes(40 + 17 * u64::from(round % 7));
         TestVolume::simulate_power_loss(&volumes);
         for id in cluster.ids() {

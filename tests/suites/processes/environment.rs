@@ -1,4 +1,5 @@
-//! Tests a cluster that has no configuration file and lists its nodes in `RAFT_NODES`.
+//! Tests that the nodes, `raft-ctl` and the gate (the Redis and etcd proxy) work without a
+//! configuration file if `RAFT_NODES` lists the nodes.
 
 use std::fs;
 use std::net::TcpStream;

@@ -1,4 +1,7 @@
 //! Tests of the event log of nodes, and of `raft-ctl events`.
+//!
+//! Each node appends its events to `events.jsonl` in its data directory. The field `boot` counts
+//! the starts on that directory.
 
 use std::fs;
 use std::io::Write;

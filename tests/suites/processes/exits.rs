@@ -1,5 +1,5 @@
 //! Tests of how a node exits when it can't continue, and of what the tools report about its
-//! directory afterwards.
+//! directory afterwards. docs/troubleshooting.md lists the exit codes.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -44,7 +44,7 @@ impl Terminal {
         // Without `CLOEXEC`, the nodes would inherit the master side and the terminal would never
         // close.
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)
-            .expect("a terminal");
+            .expect("openpt failed");
         grantpt(&master).expect("grantpt failed");
         unlockpt(&master).expect("unlockpt failed");
         let path = ptsname(&master, Vec::new()).expect("ptsname failed");

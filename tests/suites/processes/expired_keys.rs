@@ -1,4 +1,6 @@
 //! Tests of keys with a TTL, as seen by clients of the leader and of a follower.
+//!
+//! Keys expire by log time: the timestamp that the leader puts into each entry.
 
 use std::thread;
 use std::time::Duration;
@@ -8,7 +10,7 @@ use raft_model::LogTime;
 use raft_state::kv::ExpiryPolicy;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, wait_for};
 
-/// Writes the key with a short TTL, and returns its expiry time.
+/// Writes the key `k` with a short TTL, and returns its expiry time.
 fn put_with_short_ttl(client: &mut Client) -> LogTime {
     wait_for("a key that is read before it expires", || {
         client

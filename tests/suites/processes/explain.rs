@@ -18,7 +18,7 @@ use crate::members::change_members;
 use crate::membership_failover::ProxiedCluster;
 
 /// Waits until the headline of some incident in the output of `explain` contains `cause`. Returns
-/// the whole output.
+/// the whole output. `explain` also reads the events in `data_dirs`, for nodes that are down.
 #[track_caller]
 fn wait_for_cause(cluster: &Cluster, data_dirs: &[PathBuf], cause: &str) -> String {
     wait_for(&format!("this cause: {cause}"), || {

@@ -1,5 +1,6 @@
-//! Tests that a leader whose process exits is replaced without waiting for the election timeout.
-//! The timeout here is far longer than any wait in a test.
+//! Tests that a leader whose process exits is replaced without waiting for the election timeout,
+//! because its followers find its port closed. The timeout here is far longer than any wait in a
+//! test.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, wait_until};
 

@@ -1,4 +1,5 @@
-//! Tests that the checker of client histories detects a stale read.
+//! Tests that the history checker detects a stale read. A history is the record of all client calls
+//! and their results; see recorder.rs.
 
 use raft_client::Client;
 use raft_sim::check::{CheckKind, CheckReport, Freshness};

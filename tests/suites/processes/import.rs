@@ -18,6 +18,7 @@ struct Records {
 fn generate_records(count: usize) -> Records {
     let mut records = Records { lines: Vec::new(), expected: BTreeMap::new() };
     for number in 0..count {
+        // Multiplying by a prime shuffles the keys.
         let key = format!("package-{:05}", number * 7919 % count);
         let description = "\u{fc}ber \"quoted\" \\ and\ttabbed \u{1f980}\n ".repeat(number % 40);
         let value = format!("Package: {key}\nSize: {number}\nDescription: {description}");

@@ -94,6 +94,7 @@ fn node_lists_its_busiest_clients() {
         let text = String::from_utf8(response.to_vec()).expect("valid UTF-8");
         (text.matches("\n\n").count() == 2).then_some(text)
     });
+    // The first section describes the node. One section per client follows, busiest first.
     let sections: Vec<&str> = text.split("\n\n").collect();
     assert!(sections[0].contains("process_resident_memory_bytes="), "{text}");
     assert!(sections[0].contains("\nwrites=51"), "{text}");

@@ -1,4 +1,5 @@
-//! Tests of `history` and `get --at`, in `raft-ctl` and in the client library, against real nodes.
+//! Tests of `history` (the recent writes to a key) and `get --at` (its value at a log index), in
+//! `raft-ctl` and in the client library, against real nodes.
 
 use raft_client::{AsyncClient, Client, ClientAuth, ClientError, Value, ValueAt};
 use raft_model::Index;
@@ -13,6 +14,7 @@ fn run_write(cluster: &Cluster, line: &str) -> u64 {
 fn history_and_get_at_work_after_failover() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::default());
     let lines = ["put other 1", "put k ann", "put k ben", "incr other", "del k"];
+    // The log index of each write.
     let [before, ann, ben, between, deleted] = lines.map(|line| run_write(&cluster, line));
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();

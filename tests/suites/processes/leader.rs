@@ -145,6 +145,7 @@ fn second_signal_exits_immediately() {
     cluster.node(leader).signal(Signal::TERM);
     cluster.node(leader).wait_for_output("stop");
     cluster.node(leader).signal_until_exit(Signal::TERM);
+    // 143 = 128 + SIGTERM.
     assert_eq!(cluster.node(leader).wait(), 143);
 }
 

@@ -131,6 +131,8 @@ fn excess_clients_are_rejected_but_members_still_connect() {
         reply.err()
     });
     assert!(rejection.contains("its limit of 8 clients"), "{rejection}");
+    // A node accepts 16 clients beyond its limit, for status queries. The list also contains the
+    // rejected client.
     assert!(clients.len() <= 8 + 16 + 1, "{} clients were accepted", clients.len());
     let follower = if leader == 1 { 2 } else { 1 };
     cluster.node(follower).kill();

@@ -21,7 +21,6 @@ pub(crate) struct Load {
 
 struct SharedState {
     recorder: Recorder,
-    /// The number of acknowledged writes.
     acked_writes: AtomicU64,
     stop: AtomicBool,
 }
@@ -29,7 +28,6 @@ struct SharedState {
 /// The prefix of all keys of a load.
 const KEY_PREFIX: &[u8] = b"load/";
 
-/// The numbers of keys that hold text and counters.
 const TEXT_KEY_COUNT: u32 = 6;
 const COUNTER_KEY_COUNT: u32 = 2;
 
@@ -94,6 +92,7 @@ struct LoadClient {
 
 impl LoadClient {
     fn run(mut self) {
+        // Every second client uses a session, which makes its writes exactly-once.
         if self.id.is_multiple_of(2) {
             let name = format!("load {}", self.id);
             // If this fails, the client's writes aren't retried, which is also a valid workload.

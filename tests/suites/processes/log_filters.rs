@@ -77,6 +77,7 @@ fn time_options_accept_common_timestamp_formats() {
     ] {
         let run_with_time = |time: &str| run(cluster.ctl_command(command).arg(time)).expect_code(0);
         assert_contains(&run_with_time("2020-12-29 20:26:52 UTC"), &[expected]);
+        // This Unix time is in the year 2100.
         assert!(!run_with_time("@4102444800").contains(expected), "{command}");
     }
     cluster.ctl("explain --since @1600000000");

@@ -1,4 +1,7 @@
 //! Tests of `raft-ctl log` on the logs of real nodes, as described in docs/log.md.
+//!
+//! An entry's `date` is wall-clock time. Its `time` is log time, the replicated clock, which
+//! doesn't advance during an outage. Exit code 7 means corrupt data.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -24,6 +27,7 @@ fn parse_indexes(lines: &str) -> Vec<u64> {
     parse_json_lines(lines).iter().filter_map(|object| object["index"].as_u64()).collect()
 }
 
+/// Runs `raft-ctl put`, and returns the index of the write.
 fn put(cluster: &Cluster, args: &str) -> u64 {
     number_after(&cluster.ctl(&format!("put {args} --json")), "\"index\":")
 }
@@ -39,6 +43,7 @@ fn parse_listing(listing: &str, skipped_columns: usize) -> Vec<String> {
     entries.map(content).collect()
 }
 
+/// Runs `raft-ctl log` for node 1, and returns the type and data of each listed entry.
 fn list_entries(cluster: &Cluster, line: &str) -> Vec<String> {
     parse_listing(&cluster.ctl(&format!("-n 1 log {line}")), 6)
 }

@@ -1,5 +1,8 @@
 //! Tests that add, remove, replace and move members by the procedures of docs/membership.md, while
 //! clients write.
+//!
+//! Exit code 6 means that a node was removed or rejected, or that `raft-ctl` rejected an unsafe
+//! change.
 
 use std::fs;
 
@@ -11,6 +14,7 @@ use raft_test_cluster::harness::{
 
 use crate::load::Load;
 
+/// Three initial members, and two spare nodes that a test can add.
 pub(crate) const WITH_SPARES: ClusterSpec = ClusterSpec { spare_count: 2, ..ClusterSpec::DEFAULT };
 
 /// Runs `raft-ctl members` with these arguments.
@@ -46,7 +50,8 @@ pub(crate) fn voter_ids(cluster: &Cluster) -> Vec<u16> {
     voters.map(|member| member.id.number()).collect()
 }
 
-/// Returns the identity of a node, once it responds.
+/// Waits until a node responds, and returns its identity: its id and its incarnation (the random id
+/// of its data directory).
 pub(crate) fn wait_for_identity(cluster: &Cluster, id: u16) -> Member {
     cluster.wait_for_status(id).node
 }
@@ -295,6 +300,7 @@ fn concurrent_membership_changes_succeed_after_retry() {
         };
         [add(4), add(5)].map(|thread| thread.join().expect("the client thread panicked"))
     });
+    // Each change succeeds (0), fails temporarily (4) or is rejected (6).
     assert!(results.iter().all(|output| [0, 4, 6].contains(&output.code)), "{results:?}");
     // Retry any change that was rejected.
     for id in [4, 5] {

@@ -1,7 +1,8 @@
 //! Kills the leader at each step of a membership change. Either the next leader completes the
 //! change, or the change leaves no trace.
 //!
-//! The nodes communicate through taps: proxies that can withhold chosen log entries.
+//! A change has up to three configuration entries: prepared (the new members catch up), joint and
+//! final. The nodes communicate through proxies that can withhold any of these entries.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,11 +37,11 @@ enum ExpectedOutcome {
     CompletesAfterRestart,
 }
 
-/// A cluster whose members talk to each other through taps.
+/// A cluster whose members communicate through fault-injecting proxies.
 pub(crate) struct ProxiedCluster {
     pub(crate) faults: FaultInjector,
-    /// For each node, the tap on its advertised address, and the setting that makes the node itself
-    /// listen on another port.
+    /// For each node, the proxy on its advertised address, and the setting that makes the node
+    /// itself listen on another port.
     nodes: BTreeMap<u16, (FaultProxy, String)>,
     pub(crate) cluster: Cluster,
 }
@@ -132,8 +133,8 @@ impl MembershipOp {
     }
 }
 
-/// Runs `op` on three nodes, and kills the leader once it has appended the withheld entry, which no
-/// other node has.
+/// Runs `op` on three nodes, and kills the leader once it has appended an entry that `drop_rule`
+/// withholds.
 fn kill_leader_during(op: MembershipOp, drop_rule: DropRule, outcome: ExpectedOutcome) {
     kill_leader_in_cluster_of(3, op, drop_rule, outcome);
 }

@@ -1,5 +1,5 @@
 //! Tests of membership changes while nodes are paused, return with an old directory, or are lost
-//! again.
+//! again. A node that learns of its removal exits with 6.
 
 use std::fs;
 

@@ -1,4 +1,8 @@
-//! Tests of nodes whose data reaches `MaxMemory`.
+//! Tests of nodes whose data reaches `MaxMemory`. Redis commands go through the gate, the Redis
+//! proxy.
+//!
+//! So that workers can drain a full store, some writes may use a reserve beyond the limit; see
+//! docs/limits.md.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome, assert_contains, wait_until};
 use redis::Commands;
@@ -116,7 +120,7 @@ fn consumer_that_grows_data_is_rejected_when_reserve_is_exhausted() {
         .find_map(|_| script.exec(&mut redis).err())
         .expect("the memory limit should be reached");
     assert_eq!(error.code(), Some("OOM"), "{error}");
-    // The formula of docs/limits.md.
+    // The formula of docs/limits.md, in MiB: (`MaxMemory` + reserve - base usage) / 1.25.
     let max_bytes = ((64 + 4 + 64 / 32 - 24) << 20) * 4 / 5;
     assert_eq!(redis.llen("results"), Ok(max_bytes / RESULT_BYTES));
 }

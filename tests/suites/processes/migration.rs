@@ -1,5 +1,8 @@
 //! Tests of `raft-ctl import` from a real etcd and from the export files of other stores, and of
 //! `export --ttl`.
+//!
+//! The exit codes are 1 (the data differs), 2 (invalid input), 3 (can't connect) and 6 (rejected,
+//! nothing changed).
 
 use std::fs;
 use std::process::Command;

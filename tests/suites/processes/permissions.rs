@@ -1,4 +1,5 @@
-//! Tests of users, tokens and permissions against real nodes.
+//! Tests of users, tokens and permissions against real nodes, directly and through the gate (the
+//! Redis and etcd proxy).
 
 use std::fs;
 use std::time::Duration;
@@ -167,6 +168,7 @@ fn gate_user_cannot_use_session_of_another_user() {
             reply.map_err(|error| error.code().unwrap_or_default().to_owned())
         }
     });
+    // `RAFT.ONCE session seq command` runs the command exactly once.
     assert_eq!(billing("RAFT.ONCE payments 1 INCRBY billing/sum 100"), Ok(100));
     assert_eq!(guest("RAFT.ONCE payments 1 INCRBY guest/x 0"), Err("NOPERM".to_owned()));
     assert_eq!(guest("RAFT.ONCE payments 2 INCRBY guest/x 0"), Err("NOPERM".to_owned()));

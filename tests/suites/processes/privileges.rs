@@ -1,5 +1,7 @@
 //! Tests of the `monitor` and `backup` privileges, of permission checks in dry runs, and of audit
-//! events.
+//! events, including those of the gate (the Redis and etcd proxy).
+//!
+//! `raft-ctl` exits with 6 if permission is denied.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -170,6 +172,7 @@ fn audit_events_have_user_and_address_but_no_keys_or_tokens() {
     let by_admin = r#""event":"permissions_changed","user":"admin","address":"127."#;
     wait_for_event(&cluster, &[by_admin, r#""change":"role_set bot: read 1 prefix""#]);
     let event_log = fetch_events(&cluster);
+    // `start_cluster` makes 12 changes, and this test one more.
     assert_eq!(event_log.matches("permissions_changed").count(), 13, "{event_log}");
     for secret in ["secret", "guessed", &read_token(&cluster, "bot")] {
         assert!(!event_log.contains(secret), "{secret}: {event_log}");
@@ -203,6 +206,7 @@ fn reading_all_data_is_audited_with_user_and_address() {
 fn full_range_read_through_gate_is_audited() {
     let (cluster, mut gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     gate.process.wait_for_output("cluster_serves");
+    // The keys are in base64: "YQ==" is "a", and "AA==" is a zero byte, etcd's open bound.
     for (body, expected_events) in [
         (r#"{"key":"YQ==","range_end":"AA=="}"#, 0),
         (r#"{"key":"AA==","range_end":"AA==","keys_only":true}"#, 0),

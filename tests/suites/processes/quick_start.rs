@@ -42,7 +42,7 @@ impl Checkout {
         // A file can't be executed while it is open for writing, so this process never opens it.
         let mut write = Command::new("sh");
         write.args(["-c", "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\""]).arg(self.path(name));
-        assert!(write.arg(text).status().expect("sh starts").success());
+        assert!(write.arg(text).status().expect("failed to run sh").success());
         let executable = fs::Permissions::from_mode(0o755);
         fs::set_permissions(self.path(name), executable)
             .expect("failed to make the script executable");
@@ -197,6 +197,7 @@ fn hung_test_fails_with_its_name_and_leaks_no_process() {
     // The pipes close only after `sleep` has exited too.
     let ProcessOutput { code, stderr, .. } =
         run(test.args(["--exact", &name]).env(CHILD_ENV_VAR, "1"));
+    // 101 is the exit code of a failed test binary.
     assert_eq!(code, 101, "{stderr}");
     assert!(stderr.contains(&format!("test {name} FAILED: it still runs")), "{stderr}");
 }

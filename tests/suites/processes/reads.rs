@@ -7,8 +7,7 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, raw, wait_for};
 use raft_wire::{Consistency, Reply, ReplyBody, RequestBody, StatusRole};
 use rustix::process::Signal;
 
-/// How many clusters run at the same time, each for `ROUNDS` rounds. Most of the time they wait for
-/// elections.
+/// How many clusters run at the same time. Most of the time they wait for elections.
 const CLUSTER_COUNT: usize = 5;
 const ROUNDS_PER_CLUSTER: usize = 100;
 
@@ -22,7 +21,7 @@ fn send_reads(client: &mut raw::Client) -> u64 {
     client.send(read(Consistency::Linearizable))
 }
 
-/// The leader of the latest term.
+/// Waits until the highest term has a leader, and returns its id.
 fn wait_for_latest_leader(cluster: &Cluster) -> u16 {
     wait_for("a leader", || {
         let statuses = cluster.ids().filter_map(|id| cluster.status(id));
@@ -72,6 +71,7 @@ fn pause_and_replace_leaders() {
                 panic!("no values")
             };
             let value = values[0].map_or(&b""[..], |item| item.value);
+            // Only a read that was sent before the write may return the old value.
             assert!(
                 id <= last_early_id || value == round.to_string().as_bytes(),
                 "round {round}: node {old_leader} resumed and returned {:?}",

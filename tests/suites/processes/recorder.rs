@@ -175,6 +175,7 @@ fn freshness(client: &Client) -> Freshness {
     }
 }
 
+/// Returns the rejection if it came from the key-value store itself.
 fn store_rejection(reason: &RejectionReason) -> Option<CommandRejection> {
     match reason {
         RejectionReason::Store(rejection) => Some(*rejection),

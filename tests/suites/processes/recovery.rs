@@ -1,4 +1,7 @@
 //! Tests of recovery from a permanently lost majority, following docs/lost-majority.md.
+//!
+//! The survivors start a new epoch: a generation of the cluster that excludes the lost nodes. Exit
+//! code 6 means that a command or a node was rejected.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -71,7 +74,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     let old_statuses = wait_until_converged(&cluster, &[1, 3, 4, 5]);
     destroy_nodes(&mut cluster, &[3, 4, 5]);
 
-    // The tool refuses to work while a node is running.
+    // The command is rejected while a node is running.
     let error = cluster.try_ctl("recover plan --json data/1 data/2").expect_code(6);
     assert!(error.contains("\"code\":\"in_use\""), "{error}");
     cluster.node(1).shut_down();

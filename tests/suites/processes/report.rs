@@ -1,4 +1,5 @@
-//! Tests that `raft-ctl report` works in any cluster state and reveals neither data nor secrets.
+//! Tests that `raft-ctl report`, which collects diagnostics, works in any cluster state and reveals
+//! neither data nor secrets.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -78,6 +79,7 @@ fn no_key_value_token_or_private_key_reaches_the_report() {
     cluster.write_config(&config);
 
     wait_until("the gate to report the logins", || cluster.ctl("events").contains("login_failed"));
+    // The raw events contain the secrets, so the report has to redact them.
     assert_contains(&cluster.ctl("events"), &[CANARY, &token, &secrets[1], &digest]);
     secrets.extend([token, digest]);
     let expected = [
@@ -109,8 +111,9 @@ fn assert_not_leaked(secret: &str, command: &mut Command) -> String {
 
 #[test]
 fn secret_given_as_path_appears_in_neither_report_nor_errors() {
-    const ENV_VAR_SUFFIXES: &str = "TLS_KEY TLS_CERTIFICATE TLS_CA TLS_REVOKED TLS_DIRECTORY GATE_KEY \
-        GATE_CERTIFICATE GATE_CLIENTCA CLUSTER_DATADIRECTORY CA CERT CERT_KEY TOKEN_FILE TIMEOUT";
+    const ENV_VAR_SUFFIXES: &str = "TLS_KEY TLS_CERTIFICATE TLS_CA TLS_REVOKED TLS_DIRECTORY \
+                                    GATE_KEY GATE_CERTIFICATE GATE_CLIENTCA CLUSTER_DATADIRECTORY \
+                                    CA CERT CERT_KEY TOKEN_FILE TIMEOUT";
     let cluster = Cluster::with_tls(&ClusterSpec::SINGLE_NODE, "require");
     let pem = fs::read_to_string(cluster.directory().join("tls/node-1.key")).unwrap();
     let pem_body: String = pem.lines().filter(|line| !line.starts_with('-')).collect();

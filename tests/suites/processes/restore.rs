@@ -1,4 +1,7 @@
 //! Tests that restore a new cluster from a backup, following docs/backup.md.
+//!
+//! A node exits with 2 on a usage error, 6 if its directory is rejected, 65 on corrupt data, and 78
+//! on a configuration error.
 
 use std::fs::{self, OpenOptions};
 use std::path::Path;
@@ -28,6 +31,7 @@ fn cluster_with_backup() -> (Cluster, String) {
     (cluster, backup)
 }
 
+/// Saves a fresh snapshot as `name`, and returns its path.
 pub(crate) fn save_backup(cluster: &Cluster, name: &str) -> String {
     cluster.ctl(&format!("snapshot save --trigger {name}"));
     cluster.directory().join(name).display().to_string()

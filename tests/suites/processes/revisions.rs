@@ -1,5 +1,8 @@
 //! Tests that a restored or recovered cluster never reuses a revision or fencing token of the lost
 //! cluster.
+//!
+//! Both are log indexes, so the new cluster skips ahead. The tests check revisions through the
+//! gate, the etcd proxy.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, Release, ReleaseCheckout, assert_contains, isolated_command,
@@ -22,12 +25,13 @@ fn put_repeatedly(cluster: &Cluster, key: &str, count: usize) -> u64 {
     number_after(&cluster.ctl(&format!("get {key} --json")), "\"mod_index\":")
 }
 
-/// Checks that the key `response` still has the revision `surviving_revision`, and that revisions up to `lost_revision`
-/// count as compacted. Returns the revision of a new write.
+/// Checks that the key `response` still has `surviving_revision`, and that revisions up to
+/// `lost_revision` count as compacted. Returns the revision of a new write.
 #[track_caller]
 fn assert_continues_above(cluster: &Cluster, surviving_revision: u64, lost_revision: u64) -> u64 {
     let revision = put_repeatedly(cluster, "new", 1);
     assert!(revision > lost_revision, "{revision} after {lost_revision}");
+    // Revisions must stay exactly representable as `f64`.
     assert!(revision < 1 << f64::MANTISSA_DIGITS);
     let gate = Gate::start(cluster);
     let mut etcd = EtcdClient::connect(&gate);

@@ -1,5 +1,5 @@
 //! Tests with Lua scripts that hang or crash their interpreter, which is a child process of the
-//! node.
+//! node. The node's executor thread drives the interpreter and runs its Redis commands.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -67,8 +67,8 @@ impl ScriptClient {
             .collect()
     }
 
-    /// Checks that a script runs and that the key is unchanged. Returns the interpreter's process
-    /// id.
+    /// Checks that a script runs and that the key `a` is unchanged. Returns the interpreter's
+    /// process id.
     fn assert_healthy(&mut self) -> Pid {
         self.send("return redis.call('get', 'a')");
         assert_eq!(self.read_reply(), Reply::bulk("100"));
@@ -79,6 +79,7 @@ impl ScriptClient {
     /// once it is using CPU time.
     fn start_endless_script(&mut self) -> Pid {
         let interpreter = self.assert_healthy();
+        // Field 11 is `utime`.
         let cpu_ticks = || stat_fields(interpreter)?.get(11)?.parse::<u64>().ok();
         let before = cpu_ticks();
         self.send(&format!("redis.call('del', 'a') {BACKTRACKING_SCRIPT}"));
@@ -88,6 +89,8 @@ impl ScriptClient {
         interpreter
     }
 
+    /// Checks that the pending script failed with `expected` and had no effect. Returns the error
+    /// message.
     fn assert_failed(&mut self, expected: &str) -> String {
         let reply = self.read_reply();
         let Reply::Error(text) = &reply else { panic!("{reply:?}") };

@@ -32,6 +32,7 @@ pub(crate) fn put_many(pipeline: &mut Pipeline, count: usize, value_bytes: usize
     while receive_ack(pipeline).is_some() {}
 }
 
+/// Waits until the next pending write has succeeded. Returns `None` if no write is pending.
 fn receive_ack(pipeline: &mut Pipeline) -> Option<()> {
     let response = wait_for("the response to a write", || pipeline.receive().ok());
     response.map(|(_, result)| {

@@ -1,4 +1,5 @@
-//! Runs operator procedures on examples/sqlite, whose state machine is stored on disk.
+//! Runs operator procedures on examples/sqlite, whose state machine is stored on disk. After a
+//! restart, it resumes from its database. See docs/embedding.md.
 
 use std::fs;
 use std::process::Command;
@@ -40,6 +41,7 @@ fn insert(cluster: &Cluster, number: u64) {
     run_sql(cluster, "execute", &format!("REPLACE INTO t VALUES ({number})"));
 }
 
+/// Restarts node 1, and checks that it resumes from its database with `expected_rows`.
 #[track_caller]
 fn assert_resumes_with(cluster: &mut Cluster, expected_rows: &str) {
     cluster.node(1).kill();

@@ -269,6 +269,7 @@ fn supervisor_notifies_systemd_and_restarts_hung_gate() {
     host.wait_for_reply("SET greeting hello", "OK");
     supervisor.signal(Signal::TERM);
     systemd.wait_for("STOPPING=1\n");
+    // Each line starts with its syslog priority: 6 is info, and 4 is warning.
     supervisor.expect_exit(0, &["\n<6>gate | ", "\n<6>A | ", "\n<4>A | "]);
 }
 

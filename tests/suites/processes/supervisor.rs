@@ -1,4 +1,7 @@
 //! Tests of `raft --all`, the supervisor that starts and stops all nodes of a host together.
+//!
+//! It prefixes each node's output with the node's label (A, B, ...). In its events, `left` is the
+//! number of nodes that are still running.
 
 use std::fs;
 use std::net::TcpListener;

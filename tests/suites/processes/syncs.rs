@@ -1,4 +1,5 @@
-//! Tests with failing or slow disk syncs, which `strace` injects.
+//! Tests with failing or slow disk syncs, which `strace` injects. A node exits with 74 on a disk
+//! error.
 
 use std::fs;
 
@@ -78,7 +79,8 @@ fn failed_sync_logs_one_error_and_node_exits_without_further_replies() {
         let trace = fs::read_to_string(cluster.directory().join("trace")).ok()?;
         trace.contains(EXIT_SYSCALL).then_some(trace)
     });
-    let (_, after_fault) = trace.split_once("(INJECTED)").expect("a sync failed");
+    let (_, after_fault) =
+        trace.split_once("(INJECTED)").expect("the trace should have the injected fault");
     let sends = after_fault.lines().filter(|line| line.contains("writev("));
     let is_reply = |line: &&str| !line.contains("the node is stopping");
     assert_eq!(sends.filter(is_reply).collect::<Vec<_>>(), [""; 0]);

@@ -79,7 +79,7 @@ fn service_is_ready_before_bootstrap_and_reports_status() {
     assert_eq!(cluster.node(1).wait(), 0);
 }
 
-/// Otherwise the node's host wouldn't finish booting until its peers are back.
+/// The node must report readiness, or its host wouldn't finish booting until its peers are back.
 #[test]
 fn node_waiting_for_repair_is_ready_with_watchdog_disabled() {
     let systemd = MockSystemd::new();
@@ -117,6 +117,7 @@ fn journal_lines_start_with_priority() {
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("not_reloaded");
     let output = cluster.node(1).output();
+    // The syslog priorities are 6 (info), 4 (warning) and 3 (error).
     for (text, priority) in
         [(" leader ", "<6>"), ("all data is lost at a restart", "<4>"), ("not_reloaded", "<3>")]
     {

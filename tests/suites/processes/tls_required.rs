@@ -1,5 +1,5 @@
 //! Tests of a cluster that requires TLS and uses the certificates of `raft-ctl tls init`, with
-//! every kind of client.
+//! every kind of client: `raft-ctl`, the gate (the Redis and etcd proxy) and the client library.
 
 use raft_client::{Client, ClientAuthFiles, Watch};
 use raft_ops::config::{self, Overrides};
@@ -23,7 +23,7 @@ fn tls_init_provides_certificates_for_nodes_and_all_clients() {
     cluster.ctl("put a 1");
     assert_eq!(cluster.ctl("get a"), "1\n");
     let gate = Gate::start(&cluster);
-    let value: i64 = gate.connect().incr("a", 1).expect("the gate reaches the cluster");
+    let value: i64 = gate.connect().incr("a", 1).expect("the gate should reach the cluster");
     assert_eq!(value, 2);
 
     let environment: [(&str, &str); 0] = [];

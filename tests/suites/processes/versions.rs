@@ -44,12 +44,13 @@ fn empty_cluster() -> Cluster {
     Cluster::new(&ClusterSpec { node_count: 1, name: "versions", ..ClusterSpec::default() })
 }
 
-/// The commands of a listing and what the earlier version printed for each.
+/// Reads `NAME.txt`, which maps `raft-ctl` commands to what the earlier version printed. The
+/// pseudo-command `state` has the last index and the state hash.
 fn read_transcript(version_dir: &Path, name: &str) -> BTreeMap<String, String> {
     let text = fs::read_to_string(version_dir.join(format!("{name}.txt")))
         .expect("failed to read the file");
     let blocks =
-        text.strip_prefix("$ ").expect("the listing should start with a command").split("\n$ ");
+        text.strip_prefix("$ ").expect("the transcript should start with a command").split("\n$ ");
     let parts = blocks.map(|block| block.split_once('\n').unwrap_or((block, "")));
     parts.map(|(command, output)| (command.to_owned(), output.trim_end().to_owned())).collect()
 }
@@ -157,8 +158,8 @@ fn backups_of_earlier_versions_can_be_restored() {
     }
 }
 
-/// Reads a node's next message, which is either the hello reply or a frame. Both headers contain
-/// the length.
+/// Reads a node's next message, which is either the reply to the hello (the handshake message) or a
+/// frame. Both headers end with the total length.
 fn read_message(stream: &mut TcpStream, is_hello_reply: bool) -> Vec<u8> {
     let mut bytes = vec![0; if is_hello_reply { 12 } else { 4 }];
     stream.read_exact(&mut bytes).expect("failed to read the response");
@@ -243,6 +244,8 @@ fn with_renewed_leases(recorded: &[u8], received: &[u8]) -> Option<Bytes> {
     Some(bytes.freeze())
 }
 
+/// A line of `wire.txt` is `$ COMMAND`, `connect`, or `CONNECTION DIRECTION HEX`, where the
+/// direction `>` means from the client.
 #[test]
 fn recorded_requests_get_the_same_replies() {
     for version_dir in version_dirs() {
@@ -251,6 +254,7 @@ fn recorded_requests_get_the_same_replies() {
         cluster.wait_for_leader();
         let text =
             fs::read_to_string(version_dir.join("wire.txt")).expect("failed to read the file");
+        // Each connection, and whether its next message is the hello reply.
         let mut connections: Vec<(TcpStream, bool)> = Vec::new();
         let mut command = "";
         for line in text.lines() {

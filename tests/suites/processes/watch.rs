@@ -17,7 +17,7 @@ use rustix::process::Signal;
 
 use crate::load::Load;
 
-/// The prefix of all keys of a load.
+/// The prefix of all keys that `Load`, the background workload, writes.
 const LOAD_KEY_PREFIX: &[u8] = b"load/";
 
 /// The state as reconstructed from a watch: the version, value and modification index of each key.
@@ -39,7 +39,8 @@ fn apply_event(state: &mut WatchedState, event: KeyEvent) {
     }
 }
 
-/// Watches the keys of a load from the first entry on. `last_index` is the last entry, once it is known.
+/// Watches the workload's keys from the first entry through `last_index`, which is `u64::MAX` until
+/// the test knows it.
 fn spawn_watcher(cluster: &Cluster, last_index: &Arc<AtomicU64>) -> JoinHandle<WatchedState> {
     let (options, last_index) = (cluster.client_options(cluster.ids()), Arc::clone(last_index));
     thread::spawn(move || {

@@ -1,5 +1,6 @@
 //! Tests in which a known address starts to serve a different cluster, as with a stale DNS name
-//! after a migration.
+//! after a migration. Clients and the gate (the Redis and etcd proxy) must stay pinned to the first
+//! cluster that they reached.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
@@ -150,5 +151,5 @@ fn bootstrap_disconnects_clients_of_other_cluster() {
     socket.read_exact(&mut [0]).unwrap();
     cluster.start_node(2);
     cluster.start_node(3);
-    socket.read_to_end(&mut Vec::new()).expect("the node closes the connection");
+    socket.read_to_end(&mut Vec::new()).expect("the node should close the connection");
 }

@@ -1,6 +1,8 @@
 //! Runs clusters of Raft cores under random faults: messages are lost, duplicated and reordered,
 //! disks are slow, nodes crash and lose unsynced writes, and logs are compacted and replaced by
 //! snapshots. The invariants are checked after each step.
+//!
+//! A *host* is one core with its simulated disk, and `node` is an index into the list of hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -86,10 +88,11 @@ struct FuzzCluster {
     /// The index of the node that is in its long outage.
     offline_node: Option<usize>,
     in_flight: Vec<Message>,
+    /// The `(from, to)` pairs between which all messages are dropped.
     cut_links: BTreeSet<(Member, Member)>,
     checker: InvariantChecker,
     next_token: u64,
-    /// The last incarnation that was given to a node with an empty disk.
+    /// The last incarnation (data directory id) that was given to a node with an empty disk.
     last_incarnation: u128,
 }
 
@@ -98,6 +101,8 @@ impl FuzzCluster {
         let mut rng = TestRng::new(seed);
         let member_count = rng.pick(&[1, 2, 3, 3, 3, 4, 5, 5]);
         let is_joint = member_count == 5 && rng.one_in(2);
+        // A vacant member has no known incarnation, and can't vote until the leader fills the
+        // vacancy. The id 0 means that there is none.
         let vacant_id = if member_count == 3 && rng.one_in(3) { 3 } else { 0 };
         let role = |id| match (is_joint, id) {
             (true, 1) => MemberRole::Outgoing,

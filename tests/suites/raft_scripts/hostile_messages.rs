@@ -355,6 +355,7 @@ fn messages_that_wait_for_a_durable_term_are_bounded() {
         term: Term(term),
         body: MessageBody::PreVote { candidate_term: Term(candidate_term), last: LogId::ORIGIN },
     };
+    // This message raises the node's term to 5. Every reply must wait until that term is durable.
     let body = MessageBody::VoteReply { granted: false };
     host.handle(Input::Message(Message { body, ..pre_vote(5, 6) }));
     for _ in 0..10_000 {

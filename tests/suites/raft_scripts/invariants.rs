@@ -23,6 +23,7 @@ pub(super) struct InvariantChecker {
     pub(super) leader_entries: BTreeMap<(Term, Index), LogId>,
     /// The entries that any node has applied, in order, from the first one after the base.
     pub(super) committed: Vec<(LogId, Vec<u8>)>,
+    /// The entry before the first one in the initial logs.
     pub(super) base: LogId,
     /// The highest commit index seen on any node.
     pub(super) highest_commit: Index,

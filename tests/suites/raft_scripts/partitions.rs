@@ -69,6 +69,7 @@ fn any_connected_pair_keeps_committing_with_stable_terms() {
         .filter(|(from, to)| from != to)
         .map(|(from, to)| (member(from), member(to)))
         .collect();
+    // Bit `i` of the mask cuts `links[i]`.
     for mask in 0..1_u32 << links.len() {
         let mut cluster = TestCluster::new(u64::from(mask));
         cluster.run_for(Duration::from_millis(500));

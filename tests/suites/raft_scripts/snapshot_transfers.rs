@@ -1,4 +1,7 @@
 //! Tests of snapshot transfers that are interrupted repeatedly.
+//!
+//! They use the simulator's script language, in which a "piece" is a snapshot chunk, and `4@1` is
+//! index 4 in term 1.
 
 use raft_sim::script;
 
@@ -39,8 +42,8 @@ const INTERRUPTION_COMMANDS: &[&str] = &[
     "deliver 1",
 ];
 
-/// Runs `SETUP`, repeats `commands` ten times, and lets the transfer finish. Returns the script's
-/// output.
+/// Runs `SETUP_COMMANDS`, repeats `commands` ten times, and lets the transfer finish. Returns the
+/// script's output.
 fn run_with_ten_interruptions(commands: &[&str]) -> String {
     script::run(
         &[SETUP_COMMANDS, &commands.repeat(10), &["stabilize", "status 3"]].concat().join("\n\n"),

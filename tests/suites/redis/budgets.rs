@@ -13,7 +13,7 @@ use crate::keys::{error_text, run_command};
 
 const TOO_MANY_CHANGES_ERROR: &str = "ERR the command makes too many changes; nothing was done";
 
-/// Runs a transaction that repeats `commands` the given number of `repeat_count`.
+/// Runs a transaction that repeats `commands` `repeat_count` times.
 fn run_transaction(store: &mut LocalExecutor, commands: &[&str], repeat_count: usize) -> Reply {
     let to_args = |command: &&str| command.split(' ').map(|arg| arg.to_owned().into()).collect();
     let commands =
@@ -77,7 +77,9 @@ fn sort_by_nosort_reads_only_the_returned_elements() {
 }
 
 /// Executes `line` on a long string with 640 different seeds. Returns how many of the resulting log
-/// entries contain the full value instead of a patch.
+/// entries contain the full value instead of a patch (only the changed bytes).
+///
+/// About one call in 64 logs the full value, so that the log doesn't take too long to replay.
 fn count_full_value_entries(store: &mut LocalExecutor, line: &'static str) -> usize {
     store.call(&["SET", "k", &"v".repeat(2000)]);
     let calls = vec![Call::single(Database::default(), line.split(' ').map(Into::into).collect())];
@@ -208,6 +210,7 @@ fn first_write_of_call_decides_access_to_consumer_reserve() {
     assert_eq!(run_command(&mut store, "LLEN list"), Reply::Integer(3));
 }
 
+/// A full store has a reserve in which queue workers can record the jobs that they have taken.
 #[test]
 fn producers_cannot_use_reserve_for_worker_records() {
     let mut store = new_store();

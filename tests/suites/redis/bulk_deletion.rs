@@ -57,6 +57,8 @@ fn store_with_notifications() -> (LocalExecutor, Vec<String>) {
 
 #[test]
 fn deletion_omits_notifications_instead_of_failing() {
+    // This message replaces the omitted notifications. With the kind `del`, the leader can derive
+    // them from the deletions. With `any`, it reports a gap.
     let omission_marker = |kind: &str| (b"\xffshard/\xffomitted".to_vec(), kind.into());
     for (deletion, omitted_kind) in [
         ("redis.call('del', name)", "del"),

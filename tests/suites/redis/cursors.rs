@@ -1,5 +1,8 @@
 //! Tests of the cursors of `SCAN`, `HSCAN`, `SSCAN` and `ZSCAN`: in scripts, on a node that didn't
 //! issue them, and while keys are being added.
+//!
+//! A scan visits keys in order. Scripts get a *short* cursor: a hash of the next key's name that
+//! fits into a Lua number. The issuing node caches the name.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -98,8 +101,8 @@ fn cursor_does_not_reveal_unreadable_key() {
     assert_eq!(first_key(&mut store, &cursor, "wp:options:1*"), "wp:options:100");
 }
 
-/// Runs a scan to completion, and panics if it takes more than `max_pages`. Calls `after_page` with
-/// the names of each page.
+/// Runs a scan to completion, and panics if it takes more than `max_pages`. `CURSOR` in `command`
+/// stands for the cursor. Calls `after_page` with the names of each page.
 fn scan_with_page_limit(
     store: &mut LocalExecutor,
     command: &str,
@@ -180,6 +183,7 @@ fn scan_terminates_while_later_scans_share_its_cursors() {
     });
 }
 
+/// Runs `command` once per job, with `@` replaced by the job's key.
 fn run_for_each_job(store: &mut LocalExecutor, command: &str, jobs: std::ops::Range<usize>) {
     for job in jobs {
         run_command(store, &command.replace('@', &format!("job:{job:06}")));

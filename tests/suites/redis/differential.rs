@@ -132,7 +132,7 @@ impl RedisHarness {
         }
     }
 
-    /// Calls `step` `steps_per_round` times in each of `round_count` rounds. Each round starts with no keys.
+    /// Runs `round_count` rounds, each of which starts with no keys and calls `step` repeatedly.
     /// Rounds alternate between RESP2 and RESP3, and every third round has notifications disabled.
     pub(crate) fn run_rounds(
         &mut self,

@@ -30,6 +30,7 @@ fn vector(name: &str) -> Bytes {
     bytes
 }
 
+/// Returns an empty store that is limited to the log formats of version 0.6.
 pub(crate) fn store_at_feature_level_7() -> LocalExecutor {
     let (mut store, mut payload) = (LocalExecutor::new(Box::new(())), Vec::new());
     store.machine = Machine::new();
@@ -125,6 +126,8 @@ fn typed_scan_encoding_is_stable_and_only_unchanged_keys_resume() {
     let mut store = LocalExecutor::new(Box::new(()));
     store.call(&["RPUSH", "l", "a", "b"]);
     store.call(&["SET", "s", "v"]);
+    // The list was last modified at index 2. With another `mod_index`, its scan restarts at
+    // offset 0.
     let encode_query_and_page = |mod_index| {
         let resume = ResumePosition { key: b"l".to_vec(), mod_index: Index(mod_index), offset: 1 };
         let (scan, mut page) =

@@ -1,4 +1,4 @@
-//! Tests of the hash commands.
+//! Tests of the hash commands. See `CommandGenerator::expand` for the template syntax.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +38,7 @@ fn random_commands_match_redis() {
         });
         let full_read = generator.expand("HKEYS,$key|HVALS,$key|HRANDFIELD,$key,99", &placeholders);
         harness.assert_same_by(&full_read, |reply| reply.sorted(1));
+        // RESP2 returns a flat list of fields and values, and RESP3 a list of pairs.
         let width = if harness.resp_version == RespVersion::Resp2 { 2 } else { 1 };
         let pair_read = generator.expand("HRANDFIELD $key 0|99 WITHVALUES", &placeholders);
         harness.assert_same_by(&pair_read, |reply| reply.sorted(width));
@@ -87,6 +88,7 @@ fn hash_and_set_storage_format_is_stable() {
     let execution = execute(&mut store.machine.view(), position, &request, &store.env, None);
     let effects =
         ExecutedCommand::decode(&execution.command).unwrap().effects().map(|(_, effect)| effect);
+    // A stored field is 3 bytes of the name's hash, followed by the name.
     let field = b"\xeb\xda\x08name";
     let expected = [
         Effect::SetField { kind: MapKind::Hash, field, value: b"value" },

@@ -1,4 +1,7 @@
-//! Tests of the HyperLogLog commands.
+//! Tests of the HyperLogLog commands. See `CommandGenerator::expand` for the template syntax.
+//!
+//! As in Redis, a value consists of `HYLL`, the encoding (0 dense, 1 sparse), 3 unused bytes, an
+//! 8-byte cached count, and the registers.
 
 use raft_commands::redis::{LocalExecutor, Reply};
 use rand::RngExt;
@@ -125,6 +128,7 @@ fn corrupt_value_causes_error_and_is_not_modified() {
 #[test]
 fn cached_count_is_used_until_value_changes() {
     let mut store = new_store();
+    // An empty HyperLogLog whose cached count is 9.
     set_raw_value(&mut store, "a", b"HYLL\x01\0\0\0\x09\0\0\0\0\0\0\0\x7f\xff");
     let steps =
         [("PFADD a", 0), ("PFCOUNT a", 9), ("PFCOUNT a a", 0), ("PFADD a x", 1), ("PFCOUNT a", 1)];

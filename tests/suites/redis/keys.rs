@@ -1,5 +1,5 @@
 //! Tests of the commands for keys of any type and for whole databases, and helpers that the other
-//! modules share.
+//! modules share. See `CommandGenerator::expand` for the template syntax.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +28,8 @@ pub(crate) fn bulk_strings(reply: &Reply) -> Vec<String> {
     }
 }
 
-/// Runs a scan to completion, calling `after_page` after each page. Returns the names found and the
-/// number of pages.
+/// Runs a scan to completion, calling `after_page` after each page. `CURSOR` in `command` stands
+/// for the cursor. Returns the names found and the number of pages.
 pub(crate) fn scan_all(
     store: &mut LocalExecutor,
     command: &str,
@@ -153,6 +153,7 @@ fn scan_lists_each_key_once_and_in_order() {
     let mut store = new_store();
     insert_keys(&mut store, 250);
     run_transaction(&mut store, &["SADD set 1", "SELECT 1", "SET key:other 1"]);
+    // A cursor is `1`, followed by three decimal digits per byte of the next key (`key:0001`).
     assert_eq!(
         bulk_strings(&run_command(&mut store, "SCAN 0 COUNT 1"))[0],
         "1107101121058048048048049"
@@ -180,6 +181,7 @@ fn databases_are_isolated() {
     assert_eq!(replies[4], Reply::Integer(0));
     run_command(&mut store, "EXPIRE a 10");
     let Reply::Array(stats) = run_command(&mut store, "RAFT.KEYSPACE") else { panic!() };
+    // The number of keys with a TTL, followed by the key count of each database.
     let counts = [1, 1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0];
     assert_eq!(stats[1..=counts.len()], counts.map(Reply::Integer));
 }
@@ -219,9 +221,10 @@ fn command_needs_read_permission_only_for_keys_it_depends_on() {
     for command in allowed_commands.split(';') {
         assert!(!matches!(run_command(&mut store, command), Reply::Error(_)), "{command}");
     }
-    let denied_commands = "SET w/a 1 NX;SET w/a 1 GET;INCR w/a;EXPIRE w/a 5 NX;SADD w/s 1;RAFT.TOKEN w/a;\
-                  EXPIRE r/a 5;DEL r/a;KEYS *;KEYS r*;SCAN 0;DBSIZE;RANDOMKEY;FLUSHALL;\
-                  RAFT.FLUSH db 0;COPY secret w/a REPLACE;SORT_RO r/list ALPHA GET *";
+    let denied_commands = "SET w/a 1 NX;SET w/a 1 GET;INCR w/a;EXPIRE w/a 5 NX;SADD w/s \
+                           1;RAFT.TOKEN w/a;EXPIRE r/a 5;DEL r/a;KEYS *;KEYS r*;SCAN \
+                           0;DBSIZE;RANDOMKEY;FLUSHALL;RAFT.FLUSH db 0;COPY secret w/a \
+                           REPLACE;SORT_RO r/list ALPHA GET *";
     for command in denied_commands.split(';') {
         assert_eq!(
             run_command(&mut store, command),

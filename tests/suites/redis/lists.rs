@@ -1,4 +1,7 @@
-//! Tests of the list commands.
+//! Tests of the list commands. See `CommandGenerator::expand` for the template syntax.
+//!
+//! A list is stored as an ordered map. Each field is a *position*: a byte string that sorts between
+//! the positions of the element's neighbours.
 
 use std::time::Duration;
 

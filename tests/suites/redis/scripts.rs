@@ -18,8 +18,9 @@ pub(crate) fn store_with_lua() -> LocalExecutor {
     LocalExecutor::new(Box::new(ThreadRunner::new()))
 }
 
-/// Builds a batch with one call. The first argument of `EVALSHA`, `EVALSHA_RO` and `RAFT.COMPILE`
-/// is given as Lua source, and is replaced with its digest.
+/// Builds a batch with one call: a single command, or a transaction if there are several. The first
+/// argument of `EVALSHA`, `EVALSHA_RO` and `RAFT.COMPILE` is given as Lua source, and is replaced
+/// with its digest.
 fn build_batch(commands: &[&[&str]]) -> Batch {
     let (mut scripts, mut call) = (Vec::new(), Call::default());
     for args in commands {
@@ -195,6 +196,7 @@ fn batch_returns_first_script_log_lines_on_request() {
     assert_eq!(log_lines(store.read(&with_log)), expected);
 }
 
+/// The executor is the thread that runs commands outside the event loop.
 #[test]
 fn compiling_runs_nothing_and_needs_the_executor() {
     let mut store = store_with_lua();

@@ -1,4 +1,4 @@
-//! Tests of the set commands.
+//! Tests of the set commands. See `CommandGenerator::expand` for the template syntax.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Tests of the sorted set commands.
+//! Tests of the sorted set commands. See `CommandGenerator::expand` for the template syntax.
 
 use std::collections::BTreeSet;
 
@@ -121,6 +121,8 @@ fn large_sorted_sets_match_redis() {
 #[test]
 fn each_member_is_stored_by_its_name_and_by_its_score() {
     let mut store = new_store();
+    // The two fields are `m` + 3 hash bytes + member, and `s` + score + member. Scores are encoded
+    // so that they sort as bytes.
     let (by_member, zero) = (b"m\x93\xb2\xf0p", b"\x80\0\0\0\0\0\0\0");
     let by_score = |score: &[u8]| [b"s", score, b"p"].concat();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Tests of the stream commands.
+//! Tests of the stream commands. See `CommandGenerator::expand` for the template syntax.
 
 use std::time::Duration;
 
@@ -65,6 +65,7 @@ const REDIS_7_2_TEMPLATES: &[&str] = &[
 fn mask_volatile_fields(reply: RespValue) -> RespValue {
     let is_masked = |name: &RespValue| matches!(name, RespValue::Scalar('$', name) if name.starts_with("radix-tree") || name.ends_with("idle"));
     match reply {
+        // An integer of this length is a Unix time in milliseconds.
         RespValue::Scalar(':', digits) if digits.len() > 12 => {
             RespValue::Scalar(':', "date".to_owned())
         }
@@ -144,6 +145,8 @@ fn random_commands_match_redis() {
         }
         let template = generator.pick(&templates);
         let command = generator.expand(template, PLACEHOLDERS);
+        // Redis 7.0 and 7.2 differ in when they create a consumer implicitly, so create it first.
+        // The tuple has the arguments that may be keys, and the group and consumer names.
         let consumer_args = match &command[0][..] {
             "XCLAIM" | "XAUTOCLAIM" => Some((&command[1..2], &command[2..4])),
             "XREADGROUP" => Some((&command[4..], &command[2..4])),
@@ -276,7 +279,7 @@ fn entry_is_claimed_once_idle_long_enough() {
         run_and_format(&mut store, "XINFO CONSUMERS s g"),
         "[[name:c pending:0 idle:1007 inactive:1007] [name:d pending:1 idle:7 inactive:7]]"
     );
-    // Simulate a gate whose clock is behind.
+    // Simulate a gate (the Redis proxy, which supplies the wall clock time) whose clock is behind.
     store.wall_clock_ms -= 500;
     assert_eq!(run_and_format(&mut store, "XPENDING s g - + 9"), "[[1-0 d 0 2]]");
 }

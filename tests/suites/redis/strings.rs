@@ -1,4 +1,4 @@
-//! Tests of the string and bitmap commands.
+//! Tests of the string and bitmap commands. See `CommandGenerator::expand` for the template syntax.
 
 use raft_commands::redis::Reply;
 

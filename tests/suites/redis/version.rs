@@ -1,5 +1,5 @@
-//! Checks the Redis version that the gate announces, since clients use it to decide which commands
-//! to send.
+//! Checks the Redis version that the gate (the Redis proxy) announces, since clients use it to
+//! decide which commands to send.
 
 use raft_commands::redis::table::{REDIS_VERSION, REDIS_VERSION_NUMBER, find_command};
 
@@ -9,8 +9,8 @@ use crate::differential::{RedisHarness, RespValue};
 const TYPE_CATEGORIES: [&str; 7] =
     ["string", "bitmap", "hash", "list", "set", "sortedset", "stream"];
 
-/// The commands for these types that are newer than Redis 7.0, which the tests use, grouped by the
-/// version that added them.
+/// The commands for these types that were added after Redis 7.0 (the tests' reference server),
+/// grouped by `[major, minor]` version.
 const COMMANDS_BY_VERSION: [([u8; 2], &str); 5] = [
     ([7, 2], ""),
     ([7, 4], "hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl"),

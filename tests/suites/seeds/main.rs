@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_sim::simulation::{Fault, RunReport, Scenario, ScenarioOverrides, marker_names, run};
 
-/// Returns the options for a run that is short enough for the regular tests.
+/// Returns the overrides for a run that is short enough for the regular tests.
 fn short_run_overrides() -> ScenarioOverrides {
     ScenarioOverrides { duration: Some(Duration::from_secs(4)), ..ScenarioOverrides::default() }
 }
@@ -30,6 +30,7 @@ fn assert_no_violation(seed: u64) -> RunReport {
 
 #[test]
 fn fixed_seeds_have_no_violations() {
+    // A marker is a named coverage point that the run has reached.
     let uses_executor = |report: &RunReport| report.markers.contains_key("executes a batch");
     let executor_runs = (0..24).map(assert_no_violation).filter(uses_executor).count();
     assert!(executor_runs >= 5, "only {executor_runs} runs used the executor");

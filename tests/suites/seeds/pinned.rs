@@ -15,6 +15,7 @@ const MAX_CANDIDATES: usize = 300;
 /// The candidates are the seeds with the most faults in `0..SEED_POOL_SIZE`.
 const SEED_POOL_SIZE: u64 = 10_000;
 
+/// A line of cases.txt: `SEED SECONDS FAULTS: MARKER; MARKER`.
 struct PinnedCase<'a> {
     line: &'a str,
     seed: u64,
@@ -65,6 +66,7 @@ impl<'a> PinnedCase<'a> {
     }
 }
 
+/// Parses a comma-separated list of fault names, or a number `n` for the first `n` kinds of fault.
 fn parse_faults(text: &str) -> Option<Vec<Fault>> {
     let all_faults = Fault::all();
     let find_fault = |name| all_faults.iter().copied().find(|fault| fault.name() == name);

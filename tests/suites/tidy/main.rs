@@ -63,6 +63,7 @@ const UNSAFE_FILES: [&str; 3] =
 
 struct SourceFile {
     path: String,
+    /// The name of the directory under src/ or tools/ that contains the file.
     crate_dir: String,
     text: String,
 }
@@ -283,6 +284,7 @@ fn files_and_functions_are_not_too_long() {
         if line_count > MAX_FILE_LINES {
             violations.push(format!("{}: {line_count} lines before its tests", source.path));
         }
+        // The first line number and the indentation of the current function.
         let mut function_start: Option<(usize, usize)> = None;
         for (line_number, line) in code_lines(&source.text) {
             let indent = line.len() - line.trim_start().len();

@@ -138,6 +138,8 @@ fn ignored_tests_are_selectable_and_have_known_prerequisites() {
             tests.push((name, prerequisites));
         }
     }
+    // A test filter matches substrings, so all tests that a name selects need the same
+    // prerequisites.
     for (name, prerequisites) in &tests {
         for (other_name, other_prerequisites) in
             tests.iter().filter(|(other_name, _)| other_name.contains(name))

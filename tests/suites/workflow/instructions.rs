@@ -28,8 +28,8 @@ def count(load, new, old): return {"programs": [9999, cost(load, new)], "baselin
 const RELEASE_PROFILE: &str =
     "[profile.release]\nopt-level = 2\n[profile.release.package]\nlog.opt-level = 3\n";
 
-/// Returns a checkout whose head commit has `cost`. It follows two releases, of which the later one
-/// costs 1,000.
+/// Returns a checkout in whose head commit `HSET` takes `cost` instructions. The commit follows two
+/// releases, of which the later one takes 1,000.
 fn checkout_with_cost(cost: &str) -> MockCheckout {
     let modules = ["tools/compare/pairs.py", "tools/compare/systems.py"];
     let checkout = MockCheckout::with_scripts(

@@ -87,6 +87,7 @@ fn soak_runs_each_job_once_per_commit_with_fresh_seeds() {
     let summary = checkout.run_expecting("tools/checks/soak", EXIT_PASSED);
     for (kind, passed_count) in [("seeds", 20), ("scope", 3), ("tests", 6), ("fuzz", 1), ("bug", 2)]
     {
+        // The columns are: kind, passed, failed, missing.
         assert_contains(&summary, &format!("\n{kind:7} {passed_count:7}       0        0 "));
     }
     let first_seeds = BTreeSet::from_iter(swept_seeds(&take_calls(&checkout, "sweep")));

@@ -145,6 +145,8 @@ fn failed_installation_leaves_no_new_service_started_or_enabled() {
     let wants_dir = "etc/systemd/system/multi-user.target.wants";
     checkout.run_expecting(&format!("mkdir -p {wants_dir} etc/rc2.d usr/sbin"), 0);
     checkout.run_expecting(&format!("ln -s unit {wants_dir}/ssh.service"), 0);
+    // The mock enables a service and then fails. Exit code 101 of Debian's `policy-rc.d` forbids
+    // starting services.
     let apt_get_script = format!(
         "[ $1 = install ] || exit 0
          usr/sbin/policy-rc.d; echo policy $?

@@ -73,6 +73,7 @@ fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
     });
     let mut env_option_ids: BTreeSet<String> =
         env_options.map(|option| option.get_id().to_string()).collect();
+    // Handle the case that at least one of the paired options is missing.
     if !PAIRED_OPTIONS.iter().all(|id| env_option_ids.contains(*id) || overridden.contains(*id)) {
         if PAIRED_OPTIONS.iter().any(|id| overridden.contains(*id)) {
             let message = "--client-id and --seq must be given together";

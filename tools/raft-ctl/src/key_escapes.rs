@@ -97,6 +97,7 @@ mod tests {
 
     #[test]
     fn all_key_and_prefix_arguments_are_unescaped() {
+        // `K` marks each key argument. It is replaced with `\x4bey`, which unescapes to `Key`.
         let lines = [
             "get K K",
             "del K K",
@@ -130,6 +131,7 @@ mod tests {
             let key_count = format!("{:?}", cli.command).matches("\"Key\"").count();
             assert_eq!(key_count, line.matches('K').count(), "{line}");
         }
+        // The list above must cover every subcommand that takes keys.
         let mut root = raft_ctl_args::command();
         root.build();
         for command in root.get_subcommands().filter(|command| takes_keys(command)) {

@@ -29,7 +29,8 @@ const TRUTHY_VALUES: &[&str] = &["1", "y", "yes", "t", "true", "on"];
 
 /// Parses the command line and runs the command.
 pub fn run() -> ExitCode {
-    // The program also starts itself as a helper process, which has no ordinary command line.
+    // `lock` and `elect` start this program again as a watchdog process, which has no ordinary
+    // command line.
     if let Some(exit) = commands::run_as_watchdog() {
         return exit;
     }
@@ -57,7 +58,8 @@ pub fn run() -> ExitCode {
 /// Prints the help, the version, or a usage error.
 fn report_parse_error(error: &clap::Error, args: &[OsString]) -> Exit {
     if error.use_stderr() && args.iter().any(|arg| arg == "report") {
-        // clap mistakes a private key for an unknown option, and quotes it in the error.
+        // `report` must not print secrets, but clap mistakes a PEM private key for an unknown
+        // option, and quotes it in the error.
         let unredacted = CliError::from_clap(error);
         let redacted = commands::report::redact_error(unredacted.clone());
         if redacted != unredacted {

@@ -1,4 +1,5 @@
-//! The gate's view of the cluster as a whole. All threads share one [`ClusterInfo`].
+//! The gate's view of the cluster as a whole. All threads share one [`ClusterInfo`]. It includes
+//! the *feature level*, a cluster-wide version that determines which requests the nodes support.
 //!
 //! - [`prober`] keeps this view and the [`health`] up to date. It also warns about data loss
 //!   ([`data_loss`]) and about anonymous clients with admin permissions ([`anonymous_admin`]).
@@ -124,6 +125,7 @@ fn min_quorum_size(configuration: &Configuration) -> usize {
 fn is_stuck_at_level_zero(status: &StatusReply) -> bool {
     let has_timed_out =
         status.role == StatusRole::Leader && status.role_for >= INITIAL_LEVEL_TIMEOUT;
+    // An entry that isn't applied yet might raise the level.
     has_timed_out && status.applied == status.last
 }
 

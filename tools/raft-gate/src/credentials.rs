@@ -19,7 +19,6 @@ use signal_hook::consts::SIGHUP;
 use crate::exit::ExitReason;
 use crate::metrics::Metric;
 
-/// How often the certificates are checked for expiry.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The credentials of this process. They are global because both the Redis and the etcd metrics
@@ -51,7 +50,7 @@ impl SighupReceiver {
 pub(crate) struct ConfigFile {
     pub(crate) path: PathBuf,
     pub(crate) loaded: LoadedConfig,
-    /// The option that overrides `NodeNames`.
+    /// The value of `--node-names`, which overrides `NodeNames`.
     pub(crate) node_names: Option<String>,
 }
 

@@ -51,7 +51,8 @@ impl ExitReason {
     }
 }
 
-/// Returns a hint for the operator about an address that can't be bound.
+/// Returns a hint for the operator about an address that can't be bound. `option` is the
+/// command-line flag that sets the address.
 fn listen_hint(error: &io::Error, option: &str) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => format!(

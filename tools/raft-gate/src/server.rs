@@ -1,5 +1,6 @@
-//! The gate's main event loop. It drives the sockets of Redis clients, the connections to the
-//! cluster, signals and timers.
+//! The main event loop of the gate, the proxy for Redis and etcd clients. It drives the sockets of
+//! Redis clients, the connections to the cluster, signals and timers. The Redis logic is in `Gate`,
+//! which does no I/O of its own; etcd clients are served on other threads.
 //!
 //! An *upstream* connection carries batches of commands to the cluster. A *link* registers blocked
 //! and subscribed clients with the leader. A client's *slot* is its index in the client table.
@@ -56,7 +57,7 @@ const MAX_READ_BYTES: usize = 64 << 10;
 /// The last client served can overrun the budget.
 const CLIENT_TIME_BUDGET: Duration = Duration::from_millis(5);
 
-/// How often all clients are checked.
+/// How often the gate looks for stuck and deadlocked clients.
 const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client that reads no reply for `timeout * STUCK_TIMEOUT_FACTOR` is disconnected.
@@ -89,7 +90,8 @@ pub(crate) struct Server {
     handshake_error_logged_at: Option<Time>,
     options: Options,
     cluster: Arc<ClusterInfo>,
-    /// Receives the list of live gates. `None` without a Sentinel port, and during shutdown.
+    /// Receives the *roster*, the list of live gates. `None` without a Sentinel port, and during
+    /// shutdown.
     roster_rx: Option<Receiver<RosterUpdate>>,
     dialer: Dialer,
     upstreams: UpstreamPool,

@@ -83,6 +83,7 @@ fn run_without_violation_exits_with_zero() {
 
 #[test]
 fn seed_from_another_version_runs_with_warning() {
+    // The text after `@` identifies the simulator version that printed the seed.
     let output = run_sim(&with_short_run(&["run", "--seed", "1@another"]));
     assert_eq!(output.status.code(), Some(0));
     assert!(utf8(&output.stderr).contains("was printed by version another"));
@@ -150,6 +151,7 @@ fn seed_produces_same_trace_in_optimized_build() {
 fn has_sigint_handler(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let caught_mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+    // SIGINT is signal 2, which is the second bit of the mask.
     u64::from_str_radix(caught_mask.trim(), 16).unwrap() & 0b10 != 0
 }
 

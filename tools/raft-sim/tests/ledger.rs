@@ -21,6 +21,7 @@ fn random_request(rng: &mut Random) -> Request {
     Request::Command(to_cbor(&command).expect("a command can be encoded"))
 }
 
+/// The invariant: each account opens with a balance of 100, and transfers preserve the total.
 fn check_total_balance(ledger: &Ledger) -> Result<(), String> {
     let sum: u64 = ledger.accounts.values().sum();
     let deposited = 100 * ledger.accounts.len() as u64;
@@ -40,6 +41,7 @@ fn total_balance_is_preserved_across_crashes_partitions_and_snapshots() {
     );
 }
 
+// The values for the `BUG` parameter of `BuggyLedger`.
 const CREATES_MONEY: u8 = 0;
 const SNAPSHOT_LOSES_FEES: u8 = 1;
 const NONDETERMINISTIC: u8 = 2;
@@ -70,6 +72,7 @@ impl<const BUG: u8> SerdeMachine for BuggyLedger<BUG> {
     fn apply(&mut self, context: &Context<'_>, command: Command) -> Result<(), String> {
         static NEXT_RECEIPT: AtomicU64 = AtomicU64::new(0);
         self.commands += 1;
+        // A transfer from an account to itself triggers the bug.
         if let Command::Transfer { from, to, amount } = &command
             && from == to
             && let Some(balance) = self.ledger.accounts.get_mut(to).filter(|funds| **funds > 0)

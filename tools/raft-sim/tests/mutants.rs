@@ -1,5 +1,6 @@
-//! Tests the mutants and their harness. A mutant is a patch that injects a bug which the simulator
-//! should detect. Each patch must still apply, describe its bug, and be evaluated correctly.
+//! Tests the mutants and their harness. A mutant is a patch that injects a bug. It is *killed* if a
+//! seed of the simulator or a scope of the model checker detects the bug, and otherwise *survives*.
+//! Each patch must still apply, describe its bug, and be evaluated correctly.
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -22,8 +23,9 @@ fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
-/// The id prefix and the number of catalogue entries for each category: consensus, `AutoJoin`,
-/// identity, storage, the dispatcher, the Redis gate, etcd watches, and the archive.
+/// The id prefix and the number of entries for each category in the catalogue of failures that
+/// mutants must cover: consensus, `AutoJoin`, identity, storage, the dispatcher, the Redis proxy,
+/// etcd watches, and the archive.
 const CATEGORIES: &[(char, u32)] =
     &[('C', 73), ('J', 6), ('I', 9), ('S', 33), ('D', 4), ('G', 8), ('W', 5), ('A', 5)];
 
@@ -128,7 +130,8 @@ fn every_catalogue_entry_has_mutant_or_exemption() {
 }
 
 /// The only source file of a [`TestRepo`]. Even without a mutant, it reports a violation for seed 5
-/// and for the scope `broken`.
+/// and for the scope `broken`. Most mutants replace the `false` in `is_wrong` with a condition on
+/// the seed. An exploration evaluates that condition for seed 1000.
 const FAKE_SIMULATOR: &str = r##"
 const ALWAYS_FAILS: u64 = 5;
 const DIES: u64 = 19;
@@ -352,7 +355,7 @@ fn result_is_cached_until_sources_patch_or_limits_change() {
     assert_eq!(
         open_cache("one").get(&mutant, limits(3)).unwrap(),
         None,
-        "detection needed more seeds than the limit"
+        "killing the mutant needed more seeds than the limit"
     );
     assert_eq!(open_cache("two").get(&mutant, limits(20)).unwrap(), None, "the sources changed");
     repo.add_mutant("C1-fault", "false", "seed > 0");

@@ -1,4 +1,6 @@
-//! Tests of loading TLS files, mainly of the errors for unusable ones.
+//! Tests of loading TLS files, mainly of the errors for unusable ones. `own.pem` and `own.key` hold
+//! the local certificate and its key. The numbers passed to `issue` and `revocation_list` are
+//! serial numbers.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

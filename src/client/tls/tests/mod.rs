@@ -58,7 +58,7 @@ struct Pipe {
     bytes: VecDeque<u8>,
     max_chunk: usize,
     is_closed: bool,
-    /// Whether the next write would block.
+    /// Whether the next write would block. Every second write does.
     is_full: bool,
 }
 

@@ -144,6 +144,7 @@ fn endless_handshake_message_is_rejected() {
     let mut session = node2.accept();
     // Announce a handshake message of the maximum length, then send only continuation records.
     let mut source = Pipe::new(usize::MAX);
+    // The 5-byte header of a 16 KiB handshake record. Bytes 5..9 are the message's type and length.
     let mut record = vec![0x16, 3, 1, 0x40, 0];
     record.extend([0; 0x4000]);
     record[5..9].copy_from_slice(&[1, 0xff, 0xff, 0xff]);
@@ -164,6 +165,7 @@ fn records_without_application_data_are_limited() {
     for (budget, exceeds_budget) in [(50_000, false), (5000, true)] {
         let mut client = TestPeer::new(node1.connect(&expected_node(2)), b"");
         client.session.set_overhead_budget(budget);
+        // Session tickets are records without application data.
         let mut server = TestPeer::new(node2.with_tickets(20).accept(), b"");
         let [error, _] = run_connection(&mut client, &mut server, usize::MAX);
         let is_overhead_error = |error| error == "the other side sends TLS records without data";

@@ -36,6 +36,7 @@ pub(in crate::lua) struct JsonSettings {
     pub(super) mark_arrays: Switch,
 }
 
+/// The value of an on/off setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Switch {
     Off,

@@ -17,8 +17,8 @@ pub(super) fn consume_option_with_value(args: &mut Args<'_>, option: &str) -> bo
     consume_option_with_values(args, option, 1)
 }
 
-/// Consumes the next argument if it is the keyword `option` and at least `value_count` values follow it.
-/// The values are left for the caller to read. Returns whether the keyword was consumed.
+/// Consumes the next argument if it is the keyword `option` and at least `value_count` values
+/// follow it. The values are left for the caller to read. Returns whether the keyword was consumed.
 pub(super) fn consume_option_with_values(
     args: &mut Args<'_>,
     option: &str,

@@ -105,7 +105,7 @@ pub(super) fn modify_bits<T>(
         keyspace.patch(key, &new_value, changed_bytes)?;
         keyspace.notify(EventClass::String, "setbit", key)?;
     }
-    // The copy is freed here, so release its reservation.
+    // The copy is freed here, so release its reservation in the memory budget.
     keyspace.memory.reserved.set(reserved_before);
     Ok(result)
 }
@@ -206,6 +206,7 @@ fn bitpos(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let bytes = to_byte_range(&bits);
     keyspace.charge_steps(bytes.len() / BYTES_PER_STEP)?;
 
+    // A byte with this value can't contain the target bit.
     let skip_byte = if target_bit { 0x00 } else { 0xff };
     let first_match = bytes
         .filter(|index| value[*index] != skip_byte)

@@ -84,6 +84,7 @@ impl<'a> CollectionScan<'a> {
         append: impl Fn(&[u8], &[u8], &mut Vec<Reply>) -> Result<()>,
     ) -> Result {
         let all_ranks = self.map.prefix_ranks(prefix);
+        // A small collection is returned in one page, regardless of `COUNT`.
         let page_size =
             if all_ranks.len() <= MAX_SMALL_COLLECTION_LEN { usize::MAX } else { self.count };
         let start = self.start_rank(prefix).unwrap_or(all_ranks.end);

@@ -160,8 +160,8 @@ fn scan(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     Ok(Reply::Array(vec![next_cursor, names.into_array(keyspace)?]))
 }
 
-/// Returns the cursor for the `SCAN` page that starts at `name`. [`cursors`] describes the two
-/// cursor forms.
+/// Returns the cursor for the `SCAN` page that starts at `name`. A *full* cursor encodes the name,
+/// and a *short* one only its hash; see [`cursors`].
 fn issue_cursor(keyspace: &Keyspace<'_>, name: &[u8], progress: ScanProgress) -> Reply {
     // The node caches the name even if the gate shortens the cursor: the next page may come through
     // another gate.
@@ -256,6 +256,7 @@ fn raft_notifications(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Resul
 /// further integer as the key count of another database.
 fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Args<'_>) -> Result {
     let store = keyspace.store();
+    // Hidden keys have expired, but are still stored.
     let expiring_count = store.expiring_key_count() - keyspace.live_view().hidden_count() as u64;
     let mut items = vec![
         Reply::Integer(store.memory_usage().cast_signed()),
@@ -347,6 +348,7 @@ fn delete_page(
         }
         page.push(key.to_vec());
     }
+    // The `notify-keyspace-events` setting is stored as a key, and survives a flush.
     for key in page.iter().filter(|key| *key != SETTING_KEY) {
         keyspace.delete(key)?;
     }

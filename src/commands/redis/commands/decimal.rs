@@ -15,6 +15,7 @@ const FIXED_ONE: u128 = 10_u128.pow(DECIMAL_PLACES);
 /// Redis rejects longer numbers.
 const MAX_TEXT_BYTES: usize = 5119;
 
+/// A parsed number, both as a float and in fixed point.
 #[derive(Clone, Copy)]
 pub(super) struct Decimal {
     float: f64,

@@ -1,8 +1,8 @@
 //! Translates changes to a collection's stored fields back into Redis commands, for displaying log
 //! entries.
 //!
-//! The log stores *effects* (elementary writes) rather than commands, so an `HINCRBY` appears as
-//! the equivalent `HSET`.
+//! The log stores *effects* (primitive writes) rather than commands, so an `HINCRBY` appears as the
+//! equivalent `HSET`.
 
 use bytes::Bytes;
 use raft_state::kv::{Effect, MapKind};
@@ -65,8 +65,9 @@ fn describe_set_field(kind: MapKind, field: &[u8], value: &[u8]) -> Option<Field
     })
 }
 
-/// A removal doesn't record the collection type, so the type is inferred from the layout of the
-/// fields. Only hashes and sets are indistinguishable.
+/// Describes the removal of the fields `first..=last`. A removal doesn't record the collection
+/// type, so the type is inferred from the layout of the fields. Only hashes and sets are
+/// indistinguishable.
 fn describe_removal(first: &[u8], last: &[u8]) -> Option<FieldChange> {
     for (command_name, prefix) in [("HDEL/SREM", NO_PREFIX), ("ZREM", MEMBER_INDEX_PREFIX)] {
         if let Some((first, last)) =
@@ -94,6 +95,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_field_can_be_described(
+            // Bytes below 6 are favoured, because they are the tags of stream fields.
             field in vec(prop_oneof![0..6_u8, any::<u8>()], 0..40),
             value in vec(any::<u8>(), 0..40),
         ) {

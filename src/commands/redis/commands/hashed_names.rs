@@ -89,6 +89,7 @@ pub(super) fn ranks_in_reply_order(map: Map<'_>) -> RankSelection {
     RankSelection::Explicit(ranks.into_iter())
 }
 
+/// Converts a stored field to a reply item that holds only its name.
 pub(super) fn name_item<'a>(field: &'a [u8], _value: &'a [u8]) -> ReplyItem<'a> {
     ReplyItem::Bulk(field_to_name(NO_PREFIX, field))
 }

@@ -83,6 +83,7 @@ fn get_requested_value<'a>(
     get_value(keyspace, hash, &name)
 }
 
+/// Converts a stored field to a reply item that holds its name and value.
 fn pair_item<'a>(field: &'a [u8], value: &'a [u8]) -> ReplyItem<'a> {
     ReplyItem::Pair(field_to_name(NO_PREFIX, field), value)
 }

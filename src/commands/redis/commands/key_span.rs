@@ -5,8 +5,8 @@
 //! followed by the *name* that clients use. The *rank* of a key is the number of keys before it in
 //! the store.
 //!
-//! An expired key may stay in the store until a later log entry deletes it. Commands see only
-//! *live* (unexpired) keys.
+//! An expired key may stay in the store, *hidden*, until a later log entry deletes it. Commands see
+//! only *live* (unexpired) keys.
 
 use std::ops::Range;
 
@@ -146,8 +146,8 @@ impl KeySpan {
         Ok(keyspace.matches_glob(pattern, self.key_to_name(key))? && !keyspace.has_expired(key)?)
     }
 
-    /// Returns the name at which a scan resumes, and the scan's progress if it is cached.
-    /// [`cursors`] describes the two cursor forms.
+    /// Returns the name at which a scan resumes, and the scan's progress if it is cached. A *full*
+    /// cursor encodes the name, and a *short* one only its hash; see [`cursors`].
     pub(super) fn resume_scan(
         &self,
         keyspace: &Keyspace<'_>,

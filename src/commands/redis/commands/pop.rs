@@ -83,8 +83,7 @@ pub(super) struct PopRequest {
 }
 
 impl PopRequest {
-    /// Parses `key [key ...] timeout_arg`, the arguments of `BLPOP`, `BZPOPMIN` and similar
-    /// commands.
+    /// Parses `key [key ...] timeout`, the arguments of `BLPOP`, `BZPOPMIN` and similar commands.
     pub(super) fn parse_blocking_single(
         args: &mut Args<'_>,
         end: CollectionEnd,

@@ -4,8 +4,8 @@
 //! with each batch of commands that calls it.
 //!
 //! `EVALSHA` finds the source by its digest, reads the flags in its header, and passes it to
-//! [`ScriptEngine::run`]. Each `redis.call` in the script calls back into `run_command`, and runs
-//! on the same keyspace as any other command.
+//! [`ScriptEngine::run`]. Each `redis.call` in the script calls back into `run_script_command`, and
+//! runs on the same keyspace as any other command.
 
 use std::time::Duration;
 
@@ -86,13 +86,13 @@ pub trait ScriptEngine: Send {
         0
     }
 
-    /// Takes the first `redis.log` lines written since the previous call. Each line is a level, a
-    /// space and a message.
+    /// Takes the first `redis.log` lines written since this method was last called. Each line is a
+    /// level, a space and a message.
     fn take_log_lines(&mut self) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// Takes the digest and run time of the slowest script run since the previous call.
+    /// Takes the digest and run time of the slowest script since this method was last called.
     fn take_slowest_script(&mut self) -> Option<(String, Duration)> {
         None
     }
@@ -103,7 +103,8 @@ pub trait ScriptEngine: Send {
         false
     }
 
-    /// Called at the start of a command or transaction. All of its scripts share one time limit.
+    /// Marks the start of a *call*, a client's command or transaction. All of its scripts share one
+    /// time limit.
     fn start_call(&mut self) {}
 
     /// Runs a script. An error raised by the script is returned as its reply. `execute` runs the
@@ -239,11 +240,12 @@ fn run_script(
     keyspace.reserve_args(invocation.keys)?;
     keyspace.reserve_args(invocation.args)?;
     let share_bytes = keyspace.free_memory() / MEMORY_SHARES;
+    // Reserve the interpreter's shares, which leaves one share for the script's commands.
     keyspace.reserve_memory((MEMORY_SHARES - 1) * share_bytes)?;
     let invocation = &ScriptInvocation { max_memory_bytes: share_bytes, ..*invocation };
-    // Move the interpreter out, because the script's commands need the rest of the keyspace while
-    // it runs. The event loop has no interpreter: there, `BudgetExhausted` moves the read to the
-    // executor thread.
+    // Move the engine out, because the script's commands need the rest of the keyspace while it
+    // runs. The event loop has no engine: there, `BudgetExhausted` moves the read to the executor
+    // thread.
     let engine =
         keyspace.script_engine.take().ok_or(AbortError::BudgetExhausted("has a script"))?;
     // A script can't block, and a `SELECT` in it doesn't affect the caller.

@@ -15,7 +15,8 @@ use crate::redis::{Batch, Call};
 const MAX_READ_KEY_BYTES: usize = 4 << 20;
 
 pub(in crate::redis) struct ReportBuilder {
-    /// Covers the calls that have completed. A deferred call is counted when it runs again.
+    /// Covers the calls that have completed. A call that is deferred to the next batch is counted
+    /// when it runs again.
     pub(super) report: BatchReport,
     slow_threshold: Option<Duration>,
     clock: fn() -> Duration,

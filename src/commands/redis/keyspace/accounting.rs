@@ -1,4 +1,5 @@
-//! Charges steps and reply bytes to a batch's [`Budget`].
+//! Charges work and reply bytes to the [`Budget`] of a batch of commands. Work is measured in
+//! *steps*: one step is roughly the cost of visiting one element.
 
 use bytes::Bytes;
 

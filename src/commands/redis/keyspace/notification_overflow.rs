@@ -24,7 +24,8 @@ pub(in crate::redis) struct NotificationOverflow {
     is_omitting: bool,
     /// The number of keys that the call has deleted.
     deletion_count: usize,
-    /// How many of the deletions were plain, that is, made as `DEL` makes them.
+    /// How many of the deletions were *plain*: made as by `DEL`, with only a `del` event, which the
+    /// leader can derive from the entry.
     plain_deletion_count: usize,
     /// The number of notifications that don't belong to a plain deletion.
     pub(super) other_notification_count: usize,
@@ -35,7 +36,7 @@ impl NotificationOverflow {
         NotificationOverflow { can_omit, ..NotificationOverflow::default() }
     }
 
-    /// Counts an effect (an elementary write), and returns whether to include it in the log entry.
+    /// Counts an effect (a primitive write), and returns whether to include it in the log entry.
     pub(super) fn admit_effect(&mut self, key: &[u8], effect: Effect<'_>) -> bool {
         self.deletion_count += usize::from(matches!(effect, Effect::Delete));
         let is_notification = is_notification(key, effect);
@@ -44,7 +45,7 @@ impl NotificationOverflow {
     }
 
     /// Records the last deletion as plain. `notifications_before` is the value that
-    /// `other_notifications` had before the deletion's notifications were published.
+    /// `other_notification_count` had before the deletion's notifications were published.
     pub(super) const fn record_plain_deletion(&mut self, notifications_before: usize) {
         self.plain_deletion_count += 1;
         self.other_notification_count = notifications_before;
@@ -77,6 +78,7 @@ impl Keyspace<'_> {
     }
 
     /// Appends the marker to the call's effects if the call has omitted notifications.
+    /// `size_before` is the store's memory usage before the call.
     pub(in crate::redis) fn append_omission_marker(
         &mut self,
         size_before: u64,
@@ -86,7 +88,8 @@ impl Keyspace<'_> {
             return Ok(());
         }
         let omitted = self.notification_overflow.omitted_events();
-        // Disconnecting subscribers is justified only if the call frees space.
+        // Subscribers that miss unknown events are disconnected. That is justified only if the call
+        // frees space.
         if omitted == OmittedEvents::Any && store.memory_usage() >= size_before {
             return Err(ENTRY_TOO_LARGE);
         }

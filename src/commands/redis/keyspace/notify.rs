@@ -1,5 +1,5 @@
 //! Publishes [keyspace notifications](crate::redis::notifications) for commands. As with `PUBLISH`,
-//! each message is an *effect* (an elementary write in the log entry), so it is committed or rolled
+//! each message is an *effect* (a primitive write in the log entry), so it is committed or rolled
 //! back together with its command.
 
 use std::mem;
@@ -12,8 +12,8 @@ use crate::redis::expiry::Ttl;
 use crate::redis::link::FLUSH_CHANNEL;
 use crate::redis::notifications::{EventClass, NotificationFlags};
 
-/// Notifications are not charged to the change budget, so that enabling them doesn't reduce the
-/// number of changes that a call can make.
+/// Notifications don't count toward a log entry's limit on changes, so that enabling them doesn't
+/// reduce the number of changes that a command can make.
 const NOTIFICATION_COST: usize = 0;
 
 impl Keyspace<'_> {
@@ -54,6 +54,8 @@ impl Keyspace<'_> {
     pub(in crate::redis) fn delete_and_notify(&mut self, key: &[u8]) -> Result<bool> {
         let existed = self.delete(key)?;
         if existed {
+            // If the entry overflows, this `del` event can be dropped, since the leader can derive
+            // it.
             let notifications_before = self.notification_overflow.other_notification_count;
             self.notify(EventClass::Generic, "del", key)?;
             self.notification_overflow.record_plain_deletion(notifications_before);

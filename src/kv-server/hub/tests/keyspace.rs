@@ -1,4 +1,5 @@
-//! Tests of keyspace notifications, and of key tracking for client-side caching.
+//! Tests of Redis keyspace notifications, and of key tracking for client-side caching. The parent
+//! module defines the fixtures and the terms *gate* and *link*.
 
 use raft_commands::redis::link::FLUSH_CHANNEL;
 use raft_commands::redis::notifications::{OMISSION_CHANNEL, OmittedEvents, SETTING_KEY};
@@ -16,7 +17,7 @@ impl TestLeader {
         self.apply(EntryKind::COMMAND, &command);
     }
 
-    /// Reads a gate's notices, and formats each as a string.
+    /// Reads a gate's notifications, and formats each as a string.
     fn read_as_text(&mut self, client: ClientId) -> Vec<String> {
         let to_text = |notification| match notification {
             LinkNotification::Message(channel, text) => {
@@ -44,6 +45,7 @@ fn catching_up_link_uses_the_notification_setting_at_each_entry() {
     leader.send_changes(GATE_A, [all_events.clone()]);
 
     leader.apply_native(Operation::Put { key: b"before", value: b"" });
+    // As in `notify-keyspace-events`: all classes (A), keyevent channels (E) and new keys (n).
     leader.apply_native(Operation::Put { key: SETTING_KEY, value: b"AEn" });
     leader.apply_native(Operation::Increment { key: b"k", by: 1 });
     leader.apply_native(Operation::PutFor { key: b"k", value: b"", lifetime: SHORT_TTL });
@@ -72,6 +74,7 @@ fn links_are_notified_of_changes_to_tracked_keys() {
     let mut leader = TestLeader::with_links();
     leader.send_changes(GATE_A, [one_subscriber(TopicKind::ReadKeys, "")]);
     leader.send_changes(GATE_B, [one_subscriber(TopicKind::KeyPrefix, "b")]);
+    // This is the stored form of the key `b1` in database 3.
     leader.apply_native(Operation::PutFor { key: b"\xff3/b1", value: b"", lifetime: SHORT_TTL });
     leader.log_time = leader.log_time + Duration::from_secs(2);
     leader.apply_effects(&[("fleeting", Effect::Put(b"")), ("fleeting", Effect::Delete)]);
@@ -83,6 +86,7 @@ fn links_are_notified_of_changes_to_tracked_keys() {
 fn flush_or_too_many_changed_keys_yield_one_flush_notification() {
     let mut leader = TestLeader::with_links();
     leader.send_changes(GATE_A, [one_subscriber(TopicKind::ReadKeys, "")]);
+    // 300 keys of 4000 bytes exceed the 1 MiB limit on an entry's changed keys.
     let keys: Vec<String> = (0..300).map(|number| format!("{number:4000}")).collect();
     leader.apply_effects(&Vec::from_iter(keys.iter().map(|key| (key.as_str(), Effect::Put(b"")))));
     let mut flush = EffectLog::default();

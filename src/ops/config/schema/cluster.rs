@@ -26,7 +26,8 @@ pub(in crate::config) struct ClusterSection {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[doc(hidden)]
 pub enum MaxArchiveAge {
-    /// A default limit applies, but only once an archiver has reported to this process.
+    /// A default limit applies, but only once an archiver (the process that writes the continuous
+    /// backup) has reported to this process.
     #[default]
     Unset,
     /// This limit applies from the moment the node starts.

@@ -11,6 +11,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::config::ini::{self, Document, SectionState, normalize_key};
 
+/// Asserts that `text` has exactly one syntax error, given as `line:column: message`.
 #[track_caller]
 fn assert_syntax_error(text: &str, expected: &str) {
     let document = ini::parse(text.as_bytes());
@@ -76,7 +77,8 @@ fn positions_count_characters_and_all_line_endings() {
     assert_eq!(document.lines.len(), 5);
 }
 
-/// The content that both parsers must agree on: sections, normalized keys and values.
+/// The content that both parsers must agree on: `(section, None)` for each section, and
+/// `(section, Some((normalized key, value)))` for each entry.
 type IniContent = BTreeSet<(String, Option<(String, String)>)>;
 
 fn extract_content(document: &Document) -> Option<IniContent> {

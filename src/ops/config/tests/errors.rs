@@ -80,6 +80,7 @@ raft.ini:22:8: error: Port = 3112 ; the second one: must be 1..65535; a comment 
 
 #[test]
 fn invalid_value_errors_describe_allowed_values() {
+    // (line, column of the value, expected message)
     let cases = [
         ("Debug = maybe", 9, "Debug = maybe: must be True or False (or yes, no, on, off, 1, 0)"),
         ("Name =", 7, "Name is empty: must be 1..64 bytes of text"),
@@ -160,6 +161,7 @@ fn suspicious_path_or_name_is_an_error_unless_data_exists() {
     ] {
         let text = three_node_ini(&format!("[Cluster]\n{line}"));
         let (key, value) = line.split_once(" = ").unwrap();
+        // The value's 1-based column, after the key and " = ".
         let column = key.len() + 4;
         let expected_error = format!(
             "raft.ini:2:{column}: error: {key} = {value}: {fix}\n    2 | {line}\n1 error; \
@@ -235,8 +237,8 @@ fn invalid_value_errors_hint_at_quotes_and_variables() {
         "Host = 127.0.0.1",
         "Host = ${HOST}",
         &[&format!(
-            "raft.ini:7:8: error: Host = ${{HOST}}: {host_error}; variables aren't replaced here, so \
-             write the value out"
+            "raft.ini:7:8: error: Host = ${{HOST}}: {host_error}; variables aren't replaced here, \
+             so write the value out"
         )],
     );
 }
@@ -463,6 +465,7 @@ fn untrusted_text_is_escaped_and_truncated() {
     );
     assert!(errors.len() < 2_000, "{}", errors.len());
     let errors = load_errors(&"[x\n".repeat(10_000));
+    // One error per line, and one for the missing nodes. Only the first 100 are listed.
     assert!(errors.contains("\n... and 9901 more\n10001 errors; nothing was started"), "{errors}");
 }
 

@@ -63,7 +63,7 @@ fn minimal_config_uses_defaults() {
     assert_eq!(config.cluster.shutdown_timeout, Duration::from_secs(5));
 }
 
-/// Every key with a value that isn't its default.
+/// Sets most keys to a value that isn't their default.
 const ALL_KEYS_INI: &str = "\
 [Cluster]
 Debug = on

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use super::*;
 
+/// Returns the overrides for one `--set` flag per value.
 fn overrides_from_flags(values: &[&str]) -> Overrides {
     Overrides {
         set: values.iter().map(|value| (*value).to_owned()).collect(),
@@ -168,6 +169,7 @@ fn service_links_are_ignored_with_one_warning_per_service() {
 #[test]
 fn overrides_apply_alongside_service_links() {
     let mut variables = KUBERNETES_ENV.to_vec();
+    // Turn `RAFT_NODE_A_PORT` into a real override.
     variables[3].1 = "4001";
     variables.push(("RAFT_NODE_A_HOST", "10.0.0.1"));
     let loaded = load_with(&three_node_ini(""), &Overrides::default(), &variables);

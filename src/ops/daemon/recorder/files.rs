@@ -10,15 +10,16 @@ use super::quota::trim_to_quota;
 
 const MAX_FILE_BYTES: u64 = 512 << 10;
 
-/// The size to which each quota class (such as rejections) is trimmed in a full file. If trimming
-/// frees at least this much, the file is rewritten instead of rotated.
+/// The size to which each quota class (events that clients can cause at will, such as rejections;
+/// see `quota.rs`) is trimmed in a full file. If trimming frees at least this much, the file is
+/// rewritten instead of rotated.
 const TRIMMED_CLASS_BYTES: usize = 64 << 10;
 
 pub(super) struct EventFiles {
     older_path: PathBuf,
     newer_path: PathBuf,
     newer_file: File,
-    /// The length of `file` up to its last complete line.
+    /// The length of `newer_file` up to its last complete line.
     newer_len: u64,
     /// Whether the files' directory entries may not be durable yet.
     needs_dir_sync: bool,
@@ -45,6 +46,7 @@ impl EventFiles {
     /// Appends complete lines. On failure, none of them counts as written.
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         if self.newer_len > 0 && self.newer_len + lines.len() as u64 > MAX_FILE_BYTES {
+            // Rotating during a flood would discard the older file's events, so try trimming first.
             let combined = [&read_or_empty(&self.newer_path)?, lines].concat();
             let trimmed = trim_to_quota(&combined, TRIMMED_CLASS_BYTES);
             let is_flood = trimmed.len() + TRIMMED_CLASS_BYTES <= combined.len();
@@ -72,6 +74,7 @@ impl EventFiles {
         Ok(())
     }
 
+    /// Atomically replaces the contents of the newer file.
     fn replace_newer(&mut self, lines: &[u8]) -> io::Result<()> {
         let temp_path = self.newer_path.with_extension("new");
         let mut file = open_for_append(&temp_path)?;
@@ -139,6 +142,7 @@ mod tests {
     fn rotation_bounds_file_size() {
         let directory = TempDir::new().unwrap();
         let (mut files, _) = open(&directory);
+        // Each line has 10,000 bytes.
         let line = |number: usize| format!("{number:>9999}\n");
         for number in 0..200 {
             files.append(line(number).as_bytes()).unwrap();

@@ -1,5 +1,8 @@
 //! The event recorder retains a node's recent log events: in memory, where clients can query them
 //! page by page, and in files, for analysis after a crash.
+//!
+//! Events that clients can cause at will, such as failed logins, belong to a *quota class*, which
+//! may only use part of the space.
 
 mod files;
 mod quota;
@@ -45,8 +48,8 @@ const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const RECORDED_DEBUG_EVENTS: [&str; 4] =
     ["connected", "connection_dropped", "message_dropped", "slow_commit"];
 
-/// Whether an event should be recorded. Connections from non-nodes are skipped: a load balancer's
-/// health checks alone would evict everything else within hours.
+/// Whether an event should be recorded. Connections from non-nodes (`peer=0`) are skipped: a load
+/// balancer's health checks alone would evict everything else within hours.
 fn should_record(record: &Record<'_>) -> bool {
     let peer = record.key_values().get("peer".into()).and_then(|peer| peer.to_u64());
     if peer == Some(0) {
@@ -179,8 +182,8 @@ impl EventRecorder {
         ));
     }
 
-    /// After [`EventRecorder::finish`], waits until the files are closed, however long the disk takes. Then
-    /// another recorder may open them.
+    /// After [`EventRecorder::finish`], waits until the files are closed, however long the disk
+    /// takes. Then another recorder may open them.
     pub fn join(&self) {
         let thread = self.0.lock().writer_thread.take();
         if let Some(thread) = thread {
@@ -451,6 +454,8 @@ mod tests {
         let directory = TempDir::new().unwrap();
         let recorder = start_recorder(&directory);
         let line = |rest: &str| format!("{{\"v\":1,\"event\":\"login_failed\",{rest}}}\n");
+        // The padding makes each line about 1 KB, so that 4,000 rejections overflow the buffer and
+        // the files.
         let rejection = |number| line(&format!("\"via\":\"-@a:1\",\"n\":{number:999}"));
         let direct_rejection = line("\"user\":\"eve\"");
         record_lines(&recorder, std::iter::once(direct_rejection.clone()));

@@ -10,8 +10,8 @@ use crate::daemon::audit::REJECTION_EVENTS;
 pub(super) enum QuotaClass {
     /// Rejections of directly connected clients.
     DirectRejections,
-    /// Rejections with a `via` field: a gate or admin acted on behalf of the user, or reported the
-    /// rejection. Any client can send such a report.
+    /// Rejections with a `via` field: a gate (the Redis/etcd proxy) or admin acted on behalf of the
+    /// user, or reported the rejection. Any client can send such a report.
     ReportedRejections,
     /// Reads and watches of all keys.
     BulkReads,

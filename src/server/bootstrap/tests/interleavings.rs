@@ -1,10 +1,12 @@
 //! A bounded model check of competing bootstraps: it explores every interleaving of events for
 //! three nodes, two of which have each bootstrapped a cluster.
 //!
+//! Each cluster has its own *bootstrap entry*, the first entry of its log, which its nodes *offer*
+//! to their peers. A node that is offered a higher-ranked bootstrap entry adopts it.
+//!
 //! The rule under test, `BootstrapCandidate::yields_to`, runs inside a small model of the protocol.
-//! Votes, entries and offers may be delayed, duplicated or lost, and nodes may crash. A node that
-//! is offered a higher-ranked bootstrap entry adopts it. Elections skip PreVote, which would only
-//! make them rarer.
+//! Votes, entries and offers may be delayed, duplicated or lost, and nodes may crash. Elections
+//! skip PreVote, which would only make them rarer.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -86,6 +88,7 @@ impl Node {
         self.log.last().copied().unwrap_or(0)
     }
 
+    /// The term by which this node ranks its own bootstrap entry against an offer.
     fn ranking_term(&self) -> u8 {
         self.last_term().max(self.adopted_term)
     }
@@ -155,6 +158,7 @@ impl ModelState {
             (0..3).all(|index| index == sender || nodes[index].term > term)
         };
         self.messages.retain(|message| match message {
+            // Keep only each cluster's offer with the highest term.
             Message::Offer(cluster, last_term) => messages.range(message..).skip(1).all(
                 |later| !matches!(later, Message::Offer(other_cluster, other_term) if other_cluster == cluster && other_term > last_term),
             ),
@@ -164,6 +168,7 @@ impl ModelState {
                 let is_current = (node.cluster, node.term) == (Some(*cluster), *term);
                 is_current && matches!(node.role, Role::Candidate(votes) if votes & 1 << sender == 0)
             }
+            // The message names no sender. Index 3 matches no node, so every node is checked.
             Message::AppendEntries(_, term, _) => !is_stale(*term, 3),
             Message::Ack(cluster, term, ..) => nodes.iter().any(|node| {
                 node.role == Role::Leader
@@ -199,6 +204,7 @@ impl ModelState {
                 });
                 states.extend(campaigning.map(|state| ModelState { remaining_elections, ..state }));
             }
+            // A leader syncs its log, and acknowledges it to itself.
             states.extend(self.after_event(index, |node, outbox| {
                 if let (Some(cluster), Role::Leader) = (node.cluster, &node.role) {
                     node.durable_len = node.log.len();

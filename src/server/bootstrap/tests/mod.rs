@@ -1,5 +1,5 @@
 //! Tests which node bootstraps, which node waits to be added, and which of two competing bootstrap
-//! entries yields.
+//! entries yields. The parent module defines *founder*, *vacancy* and *undecided*.
 
 mod interleavings;
 
@@ -36,6 +36,7 @@ fn bootstrapper(local_id: u16, node_count: u16, quorum_suffices: bool) -> Bootst
     Bootstrapper::new(member(local_id), plan(node_count, quorum_suffices), Time::ZERO)
 }
 
+/// Tries to bootstrap `millis` after startup, with 77 as the random cluster id.
 fn try_bootstrap_at(bootstrapper: &Bootstrapper, millis: u64) -> Option<Bootstrap> {
     let now = Time::ZERO + Duration::from_millis(millis);
     bootstrapper.try_bootstrap(now, LogTime(5), 77).map(|offer| offer.bootstrap().clone())
@@ -365,6 +366,7 @@ fn missing_votes_are_reported_when_vacancies_prevent_an_election() {
 
 #[test]
 fn bootstrap_records_feature_level_only_if_all_members_can_read_it() {
+    // The plan's settings are `[7]`. From level 6 on, the level is appended as a little-endian u32.
     for (node3_level, expected_settings) in [(5, &[7][..]), (6, &[7, 6, 0, 0, 0])] {
         let mut bootstrapper = bootstrapper(1, 3, false);
         for (node_id, level) in [(1, 7), (2, 7), (3, node3_level)] {

@@ -1,5 +1,6 @@
 //! Detects peers whose data directory was rolled back or cloned, by comparing each hello with the
-//! peer's known starts and acknowledged progress. See docs/rollback-protocol.md.
+//! peer's known starts and acknowledged progress. The *boot* count is the number of starts on a
+//! data directory, and a *start number* identifies one process. See docs/rollback-protocol.md.
 
 use std::time::Duration;
 
@@ -105,6 +106,8 @@ impl Handshaker {
         if self.starts.get(&member).is_some_and(|known| known.boot == peer.boot) {
             return Ok(());
         }
+        // Compare with the progress at the first rejection, since later reports may again overtake
+        // the retried hello.
         let outdated = self.outdated_starts.get(&member).filter(|(start, ..)| *start == peer.start);
         let (_, baseline, first_rejected_at) =
             outdated.copied().unwrap_or((peer.start, known, self.now));

@@ -107,6 +107,7 @@ impl AccessControl {
         if needs_newer_state && replica.is_loading_in_place() {
             return Err(RequestError::LoadingSnapshot);
         }
+        // A follower only redirects a leader-only request, and the leader authorizes it.
         if self.is_bypassed || (!is_leader && is_leader_only(request)) {
             return Ok(());
         }
@@ -116,6 +117,7 @@ impl AccessControl {
         if may_be_stale && is_leader_only(request) {
             return Err(RequestError::PermissionsChanging);
         }
+        // Enforce permissions as soon as the log may hold an unapplied entry that enables them.
         let may_be_enabled = may_be_stale && applied < self.permission_entries.last_enabling;
         if !state.permissions().is_enabled() && !may_be_enabled {
             return Ok(());

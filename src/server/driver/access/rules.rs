@@ -110,9 +110,11 @@ fn authorize_query(
             AdminRequest::Archive { .. } | AdminRequest::ArchiverReport(_) => {
                 requester.require_privilege(Privilege::Backup, "report a backup")
             }
-            // A gate whose clients must log in needn't be a user. The events name the reporter.
+            // A gate (the Redis and etcd proxy) whose clients must log in needn't be a user itself.
+            // The audit events name the reporter.
             AdminRequest::CheckPermission(_) | AdminRequest::AuditReport(_) => Ok(()),
-            // Each user has separate rosters.
+            // Each user has separate rosters (lists of gates), so an announcement affects no other
+            // user.
             AdminRequest::AnnounceGate(_) => Ok(()),
             _ => requester.require_admin("ask this question"),
         };

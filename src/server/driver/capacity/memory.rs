@@ -36,7 +36,8 @@ const MARGIN_DIVISOR: u64 = 16;
 /// Each [reserve](super::reserves) exceeds the previous one by `limit / RESERVE_STEP_DIVISOR`.
 const RESERVE_STEP_DIVISOR: u64 = 64;
 
-/// The minimum size of the first reserve: enough for three jobs of the default `MaxValueSize`.
+/// The minimum size of the first reserve: enough for three application job records of the default
+/// `MaxValueSize`.
 const MIN_RESERVE_BYTES: u64 = 4 << 20;
 
 /// While a snapshot is being written, writes are throttled if the process exceeds the estimate by
@@ -163,7 +164,7 @@ impl CapacityTracker {
     /// interpreter.
     pub(crate) fn estimated_memory(&self, consensus: &RaftHandle, replica: &Replica) -> u64 {
         let usage = replica.machine().usage();
-        // The log's tail and the store's history mostly share the same entries.
+        // The entry cache and the store's watch history mostly share the same entries.
         let entry_bytes = consensus.raft().estimated_cache_bytes().max(usage.history_bytes);
         estimate_for_data(
             data_size(replica) + replica.state().cached_response_bytes() + entry_bytes,
@@ -334,6 +335,8 @@ impl CapacityTracker {
         Some(RequestError::MemoryFull { shortage })
     }
 
+    /// How much data each kind of write may still add. A reserve is measured from the baseline (see
+    /// `ReserveBaseline`), and capped by a *ceiling* of `limit + reserve`.
     pub(super) fn memory_headroom(
         &self,
         consensus: &RaftHandle,

@@ -86,7 +86,7 @@ impl CapacityTracker {
         self.memory.has_reported_full || self.volume.has_reported_full
     }
 
-    /// The spare capacity within both the memory limit and the volume limit.
+    /// How much writes may still add within both the memory limit and the volume limit.
     fn write_headroom(
         &self,
         consensus: &RaftHandle,

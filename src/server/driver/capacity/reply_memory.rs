@@ -7,8 +7,9 @@
 //! - the replies and the copied pages of executed writes, until their entries are applied;
 //! - the running executor job, with its entire allowance.
 //!
-//! Work gets an [`MemoryBudget`] before it starts, and reserves from it before allocating. Neither
-//! a job nor the event loop gets all the free memory, so that both can make progress.
+//! Work gets an *allowance*, a [`MemoryBudget`], before it starts, and reserves from it before
+//! allocating. Neither a job nor the event loop gets all the free memory, so that both can make
+//! progress.
 //!
 //! Other clients' unread replies never make a request fail permanently. A job always gets at least
 //! the *working* memory that it would have on a full node without pending replies. If it needs
@@ -45,6 +46,7 @@ pub(crate) struct ReplyBudget {
     reserve: usize,
     /// The memory in use, excluding the running job's allowance.
     held: usize,
+    /// The running job's allowance.
     job_bytes: usize,
 }
 

@@ -37,8 +37,8 @@ const INITIAL_TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_TRANSFER_BACKOFF: Duration = Duration::from_secs(1200);
 const TRANSFER_BACKOFF_FACTOR: u32 = 4;
 
-/// The [reserves](super::reserves): one for job records, and an additional one that locks and queue
-/// consumers share.
+/// The [reserves](super::reserves): one for the job records of an application's workers, and an
+/// additional one that locks and queue consumers share.
 const RECORDS_RESERVE_BYTES: i64 = 3 << 20;
 const LOCKS_RESERVE_BYTES: i64 = 1 << 20;
 
@@ -212,7 +212,7 @@ impl CapacityTracker {
         Some(RequestError::VolumeFull { shortage })
     }
 
-    /// The spare capacity of the volume, or `None` if the volume imposes no limit.
+    /// How much data each kind of write may still add, or `None` if the volume imposes no limit.
     pub(super) fn volume_headroom(&self, snapshots: &SnapshotManager) -> Option<WriteHeadroom> {
         let schedule = snapshots.schedule();
         let free = headroom(self.volume.max_data_bytes()?, schedule.next_snapshot_bytes());

@@ -68,7 +68,7 @@ impl Denial {
     }
 }
 
-/// The message for the client, which identifies the kind of denial only by the message's prefix.
+/// The message for the client. Clients recognize the kind of denial only by the message's prefix.
 impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

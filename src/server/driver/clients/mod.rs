@@ -134,8 +134,8 @@ struct ClientState {
     /// The memory held by the client's replies. A chunk is freed only when its last byte is
     /// written.
     held_bytes: usize,
-    /// Whether the client wants to be notified when one of its requests keeps the executor busy for
-    /// a long time.
+    /// Whether the client wants to be notified when one of its requests becomes a *suspect*, by
+    /// keeping the executor busy for a long time.
     wants_suspect_reports: bool,
     /// Reads that wait until the replies before them are sent.
     parked_reads: VecDeque<ClientRead>,
@@ -330,9 +330,9 @@ impl Clients {
         self.reply(client, |out| error.encode(request_id, out));
     }
 
-    /// Closes a watch or a gate's link with an error. Unlike [`Clients::reject`], this doesn't
-    /// count the request as complete, since that happened when the stream was opened. A denial is
-    /// recorded in the same way.
+    /// Closes a stream (a watch, or the long-lived request of a `raft-gate` proxy) with an error.
+    /// Unlike [`Clients::reject`], this doesn't count the request as complete, since that happened
+    /// when the stream was opened. A denial is recorded in the same way.
     pub fn close_stream(&mut self, client: ClientId, request_id: u64, error: &RequestError) {
         self.record_if_denial(client, error);
         self.send_stream_reply(client, |out| error.encode(request_id, out));

@@ -39,7 +39,7 @@ pub enum NodeEvent {
     ReadFailed(String),
     /// The disk has no space for a spare (preallocated) log segment.
     NoSpaceForSpare(String),
-    /// This node or a gate rejected a client.
+    /// This node or a gate (the Redis and etcd proxy) rejected a client.
     ClientRejected(AuditRecord),
     /// The leader appended a client's user, role or membership change at this index.
     AdminChange(Index, AuditedChange),
@@ -56,7 +56,8 @@ pub enum NodeEvent {
     Replaying { applied: u64, entries: u64 },
     /// The state machine has applied the `entries` that were in the log at startup.
     ReplayFinished { entries: u64 },
-    /// The members have different states at a checkpoint, and no state has a majority.
+    /// The members have different states at a checkpoint (an entry at which they compare state
+    /// hashes), and no state has a majority.
     StateDisputed(CheckpointReport),
     /// This node took a snapshot. `elapsed` is the time from its checkpoint until it was durable.
     SnapshotSaved { id: SnapshotId, elapsed: Duration },

@@ -40,7 +40,7 @@ pub(crate) use self::tokens::{INTERNAL_REQUEST_ID, PREFERRED_TRANSFER_ID, TokenK
 /// Properties of a node that are fixed while it runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeMetadata {
-    /// The node's id and incarnation.
+    /// The node's id and incarnation (the random id of its data directory).
     pub local_member: Member,
     /// The node's label in raft.ini.
     pub label: String,
@@ -259,6 +259,7 @@ impl RaftHandle {
         self.outbox.has_output()
     }
 
+    /// Whether any values are waiting to be dropped on the file thread.
     pub(crate) fn has_garbage(&self) -> bool {
         self.outbox.has_garbage()
     }

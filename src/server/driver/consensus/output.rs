@@ -31,8 +31,8 @@ pub enum DriverOutput {
     Execute(Job),
     /// Submit this job to the snapshot thread, which is idle.
     SnapshotJob(Job),
-    /// The match indexes that this leader broadcasts to all members, with its term and commit
-    /// index. The module that checks peers needs them too.
+    /// Record the match indexes that this leader broadcasts to all members, with its term and
+    /// commit index. The handshake uses them to detect peers that have lost state.
     MatchIndexes { term: Term, commit: Index, matches: Vec<PeerMatch> },
     /// Flush the frames for peers now, because the work that follows may take a while.
     FlushPeers,

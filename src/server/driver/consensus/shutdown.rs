@@ -24,7 +24,8 @@ pub(super) enum ShutdownState {
     /// The node has hit a fatal error. A leader first transfers leadership and waits until its
     /// successor is elected, since the successor may need its vote.
     Failing { error: FatalError, deadline: Time },
-    /// The shell has been notified of the completed shutdown or the fatal error.
+    /// The shell (the node's I/O layer) has been notified of the completed shutdown or the fatal
+    /// error.
     Stopped,
 }
 
@@ -58,6 +59,7 @@ impl RaftHandle {
         assert!(!self.is_stopping(), "a node shuts down once");
         let remaining = deadline.since(self.outbox.now);
         let close_time = LOG_CLOSE_TIME.min(remaining / 2);
+        // Draining and the leadership transfer each get half of the time before the log is closed.
         let transfer_at = self.outbox.now + (remaining - close_time) / 2;
         self.shutdown = ShutdownState::Draining {
             transfer_at,

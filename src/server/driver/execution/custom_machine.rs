@@ -36,6 +36,7 @@ const HASH_STALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 pub(super) enum MachineJob {
     Apply(Vec<Batch>),
     Query(Vec<ClientRead>),
+    /// Captures an *image*, the point-in-time view of the state from which a snapshot is written.
     TakeImage,
 }
 
@@ -87,6 +88,7 @@ impl JobScheduler {
             let job = machine_jobs::snapshot_job(custom_machine(replica).clone_handle());
             return self.submit_machine_job(consensus.outbox(), job, MachineJob::TakeImage);
         }
+        // Alternate between queries and entries, but commit an open batch before any query.
         if self.last_job_was_read || custom_machine(replica).needs_commit() {
             return self.start_apply_job(consensus, log, replica)
                 || self.start_query_job(consensus, clients, replica, access);

@@ -14,7 +14,7 @@ use super::slow_jobs::LONG_JOB_THRESHOLD;
 use crate::driver::consensus::{FatalError, Job, Stopwatch};
 use crate::driver::service::{CustomMachineService, MachineState};
 
-/// A job that uses its full time slice counts as a long job.
+/// Equal to the threshold of `slow_jobs`, so a job that uses its full time slice counts as long.
 const TIME_SLICE: Duration = LONG_JOB_THRESHOLD;
 
 /// A job also stops once its responses reach this total size.
@@ -23,18 +23,17 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 #[derive(Debug)]
 pub(crate) enum MachineReport {
     /// A prefix of the job's entries was applied and committed, resulting in `state`.
-    Applied {
-        state: MachineState,
-        entries: Vec<AppliedEntry>,
-    },
+    Applied { state: MachineState, entries: Vec<AppliedEntry> },
     /// The responses to a prefix of the job's queries.
     Queried(Vec<Result<BytesMut, Error>>),
+    /// The point-in-time view of the state from which a snapshot is written.
     Image(Box<SnapshotImage>),
 }
 
 #[derive(Debug)]
 pub(crate) struct AppliedEntry {
     pub(crate) result: ApplyResult,
+    /// The cost of applying the entry, in units of state machine work.
     pub(crate) steps: usize,
     pub(crate) response: Vec<u8>,
 }
@@ -94,6 +93,7 @@ pub(super) fn snapshot_job(machine: Box<dyn CustomMachineService>) -> Job {
     })
 }
 
+/// Fixes the result type, to which the job's report is later downcast.
 fn new_job(
     work: impl FnOnce(Stopwatch<'_>) -> Result<MachineReport, FatalError> + Send + 'static,
 ) -> Job {

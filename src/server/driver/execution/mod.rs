@@ -84,6 +84,7 @@ pub(crate) struct JobScheduler {
     /// The replies for entries that aren't applied yet.
     replies: PendingReplies,
     streaming_responses: StreamingResponses,
+    /// Tracks a long-running request, which is suspected if the node crashes.
     suspects: SuspectTracker,
     slow_jobs: SlowJobDetector,
     /// The earliest time at which a stalled custom state machine is reported again.
@@ -97,7 +98,7 @@ pub(crate) struct JobScheduler {
 pub(crate) struct JobBudget {
     pub(crate) memory_budget: MemoryBudget,
     pub(crate) headroom: WriteHeadroom,
-    /// The used and available memory in bytes, as reported to monitoring.
+    /// The estimated memory usage and its limit in bytes, as reported to monitoring.
     pub(crate) memory_gauge: (u64, Option<u64>),
     /// Whether writes should wait until earlier writes commit and free their memory.
     pub(crate) must_wait_for_commit: bool,
@@ -113,7 +114,9 @@ struct ClientWrite {
 enum RunningJob {
     Read(ClientRead),
     Writes(WriteJob),
+    /// Applies an entry that has too many effects for the event loop.
     HeavyEntry(LogId),
+    /// A job of a custom state machine.
     Machine(MachineJob),
 }
 

@@ -1,4 +1,4 @@
-//! Holds the replies to executed writes until their entries are applied.
+//! Holds the replies to writes that the executor thread has run, until their entries are applied.
 //!
 //! Every read needs to know how much memory these replies use, so their sizes are kept as running
 //! totals.
@@ -83,6 +83,7 @@ mod tests {
     fn totals_exclude_taken_and_stale_replies() {
         let id = |term, index| LogId::new(Term(term), Index(index));
         let mut replies = PendingReplies::default();
+        // Each reply retains 11 bytes: 1 of frames and 10 of copied state.
         for entry in [id(1, 5), id(1, 6), id(1, 9), id(2, 8)] {
             replies.push(PendingReply { entry, frames: BytesMut::zeroed(1), copied_bytes: 10 });
         }

@@ -1,5 +1,5 @@
-//! Reads that need execution. Each is first tried on the event loop, and moves to an executor job
-//! if it is slow.
+//! Reads that need execution, such as Redis commands. Each is first tried on the event loop, and
+//! moves to a job on the executor thread if it is slow.
 
 use raft_model::LogTime;
 use raft_wire::Consistency;
@@ -54,6 +54,7 @@ impl JobScheduler {
         }
     }
 
+    /// Starts a job for the next queued read. Returns whether a read left the queue.
     pub(super) fn start_read_job(
         &mut self,
         consensus: &mut RaftHandle,

@@ -6,7 +6,7 @@
 //! is executing becomes a *suspect* until the job finishes. A client doesn't retry a request that
 //! was a suspect when its connection was lost. Any other request survives any number of failovers.
 //!
-//! Only a *listener* is notified: a client that has subscribed by sending a ping with the id
+//! Only a *subscriber* is notified: a client that has sent a ping with the id
 //! [`SLOW_REQUESTS_PING_ID`].
 
 use std::mem;
@@ -52,7 +52,8 @@ impl SuspectTracker {
 }
 
 impl JobScheduler {
-    /// Responds to a ping. A listening ping also subscribes the client to suspect notifications.
+    /// Responds to a ping. The id `SLOW_REQUESTS_PING_ID` also subscribes the client to suspect
+    /// notifications.
     pub(crate) fn handle_ping(
         &self,
         clients: &mut Clients,
@@ -98,7 +99,7 @@ impl JobScheduler {
         }
     }
 
-    /// Sends a listener the id of its suspect request, or an empty payload if it has none.
+    /// Sends a subscriber the id of its suspect request, or an empty payload if it has none.
     fn notify_subscriber(&self, clients: &mut Clients, replica: &Replica, client: ClientId) {
         if !clients.wants_suspect_reports(client) {
             return;

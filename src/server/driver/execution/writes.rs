@@ -1,4 +1,5 @@
-//! Write jobs: queues writes, runs them on the executor, and proposes the resulting entries.
+//! Write jobs: queues writes, runs them in batches (*jobs*) on the executor thread, and proposes
+//! the resulting entries. The parent module describes the life cycle of a write.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -64,6 +65,7 @@ impl JobScheduler {
         Some((waiter, command))
     }
 
+    /// Starts a job for the queued writes, if possible. Returns whether any write left the queue.
     pub(super) fn start_write_job(
         &mut self,
         consensus: &mut RaftHandle,

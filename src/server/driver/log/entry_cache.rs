@@ -96,7 +96,7 @@ impl EntryCache {
         self.batches.push_back(batch);
     }
 
-    /// Drops the entries above `last_kept`.
+    /// Drops the entries after `last_kept`.
     fn truncate(&mut self, last_kept: Index) {
         while let Some(last_batch) = self.batches.pop_back() {
             self.bytes -= last_batch.bytes_len();
@@ -125,6 +125,7 @@ mod tests {
         builder.take().unwrap()
     }
 
+    /// Returns `(first index, last index, term)` for each cached slice of the range.
     fn cached_ranges(cache: &EntryCache, first: u64, last: u64) -> Vec<(u64, u64, u64)> {
         let range = IndexRange { first: Index(first), last: Index(last) };
         let summarize =

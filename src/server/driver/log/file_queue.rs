@@ -102,9 +102,10 @@ pub(crate) struct FileQueue {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FileTask {
     CreateSpare,
-    /// A read, with its ticket.
+    /// A read, with its id.
     Read(u64, DiskRead),
     Compact(CompactionRequest),
+    /// Drops a large value.
     Free,
     Other,
 }
@@ -363,7 +364,7 @@ impl FileQueue {
         }
     }
 
-    /// Finishes the read with this ticket, whether it succeeded or failed, and returns it.
+    /// Finishes the read with this id, whether it succeeded or failed, and returns it.
     pub(crate) fn finish_read(&mut self, read_id: u64) -> DiskRead {
         match self.take_task() {
             FileTask::Read(started_id, read) if started_id == read_id => read,

@@ -120,7 +120,7 @@ impl LogQueue {
     }
 
     pub(super) fn queue_metadata(&mut self, update: MetadataUpdate) {
-        // If the disk is slow, only the latest memo of each kind is written.
+        // If the disk is slow, only the latest update of each kind is written.
         let kind = mem::discriminant(&update);
         match self.metadata_updates.iter_mut().find(|queued| mem::discriminant(*queued) == kind) {
             Some(queued) => *queued = update,
@@ -383,7 +383,8 @@ mod tests {
         builder.take().into_iter().collect()
     }
 
-    /// A write of one entry, the first of its term.
+    /// A write of one entry, the first of its term. `prev` is the `(term, index)` of the preceding
+    /// entry.
     fn write(seq: u64, prev: (u64, u64), term: u64) -> LogWrite {
         LogWrite {
             seq: WriteSeq(seq),
@@ -468,6 +469,7 @@ mod tests {
         assert!(!matches!(queue.next_work(later + MAX_PACING_DELAY), Some(LogWork::Write { .. })));
     }
 
+    /// A log reset to `base`, which is `(term, index)`.
     fn reset(seq: u64, base: (u64, u64)) -> LogWrite {
         let prev = LogId::new(Term(base.0), Index(base.1));
         let seq = WriteSeq(seq);

@@ -24,7 +24,7 @@ pub(crate) enum ReadRequester {
     Peer { peer: Member, ticket: u64 },
     /// A client that is downloading a snapshot.
     Client { client: ClientId, request_id: u64 },
-    /// An archiver, or a node that is repairing its log.
+    /// An archiver (the continuous backup process), or a node that is repairing its log.
     LogFetch(LogFetch),
 }
 
@@ -76,8 +76,9 @@ impl ReadQueue {
         match read.requester {
             ReadRequester::StateMachine => self.for_machine = Some(read),
             ReadRequester::Peer { peer, .. } => {
-                // The read of a disputed snapshot is deferred, and the member may need entries
-                // instead by the time it is queued. So a snapshot read never replaces a log read.
+                // A snapshot read is deferred while the members disagree on the state hash, and the
+                // member may need entries instead by the time it is queued. So a snapshot read
+                // never replaces a log read.
                 let is_replaced =
                     |queued: &DiskRead| !read.is_snapshot_read() || queued.is_snapshot_read();
                 self.for_peers.retain(|queued| queued.peer() != Some(peer) || !is_replaced(queued));

@@ -112,7 +112,8 @@ mod tests {
 
     const NANOS_PER_MS: u64 = 1_000_000;
 
-    /// The offsets, in milliseconds, for entries with these terms, log times and wall times.
+    /// Observes entries given as `(term, log time, wall time)`, and returns the queued offsets as
+    /// `(first index, offset)`. All times are in milliseconds.
     fn offsets(entries: &[(u64, u64, u64)]) -> Vec<(u64, i64)> {
         let mut tracker = ClockOffsetTracker::default();
         for (index, &(term, log_ms, wall_ms)) in (1..).zip(entries) {

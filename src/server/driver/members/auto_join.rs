@@ -27,7 +27,7 @@ pub(crate) struct JoiningNode<'a> {
     pub(crate) is_voter: bool,
 }
 
-/// Why a node can't join now. The node retries with its next hello.
+/// Why a node can't join now. The node retries with its next handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum JoinError {
     #[error("only the leader can add nodes, and this node isn't the leader")]

@@ -1,5 +1,8 @@
 //! Membership changes, both those that operators request and those that a leader makes to
 //! *reconcile* the configuration with the nodes that have connected.
+//!
+//! A member is a node id and an *incarnation*, the random id of its data directory. A *vacancy* is
+//! a member slot without an incarnation, for a node that was absent at bootstrap.
 
 use std::time::Duration;
 
@@ -115,7 +118,7 @@ fn plan_member_update(consensus: &RaftHandle) -> Option<Input> {
 }
 
 /// The membership after any change in progress, with the addresses that the members advertised in
-/// their hellos.
+/// their handshakes.
 pub(super) fn target_with_current_addresses(consensus: &RaftHandle) -> Vec<MemberInfo> {
     let (_, configuration) = consensus.raft().configuration();
     let mut members = configuration.target_members();

@@ -117,7 +117,7 @@ impl MembershipManager {
         }
         // The member isn't connected. But every initial member supports the initial level, even one
         // that was absent at bootstrap: the handshake prevents a node without that level from
-        // filling a vacancy.
+        // taking its slot.
         let initial_members = consensus.bootstrap_entry().bootstrap().configuration.members();
         let is_initial = initial_members
             .iter()

@@ -19,8 +19,10 @@ pub(super) struct IdentityProblems {
     /// rejection, so only the node that rejected it can report the loss.
     lost_members: BTreeMap<Member, DataLoss>,
     id_conflicts: IdConflicts,
-    /// This node's own problems under the rollback protocol: being in doubt, and forks.
+    /// This node's own problems under the rollback protocol: it may have lost state, or its log has
+    /// forked. See docs/rollback-protocol.md.
     rollback_reasons: Vec<HealthReason>,
+    /// The data that this node has moved to `set-aside/`.
     quarantines: Vec<Quarantine>,
 }
 

@@ -193,6 +193,7 @@ mod tests {
             };
             candidate.is_stable(Time::ZERO + timeout * timeouts, timeout)
         };
+        // The failures expire after `FAILURE_RESET_TIMEOUTS`.
         assert!(!is_stable_at(2399));
         assert!(is_stable_at(2400));
     }

@@ -81,7 +81,8 @@ impl Replica {
         consensus.fail(FatalError::Corrupt(message));
     }
 
-    /// Applies the next entry to the store. Also returns how many steps that took.
+    /// Applies the next entry to the store. Also returns its cost in steps (units of state machine
+    /// work).
     #[inline]
     pub(crate) fn apply(
         &mut self,

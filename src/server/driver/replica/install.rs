@@ -56,6 +56,7 @@ impl Replica {
     }
 
     fn replace_state(&mut self, outbox: &mut Outbox, MachineState(mut state): MachineState) {
+        // `install` swaps the two states, so the old one is dropped.
         self.machine.install(&mut *state);
         outbox.defer_drop(state);
     }

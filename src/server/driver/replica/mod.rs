@@ -50,6 +50,7 @@ pub(crate) struct Replica {
     is_loading_in_place: bool,
     treats_data_as_large: bool,
     apply_queue: ApplyQueue,
+    /// The next entry, if it has so many effects that a job on the executor thread applies it.
     heavy_entry: Option<HeavyEntry>,
     copy_estimate: CopyEstimate,
     writes: PendingWrites,
@@ -118,7 +119,7 @@ impl Replica {
         self.is_loading_in_place
     }
 
-    /// Makes the node handle small snapshots and entries as it does large ones.
+    /// Makes the node handle small snapshots and entries as it does large ones, for the simulator.
     pub(crate) const fn treat_data_as_large(&mut self) {
         self.treats_data_as_large = true;
     }

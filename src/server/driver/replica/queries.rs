@@ -11,7 +11,7 @@ use crate::driver::clients::{ClientRead, Clients, RequestError};
 use crate::driver::consensus::RaftHandle;
 
 impl Replica {
-    /// Whether the executor handles this query.
+    /// Whether this query goes through the `Executor`, because it needs execution or is slow.
     pub(crate) fn is_executed_read(&self, query: &[u8]) -> bool {
         self.machine
             .executor()

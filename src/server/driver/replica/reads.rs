@@ -108,7 +108,8 @@ impl Replica {
         self.reads.pending_count()
     }
 
-    /// The total size of all pending queries, including parked ones.
+    /// The total size of all pending queries, including those that are parked until their client
+    /// has read earlier replies.
     pub(crate) const fn query_bytes(&self, clients: &Clients) -> usize {
         self.reads.query_bytes() + clients.parked_bytes()
     }
@@ -151,6 +152,7 @@ impl Replica {
         proposals_blocked: bool,
     ) {
         for read in self.reads.take_expired(consensus.now()) {
+            // Only a deferred read has a log time, which its first attempt has set.
             let error = match read.log_time {
                 None => RequestError::ReadNotConfirmed,
                 // The entry that would delete the expired key waits for the job.

@@ -1,4 +1,5 @@
-//! The memory and disk budgets of jobs and requests. The driver's `capacity` module computes them.
+//! The memory and disk budgets of requests, and of jobs on the executor thread. The driver's
+//! `capacity` module computes them.
 
 /// The memory that a job or request may use.
 #[derive(Clone, Copy, Debug)]
@@ -24,14 +25,16 @@ impl MemoryBudget {
     }
 }
 
-/// How many bytes each kind of write may still add to the data. A value is negative above its
-/// limit. Otherwise a push could reuse what a deletion in the same job freed, and gradually exhaust
-/// a reserve.
+/// How many bytes each kind of write may still add to the data. Some kinds have a *reserve* above
+/// the limit, so that a full store can be drained.
+///
+/// A value is negative above its limit. If it were clamped to 0, a push could reuse what a deletion
+/// in the same job freed, and gradually exhaust a reserve.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteHeadroom {
     /// The headroom for any write.
     pub for_all: i64,
-    /// The headroom for writes with which workers record their jobs.
+    /// The headroom for writes with which an application's queue workers record their work.
     pub for_records: i64,
     /// The headroom for writes that take locks.
     pub for_locks: i64,

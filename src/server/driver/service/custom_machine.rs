@@ -1,4 +1,8 @@
 //! Adapts an application's custom [`Machine`] to the [`MachineService`] that the driver runs.
+//!
+//! Entries are applied in *batches*, each of which ends with a commit. With each commit, an on-disk
+//! state machine stores a *bookmark*: the node's sessions, users and last applied entry, from which
+//! it resumes after a restart.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -99,6 +103,7 @@ impl<M: Machine> CustomMachineService for MachineAdapter<M> {
     }
 
     fn is_on_disk(&self) -> bool {
+        // The data directory's id is set only if the state machine stores a bookmark.
         self.shared().incarnation.get().is_some()
     }
 

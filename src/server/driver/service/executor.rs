@@ -1,5 +1,5 @@
 //! The interface between the driver and a state machine that *executes* requests, such as Redis
-//! commands, on another thread. The `execution` module describes when the driver uses it.
+//! commands, in *jobs* on another thread. The `execution` module describes when the driver uses it.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -60,7 +60,7 @@ pub struct ExecutorRead {
     pub staleness: Option<Duration>,
     pub max_script_time: Duration,
     pub memory_budget: MemoryBudget,
-    /// The used and available memory in bytes, as reported to monitoring.
+    /// The estimated memory usage and its limit in bytes, as reported to monitoring.
     pub memory_gauge: (u64, Option<u64>),
 }
 
@@ -161,7 +161,7 @@ pub enum ExecutionResult {
     },
     /// The reply to a read.
     Read(ReadOutput),
-    /// The state after a heavy entry.
+    /// The state after a heavy entry; see `Executor::heavy_entry_job`.
     Prepared(Box<dyn Any + Send>),
     /// A write that was rejected without producing an entry.
     Rejected(RequestError),

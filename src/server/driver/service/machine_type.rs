@@ -144,6 +144,7 @@ pub trait MachineInstance: Any + Send + Sync {
     fn revoke_bookmark(&self) -> Result<(), MachineError>;
 }
 
+/// Describes `clear` in error messages.
 const CLEAR_ACTION: &str = "delete its state";
 
 impl<M: machine::Machine> MachineInstance for SharedMachine<M> {
@@ -184,7 +185,8 @@ impl<M: machine::Machine> MachineInstance for SharedMachine<M> {
             return Ok(());
         }
         self.call("commit", |machine| {
-            // A job may still be running. Its commit would write a new seal.
+            // A job may still be running. Its commit would write a new manifest, and so undo the
+            // revocation.
             self.retire();
             machine
                 .commit(&Commit { changes: BookmarkManifest::invalidation(), ..Commit::default() })

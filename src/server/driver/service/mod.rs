@@ -46,7 +46,8 @@ pub trait MachineService: StreamService + Any + Send {
     fn as_custom(&self) -> Option<&dyn CustomMachineService> {
         None
     }
-    /// The last checkpoint of the state that a node starts with. A snapshot ends with one.
+    /// The last checkpoint (an entry at which members compare state hashes) of the state that a
+    /// node starts with. A snapshot ends with one.
     fn initial_checkpoint(&self) -> Option<CheckpointReport> {
         let index = self.common().applied().index;
         (index > Index::ZERO).then(|| CheckpointReport { index, hash: self.state_hash() })
@@ -76,7 +77,7 @@ pub trait MachineService: StreamService + Any + Send {
     fn authorize(&self, requester: &Requester, request: &RequestBody)
     -> Result<(), AuthorizeError>;
 
-    /// Applies the next entry. Also returns how many steps that took.
+    /// Applies the next entry. Also returns its cost in steps (units of state machine work).
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(ApplyResult, usize), FatalError>;
     /// The response to the last applied entry. Empty if the entry wasn't a command.
     fn last_response(&self) -> &[u8];
@@ -84,8 +85,8 @@ pub trait MachineService: StreamService + Any + Send {
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
     /// Swaps states with `loaded`, a service of the same type that was loaded from a snapshot.
     fn install(&mut self, loaded: &mut dyn Any);
-    /// A service with the same state, as if the entries up to this index and log time had changed nothing.
-    /// It keeps no history.
+    /// Returns a service with the same state, as if the entries up to this index and log time had
+    /// changed nothing. It keeps no watch history.
     fn advance_to(self: Box<Self>, index: Index, time: LogTime) -> Box<dyn MachineService>;
 
     /// Applies entries before the node starts serving.
@@ -189,7 +190,7 @@ impl<S: StoreFactory> DynLoader for StoreLoader<S> {
 pub struct MachineState(pub(crate) Box<dyn MachineService>);
 
 impl MachineState {
-    /// Returns the same state as of a later index, without any history before that index.
+    /// Returns the same state as of a later index, without any watch history before that index.
     pub(crate) fn advance_to(self, index: Index) -> MachineState {
         assert!(index > self.0.common().applied().index, "the applied index must increase");
         let time = self.0.common().log_time();

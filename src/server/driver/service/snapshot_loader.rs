@@ -249,7 +249,7 @@ mod tests {
         }
     }
 
-    /// A state with one note, the content of its snapshot, and its type.
+    /// Returns a state with a 1000-byte blob, the content of its snapshot, and its type.
     fn fixture()
     -> (ReplicatedState<CustomMachine<StateMachineAdapter<BlobMachine>>>, Vec<u8>, MachineType)
     {

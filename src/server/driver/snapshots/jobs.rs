@@ -28,7 +28,7 @@ pub(crate) enum SnapshotReport {
     RestoreFailed(PayloadError),
 }
 
-/// Streams a snapshot image to the file thread.
+/// Streams a snapshot image (a point-in-time view of the state) to the file thread.
 #[derive(Debug)]
 pub(crate) struct SnapshotDump {
     image: Box<SnapshotImage>,

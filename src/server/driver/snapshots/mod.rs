@@ -44,12 +44,14 @@ pub(crate) struct SnapshotManager {
     copied_bytes_at_start: u64,
     /// A received snapshot that the core may install.
     received: Option<ReceivedSnapshot>,
+    /// A load for which the node has dropped its current data; see `receiver`.
     in_place_load: Option<InPlaceLoad>,
     thread: SnapshotThread,
     /// Chunk reads for members, deferred until a dispute about the snapshot's state is resolved.
     deferred_reads: BTreeMap<Member, (SnapshotId, DiskRead)>,
     /// The chunk last read for each member during its current connection.
     peer_chunks: BTreeMap<Member, InstallSnapshot>,
+    /// The snapshot that a client is downloading.
     pinned: Option<PinnedSnapshot>,
     /// The end of the period in which a member that was sent a chunk counts as catching up.
     catch_up_until: Time,
@@ -192,6 +194,7 @@ impl SnapshotManager {
         }
         let log_entries =
             consensus.raft().last_log_id().index.0 - consensus.raft().status().log_base.index.0;
+        // Estimate the size of these entries from the average entry size.
         let resumed_bytes = consensus.metadata().log_bytes / log_entries * resumed_entries;
         let log_time = replica.state().log_time();
         self.schedule.record_resumed_log(resumed_bytes, log_time);

@@ -170,6 +170,8 @@ mod tests {
             assert!(!pacer.can_pause_snapshot());
             bytes_per_step.push(bytes);
         }
+        // The initial credit is 2000, and each of the 20 steps earns 300. The first step also
+        // overdraws by one write of 100.
         assert_eq!(bytes_per_step[0], 2400);
         assert_eq!(bytes_per_step[1..], [300; 19]);
     }

@@ -1,5 +1,6 @@
 //! Decides when the next snapshot is due, and tracks the snapshot in progress, the retained
-//! snapshots, and the clients that are waiting for one.
+//! snapshots, and the clients that are waiting for one. Snapshots are taken at *checkpoints*,
+//! special entries that the leader proposes.
 //!
 //! An *interval* is the log between two snapshots. It is *bounded* with `LogRatio = auto`, or if
 //! the volume is too small for the configured ratio. In that case log writes are also
@@ -70,7 +71,8 @@ pub(crate) struct SnapshotSchedule {
     appended_bytes: u64,
     /// The bytes left unused at the ends of segments in the current interval.
     unused_bytes: u64,
-    /// The state machine steps in the current interval. A restart has to repeat them.
+    /// The state machine steps (units of apply work) in the current interval. A restart has to
+    /// repeat them.
     apply_steps: u64,
     /// The log time of the checkpoint that started the current interval, or of the first entry.
     interval_start: Option<LogTime>,
@@ -496,6 +498,7 @@ mod tests {
         assert!(schedule.is_due(LogTime(0)));
 
         let mut schedule = auto_ratio_schedule(51_200);
+        // The step limit is 6400 / 64 + 51_200 / 512 = 200.
         schedule.record_steps(199);
         assert!(!schedule.is_due(LogTime(0)));
         schedule.record_steps(1);

@@ -21,7 +21,7 @@ const CATCH_UP_BYTES_PER_SECOND: u64 = 16 << 20;
 
 impl SnapshotManager {
     /// Reads a snapshot chunk for a member. The read is deferred while the snapshot's state is
-    /// disputed.
+    /// *disputed*: the members report different state hashes, and none has a majority.
     pub(crate) fn read_chunk_for_peer(
         &mut self,
         files: &mut FileQueue,

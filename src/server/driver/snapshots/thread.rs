@@ -1,4 +1,5 @@
-//! Schedules the [jobs](super::jobs) of the snapshot thread, and warns of slow ones.
+//! Schedules the [jobs](super::jobs) of the snapshot thread, and warns of slow ones. The jobs
+//! *dump* a custom state machine to a snapshot, or *restore* it from one.
 //!
 //! The snapshot thread alternates with the file thread: a job follows each of the file thread's
 //! snapshot steps, and the next step waits for that job. The file thread does its other work in the

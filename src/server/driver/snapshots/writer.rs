@@ -1,4 +1,5 @@
-//! Takes snapshots of this node's state.
+//! Takes snapshots of this node's state. A snapshot starts at a *checkpoint*, an entry that the
+//! leader proposes, and is written from an *image*, a point-in-time view of the state.
 
 use raft_consensus::Input;
 use raft_model::{LogId, SnapshotId, Time};

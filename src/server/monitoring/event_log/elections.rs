@@ -1,4 +1,4 @@
-//! The log events that explain elections.
+//! The log events that explain elections. The parent module describes `event!` and rate limiting.
 
 use log::Level::{Info, Warn};
 use log::info;

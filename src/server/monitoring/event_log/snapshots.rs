@@ -1,4 +1,4 @@
-//! The log events about snapshots.
+//! The log events about snapshots. The parent module describes `event!` and rate limiting.
 
 use log::Level::{Error, Info, Warn};
 use raft_consensus::Event;

@@ -30,7 +30,7 @@ pub(super) struct HttpConnection {
 enum HttpConnectionState {
     /// Reading the request head. Holds the bytes received so far.
     Reading(Vec<u8>),
-    /// Writing the response, of which `sent` bytes have been written.
+    /// Writing the response, of which `sent_bytes` have been written.
     Writing { response: Vec<u8>, sent_bytes: usize },
     /// The response has been sent, but the client may still send data. Closing the socket with
     /// unread data would reset the connection, and the response might be lost.

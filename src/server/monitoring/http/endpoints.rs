@@ -96,6 +96,7 @@ pub(crate) struct MonitoringView<'a> {
     /// When the node's certificate or one of its CAs expires. `None` without a certificate.
     pub(crate) certificate_expiry: Option<SystemTime>,
     pub(crate) auto_join_record: Option<AutoJoinRecord>,
+    /// The age of the continuous backup.
     pub(crate) archive_age: Option<Duration>,
     pub(crate) quarantines: &'a [Quarantine],
     pub(crate) max_feature_level: Option<u32>,
@@ -235,6 +236,7 @@ fn write_driver_metrics(page: &mut String, metrics: &Metrics, labels: &Labels) {
         write_metric(page, metric, [metric.sample(labels.clone(), MetricValue::Integer(count))]);
     }
     let at_node = &metrics.local_rejections;
+    // The gate is `raft-gate`, the Redis and etcd proxy.
     let at_gate = &metrics.gate_rejections;
     let changes = [metrics.permission_changes, metrics.membership_changes];
     for (metric, label, values, counts) in [

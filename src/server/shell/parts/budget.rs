@@ -10,7 +10,7 @@ const MAX_REQUESTS_PER_CLIENT: usize = 1024;
 #[derive(Debug, Default)]
 pub(crate) struct RequestBudget {
     remaining_requests: usize,
-    /// The value of `remaining` at which the current client has used up its share.
+    /// The value of `remaining_requests` at which the current client has used up its share.
     client_floor: usize,
 }
 

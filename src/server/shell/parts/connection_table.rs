@@ -24,7 +24,7 @@ pub(crate) struct ConnectionTable<S> {
     ready: Vec<ConnectionId>,
     /// Connections with data to write.
     dirty: Vec<ConnectionId>,
-    /// Clients that aren't read from until their pending requests have completed.
+    /// Clients that aren't read from until they have consumed their replies.
     paused: Vec<ConnectionId>,
     /// Connections to be closed after their final frames, oldest first.
     closing: VecDeque<ConnectionId>,
@@ -107,6 +107,7 @@ impl<S> ConnectionTable<S> {
             .count()
     }
 
+    /// Counts either the clients admitted beyond `MaxConnections`, or the regular clients.
     pub(crate) fn count_clients(&self, is_over_limit: bool) -> usize {
         let clients = self.by_id.values();
         clients

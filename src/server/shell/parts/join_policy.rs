@@ -104,7 +104,7 @@ impl JoinPolicy {
         self.auto_join && phase.is_bootstrapping() && can_join
     }
 
-    /// Returns the join request to include in this node's hellos, if any.
+    /// Returns the join request to include in this node's handshakes, if any.
     pub(crate) fn join_request(&self, phase: &NodePhase, config: &Config) -> Option<JoinRequest> {
         let node =
             config.node_by_id(self.local_member.id).filter(|_| self.is_requesting_join(phase))?;

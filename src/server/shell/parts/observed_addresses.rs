@@ -16,6 +16,7 @@ use crate::connections::dialer::Dialer;
 use crate::connections::links::{PeerLink, PeerLinks};
 
 /// Returns the observed IP address of each connected member that is configured with a host name.
+/// `links` holds the established connections to each member.
 pub(crate) fn observed_addresses<S>(
     connections: &ConnectionTable<S>,
     links: &PeerLinks,

@@ -39,6 +39,7 @@ pub(crate) struct ServingState {
     pub(crate) driver: Driver,
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: Epoch,
+    /// Identifies the cluster by the hash of its bootstrap entry.
     pub(crate) history: HistoryId,
     pub(crate) protection: RollbackProtection,
     pub(crate) rejections: RejectionTracker,
@@ -46,8 +47,8 @@ pub(crate) struct ServingState {
     pub(crate) written_commit: LogId,
     /// The exit to perform once the pending metadata writes are durable.
     pub(crate) pending_exit: Option<ExitReason>,
-    /// The last log term that this node has announced in hellos to nodes with a different bootstrap
-    /// entry.
+    /// The last log term that this node has announced in hellos (handshake messages) to nodes with
+    /// a different bootstrap entry.
     pub(crate) announced_term: Term,
     /// The last log term of the node whose bootstrap entry this node adopted, if it abandoned its
     /// own.
@@ -206,7 +207,8 @@ impl ServingState {
         };
         // An epoch started by `raft-ctl recover` has no bootstrap entry that could be abandoned.
         let is_original_epoch = bootstrap.epoch == self.epoch;
-        // After a quarantine, the log only looks undecided.
+        // After a quarantine, the log has only the bootstrap entry, which then merely looks
+        // tentative.
         let is_log_intact = self.protection.provenance().doubt.is_none();
         is_original_epoch
             && is_log_intact

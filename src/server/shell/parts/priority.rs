@@ -10,7 +10,7 @@ const MIN_CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct LeaderPriority {
-    /// The `LeaderPriority` in raft.ini.
+    /// The value of the Priority key in raft.ini.
     configured: u16,
     /// The priority sent to peers, which is 0 while this node is unfit to lead.
     advertised: u16,

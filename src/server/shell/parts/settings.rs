@@ -24,7 +24,7 @@ const FRAME_OVERHEAD_BYTES: u64 = 128;
 /// number of queries.
 const MAX_PENDING_READS: usize = 4096;
 
-/// The cache of recent entries uses at most `MaxMemory / RECENT_MEMORY_DIVISOR` bytes.
+/// The cache of recent entries uses at most `MaxMemory / CACHE_MEMORY_DIVISOR` bytes.
 const CACHE_MEMORY_DIVISOR: u64 = 8;
 
 pub(crate) struct NodeSettings {

@@ -253,7 +253,7 @@ impl TlsState {
         mem::replace(&mut self.load_error, error) != self.load_error
     }
 
-    /// The warnings that the driver reports to `health`.
+    /// The warnings that the driver reports to `raft-ctl health`.
     pub(crate) fn health_inputs(&self) -> [DriverInput; 2] {
         [
             DriverInput::CertificateExpiring(self.expiry_warning.clone()),

@@ -1,6 +1,6 @@
 //! Change records. The store records one [`Change`] for every modification of a key, whatever
-//! caused it. Watches, polls, gate connections and the [change journal](super::store::journal) all
-//! read these records.
+//! caused it. Watches, etcd long polls, connections from the `raft-gate` proxy and the [change
+//! journal](super::store::journal) all read these records.
 //!
 //! A [`Change`] is only a view for readers. The store collects the changes of the current entry in
 //! a compact form ([`packed`]), and the node then moves them to its history of recent entries

@@ -26,6 +26,7 @@ const MAX_MERGED_CHILDREN: usize = MAX_CHILDREN * 2 / 3;
 /// The memory overhead of a leaf: its allocation header, plus its slot in the parent branch.
 const LEAF_OVERHEAD_BYTES: u64 = 16 + 64;
 
+/// An owned node of a map's tree.
 #[derive(Clone)]
 pub(crate) enum MapNode {
     Leaf(PackedLeaf),
@@ -39,6 +40,7 @@ pub(super) enum MapNodeRef<'a> {
     Branch(&'a Branch),
 }
 
+/// An inner node of a map's tree.
 #[derive(Clone)]
 pub struct Branch {
     /// The children in field order. There is at least one, and none is empty.

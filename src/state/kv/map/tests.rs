@@ -75,7 +75,7 @@ impl MapWithModel {
 
 #[test]
 fn random_operations_match_model_and_preserve_clones() {
-    // Each round adds one more length.
+    // Each round also uses the next element of `LENGTHS`.
     for round in 0..LENGTHS.len() {
         let mut rng = StdRng::seed_from_u64(round as u64);
         let mut map = MapWithModel::default();
@@ -115,6 +115,7 @@ fn sequential_inserts_fill_leaves_in_both_directions() {
     const MAX_BYTES_PER_FIELD: u64 = 28;
     for is_descending in [false, true] {
         let mut root = None;
+        // The sequential fields are inserted between two fields that nearly fill a leaf each.
         for field in [b"a", b"z"] {
             set_field(&mut root, field, &[0; 900]);
         }

@@ -416,8 +416,8 @@ impl Page {
     }
 }
 
-/// Sets or inserts an element in the external values of a page that had `key_count` keys. `None` means
-/// that the value is inline.
+/// Sets or inserts an element in the external values of a page that had `key_count` keys. `None`
+/// means that the value is inline.
 fn set_external_value(
     external: &mut Vec<Value>,
     key_count: usize,

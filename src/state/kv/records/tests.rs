@@ -11,6 +11,7 @@ use crate::kv::{MAX_KEY_BYTES, MapKind};
 /// An owned copy of a record that supports equality checks.
 #[derive(Clone, PartialEq, Debug)]
 struct ModelRecord {
+    /// The version, the modification index and the creation index.
     metadata: [u64; 3],
     bytes: Vec<u8>,
     map_kind: Option<MapKind>,
@@ -63,8 +64,8 @@ fn assert_seek_matches_model(records: &RecordMap, keys: &[&[u8]], target: &[u8])
     assert!(keys_before.eq(before.iter().rev().take(KEYS_TO_COMPARE).copied()));
 }
 
-/// The generators choose among the first `variants` entries of their tables. This value enables all
-/// entries.
+/// The generators choose among the first `variant_count` entries of their tables. This value
+/// enables all entries.
 const MAX_VARIANTS: usize = 6;
 
 fn random_record(rng: &mut StdRng, variant_count: usize) -> Record<Value> {
@@ -73,6 +74,7 @@ fn random_record(rng: &mut StdRng, variant_count: usize) -> Record<Value> {
     const METADATA_VALUES: [u64; 4] = [1, (1 << 40) - 1, 1 << 40, u64::MAX];
     let length = LENGTHS[rng.random_range(0..variant_count)];
     let bytes = vec![rng.random(); length];
+    // Variant 3 is a map with one field, variant 5 a map with three, and the rest are plain values.
     let value = match rng.random_range(0..variant_count) {
         3 => Value::Empty.with_field(MapKind::Hash, b"f", &bytes),
         5 => (0..3)

@@ -182,6 +182,7 @@ impl ChangeJournal {
         }
     }
 
+    /// The oldest change of the largest section.
     fn next_to_evict(&self) -> ChangeId {
         let largest_section =
             (0..=u8::MAX).max_by_key(|section| self.sections[usize::from(*section)].bytes);

@@ -26,8 +26,8 @@ use crate::machine::sessions::LEASE_PREFIX;
 /// after the last effect.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingChanges {
-    /// The modification made by each effect, in order. This and `previous` are empty between
-    /// entries.
+    /// The modification made by each effect, in order. This and `previous_versions` are empty
+    /// between entries.
     touches: Vec<(Key, TouchKind)>,
     /// For each changed key that the journal covers, its version before its first change in this entry.
     previous_versions: BTreeMap<Key, PreviousVersion>,

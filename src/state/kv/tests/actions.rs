@@ -99,6 +99,7 @@ fn replace_preserves_expiry() {
 
 #[test]
 fn nested_transactions_share_returned_value_budget_unless_rejected() {
+    // A response may contain 4,096 bytes of values in total.
     let mut replica = TestReplica::default();
     replica.put(b"text", b"");
     replica.put(b"half", &[b'x'; 2048]);
@@ -158,6 +159,7 @@ fn nested_actions_count_toward_branch_limit() {
 fn condition_limit_spans_nested_transactions() {
     let condition = Condition::absent(b"k");
     let one_condition = Action::Nested(transaction(|txn| _ = txn.require(&condition)));
+    // 100 + 20 + 8 conditions are exactly the limit of 128.
     let mut builder = repeat_action(&one_condition, 100);
     (0..20).for_each(|_| _ = builder.otherwise_do(&one_condition));
     (0..8).for_each(|_| _ = builder.require(&condition));
@@ -201,11 +203,14 @@ pub(super) fn produce_longest_response(replica: &mut TestReplica) -> Vec<u8> {
 #[test]
 fn longest_response_comes_from_128_nested_transactions() {
     let response = produce_longest_response(&mut TestReplica::default());
+    // The 3-byte header, a header and a 22-byte key state for each nested transaction, and 4,096
+    // bytes of values.
     assert_eq!(response.len(), 3 + 128 * (3 + 22) + 4096);
 }
 
 #[test]
 fn feature_level_and_size_checks_cover_all_branches() {
+    // The maximum value size is 3 bytes.
     let required_level = |build: &dyn Fn(&mut TransactionBuilder)| {
         let transaction = transaction(build);
         required_feature_level(
@@ -254,6 +259,7 @@ fn step_count_includes_nested_transactions() {
         txn.otherwise_do(&put(b"k", b""));
     }));
     run_actions(&mut replica, &[inner, inner, put(b"a", b"")]).unwrap();
+    // The entry, two nested transactions with one condition and two actions each, and the put.
     assert_eq!(replica.machine.steps(), 1 + 2 * 3 + 1);
 }
 
@@ -268,6 +274,7 @@ fn state_condition_compares_mod_index_then_expiry() {
         replica.condition_holds(&Condition { key, sign: op, operand })
     };
     let expiry = 15 * SECOND;
+    // `state` is the operand `(mod_index, expires_at)`. The key's own state is `(2, expiry)`.
     for (state, is_less, is_greater) in [
         ((2, expiry), false, false),
         ((2, expiry + 1), true, false),

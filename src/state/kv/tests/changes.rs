@@ -1,5 +1,5 @@
-//! Checks the change records and the change journal against the store's actual state after each
-//! entry.
+//! Checks the change records (which feed watches) and the change journal (the undo log for reads at
+//! earlier revisions) against the store's actual state after each entry.
 
 use proptest::prelude::*;
 
@@ -16,7 +16,8 @@ struct RecordingReplica {
     replica: TestReplica,
     /// The state after each entry, indexed by log index.
     states: Vec<KeyDump>,
-    /// The keys as reconstructed from the change records alone, without their expiry.
+    /// The value, version and modification index of each key, as reconstructed from the change
+    /// records alone.
     replayed_keys: BTreeMap<Vec<u8>, (Vec<u8>, u64, Index)>,
     recorded_changes: Vec<(ChangeId, String)>,
 }
@@ -49,6 +50,7 @@ impl RecordingReplica {
         }
     }
 
+    /// Applies an entry, and checks its change records against the derived events and the store.
     fn apply(&mut self, kind: EntryKind, payload: &[u8]) {
         let (apply_result, response) = self.replica.apply_entry(kind, payload).unwrap();
         let machine = &mut self.replica.machine;
@@ -223,6 +225,7 @@ fn journal_of_loaded_store_covers_leased_keys() {
     let store = replica.machine.store_mut();
     store.start_journal(loaded_at);
     store.journal.max_bytes = usize::MAX;
+    // The journal covers all keys with the same first byte as a leased key.
     let has_history = [b"/new", b"some"].map(|key| {
         replica.put(key, b"");
         replica.machine.machine.range_at(&KeyRange::key(key), loaded_at).is_some()

@@ -1,4 +1,5 @@
-//! Tests of the state hash, and of detecting divergent members at checkpoints.
+//! Tests of the state hash, and of detecting divergent members at checkpoints, the entries at which
+//! all nodes compare their state hashes.
 
 use raft_model::{Configuration, Incarnation, Member, MemberInfo, MemberRole, NodeId};
 

@@ -1,10 +1,11 @@
-//! Tests of creation indexes, which identify the entry that created a key.
+//! Tests of creation indexes, which identify the entry that created a key. From feature level 5 on,
+//! a key keeps its creation index when it is overwritten.
 
 use super::inspections::create_indexes;
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;
 
-/// Returns a replica at the given feature level with a key that was written three times.
+/// Returns a replica at the given feature level with a key that entries 3, 4 and 5 have written.
 fn replica_with_overwritten_key(level: u32) -> TestReplica {
     let mut replica = TestReplica::default();
     replica.apply_entry(EntryKind::NOOP, b"").unwrap();
@@ -59,6 +60,8 @@ fn snapshot_preserves_create_index_of_overwritten_keys() {
 #[test]
 fn snapshot_with_invalid_create_index_is_rejected() {
     let valid = snapshot_bytes(&replica_with_overwritten_key(5).machine);
+    // The key's part precedes the 41-byte trailer. It consists of the tag, the version (at +1), the
+    // modification index, the creation index (at +17), and the length-prefixed key and value.
     let key_offset = valid.len() - 41 - (1 + 3 * 8 + 4 + 1 + 4 + 5);
     let load_corrupted = |offset: usize, byte: u8| {
         let mut content = valid.clone();
@@ -81,5 +84,6 @@ fn snapshot_with_invalid_create_index_is_rejected() {
             other => panic!("{other:?}"),
         }
     }
+    // A creation index of 4 is plausible, so only the hash reveals the corruption.
     assert!(matches!(load_corrupted(key_offset + 17, 4), LoadError::WrongHash { .. }));
 }

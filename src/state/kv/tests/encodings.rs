@@ -502,6 +502,7 @@ proptest! {
         mut bytes in prop::collection::vec(any::<u8>(), 0..200),
         tag in 0..41_u8,
     ) {
+        // Start with a plausible tag. The highest one, that of an inspection page, is 40.
         if let Some(byte) = bytes.first_mut() {
             *byte = tag;
         }
@@ -510,6 +511,7 @@ proptest! {
                 prop_assert_eq!(&reencoded, &bytes);
             }
         }
+        // These decoders only have to avoid a panic.
         let _ = (Settings::decode(&bytes), Checkpoint::decode(&bytes), FeatureLevel::decode(&bytes));
     }
 

@@ -3,6 +3,7 @@
 
 use super::*;
 
+/// Validates a command with a maximum value size of 1,000 bytes.
 fn validate(bytes: &[u8]) -> Result<(), InvalidCommandError> {
     check_command(bytes, 1000)
 }
@@ -218,6 +219,7 @@ fn validation_rejects_out_of_range_settings() {
         assert!(check_settings(&settings.encode()).is_err(), "{settings:?}");
     }
     let mut newer_layout = valid.encode();
+    // The first byte is the layout version.
     newer_layout[0] = 2;
     assert!(check_settings(&newer_layout).is_err());
 }

@@ -8,6 +8,7 @@ use super::inspections::create_indexes;
 use super::properties::{AppliedStep, arb_steps, run_steps, store_contents};
 use super::*;
 
+/// The value, version and modification index of each key.
 type StoreContents = BTreeMap<Vec<u8>, (Vec<u8>, u64, u64)>;
 
 /// Applies events to `map`, as a client that watches all keys would.

@@ -1,7 +1,12 @@
 //! Table-driven tests of exactly-once semantics. Each case is a list of log entries with their
 //! expected results.
 //!
-//! Times are in seconds of log time, and sessions time out after 60 seconds.
+//! Times are in seconds of log time (the timestamps of log entries). Each case starts at time 10,
+//! and sessions time out after 60 seconds.
+//!
+//! A session is identified by its name and its open time. It accepts a *window* of sequence numbers
+//! (seqs) that starts at the lowest unacknowledged one. The *eviction watermark* is the latest open
+//! time of any evicted or expired session.
 
 use super::*;
 
@@ -13,13 +18,14 @@ enum TestStep {
     /// Increments a counter: `Incr(session name, open time, seq, lowest unacknowledged seq,
     /// expected)`.
     Incr(&'static str, u64, u64, u64, ExpectedResult),
+    /// Opens a session: `Open(session name, open time, expected)`.
     Open(&'static str, u64, ExpectedResult),
+    /// Closes a session: `Close(session name, open time, expected)`.
     Close(&'static str, u64, ExpectedResult),
     /// Sets the maximum number of sessions.
     SetMaxSessions(u32),
 }
 
-/// The expected result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ExpectedResult {
     /// The command is executed, and the counter then has this value.
@@ -399,6 +405,7 @@ fn run_case((case, steps): &(&str, &[TestStep])) {
     let mut replica = TestReplica::at_time(10 * SECOND);
     let mut settings = Settings { session_timeout: Duration::from_secs(60), ..Settings::default() };
     replica.apply_settings(settings);
+    // For each counter value, the index of the entry that produced it.
     let mut executed_at = vec![Index(0)];
     for (step_index, step) in steps.iter().enumerate() {
         let counter_before = replica.value(b"counter");
@@ -541,6 +548,7 @@ fn latest_response_stays_cached_when_cache_is_full() {
 #[test]
 fn acknowledged_responses_do_not_count_toward_cache_limit() {
     let mut replica = replica_with_small_cache();
+    // Each command acknowledges all but the previous 900 responses, so up to 901 stay cached.
     let cached_count_after =
         |replica: &mut TestReplica, id: SessionId<'_>, seqs: std::ops::Range<u64>| {
             for seq in seqs {

@@ -114,7 +114,7 @@ fn session_keys_are_deleted_however_the_session_ends() {
         id: session_id(b"s"),
         timeout: Some(Duration::from_secs(5)),
     });
-    assert!(advance_to(&mut timed_out, 13).is_empty(), "it was kept alive");
+    assert!(advance_to(&mut timed_out, 13).is_empty(), "the repeated open kept the session alive");
     assert_eq!(advance_to(&mut timed_out, 14), ["one", "two"]);
 
     let mut replaced = setup();
@@ -193,6 +193,7 @@ fn mass_key_expiry_is_spread_over_entries() {
     for number in 0..2500_u32 {
         replica.apply_operation(put_with_expiry(format!("{number:04}").as_bytes(), ttl_secs(5)));
     }
+    // Each entry deletes at most 1,024 keys.
     let expired_counts: Vec<usize> = (0..4).map(|_| advance_to(&mut replica, 6).len()).collect();
     assert_eq!(expired_counts, [1024, 1024, 452, 0]);
 }
@@ -263,6 +264,7 @@ fn mass_session_expiry_is_spread_over_entries() {
         let name = number.to_le_bytes();
         replica.apply_command(&Command::OpenSession { id: session_id(&name), timeout: None });
     }
+    // The default session timeout is one hour, and each entry removes at most 1,024 sessions.
     let session_counts = [3601; 3].map(|second| {
         advance_to(&mut replica, second);
         replica.machine.session_count()

@@ -16,7 +16,7 @@ fn replicas_with_backlog(key_count: usize, level: u32) -> [TestReplica; 2] {
     replicas_with_backlog_and_extra_keys(key_count, level, |_| {})
 }
 
-/// Like `with_expired_keys`, with extra keys added by `write`.
+/// Like `replicas_with_backlog`, with extra keys added by `write`.
 fn replicas_with_backlog_and_extra_keys(
     key_count: usize,
     level: u32,
@@ -59,6 +59,7 @@ fn commands_do_not_see_hidden_keys() {
     let [mut replica, mut reference] = replicas_with_backlog(3000, HIDDEN_KEYS_FEATURE_LEVEL);
     let key = |number| &*key_name(number).leak();
     let condition = |key, operand| Condition { key, sign: CompareOp::Equal, operand };
+    // Only the four unexpired keys are visible. Entry 3005 wrote the last of them.
     let four_keys = Comparand::Range { to: b"", keys: 4, newest: Index(3005) };
     assert!(
         replica.condition_holds(&condition(b"a", four_keys))
@@ -143,6 +144,7 @@ fn queries_do_not_return_hidden_keys_after_snapshot_restore() {
 #[test]
 fn counting_hidden_keys_visits_the_fewest_keys() {
     let [mut replica, _] = replicas_with_backlog(1100, HIDDEN_KEYS_FEATURE_LEVEL);
+    // Returns the number of hidden keys in a range, and the number of keys visited to count them.
     let count_hidden = |replica: &TestReplica, from: &[u8], to: &[u8]| {
         let mut visited_count = 0;
         let charge = |key_count| {
@@ -227,6 +229,8 @@ fn scan_skips_hidden_runs_up_to_next_live_key() {
             .filter(|(_, item)| item.is_some())
             .eq(reference_view.iter_before(None))
     );
+    // An iterator visits 4,096 keys of each of the four long runs before it skips ahead. It visits
+    // the short runs up to `k01500+` in full.
     for visited_count in [live_view.iter_from(b"").count(), live_view.iter_before(None).count()] {
         assert!((4 * 4096..4 * 4096 + 1520).contains(&visited_count), "{visited_count}");
     }
@@ -245,6 +249,7 @@ fn transaction_over_too_many_hidden_keys_is_rejected() {
 fn checkpoints_and_commands_drain_backlog() {
     let [mut replica, _] = replicas_with_backlog(3000, HIDDEN_KEYS_FEATURE_LEVEL);
     let backlog_len = |replica: &TestReplica| replica.machine.key_count() - 4;
+    // A command drains one key, plus one per transaction action. A checkpoint drains 1,024.
     assert_eq!(backlog_len(&replica), 3000);
     replica.put(b"z", b"");
     assert_eq!(backlog_len(&replica), 2999);

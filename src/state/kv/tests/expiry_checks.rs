@@ -1,4 +1,5 @@
-//! Tests which queries could return a key that has expired but isn't deleted yet.
+//! Tests which queries could return a key that has expired but isn't deleted yet. Such a query must
+//! wait until an entry advances the state's clock past the expiry.
 
 use super::*;
 

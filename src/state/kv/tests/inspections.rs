@@ -12,6 +12,7 @@ fn inspect(
 ) -> (Vec<InspectedPart<'static>>, usize) {
     let (mut position, mut parts) = (InspectionPosition::default(), Vec::new());
     for page_count in 1.. {
+        // `inspect` must append to the buffer, so start with 6 unrelated bytes.
         let mut page = BytesMut::from(&b"before"[..]);
         let progress = state.inspect(inspection, &mut position, max_bytes, &mut page);
         let page = InspectedPage::decode(page[6..].to_vec().leak()).unwrap();
@@ -123,6 +124,7 @@ fn inspection_returns_all_key_and_session_metadata() {
 fn range_is_returned_up_to_its_limits_and_counted_in_full() {
     let replica = example_replica();
     let unbounded = RangeQuery::new(b"b", b"");
+    // Returns the range's end marker, and the number of keys returned before it.
     let inspect_range = |query| {
         let inspection = Inspection { ranges: vec![query], sessions: Vec::new() };
         let (mut parts, _) = inspect(&replica.machine, &inspection, 70);

@@ -1,5 +1,6 @@
 //! Tests of etcd leases, which are sessions that are never evicted. At the limit, new leases are
-//! rejected instead.
+//! rejected instead. A session is a lease if its name starts with `etcd-lease-`. The rules depend
+//! on the cluster's feature level ("level" below).
 
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;
@@ -66,7 +67,10 @@ fn leases_are_evictable_below_level_6() {
     assert!(!has_session(&replica, "etcd-lease-1") && !has_session(&replica, "a"));
     replica.raise_feature_level(6);
     assert_open_response(&mut replica, session("b", 5), &OPENED);
-    assert!(has_session(&replica, "etcd-lease-2"), "it was granted before the upgrade");
+    assert!(
+        has_session(&replica, "etcd-lease-2"),
+        "a lease granted before the upgrade is also protected"
+    );
 }
 
 fn open_command(id: SessionId<'_>, timeout_secs: u64) -> Command<'_> {
@@ -133,12 +137,13 @@ fn longest_lease_needs_level_8_and_works_with_older_clients() {
     let Ok(Response::Session(Some(response))) = Response::decode(&response) else {
         panic!("{response:?}")
     };
+    // The reported timeout is capped at 366 days, the maximum that older clients accept.
     assert_eq!(response.timeout, Some(Duration::from_secs(366 * DAY_SECS)));
     advance_time(&mut replica, DAY_SECS);
     assert_eq!(
         replica.execute(&open_command(id, HOUR_SECS)),
         OPENED,
-        "an older gate renews with a shorter timeout"
+        "an older `raft-gate` renews with a shorter timeout"
     );
     assert_eq!(
         replica.machine.next_deadline(),

@@ -1,4 +1,5 @@
-//! Tests of map values: their effects, hashes and snapshots.
+//! Tests of map values, which hold Redis collections: their effects (the elementary writes that a
+//! leader replicates for a Redis command), hashes and snapshots.
 
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -85,6 +86,7 @@ fn prepared_store_is_adopted_unless_values_were_relocated() {
         }
         replica.machine.store_mut().prepared = result.prepared;
         replica.apply_entry(EntryKind::COMMAND, &result.command).unwrap();
+        // An adopted store shares its memory with the executor's clone.
         let key_address = |state: &State| state.machine.nth_key(0).unwrap().as_ptr();
         assert_eq!(replica.machine.state_hash(), executor_state.state_hash());
         assert_eq!(key_address(&replica.machine) == key_address(&executor_state), !was_relocated);

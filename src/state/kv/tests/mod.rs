@@ -36,7 +36,7 @@ use raft_model::{
 use super::*;
 use crate::machine::users::{FOREIGN_SESSION_RESPONSE, SESSION_OWNERS_FEATURE_LEVEL};
 
-/// One second of log time.
+/// One second of log time (the timestamps of log entries), in nanoseconds.
 const SECOND: u64 = 1_000_000_000;
 
 /// A state machine to which a test applies entries in sequence.
@@ -135,6 +135,8 @@ impl TestReplica {
         self.apply_entry(EntryKind::SETTINGS, &settings.encode()).unwrap();
     }
 
+    /// Applies an entry that raises the feature level, which determines the commands that the log
+    /// may contain.
     fn raise_feature_level(&mut self, level: u32) -> ApplyResult {
         let payload = encode_to_vec(|out| FeatureLevel { level, version: "0.3.0" }.encode(out));
         self.apply_entry(EntryKind::FEATURE_LEVEL, &payload).unwrap().0

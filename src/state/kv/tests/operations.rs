@@ -151,5 +151,6 @@ fn view_is_immutable_and_can_move_to_another_thread() {
         (unchanged_count, view.key_count(), view.applied().index, view.bytes())
     });
     assert_eq!(reader.join().unwrap(), (1000, 1000, Index(1000), 10_000));
+    // 333 of the 1,000 keys were deleted, and one was added.
     assert_eq!(replica.machine.key_count(), 668);
 }

@@ -236,6 +236,7 @@ fn invalid_names_and_oversized_lists_fail_to_decode() {
 }
 
 fn arb_role() -> impl Strategy<Value = Role> {
+    // Each prefix comes with a non-empty bit mask of access rights.
     let prefixes = prop::collection::vec((prop::collection::vec(any::<u8>(), 0..4), 1..4), 0..4);
     (any::<bool>(), prefixes).prop_map(|(is_admin, prefixes)| {
         let mut role = if is_admin { Role::admin() } else { Role::default() };
@@ -299,6 +300,7 @@ proptest! {
         query in prop::collection::vec(any::<u8>(), 0..120),
         response in prop::collection::vec(prop_oneof![Just(0), Just(1), Just(b'a')], 0..20),
     ) {
+        // 15 and 47 are the tags of a user query and of its response.
         if let Ok(decoded) = UserQuery::decode(&[&[15], &query[..]].concat()) {
             let reencoded = encode_to_vec(|out| decoded.encode(out));
             prop_assert_eq!(&reencoded[1..], &query[..]);
@@ -308,6 +310,7 @@ proptest! {
 
     #[test]
     fn decoders_never_panic(bytes in prop::collection::vec(0..12_u8, 0..60)) {
+        // 9 is the tag of a permission change, and 39 that of the response to a permissions query.
         let _ = PermissionChange::decode(&[&[9], &bytes[..]].concat());
         if let Ok(decoded) = Permissions::decode_response(&[&[39], &bytes[..]].concat()) {
             let mut reencoded = vec![39];

@@ -7,7 +7,8 @@ use super::inspections::create_indexes;
 use super::reference_model::ReferenceModel;
 use super::*;
 
-/// The unit by which log time advances. The shortest session timeout is a few ticks.
+/// The unit by which log time (the timestamps of log entries) advances. The shortest session
+/// timeout is a few ticks.
 pub(super) const TICK: u64 = SECOND / 3;
 
 const KEYS: [&[u8]; 4] = [b"a", b"ab", b"counter", b"a key that is longer than one node holds"];
@@ -20,11 +21,12 @@ const SESSION_NAMES: [&[u8]; 4] =
 #[derive(Clone, Debug)]
 pub(super) enum TestStep {
     Command(Vec<u8>),
-    /// Repeats the command that was sent this many steps ago.
+    /// Repeats the n-th most recently sent command.
     Retry(usize),
     Settings(Settings),
     /// Raises the feature level.
     RaiseLevel(u32),
+    /// Advances log time by this many ticks.
     AdvanceTime(u64),
 }
 
@@ -190,6 +192,7 @@ pub(super) fn arb_steps() -> impl Strategy<Value = Vec<TestStep>> {
 
 /// An applied entry and its result.
 pub(super) enum AppliedStep<'a> {
+    /// A command, the index of the entry that executed it, and the encoded response.
     Command(&'a Command<'a>, Index, Vec<u8>),
     Settings(Settings),
     RaiseLevel(u32),
@@ -205,7 +208,7 @@ pub(super) fn run_steps(
     replica
 }
 
-/// Runs the steps on a replica that has already received the commands in `sent_commands`.
+/// Runs the steps on a replica that has already received `sent_commands`.
 pub(super) fn apply_steps<'a>(
     replica: &mut TestReplica,
     sent_commands: &mut Vec<&'a [u8]>,

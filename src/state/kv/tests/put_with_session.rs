@@ -13,6 +13,7 @@ fn replica_with_lease() -> TestReplica {
 /// Puts the keys and attaches them to the session `lease`, if it is open.
 fn put_with_lease(replica: &mut TestReplica, keys: &[&[u8]]) -> Response<'static> {
     replica.transact(|txn| {
+        // An open time of 0 means that the session isn't open.
         let operand = Comparand::SessionOpened(LogTime(0));
         txn.require(&Condition { key: b"lease", sign: CompareOp::NotEqual, operand });
         for key in keys {
@@ -49,6 +50,7 @@ fn unknown_session_rejects_whole_transaction() {
 #[test]
 fn session_key_limit_applies_to_any_writer() {
     let mut replica = replica_with_lease();
+    // A session may have 1,024 keys, and a transaction branch 128 actions.
     let keys: Vec<[u8; 2]> = (0..1025_u16).map(u16::to_be_bytes).collect();
     let keys: Vec<&[u8]> = keys.iter().map(|name| &name[..]).collect();
     for batch in keys[..1024].chunks(128) {

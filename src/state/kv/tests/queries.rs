@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// Returns a replica with seven keys. Each value is its key repeated three times.
 fn populated_replica() -> TestReplica {
     let mut replica = TestReplica::default();
     for key in ["a", "b", "b/1", "b/2", "b/3", "b0", "c"] {
@@ -233,6 +234,7 @@ fn session_query_returns_session_state() {
     assert_eq!(replica.machine.view().session(b"s"), Some(expected));
     assert_eq!(replica.machine.next_deadline(), Some(LogTime(9 * SECOND + 3600 * SECOND)));
     replica.apply_command(&Command::CloseSession(id));
+    // A lowest sequence number of `u64::MAX` marks a closed session.
     assert_eq!(
         query_state(&replica).map(|state| (state.lowest, state.answers)),
         Some((u64::MAX, 0))

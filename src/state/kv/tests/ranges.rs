@@ -4,6 +4,7 @@
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;
 
+/// Requires that `from..to` has exactly this key count and this highest modification index.
 fn range_condition<'a>(
     from: &'a [u8],
     to: &'a [u8],
@@ -89,5 +90,7 @@ fn delete_range_stops_at_end_or_limit() {
 fn range_keys_count_as_steps() {
     let mut replica = TestReplica::default();
     replica.condition_holds(&range_condition(b"a", b"", 100, 0));
+    // Steps measure the work of an entry: one for the entry, one for the condition, and one per
+    // key.
     assert_eq!(replica.machine.steps(), 1 + 1 + 100);
 }

@@ -1,5 +1,8 @@
 //! A deliberately simple reference model of the state machine. It shares no data, maintains no
 //! running totals, and uses linear searches.
+//!
+//! Limits, tags and feature levels appear as literals; docs/state-machine.md specifies them. A
+//! *lease* is a session that implements an etcd lease.
 
 mod transactions;
 
@@ -15,6 +18,7 @@ pub(super) struct ReferenceModel {
     /// The latest open time of an evicted session.
     eviction_watermark: u64,
     settings: Settings,
+    /// The index of the current entry.
     index: u64,
     time: u64,
     feature_level: u32,
@@ -40,9 +44,12 @@ struct ModelSession {
     lowest_seq: u64,
     is_closed: bool,
     owner: Option<&'static str>,
+    /// The index of the entry at which the session was last active.
     active_index: u64,
     active_time: u64,
     timeout: Option<Duration>,
+    /// By sequence number: the index of the entry that executed the command, and the cached
+    /// response.
     responses: BTreeMap<u64, (u64, Vec<u8>)>,
 }
 
@@ -84,6 +91,8 @@ impl ReferenceModel {
     /// Returns the index of the entry that executed the command, and the encoded response.
     pub(super) fn apply_command(&mut self, time: u64, command: &Command<'_>) -> (Index, Vec<u8>) {
         self.start_entry(time);
+        // `[19]` is the response to using another user's session, and 4,096 is the number of value
+        // bytes that a response may contain.
         let (index, response) = match command {
             _ if self.uses_foreign_session(command) => (self.index, vec![19]),
             Command::Change { session: None, operation } => {
@@ -132,6 +141,7 @@ impl ReferenceModel {
         self.user.is_some_and(|user| owners.any(|owner| owner != user))
     }
 
+    /// Executes a command in its session, unless the session rejects it or has cached its response.
     fn execute_once(
         &mut self,
         header: &SessionHeader<'_>,
@@ -155,6 +165,7 @@ impl ReferenceModel {
             return (index, reject(CommandRejection::NumberForgotten { lowest }));
         }
         let lowest = lowest.max(header.lowest);
+        // The window spans 1,024 sequence numbers.
         if header.number > lowest + 1023 {
             return (index, reject(CommandRejection::AboveWindow { lowest }));
         }
@@ -180,6 +191,7 @@ impl ReferenceModel {
 
     fn cached_response_bytes(&self) -> u64 {
         let responses = self.sessions.iter().flat_map(|session| session.responses.values());
+        // Each response has 64 bytes of overhead.
         responses.map(|(_, response)| response.len() as u64 + 64).sum()
     }
 
@@ -319,6 +331,8 @@ impl ReferenceModel {
 
     fn evict_excess_sessions(&mut self) {
         while self.evictable_sessions().count() > self.settings.max_sessions as usize {
+            // The current entry's session is evicted last, and sessions with keys after those
+            // without.
             let eviction_order = |session: &&ModelSession| {
                 let is_attached = |expiry: &ModelExpiry| matches!(expiry, ModelExpiry::Session(name) if *name == session.name);
                 let has_keys = self.expiries.values().any(is_attached);
@@ -349,6 +363,7 @@ impl ReferenceModel {
         }
     }
 
+    /// Returns false, and changes nothing, if the session has reached its key limit.
     fn set_expiry(&mut self, key: &[u8], policy: ExpiryPolicy, session: Option<&[u8]>) -> bool {
         let expiry = match policy {
             ExpiryPolicy::Permanent => {
@@ -447,6 +462,7 @@ impl ReferenceModel {
 
     /// Computes the state hash from scratch, as docs/state-machine.md defines it.
     pub(super) fn state_hash(&self) -> u128 {
+        // The first byte of each element is the tag of its kind.
         let mut elements: Vec<Vec<u8>> = Vec::new();
         for (key, (value, version, index)) in &self.map {
             let length = (key.len() as u32).to_le_bytes();
@@ -470,6 +486,7 @@ impl ReferenceModel {
             };
             elements.push([&prefix[..], &fields, &session.name].concat());
             for (seq, (index, response)) in &session.responses {
+                // The test replica applies all entries in term 3.
                 let fields = [*seq, *index, 3].map(u64::to_le_bytes).concat();
                 let name = [&[session.name.len() as u8], &session.name[..]].concat();
                 elements.push([&[3][..], &name, &fields, response].concat());

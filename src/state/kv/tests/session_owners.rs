@@ -1,4 +1,5 @@
-//! Tests of session ownership: a session belongs to the user who opened it.
+//! Tests of session ownership: from feature level 6 on, a session belongs to the user who opened
+//! it.
 
 use super::snapshots::{load_snapshot, snapshot_bytes};
 use super::*;

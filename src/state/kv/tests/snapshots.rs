@@ -207,6 +207,7 @@ fn malformed_snapshot_is_rejected_with_a_reason() {
     let text = |error: LoadError| error.to_string();
     let part = |index: usize| PART_OFFSETS[index]..PART_OFFSETS[index + 1];
     assert_eq!(snapshot_bytes(&TestReplica::example().machine).len(), PART_OFFSETS[7]);
+    // Move the first key (77 bytes at offset 153) after the second (34 bytes).
     let swapped = load_error_after(|content| {
         let key = content.drain(part(3)).collect::<Vec<u8>>();
         content.splice(187..187, key);
@@ -266,6 +267,8 @@ fn invalid_field_values_are_rejected() {
     };
     let zero = [0; 8];
     let high = (u64::MAX >> 1).to_le_bytes();
+    // The first key's value follows 17 bytes of tag and metadata, and 56 bytes of length-prefixed
+    // key.
     let [session_offset, response_offset, key_offset, value_offset] =
         [PART_OFFSETS[1], PART_OFFSETS[2], PART_OFFSETS[3], PART_OFFSETS[3] + 17 + 56];
     for (offset, bytes, field) in [
@@ -337,6 +340,7 @@ fn gradual_session_eviction_continues_after_restore() {
         assert!(snapshot_bytes(&original.machine) == snapshot_bytes(&loaded.machine));
         session_counts.push(original.machine.session_count());
     }
+    // Each entry evicts at most 1,024 sessions.
     assert_eq!(session_counts, [1976, 952, 10, 10]);
 }
 
@@ -432,6 +436,7 @@ proptest! {
     }
 }
 
+/// A corruption at a random offset. `Remove` and `Duplicate` also have a length.
 #[derive(Clone, Debug)]
 enum Corruption {
     SetByte(prop::sample::Index, u8),

@@ -68,6 +68,7 @@ fn later_actions_see_earlier_writes() {
 
 #[test]
 fn returned_values_share_one_size_limit() {
+    // A response may contain 4,096 bytes of values in total.
     let mut replica = TestReplica::default();
     replica.put(b"half", &[b'x'; 2048]);
     replica.put(b"more", &[b'x'; 2049]);
@@ -117,6 +118,8 @@ fn conditions_evaluate_correctly_for_all_operators() {
     replica.put(b"k", b"9");
     let mut holds =
         |key: &[u8], op, operand| replica.condition_holds(&Condition { key, sign: op, operand });
+    // Whether the condition holds if the operand is below, the same as, or above the key's
+    // property.
     for (op, below, same, above) in [
         (CompareOp::Equal, false, true, false),
         (CompareOp::NotEqual, true, false, true),
@@ -192,6 +195,7 @@ fn step_count_reflects_work_of_entry() {
         txn.require(&Condition::present(b"k"));
         txn.then_do(&put(b"a", b"")).then_do(&put(b"b", b"")).otherwise_do(&put(b"c", b""));
     });
+    // The entry, the condition, and the three actions of both branches.
     assert_eq!(replica.machine.steps(), 5);
     let id = session("s", 1);
     for (seq, key) in [(1, b"x"), (2, b"y"), (3, b"z")] {

@@ -1,4 +1,5 @@
-//! Adapts a [`StateMachine`] to the [`Machine`] trait.
+//! Adapts a [`StateMachine`], which is infallible and in memory, to the more general [`Machine`]
+//! trait.
 
 use std::cell::LazyCell;
 

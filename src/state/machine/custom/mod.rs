@@ -30,7 +30,8 @@ pub const TERM_FENCE_TAG: u8 = 49;
 /// The `method` value that identifies the snapshot iterator in a `slow_machine` event.
 pub const SNAPSHOT_CHUNKS_METHOD: &str = "snapshot_chunks";
 
-/// The maximum number of chunk bytes in one snapshot part.
+/// The maximum number of chunk bytes in one snapshot part. A state machine's chunks may have any
+/// length, so each is stored as one or more parts.
 const MAX_PART_BYTES: usize = 1 << 20;
 
 /// Appends a command for the named state machine.

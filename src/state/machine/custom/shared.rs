@@ -1,4 +1,5 @@
-//! The single instance of a custom state machine, which the node's threads use one at a time.
+//! The single instance of a custom (application-supplied) state machine, which the node's threads
+//! use one at a time.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,15 +27,15 @@ pub enum MachineError {
     Retired,
 }
 
-/// A custom state machine shared between threads. The mutex is uncontended, because the driver lets
+/// A custom state machine shared between threads. The mutex is uncontended, because the node lets
 /// only one thread at a time use the state machine.
 pub struct SharedMachine<M> {
     machine: Mutex<M>,
     /// The first failure. It may have left a partial update, so the state machine is never called
     /// again.
     failure: OnceLock<MachineError>,
-    /// Identifies the data directory that the bookmark belongs to. Set only for a persistent state
-    /// machine.
+    /// The random id of the data directory that the bookmark (the node's resume state, stored in
+    /// the state machine) belongs to. Set only for a persistent state machine.
     pub incarnation: OnceLock<Incarnation>,
     /// Whether `hash` is running. The event loop can't otherwise distinguish hashing from the rest
     /// of a batch.

@@ -1,4 +1,4 @@
-//! Adapts a custom [`Machine`] to run inside [`ReplicatedState`].
+//! Adapts a custom (application-supplied) [`Machine`] to run inside [`ReplicatedState`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,6 +16,7 @@ use crate::machine::fields::MAX_COMMAND_BYTES;
 use crate::machine::state::ReplicatedState;
 use crate::machine::{Commit, Context, Error, Machine, NativeMachine, SnapshotChunks};
 
+/// Completes the error message "the state machine can't ..." for hashing and for snapshots.
 const ENCODE_ACTION: &str = "encode its state";
 
 /// Wraps a custom state machine, and frames its data to keep it distinct from the node's. Clones
@@ -144,6 +145,8 @@ impl<M: Machine> NativeMachine for CustomMachine<M> {
 
     fn restore(&mut self, context: &Context<'_>, part: &[u8]) -> Result<(), Error> {
         let (is_last, bytes) = read_part(&mut ByteReader::new(part))?;
+        // There is no buffer while a bookmark (the node's resume state) is loaded, since a bookmark
+        // holds no state machine data.
         let chunk = self.restore_buffer.as_mut().ok_or("a bookmark contains a chunk")?;
         chunk.extend_from_slice(bytes);
         if !is_last {

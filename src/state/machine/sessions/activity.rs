@@ -37,7 +37,7 @@ impl TreeValue for LastActivity {}
 /// Determines which expiry and eviction rules apply to a session.
 #[derive(Clone, Copy)]
 enum SessionClass {
-    /// A session that isn't a [lease](super::lease).
+    /// A session that doesn't implement an etcd [lease](super::lease).
     Ordinary,
     LeaseWithoutTimeout,
     LeaseWithTimeout,

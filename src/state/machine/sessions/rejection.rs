@@ -60,7 +60,8 @@ pub enum CommandRejection {
         /// When that session was opened.
         opened_at: LogTime,
     },
-    /// The session's open time is in the future, that is, later than log time.
+    /// The session's open time is in the future, that is, later than log time (the leader's
+    /// timestamp in the log).
     #[error(
         "the opening time is later than log time; nothing was changed: use a log time that the \
          cluster has sent"
@@ -100,6 +101,7 @@ impl CommandRejection {
         )
     }
 
+    /// The rejection's code in a response, and the value of its field, or 0 if it has none.
     const fn code_and_detail(&self) -> (u8, u64) {
         match self {
             CommandRejection::NotANumber => (1, 0),
@@ -138,8 +140,10 @@ impl CommandRejection {
             6 => CommandRejection::SessionInUse { opened_at: LogTime(detail) },
             7 => CommandRejection::OpeningAhead { now: LogTime(detail) },
             8 => CommandRejection::TooManyKeys,
+            // The code is 9 bytes back, because the detail has already been read.
             other => return Err(reader.invalid("refusal", 9, u64::from(other))),
         };
+        // Rejections without a field must have a detail of 0.
         if matches!(code, 0..=3 | 8) && detail != 0 {
             return Err(reader.invalid("detail", 8, detail));
         }

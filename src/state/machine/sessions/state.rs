@@ -1,4 +1,5 @@
-//! The session information that is reported to clients.
+//! The session information that is reported to clients. Times are in *log time*, the timestamp that
+//! the leader puts into each entry.
 
 use std::time::Duration;
 

@@ -48,6 +48,7 @@ pub type SessionDeadline = (LogTime, Index);
 #[derive(Clone, Debug, Default)]
 pub struct SessionTable {
     by_name: Tree<Key, Session>,
+    /// The sessions ordered by their last activity.
     pub(crate) activity: ActivityIndex,
     /// The sessions that have a per-session timeout, ordered by deadline.
     by_deadline: Tree<SessionDeadline, Key>,
@@ -68,6 +69,7 @@ struct Session {
     opened_at: LogTime,
     /// The lowest sequence number whose response the client still awaits, or `CLOSED_SEQ`.
     lowest_seq: u64,
+    /// The index of the last entry that belonged to the session.
     active_index: Index,
     active_at: LogTime,
     /// The per-session timeout, if any.
@@ -76,11 +78,13 @@ struct Session {
     owner: Option<Arc<str>>,
     /// Whether any keys are attached to the session.
     has_keys: bool,
+    /// The cached responses, by sequence number.
     responses: Tree<u64, CachedResponse>,
 }
 
 #[derive(Clone, Debug)]
 struct CachedResponse {
+    /// The entry that executed the command.
     id: LogId,
     response: Arc<[u8]>,
 }
@@ -178,7 +182,9 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Evicts the next session that has expired, and returns whether there was one.
+    /// Evicts the next session that has expired, and returns whether there was one. With
+    /// `has_lease_limits`, the cluster-wide timeout doesn't apply to etcd leases that have their
+    /// own.
     pub(crate) fn expire_next(
         &mut self,
         settings: &Settings,
@@ -489,6 +495,7 @@ impl SessionTable {
         }
     }
 
+    /// Removes a session, and raises the eviction watermark so that the session can't be reopened.
     fn evict(&mut self, name: &Key) {
         let session = self.remove(name.as_bytes()).expect(INDEXES_IN_SYNC);
         self.eviction_watermark = self.eviction_watermark.max(session.opened_at);

@@ -41,13 +41,13 @@ const FORMAT_VERSION: u8 = 1;
 /// Ties a bookmark to its data directory and to the state machine's state.
 #[derive(Clone, Copy, Debug)]
 pub struct BookmarkManifest {
-    /// The data directory that the bookmark belongs to.
+    /// The random id of the data directory that the bookmark belongs to.
     pub incarnation: Incarnation,
     state_hash: u128,
     /// The checksum of the header. The state hash covers neither the last applied entry nor its
     /// time.
     header_crc: u32,
-    /// The node's report for its last checkpoint.
+    /// The index and state hash that the node reported at its last checkpoint.
     pub checkpoint: Option<CheckpointReport>,
 }
 
@@ -74,6 +74,7 @@ impl BookmarkManifest {
     }
 
     fn encode(&self) -> Vec<u8> {
+        // Index 0 means that there is no checkpoint.
         let checkpoint =
             self.checkpoint.unwrap_or(CheckpointReport { index: Index::ZERO, hash: 0 });
         let mut out = vec![FORMAT_VERSION];
@@ -139,6 +140,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
         // Sort the parts into snapshot order.
         bookmark.sort_by(|(left, _), (right, _)| split_seq(left).cmp(&split_seq(right)));
         let mut loader = ImageLoader::new(machine);
+        // A bookmark has no trailer, so build one for the loader.
         let mut trailer =
             ImageTrailer { state_hash: manifest.state_hash, ..ImageTrailer::default() };
         for (key, part) in &bookmark {

@@ -1,4 +1,5 @@
-//! Errors from loading a snapshot.
+//! Errors from loading a snapshot. A snapshot is a sequence of *parts*, which ends with a trailer
+//! that holds the counts and the state hash; see `part.rs`.
 
 use raft_model::DecodeError;
 

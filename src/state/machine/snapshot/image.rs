@@ -12,8 +12,8 @@ use crate::machine::sessions::hash;
 use crate::machine::state::{CommonState, ReplicatedState};
 use crate::machine::{NativeMachine, SnapshotChunks, users};
 
-/// A streaming encoder for a snapshot of the state at one log index.
-/// [`ImageLoader`](crate::kv::ImageLoader) reads its output.
+/// A streaming encoder for a snapshot of the state at one log index. [`Loader`](crate::kv::Loader)
+/// reads its output.
 ///
 /// Replicas with the same state after the same entry produce the same bytes, whichever commands led
 /// to it. An image holds a copy-on-write clone of the state, which is initially free; see
@@ -25,7 +25,7 @@ use crate::machine::{NativeMachine, SnapshotChunks, users};
 /// use raft_node::kv::{Loader, Machine};
 ///
 /// let mut image = Machine::new().image();
-/// let mut loader = ImageLoader::new();
+/// let mut loader = Loader::new();
 /// let mut chunk = BytesMut::new();
 /// let mut has_more = true;
 /// while has_more {

@@ -41,8 +41,8 @@ pub(super) fn insert_or_split<T>(
     Some(right)
 }
 
-/// Merges the child at `right_index`, which isn't the first, with the one before it. If they don't fit
-/// into one node, both get the same number of items.
+/// Merges the child at `right_index`, which isn't the first, with the one before it. If they don't
+/// fit into one node, both get the same number of items.
 pub(super) fn rebalance_children<K: Ord + Clone, V: TreeValue>(
     branch: &mut Branch<K, V>,
     right_index: usize,

@@ -27,7 +27,8 @@ impl<V: TreeValue> Tree<u32, V> {
 }
 
 impl<V: TreeValue> Node<u32, V> {
-    /// Checks the subtree's invariants, and returns its height.
+    /// Checks the subtree's invariants, and returns its height. Its first key must equal `min_key`,
+    /// and all its keys must be below `upper_bound`.
     fn check_invariants(
         &self,
         min_key: Option<u32>,
@@ -73,6 +74,7 @@ fn build_tree(keys: impl IntoIterator<Item = u32>) -> Tree<u32, u32> {
     tree
 }
 
+/// Maps consecutive keys to a pseudo-random order (multiplicative hashing).
 fn scramble(key: u32) -> u32 {
     key.wrapping_mul(2_654_435_761)
 }
@@ -80,6 +82,7 @@ fn scramble(key: u32) -> u32 {
 #[test]
 fn leaves_are_well_filled_for_any_insertion_order() {
     let fill_factor = |keys: &mut dyn Iterator<Item = u32>| build_tree(keys).check_invariants();
+    // Ascending, descending, 100 interleaved ascending sequences, and pseudo-random.
     assert!(fill_factor(&mut (0..10_000)) > 0.99);
     assert!(fill_factor(&mut (0..10_000).rev()) > 0.62);
     assert!(fill_factor(&mut (0..10_000).map(|key| key % 100 * 1000 + key / 100)) > 0.6);
@@ -109,6 +112,7 @@ fn tree_shrinks_to_empty_for_any_removal_order() {
 
 #[test]
 fn sequential_inserts_fill_leaves_and_allow_updates() {
+    // A node holds 15 items, so the tree gains a level after 15 and after 225 keys.
     for key_count in [0, 1, 15, 16, 225, 226, 5000] {
         let mut tree = build_tree((0..key_count).map(|key| key * 2));
         assert_eq!(tree.len(), key_count as usize);

@@ -29,6 +29,7 @@ pub const PERMISSIONS_LEVEL: u32 = 4;
 const COMMAND_TAG: u8 = 9;
 const RESPONSE_TAG: u8 = 18;
 
+// The second byte of a command, which gives the kind of change.
 const SET_ROLE: u8 = 1;
 const REMOVE_ROLE: u8 = 2;
 const SET_USER: u8 = 3;

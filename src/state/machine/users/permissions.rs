@@ -97,6 +97,8 @@ impl Permissions {
     ) -> Result<Permissions, PermissionRejection> {
         let mut updated = self.clone();
         updated.apply_change(change)?;
+        // While permissions are enforced, a change must remove neither the last admin nor the last
+        // admin token.
         let (before, after) = (self.admin_status(), updated.admin_status());
         if updated.is_enabled
             && (!after.has_admin || (before.has_admin_token && !after.has_admin_token))
@@ -122,6 +124,8 @@ impl Permissions {
         self.users.len() + self.roles.len() + self.token_owners.len()
     }
 
+    /// Applies `change` in place. A rejection may leave it partially applied, so call this on a
+    /// copy.
     fn apply_change(&mut self, change: &PermissionChange<'_>) -> Result<(), PermissionRejection> {
         match change {
             PermissionChange::SetRole { name, role } => {

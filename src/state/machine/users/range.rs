@@ -37,6 +37,8 @@ impl KeyRange {
     /// All keys with this prefix.
     #[must_use]
     pub fn prefix(prefix: &[u8]) -> KeyRange {
+        // The end is the prefix without trailing 0xff bytes, with its last byte incremented. If no
+        // byte remains, the range is unbounded.
         let mut end = prefix.to_vec();
         while let Some(last) = end.pop() {
             if last < u8::MAX {

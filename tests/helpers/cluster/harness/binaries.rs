@@ -53,6 +53,7 @@ impl Cluster {
         command
     }
 
+    /// Runs `raft-ctl`, which may fail.
     pub fn try_ctl(&self, line: &str) -> ProcessOutput {
         run(&mut self.ctl_command(line))
     }
@@ -63,6 +64,7 @@ impl Cluster {
         self.try_ctl(line).expect_code(0)
     }
 
+    /// Starts `raft-ctl` in the background.
     pub fn start_ctl(&self, line: &str) -> Process {
         self.launch(self.ctl_command(line), line)
     }

@@ -16,6 +16,7 @@ use super::{Cluster, WAIT_TIMEOUT, wait_for, wait_until};
 pub enum WriteOutcome {
     Acknowledged,
     Rejected,
+    /// The write may or may not have taken effect.
     Unknown,
 }
 

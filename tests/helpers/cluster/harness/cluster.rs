@@ -68,6 +68,7 @@ pub struct Cluster {
     /// Where the search for a free port resumes.
     next_port: AtomicU16,
     host: IpAddr,
+    /// The number of processes launched so far, which numbers their output files.
     launch_count: AtomicU32,
     /// The binary that the nodes run. Defaults to `raft`.
     pub node_binary: PathBuf,
@@ -279,6 +280,7 @@ impl Cluster {
         self.nodes[usize::from(id) - 1].as_mut().is_some_and(Process::is_running)
     }
 
+    /// The ids of all nodes, including the spare ones.
     pub fn ids(&self) -> impl Iterator<Item = u16> + use<> {
         1..=u16::try_from(self.nodes.len()).expect("the node count fits in a u16")
     }

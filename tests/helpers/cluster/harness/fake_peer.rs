@@ -1,4 +1,7 @@
-//! A fake peer, with which a test controls the bootstrap handshake of a real node.
+//! A fake peer, with which a test controls how a real node bootstraps a cluster.
+//!
+//! One node creates the bootstrap entry, the first entry of the cluster's log, and offers it to its
+//! peers in a `Founding` frame.
 
 use std::io::Write;
 use std::net::{IpAddr, TcpListener, TcpStream};
@@ -19,6 +22,7 @@ use super::{WAIT_TIMEOUT, wait_for};
 pub struct FakePeer {
     listener: TcpListener,
     member: Member,
+    /// Set once the peer has accepted a bootstrap entry.
     cluster_id: Option<ClusterId>,
 }
 
@@ -96,7 +100,7 @@ impl FakePeer {
         connection
     }
 
-    /// Builds the reply that a node with the same configuration file would send.
+    /// Builds the handshake reply that a node with the same configuration file would send.
     fn hello_reply(&self, hello: &Hello) -> HelloReply {
         let dialer = hello.party.member.expect("the hello is from a node");
         let peer_info = PeerInfo {

@@ -167,6 +167,8 @@ struct StreamDecoder {
 }
 
 impl StreamDecoder {
+    /// Consumes the next bytes of the stream, and returns the AppendEntries messages that they
+    /// complete.
     fn decode_appends(&mut self, mut bytes: &[u8]) -> Vec<AppendEntries> {
         let mut appends = Vec::new();
         while !bytes.is_empty() && !self.is_disabled {
@@ -180,6 +182,8 @@ impl StreamDecoder {
 
     fn decode_buffered(&mut self, appends: &mut Vec<AppendEntries>) -> Result<(), WireError> {
         if self.sender.is_none() {
+            // The handshake names both ends. An inbound reader allows no traffic until it has read
+            // the hello, while an outbound reader starts with the hello reply.
             let (peer_info, to) = match self.reader.traffic() {
                 TrafficKind::Nothing => match self.reader.read_hello()? {
                     Some(Hello { party: peer_info, to, .. }) => (peer_info, to),

@@ -14,7 +14,7 @@ use super::{Cluster, deadline, repo_path, run};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Release {
     V0_1,
-    /// The first release with the gate, users and TLS.
+    /// The first release with `raft-gate`, users and TLS.
     V0_4,
     /// The first release with collections, etcd's gRPC API, and a library for custom state
     /// machines.
@@ -41,6 +41,7 @@ impl Release {
         }
     }
 
+    /// The highest feature level that the release supports.
     pub const fn feature_level(self) -> u32 {
         match self {
             Release::V0_1 => 1,
@@ -97,6 +98,7 @@ impl ReleaseCheckout {
         let binaries =
             [("raft-node", "raft"), ("raft-ctl", "raft-ctl"), ("raft-gate", "raft-gate")];
         let mut cargo = self.cargo("sources", &["build", "--workspace"]);
+        // Release 0.1 has no `raft-gate`.
         for (package, binary) in &binaries[..if self.release == Release::V0_1 { 2 } else { 3 }] {
             cargo.args(["--bin", binary]);
             // These packages dominate the build time, and needn't run fast.

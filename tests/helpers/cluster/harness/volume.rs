@@ -105,7 +105,7 @@ impl TestVolume {
 }
 
 impl Cluster {
-    /// Starts a cluster in which node 1 stores its data on a small, separate volume.
+    /// Starts a cluster in which node 1 stores its data on a separate volume of 96 MiB.
     pub fn start_on_volume(
         spec: &ClusterSpec,
         mount: fn(&Path, u64) -> TestVolume,
@@ -137,6 +137,7 @@ impl Drop for TestVolume {
     }
 }
 
+/// Runs a command with its output discarded. Returns whether it succeeded.
 fn run_quietly(command: &mut Command) -> bool {
     let silenced_command = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     silenced_command.status().is_ok_and(|status| status.success())

@@ -1,4 +1,5 @@
-//! Large replies, which a node encodes and sends incrementally.
+//! Tests large Redis replies, which a node encodes and sends in chunks. See the parent module for
+//! the notation of the command lines.
 
 use bytes::BytesMut;
 use raft_commands::redis::{BatchReadResponse, ChunkedReply, read_chunked};

@@ -29,6 +29,7 @@ impl Cluster {
         self.unread_replies.iter().map(|(_, _, chunk)| chunk.len()).sum()
     }
 
+    /// Delivers reply bytes to a client, and notifies the node that they were sent.
     pub(crate) fn read_replies(&mut self, node_id: u16, client: ClientId, bytes: &[u8]) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&node_id) else { return };
@@ -62,7 +63,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a request to a node without waiting. Returns the request id.
+    /// Sends a request to a node without waiting. Returns the request id. A `timeout_ms` of 0
+    /// selects the node's default.
     pub(crate) fn send(&mut self, node_id: u16, timeout_ms: u32, body: RequestBody) -> u64 {
         self.send_as(CLIENT, node_id, timeout_ms, body)
     }

@@ -1,5 +1,8 @@
 //! Tests reads at earlier revisions and previous values, including for keys written by non-etcd
 //! clients. Both come from the store's change journal.
+//!
+//! A poll is the request for changes with which the gate (the proxy for etcd clients) serves
+//! watches. Range results are formatted as "PAIRS of TOTAL_COUNT".
 
 use raft_state::kv::{Event, EventKind, KeyRange, Operation};
 
@@ -28,6 +31,8 @@ fn every_node_reads_earlier_revisions_until_they_are_compacted() {
     );
     assert_eq!(etcd.range("a", first_revision, 0), Err(COMPACTED));
     assert_eq!(etcd.poll("a", first_revision).compact_revision, second_revision.cast_unsigned());
+    // The poll of a synced watch still gets the compacted changes, which stay in the journal for a
+    // few seconds.
     let synced_poll = etcd.send(poll_request("a", first_revision, true));
     assert_eq!(
         format_events(&etcd.wait_for_changes(synced_poll)),

@@ -133,5 +133,6 @@ fn standalone_delete_stops_at_its_memory_budget() {
     let response = EtcdResponse::parse(execution.response.unwrap().into()).unwrap();
     assert!(response.is_partial);
     let deletion = response.txn.unwrap().responses.remove(0).response_delete_range.unwrap();
+    // Each key is charged twice, with 160 bytes of overhead and its length of 3 bytes.
     assert_eq!(deletion.deleted, 10_000 / (2 * (160 + 3)));
 }

@@ -1,5 +1,7 @@
 //! Tests with the archive fixtures in `tests/data/versions`, both intact and with each kind of bad
-//! file.
+//! file. See mod.rs for the terms, and docs/archive-format.md for the files.
+//!
+//! The last write in the fixture of format 1 is `value-5`. Exit code 7 means corrupt data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -65,7 +67,7 @@ impl ArchiveFixture {
                 .expect("the file should be in the archive");
             assert_contains(&report, &[&format!(r#""kind":"{kind}","file":"{}""#, path.display())]);
         }
-        let (_, newest_period) = report.rsplit_once('{').expect("there is a period");
+        let (_, newest_period) = report.rsplit_once('{').expect("the report should list a period");
         let index = json_u64(newest_period, "last_index").to_string();
         for until in [
             &index,
@@ -161,6 +163,7 @@ fn foreign_files_are_reported() {
     fs::copy(repo_path("tests/data/versions/0.9/backup.snap"), &fixture.full_backups[1]).unwrap();
     let mut name_fields =
         Vec::from_iter(fixture.log_files[0].file_name().unwrap().to_str().unwrap().split('-'));
+    // Change the `LINEAGE` field of the file name.
     name_fields[5] = "00000000000000ff";
     let foreign_file = fixture.log_files[0].with_file_name(name_fields.join("-"));
     fs::write(&foreign_file, "").unwrap();

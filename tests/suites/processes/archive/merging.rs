@@ -1,4 +1,5 @@
-//! Tests that the archiver merges small log files into larger ones.
+//! Tests that the archiver (`raft-ctl backup follow`; see mod.rs) merges small log files into
+//! larger ones.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, find_in_file, flip_file_bit, wait_until};
 
@@ -7,7 +8,7 @@ use super::s3::mock::{Fault, MockS3, Operation};
 use super::{AGE_RECIPIENT, Archive, find_files, json_u64, log_file_containing};
 use crate::load::Load;
 
-/// The start of the tag in the name of a merged file.
+/// How the seventh field (`TAG`) of a merged file's name starts. See docs/archive-format.md.
 const MERGED_TAG_PREFIX: &str = "-a23";
 
 pub(super) fn is_merged(path: &str) -> bool {
@@ -22,7 +23,8 @@ fn log_files(mock: &MockS3) -> Vec<String> {
     mock.with_files(|files| files.keys().filter(|path| path.contains(".log")).cloned().collect())
 }
 
-/// Archives twelve keys, each in a file of its own, and a checkpoint.
+/// Archives twelve keys, each in a file of its own, and a checkpoint (an entry at which the state
+/// is hashed).
 fn populate(cluster: &Cluster, archive: &Archive) {
     let _archiver = archive.start_archiver(cluster, "--merge 0");
     archive.wait_until_caught_up(cluster);

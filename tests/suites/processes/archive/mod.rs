@@ -1,8 +1,8 @@
 //! Tests of the continuous backup, as described in docs/continuous-backup.md.
 //!
 //! The archiver (`raft-ctl backup follow`) stores full backups ("bases" in its output) and log
-//! files in a target, which is a directory or an S3 bucket. A period is a gapless range of entries
-//! that can be restored.
+//! files in a target, which is a directory or an S3 bucket. The stored files are the archive. A
+//! period is a gapless range of entries that can be restored.
 
 pub(crate) mod corruption;
 mod lost_majority;
@@ -128,7 +128,8 @@ impl Archive {
                 assert_eq!(restore(&index.to_string()), index);
             }
             for bound in ["from", "until"] {
-                let time = json_string_field(&period, bound).expect("a period has times");
+                let time =
+                    json_string_field(&period, bound).expect("the period should have both times");
                 assert!((first_index..=last_index).contains(&restore(time)), "{period}");
             }
         }
@@ -163,6 +164,7 @@ fn log_file_containing(cluster: &Cluster, text: &str) -> PathBuf {
         .expect("a log file should contain the text")
 }
 
+/// Waits until `raft-ctl health` reports the problem `code`.
 #[track_caller]
 fn wait_for_alarm(cluster: &Cluster, code: &str) {
     wait_until(code, || cluster.try_ctl("health").stdout.contains(code));
@@ -188,6 +190,7 @@ fn format_time(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
+/// Writes `count` keys with values of 1 MiB each.
 fn put_mebibytes(cluster: &Cluster, count: usize) {
     let value = "x".repeat(1 << 20);
     let mut client = cluster.client();
@@ -484,6 +487,7 @@ fn archiver_survives_full_target() {
     let archive = Archive::local();
     let mut archiver = archive.start_archiver(&cluster, "");
     archive.wait_until_caught_up(&cluster);
+    // Take up 7.5 of the volume's 8 MiB.
     fs::write(directory.join("filler"), vec![1; 15 << 19]).unwrap();
     put_mebibytes(&cluster, 2);
     archiver.wait_for_output("No space left");
@@ -516,6 +520,7 @@ fn target_without_free_inodes_is_freed_by_expiry() {
 
     cluster.client().put_until_acked("key", "new");
     let _archiver = archive.start_archiver(&cluster, "--keep 1s");
+    // A horizon file marks everything before a full backup as expired.
     wait_until("the horizon", || !find_files(&directory, ".horizon").is_empty());
     archive.wait_until_caught_up(&cluster);
     assert_contains(&archive.run(&cluster, "export").expect_code(0), &["new"]);

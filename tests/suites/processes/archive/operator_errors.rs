@@ -1,4 +1,5 @@
-//! Tests that common operator errors with options and copies don't silently lose data.
+//! Tests that common operator errors with the options and copies of a continuous backup don't
+//! silently lose data. See mod.rs for the terms.
 
 use std::process::Command;
 

@@ -1,4 +1,6 @@
-//! Tests that the archiver repairs its archive, and that `health` fails while it can't.
+//! Tests that the archiver (`raft-ctl backup follow`) repairs its archive, and that
+//! `raft-ctl health` fails while it can't. See mod.rs for the terms. `verify` exits with 7 if it
+//! finds a problem.
 
 use std::fs;
 use std::time::SystemTime;

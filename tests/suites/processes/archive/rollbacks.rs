@@ -1,5 +1,5 @@
 //! Tests in which all nodes are rolled back to a copy of their data, so that they reuse terms and
-//! indexes. The archive then has two timelines.
+//! indexes. The archive (see mod.rs) then has two timelines: the lost log and the new one.
 
 use std::fs;
 
@@ -11,8 +11,8 @@ use rustix::process::Signal;
 use super::corruption::unpack_archive;
 use super::{AGE_RECIPIENT, Archive, find_files, json_u64, put_keys};
 
-/// Archives 15 keys that the nodes then lose in a rollback, and writes `new_key_count` other keys while
-/// the archiver is frozen.
+/// Archives 15 keys that the nodes then lose in a rollback, and writes `new_key_count` other keys.
+/// Leaves the archiver frozen.
 pub(super) fn roll_back(
     cluster: &mut Cluster,
     archive: &Archive,
@@ -44,7 +44,7 @@ pub(super) fn assert_both_timelines_restore(
     let lost_period = archive.periods(cluster).remove(0);
     let by_time = format!(
         "--until {}",
-        json_string_field(&lost_period, "until").expect("a period has times")
+        json_string_field(&lost_period, "until").expect("the period should have an end time")
     );
     for (options, prefix, count) in
         [("", "new-", new_key_count), ("--timeline 1", "lost-", 15), (&by_time, "lost-", 15)]

@@ -1,4 +1,4 @@
-//! Tests a standby in another region, following docs/standby.md.
+//! Tests a standby (a set of learners in another region), following docs/standby.md.
 
 use raft_model::MemberRole;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, json_string_field};
@@ -10,7 +10,7 @@ use crate::recovery::destroy_nodes;
 
 const STANDBY_NODES: [u16; 3] = [4, 5, 6];
 
-/// Three voters, and three learners that have all entries.
+/// Starts three voters, and three learners that have all entries.
 fn start_two_regions() -> Cluster {
     let mut cluster =
         Cluster::start_and_elect(&ClusterSpec { spare_count: 3, ..ClusterSpec::DEFAULT });

@@ -1,4 +1,5 @@
-//! Tests the procedures of docs/undo.md, and checks the results with Redis and etcd clients.
+//! Tests the procedures of docs/undo.md, which restore selected keys from a continuous backup into
+//! a running cluster. Redis and etcd clients check the results.
 
 use std::fs;
 use std::process::Command;
@@ -13,7 +14,7 @@ use raft_test_cluster::harness::{
 use super::{Archive, json_u64};
 use crate::gate::{Gate, redis_query};
 
-/// A cluster with a gate and a continuous backup.
+/// A cluster with a gate (the Redis and etcd proxy) and a continuous backup.
 struct Deployment {
     _archiver: Process,
     archive: Archive,

@@ -1,4 +1,5 @@
-//! Tests the archiver together with the programs of earlier releases.
+//! Tests the archiver (`raft-ctl backup follow`; see mod.rs) together with the programs of earlier
+//! releases.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, Process, Release, ReleaseCheckout, assert_contains, run, wait_until,

@@ -17,7 +17,7 @@ const KEY_COUNT: usize = 20;
 const AUTO_JOIN_SETTING: &str = "AutoJoin = True";
 const NO_MAJORITY_MESSAGE: &str = "no leader can be elected";
 
-/// Starts a cluster that node 1 leads, and replicates `WRITES` keys to all nodes.
+/// Starts a cluster that node 1 leads, and replicates `KEY_COUNT` keys to all nodes.
 fn populated_cluster(settings: &'static str) -> Cluster {
     let cluster =
         Cluster::start(&ClusterSpec { extra_settings: settings, ..ClusterSpec::STABLE_LEADER });
@@ -35,6 +35,7 @@ fn unmounted_path(cluster: &Cluster, id: u16) -> PathBuf {
     cluster.directory().join(format!("volume-{id}"))
 }
 
+/// Restarts the nodes `ids` without their data directories, as if their volumes were unmounted.
 fn restart_empty(cluster: &mut Cluster, ids: &[u16]) {
     for &id in ids {
         cluster.node(id).freeze();

@@ -124,6 +124,7 @@ fn explains_each_quorum_loss_caused_by_same_follower() {
     for _ in 0..3 {
         let leader_status = cluster.wait_for_leader_status();
         let (leader, term) = (leader_status.node.id.number(), leader_status.term.0);
+        // Only nodes 1 and 2 are running.
         let follower = 3 - leader;
         cluster.node(follower).signal(Signal::STOP);
         wait_for("the leader to step down", || {
@@ -169,8 +170,8 @@ fn cluster_with_partitioned_followers() -> ProxiedCluster {
 #[test]
 fn explains_follower_partition_before_and_after_it_prevents_election() {
     let mut proxied = cluster_with_partitioned_followers();
-    // The tap (a proxy) responds to TCP keep-alive probes, so an idle connection wouldn't fail.
-    // Restart node 3 to force a new connection.
+    // The proxy responds to TCP keep-alive probes, so an idle connection wouldn't fail. Restart
+    // node 3 to force a new connection.
     proxied.cluster.node(3).kill();
     proxied.start_node(3, &[]);
     let partition_note = "Connections between nodes 2 and 3 have failed since ";

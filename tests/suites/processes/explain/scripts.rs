@@ -1,4 +1,5 @@
-//! Tests that slow scripts are reported to the operator and to the clients that wait behind them.
+//! Tests that slow Lua scripts are reported by `raft-ctl explain`, and to the clients that wait
+//! behind them at the gate (the Redis proxy).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
@@ -21,8 +22,8 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Makes `client_count` clients run [`ENDLESS_SCRIPT`] with `command` until `observe` returns. `observe`
-/// receives the clients' errors.
+/// Makes `client_count` clients run [`ENDLESS_SCRIPT`] with `command` until `observe` returns.
+/// `observe` receives the clients' errors.
 fn with_slow_scripts(
     gate: &Gate,
     command: &str,

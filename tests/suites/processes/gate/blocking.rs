@@ -1,4 +1,6 @@
-//! Tests of blocking commands and pub/sub across two gates while leaders fail.
+//! Tests of blocking commands and pub/sub across two gates (Redis proxies) while leaders fail.
+//!
+//! `RAFT.ONCE session seq command` runs a command exactly once, so the tests can retry it.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

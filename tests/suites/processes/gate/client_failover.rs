@@ -1,4 +1,5 @@
-//! Tests that real Redis clients fail over to another gate, with each method in `docs/gates.md`.
+//! Tests that real Redis clients fail over to another gate (Redis proxy), with each method in
+//! `docs/gates.md`. The fault `cut` is a network partition.
 
 use raft_test_cluster::harness::{
     ClusterSpec, assert_contains, binary_path, isolated_command, run,
@@ -72,6 +73,7 @@ fn client_id_is_unknown_at_another_gate() {
         [&first_gate, &second_gate, &second_gate].map(Gate::connect);
     let client_id: u64 =
         redis_query(&mut receiver, "CLIENT ID").expect("the command should succeed");
+    // The id must be exactly representable as `f64`.
     assert!(client_id < 1 << f64::MANTISSA_DIGITS);
     let result = redis_query::<()>(&mut cache, &format!("CLIENT TRACKING ON REDIRECT {client_id}"));
     assert_contains(

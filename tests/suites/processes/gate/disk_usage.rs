@@ -1,5 +1,5 @@
 //! Tests of the disk usage of nodes with the default settings, and of their behaviour on a small
-//! volume.
+//! volume. The writes go through the gate, the Redis proxy.
 
 use std::fs;
 
@@ -99,7 +99,7 @@ fn full_volume_accepts_deletes_and_recovers_without_restart() {
     let mut set = |key: usize, round: usize| -> RedisResult<()> {
         connection.set(key, value_for_round(round, LARGE_VALUE_BYTES))
     };
-    let key_count = (0..400).find(|key| set(*key, 0).is_err()).expect("200 MiB don't fit");
+    let key_count = (0..400).find(|key| set(*key, 0).is_err()).expect("200 MiB should not fit");
     // Of the 160 MiB, four segments take 4 * 4 MiB and the log takes 64 MiB, which leaves space for
     // 3 * 26 MiB.
     assert!((50..=56).contains(&key_count), "{key_count}");

@@ -1,5 +1,6 @@
-//! Tests of etcd's JSON API through the gate while nodes fail, and the client that other tests use
-//! for that API.
+//! Tests of etcd's JSON API through the gate (the etcd proxy) while nodes fail, and the client that
+//! other tests use for that API. Keys and values are in base64, and error code 14 is gRPC's
+//! `UNAVAILABLE`.
 
 use std::collections::HashSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -108,6 +109,7 @@ pub(super) fn parse_revision(response: &str) -> u64 {
 struct WriteOutcomes {
     /// The versions that the client has written.
     versions: Vec<u64>,
+    /// The number of writes that timed out, and so may have taken effect.
     unknown_count: u64,
 }
 
@@ -233,7 +235,7 @@ fn gate_recovers_when_its_sessions_are_removed() {
     put_counter(&mut client);
     let mut admin = cluster.retrying_client();
     let sessions = admin.sessions(b"gate-etcd-").expect("the node should respond").answer;
-    assert!(sessions[0].0.starts_with(b"gate-etcd-"), "the gate has a session");
+    assert!(sessions[0].0.starts_with(b"gate-etcd-"), "the gate should have a session");
     for (name, _) in &sessions {
         admin.end_session(name).expect("failed to close the session");
     }
@@ -244,7 +246,7 @@ fn parse_term(response: &str) -> Option<u64> {
     json_string_field(response, "raft_term").map(|term| term.parse().expect("a number"))
 }
 
-/// Builds a request to watch `key` from the revision `start_revision`, or from now on if that is 0.
+/// Builds a request to watch `key` from `start_revision`, or from now on if that is 0.
 fn watch_request(key: &str, start_revision: u64) -> String {
     format!(r#"{{"create_request":{{"key":"{key}","start_revision":"{start_revision}"}}}}"#)
 }

@@ -1,4 +1,5 @@
-//! Tests of how the gate forwards etcd calls to the nodes, and of the alarms that it reports.
+//! Tests of how the gate (the etcd proxy) forwards etcd calls to the nodes, and of the alarms that
+//! it reports. The gRPC error codes 12 and 14 are `UNIMPLEMENTED` and `UNAVAILABLE`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -12,7 +13,7 @@ use raft_test_cluster::harness::{
 use super::etcd::EtcdClient;
 use super::{Gate, cluster_with_gate, cluster_with_gate_flags, kill_leaders};
 
-/// The keys that begin with "k".
+/// The JSON fields that select the keys that start with "k", in base64.
 const KEY_RANGE: &str = r#""key":"aw==","range_end":"bA==""#;
 
 /// Puts `key` unconditionally in a loop, and checks by its version that no put took effect twice.

@@ -1,4 +1,5 @@
-//! Tests of Redis clients on a cluster that has reached its memory limit.
+//! Tests of Redis clients on a cluster that has reached its memory limit. Some writes may still use
+//! a reserve beyond the limit; see docs/limits.md.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, assert_contains, isolated_command, number_after, run,
@@ -9,6 +10,7 @@ use super::{Gate, python_path, redis_query, repo_path};
 
 const MAX_MEMORY_BYTES: u64 = 64 << 20;
 
+/// Starts a cluster with a `MaxMemory` of 64 MiB, and a gate (the Redis proxy).
 fn start_low_memory_cluster(spec: &ClusterSpec) -> (Cluster, Gate) {
     let mut cluster = Cluster::new(spec);
     cluster.replace_in_config("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");

@@ -1,4 +1,5 @@
-//! Tests that all health checks of a gate reflect whether a client can write through it.
+//! Tests that all health checks of a gate (the Redis and etcd proxy) reflect whether a client can
+//! write through it.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
@@ -150,7 +151,7 @@ fn all_checks_fail_if_the_gate_reaches_only_followers() {
     cluster.wait_for_convergence();
     // The followers keep their connections to the leader, but new connections fail.
     drop(proxy);
-    wait_until("the tap to close", || TcpStream::connect(cluster.address(1)).is_err());
+    wait_until("the proxy to close", || TcpStream::connect(cluster.address(1)).is_err());
     let gate = Gate::start_with(&cluster, &SHORT_TIMEOUT_ARGS);
     assert_eq!(gate.get_page("/readyz").0, 503, "the gate has never reached the leader");
     gate.assert_reports_no_leader("reaches a follower, but not its leader");

@@ -1,5 +1,6 @@
-//! Tests of requests that could crash a node. They are served in parts or rejected, or at least not
-//! retried on a second node.
+//! Tests of Redis requests that could crash a node. They are served in parts or rejected, or at
+//! least the gate (the Redis proxy) doesn't retry them on a second node. A node runs Lua scripts in
+//! a child process, its interpreter.
 
 use std::fs;
 use std::thread;

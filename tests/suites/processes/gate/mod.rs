@@ -100,14 +100,14 @@ impl Gate {
     }
 }
 
-/// A cluster that has a leader, and a gate with its defaults.
+/// Starts a cluster, waits for a leader, and starts a gate with its defaults.
 pub(crate) fn cluster_with_gate(spec: &ClusterSpec) -> (Cluster, Gate) {
     let cluster = Cluster::start_and_elect(spec);
     let gate = Gate::start(&cluster);
     (cluster, gate)
 }
 
-/// Three nodes that have a leader, and a gate with these flags.
+/// Starts three nodes, waits for a leader, and starts a gate with these flags.
 fn cluster_with_gate_flags(flags: &[&str]) -> (Cluster, Gate) {
     let cluster = Cluster::start_and_elect(&ClusterSpec::DEFAULT);
     let gate = Gate::start_with(&cluster, flags);
@@ -123,7 +123,8 @@ pub(crate) fn redis_query<T: FromRedisValue>(
     redis::cmd(args[0]).arg(&args[1..]).query(client)
 }
 
-/// The outcomes of one client's writes.
+/// The outcomes of one client's writes. A write with an unknown outcome may or may not have taken
+/// effect.
 #[derive(Clone, Copy, Debug, Default)]
 struct WriteCounts {
     increments: u64,
@@ -198,6 +199,7 @@ fn python_path() -> PathBuf {
 struct PythonWorker {
     child: Child,
     successes: Arc<AtomicU64>,
+    /// The thread that reads the script's output, and returns its last line.
     output_reader: JoinHandle<String>,
 }
 
@@ -311,7 +313,7 @@ fn concurrent_scripts_apply_once_across_leader_kills() {
     let actual: u64 = wait_for("the sum", || gate.connect().get("scripts").ok());
     assert!(
         (acknowledged..=acknowledged + unknown).contains(&actual),
-        "{actual}, {acknowledged} done, {unknown} unknown"
+        "{actual}, {acknowledged} acknowledged, {unknown} unknown"
     );
 }
 

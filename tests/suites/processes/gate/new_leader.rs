@@ -1,5 +1,6 @@
-//! Tests that library clients and gate clients switch to a new leader, both when the old leader
-//! stops responding and when leadership moves to the preferred node.
+//! Tests that library clients and clients of the gate (the Redis and etcd proxy) switch to a new
+//! leader, both when the old leader stops responding and when leadership moves to the preferred
+//! node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,6 +22,7 @@ use super::{Gate, etcd, redis_query};
 #[derive(Default)]
 struct ClientPool {
     stop: Arc<AtomicBool>,
+    /// Each client's number of completed requests, and its thread.
     workers: Vec<(Arc<AtomicU64>, JoinHandle<()>)>,
 }
 
@@ -80,7 +82,7 @@ impl ClientPool {
         self.spawn(move |seq| {
             redis_query::<u64>(&mut publisher, &format!("PUBLISH news {seq}"))
                 .expect("the command should succeed");
-            let message = subscriber.recv_response().expect("the message arrives");
+            let message = subscriber.recv_response().expect("the message should arrive");
             redis::Msg::from_value(&message).and_then(|msg| msg.get_payload().ok()).unwrap_or(0)
         });
     }

@@ -1,4 +1,5 @@
-//! Tests of Redis clients that send long pipelines, never read their replies, or retry.
+//! Tests of the gate (the Redis proxy) with clients that send long pipelines, never read their
+//! replies, or retry.
 
 use std::fs;
 use std::io::{ErrorKind, Write};

@@ -1,5 +1,6 @@
-//! Runs unmodified job queue libraries while leaders are killed and paused, using the demo in
-//! `examples/queues` with fewer jobs. Also tests calls that process a whole backlog at once.
+//! Runs unmodified job queue libraries against the gate (the Redis proxy) while leaders are killed
+//! and paused, using the demo in `examples/queues` with fewer jobs. Also tests calls that process a
+//! whole backlog at once.
 
 use std::fs;
 use std::path::Path;
@@ -24,7 +25,8 @@ const BACKLOG_JOBS: usize = 100_000;
 static CPU_LOCK: RwLock<()> = RwLock::new(());
 
 /// Sends 200 jobs through `library`, with one kill and one pause. Returns the row of the demo's
-/// result table.
+/// result table, whose columns are: library, store, kills, pauses, acknowledged, errors, never ran,
+/// ran twice, results lost, workers exited, workers hung.
 fn run_demo(library: &str, store: &str) -> String {
     let gate_binary = binary_path("raft-gate");
     let _guard = CPU_LOCK.read();
@@ -89,8 +91,8 @@ fn transaction_can_make_max_number_of_changes() {
 const LONG_SCRIPT_TIME: ClusterSpec =
     ClusterSpec { extra_settings: "[Client]\nMaxScriptTime = 1m", ..ClusterSpec::SINGLE_NODE };
 
-/// Stores a backlog directly, since a library would take minutes. `add_job` queues the commands for one
-/// job id.
+/// Stores a backlog directly, since a library would take minutes. `add_job` queues the commands for
+/// one job id.
 fn store_backlog(connection: &mut redis::Connection, add_job: impl Fn(&mut redis::Pipeline, &str)) {
     const BATCH_SIZE: usize = 10_000;
     for first in (0..BACKLOG_JOBS).step_by(BATCH_SIZE) {

@@ -1,4 +1,5 @@
-//! Differential tests: the gate and a real etcd must give the same responses to the same requests.
+//! Differential tests: the gate (the etcd proxy) and a real etcd must give the same responses to
+//! the same requests.
 
 use std::process::Command;
 

@@ -1,10 +1,11 @@
-//! Tests that a `SCAN` continues across several gates while leaders and gates are replaced.
+//! Tests that a `SCAN` continues across several gates (Redis proxies) while leaders and gates are
+//! replaced.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec};
 
 use super::{Gate, redis_query};
 
-/// Writes the keys, and returns them in order.
+/// Writes 200 keys, and returns them in order.
 fn write_keys(gate: &Gate) -> Vec<String> {
     let keys: Vec<String> = (0..200).map(|number| format!("cache:{number:03}")).collect();
     assert_eq!(redis_query(&mut gate.connect(), &format!("MSET {} v", keys.join(" v "))), Ok(()));

@@ -1,5 +1,5 @@
-//! Tests of the Redis Sentinel port: gates agree on a master through the cluster, in any cluster
-//! state.
+//! Tests of the Redis Sentinel port: gates (Redis proxies) agree through the cluster on which of
+//! them is the master, in any cluster state.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,6 +15,7 @@ use super::{Gate, redis_query, users};
 
 const GET_MASTER_COMMAND: &str = "SENTINEL get-master-addr-by-name mymaster";
 
+/// A gate, and a connection to its Sentinel port.
 struct Sentinel {
     gate: Gate,
     client: Connection,
@@ -156,6 +157,7 @@ fn sentinel_ports_of_both_versions_agree_on_the_master_and_keep_their_fields() {
     }
 }
 
+/// Starts two gates, and checks that each reports itself as the master and logs `reason`.
 fn assert_each_is_own_master(cluster: &Cluster, reason: &str) -> [Sentinel; 2] {
     [(); 2].map(|()| {
         let mut sentinel = Sentinel::start(cluster, &[]);

@@ -1,5 +1,6 @@
 //! Simulates a Kubernetes rolling update in which each node returns at a new IP address, while DNS
-//! keeps returning the old one.
+//! keeps returning the old one. Writes through the gate (the Redis proxy) must not fail. The
+//! preloaded library stale_names.c fakes the name resolution.
 
 use std::net::{IpAddr, TcpListener};
 use std::process::Command;
@@ -32,6 +33,7 @@ impl PodCluster {
         pods
     }
 
+    /// The address that DNS keeps returning for every node.
     fn cached_ip(&self) -> IpAddr {
         self.cluster.address(1).0
     }

@@ -1,5 +1,6 @@
-//! Simulates a year of cluster maintenance while BullMQ uses the cluster through Sentinel
-//! addresses. Programs are stopped and started, and raft.ini is edited, but nobody runs `raft-ctl`.
+//! Simulates a year of cluster maintenance while BullMQ uses the cluster through the Sentinel
+//! addresses of three gates (Redis proxies). Programs are stopped and started, and raft.ini is
+//! edited, but nobody runs `raft-ctl`.
 
 use std::collections::BTreeSet;
 use std::fs;

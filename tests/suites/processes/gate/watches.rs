@@ -1,4 +1,5 @@
-//! Tests of etcd watch streams that carry many watches, while leaders and permissions change.
+//! Tests of etcd watch streams that carry many watches through the gate (the etcd proxy), while
+//! leaders and permissions change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -10,7 +11,7 @@ use raft_test_cluster::harness::{
 use super::etcd::EtcdClient;
 use super::{Gate, cluster_with_gate_flags, kill_leaders, redis_query, users};
 
-/// The key "a", and the keys that begin with it.
+/// The JSON fields that select the key "a", and the keys that start with it, in base64.
 const KEY_FIELD: &str = r#""key":"YQ==""#;
 const PREFIX_FIELDS: &str = r#""key":"YQ==","range_end":"Yg==""#;
 
@@ -24,7 +25,7 @@ fn watch_id(message: &str) -> usize {
     json_string_field(message, "watch_id").map_or(0, |id| id.parse().expect("a watch's id"))
 }
 
-/// Opens a stream whose watches all cover the key "a" and start at the revision `start_revision`.
+/// Opens a stream whose watches all cover the key "a" and start at `start_revision`.
 fn open_stream(gate: &Gate, start_revision: &str) -> EtcdClient {
     let request = |id| {
         create_request(&format!(
@@ -115,6 +116,7 @@ fn redis_write_to_etcd_key_is_reported_with_previous_value() {
 fn watch_of_longest_key_catches_up_together_with_another() {
     let (_cluster, gate) = cluster_with_gate_flags(&[]);
     let [mut client, mut stream] = [&gate; 2].map(EtcdClient::connect);
+    // The key has 3 * 1365 + 1 = 4096 bytes.
     let longest_key = format!(r#""key":"{}YQ==""#, "YWFh".repeat(1365));
     let put = client.call_until_field("revision", "kv/put", &format!("{{{longest_key}}}"));
     let start_revision =

@@ -1,5 +1,8 @@
-//! Tests of forks: a node restored from an old image helps to elect a leader while every node with
-//! the newer entries is down, so committed writes are lost.
+//! Tests of forks: a node restored from an old image (a copy of its data directory) helps to elect
+//! a leader while every node with the newer entries is down, so committed writes are lost.
+//!
+//! The lost branch has the keys `late-*`, which `roll_back` writes, and the surviving branch has
+//! `other-*`. A node that rejoins quarantines the lost entries in `set-aside/`.
 
 use raft_test_cluster::harness::{
     ClusterSpec, NO_LOG_RETENTION, TestVolume, assert_contains, data_files, find_in_file,
@@ -81,8 +84,8 @@ fn two_leaders_of_one_term_are_distinguished_after_power_loss() {
     let old_lineage_file = take_image(&mut cluster, 1).join("lineage");
     roll_back(&mut cluster, 2);
     let dir = fork_and_rejoin(&mut cluster, |cluster| {
-        // The lineage file is never synced, so a power loss may discard everything written to it
-        // since the image was taken.
+        // The lineage file, which records the leader of each recent term, is never synced. So a
+        // power loss may discard everything written to it since the image was taken.
         fs::write(
             cluster.data_directory(1).join("lineage"),
             fs::read(old_lineage_file).unwrap_or_default(),
@@ -98,6 +101,7 @@ fn returning_node_yields_to_the_majority_despite_its_higher_term() {
     make_leader(&cluster, 1);
     let image = take_image(&mut cluster, 3);
     cluster.node(2).kill();
+    // Each leadership transfer raises the term.
     [3, 1, 3, 1].into_iter().for_each(|id| make_leader(&cluster, id));
     write_keys(&cluster, "late");
     restore_image(&mut cluster, 3, &image);

@@ -53,6 +53,7 @@ fn foreign_node_is_detected_by_missing_cluster_id() {
     assert_staging_node_is_rejected(&spec, |host| host, "lacks this cluster's ClusterId");
 }
 
+/// Restarts every node on a different, initially empty directory, as if its volume weren't mounted.
 fn restart_without_volumes(cluster: &mut Cluster, flags: &[&str]) {
     cluster.ids().for_each(|id| cluster.node(id).kill());
     for id in cluster.ids() {
@@ -74,6 +75,7 @@ fn assert_clusters_do_not_merge(spec: &ClusterSpec) {
     make_leader(&cluster, 2);
     restart_with_volume(&mut cluster, 1);
     let health = wait_for_health(&cluster, &["of node 1, ", "of node 2 and node 3, "]);
+    // The output has each cluster's age and key count.
     assert_contains(&health, &["other_cluster", " old, with 10", " old, with 1 key", "mount the"]);
     assert!(!health.contains("data_lost") && !health.contains("empty"), "{health}");
     assert_contains(&cluster.try_ctl("members replace 1 --yes").stderr, &["another cluster"]);

@@ -42,6 +42,7 @@ fn rejected_clones_do_not_disturb_the_real_cluster() {
     let (mut real, mut clones) = cluster_and_clones();
     for id in [1, 2] {
         let _proxy = reroute(&mut clones, &real, id);
+        // This event reports that a second process uses a member's identity.
         real.node(id).wait_for_output("second_claimant");
     }
     write_keys(&real, "later");

@@ -1,5 +1,8 @@
-//! Tests of rollbacks: node 3 restarts from an old image of its data directory, so only node 1
-//! still has the latest writes.
+//! Tests of rollbacks: node 3 restarts from an old image (a copy of its data directory), so only
+//! node 1 still has the latest writes, the keys `late-*`.
+//!
+//! A node has *regressed* if its peers know that it has lost state which it had acknowledged. See
+//! docs/rollback-protocol.md.
 
 use std::net::TcpStream;
 
@@ -127,7 +130,7 @@ fn kill_witness_after_its_election(check: impl FnOnce(&mut Cluster)) {
     cluster.node(1).kill();
     cluster.node(3).kill();
     drop(proxies);
-    wait_until("the taps to close", || {
+    wait_until("the proxies to close", || {
         [1, 3].iter().all(|id| TcpStream::connect(cluster.address(*id)).is_err())
     });
     [2, 3].into_iter().for_each(|id| cluster.start_node(id));

@@ -11,8 +11,8 @@ use crate::gate::redis_query;
 
 const DATABASES: [u8; 3] = [0, 1, 15];
 
-/// Command templates. `%` stands for a random digit. The argument `V` stands for a value, `N` for a
-/// small number, and `F` for a score.
+/// Command templates. `%` stands for a random digit from 0 to 3. The argument `V` stands for a
+/// value, `N` for a small number, and `F` for a score.
 const WRITE_TEMPLATES: &str = "SET s% V; SET s% V EX 5000; SET s% V XX KEEPTTL; SETEX s% 7000 V; \
                                APPEND s% V; SETRANGE s% N V; GETEX s% PERSIST; GETDEL s%; MSET s% \
                                V s% V; SETBIT s% N 1; INCR n%; INCR n%; INCRBYFLOAT f% 0.5; SET \
@@ -39,8 +39,8 @@ impl RandomWriter {
         RandomWriter(StdRng::seed_from_u64(1))
     }
 
-    /// Sends `pipeline_count` pipelines of random commands. Some pipelines are transactions, and some
-    /// commands fail.
+    /// Sends `pipeline_count` pipelines of random commands. Some pipelines are transactions, and
+    /// some commands fail.
     pub(super) fn write(&mut self, redis: &mut Connection, pipeline_count: usize) {
         let templates: Vec<&str> = WRITE_TEMPLATES.split("; ").collect();
         for _ in 0..pipeline_count {
@@ -111,6 +111,7 @@ pub(super) fn dump_keyspace(server: &mut Connection) -> KeyspaceDump {
     for database in DATABASES.into_iter().rev() {
         redis_query::<()>(server, &format!("SELECT {database}")).expect("SELECT failed");
         let keys: Vec<String> = redis_query(server, "KEYS *").expect("KEYS failed");
+        // The `brief` keys expire after 1 ms, so they can't be compared.
         for key in keys.into_iter().filter(|key| !key.starts_with("brief")) {
             let expiry =
                 redis_query(server, &format!("PEXPIRETIME {key}")).expect("PEXPIRETIME failed");
@@ -171,6 +172,7 @@ fn dump_value(server: &mut Connection, key: &str) -> redis::RedisResult<String> 
     Ok(format!("{key_type} {value}"))
 }
 
+/// Whether this is the consumer that `WRITE_TEMPLATES` creates with `XGROUP CREATECONSUMER`.
 fn is_explicitly_created(consumer: &BTreeMap<String, Value>) -> bool {
     consumer["name"] == Value::BulkString(b"idle".to_vec())
 }

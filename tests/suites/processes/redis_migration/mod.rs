@@ -1,4 +1,5 @@
-//! Tests that migrate data from a real Redis server into a cluster and back.
+//! Tests that migrate data from a real Redis server into a cluster and back. They read the imported
+//! data through a gate (`raft-gate`, the Redis proxy).
 
 mod data;
 mod sources;
@@ -46,7 +47,7 @@ impl RedisServer {
         }
     }
 
-    /// Sends commands that must succeed, and returns the last reply.
+    /// Sends `commands`, which are separated by `; ` and must succeed. Returns the last reply.
     #[track_caller]
     fn execute(&mut self, commands: &str) -> Value {
         commands
@@ -69,6 +70,7 @@ impl RedisServer {
         import
     }
 
+    /// Writes a random marker to Redis, and waits until it is visible through the gate.
     fn wait_for_import(&mut self, gate: &Gate, import: &mut Process) {
         let (marker, mut gate_client) = (rand::random::<u64>(), gate.connect());
         self.execute(&format!("SET mark {marker}"));
@@ -138,6 +140,7 @@ fn import_scans_over_tls_with_login_if_replication_is_denied() {
         ("ann:secret", " --from-ca redis.pem", "WRONGPASS"),
         ("ann:se%40cret", " --from-ca redis.pem --follow", "--follow needs the commands PSYNC"),
     ] {
+        // The output must not contain the password in either spelling ("cret").
         let output = import(login, suffix);
         assert!(
             output.code != 0
@@ -217,12 +220,13 @@ fn follow_applies_each_write_once_despite_failovers_and_disconnects() {
         writer.write(&mut redis.client, 100);
         cluster.start_node(leader);
     }
-    // Write a set with more members than one call may change, and a key that only Redis may expire
-    // while the import runs.
+    // Write a set with more members than one command may change in the cluster, and a key that only
+    // Redis may expire while the import runs.
     redis::cmd("SADD").arg("many").arg(Vec::from_iter(0..160_000)).exec(&mut redis.client).unwrap();
     redis
         .execute("SINTERSTORE many many large:set; SET session 1 EX 3000; SET old 1 EX 2147483647");
     redis.wait_for_import(&gate, &mut import);
+    // While the import runs, it postpones each expiry by a year.
     assert!(redis_query::<u64>(&mut gate.connect(), "TTL session").unwrap() > 30_000_000);
     writer.write(&mut redis.client, 100);
     import.signal(Signal::TERM);
@@ -238,7 +242,8 @@ fn hyperloglogs_are_followed_and_compared_regardless_of_cache_and_encoding() {
     let mut redis = RedisServer::start(&cluster, "--hll-sparse-max-bytes 100");
     redis.execute("PFADD copied ann ben; PFCOUNT copied");
     let mut import = redis.start_following(&cluster, &gate, "");
-    // The first key is dense only in Redis, and the `PFADD` of the second is too long for one call.
+    // The first key is dense only in Redis, and the `PFADD` of the second is too long to forward as
+    // one command.
     for (key, count) in [("some", 200), ("many", 30_000)] {
         redis::cmd("PFADD").arg(key).arg(Vec::from_iter(0..count)).exec(&mut redis.client).unwrap();
     }

@@ -21,9 +21,10 @@ const HIDE_KEYSPACE_INFO: (&str, &str) = ("\r\ndefault\r\n", "\r\nclients\r\n");
 /// A request rewrite that makes every `SELECT` succeed without any effect.
 const IGNORE_SELECT: (&str, &str) = ("$6\r\nSELECT\r\n", "$5\r\nWATCH\r\n");
 
+/// `(from, to)` pairs of text to replace in requests.
 type RequestRewrites = &'static [(&'static str, &'static str)];
 
-/// Starts a proxy, and returns its address.
+/// Starts a proxy in front of `redis` that applies `rewrites` to all requests. Returns its address.
 fn start_proxy(cluster: &Cluster, redis: &RedisServer, rewrites: RequestRewrites) -> String {
     let listener = TcpListener::bind((cluster.address(1).0, 0)).expect("a port is free");
     let address = listener.local_addr().expect("the listener is bound").to_string();

@@ -76,6 +76,8 @@ impl FallbackClient {
         Time::ZERO + self.created_at.elapsed()
     }
 
+    /// Performs the I/O for a `Call`, the client library's state machine for one request and its
+    /// retries.
     fn send_request(&mut self, request: ClientRequest) -> Result<ReplyBody, ClientError> {
         let now = self.now();
         let (mut call, mut action) =
@@ -119,6 +121,7 @@ impl FallbackClient {
         }
     }
 
+    /// Sends the call's request on the current connection, and waits for the reply.
     fn exchange(&mut self, call: &Call) -> CallEvent {
         let mut connection = self.connection.take().expect("the client is connected");
         self.last_request_id += 1;
@@ -140,7 +143,8 @@ impl FallbackClient {
 }
 
 impl NodeConnection {
-    /// Connects to `endpoint`, with TLS if the node supports it.
+    /// Connects to `endpoint`, with TLS if the node supports it. Also returns the node's handshake
+    /// reply, which may be a rejection.
     pub(crate) fn connect(
         endpoint: &Endpoint,
         credentials: &Credentials,

@@ -19,6 +19,7 @@ struct GuideSnippets {
     trust_ca: String,
     issue_certs: String,
     permissions: String,
+    /// Settings that accept both the built-in certificate names and the company's.
     transition_settings: String,
 }
 
@@ -66,7 +67,8 @@ fn run_shell(cluster: &Cluster, commands: &str) -> String {
     run(&mut shell).expect_code(0)
 }
 
-/// Asserts that `raft-ctl` exits with `code` and prints all of `texts`.
+/// Asserts that `raft-ctl` exits with `code` and prints all of `texts`. Code 1 is a negative
+/// result, 2 is invalid input, and 6 is a rejection.
 ///
 /// A rejected client retries until its timeout. On a busy host the timeout may expire before any
 /// response arrives, so the command is repeated.

@@ -1,5 +1,5 @@
 //! Tests that node startup, `--check-config` and `raft-ctl tls show` accept and reject the same
-//! OpenSSL-generated files.
+//! OpenSSL-generated files. Exit code 78 means that the configuration is invalid.
 
 use std::process::Command;
 

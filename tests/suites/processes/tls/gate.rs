@@ -67,6 +67,7 @@ fn gate_uses_new_token_without_restart() {
         send_http(gate.etcd_addr(), "POST /v3/watch", r#"{"create_request":{"key":"dw=="}}"#);
     let mut watch = BufReader::new(watch.expect("the gate listens"));
     read_until(&mut watch, "\"created\":true");
+    // In base64, `dw==` is "w", `b25l` is "one" and `dHdv` is "two".
     gate.etcd_put("b25l");
     read_until(&mut watch, "b25l");
 

@@ -31,7 +31,8 @@ use self::client::FallbackClient;
 
 const BASE_SPEC: ClusterSpec = ClusterSpec::STABLE_LEADER;
 
-/// Writes the certificates of the nodes, and of the user alice.
+/// Writes the certificates of the nodes, and `client.pem` for the user alice, with serial
+/// number 100.
 fn write_certificates(cluster: &Cluster, authority: &TestCa) {
     let directory = cluster.directory().join("tls");
     fs::create_dir_all(&directory).expect("failed to create tls/");
@@ -72,7 +73,7 @@ fn tls_client(cluster: &Cluster) -> FallbackClient {
     FallbackClient::new(options, load_credentials(cluster, "client"))
 }
 
-/// Sets the TLS mode in raft.ini.
+/// Sets the TLS mode in raft.ini, without reloading any node.
 fn write_tls_mode(cluster: &Cluster, mode: &str) {
     let text = cluster.config();
     let (other_sections, _) = text.split_once("\n[Tls]").unwrap_or((&text, ""));
@@ -168,6 +169,7 @@ struct WriteLoad {
     should_stop: Arc<AtomicBool>,
     write_count: Arc<AtomicU32>,
     should_reconnect: Arc<AtomicBool>,
+    /// Returns whether its last write was encrypted.
     writer: JoinHandle<bool>,
 }
 

@@ -23,6 +23,7 @@ fn cluster_with_0_1_node_enables_tls_without_failed_requests() {
     for id in cluster.ids() {
         cluster.start_node_with_binary(id, &old_build.raft_binary());
     }
+    // Upgrade nodes 1 and 2. Node 3 stays on version 0.1, which has no TLS.
     for (id, leader) in [(1, 3), (2, 3)] {
         make_leader(&cluster, leader);
         cluster.node(id).shut_down();

@@ -15,6 +15,7 @@ fn admin_with_token_adds_and_replaces_members() {
     cluster.start_node_with(4, &JOIN_ARGS);
     let add_command = format!("--token-file token members add {}", node_address(&cluster, 4));
     ctl(&cluster, &add_command);
+    // The command is idempotent.
     ctl(&cluster, &add_command);
 
     cluster.node(3).kill();

@@ -1,5 +1,5 @@
-//! Tests of `MaxFeatureLevel`, which caps the cluster's feature level so that a downgrade stays
-//! possible.
+//! Tests of `MaxFeatureLevel`, which caps the cluster's feature level (the version of its command
+//! set) so that a downgrade stays possible.
 
 use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{
@@ -49,6 +49,7 @@ fn one_follower_caps_feature_level_until_its_config_is_reloaded() {
     cluster.node(3).shut_down();
     cluster.start_node_with(3, &["--set", "Cluster.MaxFeatureLevel=1"]);
     make_leader(&cluster, 3);
+    // Exit code 1: the transaction is accepted, but its condition is false.
     run_newer_txn(&cluster).expect_code(1);
     assert!(!cluster.ctl("status").contains("MaxFeatureLevel"));
     wait_for_feature_level(&cluster, FEATURE_LEVEL);
@@ -76,6 +77,7 @@ fn upgrade_and_downgrade(old_build: &ReleaseCheckout) {
         for (id, node) in cluster.ids().zip(&mut nodes) {
             node.shut_down();
             let output = node.output();
+            // A node logs these events if it suspects that its data directory was rolled back.
             assert!(!output.contains(" regressed ") && !output.contains(" suspended "), "{output}");
             *node = start_node(&binary, id);
             make_leader(&cluster, id);

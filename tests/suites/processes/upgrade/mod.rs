@@ -1,5 +1,8 @@
 //! Tests of rolling upgrades from each past release, while clients of both versions use the
-//! cluster. `gate/compatibility.rs` does the same with gates and users.
+//! cluster. `gate/compatibility.rs` does the same with users and the `raft-gate` proxy.
+//!
+//! The cluster's *feature level* determines which commands it accepts. It rises only when all nodes
+//! support the higher level.
 
 pub(crate) mod interfaces;
 mod max_feature_level;
@@ -19,6 +22,7 @@ use crate::load::Load;
 /// A transaction that needs a higher feature level than version 0.1 has.
 const NEWER_LEVEL_TXN: &str = "if version(greeting) >= 1; then put newer yes";
 
+/// An import record with a collection, which needs version 0.8 or later.
 const LIST_RECORD: &str = r#"{"key":"list","type":"list","elements":["a"]}"#;
 
 /// The `raft-ctl` of a past release, and the number of writes that it has made.
@@ -33,7 +37,7 @@ impl OldClient<'_> {
     fn ctl(&self, cluster: &Cluster, args: &[&str]) -> String {
         wait_for("the cluster to serve an old client", || {
             let output = run(self.build.raft_ctl(cluster).args(args));
-            // During a leader change, a request may be rejected or have an unknown outcome.
+            // During a leader change, a request may be rejected (4) or have an unknown outcome (5).
             assert!(matches!(output.code, 0 | 4 | 5), "{args:?}: {output:?}");
             (output.code == 0).then_some(output.stdout)
         })

@@ -67,10 +67,12 @@ fn both_directions_of_clients_and_peers_are_recognised() {
     }
 }
 
+/// Encodes a delete (command 2) without a session.
 fn encode_delete(key: &[u8]) -> Vec<u8> {
     [&[2, 0][..], &(key.len() as u32).to_le_bytes(), key].concat()
 }
 
+/// Encodes a batch (command 12) with one Redis command and no session.
 fn encode_redis_command(line: &'static str) -> Vec<u8> {
     let args = line.split(' ').map(Into::into).collect();
     let call = Call { commands: vec![args], ..Call::default() };
@@ -90,6 +92,7 @@ fn command_shows_only_name_and_truncated_escaped_first_key() {
         (encode_redis_command("ZUNIONSTORE"), "redis calls=1"),
         (etcd_put.to_vec(), "etcd call=put key=k"),
     ] {
+        // Operation 1 is a write.
         let frame = request_frame(&[vec![1], command].concat());
         let line = decode_capture(&frame, &[]).expect_code(0);
         assert_contains(&line, &[&format!("operation=write command={expected} bytes=")]);

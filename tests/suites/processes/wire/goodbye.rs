@@ -8,7 +8,8 @@ use raft_test_cluster::harness::{Cluster, ClusterSpec, WAIT_TIMEOUT, assert_cont
 
 use super::{decode_capture, ping_frame, request_frame};
 
-/// Sends a hello and all of `bytes` without reading. Then returns the node's last message, decoded.
+/// Sends a hello (the handshake message) and all of `bytes` without reading. Then returns the
+/// node's last message, decoded.
 fn last_message_after(cluster: &Cluster, bytes: &[u8]) -> String {
     let mut stream = raw::connect_with_hello(cluster, 1);
     stream.set_write_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
@@ -20,6 +21,8 @@ fn last_message_after(cluster: &Cluster, bytes: &[u8]) -> String {
     messages.lines().last().expect("the node should reply to the hello").to_owned()
 }
 
+/// Returns a 23-byte ping frame with one byte overwritten. The length is at offset 0, the kind at
+/// 8, the flags at 9, and the request id at 10.
 fn corrupt_ping(offset: usize, byte: u8) -> Vec<u8> {
     let mut frame = ping_frame();
     frame[offset] = byte;

@@ -12,6 +12,7 @@ use raft_test_cluster::harness::{ProcessOutput, binary_path, isolated_command, r
 
 /// Encodes a request frame with id 1 and the default timeout.
 fn request_frame(operation: &[u8]) -> Vec<u8> {
+    // Layout: length, checksum, kind (0x20), flags, request id, timeout, operation.
     let body = [&[0x20, 0][..], &1_u64.to_le_bytes(), &[0; 4], operation].concat();
     let length = (8 + body.len() as u32).to_le_bytes();
     let checksum = crc32fast::hash(&[&length[..], &body].concat());

@@ -1,6 +1,7 @@
 //! The Lua scripts of the differential test against Redis.
 
-/// Scripts that must return the same reply as in Redis.
+/// Scripts that must return the same reply as in Redis. Each runs with `KEYS = {'text'}` and
+/// `ARGV = {'one', 'two'}`. The key `text` holds a non-numeric string, so incrementing it fails.
 pub(super) const SCRIPTS: &[&str] = &[
     // Commands whose replies the script ignores.
     "redis.call('incr', 'n')\n redis.call('incr', 'text')\n redis.call('set', 'k', 1)",

@@ -9,6 +9,8 @@ const TIMEOUT_ERROR: &str =
     "ERR the script was aborted after 200ms (MaxScriptTime), and nothing was done";
 const OUT_OF_MEMORY_ERROR: &str = "ERR not enough memory; nothing was done";
 
+/// Returns a store with a script time limit of 200 ms, in which the account `a` has a balance
+/// of 100.
 fn store_with_account() -> LocalExecutor {
     let mut store = store_with_lua();
     store.env.max_script_time = Duration::from_millis(200);
@@ -285,6 +287,7 @@ fn long_queue_is_emptied_with_little_memory() {
         "for id = 1, {JOB_COUNT} do redis.call('rpush', 'q', id) redis.call('hset', 'job:' .. \
          id, 'f', 'v') end"
     );
+    // RQ and BullMQ are job queue libraries. The empty snippet stands for `FLUSHDB`.
     let rq_script = "while true do local id = redis.call('lpop', 'q') if not id then break end redis.call('del', 'job:' .. id) end";
     let bullmq_script = "for _, id in ipairs(redis.call('lrange', 'q', 0, -1)) do redis.call('del', 'job:' .. id) end redis.call('del', 'q')";
     for (snippet, min_script_bytes) in [(rq_script, 0), (bullmq_script, 7 << 20), ("", 0)] {

@@ -38,7 +38,9 @@ pub struct ClientPool<'a, P> {
     protocol: P,
     poll: Poll,
     connections: Vec<Connection>,
+    /// The number of requests to keep in flight per connection.
     depth: usize,
+    /// The number of requests sent on all connections, which is also the next sequence number.
     sent: u64,
     completed: u64,
     read_buffer: Vec<u8>,

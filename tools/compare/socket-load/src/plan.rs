@@ -37,6 +37,7 @@ pub struct LoadPlan {
     /// [`prompts`](crate::prompts).
     pub prompted_ports: Vec<u16>,
     workload: Workload,
+    /// The number of distinct keys.
     keys: u64,
 }
 
@@ -97,6 +98,8 @@ impl LoadPlan {
             Workload::Fill if seq >= self.keys => return None,
             Workload::Fill => return Some(Request { operation: Operation::Create, key: seq }),
             Workload::Only(operation) => operation,
+            // The remainder picks the key, so the quotient is used to pick the operation
+            // independently.
             Workload::Mixed if (random / self.keys).is_multiple_of(REQUESTS_PER_WRITE) => {
                 Operation::Put
             }

@@ -13,6 +13,7 @@ const LINE_END: &[u8] = b"\r\n";
 /// How a client learns that its write is durable.
 #[derive(PartialEq, Eq)]
 pub enum Durability {
+    /// The reply to the write implies durability.
     Reply,
     /// `WAITAOF 1 1 0` follows in the same packet.
     WaitAof,

@@ -6,11 +6,13 @@ use std::net::TcpStream;
 use crate::Result;
 use crate::protocol::{Operation, Protocol, Request};
 
+// Opcodes.
 const CREATE: i32 = 1;
 const GET_DATA: i32 = 4;
 const SET_DATA: i32 = 5;
 const SYNC: i32 = 9;
 
+// Fields of the connect request.
 const PROTOCOL_VERSION: i32 = 0;
 const NO_ZXID: i64 = 0;
 const SESSION_TIMEOUT_MS: i32 = 30_000;

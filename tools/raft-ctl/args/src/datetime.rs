@@ -66,6 +66,7 @@ fn parse_unix_seconds(seconds: &str) -> Option<Timestamp> {
     Timestamp::from_duration(since_epoch).ok()
 }
 
+/// Parses a timestamp whose time zone is a separate word, at any position.
 fn parse_with_separate_zone(text: &str) -> Option<Timestamp> {
     let mut words: Vec<&str> = text.split_whitespace().collect();
     words.pop_if(|word| word.starts_with(GO_MONOTONIC_CLOCK));
@@ -164,6 +165,7 @@ mod tests {
         for _ in 0..ITERATIONS {
             let millis = rng.random_range(0..YEAR_2100_MS);
             let truncated_millis = millis - millis % 1000;
+            // UTC offsets from -12:00 to +14:00.
             let offset = rng.random_range(-48..=56) * QUARTER_HOUR_SECONDS;
             let zone = TimeZone::fixed(Offset::from_seconds(offset).unwrap());
             let timestamp = Timestamp::from_millisecond(millis.cast_signed()).unwrap();

@@ -1,4 +1,4 @@
-//! The options of `du`.
+//! The options of `du`, which shows the space used per key prefix.
 
 use std::ffi::OsString;
 

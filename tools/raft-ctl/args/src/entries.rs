@@ -17,6 +17,7 @@ const LIKELY_UNIX_SECONDS: Range<u64> = 1_577_836_800..4_102_444_800;
 const MS_PER_SECOND: u64 = 1000;
 
 /// The entry types of this version, plus two that exist only in filters: `flush` and `expired`.
+/// `founding` is the bootstrap entry, and `point` is a checkpoint.
 const ENTRY_TYPES: [&str; 27] = [
     "put",
     "del",
@@ -83,6 +84,7 @@ pub struct ListingArgs {
 }
 
 impl FilterArgs {
+    /// Returns the arguments that hold a key or a key prefix.
     pub fn keys_mut(&mut self) -> Vec<&mut OsString> {
         self.keys.iter_mut().chain(&mut self.prefixes).collect()
     }
@@ -97,8 +99,8 @@ pub(super) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
         .ok_or_else(|| format!("expected an index, or {}", datetime::EXPECTED_FORMATS))
 }
 
-/// Warns about indexes that are beyond `last_index`, or that were probably meant as Unix timestamps. The
-/// log holds the entries after `base_index`.
+/// Warns about indexes that are beyond `last_index`, or that were probably meant as Unix
+/// timestamps. The log holds the entries after `base_index`.
 pub fn warn_if_out_of_range(
     points: [Option<RestorePoint>; 2],
     base_index: Index,

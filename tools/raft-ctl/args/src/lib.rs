@@ -1,5 +1,7 @@
 //! The command-line definition of `raft-ctl`. It is a separate crate so that it can be compiled
 //! without optimization.
+//!
+//! The doc comments of commands and options are their `--help` texts.
 
 #![allow(missing_docs, reason = "the doc comments are help texts")]
 

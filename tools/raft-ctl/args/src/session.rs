@@ -1,4 +1,5 @@
-//! The options of `session`.
+//! The options of `session`. A session gives each write of a client a sequence number, so that a
+//! retried write takes effect only once.
 
 use std::ffi::OsString;
 use std::time::Duration;

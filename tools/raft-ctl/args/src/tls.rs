@@ -1,4 +1,5 @@
-//! The options of `tls`.
+//! The options of `tls`, which manages the certificates of nodes, users and gates (instances of the
+//! Redis and etcd proxy `raft-gate`).
 
 use std::time::Duration;
 

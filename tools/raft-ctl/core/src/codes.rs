@@ -32,7 +32,8 @@ macro_rules! codes {
                 match self { $(ErrorCode::$variant => Exit::$exit),* }
             }
 
-            /// The value of `"outcome"`.
+            /// The value of `"outcome"`: `refused` if a request didn't take effect, `unknown` if it
+            /// may have, and `error` for other failures.
             pub(crate) const fn outcome(self) -> &'static str {
                 match self { $(ErrorCode::$variant => $outcome),* }
             }

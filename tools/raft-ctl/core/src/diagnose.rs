@@ -41,10 +41,12 @@ fn rejection_error(rejection: &RejectedError, context: &Context) -> CliError {
             .details(format_attempts(&rejection.tried))
             .hint("`raft-ctl status` shows the nodes; --timeout gives more time"),
         RejectionReason::Node { code, text } => node_error(*code, text, context),
+        // The node rejected the connection during the handshake.
         RejectionReason::Door { code, text } => handshake_error(*code, text),
         RejectionReason::Store(store_rejection) => store_error(*store_rejection),
         RejectionReason::TooLarge { .. } => CliError::new(ErrorCode::TooLarge, text),
         RejectionReason::SessionName => CliError::usage(text).hint("see --client-id"),
+        // The node's response was malformed or unexpected.
         RejectionReason::Answer(_) => CliError::new(ErrorCode::Corrupt, text)
             .hint("raft-ctl and the nodes may have different versions; nothing was changed"),
     }
@@ -180,8 +182,8 @@ pub(crate) fn rejection_code_name(code: RejectionCode, text: &str) -> &'static s
     refine_rejection(code, text).map_or(code.name(), |(code, _)| code.name())
 }
 
-/// Returns a more specific error code and a hint for rejection causes that share a wire code with
-/// others.
+/// Several rejection causes share a wire code and differ only in their text. Returns a more
+/// specific error code and a hint for such a cause.
 fn refine_rejection(code: RejectionCode, text: &str) -> Option<(ErrorCode, &'static str)> {
     let cause = RejectionCause::from_rejection(code, text)?;
     if cause.is_permission_denied() {
@@ -294,6 +296,7 @@ fn store_error(rejection: CommandRejection) -> CliError {
     }
 }
 
+/// The error for a session or sequence number that the cluster no longer has a record of.
 fn session_forgotten_error(rejection: CommandRejection) -> CliError {
     CliError::new(ErrorCode::SessionForgotten, rejection.to_string()).hint(
         "`raft-ctl get` shows the current value. Open a new session with `raft-ctl session \

@@ -1,5 +1,5 @@
-//! Support for `--dry-run`: has a node check the user's permissions for a request without executing
-//! it.
+//! Support for `--dry-run`. The client sends an *intent*, which describes a request, and a node
+//! checks the user's permissions for it without executing it.
 
 use raft_client::{ClientError, RejectionReason};
 use raft_model::LogTime;

@@ -28,6 +28,7 @@ pub struct CliError {
 /// The object that `--json` prints for a failed command.
 #[derive(Serialize)]
 struct ErrorEnvelope<'a> {
+    /// The version of the JSON output format.
     v: u32,
     outcome: &'static str,
     exit: u8,

@@ -1,8 +1,8 @@
 //! Reports the skew between log timestamps and the local clock.
 //!
-//! Log time starts at the wall time of the node that bootstraps the cluster, and advances only
-//! while there is a leader. If a cluster was down for a month, all later timestamps in its log are
-//! a month behind.
+//! *Log time* is the timestamp that the leader puts into each entry. It starts at the wall time of
+//! the node that bootstraps the cluster, and advances only while there is a leader. If a cluster
+//! was down for a month, all later timestamps in its log are a month behind.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -29,8 +29,8 @@ pub fn report_current_skew(log_time_ns: u64) {
     }
 }
 
-/// Formats the distance of `log_time_ns` from `now_ns`, for example `30d 0h behind`. Returns `None` if it is
-/// negligible.
+/// Formats the distance of `log_time_ns` from `now_ns`, for example `30d 0h behind`. Returns `None`
+/// if it is negligible.
 fn format_skew(log_time_ns: u64, now_ns: u64) -> Option<String> {
     let skew = Duration::from_nanos(log_time_ns.abs_diff(now_ns));
     let direction = if log_time_ns < now_ns { "behind" } else { "ahead of" };

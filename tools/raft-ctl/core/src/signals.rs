@@ -47,5 +47,6 @@ pub fn ignored_signals() -> Vec<i32> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    // Bit N - 1 of the mask stands for signal N.
     (1..=64).filter(|signal| mask >> (signal - 1) & 1 == 1).collect()
 }

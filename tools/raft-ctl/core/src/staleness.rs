@@ -24,6 +24,7 @@ impl Staleness {
     /// Returns the greater of `self` and `other`.
     pub fn max_with(self, other: Option<Staleness>) -> Staleness {
         let Some(other) = other else { return self };
+        // No contact at all (`None`) is staler than any duration.
         Staleness(self.0.zip(other.0).map(|(elapsed, other)| elapsed.max(other)))
     }
 

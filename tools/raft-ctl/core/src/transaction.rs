@@ -159,8 +159,9 @@ impl<'a> Parser<'a> {
             let operand = Comparand::Range { to: range_end, keys: key_count, newest: Index::ZERO };
             self.parsed.builder.require(&Condition { key: prefix, sign: operator, operand });
         };
-        // The cluster compares the count together with the newest index, which is 0 only if there
-        // are no keys. So only the operators used below depend on the count alone.
+        // A range condition compares the key count together with the newest modification index in
+        // the range, which is 0 only if there are no keys. With `newest` set to 0, only `<`, `>=`
+        // and `= 0` depend on the count alone, so the other comparisons are rewritten to these.
         let next_count = count + 1;
         match operator {
             CompareOp::Less | CompareOp::AtLeast => require(operator, count),
@@ -251,7 +252,7 @@ impl<'a> Parser<'a> {
         self.expect("a key of 1 to 4096 bytes", |parser| parser.parse_string().filter(is_key))
     }
 
-    /// Parses one of the `keywords` keywords, ignoring case.
+    /// Parses one of `keywords`, ignoring case.
     fn parse_keyword(
         &mut self,
         keywords: &[&'static str],

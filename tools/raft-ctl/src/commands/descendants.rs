@@ -38,6 +38,7 @@ impl ProcessStat {
         let _group = fields.next()?;
         let session = fields.next()?;
         let pid = parse_pid(pid)?;
+        // Z is a zombie, and X is a dead process.
         let is_running = !["Z", "X"].contains(&state);
         is_running.then(|| ProcessStat {
             pid,

@@ -53,6 +53,7 @@ mod tests {
         command.build();
         let txn = command.find_subcommand("txn").unwrap();
         let page = String::from_utf8(render_man_page(txn)).unwrap();
+        // In roff, `.nf` turns line filling off, and `.fi` turns it on again.
         let (_, table) = page.split_once("\n.nf\nConditions:  value(KEY) = TEXT").unwrap();
         let (table, rest) = table.split_once("\n.fi\n").unwrap();
         assert!(

@@ -1,4 +1,4 @@
-//! `hash`: compare the state hashes of the nodes.
+//! `hash`: compare the hashes of the nodes' state machines, to detect divergence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;

@@ -103,7 +103,7 @@ pub(crate) fn run(
     Ok(if is_healthy { Exit::Success } else { Exit::NegativeResult })
 }
 
-/// Whether all responding nodes used TLS. A node that didn't accepts any client.
+/// Whether all responding nodes used TLS. A node that responded without TLS accepts any client.
 pub(super) fn uses_tls(cluster: &ClusterStatus) -> bool {
     cluster.nodes.iter().all(|node| node.status().is_none() || node.certificate.is_some())
 }
@@ -129,7 +129,7 @@ pub(super) fn print_reminders(cluster: &ClusterStatus, out: &mut Output) -> Resu
     Ok(())
 }
 
-/// The lowest `MaxFeatureLevel` that holds the cluster back.
+/// The lowest `MaxFeatureLevel` setting that keeps the cluster from enabling newer features.
 pub(super) fn feature_level_cap(cluster: &ClusterStatus) -> Option<u32> {
     cluster.nodes.iter().filter_map(|node| node.info.held_level).min()
 }
@@ -226,6 +226,7 @@ fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
         Some(_) => {}
     }
     let members = cluster.members();
+    // A member's incarnation, the id of its data directory, is unknown until it first joins.
     for member in members.iter().filter(|member| member.incarnation.is_none()) {
         let id = member.id;
         let address = &member.address;

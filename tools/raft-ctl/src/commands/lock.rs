@@ -1,4 +1,8 @@
 //! `lock` and `elect`: run a command while holding a lock.
+//!
+//! Each contender creates a key in the lock's queue, bound to its session, and the first in the
+//! queue holds the lock. The *token* is the holder's fencing token. `watchdog.rs` ensures that the
+//! command doesn't outlive the lock.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -179,7 +183,8 @@ fn queue_position_lost_error() -> CliError {
         .hint(format!("{POSSIBLE_LOSS_CAUSES}: the command wasn't run; try again"))
 }
 
-/// Whether the lock is still held. It may have been lost while this process was paused.
+/// Renews the lock, and returns whether it is still held. It may have been lost while this process
+/// was paused.
 fn confirm_held(lock: &mut Lock) -> bool {
     match lock.renew() {
         Ok(()) => true,
@@ -288,6 +293,7 @@ impl HeldLock {
         }
     }
 
+    /// Renews the lock if that is due, and returns whether it is lost.
     fn check_lost(&mut self) -> bool {
         self.is_key_gone.load(Ordering::Relaxed)
             || self.lock.needs_renewal()

@@ -33,6 +33,7 @@ pub(crate) fn run(
 ) -> Result<Exit, CliError> {
     let cluster = ClusterStatus::query_reachable(context)?;
     let spec = args.spec.as_ref().map(ToString::to_string);
+    // An empty string resets the levels, and `None` only queries them.
     let new_levels = spec.or(args.reset.then(String::new));
     if let Some(levels) = new_levels.as_ref().filter(|_| context.global.dry_run) {
         dry_run::check_permission(IntendedAction::SetLogLevels, context)?;

@@ -98,7 +98,7 @@ fn node_labels(cluster: &ClusterStatus, node: &QueriedNode) -> Labels {
 fn is_node_id_owner(cluster: &ClusterStatus, node: &QueriedNode) -> bool {
     let nodes_with_id =
         cluster.nodes.iter().filter(|other| other.id().is_some() && other.id() == node.id());
-    // Ties go to the first node.
+    // Prefer a voter, then any responding node. Ties go to the first node.
     let owner = nodes_with_id.rev().max_by_key(|node| node.status().map(|status| status.voter));
     owner.is_none_or(|owner| std::ptr::eq(owner, node))
 }

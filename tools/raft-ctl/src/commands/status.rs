@@ -30,6 +30,7 @@ pub(super) struct StatusJson {
     v: u32,
     cluster: Option<String>,
     cluster_name: Option<String>,
+    /// The cluster's generation, which increases when it is recovered from a lost majority.
     epoch: Option<u64>,
     leader: Option<u16>,
     term: Option<u64>,
@@ -41,7 +42,7 @@ pub(super) struct StatusJson {
     max_feature_level: Option<u32>,
 }
 
-/// The status of one node. If the node is down, all fields after `up` are null except for `error`.
+/// The status of one node. If the node doesn't respond, the fields that it reports itself are null.
 #[derive(Default, Serialize)]
 struct NodeJson {
     id: Option<u16>,
@@ -65,7 +66,9 @@ struct NodeJson {
     state_hash_index: Option<u64>,
     version: Option<String>,
     voter: Option<bool>,
+    /// The random id of the node's data directory.
     incarnation: Option<String>,
+    /// The number of starts on that directory.
     boot: Option<u64>,
     disk_ok: Option<bool>,
     sync_p99_seconds: Option<Seconds>,
@@ -81,6 +84,7 @@ struct NodeJson {
     /// down.
     matched: Option<u64>,
     round_trip_seconds: Option<Seconds>,
+    /// The nodes that this node is waiting for, to bootstrap the cluster.
     waits_for: Vec<u16>,
 }
 

@@ -121,7 +121,7 @@ pub(crate) fn run() -> Option<ExitCode> {
     Some(exit.into())
 }
 
-/// Runs the command, and terminates it if `parent_pid` sends SIGTERM or exits.
+/// Runs the command, and terminates it if the parent process sends SIGTERM or exits.
 fn supervise(parent_pid: Pid, program: &OsStr, args: &[OsString]) -> Result<Exit, CliError> {
     // Sets the name that `killall` and `ps` see. If that fails, they see `exe`, the last part of
     // the path by which this process was started.

@@ -30,8 +30,9 @@ struct WriteJson<'a> {
     answer: WriteResultJson<'a>,
 }
 
-/// The command-specific fields. The last four variants are the outcomes of `cas`. Fields of type
-/// `()` are serialized as null.
+/// The command-specific fields. The last four variants are the outcomes of `cas`: `Other` is a
+/// mismatch, and `Longer` a mismatch with a value that is too long to return. Fields of type `()`
+/// are serialized as null.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum WriteResultJson<'a> {
@@ -117,7 +118,8 @@ pub(crate) fn cas(args: &CasArgs, context: &Context, out: &mut Output) -> Result
             "with --absent or --version, cas takes KEY NEW and no OLD"
         }));
     }
-    // With --absent or --version there is only one value. It is the new one, although it is in `old`.
+    // With --absent or --version there is only one value. It is the new one, although clap stores
+    // it in `old`.
     let first_value = input::read_value(Some(&args.old), args.literal)?;
     let second_value = args
         .new

@@ -38,8 +38,8 @@ pub(crate) enum IfExists {
     Replace,
 }
 
-/// The directory with a cluster's certificates and keys. The key for the certificate `NAME.pem` is
-/// `NAME.key`. raft.ini may override the paths of `ca.pem` and `revoked.pem`.
+/// The directory with a cluster's certificates and keys. The key for the certificate `STEM.pem` is
+/// `STEM.key`. raft.ini may override the paths of `ca.pem` and `revoked.pem`.
 pub(crate) struct TlsDirectory {
     pub(crate) path: PathBuf,
     ca_path: PathBuf,
@@ -61,7 +61,7 @@ impl TlsDirectory {
         }
     }
 
-    /// Returns the path of `NAME.pem`.
+    /// Returns the path of `STEM.pem`.
     pub(crate) fn pem_path(&self, stem: &str) -> PathBuf {
         match stem {
             CA_STEM => self.ca_path.clone(),
@@ -129,7 +129,7 @@ impl TlsDirectory {
         Ok(stems)
     }
 
-    /// Reads the certificates in `NAME.pem`, if the file exists. The list is never empty.
+    /// Reads the certificates in `STEM.pem`, if the file exists. The list is never empty.
     pub(crate) fn read_certificates(
         &self,
         stem: &str,
@@ -137,12 +137,12 @@ impl TlsDirectory {
         parse_file(&self.pem_path(stem), Certificate::parse_pem)
     }
 
-    /// Reads the key in `NAME.key`, if the file exists.
+    /// Reads the key in `STEM.key`, if the file exists.
     pub(crate) fn read_key(&self, stem: &str) -> Result<Option<KeyPair>, CliError> {
         parse_file(&self.key_path(stem), key::parse_pem)
     }
 
-    /// Generates a key, and writes it to `NAME.key`. An existing key is never reused: it may have
+    /// Generates a key, and writes it to `STEM.key`. An existing key is never reused: it may have
     /// been stolen, and its certificate removed for that reason.
     pub(crate) fn create_key(&self, stem: &str, if_exists: IfExists) -> Result<KeyPair, CliError> {
         let key = generate_key()?;
@@ -154,7 +154,7 @@ impl TlsDirectory {
         self.write_file(&self.key_path(stem), &key.serialize_pem(), PRIVATE_MODE, IfExists::Replace)
     }
 
-    /// Writes `NAME.pem`.
+    /// Writes `STEM.pem`.
     pub(crate) fn write_certificates(
         &self,
         stem: &str,

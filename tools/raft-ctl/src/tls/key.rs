@@ -16,7 +16,8 @@ const OCTET_STRING: u8 = 0x04;
 /// The INTEGER 0 in DER.
 const VERSION_0: &[u8] = b"\x02\x01\x00";
 
-// The algorithm identifiers of PKCS #8 in DER: id-ecPublicKey with a curve (RFC 5480), and rsaEncryption.
+// The algorithm identifiers of PKCS #8 in DER: id-ecPublicKey with a curve (RFC 5480), and
+// rsaEncryption.
 const P_256: &[u8] =
     b"\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
 const P_384: &[u8] = b"\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x05\x2b\x81\x04\x00\x22";

@@ -11,7 +11,7 @@ const GATE_FILE_PREFIX: &str = "gate-";
 pub(crate) enum Subject {
     /// A node or a user of a cluster.
     Member(CertificateName),
-    /// A gate. Redis and etcd clients reach it at this host name or address.
+    /// A `raft-gate` proxy. Redis and etcd clients reach it at this host name or address.
     Gate(String),
 }
 
@@ -38,6 +38,7 @@ impl Subject {
 
 /// Whether `text` is a valid host name or IP address.
 fn is_valid_host(text: &str) -> bool {
+    // DNS limits a label to 63 bytes, and a name to 253.
     let is_label = |label: &str| {
         let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         (1..=63).contains(&label.len()) && label.bytes().all(is_label_byte)

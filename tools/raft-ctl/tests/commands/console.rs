@@ -1,4 +1,7 @@
 //! Tests of the commands that operators use interactively: `du`, `log-level`, `top` and `shell`.
+//!
+//! Exit codes: 1 negative result, 2 usage error, 4 temporary failure, 8 local I/O error, 130
+//! interrupted.
 
 use std::fs;
 use std::io::Write;
@@ -164,6 +167,7 @@ fn ctrl_c_skips_remaining_commands_even_if_current_one_succeeds() {
     let state_dir = tempfile::tempdir().unwrap();
     let mut prompt = shell_exporting_pid(&cluster);
     prompt.env("XDG_STATE_HOME", state_dir.path());
+    // The escape sequences enclose a bracketed paste, so the first two commands arrive together.
     let pasted = format!("\x1b[200~{INTERRUPTING_COMMAND}\nincr n\x1b[201~\nput m 1\nexit\n");
     let (code, screen) = run_on_terminal(80, Some(&pasted), &mut prompt);
     assert_eq!(code, 0, "{screen}");
@@ -239,5 +243,6 @@ fn top_quits_on_q_and_restores_terminal() {
     let (code, screen) = run_interactive(&cluster, "top", "q", "/");
     assert_eq!(code, 0, "{screen}");
     assert!(screen.contains("10.0.0.9:4711  ann"), "{screen}");
+    // These sequences enable line wrapping, show the cursor and leave the alternate screen.
     assert!(screen.ends_with("\x1b[?7h\x1b[?25h\x1b[?1049l"), "{screen:?}");
 }

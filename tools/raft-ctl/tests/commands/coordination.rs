@@ -1,4 +1,7 @@
 //! Tests of the output and exit codes of the commands for transactions, TTLs, sessions and locks.
+//!
+//! Exit codes: 1 negative result, 2 usage error, 4 temporary failure, 5 unknown outcome, 8 local
+//! I/O error, and 128 + N if signal N terminated the lock's command.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -88,6 +91,7 @@ fn ttl_is_set_shown_and_cleared() {
     cluster.run_line("ttl nothing").expect_code(1);
     cluster.run_line("ttl nothing 5s").expect_code(1);
     cluster.run_ok("ttl k 2s");
+    // Each write advances the fake node's clock by one second.
     for _ in 0..2 {
         cluster.run_ok("incr time");
     }
@@ -281,6 +285,7 @@ fn command_does_not_outlive_lock_when_its_parent_is_killed() {
     let script = "echo $$; exec sleep 600";
     let (mut holder, pid) =
         spawn_and_read_line(&cluster, &[], &["lock", "l", "--", "sh", "-c", script]);
+    // The command's parent is a watchdog process, which the lock holder has spawned.
     let (_, watchdog) = process_state(&pid).unwrap();
     assert_ne!(watchdog, Pid::from_child(&holder));
     kill_process(watchdog, Signal::KILL).unwrap();

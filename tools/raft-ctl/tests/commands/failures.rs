@@ -1,4 +1,7 @@
 //! Tests of how commands report errors: the exit code, the JSON object and the message.
+//!
+//! Exit codes: 2 usage error, 3 no node reachable, 4 temporary failure, 5 unknown outcome, 6 safety
+//! check, 8 local I/O error. Nothing listens on ports 1 and 2.
 
 use std::process::Stdio;
 use std::thread;
@@ -157,6 +160,8 @@ fn unresolvable_leader_is_not_reported_as_election() {
 fn node_without_data_does_not_count_as_responding_voter() {
     let empty_node = FakeCluster::joining(0, 2);
     let behavior = NodeBehavior::RejectRequests(RejectionCode::NoLeader);
+    // Member 2 is registered with incarnation (data directory id) 99, which the empty node doesn't
+    // have.
     let cluster =
         FakeCluster::with_peers(behavior, &[voter(2, 99, empty_node.port), voter(3, 3, 1)]);
     let endpoints = format!("127.0.0.1:{},127.0.0.1:{},127.0.0.1:1", cluster.port, empty_node.port);

@@ -1,5 +1,7 @@
 //! Tests of the commands that read a data directory offline. The directories are written by the
 //! real storage layer.
+//!
+//! Exit codes: 1 negative result, 2 usage error, 7 corrupt data, 8 local I/O error.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +17,8 @@ use raft_storage::{
 
 use crate::support::{log_time_at, member, raft_ctl, run_with_path};
 
-/// Creates a data directory with a bootstrap entry and three commands in two blocks.
+/// Creates a data directory for node 3, with a bootstrap entry and three commands of term 7 in two
+/// blocks. Returns the temporary parent directory, and the path of the data directory.
 pub(crate) fn create_data_dir() -> (tempfile::TempDir, PathBuf) {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("3");
@@ -130,7 +133,8 @@ fn log_dump_prints_decoded_entries() {
     assert_eq!(lines.len(), 6);
 }
 
-/// After a cluster has been down for a month, its log time is a month behind the wall clock.
+/// Log time is the timestamp that the leader puts into each entry. After a cluster has been down
+/// for a month, its log time is a month behind the wall clock.
 #[test]
 fn log_time_is_never_shown_as_a_date() {
     let (_parent, path) = create_data_dir();

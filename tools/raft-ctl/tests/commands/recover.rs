@@ -1,4 +1,8 @@
-//! Tests of `recover`, on data directories written by the real storage layer.
+//! Tests of `recover`, which rebuilds a cluster that has lost its majority (docs/lost-majority.md).
+//! The data directories are written by the real storage layer. A *survey* is a summary of one data
+//! directory, from which a plan can be computed.
+//!
+//! Exit codes: 2 usage error, 6 safety check, 7 corrupt data.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Tests of `repair`, on data directories written by the real storage layer.
+//! Tests of `repair`, on data directories written by the real storage layer. Exit code 7 means
+//! corrupt data.
 
 use std::fs;
 

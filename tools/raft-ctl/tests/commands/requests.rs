@@ -1,4 +1,5 @@
-//! Tests of the key-value commands: their text and JSON output, and their exit codes.
+//! Tests of the key-value commands: their text and JSON output, and their exit codes (1 negative
+//! result, 2 usage error, 5 unknown outcome).
 
 use crate::support::{FakeCluster, NodeBehavior, raft_ctl, split_args};
 
@@ -163,6 +164,7 @@ fn scan_resumed_on_lagging_node_reports_lower_read_index() {
     let behind = start_with_data(NodeBehavior::Healthy);
     // The client picks its first node at random, so repeat until it has picked `ahead`.
     loop {
+        // This node serves four puts and the first page of the scan, and then disconnects.
         let ahead = start_with_data(NodeBehavior::DisconnectAfter(5));
         ahead.run_ok("put later v");
         let endpoints = format!("127.0.0.1:{},127.0.0.1:{}", ahead.port, behind.port);
@@ -193,6 +195,7 @@ fn reverse_scan_starts_at_last_key_and_resumes_with_to_option() {
 #[test]
 fn watch_runs_command_for_each_change_until_it_fails() {
     let cluster = start_cluster();
+    // The fake node treats the first entry as compacted.
     cluster.run_ok("put forgotten v");
     cluster.run_ok("put user:1 ann");
     cluster.run_ok("incr visits 7");

@@ -1,5 +1,5 @@
 //! Tests of the commands that read a snapshot file. The files are written by the real storage
-//! layer.
+//! layer. Exit code 7 means corrupt data, and 8 a local I/O error.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -173,7 +173,8 @@ fn verify_detects_bit_flips_and_truncation() {
     let snapshot = create_snapshot(200, &[b'v'; 1000]);
     let original = snapshot.read_bytes();
     let last_offset = original.len() - 1;
-    // Offsets in the header, in the first and the last chunk, and in the footer.
+    // Offsets in the header, in the first and the last chunk, and in the footer. Each is paired
+    // with the offset of its chunk, or 0 if it is in none.
     for (offset, chunk_offset) in
         [(20, 0), (5000, 4096), (last_offset - 100, 0x2e000), (last_offset, 0)]
     {
@@ -232,6 +233,7 @@ fn verify_reports_offset_of_each_corruption() {
         .lines()
         .filter_map(|line| line.split("  offset ").nth(1)?.split(' ').next())
         .collect();
+    // The footer is 64 bytes long.
     let footer_offset = format!("{:#x}", last_offset + 1 - 64);
     assert_eq!(reported_offsets, ["0x1000", "0x2e000", &footer_offset], "{}", output.stdout);
     assert_eq!(output.stdout.matches("\ndamaged: ").count(), 1, "{}", output.stdout);

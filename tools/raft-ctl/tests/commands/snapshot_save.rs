@@ -65,6 +65,8 @@ impl SaveTarget {
     }
 }
 
+/// Returns the metadata and the file contents of a snapshot at index 200, which takes four chunks
+/// to download.
 fn sample_snapshot() -> (RetainedSnapshot, Bytes) {
     let fixture = create_snapshot(200, &[b'v'; 1000]);
     (fixture.metadata, fixture.read_bytes())

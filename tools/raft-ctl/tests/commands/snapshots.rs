@@ -1,4 +1,7 @@
 //! Tests of `snapshot trigger` and `snapshot ls`.
+//!
+//! `retained_snapshot(index, bytes, hash)` describes a snapshot that a fake node lists. Exit codes:
+//! 1 negative result, 3 no node reachable, 4 temporary failure, 6 safety check.
 
 use raft_wire::RejectionCode;
 

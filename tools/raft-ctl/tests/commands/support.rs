@@ -224,7 +224,8 @@ pub(crate) fn member(id: u16) -> Member {
     Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(u128::from(id)) }
 }
 
-/// Describes a voter. A fake node's actual incarnation equals its id; see [`member`].
+/// Describes a voter. The incarnation identifies its data directory. A fake node's actual
+/// incarnation equals its id; see [`member`].
 pub(crate) fn voter(id: u16, incarnation: u128, port: u16) -> MemberInfo {
     MemberInfo {
         id: NodeId::new(id).unwrap(),
@@ -488,6 +489,7 @@ impl NodeState {
             if is_bootstrapping { Vec::new() } else { [&[local_member], &self.peers[..]].concat() };
         StatusReply {
             node,
+            // Node 1 is "A", node 2 is "B", and so on.
             label: char::from(b'@' + self.id as u8).to_string(),
             address,
             cluster: (!is_bootstrapping).then_some(ClusterId(0x6f1d_2c00 << 96)),

@@ -100,6 +100,7 @@ fn streaming_commands_exit_when_stdout_is_closed() {
 #[test]
 fn streaming_commands_exit_successfully_on_signal() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    // The fake node treats the first entry as compacted, so the watch needs a second one.
     for value in ["forgotten", "v"] {
         cluster.run(&["put", "k", value]).expect_code(0);
     }

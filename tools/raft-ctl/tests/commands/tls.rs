@@ -1,4 +1,6 @@
 //! Tests of the `tls` commands, and of connections that use the certificates they issue.
+//!
+//! Exit codes: 1 negative result, 2 usage error, 6 safety check, 7 corrupt data.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -52,7 +54,8 @@ impl TestHost {
         self.run(&[&["tls"][..], args].concat()).expect_code(0).stdout
     }
 
-    /// The exit code of `tls show`, and the problems of each certificate that has any.
+    /// The exit code of `tls show`, and a `(file name, problems)` pair for each certificate that
+    /// has problems.
     fn problems(&self) -> (i32, Vec<(String, String)>) {
         let output = self.run(&["tls", "show", "--json"]);
         let certificates = output.stdout.split("{\"file\":\"").skip(1).map(|certificate| {
@@ -217,6 +220,7 @@ fn expired_ca_signs_nothing_and_replaces_no_key() {
     let host = TestHost::with_certificates();
     host.run_tls(&["renew", "ca", "--valid", "1s"]);
     let key = read_file(&host.path("tls/client.key"));
+    // Keep issuing certificates until the CA has expired.
     let mut names = (0..).map(|number| format!("user-{number}"));
     let rejected_name =
         names.find(|name| host.run(&["tls", "issue", name.as_str()]).code != 0).unwrap();

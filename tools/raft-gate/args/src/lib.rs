@@ -1,5 +1,5 @@
-//! The command-line arguments of `raft-gate`. They are in a separate crate so that they are
-//! compiled without optimization.
+//! The command-line arguments of `raft-gate`, the proxy for Redis and etcd clients. They are in a
+//! separate crate so that they are compiled without optimization.
 
 #![allow(missing_docs, reason = "the doc comments are help texts")]
 

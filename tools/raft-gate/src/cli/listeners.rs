@@ -21,7 +21,8 @@ pub(super) struct InheritedSockets {
 }
 
 impl InheritedSockets {
-    /// This changes the environment, so it must be called before any thread starts.
+    /// Takes the sockets listed in `LISTEN_FDS`. This changes the environment, so it must be called
+    /// before any thread starts.
     pub(super) fn from_env() -> InheritedSockets {
         let mut listen_fds = ListenFd::from_env();
         let mut inherited = InheritedSockets::default();

@@ -74,7 +74,7 @@ fn run_gate(
         return Err(daemon::write_man_and_completions(GateArgs::command(), directory, output));
     }
     let fail = |reason: ExitReason| report_error(&reason, output);
-    // This comes first, since a signal without a handler would terminate the process.
+    // Install the handlers first, since a signal without a handler would terminate the process.
     let signals = Signals::new([SIGTERM, SIGINT]).and_then(|stop_signals| {
         Ok((stop_signals, SighupReceiver::install()?, RestartHandle::install()?))
     });
@@ -172,6 +172,7 @@ fn load_auth(args: &GateArgs, loaded: Option<&LoadedConfig>) -> Result<ClientAut
     let auth = args.auth_files().load_with(tls, names.map_err(ExitReason::InvalidConfig)?);
     let auth = auth.map_err(|error| ExitReason::InvalidConfig(error.to_string()))?;
     let cluster_id = loaded.and_then(|loaded| loaded.config.cluster.cluster_id);
+    // The history id is the hash of the cluster's first log entry.
     Ok(auth.cluster_id(cluster_id).history(daemon::supervisor_history_id()))
 }
 

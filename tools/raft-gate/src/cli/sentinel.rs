@@ -43,6 +43,8 @@ pub(super) fn build_settings(
     })
 }
 
+/// Builds the announcement with which this gate registers with the Raft leader, so that the gates
+/// of one group can discover each other.
 fn build_announcement(
     config: &GateConfig,
     redis_addr: SocketAddr,

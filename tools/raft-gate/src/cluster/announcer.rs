@@ -1,5 +1,6 @@
-//! The thread that announces a gate with a Sentinel port to the leader. The leader responds with
-//! the *roster*: the list of live gates, the first of which is the Sentinel master.
+//! The thread that announces a gate (a proxy instance) with a Redis Sentinel port to the Raft
+//! leader. The leader responds with the *roster*: the list of live gates, the first of which is the
+//! Sentinel master.
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
@@ -26,6 +27,7 @@ pub(crate) fn spawn_announcer(
     options: &Options,
     auth: &ClientAuth,
 ) -> io::Result<Receiver<RosterUpdate>> {
+    // `patient: false` fails fast if no node can serve a request.
     let options = Options { patient: false, consistency: Consistency::Lease, ..options.clone() };
     let timeout = options.timeout;
     let setup = options.with_auth(auth);
@@ -121,6 +123,8 @@ mod tests {
             announcer.apply_roster(GateRoster { is_complete, gates: gates(ids) });
             (announcer.known_gates.clone(), announcer.announcement.rank)
         };
+        // The local gate has id 0. `apply` returns the known gates and the local gate's position
+        // among them.
         assert_eq!(apply(false, &[5, 0]), (gates(&[5, 0]), 1));
         assert_eq!(apply(false, &[0, 6]), (gates(&[5, 0]), 1));
         assert_eq!(apply(true, &[0, 6]), (gates(&[0, 6]), 0));

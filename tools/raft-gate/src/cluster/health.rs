@@ -1,5 +1,5 @@
-//! Tracks whether clients can currently write through this gate, and whether they should switch to
-//! another one.
+//! Tracks whether clients can currently write through this gate (proxy instance), and whether they
+//! should switch to another one.
 //!
 //! A thread probes the leader periodically, and records each success or [`HealthError`] in
 //! [`ClusterHealth`]. The threads that serve clients call one of three checks:
@@ -21,7 +21,8 @@ use crate::metrics::Metric;
 /// How long a node may take to report its leader after a request to the leader has failed.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a leader stall counts as transient. A script may exceed the timeout by the same amount.
+/// How long a leader stall counts as transient. A Lua script may exceed the timeout by the same
+/// amount.
 const STALL_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Why writes through this gate fail.
@@ -133,6 +134,8 @@ impl ClusterHealth {
         self.check_outage(|outage| outage.contact_lost_at)
     }
 
+    /// Returns the error of the current outage once the time that `fails_at` picks for it has
+    /// passed.
     fn check_outage(
         &self,
         fails_at: impl Fn(&Outage) -> Option<Instant>,

@@ -66,7 +66,8 @@ impl Prober {
         auth: &ClientAuth,
         requires_login: bool,
     ) -> Prober {
-        // Like a write, a read with this consistency needs the leader itself.
+        // Like a write, a lease read needs the leader itself. `patient: false` fails fast if no
+        // node can serve a request.
         let options = Options { patient: false, consistency: Consistency::Lease, ..options };
         Prober {
             cluster,

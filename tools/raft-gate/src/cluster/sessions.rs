@@ -1,4 +1,5 @@
-//! Closes the gate's sessions when it shuts down, so that the cluster needn't keep them until they expire.
+//! Closes the gate's client sessions, which deduplicate its writes, at shutdown. The cluster would
+//! otherwise keep them until they expire.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;

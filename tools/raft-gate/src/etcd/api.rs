@@ -47,6 +47,7 @@ pub(super) enum UserIdentity {
 pub(super) struct ApiState {
     pub(super) watches: WatchRegistry,
     pub(super) cluster: Arc<ClusterInfo>,
+    /// Each user's connections to the cluster.
     pub(super) upstreams: UserUpstreams,
     pub(super) terms: TermTracker,
     pub(super) members: MemberDirectory,
@@ -95,7 +96,7 @@ impl ApiState {
         })
     }
 
-    /// The sessions that the gate has opened for client writes.
+    /// The credentials and name of each session that the gate has opened for client writes.
     pub(super) fn sessions(&self) -> Vec<(ClientAuth, Vec<u8>)> {
         self.upstreams.sessions()
     }

@@ -43,8 +43,8 @@ use super::upstream::Upstream;
 /// The TTL of the lease that is granted to a candidate without one, as in etcd.
 const DEFAULT_LEASE_TTL_SECS: i64 = 60;
 
-/// How often the gate tries each step of deleting the key of a candidate that has left. If all attempts
-/// fail, the key stays until its lease expires.
+/// How many times the gate tries each step of deleting the key of a candidate that has left. If all
+/// attempts fail, the key stays until its lease expires.
 const MAX_CLEANUP_ATTEMPTS: usize = 10;
 
 // etcd's error messages.
@@ -77,6 +77,7 @@ impl From<EtcdResponse> for TxnResult {
 struct CandidatePut {
     candidate: LeaderKey,
     value: Bytes,
+    /// The user's cluster connections, and the session that deduplicates the user's writes.
     upstream: Arc<Upstream>,
     /// The put's sequence number in the upstream's session, set once the put may have been sent.
     /// The cluster caches the response until this is dropped.

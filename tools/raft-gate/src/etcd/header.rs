@@ -1,8 +1,8 @@
 //! Builds the etcd response header: cluster id, member id, revision and term.
 //!
-//! Patroni rejects a gate that reports a lower term than any gate has reported before. So the term
-//! never comes from a cache: it is that of a write or a linearizable read made for this response,
-//! or it is omitted.
+//! Patroni (a PostgreSQL failover manager) rejects a gate that reports a lower term than any gate
+//! has reported before. So the term never comes from a cache: it is that of a write or a
+//! linearizable read made for this response, or it is omitted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

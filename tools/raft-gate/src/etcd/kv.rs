@@ -1,4 +1,6 @@
-//! etcd's KV service. The gate forwards its calls to the nodes, which execute them.
+//! etcd's KV service. The gate forwards its calls to the nodes, which run them on their *executor*
+//! thread. Calls go through the user's *upstream*: its cluster connections, and a session that
+//! deduplicates writes by sequence number.
 
 use bytes::Bytes;
 use raft_client::{ClientError, ClientRequest, SequenceGuard};
@@ -150,6 +152,7 @@ impl CallContext {
         else {
             return Err(invalid_response_error());
         };
+        // The revision of a write is its log index.
         let header = self.response_header(position.index.0.cast_signed(), position.term.0).await;
         Ok(PutResponse { header, prev_kv: None })
     }

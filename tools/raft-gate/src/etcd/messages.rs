@@ -5,7 +5,8 @@ pub(super) use raft_commands::etcd::messages::*;
 
 use super::json_codec::json_fields;
 
-/// Declares messages with both their protobuf and their JSON encoding.
+/// Declares messages with both their protobuf and their JSON encoding. Each field is written as
+/// `NUMBER name: Type [prost attributes]`.
 macro_rules! declare {
     ($($messages:tt)*) => {
         raft_state::messages! { $($messages)* }

@@ -1,5 +1,5 @@
-//! etcd's `EncodedRange` call. The key-value pairs stay encoded as the node sent them, and a long
-//! range is streamed in parts.
+//! etcd's Range call. The key-value pairs stay encoded as the node sent them, and a long range is
+//! streamed in parts.
 //!
 //! All range requests of a user share one connection to a node. A range that turns out to be long
 //! takes that connection over, so it can be read as slowly as its client consumes it.

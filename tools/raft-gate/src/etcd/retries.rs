@@ -47,7 +47,7 @@ impl RequestSize {
 
     pub(super) fn from_write(request: &Request) -> RequestSize {
         let Some(txn) = &request.txn else {
-            // A compaction may drop the whole history.
+            // This is a compaction, which may drop all old revisions.
             return RequestSize::Large;
         };
         let has_many_ops = txn.operations().count() > TxnLimit::DEFAULT.max_operations() as usize;

@@ -1,5 +1,5 @@
-//! The server for etcd clients: accepts connections, and limits the resources that they use
-//! together.
+//! The gate's server for etcd clients: accepts connections, and limits the resources that they use
+//! together. A *call* is one RPC, over gRPC or JSON.
 
 mod authority;
 mod body;
@@ -172,7 +172,7 @@ impl EtcdServer {
         self.shared.metrics.connections.in_use() == 0 && self.shared.api.candidates.in_use() == 0
     }
 
-    /// The sessions that the gate has opened for client writes.
+    /// The credentials and name of each session that the gate has opened for client writes.
     pub(crate) fn sessions(&self) -> Vec<(ClientAuth, Vec<u8>)> {
         self.shared.api.sessions()
     }

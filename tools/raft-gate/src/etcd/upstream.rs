@@ -79,8 +79,8 @@ pub(super) struct Upstream {
 /// The session that deduplicates a user's writes.
 struct WriteSession {
     name: Vec<u8>,
-    /// How often a session with this name was opened, by this user or by evicted users. A session
-    /// that was opened at least once must be closed at shutdown.
+    /// How many times a session with this name was opened, by this user or by evicted users. A
+    /// session that was opened at least once must be closed at shutdown.
     open_count: AtomicU64,
     /// When the session stops being fresh, in seconds since `created_at`, or [`CLOSED`].
     fresh_until_secs: AtomicU64,
@@ -168,7 +168,6 @@ impl UserUpstreams {
     }
 }
 
-/// How many calls use an upstream.
 fn active_call_count(upstream: &Arc<Upstream>) -> usize {
     // One reference belongs to `UserUpstreams`, and each of the others to a call.
     Arc::strong_count(upstream) - 1
@@ -198,8 +197,8 @@ impl Upstream {
     ) -> Result<ReplyBody, ClientError> {
         match self.try_write(build_request, seq).await {
             // The cluster has evicted the session, or was restored from an earlier backup. If no
-            // earlier attempt has failed (`tried` is empty), the write had no effect and can be
-            // resent in a new session.
+            // earlier attempt has failed, the write had no effect and can be resent in a new
+            // session.
             Err(error) if error.is_session_ended() && error.attempts().is_empty() => {
                 Box::pin(self.try_write(build_request, seq)).await
             }

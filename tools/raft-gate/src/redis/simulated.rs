@@ -380,7 +380,7 @@ impl<S: Read + Write + Debug> Transport for SimulatedTransport<S> {
     }
 
     fn register((): &(), socket: S, _: Token) -> io::Result<(S, IpAddr)> {
-        // Without TLS, a token is only sent to the local host.
+        // Without TLS, an authentication token is only sent to the local host.
         Ok((socket, Ipv4Addr::LOCALHOST.into()))
     }
 

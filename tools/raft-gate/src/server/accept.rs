@@ -19,6 +19,7 @@ impl Server {
 
     fn accept_from(&mut self, listener_index: usize) {
         let is_sentinel = self.listeners[listener_index].is_sentinel;
+        // Sentinel clients wait in the kernel's queue until the leader has sent its list of gates.
         if is_sentinel && self.gate.is_awaiting_roster() {
             return;
         }

@@ -83,7 +83,7 @@ impl Server {
         for (_, client) in &mut self.gate.clients {
             client.must_reconnect |= self.restart.is_some();
         }
-        // This lets another gate become the master.
+        // This stops the gate's announcements, so that another gate becomes the Sentinel master.
         self.roster_rx = None;
         self.gate.unblock_all();
         self.etcd.iter().for_each(EtcdServer::start_shutdown);

@@ -1,4 +1,5 @@
-//! Tests that the gate fails to start with invalid arguments or configuration.
+//! Tests that `raft-gate` fails to start with invalid arguments or configuration. The exit code is
+//! 2 for a usage error, 75 for an unavailable resource, and 78 for a configuration error.
 
 use std::net::TcpListener;
 

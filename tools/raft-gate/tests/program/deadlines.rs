@@ -1,4 +1,7 @@
-//! Tests of the deadlines and timeouts of etcd calls.
+//! Tests of the deadlines and timeouts of etcd calls through the gate (the proxy).
+//!
+//! A gRPC status is compared as "CODE message": 0 is OK, 3 INVALID_ARGUMENT and 14 UNAVAILABLE. In
+//! a `grpc-timeout`, `m` means milliseconds, `S` seconds, `M` minutes and `H` hours.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,6 +65,7 @@ fn large_writes_get_extended_timeout() {
     }
     fixture.start_dropping_replies();
     let large_put = format!(r#"{{"key":"Yg==","value":"{}"}}"#, "AAAA".repeat(30_000));
+    // (path, body, expected part of the response). In base64, "aw==" is "k" and "bA==" is "l".
     let calls = [
         ("kv/deleterange", r#"{"key":"aw==","range_end":"bA=="}"#, r#""deleted":"3""#),
         ("kv/compaction", r#"{"revision":2}"#, "header"),

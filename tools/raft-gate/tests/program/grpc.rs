@@ -1,5 +1,8 @@
-//! Frame-level tests of the etcd gRPC API. The tests with etcd's own clients are in
+//! Frame-level tests of the gate's etcd gRPC API. The tests with etcd's own clients are in
 //! tests/suites/processes.
+//!
+//! Each gRPC message has a five-byte prefix: a compression flag and the length. A status is
+//! compared as "CODE message", where "0" is OK.
 
 use std::future::poll_fn;
 
@@ -283,6 +286,7 @@ async fn resumed_gate_skips_canceled_requests() {
     gate.signal(Signal::CONT);
     assert_eq!(client.call(PUT, put_request("last", 1)).await.1, "0");
     assert_eq!(cluster.get_one(b"a").unwrap().answer, None);
+    // 50 canceled puts, two completed puts, and this request for the metrics.
     assert_eq!(
         etcd_metric(&mut gate, "requests_total"),
         53,

@@ -1,4 +1,5 @@
-//! Tests of etcd's JSON API with complete, chunked, invalid, oversized and slow requests.
+//! Tests of etcd's JSON API with complete, chunked, invalid, oversized and slow requests. Keys and
+//! values are base64: "YQ==" is "a", and "Yg==" is "b".
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -85,6 +86,7 @@ fn connection_survives_rejected_requests() {
             "{request:.80}: {response:?}"
         );
     }
+    // The first request for the metrics counts too.
     assert_eq!(
         [etcd_metric(&mut gate, "requests_total"), etcd_metric(&mut gate, "errors_total")],
         [18, 11]
@@ -176,7 +178,8 @@ fn slow_clients_are_disconnected_but_idle_ones_are_not() {
 #[test]
 fn file_descriptor_limit_bounds_connections() {
     raft_ops::daemon::raise_fd_limit();
-    // The descriptors that the gate always reserves are enough for 1,000 connections.
+    // The 1,464 descriptors that the gate always reserves are enough for 1,000 connections, so this
+    // limit allows 1,002.
     let mut gate = GateProcess::start_for_etcd_with_setup("ulimit -n 1466", &start_cluster().0);
     let mut clients: Vec<_> = (0..1003).map(|_| gate.connect()).collect();
     let mut rejected = clients.pop().unwrap();
@@ -197,6 +200,7 @@ fn file_descriptor_limit_bounds_connections() {
 fn connection_failure_reason_is_logged() {
     let mut gate = start_gate();
     drop(gate.connect());
+    // The start of a TLS handshake record.
     TcpStream::connect(gate.address()).unwrap().write_all(&[0x16, 3, 1]).unwrap();
     gate.wait_for_output("a client uses TLS, and the gate has no certificate");
     for _ in 0..2 {

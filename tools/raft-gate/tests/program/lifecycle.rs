@@ -1,4 +1,5 @@
-//! Tests of the gate's startup, logging and shutdown.
+//! Tests of the startup, logging and shutdown of `raft-gate`. The first argument of
+//! `without_cluster` is a shell command to run before the gate; `true` does nothing.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -228,6 +229,7 @@ fn second_signal_exits_immediately() {
         }
         (!is_running).then_some(())
     });
+    // 143 = 128 + SIGTERM.
     assert_eq!(gate.wait(), 143, "{}", gate.output());
 }
 
@@ -236,6 +238,7 @@ fn logs_client_limit_imposed_by_open_file_limit() {
     let (mut gate, _socket) = GateProcess::without_cluster("ulimit -n 200", &[]);
     gate.wait_for_output("few_descriptors");
     let output = gate.output();
+    // The gate reserves 64 of the 200 descriptors for itself.
     assert!(output.contains("136 clients may connect, not 10000 as MaxClients says"), "{output}");
 }
 
@@ -257,6 +260,6 @@ fn notifies_systemd_when_ready_and_stopping() {
         ["READY=1\n", "WATCHDOG=1\n", "WATCHDOG=1\n"]
     );
     gate.signal(Signal::TERM);
-    wait_for("the report", || (recv_notification() == "STOPPING=1\n").then_some(()));
+    wait_for("the STOPPING notification", || (recv_notification() == "STOPPING=1\n").then_some(()));
     assert_eq!(gate.wait(), 0);
 }

@@ -165,6 +165,8 @@ fn tcp_keepalive_is_enabled() {
     let (mut gate, _socket) = GateProcess::without_cluster("true", &[]);
     let mut client = gate.connect();
     assert_eq!(client.call("SELECT 0"), "+OK");
+    // As in /proc/net/tcp: the local port, the remote address (127.0.0.1), and state 01
+    // (established).
     let address_pair =
         format!("{:04X} 0100007F:{:04X} 01 ", gate.address().port(), client.local_port());
     wait_for("the keepalive timer of the gate's socket", || {

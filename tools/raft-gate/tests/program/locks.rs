@@ -1,4 +1,5 @@
-//! Tests of etcd lock calls whose put times out.
+//! Tests of etcd lock calls whose put of the lock key times out. A TCP relay between the gate and
+//! the node drops either the request or its reply.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};

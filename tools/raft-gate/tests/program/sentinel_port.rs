@@ -44,7 +44,8 @@ impl SentinelGate {
         }
     }
 
-    /// The last command must be the connection's first subscription.
+    /// Sends `commands` on a new connection, and waits for the confirmation of the last one, which
+    /// must be the connection's first subscription.
     fn subscribe(&self, commands: &str) -> TestClient {
         let mut client = TestClient::connect(self.address);
         client.send(&format!("{commands}\n"));
@@ -240,6 +241,7 @@ fn sentinel_password_is_valid_only_on_sentinel_port() {
     }
     assert!(sentinel.gate.connect().call("AUTH sesame").starts_with("-ERR"));
 
+    // Exit code 78 is a configuration error.
     start("true", &["--check-config"]).expect_exit(78, &["can't be read"]);
     start("echo >word", &["--check-config"]).expect_exit(78, &["must have 1 to"]);
     start("true", &["--check-config", "--redis", "off"]).expect_exit(78, &["which is off"]);

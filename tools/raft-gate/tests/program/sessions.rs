@@ -1,4 +1,5 @@
-//! Tests of the gate's sessions in the cluster, and of how the gate recovers when they end.
+//! Tests of the sessions with which the cluster deduplicates the gate's writes, and of how the gate
+//! recovers when they end.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,6 +51,7 @@ fn etcd_users_share_gate_sessions() {
         assert_eq!(client.read_line(), "HTTP/1.1 200 OK");
     }
     let sessions = cluster.sessions(b"").unwrap().answer;
+    // The gate keeps at most 64 users, and a new user reuses the session name of an evicted one.
     assert_eq!(sessions.len(), 64);
     gate.shut_down();
     assert!(cluster.sessions(b"").unwrap().answer.iter().all(|(_, state)| state.is_closed()));

@@ -1,4 +1,5 @@
-//! Test helpers that run the gate process, and talk to it as a Redis or HTTP client.
+//! Test helpers that run the gate (`raft-gate`, the Redis and etcd proxy), and talk to it as a
+//! Redis or HTTP client.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -97,6 +97,7 @@ fn tls_connection_closes_on_close_notify_or_corrupt_record() {
 
     let mut stream = connect(&mut gate, &credentials);
     stream.write_all(pings.as_bytes()).unwrap();
+    // An application data record (type 23, version 3.3) with 20 bytes of garbage.
     let corrupt_record = [&[23, 3, 3, 0, 20][..], &[7; 20]].concat();
     let (_, socket) = stream.parts_mut();
     socket.write_all(&corrupt_record).unwrap();

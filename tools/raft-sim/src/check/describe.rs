@@ -1,4 +1,5 @@
-//! Formats the operations of a history for violation reports.
+//! Formats the operations of a history (the recorded client calls and their responses) for
+//! violation reports.
 
 use super::history::{
     CallCompletion, History, RecordedCall, RecordedRequest, SwapCondition, WriteOp, WriteResult,

@@ -2,11 +2,12 @@
 //!
 //! During a simulation, clients record their writes and all responses in an [`EtcdHistory`]. At the
 //! end, [`EtcdHistory::check`] replays the committed log on a real store that has no change journal
-//! and never restarts, and keeps the keys and changes of each entry as the reference:
+//! (a node's record of recent changes) and never restarts, and keeps the keys and changes of each
+//! entry as the reference:
 //!
 //! - The response to a transaction or a read must equal that of the [`EtcdModel`] on these keys.
-//! - A *poll*, with which a gate requests the changes since some revision from a node, must return
-//!   these changes.
+//! - A *poll*, with which a gate (the Redis/etcd proxy) requests the changes since some revision
+//!   from a node, must return these changes.
 //! - So must the responses to a watch: see [`watches`].
 
 mod watches;
@@ -82,8 +83,8 @@ impl EtcdHistory {
         self.observations.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// Replays all committed entries, which must be in log order. The error describes the first
-    /// mismatch.
+    /// Replays all committed entries, which must be in log order. With `may_lack_space`, writes may
+    /// be rejected for a full volume. The error describes the first mismatch.
     pub(crate) fn check<'a>(
         &self,
         log: impl Iterator<Item = EntryRef<'a>>,
@@ -165,8 +166,8 @@ impl EtcdHistory {
 }
 
 impl ReplayState {
-    /// Applies the next entry, and records its events and the keys after it. An entry first expires keys and
-    /// then runs its command. Returns the keys between these two steps.
+    /// Applies the next entry, and records its events and the keys after it. An entry first expires
+    /// keys and then runs its command. Returns the keys between these two steps.
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<KeyValueMap, String> {
         let revision = entry.id().index.0.cast_signed();
         self.store.apply(entry, &mut BytesMut::new()).map_err(|error| error.to_string())?;

@@ -1,5 +1,5 @@
 //! A reference model of etcd, covering the requests that simulated clients send. It shares no code
-//! with the executor.
+//! with the node's implementation of these requests.
 //!
 //! `etcd_history.rs` replays the committed log. For each client request, it builds an [`EtcdModel`]
 //! of the keys at that point in the log, and calls [`EtcdModel::check`] with the response that the
@@ -59,8 +59,8 @@ impl EtcdModel<'_> {
             return Ok(());
         }
         let old_keys = self.keys.clone();
-        // A missing lease needs no rollback: clients place a put with a lease first in its transaction, so
-        // nothing has changed yet if that put fails.
+        // A missing lease needs no rollback: clients place a put with a lease first in its
+        // transaction, so nothing has changed yet if that put fails.
         let expected = request.txn.as_ref().map(|txn| self.execute_txn(txn)).transpose();
         if actual == Err(NO_SPACE) && self.may_lack_space && self.has_grown_since(&old_keys) {
             crate::simulation::recorder::mark_regression("refuses a put of etcd for lack of space");

@@ -88,7 +88,8 @@ mod tests {
 
     const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-    /// A lock is requested at 100 s and gets the log time 50 s. The next entry is written at 110 s.
+    /// A lock is requested at sim time 100 s, is written at 101 s, and gets the log time 50 s. The
+    /// next entry is written at 110 s, with the log time `next_log_seconds`.
     fn check_next_entry(next_log_seconds: u64, drift_ppm: u64) -> Result<(), String> {
         let mut checker = ExpiryChecker::default();
         for (index, log_seconds, sim_seconds) in [(1, 50, 101), (2, next_log_seconds, 110)] {

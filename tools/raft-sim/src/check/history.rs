@@ -39,7 +39,10 @@ use super::{
 pub struct History {
     pub(super) calls: Vec<RecordedCall>,
     pub(super) keys: Interner,
+    /// The non-numeric values.
     pub(super) texts: Interner,
+    /// Maps `(session name, session open time, sequence number)` to an id that all retries of a
+    /// write share.
     request_ids: BTreeMap<(Vec<u8>, LogTime, u64), u32>,
     /// The history of payment transactions, which has its own check.
     pub payments: PaymentHistory,
@@ -121,6 +124,7 @@ pub(super) enum RecordedRequest {
     FinalState,
 }
 
+/// The range and the item limit of a scan request.
 #[derive(Clone, Debug)]
 pub(super) struct PageBounds {
     pub(super) prefix: Vec<u8>,

@@ -58,6 +58,7 @@ impl IndexBounds {
             highest = highest.max((*index, *call_id));
             (*index, *call_id) = highest;
         }
+        // A write has an entry to itself, so earlier operations are strictly below its index.
         let ceiling = |operation: &IndexedOperation| {
             (operation.called_us, operation.index.saturating_sub(u64::from(operation.is_write)))
         };

@@ -209,7 +209,8 @@ impl EntryEffect {
     }
 }
 
-/// Builds the timeline of each key.
+/// Builds the timeline of each key: its reads and writes with a known index, in log order, and the
+/// writes that still need an index.
 fn build_timelines(
     history: &History,
     writes: &[WriteRecord],
@@ -237,6 +238,7 @@ fn build_timelines(
                 rejected_writes[key].push(rejected);
             }
             None => {
+                // Unknown writes with the same effect are interchangeable, and form a class.
                 let class = unknown_writes[key].entry(mentioned_texts.normalize(op)).or_default();
                 class.push(UnknownWrite { call_id, called_us, floor });
             }
@@ -268,8 +270,8 @@ fn build_timelines(
     per_key.map(to_timeline).collect()
 }
 
-/// Places the writes of each key independently. If the placements conflict, searches again for all
-/// keys together.
+/// Places (assigns log indexes to) the writes of each key independently. If the placements
+/// conflict, searches again for all keys together.
 fn place_all_writes(
     history: &History,
     timelines: &[KeyTimeline],

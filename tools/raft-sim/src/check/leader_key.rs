@@ -22,7 +22,8 @@ pub type LeaderIdentity = (Index, Vec<u8>);
 struct Tenure {
     /// The index of the last entry after which the client is known to be the leader.
     confirmed_index: Index,
-    /// The log time at which the client believes its lease expires.
+    /// The log time (the clock of the entries' timestamps) at which the client believes its lease
+    /// expires.
     lease_expiry: LogTime,
     has_resigned: bool,
 }
@@ -112,7 +113,8 @@ mod tests {
     use super::*;
 
     /// Whether an observation is a violation, given that client `a` became the leader at entry 5,
-    /// confirmed that after entry 8, and has a lease until log time 100.
+    /// confirmed that after entry 8, and has a lease until log time 100. `observed_leader` is the
+    /// key's creation index and the client's name.
     fn has_violation(
         has_resigned: bool,
         index: u64,

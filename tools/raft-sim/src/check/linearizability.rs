@@ -15,9 +15,9 @@ use super::{CheckKind, CheckReport, UndecidedCheck};
 /// The number of operations that the search examines before it gives up on a key.
 const MAX_SEARCH_STEPS: u64 = 20_000_000;
 
-/// A step with its call id and its log position `(index, is_read)`, by which a read sorts after the
-/// write at the same index. A write with an unknown outcome that the index order doesn't need has
-/// no position.
+/// A step (one operation on one key) with its call id and its log position `(index, is_read)`, by
+/// which a read sorts after the write at the same index. A write with an unknown outcome that the
+/// index order doesn't need has no position.
 type OrderedStep = (usize, Option<(u64, bool)>, Step);
 
 pub(super) fn check(

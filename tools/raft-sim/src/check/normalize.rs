@@ -1,5 +1,5 @@
-//! Shrinks the search space by treating all text values that no response or swap condition mentions
-//! as the same value.
+//! Shrinks the space that the history checks search, by treating all text (non-numeric) values that
+//! no response or swap condition mentions as the same value.
 
 use std::collections::BTreeSet;
 

@@ -187,6 +187,8 @@ impl PaymentHistory {
         let Response::Transacted { matched, answers: responses } = response else { return false };
         let PaymentSpec { requires_funds, .. } = PaymentSpec::from_number(number);
         let account_count = ACCOUNTS.len() as u64;
+        // A transfer writes two accounts, a payment without funds only reads, and opening writes
+        // all accounts. In the first two cases, the totals are summed from the responses below.
         let (mut total_balance, mut total_writes, write_count) = match (*matched, requires_funds) {
             (true, _) => (0, 0, 2),
             (false, true) => (0, 0, 0),
@@ -371,6 +373,7 @@ mod tests {
             history.record_call();
             let responses =
                 vec![sibling, payment_response(["95", "105", "100", "100"], [2, 2, 1, 1])];
+            // Payment number 2 is nested.
             history.record_applied(
                 2,
                 (1, 2),
@@ -397,6 +400,7 @@ mod tests {
                 responses.insert(0, Response::Incremented { value: payer_balance, version: 2 });
             }
             history.record_call();
+            // Payment number 4 requires funds.
             history.record_applied(
                 4,
                 (1, 2),

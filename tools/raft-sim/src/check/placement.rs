@@ -30,8 +30,8 @@ pub(super) struct Placement {
     write: WriteRef,
 }
 
-/// Identifies a class of unknown writes, or a rejected write, by its position in the key's
-/// timeline.
+/// Identifies a class of unknown writes (writes with an unknown outcome and the same effect), or a
+/// rejected write, by its position in the key's timeline.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum WriteRef {
     Unknown(usize),
@@ -78,7 +78,8 @@ enum SearchChoice {
     AcceptEvent,
     /// Apply an unknown write of this class at `index`.
     PlaceUnknown { class: usize, index: u64 },
-    /// Attribute the next event, an inferred write, to an unknown write of this class.
+    /// Attribute the next event, an inferred write (one that is known only from reads), to an
+    /// unknown write of this class.
     MatchInferred { class: usize },
     /// Place a rejected write at `index`.
     PlaceRejected { position: usize, index: u64 },
@@ -126,6 +127,7 @@ pub(super) fn resolve_conflicts(
     occupied: &OccupiedIndexes,
 ) -> Option<Vec<Placement>> {
     placements.sort_unstable();
+    // Only rejected writes have a return time.
     if placements.iter().any(|placement| placement.returned_us.is_some()) {
         let mut pairs = (0..placements.len())
             .flat_map(|second| (0..second).map(move |next_index| (next_index, second)));
@@ -181,6 +183,7 @@ struct PlacementSearch<'a> {
     /// The number of placed writes for each timeline and class. The writes of a class are placed in
     /// call order, because an earlier write fits wherever a later one does.
     placed_counts: Vec<Vec<usize>>,
+    /// The placements so far, each with the position of its timeline.
     placements: Vec<(usize, Placement)>,
     visited: HashSet<VisitedKey>,
     furthest_dead_end: Option<DeadEnd>,
@@ -300,6 +303,8 @@ impl PlacementSearch<'_> {
         ))
     }
 
+    /// Returns the exclusive lower bound on the write's index, or `None` if its class has no
+    /// unplaced write left.
     fn write_floor(&self, timeline_id: usize, write: WriteRef) -> Option<u64> {
         let timeline = self.timelines[timeline_id];
         match write {

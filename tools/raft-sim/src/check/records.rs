@@ -87,6 +87,7 @@ pub(super) fn collect_writes(history: &History, report: &mut CheckReport) -> Vec
             );
             continue;
         }
+        // All responses must agree, and the earliest one is retained.
         match (merged_write.ack, ack) {
             (Some(first_ack), Some(retry_ack))
                 if (first_ack.entry_id, first_ack.result)

@@ -18,12 +18,13 @@ use raft_state::kv::MapKind;
 #[derive(Clone, Debug, Default)]
 pub(super) struct RedisModel {
     keys: BTreeMap<Bytes, ModelValue>,
-    /// The entry that is being replayed, and its log time.
+    /// The entry that is being replayed, and its log time (the timestamp by which keys expire).
     index: Index,
     log_time: LogTime,
 }
 
-/// A list uses only `jobs`. A string, or a hash with its one field, is a counter and uses only `count`.
+/// A list uses only `jobs`. A string, or a hash with its one field, is a counter and uses only
+/// `count`.
 #[derive(Clone, Debug, Default)]
 struct ModelValue {
     jobs: VecDeque<Bytes>,
@@ -34,7 +35,8 @@ struct ModelValue {
 }
 
 impl RedisModel {
-    /// Moves the model to an entry, or to the time of a read, and drops the keys that have expired by then.
+    /// Moves the model to an entry, or to the time of a read, and drops the keys that have expired
+    /// by then.
     pub(super) fn advance(&mut self, index: Index, log_time: LogTime) {
         self.index = index;
         self.log_time = self.log_time.max(log_time);
@@ -110,8 +112,8 @@ impl RedisModel {
                 value.expires_at = Some(expiry);
                 Reply::Integer(1)
             }
-            // A gate implements `WATCH` with this read, and later sends both numbers with the
-            // transaction.
+            // A gate (the Redis proxy) implements `WATCH` with this read, and later sends both
+            // numbers with the transaction.
             b"RAFT.WATCH" => {
                 let (mod_index, expires_at) = self.watch_state(key);
                 let numbers = [mod_index.0, expires_at.0];

@@ -4,7 +4,8 @@ use std::fmt;
 
 use super::values::QuotedBytes;
 
-/// The result of checking whether a correct store could have produced a history.
+/// The result of checking whether a correct store could have produced a history: the clients'
+/// recorded calls and their responses.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[must_use]
 pub struct CheckReport {

@@ -39,7 +39,7 @@ pub(super) enum SearchResult {
     /// No linearization exists. The longest valid prefix ends with `last_steps`, after which
     /// `failed_step` is impossible.
     NotLinearizable { last_steps: Vec<usize>, failed_step: usize },
-    /// The search was abandoned after this many steps.
+    /// The search was abandoned after this many iterations.
     Undecided(u64),
 }
 
@@ -121,6 +121,7 @@ impl<'a> LinearizationSearch<'a> {
         order.sort_unstable();
         let mut call_positions = vec![HEAD; steps.len()];
         let mut return_positions = vec![None; steps.len()];
+        // The first entry is the sentinel at `HEAD`.
         let mut entries = vec![(0, false)];
         for (_, is_return, step_id) in order {
             if is_return {

@@ -76,6 +76,7 @@ fn find_violation(counter: &CounterTotals, observation: KeyObservation) -> Optio
         ObservedValue::Full(_) => return Some("a counter's value is not a number".to_owned()),
         ObservedValue::Length(_) | ObservedValue::Omitted => {}
     }
+    // Each applied increment raises the version by 1.
     if !(*acked_count..=acked_count + unknown_count).contains(&version) {
         return Some(format!(
             "the counter has {acked_count} acknowledged and {unknown_count} unknown increments, \

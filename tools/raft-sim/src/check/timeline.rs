@@ -18,8 +18,8 @@ pub(super) struct KeyTimeline {
     pub(super) unknown_classes: Vec<UnknownWriteClass>,
     /// The writes that the state machine rejected. Their responses name no entry.
     pub(super) rejected_writes: Vec<RejectedWrite>,
-    /// Maps each text that an unknown write stored and a client later read to the positions of its
-    /// inferred writes in `events`.
+    /// Maps each text (non-numeric value) that an unknown write stored and a client later read to
+    /// the positions of its inferred writes in `events`.
     pub(super) observed_texts: BTreeMap<InternedValue, Vec<usize>>,
     /// Whether all unknown writes are increments.
     pub(super) has_only_unknown_increments: bool,

@@ -1,5 +1,7 @@
-//! The `explore` command, which model-checks a small cluster of consensus cores, and the `script`
-//! command, which replays its traces.
+//! The `explore` command, which model-checks a small cluster of consensus cores (the Raft state
+//! machines, without I/O), and the `script` command, which replays its traces.
+//!
+//! A *scope* defines the initial cluster, and limits the events that the model checker tries.
 
 use std::fs;
 use std::path::Path;
@@ -144,8 +146,8 @@ fn format_report(report: &ExploreReport, started_at: Instant) -> String {
     let total_suffix =
         if report.is_complete() { String::new() } else { format!(" of at least {reached_states}") };
     format!(
-        "{visited_states}{total_suffix} states, {transition_count} steps, {node_state_count} node states, {core_runs} \
-         core runs, {:.1} s",
+        "{visited_states}{total_suffix} states, {transition_count} steps, {node_state_count} node \
+         states, {core_runs} core runs, {:.1} s",
         started_at.elapsed().as_secs_f64()
     )
 }

@@ -21,8 +21,8 @@ use raft_sim::simulation::{Fault, ScenarioOverrides};
 
 use self::parse::{Seed, SeedRange};
 
-/// A hash of the sources. It is printed with each seed, because a seed reproduces a run only with
-/// the same sources.
+/// A hash of the sources. It is printed as the tag of each seed, because a seed reproduces a run
+/// only with the same sources.
 pub(crate) const SOURCE_HASH: &str = env!("RAFT_SIM_TAG");
 
 /// No violation was found.
@@ -261,6 +261,7 @@ pub(crate) struct ScriptArgs {
     file: PathBuf,
 }
 
+// The seeds of a worker process: every `step`-th seed in `first..=last`.
 #[derive(Args, Debug)]
 pub(crate) struct WorkerArgs {
     first: u64,

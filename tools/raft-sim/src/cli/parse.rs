@@ -9,7 +9,8 @@ use raft_sim::simulation::Fault;
 use super::output::print_error;
 use super::{FaultList, SOURCE_HASH};
 
-/// A seed, and the tag of the version that printed it.
+/// A seed, written as `NUMBER` or `NUMBER@TAG`. The tag is the source hash of the version that
+/// printed it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Seed {
     pub(crate) number: u64,

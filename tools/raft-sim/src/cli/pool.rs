@@ -1,10 +1,10 @@
 //! Runs seeds in worker processes, since a simulation may abort its process or never finish.
 //!
-//! With `jobs` workers, each worker simulates every `jobs`-th seed and prints one line of JSON per
-//! seed. So the pool knows each worker's current seed without sending it anything. One thread per
-//! worker forwards these lines to a channel, which [`WorkerPool::poll_report`] reads. If a worker
-//! dies or times out, that is reported as a failure of its current seed, and a new worker takes
-//! over its *slot* (its index in `WorkerPool::workers`).
+//! With N workers, each worker simulates every N-th seed and prints one line of JSON per seed. So
+//! the pool knows each worker's current seed without sending it anything. One thread per worker
+//! forwards these lines to a channel, which [`WorkerPool::poll_report`] reads. If a worker dies or
+//! times out, that is reported as a failure of its current seed, and a new worker takes over its
+//! *slot* (its index in `WorkerPool::workers`).
 
 use std::env;
 use std::io::{self, BufRead, BufReader};

@@ -44,6 +44,7 @@ pub(super) fn replay(args: &ReplayArgs) -> u8 {
         drop(print_lines(lines.into_iter().chain([format!("FOUND {message}")])));
     });
     let report = run_simulation(&scenario, true);
+    // In the timeline, "  : " marks the nodes' own log lines.
     let should_print = |line: &&String| args.verbose || !line.contains("  : ");
     let lines = report.timeline.iter().filter(should_print);
     exit_code_after_print(print_lines(lines.chain([&format_summary(&report)])), exit_code(&report))

@@ -200,6 +200,7 @@ mod tests {
             assert!(is_smaller, "{overrides:?}");
             reduction_count += 1;
         }
+        // One reduction per fault, and more than 5 of the duration, the nodes and the clients.
         assert!(reduction_count > case.scenario.faults.len() + 5, "{reduction_count}");
     }
 

@@ -34,7 +34,8 @@ impl DiskState {
             for page in
                 file.pages.iter_mut().filter(|page| page.stale_mask != 0 && page.dirty_mask == 0)
             {
-                // A cache may drop clean pages at any time.
+                // A cache may drop clean pages at any time, even stale ones, which differ from the
+                // device.
                 if file.pending_lengths.is_empty() && self.rng.below(4) == 0 {
                     page.drop_cache();
                     dropped_stale_page = true;
@@ -164,13 +165,14 @@ impl DiskState {
         has_loss
     }
 
-    /// Randomly simulates that the power failed while the device was writing the first of the
-    /// `unwritten_sectors` sectors, which then has neither the old nor the new content.
+    /// Randomly simulates that the power failed while the device was writing the first of
+    /// `unwritten_sectors`, which then has neither the old nor the new content.
     fn maybe_garble_sector(&mut self, page: &mut Page, unwritten_sectors: u8) {
         if unwritten_sectors == 0 || !self.rng.per_million(self.faults.garble_ppm) {
             return;
         }
         self.markers.hit(DiskMarker::SectorGarbled);
+        // The lowest set bit of the mask.
         let first_sector = unwritten_sectors & unwritten_sectors.wrapping_neg();
         for range in sector_ranges(first_sector) {
             for byte in &mut page.device_mut()[range] {

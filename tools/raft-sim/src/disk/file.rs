@@ -104,6 +104,7 @@ pub(super) struct FileState {
     pub(super) dirty_pages: Vec<u32>,
     /// Whether a writeback has failed and no sync has reported it.
     pub(super) has_writeback_error: bool,
+    /// The number of memory mappings of the file.
     pub(super) map_count: u32,
     pub(super) handle_count: u32,
     /// The time until which earlier operations keep the file busy.

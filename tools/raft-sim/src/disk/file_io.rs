@@ -1,4 +1,7 @@
 //! Reads, writes and syncs of simulated files, and the faults that are injected into them.
+//!
+//! Each operation runs at once, and records how to undo it in case of a crash before its completion
+//! time. A *stale* sector is marked as clean although the cache and the device differ.
 
 use std::io;
 

@@ -17,6 +17,7 @@ use super::undo_log::UndoAction;
 pub(crate) struct SimulatedFile {
     disk: SimulatedDisk,
     file_id: u32,
+    /// Identifies the process that opened the file.
     process_generation: u64,
     bypass_cache: bool,
 }

@@ -9,11 +9,11 @@
 //! threads overlaps: operations on the same file or directory run in order, and all others run
 //! concurrently.
 //!
-//! A power loss loses only what the contract of [`ScriptDisk`](raft_storage::ScriptDisk) allows.
-//! Any subset of the sectors written since a file's last successful sync may survive. So may any
-//! subset of the directory entry changes since the directory's last successful sync, provided that
-//! the changes to each name keep their order. Corruption of durable data is a separate fault, and
-//! the disk tracks which sectors are corrupt.
+//! A power loss loses only what the contract of [`Disk`](raft_storage::Disk) allows. Any subset of
+//! the sectors written since a file's last successful sync may survive. So may any subset of the
+//! directory entry changes since the directory's last successful sync, provided that the changes to
+//! each name keep their order. Corruption of durable data is a separate fault, and the disk tracks
+//! which sectors are corrupt.
 
 mod corruption;
 mod crash;
@@ -267,6 +267,7 @@ impl SimulatedDisk {
         Ok(bytes)
     }
 
+    /// Returns how often the disk has reached each rare state.
     pub(crate) fn markers(&self) -> DiskMarkerCounts {
         self.lock_state().markers.clone()
     }

@@ -37,6 +37,7 @@ pub(super) struct TimeSpan {
 pub(super) struct DiskState {
     pub(super) faults: DiskFaults,
     pub(super) rng: Random,
+    /// How often each rare state was reached.
     pub(super) markers: DiskMarkerCounts,
     pub(super) files: Vec<FileState>,
     pub(super) free_file_ids: Vec<u32>,
@@ -57,6 +58,7 @@ pub(super) struct DiskState {
     pub(super) misdirect_target: Option<u32>,
     /// The affected file of each misdirected write.
     pub(super) misdirected_files: Vec<u32>,
+    /// A hash of all operations, their times and the injected faults, to check determinism.
     pub(super) trace_hash: u64,
 }
 

@@ -13,8 +13,8 @@ pub(super) struct UndoEntry {
 
 #[derive(Clone, Debug)]
 pub(super) enum UndoAction {
-    /// Bytes were written to the cache. `masks` holds the previous `(dirty, stale)` masks of each
-    /// touched page.
+    /// Bytes were written to the cache. `masks` holds the previous `(dirty, stale)` sector masks of
+    /// each touched page; see `Page`.
     Write {
         file_id: u32,
         offset: u64,

@@ -1,10 +1,10 @@
 //! Hashes node states and messages so that those whose future behaviour is the same get the same
 //! fingerprint.
 //!
-//! The hash is computed from the core's `Debug` output, which names every field of its state, so
-//! new fields are covered without a change here. The fields in [`ALWAYS_IGNORED_FIELDS`] are
-//! skipped by name, so that list and the ones below it must follow any rename. Times are hashed
-//! relative to the current time.
+//! The hash is computed from the `Debug` output of the core (the Raft state machine), which names
+//! every field of its state, so new fields are covered without a change here. The fields in
+//! [`ALWAYS_IGNORED_FIELDS`] are skipped by name, so that list and the ones below it must follow
+//! any rename. Times are hashed relative to the current time.
 
 use std::fmt::Write;
 use std::iter::Peekable;
@@ -16,8 +16,8 @@ use raft_model::{AppendEntries, Hash128, LogId, Message, MessageBody, Time};
 use super::scope::Scope;
 use crate::script::{PendingWrite, ScriptDisk, ScriptHost, StoredEntry};
 
-/// Fields of the core and of messages that affect only log time, log lines, and the sequence
-/// numbers of later writes and reads.
+/// Fields of the core and of messages that affect only log time (the timestamps in entries),
+/// logging, and the sequence numbers of later writes and reads.
 const ALWAYS_IGNORED_FIELDS: &[&str] = &[
     "clock",
     "config",
@@ -146,6 +146,8 @@ fn entry_digests(entries: &[StoredEntry]) -> Vec<(LogId, u128)> {
     entries.iter().map(|entry| (entry.header.id, hash(&entry.payload))).collect()
 }
 
+/// Hashes `Debug` output without the ignored fields and log times, and with timestamps made
+/// relative to `now`.
 fn hash_normalized(
     text: &str,
     ignored_fields: &[&str],
@@ -224,6 +226,8 @@ fn is_log_time(token: &str) -> bool {
 mod tests {
     use super::*;
 
+    /// Hashes `text` at `elapsed_nanos` after the time `1000000000s`, with an election timeout of
+    /// 100 ns. The field `random` is ignored.
     fn fingerprint_at(text: &str, elapsed_nanos: u64) -> u128 {
         let elapsed_nanos = Time::from_nanos(1_000_000_000_000_000_000 + elapsed_nanos);
         hash_normalized(text, &["random"], elapsed_nanos, Duration::from_nanos(100))

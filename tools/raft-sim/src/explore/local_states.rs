@@ -34,12 +34,17 @@ pub(super) struct TransitionEffect {
     pub(super) reads_id: u32,
 }
 
+/// All local states that have been reached so far, and the transitions between them.
 pub(super) struct LocalStateCache {
     pub(super) node_states: NodeStateCache,
+    /// Each inbox is a list of packet ids, grouped by sender.
     inboxes: Interner<Vec<u32>>,
+    /// The node state id and the inbox id of each local state.
     states: Vec<(NodeStateId, u32)>,
     ids: HashMap<(NodeStateId, u32), LocalStateId>,
+    /// The transitions from each local state, computed on first use.
     transitions: Vec<Option<Rc<[Transition]>>>,
+    /// The results of `enqueue`, keyed by local state id and outbox id.
     enqueue_cache: HashMap<(LocalStateId, u32), LocalStateId>,
 }
 

@@ -1,5 +1,6 @@
-//! The predefined scopes of `raft-sim explore`. Each defines an initial cluster and limits the
-//! events to explore.
+//! The predefined scopes of the model checker, `raft-sim explore`. A *scope* defines an initial
+//! cluster and limits the events to explore. The setup commands are described in
+//! `script/commands.rs`.
 
 use super::scope::Scope;
 
@@ -71,7 +72,8 @@ pub fn predefined_scopes() -> Vec<NamedScope> {
     .concat()
 }
 
-/// Scopes in which a node restarts from an old disk image, to test the rollback protocol.
+/// Scopes in which a node restarts from an old disk image, to test the rollback protocol. The
+/// *witness* is the only other node that holds the write that the image lacks.
 fn rollback_scopes() -> Vec<NamedScope> {
     let base = Scope {
         max_elections: 1,

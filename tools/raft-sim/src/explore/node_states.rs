@@ -1,8 +1,9 @@
 //! Interns the states that individual nodes reach, and caches the transitions between them.
 //!
-//! A step of the cluster changes one node, and the core's behaviour depends only on that node. So
-//! the core runs once per node state and event, no matter how many cluster states contain that node
-//! state.
+//! A step of the cluster changes one node, and the behaviour of that node's core (its Raft state
+//! machine) depends on no other node. So the core runs once per node state and event, no matter how
+//! many cluster states contain that node state. The invariants of a single node are checked during
+//! that run.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -61,7 +62,7 @@ struct NodeState {
 /// All node states, packets and transitions that have been reached so far.
 pub(super) struct NodeStateCache {
     scope: Scope,
-    /// Links that lose all messages.
+    /// The (sender, receiver) pairs of node ids between which all messages are lost.
     cut_links: BTreeSet<(u16, u16)>,
     /// The fields that fingerprints leave out.
     ignored_fields: Vec<&'static str>,
@@ -298,6 +299,7 @@ impl NodeStateCache {
     }
 }
 
+/// The node after an event, the messages that it sent, and the reads that completed.
 type EventEffects = (ScriptHost, Vec<Message>, Vec<ReadOutcome>);
 
 /// Applies an event to a copy of the node, and processes all outputs.
@@ -334,6 +336,7 @@ fn apply_event(
             }
             Output::Proposed { configuration: Some(next), .. } => check_new_voters(host, next),
             Output::ReadAt { token, index } => read_outcomes.push((token.0 as u8, Some(*index))),
+            // Only reads have nonzero tokens.
             Output::Rejected { token, .. } if token.0 > 0 => {
                 read_outcomes.push((token.0 as u8, None))
             }

@@ -110,6 +110,7 @@ impl SafetyHistory {
                 return Err(format!("nodes {leader} and {node_id} both lead term {}", after.term));
             }
             *leader = node_id;
+            // Leader Completeness: a new leader holds all entries committed in earlier terms.
             let earlier_commit = self.commit_index_by_term[..after.term.0 as usize].iter().max();
             let committed_earlier = earlier_commit.map_or(PackedLog::default(), |last_index| {
                 self.committed.prefix(Index((*last_index).into()))
@@ -161,8 +162,8 @@ impl SafetyHistory {
         if let Some(later_leader) = later_leader {
             let (leader, term) = (later_leader.node_index + 1, later_leader.term);
             return Err(format!(
-                "node {node_id} commits entry {commit_index}, which the leader of term {term}, node \
-                 {leader}, lacks"
+                "node {node_id} commits entry {commit_index}, which the leader of term {term}, \
+                 node {leader}, lacks"
             ));
         }
         self.committed = prefix;
@@ -177,6 +178,7 @@ mod tests {
 
     use super::*;
 
+    /// Creates the view of one of three voters. `log` holds the term of each entry, all durable.
     fn node_view(
         node_index: u8,
         term: u64,

@@ -1,4 +1,4 @@
-//! The scope of an exploration: its initial cluster, and the limits on each kind of event.
+//! The scope of a model checker run: its initial cluster, and the limits on each kind of event.
 
 use raft_consensus::Raft;
 
@@ -55,8 +55,8 @@ pub struct Scope {
     /// and with one node down. Zero disables the check.
     pub recovery_interval: u32,
     /// If set, the setup is not used. Instead, a node restarts from an old disk image that lacks
-    /// one write and this many terms. Only `elections`, `entries`, `heartbeats`, `crashes` and
-    /// `recovery_interval` apply then.
+    /// one write and this many terms. Only `recovery_interval` and the limits on elections,
+    /// entries, heartbeats and crashes apply then.
     pub rollback_terms: Option<u8>,
 }
 

@@ -20,7 +20,7 @@ use super::{Counterexample, ExploreOptions, ExploreReport};
 use crate::script::{ScriptHost, ScriptRunner, stays_leader_when_isolated, try_recover};
 
 /// The state of a cluster of `N` nodes: the id of each node's local state (its state and inbox),
-/// and the id of the history.
+/// and the id of the `SafetyHistory`, which summarizes the path to this state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct ClusterState<const N: usize> {
     local_ids: [LocalStateId; N],
@@ -29,6 +29,7 @@ struct ClusterState<const N: usize> {
 
 /// The step that triggered a violation.
 enum FailingStep {
+    /// An event at the node with this index.
     Event(usize, ModelEvent),
     /// A script command to append to the trace.
     Command(String),
@@ -46,7 +47,7 @@ struct StateSearch<const N: usize> {
     reached_set: HashTable<u32>,
     hasher: RandomState,
     transition_count: u64,
-    /// The combinations of node states from which recovery has already been checked.
+    /// The combinations of node states whose liveness has already been checked.
     liveness_checked: HashSet<[NodeStateId; N]>,
 }
 
@@ -161,6 +162,7 @@ impl<const N: usize> StateSearch<N> {
         let mut history = *old_history;
         if let Some(kind) = transition.limit_kind {
             let count = history.event_count(kind);
+            // Reads must be requested in the order of their ids.
             let is_in_order =
                 !matches!(transition.event, ModelEvent::Read(read_id) if read_id != count + 1);
             if count >= self.scope.limit(kind) || !is_in_order {

@@ -55,7 +55,8 @@ impl ScriptWriter {
         self.runner.execute(&self.commands[self.commands.len() - 1]);
     }
 
-    /// Writes the commands for one step. `later` holds the steps that follow it.
+    /// Writes the commands for one step. A delivered packet is duplicated first if one of
+    /// `later_steps` needs it again.
     fn write_step(&mut self, step: &TraceStep, later_steps: &[TraceStep]) {
         let TraceStep { node_id, event, packet } = step;
         let command = match event {

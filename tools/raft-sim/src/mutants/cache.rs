@@ -1,4 +1,4 @@
-//! Caches the results of mutants across runs with the same sources.
+//! Caches the results of mutation testing across runs with the same sources.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write as _};
@@ -42,6 +42,8 @@ impl ResultCache {
         let has_key = |record: &&Value| record["key"] == key.as_str();
         let reports = self.records.iter().rev().filter(has_key).filter_map(|record| {
             let seeds_tried = record["seeds"].as_u64()?;
+            // A kill is valid if it is within the seed limit, and a survival if it covers that
+            // limit.
             let result = match record["verdict"].as_str()? {
                 "found" if seeds_tried <= limits.max_seeds => {
                     let violation = record["text"].as_str()?.to_owned();

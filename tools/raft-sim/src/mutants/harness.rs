@@ -1,5 +1,8 @@
-//! Evaluates mutants with a simulator build that contains all of them, each behind a runtime
-//! switch.
+//! Evaluates mutants (deliberate bugs) with a simulator build that contains all of them, each
+//! behind a runtime switch.
+//!
+//! A mutant can be killed by a *sweep*, which simulates a range of seeds, or by a *scope*, a small
+//! cluster that the model checker explores exhaustively.
 
 use std::fs;
 use std::ops::Range;
@@ -31,7 +34,7 @@ pub enum MutantResult {
         /// The violation that the model checker reported.
         violation: String,
     },
-    /// No seed found the mutant.
+    /// No seed killed the mutant.
     Survived {
         /// How many seeds were tried.
         seeds_tried: u64,
@@ -43,7 +46,7 @@ pub enum MutantResult {
 }
 
 impl MutantResult {
-    /// Whether the mutant was found.
+    /// Whether a seed or a scope killed the mutant.
     #[must_use]
     pub const fn is_killed(&self) -> bool {
         matches!(self, MutantResult::Killed { .. } | MutantResult::KilledInScope { .. })
@@ -70,7 +73,7 @@ impl Default for BuildConfig {
     }
 }
 
-/// Limits on the search for a mutant.
+/// Limits on the attempt to kill a mutant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MutantLimits {
     /// The number of seeds to try, starting at 0.
@@ -125,7 +128,7 @@ impl MutantHarness {
         hash.ok_or_else(|| command_error("a sweep without mutants", &sweep_output))
     }
 
-    /// Searches for a mutant, first with the scope or seed recorded in its patch, then with all
+    /// Tries to kill a mutant, first with the scope or seed recorded in its patch, then with all
     /// seeds up to the limit.
     pub fn evaluate(
         &self,
@@ -236,9 +239,9 @@ fn build_simulator(
     Err(MutantError::new(tree_dir.display(), format!("the build failed:\n{messages}")))
 }
 
-/// Checks that a seed that found the mutant reaches the marker that the mutant is declared to
-/// require. The mutant has no effect before that point, so the baseline run must reach the marker
-/// too.
+/// Checks that a seed that killed the mutant reaches the marker (coverage counter) that the mutant
+/// is declared to require. The mutant has no effect before that point, so the baseline run must
+/// reach the marker too.
 fn check_required_marker(
     mutant: &Mutant,
     seed: u64,

@@ -2,8 +2,9 @@
 //!
 //! A *mutant* is a deliberate bug, stored as a patch in `tools/raft-sim/mutants/` so that the
 //! product code contains no trace of it. The simulator builds a copy of the source tree with all
-//! mutants, and runs a range of seeds (a *sweep*) with one mutant enabled. The mutant counts as
-//! found if a seed fails with it and passes without it.
+//! mutants, and runs a range of seeds (a *sweep*) with one mutant enabled. The mutant is *killed*
+//! if a seed fails with it and passes without it. Otherwise it *survives*. Reports print these
+//! results as "found" and "not found".
 
 mod cache;
 mod harness;

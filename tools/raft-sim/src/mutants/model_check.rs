@@ -1,4 +1,5 @@
-//! Evaluates mutants of the consensus core by model-checking small clusters.
+//! Evaluates mutants (deliberate bugs) of the consensus core by model-checking small clusters. Each
+//! cluster, with its limits on events, is a *scope*.
 
 use serde_json::Value;
 
@@ -8,7 +9,7 @@ use super::{Mutant, MutantError, MutantHarness, PatchError};
 /// The result of model-checking a mutant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExplorationResult {
-    /// A scope found the mutant.
+    /// A scope killed the mutant.
     Found {
         /// The name of the scope.
         scope: String,
@@ -17,7 +18,7 @@ pub enum ExplorationResult {
         /// The shortest trace that leads to the violation.
         script: String,
     },
-    /// No scope found the mutant.
+    /// No scope reported a violation, so the mutant survived.
     NotFound,
     /// The patch doesn't apply to the source tree, or can't be put behind a switch.
     Inapplicable(String),
@@ -41,7 +42,7 @@ impl MutantHarness {
         self.explore_scopes(Some(mutant), &[])
     }
 
-    /// Explores the scopes in `scope_names`, or all scopes if `scope_names` is empty.
+    /// Explores the given scopes, or all scopes if `scope_names` is empty.
     pub(super) fn explore_scopes(
         &self,
         mutant: Option<&Mutant>,

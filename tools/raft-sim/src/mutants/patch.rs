@@ -23,9 +23,9 @@ pub struct Mutant {
     pub broken_behavior: String,
     /// What a user would lose because of it.
     pub user_impact: String,
-    /// The model checker scope that finds the mutant, if it is too rare for random seeds.
+    /// The model checker scope that kills the mutant, if random seeds trigger it too rarely.
     pub scope: Option<String>,
-    /// A seed that found the mutant. After a source change, the seed may produce a different
+    /// A seed that killed the mutant. After a source change, the seed may produce a different
     /// simulation.
     pub seed: Option<u64>,
     /// The path of the patch.

@@ -1,5 +1,6 @@
-//! Updates patches after the source has changed. The lines around a mutant may have been reworded,
-//! and its code may have moved within the file or to another file.
+//! Updates the patches that define mutants (deliberate bugs) after the source has changed. The
+//! lines around a mutant may have been reworded, and its code may have moved within the file or to
+//! another file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -146,7 +147,7 @@ fn locate_edit(
         return Ok(Some((file.to_owned(), line)));
     }
     let mut candidates = Vec::new();
-    // Code only moves within its own `src` directory: the node's or the gate's.
+    // Code only moves within its own `src` directory: that of the node or of `raft-gate`.
     let directory = file.ancestors().find(|directory| directory.ends_with("src"));
     let sources = tracked_files(root, directory.unwrap_or(Path::new("src")))?.into_iter();
     for other_file in
@@ -175,7 +176,7 @@ impl PatchEdit {
                 .chain(&self.context_after[..after])
                 .map(String::as_str)
                 .collect();
-            // Braces and blank lines occur everywhere.
+            // Skip a pattern of little more than braces and blank lines, which occur everywhere.
             if !pattern.iter().any(|line| line.matches(char::is_alphanumeric).count() > 3) {
                 continue;
             }

@@ -1,4 +1,5 @@
-//! Formats the results of mutants as text and as JSON.
+//! Formats the results of mutation testing as text and as JSON. The output calls a killed mutant
+//! "found".
 
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ const NAME_COLUMN_WIDTH: usize = 52;
 pub struct MutantReport {
     /// The evaluated mutant.
     pub mutant: Mutant,
-    /// Whether and how the mutant was found.
+    /// Whether and how the mutant was killed.
     pub result: MutantResult,
-    /// How long the search took.
+    /// How long the evaluation took.
     pub elapsed: Duration,
 }
 
@@ -91,7 +92,7 @@ fn truncate_to_line(text: &str, width: usize) -> String {
     }
 }
 
-/// Formats all reports as text, followed by the number of mutants found.
+/// Formats all reports as text, followed by the number of killed mutants.
 #[must_use]
 pub fn format_text(reports: &[MutantReport]) -> String {
     let text: String = reports.iter().map(|report| report.to_text() + "\n").collect();

@@ -1,7 +1,8 @@
-//! The rare states that a simulation must reach before certain mutants have any effect.
+//! The rare states that a simulation must reach before certain mutants (deliberate bugs) have any
+//! effect.
 
-/// Pairs of a mutant and the marker (coverage counter) of the node or disk state that triggers it.
-/// A seed that doesn't reach the marker can't find the mutant.
+/// Pairs of a mutant's patch name and the marker (coverage counter) of the node or disk state that
+/// triggers the mutant. A seed that doesn't reach the marker can't kill it.
 const REQUIRED_MARKERS: &[(&str, &str)] = &[
     ("C33-start-makes-no-reset", "begins its log anew at its start"),
     ("C34-transfer-jumps-to-the-newest", "sends a snapshot"),

@@ -1,5 +1,5 @@
-//! Merges all mutants into one source tree, each behind a runtime switch, so that one build serves
-//! them all.
+//! Merges all mutants (patches with deliberate bugs) into one source tree, each behind a runtime
+//! switch, so that one build serves them all.
 //!
 //! A patched function gets both bodies: `if is_mutant_enabled(7) { patched } else { original }`.
 //! The technique is known as *mutant schemata*. It limits a patch to changing function bodies and
@@ -69,7 +69,7 @@ impl SourceFile<'_> {
 }
 
 impl FunctionText<'_> {
-    /// A function that reads the switch can't be `const`.
+    /// Returns the head without `const`, since a function that reads the switch can't be `const`.
     fn head_without_const(&self) -> String {
         self.head.replace("const fn ", "fn ")
     }

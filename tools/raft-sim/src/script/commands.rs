@@ -1,4 +1,5 @@
-//! Parses and executes script commands.
+//! Parses and executes the commands of scripts, which drive a cluster of Raft state machines step
+//! by step.
 //!
 //! A script is a sequence of commands. Each is followed by `----`, the command's output, and an
 //! empty line. Lines that start with `#` are comments. After a command has given inputs to a node,
@@ -32,6 +33,7 @@ pub fn run(text: &str) -> String {
             writeln!(result, "{line}").expect("writing to a String can't fail");
             continue;
         }
+        // Skip the output that the script already contains for this command.
         while lines.next_if(|next| !next.is_empty()).is_some() {}
         let output = runner.execute(line);
         let output = if output.is_empty() { "ok\n".to_owned() } else { output };
@@ -46,7 +48,7 @@ pub(crate) struct ScriptRunner {
     pub(crate) hosts: BTreeMap<u16, ScriptHost>,
     /// Messages in flight, in order for each pair of nodes.
     pub(crate) network: Vec<Message>,
-    /// Links that drop all messages.
+    /// The (sender, receiver) pairs of node ids between which all messages are dropped.
     pub(crate) cut_links: BTreeSet<(u16, u16)>,
     last_token: u64,
     output: String,
@@ -183,7 +185,8 @@ impl ScriptRunner {
     }
 
     /// `cluster 3 [vacant=N] [learner=N] [spare=2] [option=value ...]`: starts a new cluster. Nodes
-    /// 1 to 3 hold the bootstrap entry, and the spare nodes 4 and 5 start with empty disks.
+    /// 1 to 3 hold the bootstrap entry, and the spare nodes 4 and 5 start with empty disks. The
+    /// `vacant` node is listed in the configuration, but hasn't joined yet.
     fn create_cluster(&mut self, args: &CommandArgs<'_>) {
         *self = ScriptRunner::default();
         let node_count: u16 = args.node_id();
@@ -206,7 +209,8 @@ impl ScriptRunner {
     }
 
     /// `node 2 terms=1,1,2 [term=3] [voters=5] [base=3@1] [option=value ...]`: adds a node. Its log
-    /// holds entries of these terms, after the bootstrap entry or after the base.
+    /// holds entries of these terms, after the bootstrap entry or after a snapshot that ends at
+    /// `base`. `2x5` stands for five entries of term 2.
     fn create_node(&mut self, args: &CommandArgs<'_>) {
         let id = args.node_id();
         let configuration = voters(args.number_or("voters", 3));
@@ -380,9 +384,10 @@ impl ScriptRunner {
         self.handle_input(args.node_id(), Input::FillVacancy { token, member: joiner, address });
     }
 
-    /// `members 1 voters=1,2,4 [learners=5] [expect=7] [incarnation=3:13]
-    /// [address=4:host4:9]`: requests a membership change from node 1. `incarnation` sets a node's incarnation. `expect`
-    /// defaults to the index of the current configuration.
+    /// `members 1 voters=1,2,4 [learners=5] [expect=7] [life=3:13]
+    /// [address=4:host4:9]`: requests a membership change from node 1. `life` sets a node's
+    /// incarnation (the id of its data directory). `expect` defaults to the index of the current
+    /// configuration.
     fn change_membership(&mut self, args: &CommandArgs<'_>) {
         let id = args.node_id();
         let option = |name| args.named.get(name).copied().unwrap_or_default();
@@ -408,7 +413,8 @@ impl ScriptRunner {
         self.handle_input(id, Input::ChangeMembership { token, expected_index, members });
     }
 
-    /// `connect 1 2 [boot=7]`: node 1 has a new connection to node 2.
+    /// `connect 1 2 [boot=7]`: node 1 has a new connection to node 2, which reports this boot
+    /// count. `disconnect 1 2`: node 1 has lost that connection.
     fn change_connection(&mut self, name: &str, args: &CommandArgs<'_>) {
         let peer = member(parse_number(args.positional[1]));
         let boot = Boot(args.number_or("boot", self.hosts[&peer.id.number()].disk.boot.0));
@@ -426,8 +432,9 @@ impl ScriptRunner {
         }
     }
 
-    /// `stabilize [nodes] [runs_file_work=off]`: delivers messages between these nodes and completes their
-    /// writes, reads and snapshot work, until nothing is left to do.
+    /// `stabilize [nodes] [files=off]`: delivers messages between these nodes and completes their
+    /// writes, reads and snapshot work, until nothing is left to do. `files=off` leaves the
+    /// snapshot work pending.
     fn stabilize(&mut self, args: &CommandArgs<'_>) {
         let runs_file_work = args.named.get("files") != Some(&"off");
         let node_ids = self.selected_node_ids(args);
@@ -466,9 +473,9 @@ impl ScriptRunner {
         self.print("it never ends");
     }
 
-    /// `recover [down_id=2] [lost=on]`: crashes the node `down_id` and runs the other nodes without
-    /// faults. With `lost=on`, the messages sent by the crashed node are dropped. Prints whether
-    /// the cluster then has a leader and commits.
+    /// `recover [down=2] [lost=on]`: crashes node 2 and runs the other nodes without faults. With
+    /// `lost=on`, the messages sent by the crashed node are dropped. Prints whether the cluster
+    /// then has a leader and commits.
     fn recover(&mut self, args: &CommandArgs<'_>) {
         let down_id = args.number_or("down", 0);
         let (ids, mut hosts): (Vec<u16>, Vec<ScriptHost>) =

@@ -1,4 +1,4 @@
-//! The script commands that act on messages and links.
+//! The script commands that act on messages and links. A *link* is one direction between two nodes.
 
 use std::time::Duration;
 
@@ -13,9 +13,10 @@ use super::display;
 use super::host::{StoredEntry, build_batch, member};
 
 impl ScriptRunner {
-    /// `deliver 1->2 [skip=2] [count=1]`: delivers messages from node 1 to node 2. `drop` discards
-    /// the messages instead, and `double` duplicates them. `deliver 2` delivers all messages to
-    /// node 2, and `deliver 2 turn=one` does so in one event loop iteration.
+    /// `deliver 1->2 [at=2] [count=1]`: delivers messages from node 1 to node 2, starting at the
+    /// one-based position `at`. `drop` discards the messages instead, and `double` duplicates them.
+    /// `deliver 2` delivers all messages to node 2, and `deliver 2 turn=one` does so in one event
+    /// loop iteration.
     pub(super) fn process_messages(&mut self, command: &str, args: &CommandArgs<'_>) {
         for arg in &args.positional {
             let (from, to) = match arg.split_once("->") {
@@ -53,7 +54,8 @@ impl ScriptRunner {
         }
     }
 
-    /// Delivers a message that no node of the script would send by itself.
+    /// `send 1->2 KIND [field=value ...]`: delivers a message that no node of the script would send
+    /// by itself.
     pub(super) fn inject_message(&mut self, args: &CommandArgs<'_>) {
         let (from, to) = args.positional[0].split_once("->").expect("from->to");
         let (from, mut to) = (member(parse_number(from)), member(parse_number(to)));

@@ -45,7 +45,8 @@ pub(crate) fn try_recover(hosts: &mut [ScriptHost], network: &mut Vec<Message>) 
     false
 }
 
-/// Advances time on a leader that receives no messages. Returns whether it is still the leader.
+/// Advances time by three election timeouts on a leader that receives no messages. Returns whether
+/// it is still the leader.
 pub(crate) fn stays_leader_when_isolated(leader: &mut ScriptHost) -> bool {
     for _ in 0..3 * TICKS_PER_TIMEOUT {
         leader.advance(leader.config.election_timeout / TICKS_PER_TIMEOUT);
@@ -59,7 +60,8 @@ fn running_hosts(hosts: &mut [ScriptHost]) -> impl Iterator<Item = &mut ScriptHo
     hosts.iter_mut().filter(|host| host.raft.is_some())
 }
 
-/// Whether all running members have committed the same log, at least up to `target_index`.
+/// Whether all running members have committed the same log, at least up to `target_index`. If no
+/// member is down, the leader must also be a voter, with no membership change in progress.
 fn has_converged(hosts: &[ScriptHost], target_index: Index) -> bool {
     let running = || hosts.iter().filter(|host| host.raft.is_some());
     let Some(leader) = running().find(|host| host.raft().status().has_committed_in_term) else {

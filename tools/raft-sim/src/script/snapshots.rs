@@ -73,7 +73,7 @@ impl ScriptSnapshot {
         }
     }
 
-    /// Returns at most `bytes` bytes of the file, starting at `offset`.
+    /// Returns at most `max_bytes` bytes of the file, starting at `offset`.
     pub(crate) fn chunk(&self, offset: u64, max_bytes: u64) -> InstallSnapshot {
         let end = (offset + max_bytes).min(self.id.bytes);
         let bytes = self.bytes.slice(offset as usize..end as usize);
@@ -320,7 +320,8 @@ impl ScriptHost {
         }
     }
 
-    /// Removes entries from the log up to `target_index`, or as far as the oldest request allows.
+    /// Completes the oldest compaction request. Removes the entries up to `target_index`, or by
+    /// default those that no other member needs, but never more than the request allows.
     pub fn compact(&mut self, target_index: Option<Index>) {
         let Some((max_index, preferred_index)) = self.file_work.compactions.pop_front() else {
             return;

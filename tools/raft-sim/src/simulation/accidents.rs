@@ -1,6 +1,8 @@
 //! The fault `Accidents`: a single operational accident with disks or host names hits three healthy
 //! nodes that use `AutoJoin`. The nodes are restarted after every exit, but no operator intervenes.
 //! The network is reliable, so the simulator knows which damage each node could have prevented.
+//!
+//! See `docs/rollback-protocol.md` for how nodes detect copies and forks, and quarantine data.
 
 use raft_model::{ClusterId, Index, Member};
 use raft_storage::Quarantine;
@@ -40,7 +42,8 @@ pub(super) enum Accident {
     Clone,
     /// An empty node of another cluster connects while the member with the same node id is down.
     ForeignNode,
-    /// A node has the directory of a second cluster with the same `ClusterId`.
+    /// A node has the directory of a second cluster with the same `ClusterId`, but with another
+    /// history (the hash of the first log entry).
     ForeignHistory,
     /// See [`super::random_copies`].
     Mixed,
@@ -259,7 +262,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Prepares `clone_host` to run under the victim's node id, exempt from the usual checks.
+    /// Prepares `clone_host` to run as an *intruder*: a process that has the victim's node id and
+    /// is exempt from the usual checks. Returns `clone_host`.
     pub(super) fn install_intruder(
         &mut self,
         clone_host: usize,
@@ -322,6 +326,7 @@ impl Simulation {
         self.run_to_completion();
     }
 
+    /// Waits until all running nodes have committed more than `ENTRIES_AT_RISK` new entries.
     fn wait_for_commits(&mut self) -> Result<(), CheckError> {
         let last_index = self
             .observed
@@ -348,6 +353,7 @@ impl Simulation {
             .ok_or_else(|| format!("expected that {description}"))
     }
 
+    /// Fails unless `condition` holds throughout the next `OBSERVATION_NANOS`.
     pub(super) fn expect_stable(
         &mut self,
         description: &str,

@@ -49,7 +49,7 @@ impl Simulation {
         self.update_addresses(host_id);
     }
 
-    /// Whether the host runs an original node that still owns its address.
+    /// Whether the host runs a node that has a log, isn't a clone, and still owns its address.
     fn can_move(&self, host_id: usize) -> bool {
         let Some(host) = self.hosts.get(host_id).filter(|_| host_id < self.node_count()) else {
             return false;
@@ -75,8 +75,8 @@ impl Simulation {
         host.config = build_config(&self.scenario, host.node_index(), &address_indexes);
     }
 
-    /// Fixes the raft.ini of each empty node that lacks the current address of any member, and
-    /// restarts the node, as an operator would after the faults. Such a node couldn't ask to join.
+    /// Fixes the raft.ini of each empty node that knows no member's current address, and restarts
+    /// the node, as an operator would after the faults. Such a node couldn't request to join.
     pub(super) fn fix_joiner_configs(&mut self) {
         for host_id in 0..self.node_count() {
             let is_empty = self.is_running(host_id) && self.hosts[host_id].driver().is_none();

@@ -2,6 +2,9 @@
 //! received. It is a violation to admit a peer that the process could have recognised as a clone or
 //! as rolled back. This knowledge is derived from the network traffic, independently of the nodes'
 //! own checks.
+//!
+//! A node's *boot* counts the starts on its data directory, and its *start number* identifies one
+//! process. Two start numbers with the same boot therefore reveal a copied directory.
 
 use std::collections::BTreeMap;
 
@@ -60,6 +63,7 @@ impl AdmissionChecker {
         configuration: Option<&Configuration>,
     ) {
         let MatchReport { term, commit, matches } = *report;
+        // Ignore a leader that has committed nothing beyond the bootstrap entry.
         if commit <= Index(1) {
             return;
         }
@@ -171,7 +175,7 @@ mod tests {
         let is_violation = |boot, term, last_index| {
             checker_with_match().record_admission(&peer_info(boot, 1, term, last_index)).is_some()
         };
-        assert!(is_violation(3, 5, 20), "an earlier start");
+        assert!(is_violation(3, 5, 20), "an earlier boot");
         assert!(is_violation(5, 4, 20), "an earlier term");
         assert!(is_violation(5, 5, 19), "a shorter log in that term");
         assert!(is_violation(5, 6, 9), "less than was committed");

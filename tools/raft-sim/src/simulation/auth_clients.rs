@@ -124,8 +124,10 @@ impl AuthHistory {
             let mut entry = BytesMut::new();
             let header = EntryHeader { kind: EntryKind::PERMISSIONS, id, time: LogTime(0) };
             header.encode(payload, &mut entry);
-            let entry = EntryRef::read(&entry).expect("it was just encoded");
-            state_machine.apply(entry, &mut BytesMut::new()).expect("nodes have applied it");
+            let entry = EntryRef::read(&entry).expect("the entry was just encoded");
+            state_machine
+                .apply(entry, &mut BytesMut::new())
+                .expect("the nodes have applied the same entry");
             let has_right = |right| guest_has_right(state_machine.permissions(), right);
             rights.push((*index, has_right(AccessRight::Read), has_right(AccessRight::Write)));
         }

@@ -71,7 +71,7 @@ fn pinned_endpoint(node_id: usize) -> Endpoint {
 pub(super) fn endpoints(scenario: &Scenario) -> Vec<Endpoint> {
     let has_moves = scenario.has_fault(Fault::Moves);
     let host_count = scenario.initial_nodes + scenario.spare_nodes;
-    // A node may also move to a free address, or to the address of the clone host.
+    // A node may also move to a free address, or to that of the extra host for cloned nodes.
     let clone_count = usize::from(scenario.has_fault(Fault::Clones));
     let address_count = host_count + if has_moves { clone_count + FREE_ADDRESS_COUNT } else { 0 };
     // If nodes move, any node may respond at any address.
@@ -108,7 +108,8 @@ pub(super) fn unreachable_event() -> CallEvent {
 pub(super) struct ClientConnection {
     /// The simulated socket.
     stream: SimStream,
-    /// The client library's end of the wire protocol. It buffers the bytes in both directions, and does no I/O.
+    /// The client library's end of the wire protocol. It buffers the bytes in both directions, and
+    /// does no I/O.
     pub(super) channel: Channel,
     pub(super) address: Address,
     /// The node that has accepted the handshake. `None` until one has.
@@ -143,8 +144,8 @@ impl ClientConnection {
         handshake: &HandshakeOptions,
     ) -> Option<ClientConnection> {
         let stream = dial(network, SocketOwner::Client(client_index), &target.address).ok()?;
-        // Only the channel is kept, so the connection gets a dummy socket. The peer poses as localhost, since
-        // without TLS the client sends its token only there.
+        // Only the channel is kept, so the connection gets a dummy socket. The peer poses as
+        // localhost, since without TLS the client sends its token only there.
         let connection =
             Connection::new(handshake, target.node, io::empty(), Ipv4Addr::LOCALHOST.into());
         let channel = connection.expect("tokens may be sent to localhost").channel;

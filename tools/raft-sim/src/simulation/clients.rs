@@ -1,6 +1,8 @@
 //! Simulated clients. Each has at most one request in flight, and records its requests and
-//! responses. A client runs the real logic of the client library, either with a `Call` on its own
-//! connection or through a `Dispatcher` that it shares with other clients.
+//! responses. A client runs the real logic of the client library, either with a `Call` (one request
+//! and its retries) on its own connection, or through a `Dispatcher` that it shares with other
+//! clients. The submodules generate the requests. A *worker* is a client that sends Redis or etcd
+//! requests, as the proxy `raft-gate` does.
 
 mod custom_machine;
 mod election;
@@ -86,7 +88,7 @@ enum CallState {
     BackingOff,
 }
 
-/// A client's link to a shared dispatcher.
+/// A client's handle to a shared dispatcher.
 #[derive(Debug)]
 struct DispatcherHandle {
     /// The index of the dispatcher.
@@ -102,6 +104,7 @@ pub(crate) struct SimClient {
     options: Options,
     finder: LeaderFinder,
     sequencer: Sequencer,
+    /// The name of the current session, and the log time at which it was opened.
     session: Option<(Vec<u8>, LogTime)>,
     session_count: u64,
     /// The sequence number of the next write.
@@ -165,8 +168,8 @@ impl SimClient {
         let outcomes = OutcomeWorkload::new(scenario, index);
         // A client that rarely sends requests has a stale view of the leader.
         let think_factor = if rng.permille(300) { rng.between(2, 20) } else { 1 };
-        // An older client uses a different handshake, and a Redis worker turns its connection into
-        // a gate link, so neither can share a dispatcher.
+        // An older client uses a different handshake, and a Redis worker receives notifications on
+        // its connection (see `list_wait.rs`), so neither can share a dispatcher.
         let redis_workers = scenario.client_count
             ..scenario.client_count + scenario.worker_count_for(Fault::Executions);
         let may_share = !outcomes.is_old_client && !redis_workers.contains(&index);

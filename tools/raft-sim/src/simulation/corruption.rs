@@ -1,6 +1,6 @@
 //! Faults that destroy durable data: bit flips, misdirected writes, lost files and wiped
-//! directories. They are confined to a fixed minority of hosts (the fault *atlas*) or, with
-//! membership changes, to one member at a time.
+//! directories. They are confined to a fixed minority of hosts or, with membership changes, to one
+//! member at a time.
 
 use std::path::PathBuf;
 
@@ -85,8 +85,9 @@ impl Simulation {
         self.record_corruption(host_id, "has lost", Some(path));
     }
 
-    /// Called after a clean shutdown. May drop the tail of the log, in which case only the durable
-    /// floor in the hard state proves that the log was longer.
+    /// Called after a clean shutdown. May drop the tail of the log, in which case only the hard
+    /// state's *floor* (the position up to which the log is durable) proves that the log was
+    /// longer.
     pub(super) fn maybe_lose_log_tail(&mut self, host_id: usize) {
         let is_active = self.is_fault_active(Fault::LostFiles);
         if !is_active || !self.may_lose_data(host_id) || !self.is_bootstrapped() {

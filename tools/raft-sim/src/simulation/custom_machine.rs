@@ -153,13 +153,14 @@ pub enum Request {
 pub struct Summary {
     /// How many commands were acknowledged to the clients.
     pub commands: u64,
-    /// How many queries were answered.
+    /// How many queries received a response.
     pub queries: u64,
     /// How often a node was killed or lost power.
     pub crashes: u64,
     /// How many of these crashes lost writes to the state machine's files.
     pub lossy_crashes: u64,
-    /// How often an on-disk state machine resumed from its bookmark.
+    /// How often an on-disk state machine resumed from its bookmark, the position in the log that
+    /// it stores with its state.
     pub resumes: u64,
     /// How often links between nodes were cut.
     pub partitions: u64,

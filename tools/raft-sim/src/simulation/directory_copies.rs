@@ -148,7 +148,8 @@ impl Simulation {
     /// Returns the host id and generation of each running process that can prove that this host's
     /// node has lost state.
     fn find_loss_witnesses(&self, host_id: usize) -> Vec<(usize, u64)> {
-        // With address or membership changes, a hello may be meant for another node or incarnation.
+        // With address or membership changes, a hello (handshake message) may be meant for another
+        // node, or for an earlier directory of this one.
         let has_stable_peers =
             !self.scenario.has_fault(Fault::Moves) && !self.scenario.has_fault(Fault::Changes);
         let raft = self.hosts[host_id].raft().filter(|_| has_stable_peers);
@@ -168,7 +169,8 @@ impl Simulation {
             .collect()
     }
 
-    /// Whether the process on `witness` has just proved a loss to a node that hasn't counted towards a quorum yet.
+    /// Whether the hello of the process on `witness` has just proved a data loss to this host's
+    /// node, which hasn't counted towards a quorum yet.
     fn was_notified_of_loss(&self, host_id: usize, witness: usize) -> bool {
         let (host, witness_host) = (&self.hosts[host_id], &self.hosts[witness]);
         let Some((raft, member)) = host.raft().zip(self.ledgers.member(host_id)) else {

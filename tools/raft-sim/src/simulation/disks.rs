@@ -1,5 +1,8 @@
 //! Creates the disks of the hosts, and injects the disk faults that depend on the node's file
-//! formats.
+//! formats (see `docs/file-formats.md`).
+//!
+//! The log consists of *segment* files, in which each *block* is one group commit. The hard state
+//! file records the *durable floor*, the position up to which the log is known to be durable.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -9,7 +12,7 @@ use super::random::Random;
 use super::scenario::{Fault, Scenario};
 use crate::disk::{DiskFaults, SimulatedDisk};
 
-/// The layout of a segment, from docs/file-formats.md.
+/// The layout of a segment.
 const FIRST_BLOCK_OFFSET: usize = 4096;
 const BLOCK_HEADER_BYTES: usize = 64;
 const BLOCK_ALIGNMENT: usize = 512;
@@ -115,6 +118,8 @@ impl SimulatedDisk {
         let hard_state_path = path.parent()?.parent()?.join("hardstate");
         let hard_state = self.read_device_file(&hard_state_path, now).ok()?;
         let floors = HARD_STATE_OFFSETS.map(|copy_offset| {
+            // The floor is a segment's sequence number (at offset 112) and a position in that
+            // segment (at 120). A segment stores its own sequence number at offset 64.
             let is_same_segment =
                 read_uint_le(&hard_state, copy_offset + 112, 8) == read_uint_le(segment, 64, 8);
             read_uint_le(&hard_state, copy_offset + 120, 8).filter(|_| is_same_segment)
@@ -123,8 +128,8 @@ impl SimulatedDisk {
         Some(floors[0].filter(|_| floors[0] == floors[1]).unwrap_or_default())
     }
 
-    /// Erases the last blocks below the durable floor, along with the mark that declares them
-    /// durable. No process may be using the disk.
+    /// Erases the last blocks below the durable floor, along with the mark (an empty block) that
+    /// declares them durable. No process may be using the disk.
     pub(crate) fn lose_log_tail(&self, now: u64, rng: &mut Random) -> Option<PathBuf> {
         let files = self.device_files(now).into_iter().map(|(path, _)| path);
         let path = files.filter(|path| is_segment(path)).max()?;
@@ -159,6 +164,8 @@ fn is_snapshot(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "snap" || extension == "part")
 }
 
+/// Returns the offset of each block. A block's header repeats that offset at byte 16, and has the
+/// length of its entries at byte 48.
 fn block_offsets(segment: &[u8]) -> Vec<u64> {
     let mut blocks = Vec::new();
     let mut offset = FIRST_BLOCK_OFFSET;

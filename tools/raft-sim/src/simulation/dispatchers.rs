@@ -1,5 +1,5 @@
-//! Clients that share the client library's `Dispatcher`, as the tasks of a program share an `AsyncClient`.
-//! Their requests are in flight together, on one connection.
+//! Clients that share the client library's `Dispatcher`, as the tasks of a program share an
+//! `AsyncClient`. Their requests are in flight together, on one connection.
 //!
 //! A dispatcher has neither sockets nor a clock, so this module provides its event loop:
 //!
@@ -46,14 +46,15 @@ pub(super) struct Submission {
 pub(super) struct SharedDispatcher {
     /// The dispatcher's identity in the simulated network, which wakes it on socket events.
     socket_owner: SocketOwner,
-    /// The dispatcher returns each result with the tag of its request, which here is the index of the client.
+    /// The dispatcher returns each result with the tag of its request, which here is the index of
+    /// the client.
     dispatcher: Dispatcher<SimStream, usize>,
     /// Reports the leader to the dispatcher when its current node is unresponsive.
     leader_probe: Arc<SimLeaderProbe>,
     /// The socket that is connecting. Once connected, it is handed to the dispatcher.
     dialing_stream: Option<SimStream>,
-    /// The number of requests in flight. It is used only for the marker that counts overlapping
-    /// requests.
+    /// The number of requests in flight. It is used only for the coverage marker that counts
+    /// overlapping requests.
     in_flight_count: usize,
     /// Fires at or before the dispatcher's next deadline.
     timer: Timer,

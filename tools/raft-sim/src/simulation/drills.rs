@@ -2,7 +2,7 @@
 //! reaction and its deadline are known. A simulation with drills has no other faults.
 //!
 //! ```text
-//! Event::Drill                                             Event::Drill
+//! SimEvent::Drill                                          SimEvent::Drill
 //!      |---- the fault lasts ----|---- the cluster recovers ----|---- the next fault ...
 //! ```
 //!
@@ -68,7 +68,8 @@ struct Drill {
     started_at: u64,
     /// The leader's term when the drill started.
     old_term: u64,
-    /// How long it took until a new leader had committed an entry of its own term. `None` while none has.
+    /// How long it took until a new leader had committed an entry of its own term. `None` while
+    /// none has.
     failover_nanos: Option<u64>,
     /// The increase in the highest term of any node.
     election_count: u64,
@@ -77,7 +78,8 @@ struct Drill {
 #[derive(Debug)]
 pub(super) struct DrillState {
     rng: Random,
-    /// The drill that is being checked. `None` before the first, after the last, and if one was skipped.
+    /// The drill that is being checked. `None` before the first, after the last, and if one was
+    /// skipped.
     current: Option<Drill>,
     /// The earlier drills, whose failover times the tests check.
     completed: Vec<Drill>,
@@ -272,9 +274,9 @@ impl Simulation {
         }
     }
 
-    /// Returns the term and the current log time of a leader whose links flap. Its log time stops
-    /// whenever it loses contact with a quorum. This clones the core, which would be too slow for
-    /// every iteration of every simulation.
+    /// Returns the term and the current log time (the clock that timestamps entries) of a leader
+    /// whose links flap. Its log time stops whenever it loses contact with a quorum. This clones
+    /// the Raft core, which would be too slow for every iteration of every simulation.
     pub(super) fn flapping_leader_log_time(&self, host_id: usize) -> Option<(Term, LogTime)> {
         self.drills.current.filter(|drill| drill.kind == DrillKind::FlappingLeader)?;
         let term = self.hosts[host_id].raft()?.leadership_term()?;
@@ -339,8 +341,8 @@ mod tests {
     /// Runs a few simulations with the timings of raft.ini, and returns their drills.
     /// `DRILL_SEEDS=100` runs more.
     fn run_drills(lease_reads: bool) -> Vec<Drill> {
-        let seed_count =
-            std::env::var("DRILL_SEEDS").map_or(2, |value| value.parse().expect("a number"));
+        let seed_count = std::env::var("DRILL_SEEDS")
+            .map_or(2, |value| value.parse().expect("DRILL_SEEDS is a number"));
         let run = |seed: u64| {
             let scenario = Scenario {
                 initial_nodes: if seed.is_multiple_of(2) { 3 } else { 5 },

@@ -1,5 +1,8 @@
 //! Checks that a node sends no term, vote or acknowledgement before it is durable, and no client
 //! response before it is committed.
+//!
+//! A message's *claim* is the state that it implies is durable. It is compared with the sender's
+//! *ledger*, the simulator's own record of the completed disk writes.
 
 use raft_model::{Index, LogId, Term};
 
@@ -27,6 +30,7 @@ impl Simulation {
         Ok(())
     }
 
+    /// Checks the claim of a message to the node with the zero-based index `to`.
     fn check_claim(
         &mut self,
         host_id: usize,
@@ -72,7 +76,7 @@ impl Simulation {
     }
 
     /// Checks for a second vote in one term. An undetected directory copy may have lost its vote,
-    /// which counts as a fork instead.
+    /// which counts as a fork of the log instead (see `forks.rs`).
     fn check_vote(&mut self, vote: GrantedVote) -> Result<(), CheckError> {
         match self.checker.record_vote(vote) {
             Err(second_vote) if self.forks.has_undetected_copy_voted => {
@@ -165,6 +169,7 @@ mod tests {
         (leader, sim.observed[leader].term, (leader + 1) % 3)
     }
 
+    /// Returns the violation that `event` causes, or an empty string if there is none.
     fn violation_for(sim: &mut Simulation, host_id: usize, event: ObservedEvent) -> String {
         sim.check_sent_messages(host_id, &[event]).err().unwrap_or_default()
     }

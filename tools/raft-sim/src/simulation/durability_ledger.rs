@@ -21,6 +21,7 @@ pub(crate) struct DurabilityLedger {
     votes: BTreeMap<Term, Member>,
     /// The entry before the log: everything up to it is in a snapshot.
     base: LogId,
+    /// The first index of each term in the log.
     runs: Vec<TermRun>,
     last_id: LogId,
     /// For each term, the highest index that was ever durable on this node.
@@ -36,8 +37,17 @@ pub(crate) struct DurabilityLedger {
 
 #[derive(Debug)]
 enum PendingLogWork {
-    Write { hard_state: Option<HardState>, last_kept: LogId, runs: Vec<TermRun>, last_id: LogId },
-    Reset { hard_state: Option<HardState>, base: LogId },
+    Write {
+        hard_state: Option<HardState>,
+        last_kept: LogId,
+        runs: Vec<TermRun>,
+        last_id: LogId,
+    },
+    Reset {
+        hard_state: Option<HardState>,
+        base: LogId,
+    },
+    /// Replaces the log with another bootstrap entry (a cluster's first entry).
     Rebootstrap,
     Other,
 }
@@ -313,6 +323,7 @@ mod tests {
         LogId::new(Term(term), Index(index))
     }
 
+    /// Returns a write that appends one entry for each of `terms` after `prev`.
     fn write_work(prev: LogId, terms: &[u64]) -> LogWork {
         let mut builder = BatchBuilder::default();
         for (index, term) in (prev.index.0 + 1..).zip(terms) {

@@ -9,6 +9,8 @@ use super::drills::LinkOutage;
 use super::network::NetworkEvent;
 use super::process::CrashKind;
 
+/// A scheduled event. `generation` identifies one process on the host, so that the event is ignored
+/// if that process has died since.
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     /// An event in the network.
@@ -33,7 +35,7 @@ pub(crate) enum SimEvent {
     ClientTimer { client: usize, timer_generation: u64 },
     /// A dispatcher's timer fires, unless it has been reset since.
     DispatcherTimer { index: usize, timer_generation: u64 },
-    /// The timer of a gate and its clients fires, unless it has been reset since.
+    /// The timer of a gate (a Redis proxy) and its clients fires, unless it has been reset since.
     GateTimer { index: usize, timer_generation: u64 },
     /// The next periodic fault is injected.
     Fault,

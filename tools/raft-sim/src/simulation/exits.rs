@@ -1,4 +1,4 @@
-//! Handles processes that exit or are killed.
+//! Handles simulated node processes that exit or are killed.
 
 use std::mem;
 
@@ -54,7 +54,8 @@ impl Simulation {
         self.maybe_interrupt_quarantine(host_id, at + delay_nanos);
     }
 
-    /// Whether the faults of this simulation explain the exit.
+    /// Whether the faults of this simulation explain the exit. A host is *tainted* if its directory
+    /// was wiped or corrupted, or is a copy.
     fn is_expected_exit(&self, host_id: usize, exit: &ExitReason) -> bool {
         let is_tainted = self.hosts[host_id].is_tainted;
         let may_be_damaged = is_tainted && self.scenario.accident().is_none();

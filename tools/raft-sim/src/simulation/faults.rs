@@ -1,4 +1,4 @@
-//! Schedules and injects random faults.
+//! Schedules and injects random faults. All times and durations are in nanoseconds.
 
 use std::time::Duration;
 
@@ -59,6 +59,7 @@ impl FaultInjector {
         let max_victims = if !scenario.limits_data_loss {
             scenario.initial_nodes - 1
         } else if scenario.has_fault(Fault::Changes) || scenario.has_fault(Fault::Bootstraps) {
+            // These faults may need the data of every voter, so no fixed minority is expendable.
             0
         } else {
             (scenario.initial_nodes - 1) / 2

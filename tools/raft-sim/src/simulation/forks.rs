@@ -1,8 +1,9 @@
 //! Invariants that must hold even if copies of data directories fork the log.
 //!
-//! The other checks assume a single history. As docs/guarantees.md explains, a copy that no peer
-//! could detect may break that assumption. The checks here detect the fork, report it unless such a
-//! copy has voted, and continue afterwards. They don't rely on any node's lineage.
+//! The log *forks* if nodes commit different entries at one index. The other checks assume that it
+//! never does. As docs/guarantees.md explains, a copy that no peer could detect may break that
+//! assumption. The checks here detect the fork, report it unless such a copy has voted, and
+//! continue afterwards. They don't rely on any node's lineage (its own record of recent terms).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -145,7 +146,7 @@ impl Simulation {
         }
     }
 
-    /// Records that the cluster no longer has a single history.
+    /// Records that the log has forked, which is a violation unless an undetected copy has voted.
     pub(super) fn record_fork(&mut self, reason: &str) {
         if !self.forks.has_undetected_copy_voted {
             self.report_violation_even_if_forked(format!(
@@ -158,6 +159,8 @@ impl Simulation {
         self.is_forked = true;
     }
 
+    /// Updates whether the node is in doubt. Once it counts towards quorums, all other copies of
+    /// its directory are considered to lack acknowledged state.
     pub(super) fn track_doubt(&mut self, host_id: usize, events: &[ObservedEvent]) {
         let host = &mut self.hosts[host_id];
         for event in events {

@@ -80,8 +80,8 @@ struct SimGate {
     /// The data that each connection of the full-store test has received.
     full_store_replies: BTreeMap<u64, String>,
     dial_count: u64,
-    /// The highest leader term that the gate has seen. It is used only for the marker that counts
-    /// leader changes.
+    /// The highest leader term that the gate has seen. It is used only for the coverage marker that
+    /// counts leader changes.
     leader_term: Term,
     rng: Random,
     /// Fires at the next scheduled iteration.
@@ -236,7 +236,7 @@ impl SimGate {
     }
 
     /// Starts connecting a socket that the gate has requested. [`SimGate::on_readiness`] later
-    /// hands it over.
+    /// passes it to the gate.
     fn open_socket(&mut self, network: &SharedNetwork, request: DialRequest) {
         self.dial_count += 1;
         let upstream = request.upstream;

@@ -1,4 +1,5 @@
-//! A simulated host, with its disk, its clock and the node process that runs on it.
+//! A simulated host, with its disk, its clock and the node process that runs on it. Times are in
+//! nanoseconds of simulated time.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -54,6 +55,7 @@ pub(crate) struct SimHost {
     /// The number of the next event loop iteration. Scheduled iterations with a lower number are
     /// cancelled.
     pub(crate) iteration: u64,
+    /// The time at which the current event loop iteration ends.
     pub(crate) busy_until: u64,
     pub(crate) paused_until: u64,
     /// The time until which I/O on all files except the log is slow.
@@ -63,8 +65,8 @@ pub(crate) struct SimHost {
     /// Whether the directory was wiped or corrupted, or is a copy, so that peers may reject the
     /// node.
     pub(crate) is_tainted: bool,
-    /// Whether an accident scenario installed this node. That scenario checks it instead of the
-    /// usual checks.
+    /// Whether `accidents.rs` installed this node under another node's id. The usual checks skip
+    /// it.
     pub(crate) is_intruder: bool,
     /// Whether the host runs a clone of another host's node.
     pub(crate) is_clone: bool,
@@ -85,10 +87,12 @@ pub(crate) struct ProcessState {
     pub(crate) is_mid_iteration: bool,
     pub(crate) ready_connections: Vec<(usize, Readiness)>,
     pub(crate) has_pending_accept: bool,
+    /// The results of background threads that the next iteration handles.
     pub(crate) reports: Vec<WorkerReport>,
     /// The next reports of the log thread and the file thread.
     pub(crate) log_report: Option<WorkerReport>,
     pub(crate) file_report: Option<WorkerReport>,
+    /// The job of the executor thread, which runs commands outside the event loop.
     pub(crate) job: Option<RunningJob>,
     pub(crate) snapshot_job: Option<Job>,
     /// When the log thread first attempted its current work. Work is retried while the disk is
@@ -172,7 +176,7 @@ impl SimHost {
         matches!(self.state, HostState::Running | HostState::Starting)
     }
 
-    /// The driver, once the process is a member of a cluster.
+    /// The driver (the layer around the Raft core), once the process is a member of a cluster.
     pub(crate) fn driver(&self) -> Option<&Driver> {
         self.server.as_ref()?.driver()
     }

@@ -1,5 +1,6 @@
 //! Raft's safety invariants, which must hold after every step. Only the state that a step has
-//! changed is checked.
+//! changed is checked. Durability is checked against the *ledgers*, the simulator's own record of
+//! each node's completed disk writes.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

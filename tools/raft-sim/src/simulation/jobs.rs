@@ -3,8 +3,7 @@
 //! [`Simulation::start_job`] only stores the job and chooses its duration. The job actually runs
 //! when that time has passed, in [`Simulation::on_job_done`], on a clone of the state from when it
 //! started. Some jobs take so long that they overlap with faults and other entries. The simulation
-//! then often schedules an [`SimEvent::DisruptLeader`], a fault that is meant to replace the
-//! leader.
+//! then often schedules a [`SimEvent::DisruptLeader`], a fault that is meant to replace the leader.
 //!
 //! Jobs of the snapshot thread, which exists only for custom state machines, have the same
 //! durations.

@@ -213,6 +213,7 @@ impl Simulation {
         if host.is_tainted || log_bytes + margin >= max_lag_bytes {
             return transfers;
         }
+        // Record coverage if a transfer still uses a snapshot older than the two newest.
         if let Some(fallback) = status.snapshots.get(1)
             && transfers.iter().any(|transfer| transfer.snapshot.last.index < fallback.last.index)
         {

@@ -1,7 +1,8 @@
 //! A simulated leader probe. When the node that a dispatcher (the client library's request loop)
-//! uses is unresponsive, the dispatcher asks its leader probe for the current leader. The real
+//! uses is unresponsive, the dispatcher queries its leader probe for the current leader. The real
 //! probe queries the other nodes from threads. The simulated one sends no messages: the simulation
-//! sets the leader before each iteration of the dispatcher, or of the gate that owns it.
+//! sets the leader before each iteration of the dispatcher, or of the gate (Redis proxy) that owns
+//! it.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

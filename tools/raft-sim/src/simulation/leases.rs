@@ -1,4 +1,5 @@
-//! Checks that a leader serves lease reads only while a quorum's lease grants are valid.
+//! Checks that a leader serves lease reads only while a quorum's lease grants are valid. A *grant*
+//! is a voter's promise not to vote for another node for some time.
 //!
 //! Clients hardly ever expose an invalid lease: a new leader must commit a write, and a client must
 //! read that key from the old leader, all within a fraction of an election timeout. So the
@@ -113,6 +114,7 @@ mod tests {
         assert!(sim.would_serve_lease_read(leader, sim.local_time(leader)));
         for follower in [(leader + 1) % 3, (leader + 2) % 3] {
             assert_eq!(sim.violation, None);
+            // At twice the clock speed, this follower's grant has already expired.
             let clock = &sim.hosts[follower].clock;
             clock.set(SimClock { drift_ppm: 1_000_000, ..clock.get() });
             sim.check_leases();

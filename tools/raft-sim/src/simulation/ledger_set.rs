@@ -1,5 +1,6 @@
-//! The durability ledgers of all nodes. Each incarnation has its own ledger, because a node that
-//! has lost its directory returns as a new member with the same node id.
+//! The durability ledgers of all nodes: the simulator's own record of what each node has on disk.
+//! Each *incarnation* (data directory) has its own ledger, because a node that has lost its
+//! directory returns as a new member with the same node id.
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
@@ -14,6 +15,7 @@ pub(crate) struct LedgerSet {
     /// For each host, the member that owns its current directory, and that member's ledger. The
     /// member is unknown until the first start on that directory.
     current: Vec<(Option<Member>, DurabilityLedger)>,
+    /// The ledgers of the members whose directories are lost.
     retired: BTreeMap<Member, DurabilityLedger>,
 }
 

@@ -204,7 +204,7 @@ impl Simulation {
         (host.is_tainted, host.has_lost_file, host.misdirected_writes) = (false, false, 0);
         host.directory = DirectoryView::default();
         if self.scenario.may_lose_members() {
-            // The directory of an earlier incarnation is never restored.
+            // A backup of the erased directory is never restored.
             self.backups.remove(&host_id);
         }
         self.ledgers.retire(host_id);

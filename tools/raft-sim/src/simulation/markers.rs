@@ -4,7 +4,8 @@
 use super::recorder::MarkerKey;
 use crate::disk::DiskMarker;
 
-/// Each marker as (event name, substring of the event's reason, name in reports).
+/// Each marker as (event name, substring of the event's reason, name in reports). The events
+/// "world" and "archive" come from the simulator itself, not from a node's log.
 const MARKERS: &[(&str, &str, &str)] = &[
     ("founding", "", "founds a cluster"),
     ("founding_given_up_for", "", "gives its founding up for another"),

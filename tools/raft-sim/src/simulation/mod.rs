@@ -2,7 +2,9 @@
 //! them, clients, and faults. A single seed determines the entire run.
 //!
 //! A `host_id` is an index into the list of hosts. Times of type `u64` are nanoseconds of simulated
-//! time, unless their name has another unit. A *marker* is a coverage counter for a rare state.
+//! time, unless their name has another unit. A *marker* is a coverage counter for a rare state. A
+//! *gate* is the Redis proxy `raft-gate`. The log *forks* if nodes commit different entries at one
+//! index, which a copy of a data directory can cause.
 
 mod accidents;
 mod address_changes;
@@ -161,6 +163,7 @@ struct Simulation {
     network: SharedNetwork,
     hosts: Vec<SimHost>,
     observed: Vec<ObservedState>,
+    /// An independent record of what is durable on each node's disk.
     ledgers: LedgerSet,
     /// Copies of the hosts' data directories, to be restored later.
     backups: BTreeMap<usize, SimulatedDisk>,
@@ -176,12 +179,13 @@ struct Simulation {
     /// The clients that test permissions. Their client indexes follow those of `watchers`.
     auth_clients: Vec<AuthClient>,
     auth_history: AuthHistory,
+    /// The clients' requests and responses, which are checked at the end.
     history: History,
     checker: ClusterChecker,
     /// `None` if the nodes run the key-value store.
     custom_machine: Option<CustomMachineHooks>,
-    /// All entries that any node has written. They are recorded only with a custom state machine,
-    /// workers or gates.
+    /// All entries that any node has written. They are recorded only if the final checks replay the
+    /// log: with a custom state machine, Redis or etcd workers, or gates.
     written_batches: Vec<Batch>,
     faults: FaultInjector,
     drills: DrillState,
@@ -195,8 +199,7 @@ struct Simulation {
     /// transferred at any time.
     has_had_leader: bool,
     forks: ForkChecker,
-    /// Whether the cluster may have several histories, in which case only the checks in `forks`
-    /// apply.
+    /// Whether the log may have forked, in which case only the checks in `forks` apply.
     is_forked: bool,
     violation: Option<Violation>,
     undecided_checks: Vec<String>,
@@ -499,7 +502,8 @@ impl Simulation {
         by_index.into_values().filter(|entry| entry.id().index > Index(1))
     }
 
-    /// Reports the failure of a check that assumes a single history. It is ignored after a fork.
+    /// Reports the failure of a check that assumes a single committed log. It is ignored after a
+    /// fork.
     fn report_violation(&mut self, message: String) {
         if !self.is_forked {
             self.report_violation_even_if_forked(message);

@@ -1,4 +1,5 @@
-//! A stub that replaces `gates.rs` without the `store` feature, where simulations have no gates.
+//! A stub that replaces `gates.rs` without the `store` feature, where simulations have no gates
+//! (Redis proxies).
 
 use super::{Scenario, Simulation};
 

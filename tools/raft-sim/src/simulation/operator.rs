@@ -15,7 +15,8 @@ use super::scenario::{Fault, Scenario};
 pub(super) struct Operator {
     /// The configuration that the operator last read, until it requests a change based on it.
     last_configuration: Option<(Index, Configuration)>,
-    /// The last known incarnation of each node, and its address.
+    /// The last known identity of each node, including its incarnation (the id of its data
+    /// directory), and its address.
     nodes: BTreeMap<NodeId, (Member, String)>,
     /// The minimum number of voters that a change must leave.
     min_voters: usize,

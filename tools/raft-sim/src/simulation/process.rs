@@ -1,4 +1,8 @@
-//! Starts the node processes, and runs their event loop iterations and background work.
+//! Starts the simulated node processes, and runs their event loop iterations and background work.
+//!
+//! Disk work runs as soon as it is submitted, but its result is reported only at the simulated time
+//! of its completion. A `generation` identifies one process on a host, so that the results for a
+//! dead process are ignored.
 
 use std::mem;
 use std::time::Duration;
@@ -141,13 +145,15 @@ impl Simulation {
         self.steps += 1;
         host.state = HostState::Running;
         self.network.borrow_mut().hosts[host_id].is_listening = true;
-        let directory: DataDirectory = host.process.data_directory.take().expect("it was opened");
+        let directory: DataDirectory =
+            host.process.data_directory.take().expect("start_process has opened the directory");
         let Some(server) = host.server.as_mut() else { return };
         let result = server.start(directory);
         // Take the events now, because the next iteration may belong to another node.
         let events = recorder::take_events();
         let check_result = self.check_new_member(host_id);
         self.track_doubt(host_id, &events);
+        // A node that starts with at most the bootstrap entry may have quarantined its log.
         if self.hosts[host_id].raft().is_none_or(|raft| raft.last_log_id().index == Index(1)) {
             self.check_quarantine(host_id);
         }

@@ -16,12 +16,12 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// A generous limit for the size of an entry without its value, including what the core adds.
 const MAX_ENTRY_OVERHEAD_BYTES: u64 = 8 << 10;
 
-/// The allowance for large etcd values in simulations with a long history. A response may contain
-/// all of them, and an entry includes the response to its transaction.
+/// The allowance for large etcd values in simulations whose nodes keep a long history of changes. A
+/// response may contain all of them, and an entry includes the response to its transaction.
 const LARGE_VALUES_BYTES: u64 = 256 << 10;
 
-/// A poll response ends with the entry that takes it over this size (see `kv_server/polls.rs`).
-/// Only a long history reaches the limit.
+/// A response to a poll for etcd changes ends with the entry that takes it over this size (see
+/// `src/kv-server/polls.rs`). Only a long history reaches the limit.
 const MAX_POLL_BYTES: usize = 1 << 20;
 
 /// The maximum number and total size of waiting queries.

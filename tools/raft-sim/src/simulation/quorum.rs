@@ -2,7 +2,8 @@
 
 use raft_model::{Configuration, MemberInfo, MemberRole};
 
-/// Whether `predicate` holds for a majority of each voter set.
+/// Whether `predicate` holds for a majority of each voter set. A joint configuration has an old and
+/// a new set. `MemberRole` documents which roles vote in which.
 pub(super) fn is_quorum(
     configuration: &Configuration,
     predicate: impl Fn(&MemberInfo) -> bool,

@@ -11,6 +11,7 @@ impl Random {
     /// Derives the stream for one purpose from `seed`.
     pub(crate) fn stream(seed: u64, purpose: &str) -> Random {
         let mut state = seed ^ SplitMix64::GAMMA;
+        // Mix in the purpose as FNV-1a does.
         for byte in purpose.bytes() {
             state = (state ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }

@@ -1,6 +1,10 @@
 //! The fault `Copies`: rounds of rollbacks, clones of one or all nodes, power losses, partitions
 //! and member replacements, in random order. After each round the clones are stopped, and the nodes
 //! must converge to one log without help.
+//!
+//! An *image* is a copy of a data directory. A *rollback* restarts a node from its old image, and a
+//! *clone* runs an image alongside the original. Either can *fork* the log, so that nodes commit
+//! different entries at one index.
 
 use raft_consensus::Raft;
 use raft_model::{Configuration, LogId, MemberInfo};
@@ -29,7 +33,8 @@ impl Simulation {
                 loss_count += self.inject_copy_fault();
                 // Writes are guaranteed to survive only one copy at a time.
                 self.forks.has_undetected_copy_voted |= loss_count > 1;
-                // The single-history checks don't track these clones, which may become members.
+                // The checks that assume a single log don't track these clones, which may become
+                // members.
                 self.is_forked |= loss_count > 1 || self.hosts.iter().any(|host| host.is_intruder);
                 let delay = self.faults.rng.log_uniform(SECOND / 50, 4 * SECOND);
                 self.run_for(delay);
@@ -87,6 +92,7 @@ impl Simulation {
         self.kill_if_alive(host_id, crash_kind);
     }
 
+    /// Restarts a node from its image, if it has one. Returns the number of restored directories.
     fn restore_image(&mut self, host_id: usize) -> usize {
         let Some(image) = self.backups.get(&host_id).cloned() else { return 0 };
         self.crash_with_random_kind(host_id);
@@ -114,7 +120,8 @@ impl Simulation {
         self.restore_image(victim)
     }
 
-    /// Boots images of these nodes on an isolated network, from which they later reach the originals.
+    /// Starts images of these nodes on an isolated network, from which they later reach the
+    /// originals. Returns the number of nodes.
     fn start_clones(&mut self, originals: &[usize]) -> usize {
         self.stop_clones();
         let node_count = self.node_count();

@@ -71,7 +71,7 @@ pub(crate) fn take_markers() -> BTreeMap<MarkerKey, u64> {
     RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.markers))
 }
 
-/// Records that a marker was reached.
+/// Records that a marker was reached. The simulator's own markers use the event name "world".
 pub(crate) fn mark(event: &'static str, reason: &'static str) {
     RECORDING
         .with_borrow_mut(|recording| *recording.markers.entry((event, reason)).or_default() += 1);

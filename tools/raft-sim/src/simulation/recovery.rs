@@ -196,6 +196,7 @@ impl Simulation {
         ));
     }
 
+    /// Whether there is a leader that has committed an entry of its own term.
     pub(super) fn has_ready_leader(&self) -> bool {
         let Some(raft) = self.leader_raft() else { return false };
         raft.log_id_at(raft.commit_index()).map(|id| id.term) == raft.leadership_term()
@@ -246,13 +247,14 @@ impl Simulation {
         host_ids.filter_map(|host_id| self.hosts[host_id].driver())
     }
 
-    /// Records the final contents of the store, and checks the workers and the gates against them.
+    /// Records the final contents of the store, and checks against them the responses that the
+    /// Redis and etcd workers and the clients of the gates (Redis proxies) have received.
     #[cfg(feature = "store")]
     fn check_store(&mut self) -> Result<(), String> {
         let Some(driver) = self.member_drivers().next() else { return Ok(()) };
         let view = raft_kv_server::kv_state_machine(driver).view();
         let time_us = self.now / 1000;
-        // Payments have a checker of their own, so their keys are excluded.
+        // Keys from "t" on, such as those of payments, have checkers of their own.
         let checked_items = view.range(b"").filter(|(key, _)| key < &&b"t"[..]);
         self.history.record_final_state(time_us, view.applied().index, checked_items);
         self.check_workers(&view)?;

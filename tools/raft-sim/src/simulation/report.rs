@@ -28,7 +28,7 @@ pub struct RunReport {
     pub trace_hash: u64,
     /// The check that failed, if one did.
     pub violation: Option<Violation>,
-    /// The history checks that were abandoned without a verdict, one per element.
+    /// The checks of the clients' history that were abandoned without a verdict, one per element.
     pub undecided_checks: Vec<String>,
     /// The number of network events, disk operations and timers that were processed.
     pub steps: u64,

@@ -169,9 +169,9 @@ pub struct ScenarioOverrides {
     pub duration: Option<Duration>,
     /// The allowed faults. The seed chooses among them as it would without this restriction.
     pub faults: Option<Vec<Fault>>,
-    /// Disables the fault *atlas*, the rule that confines data loss to a minority. More may then
-    /// fail than a cluster can survive, in which case nodes must stop serving and the cluster
-    /// needn't recover at the end.
+    /// Lifts the rule that confines data loss to a minority (`--no-atlas`). More may then fail than
+    /// a cluster can survive, in which case nodes must stop serving and the cluster needn't recover
+    /// at the end.
     pub allows_any_data_loss: bool,
 }
 
@@ -203,6 +203,7 @@ pub struct Scenario {
     pub(crate) max_batch_bytes: u64,
     pub(crate) max_inflight_bytes: u64,
     pub(crate) max_unpersisted_bytes: u64,
+    /// The `RecentBytes` setting, which limits the recent entries that a node keeps in memory.
     pub(crate) recent_bytes: u64,
     pub(crate) snapshots: SnapshotSettings,
     pub(crate) network_conditions: NetworkConditions,
@@ -372,8 +373,8 @@ impl Scenario {
         self.worker_count_for(Fault::Executions) + self.worker_count_for(Fault::Etcd)
     }
 
-    /// Whether there are gates. There are none if committed data may be lost, or if nodes may be
-    /// too old for them.
+    /// Whether there are gates (Redis proxies). There are none if committed data may be lost, or if
+    /// nodes may be too old for them.
     pub(super) fn has_gates(&self) -> bool {
         self.has_fault(Fault::Gates) && self.limits_data_loss && !self.has_fault(Fault::Upgrades)
     }

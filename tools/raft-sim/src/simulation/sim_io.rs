@@ -26,6 +26,7 @@ pub(crate) type SharedNetwork = Rc<RefCell<Network>>;
 pub(crate) struct SimStream {
     network: SharedNetwork,
     pub(crate) connection_id: usize,
+    /// 0 for the end that dialed, and 1 for the end that accepted.
     side: usize,
     /// Observes the bytes that a node sends from this end.
     outbound_tap: Option<WireTap>,
@@ -132,6 +133,7 @@ pub(crate) struct SimIo {
     pub(crate) rng: Random,
     /// The highest feature level that the process supports.
     pub(crate) feature_level: u32,
+    /// Whether the node uses the code paths for large snapshots and entries even for small ones.
     pub(crate) treats_data_as_large: bool,
     pub(crate) workers: Option<DiskWorkers>,
     /// The next work for the log thread.

@@ -40,6 +40,7 @@ struct ServiceOutage {
     /// The number of process exits before the outage started. Another exit is a new fault, and
     /// starts a new outage.
     exit_count: u64,
+    /// The number of consecutive checks that found no serving node.
     unavailable_checks: u32,
     /// The leader's term at the last check, if the leader was replaying its log.
     replaying_term: Option<Term>,
@@ -82,6 +83,7 @@ impl Simulation {
             return;
         }
         let Some(ready_host) = self.find_ready_node() else { return };
+        // A host's generation increases whenever its process dies.
         let exit_count = self.hosts.iter().map(|host| host.generation).sum();
         let previous = previous.filter(|outage| outage.exit_count == exit_count);
         let leader = self.leader_host().map(|host_id| &self.hosts[host_id]);
@@ -129,7 +131,8 @@ impl Simulation {
         }
         let replay_end = running().map(|host| host.process.last_index_at_start).max()?;
         self.hosts.iter().position(|host| {
-            // A long job, such as one that applies a heavy entry, gives a node a backlog of its own.
+            // A long executor job, such as one that applies a heavy entry, gives a node a backlog
+            // of its own.
             let has_long_job = host.process.job.as_ref().is_some_and(|job| job.is_long);
             let is_free = host.driver().is_some() && !has_long_job;
             if has_long_job {

@@ -1,6 +1,9 @@
 //! A wire tap that observes the bytes that nodes write to and read from their sockets. The checks
 //! use the wire because a decision inside a node isn't binding yet: the node doesn't send it before
 //! it is durable, and may lose it until then.
+//!
+//! Each direction of a connection starts with a *hello* (the handshake message), followed by
+//! frames. The byte offsets in this file follow `docs/wire-protocol.md`.
 
 use raft_model::{Boot, Incarnation, Index, LogId, Member, NodeId, PeerMatch, Term};
 use raft_wire::{
@@ -87,6 +90,7 @@ pub(crate) struct WireTap {
     direction: TapDirection,
     has_seen_hello: bool,
     buffer: Vec<u8>,
+    /// The length that `buffer` must reach before it is processed.
     needed_len: usize,
     /// How many bytes to skip before the next frame.
     skip_len: usize,
@@ -160,6 +164,7 @@ impl WireTap {
     fn frame_prefix_len(&self) -> usize {
         let body_len = match self.frame_kind() {
             Some(FrameKind::Heartbeat) => {
+                // The 36 fixed bytes end with the number of `PeerMatch` records that follow.
                 let count = self.buffer.get(FRAME_HEADER_BYTES + 32..FRAME_HEADER_BYTES + 36);
                 36 + count.map_or(0, |count| decode_uint_le(count) as usize * PEER_MATCH_BYTES)
             }
@@ -168,6 +173,7 @@ impl WireTap {
             Some(FrameKind::HeartbeatReply) => 40,
             Some(FrameKind::VoteReply) => 9,
             Some(FrameKind::PieceReply) => 49,
+            // These frames are needed only for the term at their start.
             Some(
                 FrameKind::PreVote
                 | FrameKind::PreVoteReply
@@ -216,6 +222,7 @@ impl WireTap {
             TapDirection::ToClient
                 if self.frame_kind() == Some(FrameKind::Reply) && body.len() == 25 =>
             {
+                // The kind of the reply follows the 8-byte request id.
                 let response = match body[8] {
                     1 => ObservedResponse::Write(LogId::new(Term(u64_at(9)), Index(u64_at(17)))),
                     2 => ObservedResponse::Read(Index(u64_at(9))),
@@ -232,7 +239,8 @@ impl WireTap {
                         DurabilityClaim::Durable(Index(u64_at(17)))
                     }
                     Some(FrameKind::HeartbeatReply) => DurabilityClaim::Durable(Index(u64_at(24))),
-                    // The node has everything that the snapshot contains.
+                    // The snapshot transfer is complete, so the node has all entries that the
+                    // snapshot covers.
                     Some(FrameKind::PieceReply) if body[48] == 2 => {
                         DurabilityClaim::Durable(Index(u64_at(16)))
                     }

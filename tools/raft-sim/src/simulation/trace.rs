@@ -19,6 +19,7 @@ impl Trace {
         self.hash
     }
 
+    /// Mixes `value` into the hash.
     pub(crate) const fn mix(&mut self, value: u64) {
         let mixed = (self.hash ^ value).wrapping_mul(0x9fb2_1c65_1e98_df25);
         self.hash = mixed ^ (mixed >> 32);

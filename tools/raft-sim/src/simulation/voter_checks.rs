@@ -120,6 +120,8 @@ impl Simulation {
                 ));
             }
         }
+        // If a leader has just entered a joint configuration, its incoming voters must have caught
+        // up.
         let Some(term) = leader_term.filter(|_| is_new_config && configuration.is_joint()) else {
             return Ok(());
         };

@@ -10,7 +10,8 @@ const RANK_MASK: u32 = (1 << RANK_BITS) - 1;
 const GROUP_BYTES: usize = 3;
 const REGISTERS_PER_GROUP: usize = 4;
 
-/// The length of a dense body. Every `body` passed to this module has this length.
+/// The length of a dense *body*, the part of the value after the header. Every `body` passed to
+/// this module has this length.
 pub(super) const BODY_BYTES: usize = REGISTER_COUNT / REGISTERS_PER_GROUP * GROUP_BYTES;
 
 fn unpack([low, middle, high]: [u8; GROUP_BYTES]) -> [u8; REGISTERS_PER_GROUP] {

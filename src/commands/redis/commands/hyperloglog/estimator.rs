@@ -15,8 +15,8 @@ pub(super) const EMPTY_HISTOGRAM: RankHistogram = [0; 64];
 /// The bias correction, 1 / (2 ln 2).
 const ALPHA: f64 = LOG2_E / 2.0;
 
-/// The estimate is `ALPHA * REGISTERS^2 / sum(2^-rank)`, with corrected terms for the lowest and the
-/// highest rank. It saturates at `i64::MAX`.
+/// The estimate is `ALPHA * REGISTER_COUNT^2 / sum(2^-rank)`, with corrected terms for the lowest
+/// and the highest rank. It saturates at `i64::MAX`.
 pub(super) fn estimate_cardinality(histogram: &RankHistogram) -> i64 {
     let register_count = REGISTER_COUNT as f64;
     let count_with_rank = |rank: u8| f64::from(histogram[usize::from(rank)]);

@@ -1,4 +1,5 @@
-//! The format in which Redis stores a HyperLogLog (a *sketch*) in a string.
+//! The format in which Redis stores a HyperLogLog (a *sketch*) in a string. The value of a register
+//! is its *rank*.
 //!
 //! | Bytes | Content |
 //! |---|---|
@@ -26,6 +27,7 @@ const SPARSE_ENCODING: u8 = 1;
 /// Marks the cached count as stale. The flag is in the last byte of the header.
 const STALE_FLAG: u8 = 0x80;
 
+/// The length of a dense sketch, including its header.
 pub(super) const DENSE_BYTES: usize = HEADER_BYTES + dense::BODY_BYTES;
 
 /// A sparse sketch that would grow beyond this size is converted to dense. This is Redis' default

@@ -36,7 +36,8 @@ const CORRUPT_MESSAGE: &str = "INVALIDOBJ Corrupted HLL object detected";
 /// Decoding this many bytes of registers costs one step of the work budget.
 const BYTES_PER_STEP: usize = 16;
 
-/// An update allocates a copy of the body, its dense form, and the new value.
+/// An update allocates a copy of the sketch's body (its encoded registers), its dense form, and the
+/// new value.
 const COPIES_PER_UPDATE: usize = 3;
 
 /// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,

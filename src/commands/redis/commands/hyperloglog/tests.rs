@@ -10,6 +10,7 @@ use super::hash::{MAX_RANK, REGISTER_COUNT, index_and_rank};
 use super::patches::changed_ranges;
 use super::sparse::CorruptSketchError;
 
+/// Prepends the header of a sparse sketch whose cached count is stale.
 fn sparse_value(body: &[u8]) -> Vec<u8> {
     [b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80", body].concat()
 }
@@ -38,6 +39,7 @@ fn adjacent_equal_registers_merge_into_runs_of_up_to_four() {
     for index in [0, 2, 1, 3, 4] {
         sketch.update_register(index, 2).unwrap();
     }
+    // Four registers with rank 2, one more with rank 2, and a two-byte run of 16,379 zeros.
     assert_eq!(sketch.into_bytes(), sparse_value(&[0x87, 0x84, 0x7f, 0xfa]));
 }
 
@@ -77,6 +79,7 @@ fn estimate_is_within_three_percent() {
 
 #[test]
 fn estimate_saturates_at_i64_max() {
+    // 63 is the highest rank that a 6-bit register can hold.
     for rank in [MAX_RANK, 63] {
         let mut histogram = EMPTY_HISTOGRAM;
         histogram[usize::from(rank)] = REGISTER_COUNT as u32;
@@ -86,6 +89,7 @@ fn estimate_saturates_at_i64_max() {
 
 #[test]
 fn runs_must_cover_exactly_all_registers() {
+    // No runs, a truncated run, one register too few, and twice one register too many.
     for body in [&b""[..], b"\x7f", b"\x7f\xfe", b"\x7f\xfe\x81", b"\x7f\xff\0"] {
         let value = sparse_value(body);
         assert_eq!(Sketch::parse(&value).unwrap().count(), Err(CorruptSketchError), "{body:?}");

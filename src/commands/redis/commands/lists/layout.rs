@@ -33,12 +33,12 @@ const NEGATIVE_HEADER: u8 = 0x7f;
 /// If an inserted element's position has more numbers than this, its neighbours are renumbered.
 const MAX_POSITION_DEPTH: usize = 16;
 
-/// A renumbering covers at most 2^`MAX_SECTION_HEIGHT` elements and `MAX_RENUMBERED_BYTES` bytes, so that
-/// it fits in one log entry.
+/// A renumbering covers at most `2^MAX_SECTION_HEIGHT` elements and `MAX_RENUMBERED_BYTES` bytes,
+/// so that it fits in one log entry.
 const MAX_SECTION_HEIGHT: usize = 14;
 const MAX_RENUMBERED_BYTES: usize = 1 << 20;
 
-/// The work budget cost of finding both ends of a section in the map.
+/// The work budget cost of finding both ends of a `ListSection` in the map.
 const SECTION_STEPS: usize = 8;
 
 fn encode_position(position: &[i64]) -> Vec<u8> {

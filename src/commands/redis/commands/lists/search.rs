@@ -46,7 +46,8 @@ impl ListSearch<'_> {
     }
 }
 
-/// A negative count or rank selects a search from the back.
+/// Returns the end at which a search starts. A negative `LREM` count or `LPOS` rank selects the
+/// back.
 const fn starting_end(signed_count: i64) -> CollectionEnd {
     if signed_count < 0 { CollectionEnd::Back } else { CollectionEnd::Front }
 }

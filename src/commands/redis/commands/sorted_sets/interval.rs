@@ -25,6 +25,7 @@ pub(super) enum RangeKind {
     Lex,
 }
 
+/// A parsed range of a sorted set.
 pub(super) enum MemberInterval {
     /// Both indexes are inclusive. A negative index counts from the back.
     Indexes {

@@ -164,8 +164,8 @@ impl<'a> SortedSetView<'a> {
     }
 }
 
-/// Iterates over the members in order as [elements](crate::redis::elements), skipping the first
-/// `offset`.
+/// Iterates over the members in order as exported [elements](crate::redis::elements), each a member
+/// and its score, skipping the first `offset`.
 pub(in crate::redis) fn scored_members(
     map: Map<'_>,
     offset: usize,
@@ -221,7 +221,8 @@ pub(super) fn remove_ranks(
     Ok(())
 }
 
-/// Replaces a key of any type with a sorted set of `members`, which must be distinct.
+/// Replaces a key of any type with a sorted set of `members`, which must be distinct. `event` names
+/// the keyspace notification.
 pub(super) fn replace(
     keyspace: &mut Keyspace<'_>,
     key: &[u8],

@@ -204,6 +204,7 @@ impl RangeQuery {
         set.copy_range(keyspace, self.ranks(set), self.from)
     }
 
+    /// Returns the ranks of the members that the interval and `LIMIT` select.
     fn ranks(&self, set: SortedSetView<'_>) -> Range<usize> {
         let interval_ranks = self.interval.ranks(set);
         let offset = self.offset.min(interval_ranks.len());

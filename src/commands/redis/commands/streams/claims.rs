@@ -130,6 +130,7 @@ impl ClaimOperation {
         group.set_pending(keyspace, id, &pending)
     }
 
+    /// Updates the timestamps of the claiming consumer, and creates it if necessary.
     fn touch_consumer(&self, keyspace: &mut Keyspace<'_>, group: &ConsumerGroup) -> Result<()> {
         let activity = if self.claimed_entries.is_empty() {
             ConsumerActivity::Polled

@@ -13,6 +13,7 @@ use super::id::StreamId;
 const LEB128_BITS: usize = 7;
 const LEB128_CONTINUATION_BIT: u8 = 0x80;
 
+/// Builds a stored field or value.
 #[derive(Default)]
 pub(super) struct FieldWriter(Vec<u8>);
 

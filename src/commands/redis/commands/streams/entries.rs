@@ -154,6 +154,7 @@ fn reply_with_range(
     expect_end(args)?;
     let stream = StreamHandle::open(keyspace, key)?;
     let entries = stream.entries(keyspace, ids)?;
+    // For `COUNT 0`, an existing stream gives a null array, and a missing stream an empty one.
     if count == 0 && stream.exists {
         return Ok(Reply::NullArray);
     }

@@ -5,6 +5,7 @@ use super::codec::FieldReader;
 use super::layout::{GroupProgress, PendingEntry, StreamEntry, id_from_field, tag};
 use crate::redis::FieldChange;
 
+/// Describes the write of one field. Returns `None` if the field's tag is unknown.
 pub(in crate::redis) fn describe_set_field(field: &[u8], value: &[u8]) -> Option<FieldChange> {
     let (tag, rest) = field.split_first()?;
     let id = id_from_field(field);
@@ -29,6 +30,7 @@ pub(in crate::redis) fn describe_set_field(field: &[u8], value: &[u8]) -> Option
     })
 }
 
+/// Describes the removal of the fields `first..=last`.
 pub(in crate::redis) fn describe_removal(first: &[u8], last: &[u8]) -> Option<FieldChange> {
     let (tag, rest) = first.split_first()?;
     let [first_id, last_id] =

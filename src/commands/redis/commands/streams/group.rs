@@ -291,6 +291,7 @@ impl ConsumerGroup {
         self.field_prefix(tag::CONSUMER).put_raw(name).finish()
     }
 
+    /// Returns the field prefix of the group's pending list, or of one consumer's index.
     fn pending_prefix(&self, owner: OwnerFilter<'_>) -> Vec<u8> {
         match owner {
             OwnerFilter::Any => self.field_prefix(tag::PENDING).finish(),

@@ -14,6 +14,8 @@ use super::stream::StreamHandle;
 impl GroupProgress {
     /// Records that the group has delivered its next entry, `id`.
     pub(super) fn advance(&mut self, stream: &StreamHandle, id: StreamId) {
+        // Incrementing the counter is wrong if entries were trimmed or deleted before the group
+        // read them.
         let may_have_skipped_entries = self.last_delivered_id < stream.first_id
             || may_have_gap_from(stream, self.last_delivered_id);
         self.entries_read = match self.entries_read {

@@ -102,7 +102,7 @@ impl XgroupOptions {
     }
 }
 
-/// `XGROUP CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [id_or_consumer ...]`
+/// `XGROUP CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [argument ...]`
 pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let subcommand = Subcommand::parse(args, "xgroup", SUBCOMMANDS)?;
     if subcommand.action == XgroupAction::Help {

@@ -122,7 +122,7 @@ impl<'a> XreadRequest<'a> {
             return Ok(Reply::Groups(results));
         }
         let Some(timeout_ms) = self.block_ms else { return Ok(Reply::NullArray) };
-        // Only the first attempt rewrites the command. A retry leaves the rewrite empty, so the
+        // Only the first attempt rewrites the command. A retry leaves `retry_command` empty, so the
         // gate resends the same command.
         let mut retry_command = Vec::new();
         if !self.is_retry {

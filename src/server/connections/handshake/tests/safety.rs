@@ -1,5 +1,8 @@
 //! Tests of the handshake checks that protect the data: lost state, copied directories, and which
 //! rejections can make a node exit.
+//!
+//! A peer that has lost acknowledged state is rejected as `REGRESSED`, or as `OUTDATED` while its
+//! hello may only have been delayed. The *boot* count is the number of starts on a data directory.
 
 use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
 
@@ -25,6 +28,8 @@ fn local_state(term: u64, last_index: u64) -> LocalState<'static> {
     }
 }
 
+/// Records a leader's report that node 2, in its first boot, has acknowledged entries up to
+/// `match_index`.
 fn record_progress(handshaker: &mut Handshaker, term: u64, commit_index: u64, match_index: u64) {
     let peer = PeerMatch { member: member(2), matched: Index(match_index), boot: Boot(1) };
     handshaker.record_progress(Term(term), Index(commit_index), &[peer], &Configuration::default());
@@ -127,6 +132,7 @@ fn only_most_recent_non_members_are_remembered() {
         assert!(handshaker.check_hello(&hello, &local_state(3, 10)).is_ok());
     };
     (2..100).for_each(&mut accept_hello);
+    // Refill all slots but one, which node 99 keeps as the most recent of the first round.
     (3..2 + MAX_NON_MEMBERS as u16).rev().for_each(&mut accept_hello);
     let known: Vec<Member> = handshaker.starts.keys().copied().collect();
     let mut expected: Vec<Member> = (3..2 + MAX_NON_MEMBERS as u16).map(member).collect();

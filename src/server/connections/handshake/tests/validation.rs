@@ -1,4 +1,5 @@
-//! Tests each of the checks that validate a hello.
+//! Tests each of the checks that validate a hello, the first message on a connection. The
+//! `handshake` module defines *incarnation*, *boot*, *start number* and *epoch*.
 
 use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
 
@@ -16,6 +17,7 @@ fn handshaker(node_id: u16) -> Handshaker {
     new_handshaker(member(node_id, 100), 1)
 }
 
+/// Nodes 1 and 2 with incarnation 100, and a vacancy (a slot without an incarnation) for node 3.
 fn members() -> Configuration {
     let member = |node_id, incarnation: Option<u128>| MemberInfo {
         id: NodeId::new(node_id).unwrap(),
@@ -44,7 +46,7 @@ fn empty_state() -> LocalState<'static> {
     LocalState::default()
 }
 
-/// Has node 1 check node 2's hello, after applying `modify` to the hello.
+/// Applies `modify` to node 2's hello, and returns the result of validating it on node 1.
 fn check_modified_hello(modify: impl FnOnce(&mut Hello)) -> Result<PeerRelation, HelloRejection> {
     let members = members();
     let local = member_state(&members, 20);

@@ -1,4 +1,5 @@
-//! Bulk-loads the store's pages from keys that arrive in ascending order.
+//! Bulk-loads the store's pages from keys that arrive in ascending order. A page packs adjacent
+//! keys and their records into one allocation; `page.rs` describes the layout.
 
 use std::mem;
 

@@ -1,6 +1,6 @@
-//! Shifts the bytes of a page in place to open a gap for a record. The page must have enough spare
-//! capacity. `resize_record` and `insert` return the byte range into which the caller must write
-//! the record.
+//! Shifts the bytes of a page (see `page.rs` for the layout) in place to open a gap for a record.
+//! The page must have enough spare capacity. `resize_record` and `insert` return the byte range
+//! into which the caller must write the record.
 
 use std::ops::Range;
 
@@ -54,6 +54,7 @@ pub(super) fn insert(
         bytes.copy_within(run.clone(), run.start + distance);
     }
     bytes[new_key.clone()].copy_from_slice(key);
+    // The first byte is the key count.
     bytes[0] += 1;
 
     let offsets = offset_table(bytes, key_count + 1);

@@ -15,6 +15,7 @@ impl SessionTable {
         owner: Option<&str>,
         now: EntryStamp,
     ) -> Result<Admission, CommandRejection> {
+        // Sequence number 1 implicitly opens the session.
         let mode = if header.number == 1 { OpenMode::IfFree } else { OpenMode::Never };
         match self.look_up(header.id, mode, now)? {
             SessionLookup::New => {

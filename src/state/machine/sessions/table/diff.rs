@@ -1,4 +1,5 @@
-//! Diffs the session table against an earlier clone of itself.
+//! Diffs the session table against an earlier clone of itself, so that a persistent state machine
+//! stores only the sessions and responses that changed.
 
 use super::SessionTable;
 use crate::machine::snapshot::{ResponseRecord, SessionRecord};

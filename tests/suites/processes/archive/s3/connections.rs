@@ -1,4 +1,4 @@
-//! Tests of how the archiver connects to a bucket: addressing, TLS and proxies.
+//! Tests of how `raft-ctl backup` connects to an S3 bucket: addressing, TLS and proxies.
 
 use std::fs;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ fn ca_params(host: &str) -> CertificateParams {
     params
 }
 
-/// Lists a mock server that presents `server_cert`, with `trusted_cert` in the CA bundle that `env_var`
-/// names. Returns the error message if no request reaches the server.
+/// Lists a mock server that presents `server_cert`, with `trusted_cert` in the CA bundle that
+/// `env_var` names. Returns the error message if no request reaches the server.
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, as for the nodes")]
 fn try_tls_connection(
     server_cert: &Certificate,

@@ -1,4 +1,5 @@
-//! Tests of an archive in an S3 bucket, as described in docs/object-stores.md.
+//! Tests of an archive (a continuous backup) in an S3 bucket, as described in
+//! docs/object-stores.md.
 
 mod connections;
 pub(super) mod mock;
@@ -16,6 +17,7 @@ const KEY_PREFIX: &str = "our+cluster&co/";
 const MULTIPART_SIZE_MIB: usize = 17;
 
 impl Archive {
+    /// Returns an archive at `endpoint`, overriding the host's AWS and proxy settings.
     fn in_bucket(endpoint: &str) -> Archive {
         Archive { target: format!("s3://{BUCKET}/{KEY_PREFIX}"), ..Archive::local() }
             .with_env("AWS_ENDPOINT_URL_S3", endpoint)

@@ -1,5 +1,5 @@
-//! Tests an archive on SeaweedFS, a real S3 server, while the server, the archiver and the leader
-//! fail in turn.
+//! Tests a continuous backup on SeaweedFS, a real S3 server, while the server, the archiver and the
+//! leader fail in turn. See ../mod.rs for the terms.
 
 use std::io::{self, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};

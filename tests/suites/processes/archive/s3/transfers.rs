@@ -1,4 +1,5 @@
-//! Tests of uploads, listings and downloads with servers that fail or differ from AWS.
+//! Tests of the uploads, listings and downloads of `raft-ctl backup` with S3 servers that fail or
+//! differ from AWS. See ../mod.rs for the terms.
 
 use std::time::{Duration, Instant};
 
@@ -87,6 +88,7 @@ fn part_is_retried_after_request_timeout() {
     mock.fail_once(&[(PutPart, Reject(400, "RequestTimeout"))]);
     assert_first_backup_succeeds(&mock, &cluster_with_data(MULTIPART_SIZE_MIB));
     assert_eq!(mock.request_count(CreateUpload), 1);
+    // Two parts and one retry.
     assert_eq!(mock.request_count(PutPart), 3);
 }
 

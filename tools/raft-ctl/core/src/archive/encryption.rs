@@ -39,10 +39,11 @@ impl Recipients {
             CliError::usage("--recipient needs an age public key, which starts with age1")
                 .hint("`age-keygen -o FILE` creates a private key, and prints its public key")
         })?;
+        // The id is a sum, so it doesn't depend on the order of the keys.
         let checksums = args.iter().map(|arg| crc32fast::hash(arg.as_bytes()));
         let recipients =
             Recipients { keys, key_set_id: checksums.reduce(u32::wrapping_add).map(KeySetId) };
-        // age doesn't mix classic keys with post-quantum ones.
+        // A trial encryption detects a mix of classic and post-quantum keys, which age rejects.
         if !args.is_empty()
             && let Err(error) = recipients.encrypt(io::sink())
         {
@@ -76,6 +77,7 @@ impl Identities {
         read().map(Identities).map_err(|error| CliError::file_io(path, "read as age keys", &error))
     }
 
+    /// Fails if the file is encrypted and no private key was given.
     pub(super) fn require_key_for(&self, name: &FileName) -> Result<(), CliError> {
         if name.is_encrypted() && self.0.is_empty() {
             return Err(CliError::usage("the archive is encrypted")

@@ -37,6 +37,9 @@ impl Read for TargetReader {
 impl FullBackupFile {
     /// Downloads and verifies the named backup. Calls `on_progress` with the number of bytes
     /// received so far.
+    ///
+    /// The inner error means that this backup is unusable, and the outer error that the operation
+    /// itself failed.
     pub(crate) fn download(
         target: &ArchiveTarget,
         name: &FileName,

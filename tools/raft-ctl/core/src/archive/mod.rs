@@ -13,7 +13,7 @@ pub(crate) use self::encryption::{Identities, MISSING_KEY_HINT, Recipients};
 pub(crate) use self::full_backup::FullBackupFile;
 pub(crate) use self::target::open_target;
 
-/// The current time, rounded up, so that no entry appears older than it is.
+/// The current time, rounded up to the next millisecond, so that no entry appears older than it is.
 pub(crate) fn wall_time() -> WallTime {
     WallTime(WallTime::from(SystemTime::now()).0 + 1)
 }

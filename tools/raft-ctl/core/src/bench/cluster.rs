@@ -17,7 +17,6 @@ pub(super) struct TargetCluster {
     pub(super) observer: ClusterObserver,
     /// The number of user-supplied endpoints. They come first in the observer's node list.
     seed_count: usize,
-    /// The number of voters.
     pub(super) voter_count: Option<usize>,
     /// The storage class of the log.
     pub(super) storage: Option<&'static str>,
@@ -127,7 +126,7 @@ impl TargetCluster {
     }
 }
 
-/// Reads a key, and returns the log time of the reply.
+/// Reads a key, and returns the log time (the replicated clock of the cluster) of the response.
 pub(super) fn read_log_time(
     consistency: Consistency,
     context: &Context,
@@ -169,6 +168,7 @@ struct NodeSettings {
 }
 
 impl NodeSettings {
+    /// Parses the `name=0` and `name=1` lines in the response to `AdminRequest::Clients`.
     fn parse(response: &[u8]) -> Option<NodeSettings> {
         let text = String::from_utf8_lossy(response);
         let flag = |name| Some(text.lines().find_map(|line| line.strip_prefix(name))? == "1");

@@ -103,6 +103,7 @@ impl BenchConnection {
         }
     }
 
+    /// Starts connecting to `target`: an address, and the id of the node there if it is known.
     pub(super) fn connect(
         &mut self,
         target: (SocketAddr, Option<NodeId>),
@@ -149,6 +150,7 @@ impl BenchConnection {
         plan: &BenchPlan,
         generator: &mut DataGenerator,
     ) {
+        // Only writes, which have a value tag, get a sequence number.
         if let (Some(session), Some(_)) = (&mut self.session, request.value_tag) {
             request.seq = Some(session.allocate_seq());
         }

@@ -1,5 +1,8 @@
 //! `bench --check`: records the acknowledged writes, and verifies at the end that the cluster still
 //! has them.
+//!
+//! Keys and values are not stored, but regenerated from a key number and a *value tag*: the leading
+//! bytes of a value, which identify the write.
 
 use raft_client::{Client, ClientError, Options, Value};
 use raft_model::Index;
@@ -140,6 +143,7 @@ impl WriteLedger {
             return Some(Violation::Lost(message));
         }
         let mut has_tag = |tag| generator.key_value(key, tag).1 == value.value;
+        // Only a put with an unknown outcome can have replaced the last acknowledged one.
         let is_valid = if mod_index == acked_index {
             has_tag(tag)
         } else {

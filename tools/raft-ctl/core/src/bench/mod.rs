@@ -1,5 +1,9 @@
 //! `raft-ctl bench`: generates load on a cluster over many connections, and reports throughput and
 //! latency.
+//!
+//! A `BenchPlan` holds the parameters of a run, which a `BenchRunner` executes on worker threads.
+//! With `--check`, a `WriteLedger` records the acknowledged writes, so that they can be read back
+//! at the end.
 
 mod clean;
 mod cluster;

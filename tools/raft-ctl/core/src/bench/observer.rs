@@ -156,11 +156,13 @@ impl ClusterView {
         voters.map(|member| (member.id, self.is_up(member.id, leader))).collect()
     }
 
-    /// The leader's view counts too, since it may reach other nodes than this host does.
+    /// Whether a voter is up. The leader's last contact with it counts too, since the leader may
+    /// reach different nodes than this host does.
     fn is_up(&self, id: NodeId, leader: &StatusReply) -> bool {
         let peer = leader.peers.iter().find(|peer| peer.member.id == id);
         let Some(peer) = peer else { return id == leader.node.id };
         match self.is_reachable(id) {
+            // Without any contact yet, count from the start of the leadership.
             Some(true) => peer.heard_ago.unwrap_or(leader.role_for) < PARTITION_TIMEOUT,
             _ => peer.connected && peer.heard_ago.is_some_and(|elapsed| elapsed < STATUS_TIMEOUT),
         }

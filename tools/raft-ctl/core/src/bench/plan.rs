@@ -49,7 +49,8 @@ pub(super) struct BenchPlan {
     pub(super) request_count: Option<u64>,
     pub(super) duration: Duration,
     pub(super) warm_up: Duration,
-    /// The requests per second of an open loop.
+    /// The requests per second of an open loop, which sends on a fixed schedule. `None` for a
+    /// closed loop, which sends a request whenever another one completes.
     pub(super) rate: Option<f64>,
     pub(super) read_ratio: f64,
     pub(super) thread_count: u16,
@@ -121,6 +122,7 @@ impl BenchPlan {
             let message = format!("watch needs a --value-size of at least {}", ValueTag::BYTES);
             return Err(CliError::usage(message).hint("each value carries the time of its put"));
         }
+        // A transaction contains each key twice: in a condition and in a put.
         let max_keys =
             MAX_COMMAND_BYTES / (2 * self.key_bytes + self.value_bytes + STEP_OVERHEAD_BYTES);
         if self.workload == Workload::Txn && self.keys_per_request as usize > max_keys {
@@ -188,7 +190,7 @@ impl BenchPlan {
     }
 }
 
-/// The number of decimal digits needed to number `key_count` keys.
+/// The number of decimal digits in the highest key number.
 fn key_digits(key_count: u64) -> usize {
     (key_count - 1).to_string().len()
 }

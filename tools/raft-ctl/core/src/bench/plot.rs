@@ -18,7 +18,6 @@ const RIGHT: f64 = WIDTH - 24.0;
 const TOP: f64 = 84.0;
 const BOTTOM: f64 = HEIGHT - 52.0;
 
-/// The number of points of a curve.
 const POINTS_PER_CURVE: u32 = 240;
 
 /// The quantiles on the horizontal axis, with their labels.
@@ -53,7 +52,9 @@ impl PlotScale {
         // Extends the range to whole ticks, so that the curve doesn't touch the frame.
         let min_log = tick_below(logarithm(histogram.min()));
         let max_log = -tick_below(-logarithm(histogram.max()));
+        // N samples resolve quantiles only up to 1 - 1/N.
         let max_nines = (histogram.len().max(10) as f64).log10().min(5.5);
+        // The latency axis spans at least a factor of 2, whose logarithm is about 0.3.
         PlotScale { max_nines, min_log, max_log: max_log.max(min_log + 0.3) }
     }
 

@@ -50,7 +50,7 @@ impl ClusterEvent {
     }
 }
 
-/// Prints a step of a search as soon as it is measured.
+/// Prints the result of one rate of a `--max-p99` search as soon as it is measured.
 pub(super) fn print_step(step: &SearchStep, out: &mut Output) -> Result<(), CliError> {
     if out.is_json() {
         return Ok(());

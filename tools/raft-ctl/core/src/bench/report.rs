@@ -23,14 +23,17 @@ const BOTTLENECK_UTILIZATION: f64 = 0.9;
 /// The result, as `--json` prints it.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct BenchReport {
+    /// The version of the JSON output format.
     pub(super) v: u32,
     pub(super) system: &'static str,
     pub(super) version: &'static str,
     pub(super) op: &'static str,
+    /// The number of voters.
     pub(super) nodes: Option<usize>,
     pub(super) storage: Option<&'static str>,
     pub(super) consistency: &'static str,
     pub(super) clients: u16,
+    /// The maximum number of requests in flight on each connection.
     pub(super) depth: u16,
     pub(super) key_size: usize,
     pub(super) value_size: usize,
@@ -59,7 +62,7 @@ pub(super) struct BenchReport {
     /// The result of reading everything back, if that was requested.
     pub(super) check: Option<VerificationResult>,
     pub(super) limits: HostLimits,
-    /// Only for writes, and if the limits were measured.
+    /// The result relative to `limits`. Set only for write workloads, if the limits were measured.
     pub(super) shares: Option<LimitRatios>,
     pub(super) generator: GeneratorStats,
     pub(super) requests: Option<u64>,

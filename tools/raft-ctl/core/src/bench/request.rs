@@ -23,7 +23,7 @@ pub(super) struct BenchRequest {
     pub(super) started_at: Instant,
     /// The number of the first key.
     pub(super) key_number: u64,
-    /// The tag of the value to write, or `None` for a read.
+    /// The leading bytes of the value to write, which identify the write. `None` for a read.
     pub(super) value_tag: Option<ValueTag>,
     /// The sequence number in the connection's session.
     pub(super) seq: Option<u64>,
@@ -110,7 +110,8 @@ impl BenchRequest {
         Query::Scan(Scan { prefix: KEY_PREFIX, from, limit, ..Scan::ALL })
     }
 
-    /// The comparisons always hold, so that all transactions do the same work.
+    /// Builds a transaction that compares and writes each key. The comparisons always hold, so that
+    /// all transactions do the same work.
     fn build_transaction(
         &self,
         plan: &BenchPlan,

@@ -214,6 +214,7 @@ impl BenchRunner<'_> {
                 last_response_at = now;
             }
             prev_completed = completed_count;
+            // At a low open-loop rate, a whole request interval may pass without any response.
             has_stalled |=
                 now.min(window.end) - last_response_at > plan.timeout + plan.request_interval();
             if has_stalled || self.interrupt.is_triggered() {

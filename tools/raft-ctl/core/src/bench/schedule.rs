@@ -1,4 +1,5 @@
-//! The fixed-rate schedule on which open-loop requests start.
+//! The fixed-rate schedule of an open-loop benchmark, whose requests start regardless of whether
+//! earlier ones have completed.
 
 use std::time::{Duration, Instant};
 
@@ -63,6 +64,7 @@ mod tests {
     fn late_requests_keep_their_scheduled_time() {
         let start = Instant::now();
         let at = |milliseconds| start + Duration::from_millis(milliseconds);
+        // One request every 250 ms, the first after half an interval.
         let mut schedule = Schedule::new(start, 4.0, 0.5);
         assert_eq!(schedule.issue(1), at(125));
         assert_eq!(schedule.backlog(at(700)), 2);

@@ -12,7 +12,7 @@ use crate::error::CliError;
 /// The maximum number of rates to try.
 const MAX_STEPS: usize = 12;
 
-/// The search ends when lowest failed rate <= highest passed rate * `PRECISION`.
+/// The search ends when lowest failed rate <= highest passed rate * `CONVERGENCE_RATIO`.
 const CONVERGENCE_RATIO: f64 = 1.05;
 
 /// The rate grows by this factor until one fails.
@@ -79,6 +79,7 @@ impl RateSearch {
             };
             let step = self.evaluate(target_rate, &measurement);
             on_step(&step)?;
+            // Keep the earlier measurement only if it passed and this one failed.
             let candidate = best.filter(|_| self.rate.is_some() && step.verdict != StepVerdict::Ok);
             let candidate = candidate.unwrap_or(measurement);
             self.record_step(step);
@@ -124,6 +125,8 @@ impl RateSearch {
         self.steps.iter().rfind(|step| step.verdict != StepVerdict::Ok).map(|step| step.rate)
     }
 
+    /// Raises or halves the rate until one has passed and one has failed, and then bisects. Returns
+    /// `None` when the search is over.
     fn next_rate(&self) -> Option<f64> {
         if self.steps.len() >= MAX_STEPS {
             return None;

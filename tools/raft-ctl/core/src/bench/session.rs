@@ -1,4 +1,5 @@
-//! The client session of a benchmark connection, which assigns sequence numbers to its writes.
+//! The client session of a benchmark connection. It assigns sequence numbers to writes, so that the
+//! cluster can deduplicate retries.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -53,7 +54,8 @@ impl BenchSession {
         Command::OpenSession { id: self.id(), timeout: Some(self.timeout) }
     }
 
-    /// How many more sequence numbers fit into the session window.
+    /// How many more sequence numbers fit into the session window, which covers `SESSION_WINDOW`
+    /// numbers starting at the lowest pending one.
     pub(super) fn window_remaining(&self) -> usize {
         SESSION_WINDOW as usize - self.finished.len()
     }

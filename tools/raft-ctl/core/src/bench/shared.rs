@@ -44,7 +44,8 @@ impl SharedState {
         }
     }
 
-    /// Claims `count` requests, and returns how many were claimed before.
+    /// Reserves `count` of the plan's requests for the calling thread. Returns how many had been
+    /// claimed before.
     pub(super) fn claim_requests(&self, count: u64) -> u64 {
         self.claimed_count.fetch_add(count, Ordering::Relaxed)
     }
@@ -53,7 +54,8 @@ impl SharedState {
         self.claimed_count.load(Ordering::Relaxed)
     }
 
-    /// Encodes the start time of a put as a value tag, from which a watcher computes the delay.
+    /// Encodes the start time of a put as the leading bytes of its value, from which a watcher
+    /// computes the delay.
     pub(super) fn timestamp_tag(&self, start: Instant) -> ValueTag {
         ValueTag((start - self.window.start).as_nanos() as u64 ^ self.salt)
     }

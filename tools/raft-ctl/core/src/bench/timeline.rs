@@ -227,6 +227,7 @@ mod tests {
         let window = RunWindow { start, warm_up_end: start + SECOND, end: start + 4 * SECOND };
         let mut timeline = Timeline::new(&[LatencyKind::Write]);
         let recorders = [timeline.new_recorder(window), timeline.new_recorder(window)];
+        // For each recorder, the completion times of its requests in milliseconds.
         let end_times = [&[500, 1100, 3500, 6000][..], &[1900]];
         for (mut recorder, end_times) in recorders.into_iter().zip(end_times) {
             recorder.record_error("cut");
@@ -242,6 +243,7 @@ mod tests {
             (second.ops, second.latency.map(|latency| latency.max_us as u64))
         };
         let rows: Vec<_> = seconds.into_iter().map(row).collect();
+        // Per second: (completed requests, maximum latency in microseconds).
         assert_eq!(rows, [(2, Some(19)), (0, None), (1, Some(60))]);
         assert_eq!((totals.op_count, totals.key_count, totals.error_count()), (3, 6, 2));
         assert_eq!(

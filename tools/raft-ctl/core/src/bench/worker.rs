@@ -42,6 +42,7 @@ pub(super) struct WorkerStats {
     pub(super) duration: Duration,
     pub(super) reconnect_count: u64,
     pub(super) retry_count: u64,
+    /// The number of open-loop requests that were due, but hadn't been sent when the run ended.
     pub(super) unsent_count: u64,
     /// The fraction of the measured period in which the thread was on a CPU.
     pub(super) cpu_utilization: f64,
@@ -434,6 +435,7 @@ impl<'a> Worker<'a> {
             self.start_request(index, key, schedule.issue(1));
         }
         self.schedule = Some(schedule);
+        // Flush each connection that may have been given a request, at most once.
         for position in (first_pos..=self.round_robin_pos).take(connection_count) {
             self.flush(position % connection_count);
         }

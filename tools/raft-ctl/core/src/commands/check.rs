@@ -38,6 +38,7 @@ const TIMEOUT_GRANULARITY: Duration = Duration::from_millis(50);
 #[derive(Serialize)]
 struct DiskReport<'a> {
     v: u32,
+    /// Whether the disk is suitable for a node. If it isn't, `reasons` says why.
     fit: bool,
     directory: Blob<'a>,
     free_bytes: u64,
@@ -50,6 +51,7 @@ struct DiskReport<'a> {
 /// The latency of writing and syncing blocks of one size.
 #[derive(Serialize)]
 struct SyncStats {
+    /// The name of the block size: `small` or `large`.
     blocks: &'static str,
     bytes: usize,
     count: u64,
@@ -92,7 +94,7 @@ fn measure_disk(directory: &Path, duration: Duration) -> io::Result<(bool, Vec<H
     let (file, std_file) = create_scratch_file(directory)?;
     file.allocate(SEGMENT_BYTES)?;
     file.sync()?;
-    // In units of 512 bytes, whatever the block size of the file system is.
+    // `st_blocks` is in units of 512 bytes, regardless of the file system's block size.
     let preallocates = std_file.metadata()?.blocks() * 512 >= SEGMENT_BYTES;
     let mut region = file.map(SEGMENT_BYTES as usize)?;
     let mut histograms = Vec::new();

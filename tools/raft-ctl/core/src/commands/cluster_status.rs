@@ -45,7 +45,8 @@ pub struct QueriedNode {
     /// The node's certificate, if it responded over TLS.
     pub certificate: Option<Certificate>,
     pub info: NodeInfo,
-    /// Set if the node responded but is not the member that its id suggests.
+    /// Set if the node responded, but has lost its data or belongs to another cluster. Such a node
+    /// counts as down.
     pub exclusion: Option<ExclusionReason>,
 }
 
@@ -309,8 +310,8 @@ impl ClusterStatus {
         self.live_statuses().map(|status| status.commit).max()
     }
 
-    /// How far a node lags: the committed entries that it isn't known to hold or hasn't applied
-    /// yet, and the log time that they span.
+    /// How far a node lags: the number of committed entries that it isn't known to hold or hasn't
+    /// applied yet, and the time that their timestamps span.
     pub fn lag(&self, status: &StatusReply) -> (u64, Duration) {
         let commit = self.commit_index().unwrap_or_default();
         // A follower learns of a commit only with the next heartbeat. The leader knows sooner what

@@ -1,8 +1,8 @@
 //! `export`: prints keys as JSON lines for `import`, or as Redis commands.
 //!
 //! Records are printed as the scan returns them. A large collection is split into several records,
-//! called *parts*. If a node fails between two parts, the scan resumes on another node, where the
-//! collection may no longer exist. The parts that were already printed are then retracted.
+//! called *chunks*. If a node fails between two chunks, the scan resumes on another node, where the
+//! collection may no longer exist. The chunks that were already printed are then retracted.
 
 use std::collections::HashMap;
 
@@ -32,11 +32,11 @@ type ExpiryTimes = HashMap<Vec<u8>, Option<i64>>;
 struct RecordPrinter {
     /// Encodes records as Redis commands. If `None`, the output is JSON lines.
     redis_encoder: Option<PipeEncoder>,
-    /// Set if the last record was a collection part with more to follow.
+    /// Set if the last record was a collection chunk with more to follow.
     partial: Option<PartialCollection>,
 }
 
-/// A collection whose last part is still to come.
+/// A collection whose last chunk is still to come.
 struct PartialCollection {
     key: Bytes,
     kind: MapKind,
@@ -98,7 +98,7 @@ impl RecordPrinter {
         self.retract_partial(out)?;
         let expires_at_ms = match (expiry_times, partial) {
             (None, _) => None,
-            // All parts of a collection have the same expiry time.
+            // All chunks of a collection have the same expiry time.
             (Some(_), Some(partial)) => partial.expires_at_ms,
             // A key that has expired since the scan began must not become permanent.
             (Some(expiry_times), None) => {
@@ -115,7 +115,7 @@ impl RecordPrinter {
         }
     }
 
-    /// Retracts a partially printed collection whose remaining parts won't arrive, because it
+    /// Retracts a partially printed collection whose remaining chunks won't arrive, because it
     /// changed during a failover. For JSON, this prints an empty collection, which makes `import`
     /// delete the key.
     fn retract_partial(&mut self, out: &mut Output) -> Result<(), CliError> {

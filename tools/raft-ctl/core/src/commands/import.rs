@@ -21,6 +21,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of invalid lines to print.
 const MAX_REPORTED_LINES: usize = 20;
 
+/// The result, as `--json` prints it.
 #[derive(Serialize)]
 struct ImportObject {
     v: u32,

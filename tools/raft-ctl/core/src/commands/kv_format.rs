@@ -15,6 +15,7 @@ pub fn line_width(full: bool, out: &Output) -> usize {
 pub(super) fn format_pair(key: &[u8], value: Option<&[u8]>, width: usize) -> String {
     let key = output::quote_truncated(key, width);
     let Some(value) = value else { return key };
+    // The separator takes 3 columns. The value gets at least 24, even if the line then wraps.
     let width = width.saturating_sub(output::display_width(&key) + 3).max(24);
     format!("{key} = {}", output::quote_truncated(value, width))
 }
@@ -71,6 +72,7 @@ fn value_json(observed: &StepResult) -> Json {
         StepResult::Value(Value { value, version, mod_index }) => {
             json!({ "value": Blob(value), "version": version, "mod_index": mod_index.0 })
         }
+        // The value was too long to be included in the response.
         StepResult::Longer { length, version, mod_index } => json!({
             "value": null,
             "value_bytes": length,

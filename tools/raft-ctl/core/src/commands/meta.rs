@@ -11,19 +11,26 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{BOLD, GOOD, JSON_VERSION, Output, WARN, styled};
 
+/// The metadata, as `--json` prints it. See docs/file-formats.md.
 #[derive(Serialize)]
 struct MetaObject {
     v: u32,
+    /// Whether a running node is using the directory.
     live: bool,
     node: u16,
+    /// The random id of the data directory.
     incarnation: String,
     cluster: Option<String>,
+    /// The generation of the cluster, which increases on recovery from a lost majority.
     epoch: Option<u64>,
     term: u64,
     voted_for: Option<u16>,
     voted_for_incarnation: Option<String>,
+    /// The number of starts on this directory.
     boot: u64,
+    /// Whether the last shutdown was clean.
     clean: bool,
+    /// The segment, and the offset in it, up to which the log is known to be durable.
     floor_ordinal: u64,
     floor_offset: u64,
     hard_state_copies_ok: [bool; 2],

@@ -1,4 +1,5 @@
-//! Formats the Redis replies that are stored in the log and in sessions.
+//! Formats the Redis replies that are stored in the log and in client sessions. Each function
+//! returns both forms: `(JSON, text)`.
 
 use bytes::Bytes;
 use raft_commands::redis::{CallOutcome, Reply, format_double};

@@ -3,9 +3,9 @@
 //! One request returns many pages, all as of the same log entry. If the node fails partway, a new
 //! request resumes on another node, as of a later entry.
 //!
-//! A large collection arrives as several records, called *parts*. The new request resumes after the
-//! last received part. If the collection has changed in the meantime, the node sends it again from
-//! the start, which is called a *restart*.
+//! A large collection arrives as several records, called *chunks*. The new request resumes after
+//! the last received chunk. If the collection has changed in the meantime, the node sends it again
+//! from the start, which is called a *restart*.
 
 use raft_client::{Client, ClientError, ReadResponse, RejectionReason};
 use raft_commands::redis::typed_scan::{
@@ -57,8 +57,8 @@ pub struct KeyScanner<'a> {
     /// The key at which the next page starts, or `None` after the last page. In a reverse scan, the
     /// next page starts below this key.
     pub cursor: Option<Vec<u8>>,
-    /// The position within a collection. It is set while more parts of the last record's collection
-    /// are expected.
+    /// The position within a collection. It is set while more chunks of the last record's
+    /// collection are expected.
     resume_position: Option<ResumePosition>,
     /// The number of restarts of the current collection. A record with a different key resets it.
     restart_count: u32,
@@ -129,7 +129,8 @@ impl<'a> KeyScanner<'a> {
         if self.needs_lengths { RequestKind::Inspection } else { RequestKind::PlainScan }
     }
 
-    /// Updates `restarts` and `resume`, and counts the key if this is its last record.
+    /// Updates `restart_count` and `resume_position`, and counts the key if this is its last
+    /// record.
     fn advance_past(&mut self, record: &TypedRecord) {
         let continues_key =
             self.resume_position.as_ref().is_some_and(|resume| resume.key == record.key);

@@ -80,6 +80,7 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
             .next(POLL_INTERVAL)
             .map_err(|cause| watch_error(cause, Some(next_index), context))?;
         for event in batch.iter().flat_map(|batch| &batch.events) {
+            // Print the note once, for the first put with an empty value.
             if matches!(event_fields(event), (_, Some((_, []))))
                 && !std::mem::replace(&mut note_printed, true)
             {
@@ -109,8 +110,8 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
 }
 
 /// Prints a note if the log hasn't reached `since` yet, because earlier changes won't be printed.
-/// `last_index` is the last index of the watched node, which may merely be lagging. If `json_out` is
-/// given, the note is also written to it as JSON.
+/// `last_index` is that of the watched node, which may merely be lagging. If `json_out` is given,
+/// the note is also written to it as JSON.
 fn warn_if_ahead_of_log(
     since: Index,
     last_index: Index,
@@ -129,9 +130,9 @@ fn warn_if_ahead_of_log(
         return Ok(());
     }
     output::print_note(&format!(
-        "entry {since} isn't there yet: the log ends with entry {last_index}, and changes before {since} \
-         aren't printed. If the cluster was restored from a backup, read the state again, and watch \
-         from its read_index"
+        "entry {since} isn't there yet: the log ends with entry {last_index}, and changes before \
+         {since} aren't printed. If the cluster was restored from a backup, read the state again, \
+         and watch from its read_index"
     ));
     json_out.map_or(Ok(()), |out| {
         out.print_json(&json!({
@@ -214,8 +215,8 @@ fn run_command(
     })
 }
 
-/// Converts a watch error into a CLI error that says where to resume. `next_index` is the first entry
-/// whose changes weren't all received.
+/// Converts a watch error into a CLI error that says where to resume. `next_index` is the first
+/// entry whose changes weren't all received.
 fn watch_error(error: WatchError, next_index: Option<Index>, context: &Context) -> CliError {
     match &error {
         WatchError::Gone { .. } | WatchError::Anew => {

@@ -38,6 +38,7 @@ fn print_messages(source: impl BufRead, path: &Path, out: &mut Output) -> Result
         CaptureError::Wire(error) => invalid_capture_error(path, &error),
         other => CliError::file_io(path, "read", &io::Error::other(other)),
     };
+    // A pipe may deliver messages as they are captured, so each line is flushed.
     let is_stream = !path.is_file();
     let mut capture =
         CaptureReader::open(source, describe).map_err(|error| to_cli_error(error.into()))?;

@@ -42,7 +42,7 @@ pub(super) struct CheckReport {
     pub(super) key_count: u64,
     /// The total size of the importable values.
     pub(super) value_bytes: u64,
-    /// How many keys have already expired. They aren't included in `keys`.
+    /// How many keys have already expired. They aren't included in `key_count`.
     pub(super) expired_count: u64,
     /// How many keys and other items can't be imported.
     pub(super) unsupported_count: u64,

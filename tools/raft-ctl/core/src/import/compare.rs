@@ -197,7 +197,8 @@ impl SourceComparator<'_> {
         let keys = batch.iter().map(|expected| &expected.key[..]);
         let lookup = lookup::inspect_keys(client, keys, LookupMode::WithValues)
             .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
-        // Convert all expiry times while the log time is fresh, since reading collections is slow.
+        // Expiry times are in log time, the cluster's own clock. Convert them all while its reading
+        // is fresh, since reading collections is slow.
         let to_actual = |key| ActualKey::new(key, lookup.log_time);
         let actual_keys: Vec<_> = lookup.keys.into_iter().map(|key| key.map(to_actual)).collect();
 
@@ -256,7 +257,7 @@ impl SourceComparator<'_> {
         self.cutover_index.is_some_and(|cutover_index| actual.key.mod_index > cutover_index)
     }
 
-    /// Reads all elements of a collection from the cluster.
+    /// Reads all elements of a collection from the cluster, and returns their fingerprint.
     fn fingerprint_collection(
         &self,
         client: &mut Client,

@@ -46,7 +46,7 @@ impl ExportSource {
         ExportSource { file, prefix: args.prefix_bytes(), leased_key_expiry }
     }
 
-    /// Converts an entry into a record, plus notices about metadata that can't be imported. An
+    /// Converts an entry into a record, plus items that report metadata that can't be imported. An
     /// error describes what is malformed.
     fn convert_entry(&self, entry: ExportEntry) -> Result<Vec<SourceItem>, &'static str> {
         let key = if entry.is_from_etcd() {

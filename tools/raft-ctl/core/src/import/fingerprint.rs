@@ -104,6 +104,8 @@ mod tests {
 
     #[test]
     fn valid_hyperloglog_fingerprint_depends_only_on_registers() {
+        // A 16-byte header with a cached count, followed by run-length encoded registers.
+        // `\x7f\xff` is a run of all 16,384 registers at zero.
         let sparse = |body: &[u8]| {
             ValueFingerprint::from_string(&[b"HYLL\x01\0\0\0\x07\0\0\0\0\0\0\x80", body].concat())
         };

@@ -54,6 +54,7 @@ impl LeaseResolver {
         if let Some(is_alive) = self.liveness.get(&lease_id) {
             return Ok(*is_alive);
         }
+        // The cluster stores a lease as a session.
         let session = self.client.session_state(&lease_session_name(lease_id))?.answer;
         let is_alive = session.is_some_and(|session| !session.is_closed());
         self.liveness.insert(lease_id, is_alive);

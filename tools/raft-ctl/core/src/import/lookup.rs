@@ -1,4 +1,5 @@
-//! Looks up keys and their expiry times in the cluster.
+//! Looks up keys and their expiry times in the cluster. Keys expire by *log time*, the cluster's
+//! own clock, which may differ from Unix time.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

@@ -95,7 +95,7 @@ pub(crate) enum RecordValue {
 pub(crate) struct CollectionPart {
     pub(crate) kind: MapKind,
     pub(crate) database: Database,
-    /// Already validated by `elements::check`.
+    /// Already checked by `elements::validate`.
     pub(crate) elements: Vec<Element>,
     /// The number of elements in earlier parts. The first part replaces the key.
     pub(crate) offset: u64,
@@ -142,12 +142,12 @@ impl ImportRecord {
         }
     }
 
-    /// Whether it is the first record of its key.
+    /// Whether this is the first record of its key.
     pub(crate) fn is_first_of_key(&self) -> bool {
         !matches!(&self.value, RecordValue::Part(part) if part.offset > 0)
     }
 
-    /// Whether it is the last record of its key.
+    /// Whether this is the last record of its key.
     pub(crate) fn is_last_of_key(&self) -> bool {
         !matches!(&self.value, RecordValue::Part(part) if part.has_more)
     }

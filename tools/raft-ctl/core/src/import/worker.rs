@@ -91,7 +91,7 @@ impl LineWrite {
         LineWrite { line, batches }
     }
 
-    /// Submits the job's next request. Returns `None` if the pipeline is full.
+    /// Submits the next request of this write. Returns `None` if the pipeline is full.
     fn submit(&self, pipeline: &mut Pipeline) -> Option<Ticket> {
         let ImportRecord { key, value, expiry } = &self.line.record;
         let value = match value {
@@ -204,7 +204,7 @@ impl ImportWorker {
             }
             let Some(ticket) = write.submit(&mut self.pipeline) else { break };
             self.keys_in_flight.insert(line.record.key.clone());
-            let write = self.pending.pop_front().expect("the submitted job is at the front");
+            let write = self.pending.pop_front().expect("the submitted write is at the front");
             self.in_flight.insert(ticket, write);
         }
         Ok(())
@@ -238,7 +238,7 @@ impl ImportWorker {
             self.stats.lines_written.fetch_add(1, Ordering::Relaxed);
             self.stats.value_bytes.fetch_add(write.line.record.value_bytes(), Ordering::Relaxed);
         } else {
-            // The job's next batch must precede any later line with the same key.
+            // The next batch of this write must precede any later line with the same key.
             self.pending.push_front(write);
         }
     }

@@ -17,7 +17,8 @@ const CSI: &str = "\x1b[";
 /// ones. Being part of the escape sequence, it doesn't count towards the display width.
 static TRUSTED_CSI: LazyLock<String> = LazyLock::new(|| format!("{CSI}{};", rand::random::<u64>()));
 
-/// Adds a style to `text`. [`Output::print_line`](super::Output::print_line) removes it if styles aren't shown.
+/// Adds a style to `text`. [`Output::print_line`](super::Output::print_line) removes it if styles
+/// are disabled.
 pub fn styled(style: Style, text: impl fmt::Display) -> String {
     let mark_trusted = |sequence: String| sequence.replace(CSI, &TRUSTED_CSI);
     let start = mark_trusted(format!("{style}"));

@@ -33,6 +33,7 @@ pub fn format_bytes(size: u64) -> String {
     }
     for unit in ["KiB", "MiB", "GiB", "TiB"] {
         scaled /= 1024.0;
+        // A larger value would be rounded to "1000.0".
         if scaled < 999.95 {
             return format!("{scaled:.1} {unit}");
         }
@@ -44,6 +45,7 @@ pub fn format_bytes(size: u64) -> String {
 pub fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
     let whole_secs = duration.as_secs();
+    // Each fractional threshold is the value at which rounding would add a fourth digit.
     match whole_secs {
         0 if seconds < 0.000_999_5 => format!("{:.0} us", seconds * 1e6),
         0 if seconds < 0.009_995 => format!("{:.2} ms", seconds * 1e3),
@@ -152,6 +154,7 @@ pub fn quote_short(bytes: &[u8]) -> String {
 /// is appended.
 pub fn quote_truncated(bytes: &[u8], width: usize) -> String {
     let suffix = format!("... ({} bytes)", format_count(bytes.len() as u64));
+    // Here and below, 2 is the width of the quotes.
     let max_prefix_width = width.saturating_sub(suffix.len() + 2).max(MIN_TRUNCATED_WIDTH);
     let mut prefix = String::new();
     let mut total_width = 0;

@@ -39,7 +39,7 @@ use crate::error::CliError;
 pub const BAD: Style = AnsiColor::Red.on_default().bold();
 pub const GOOD: Style = AnsiColor::Green.on_default();
 pub const WARN: Style = AnsiColor::Yellow.on_default();
-/// The style of headings and key numbers.
+/// The style of headings and important numbers.
 pub const BOLD: Style = Style::new().bold();
 /// The style of secondary details.
 pub const DIM: Style = Style::new().dimmed();

@@ -13,7 +13,8 @@ pub fn unescape_bytes(mut text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Decodes the quoted string at the start of `text`. Also returns its length with both quotation marks.
+/// Decodes the quoted string at the start of `text`. Also returns the number of bytes consumed,
+/// including both quotes.
 pub fn unquote(text: &str) -> Option<(Vec<u8>, usize)> {
     let mut bytes = Vec::new();
     let mut rest = text.strip_prefix('"')?;

@@ -8,8 +8,8 @@ use raft_state::kv::{
 
 use crate::output;
 
-/// Formats a transaction so that [`parse`](super::parse) can read it, unless it has a condition or a
-/// step that `parse` doesn't know.
+/// Formats a transaction so that [`parse`](super::parse) can read it, unless it has a condition or
+/// an action that `parse` doesn't support.
 pub fn format_transaction(transaction: &Transaction<'_>) -> String {
     let mut parts = Vec::new();
     let conditions: Vec<String> =
@@ -47,6 +47,8 @@ pub fn format_condition(condition: &Condition<'_>) -> String {
         }
         Comparand::Range { to, keys, newest } => {
             let operator = condition.sign.symbol();
+            // Use the short form `keys(PREFIX)` if the condition only counts the keys with a
+            // prefix.
             let is_count_comparison =
                 matches!(condition.sign, CompareOp::Less | CompareOp::AtLeast)
                     || (condition.sign, keys) == (CompareOp::Equal, 0);
@@ -70,7 +72,7 @@ fn format_range_end(to: &[u8]) -> String {
     if to.is_empty() { "the end".to_owned() } else { output::quote(to) }
 }
 
-/// Formats a step of any kind.
+/// Formats an action of any kind, even one that the parser does not support.
 pub fn format_action(action: &Action<'_>) -> String {
     match action {
         Action::Get { key } => format!("get {}", output::quote(key)),

@@ -164,6 +164,7 @@ mod tests {
 
     #[test]
     fn diagram_shows_failover_after_leader_is_killed() {
+        // (node, term, role, event name, further JSON fields)
         let events = [
             (1, 1, "leader", "role", ""),
             (2, 1, "follower", "connection_dropped", ",\"peer\":1"),

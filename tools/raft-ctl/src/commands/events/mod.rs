@@ -279,6 +279,7 @@ mod tests {
         assert_eq!(unresponsive_node_after(unreachable(ErrorKind::ConnectionRefused)), None);
         assert_eq!(unresponsive_node_after(unreachable(ErrorKind::TimedOut)), Some(3));
         assert_eq!(unresponsive_node_after(AttemptResult::Silent), Some(3));
+        // The error kind matters, not the text of the message.
         let same_message = AttemptResult::Unwelcome("connection refused".to_owned());
         assert_eq!(unresponsive_node_after(same_message), Some(3));
     }

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
     use crate::commands::events::test_event;
 
-    /// A page with one event, at this second.
+    /// A page with one event, which has the sequence number `seq` and happened at `second`.
     fn page(seq: u64, second: u32) -> EventPage {
         let line = test_event(3, second, (1, "follower"), "\"voted\"").json_line + "\n";
         EventPage { first: seq, next: seq + 1, lines: line.into() }

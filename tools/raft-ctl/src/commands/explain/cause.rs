@@ -1,4 +1,5 @@
-//! The cause of an incident: a machine-readable code and a human-readable message.
+//! The cause of an incident (an election or a write pause): a machine-readable code and a
+//! human-readable message.
 
 use serde::Serialize;
 
@@ -77,7 +78,7 @@ pub(super) struct Cause {
     pub(super) node: Option<u16>,
     /// A description of the cause, without an initial capital or a final full stop.
     pub(super) message: String,
-    /// The time from which client writes can't have succeeded, if it is known.
+    /// The Unix time in milliseconds from which client writes can't have succeeded, if it is known.
     #[serde(skip)]
     pub(super) writes_stopped_at: Option<i64>,
 }

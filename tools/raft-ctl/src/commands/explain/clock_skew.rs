@@ -23,7 +23,7 @@ pub(super) const MAX_VOTE_DELAY_MILLIS: i64 = 100;
 /// A vote is considered delayed if a stall or a node start is among this many preceding events.
 const VOTE_LOOKBACK_EVENTS: usize = 6;
 
-/// Stands for no lower bound. Subtracting from it can't overflow.
+/// A sentinel that is far enough from `i64::MIN` that subtracting from it can't overflow.
 const NO_LOWER_BOUND: i64 = i64::MIN / 4;
 
 /// A won election, timed by the winner's clock.

@@ -211,8 +211,8 @@ fn follower_faults(
         }
     }
 
-    // What the leader reports about its connections. A disconnection alone proves nothing, since it may
-    // concern only one of the two connections between the nodes.
+    // What the leader reports about its connections. A disconnection alone proves nothing, since it
+    // may concern only one of the two connections between the nodes.
     let disconnections = timeline.disconnections(leader, follower);
     for disconnection in &disconnections {
         let span = disconnection.span;
@@ -249,7 +249,7 @@ fn silent_since(timeline: &Timeline<'_>, follower: u16, leader: u16) -> Option<i
     let last_report = timeline.node_events(leader).iter().rfind(|event| {
         event.has_peer(follower) && (event.has_name("peer_silent") || event.has_name("connected"))
     })?;
-    // The event `connected` has no detail `seconds`, so the result is `None` after a new connection.
+    // A `connected` event has no `seconds` field, so the result is `None` after a new connection.
     let silence = last_report.reported_span("seconds")?;
     Some(silence.start)
 }

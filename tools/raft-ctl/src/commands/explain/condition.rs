@@ -8,10 +8,12 @@ use super::formatting::{format_nodes, join_with_and};
 pub(super) enum NodeCondition {
     IsUnreachable,
     WasUnreachable,
+    /// The node didn't respond to the leader, although it was alive and no event shows a fault.
     DidNotRespond,
     Wiped,
     Failed,
     Killed,
+    /// The node seems to be hung: it is still connected, but doesn't respond.
     Unresponsive,
     FullDisk,
     DisconnectedFromLeader,

@@ -13,10 +13,12 @@ use super::write_pause::WritePause;
 /// rejection.
 const MAX_GAP_MILLIS: i64 = 30_000;
 
-const CONNECTION_LIMIT_ADVICE: &str = "Clients that were already connected could continue. Close idle connections, \
-                      or raise MaxConnections and the limit of open files (LimitNOFILE).";
+const CONNECTION_LIMIT_ADVICE: &str = "Clients that were already connected could continue. Close \
+                                       idle connections, or raise MaxConnections and the limit of \
+                                       open files (LimitNOFILE).";
 
-/// Returns the pauses due to the connection limit that didn't end before `since`.
+/// Returns the pauses due to the connection limit that didn't end before `since`, a Unix time in
+/// milliseconds.
 pub(super) fn find_pauses(timeline: &Timeline<'_>, since: i64) -> Vec<WritePause> {
     let pauses = timeline.nodes().flat_map(|node| node_pauses(timeline, node));
     pauses.filter(|pause| pause.span.end >= since).collect()
@@ -31,6 +33,7 @@ fn node_pauses(timeline: &Timeline<'_>, node: u16) -> Vec<WritePause> {
         .map(|series| past_pause(series[0], series[series.len() - 1]))
         .collect();
     if let Some(observed_at) = timeline.leader_saturated_at(node) {
+        // The leader is still at its limit, so a recent pause is extended into an ongoing one.
         let recent_pause = pauses.pop_if(|last| observed_at - last.span.end <= MAX_GAP_MILLIS);
         let since = recent_pause.map_or(observed_at, |recent_pause| recent_pause.span.start);
         let term = leader_events().next_back().map(TimedEvent::term);

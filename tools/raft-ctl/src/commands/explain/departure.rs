@@ -92,7 +92,7 @@ impl LeaderChange<'_> {
         let mut departure = DepartureKind::Silent;
         let mut is_port_closed = false;
         for observer in self.timeline.nodes() {
-            // The events are read backwards, from the end of the span.
+            // The events are read backwards, from the end of the period.
             let events = self.timeline.node_events(observer).iter();
             for event in events.filter(|event| window.contains(&event.at)).rev() {
                 // The node had reconnected before the period started, so earlier drops are

@@ -1,4 +1,7 @@
 //! Diagnoses why a leader was lost, by trying the possible causes from most to least certain.
+//!
+//! `old` and `new` are the leaderships before and after the change (see `leader_change.rs`). Times
+//! are Unix times in milliseconds.
 
 use super::cause::{Cause, CauseCode};
 use super::condition::{NodeCondition, describe_conditions};

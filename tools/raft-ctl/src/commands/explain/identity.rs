@@ -1,8 +1,9 @@
 //! Determines whether the process that uses a member's node id still has that member's data.
 //!
-//! A wiped node has lost its events too, so the evidence comes from the members that reject its
-//! connections. Causes describe the past and give no advice. Advice depends on the current state:
-//! once a node has rejoined as a new member, its old directory is useless.
+//! A *wiped* node has lost its data directory, and with it its events, so the evidence comes from
+//! the members that reject its connections. Causes describe the past and give no advice. Advice
+//! depends on the current state: once a node has rejoined as a new member, its old directory is
+//! useless. See docs/rollback-protocol.md for nodes that run on an older copy of their directory.
 
 use raft_server::identity::LOST_STATE_MARKER;
 
@@ -66,6 +67,8 @@ impl<'a> Timeline<'a> {
     fn ran_with_data(&self, node: u16, at: i64) -> bool {
         let earlier_events = self.node_events(node).iter().rev().skip_while(|event| event.at > at);
         let process_events = earlier_events.take_while(|event| !event.has_name("node_started"));
+        // The process had a term, had no unresolved rollback (`regressed` without a later
+        // `vote_restored`), and hadn't exited.
         process_events.clone().any(|event| event.term() > 0)
             && !process_events
                 .take_while(|event| !event.has_name("vote_restored"))
@@ -109,10 +112,10 @@ impl<'a> Timeline<'a> {
         let wiped_nodes = format_nodes(&wiped_nodes);
         let intact_nodes = format_nodes(&intact_nodes);
         Some(format!(
-            "Without the data of {wiped_nodes}, no leader can be elected, and no member replaced. If \
-             that data still exists, as on a volume that isn't mounted, restart {wiped_nodes} on it, \
-             but never on an older copy. Otherwise stop all nodes, and run `raft-ctl recover \
-             plan` on the data of {intact_nodes}: the latest writes may be lost."
+            "Without the data of {wiped_nodes}, no leader can be elected, and no member replaced. \
+             If that data still exists, as on a volume that isn't mounted, restart {wiped_nodes} \
+             on it, but never on an older copy. Otherwise stop all nodes, and run `raft-ctl \
+             recover plan` on the data of {intact_nodes}: the latest writes may be lost."
         ))
     }
 

@@ -1,4 +1,5 @@
-//! Reconstructs the leader of each term, and the changes from one leader to the next.
+//! Reconstructs the leader of each term, and the changes from one leader to the next, from the
+//! nodes' events. Times are Unix times in milliseconds.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Reconstructs connection failures between pairs of nodes from their events.
+//! Reconstructs connection failures between pairs of nodes from their events. A *link* is the
+//! network path between two nodes.
 
 use super::formatting::format_time_of_day;
 use super::time_span::{ONGOING, TimeSpan};

@@ -21,9 +21,10 @@ struct MemoryShortage {
 }
 
 /// Returns the pauses due to the memory limit that didn't end before `since`. An election doesn't
-/// end such a pause, since the next leader rejects new data too.
+/// end such a pause, because the next leader rejects new data too.
 pub(super) fn find_pauses(timeline: &Timeline<'_>, since: i64) -> Vec<WritePause> {
-    // All nodes have the same data, so most of them reach their limits together. That is one incident.
+    // All nodes have the same data, so most of them reach their limits together. That is one
+    // incident.
     let mut merged: Vec<MemoryShortage> = Vec::new();
     for shortage in per_node_shortages(timeline) {
         match merged.last_mut() {

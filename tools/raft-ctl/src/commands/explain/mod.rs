@@ -277,7 +277,7 @@ fn explain_term(timeline: &Timeline<'_>, changes: &[LeaderChange<'_>], term: u64
     Explanation { incidents: Vec::from_iter(incident), remarks: remarks::collect_caveats(timeline) }
 }
 
-/// Combines `elections` with the write pauses since `since`.
+/// Combines `elections` with the write pauses from `since` onwards.
 fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, since: i64) -> Explanation {
     let mut leader_pauses = write_pause::find_leader_pauses(timeline, &elections);
     let slow_executions = slow_execution::find_pauses(timeline, since);
@@ -287,7 +287,7 @@ fn explain_since(timeline: &Timeline<'_>, elections: Vec<Election>, since: i64) 
         slow_executions: &slow_executions,
     };
     let stalls = commit_stall::find_pauses(timeline, &known_incidents, since);
-    // Earlier pauses were needed up to here, since they may explain a stall that ends after
+    // Earlier pauses were needed up to here, because they may explain a stall that ends after
     // `since`.
     leader_pauses.retain(|pause| pause.span.start >= since);
     let memory_pauses = memory_limit::find_pauses(timeline, since);

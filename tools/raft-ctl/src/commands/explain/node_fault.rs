@@ -118,7 +118,7 @@ impl<'a> Timeline<'a> {
 
 /// The exit event of a process, or else its last sign of life.
 fn final_event<'e, 'a>(process_events: &'e [TimedEvent<'a>]) -> Option<&'e TimedEvent<'a>> {
-    // After a bug, other threads may still record something after `stop_event`.
+    // After a panic, other threads may still record events after `stopped`.
     let stop_event = process_events.iter().rfind(|event| event.has_name("stopped"));
     // The next process may log something before its `node_started`, but only in these roles.
     let is_startup_event =
@@ -248,7 +248,7 @@ impl NodeFault<'_> {
         }
     }
 
-    /// Describes the fault in full, as a clause about the node named `node_name`.
+    /// Describes the fault in full, as a clause about `node_name`.
     pub(super) fn describe(&self, node_name: &str) -> String {
         let restart_suffix = |restarted_at: Option<i64>| match restarted_at {
             Some(at) => format!(", and was restarted at {}", format_time_of_day(at)),

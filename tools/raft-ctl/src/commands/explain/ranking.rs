@@ -115,8 +115,8 @@ impl IncidentGroup {
         let total_downtime = format_millis(total_downtime_millis(&self.incidents, all_incidents));
         let mut sentences = incidents[0].sentences().to_vec();
         sentences.push(format!(
-            "That was the longest of {} such incidents from {first_time} to {last_time}, which stopped \
-             writes for {total_downtime} in all; --all lists them.",
+            "That was the longest of {} such incidents from {first_time} to {last_time}, which \
+             stopped writes for {total_downtime} in all; --all lists them.",
             incidents.len()
         ));
         vec![sentences]

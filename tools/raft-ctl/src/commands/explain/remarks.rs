@@ -1,4 +1,4 @@
-//! Warnings and caveats that belong to no single incident.
+//! The remarks of `explain`: warnings and caveats that belong to no single election or write pause.
 
 use super::formatting::{format_millis, format_time_of_day};
 use super::time_span::TimeSpan;
@@ -7,7 +7,7 @@ use super::timeline::Timeline;
 /// Smaller clock offsets aren't mentioned.
 const MIN_NOTABLE_OFFSET_MILLIS: i64 = 100;
 
-/// Describes the problems since `since`, whether or not they stopped writes.
+/// Describes the problems from `since` onwards, whether or not they stopped writes.
 pub(super) fn collect_warnings(timeline: &Timeline<'_>, since: i64) -> Vec<String> {
     let nodes: Vec<u16> = timeline.nodes().collect();
     let mut warnings = timeline.describe_link_failures(&nodes, TimeSpan::ongoing_since(since));

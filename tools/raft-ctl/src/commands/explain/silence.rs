@@ -110,8 +110,8 @@ impl LeaderChange<'_> {
 
     /// Whether a majority still followed the leader after this follower's silence.
     fn leader_kept_majority(&self, follower: u16, silence: TimeSpan) -> bool {
-        // No election timeout is more than twice as long as another. So a node that had lost the leader at
-        // the same time would have given up by now.
+        // No election timeout is more than twice as long as another. So a node that had lost the
+        // leader at the same time would have given up by this deadline.
         let deadline = silence.end + silence.duration_millis() + REACTION_TIME_MILLIS;
         let still_follows = |node: u16| {
             let is_active =

@@ -25,7 +25,7 @@ struct SlowExecutionSeries<'a> {
     leader: u16,
     term: u64,
     span: TimeSpan,
-    /// How long the executor was busy within `span`.
+    /// How long the executor, the thread that runs these calls, was busy within `span`.
     busy_millis: i64,
     /// The longest run of each script in milliseconds, by the script's digest.
     longest_runs: BTreeMap<&'a str, i64>,
@@ -33,7 +33,7 @@ struct SlowExecutionSeries<'a> {
     methods: BTreeSet<&'a str>,
 }
 
-/// A pause for each series of slow executions that hasn't ended before `since`.
+/// Returns a pause for each series of slow executions that didn't end before `since`.
 pub(super) fn find_pauses(timeline: &Timeline<'_>, since: i64) -> Vec<WritePause> {
     let mut all_series: Vec<SlowExecutionSeries<'_>> = Vec::new();
     for report in timeline.all_events().filter_map(SlowExecutionSeries::from_event) {

@@ -1,6 +1,8 @@
 //! Tests `explain` on recorded events. For each kind of fault, `tests/elections/` has a fixture
 //! with the events that nodes recorded, and a golden file with the expected output.
 //! `UPDATE_GOLDEN=1` regenerates the golden files.
+//!
+//! `event(node, second, (term, role), json)` builds an event at that second after 13:00.
 
 mod evidence;
 mod priority;

@@ -197,7 +197,8 @@ impl<'a> Timeline<'a> {
         Some(if nodes.len() == cluster_size { "all nodes".to_owned() } else { format_nodes(nodes) })
     }
 
-    /// The voters at this time, in order. If no earlier event has a configuration, all known nodes count.
+    /// The voters at this time, in ascending order. If no earlier event has a configuration, all
+    /// known nodes count.
     pub(super) fn voters_at(&self, at: i64) -> Vec<u16> {
         let earlier = self.configurations.iter().filter(|configuration| configuration.at <= at);
         let latest = earlier.max_by_key(|configuration| configuration.u64_detail("index"));

@@ -66,7 +66,7 @@ impl LeaderChange<'_> {
         let takeover = self.candidacy().filter(|candidacy| candidacy.is_by_transfer());
 
         let Some(last_event) = transfer_events.clone().next_back() else {
-            // The leader has recorded no transfer, so only the successor can show that there was one.
+            // The leader recorded no transfer, so only the successor can show that there was one.
             let takeover = takeover?;
             let reason = self.infer_transfer_reason(leader, takeover.at);
             let successor = Some(takeover.node);

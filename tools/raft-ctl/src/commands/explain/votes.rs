@@ -8,7 +8,7 @@ use super::leader_change::LeaderChange;
 use super::silence::REACTION_TIME_MILLIS;
 use super::timeline::TimedEvent;
 
-// The reasons in `vote_refused` events.
+// The reasons in `vote_refused` events, exactly as nodes record them.
 const REASON_ALREADY_IN_TERM: &str = "this node is in that term already";
 const REASON_ALSO_CAMPAIGNING: &str = "this node stands too, and has the lower number";
 const REASON_ACTIVE_LEADER: &str = "this node hears a leader";

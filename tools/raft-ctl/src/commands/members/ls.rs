@@ -16,6 +16,8 @@ use super::wait::{describe_progress, replication_progress};
 const COLUMNS: &[&str] =
     &["NODE", "LABEL", "ADDRESS", "STANDING", "STATE", ">BEHIND", "INCARNATION"];
 
+/// How many hex digits of an incarnation, the random id of a member's data directory, are
+/// displayed.
 const INCARNATION_DIGITS: usize = 8;
 
 #[derive(Serialize)]
@@ -72,7 +74,9 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     Ok(Exit::Success)
 }
 
-/// The stage of a change, or `None` if no change is in progress.
+/// The stage of a membership change, or `None` if none is in progress: `prepared` while joining
+/// members catch up, `joint` during joint consensus, and `ending` until the final configuration is
+/// committed.
 fn change_stage(status: &StatusReply) -> Option<&'static str> {
     let configuration = &status.configuration;
     if configuration.is_joint() {

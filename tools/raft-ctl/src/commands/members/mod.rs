@@ -77,7 +77,7 @@ fn apply_change(
     }
 }
 
-/// Returns how many of `voter_count` can fail without the loss of quorum.
+/// Returns how many voters can fail without the loss of quorum.
 fn fault_tolerance(voter_count: usize) -> usize {
     voter_count.saturating_sub(1) / 2
 }

@@ -17,6 +17,7 @@ pub(super) struct TargetMembership<'a> {
     context: &'a Context,
     /// Sorted by node id.
     pub(super) members: Vec<MemberInfo>,
+    /// Notes for the user, which are printed after the result.
     pub(super) notes: Vec<String>,
 }
 
@@ -188,7 +189,8 @@ impl<'a> TargetMembership<'a> {
         Ok(())
     }
 
-    /// Adds a member, or overwrites the one with the same node id and incarnation.
+    /// Adds a member, or overwrites the one with the same node id and incarnation (the id of its
+    /// data directory).
     fn upsert(&mut self, member: MemberInfo) {
         self.members
             .retain(|other| (other.id, other.incarnation) != (member.id, member.incarnation));

@@ -56,8 +56,8 @@ const SAFE_FIELDS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The exit codes whose reason is safe to print. Other reasons may quote the data on which a state
-/// machine failed.
+/// The node exit codes whose reason is safe to print (docs/troubleshooting.md lists the codes).
+/// Other reasons may quote the data on which a state machine failed.
 const SAFE_EXIT_CODES: [u64; 9] = [0, 6, 70, 71, 74, 75, 76, 130, 143];
 
 /// The settings whose value is the path of a TLS file.
@@ -141,6 +141,7 @@ mod tests {
 
     #[test]
     fn unlisted_fields_are_redacted() {
+        // "PLANTED" stands for a secret. The number 77 must survive the redaction.
         for fields in [
             r#""of_a_later_version","detail":"PLANTED","keys":["PLANTED"],"count":77"#,
             r#""role","new_detail":"PLANTED","reason":{"key":"PLANTED"},"count":77"#,

@@ -1,4 +1,4 @@
-//! The prompt: a line editor with history and completion.
+//! The interactive prompt of `raft-ctl shell`: a line editor with history and completion.
 
 use std::env;
 use std::fs::DirBuilder;
@@ -83,6 +83,7 @@ pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliErr
             }
             shell.run_command(args);
             if shell.has_abandoned_request {
+                // The abandoned request's thread keeps retrying, so replace the process to stop it.
                 return Err(spawn_error(reexec_command().exec()));
             }
             if shell.interrupted.load(Ordering::Relaxed) {

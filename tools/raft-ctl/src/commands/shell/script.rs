@@ -124,6 +124,7 @@ impl<R: BufRead> CommandReader<R> {
             if !words.is_empty() {
                 return Ok(Some((first_line, words)));
             }
+            // No line was read, so this is the end of the input.
             if self.lines_read < first_line {
                 return Ok(None);
             }
@@ -163,6 +164,7 @@ mod tests {
             assert_eq!(parse_commands(encoded).unwrap(), expected);
         }
         assert_eq!(parse_commands("\u{feff}".as_bytes()).unwrap(), []);
+        // Line 2 is an unpaired surrogate.
         let error = parse_commands(b"\xff\xfea\0\n\0\0\xd8").unwrap_err();
         assert!(error.message().contains("line 2 isn't valid UTF-16"), "{}", error.message());
     }

@@ -41,7 +41,7 @@ pub(super) enum WrittenFilesJson<'a> {
 }
 
 impl CertificateJson {
-    /// Describes `NAME.pem`. `certificate` is `None` if the file couldn't be read.
+    /// Describes `STEM.pem`. `certificate` is `None` if the file couldn't be read.
     pub(super) fn new(
         stem: &str,
         certificate: Option<&Certificate>,
@@ -74,7 +74,8 @@ impl CertificateJson {
             (Some(id), ..) => format!("node {id}"),
             (_, Some(user), _) => format!("user {user}"),
             _ if self.is_ca => "CA".to_owned(),
-            // A name that doesn't follow the cluster's naming scheme is a gate's host.
+            // A name that doesn't follow the cluster's naming scheme is the host of a `raft-gate`
+            // proxy.
             (.., Some(host)) if host.parse::<CertificateName>().is_err() => format!("gate {host}"),
             _ => "-".to_owned(),
         };

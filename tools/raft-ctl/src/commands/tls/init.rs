@@ -55,6 +55,7 @@ pub(super) fn run(
         };
         issued.extend(pki.issue_certificates(&missing_subjects, &authority, validity)?);
     }
+    // `print_certificates` returns false for JSON output, which no text may follow.
     match (display::print_certificates(&issued, directory, out)?, issued.is_empty()) {
         (false, _) => Ok(()),
         (true, true) => {

@@ -1,4 +1,5 @@
-//! `tls issue`: issues certificates for additional nodes and users, and for gates.
+//! `tls issue`: issues certificates for additional nodes and users, and for gates (`raft-gate`
+//! proxies).
 
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ pub(super) fn run(
     }
     let issued =
         pki.issue_certificates(&subjects, &directory.load_unexpired_authority()?, validity)?;
+    // The result is false for JSON output, which no text may follow.
     if !display::print_certificates(&issued, directory, out)? {
         return Ok(());
     }

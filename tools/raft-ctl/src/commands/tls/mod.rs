@@ -65,12 +65,13 @@ struct ClusterPki {
     directory: TlsDirectory,
     config: Config,
     settings: TlsConfig,
-    /// The paths of the certificate and the key in `[Gate]`.
+    /// The paths of the certificate and the key of the `raft-gate` proxy, from `[Gate]`.
     gate_files: Option<(PathBuf, PathBuf)>,
 }
 
 impl ClusterPki {
-    /// The subject of a certificate for this node or user. Fails if raft.ini wouldn't accept its name.
+    /// The subject of a certificate for this node or user. Fails if raft.ini wouldn't accept its
+    /// name.
     fn member_subject(&self, holder: CertificateSubject) -> Result<Subject, CliError> {
         let usage_error = |message: String| CliError::usage(message).hint("nothing was written");
         let name = CertificateName::new(holder, &self.config.cluster.name)
@@ -115,7 +116,7 @@ impl ClusterPki {
         Ok(issued)
     }
 
-    /// Reads the certificates in `NAME.pem`, which must exist. The result is never empty.
+    /// Reads the certificates in `STEM.pem`, which must exist. The result is never empty.
     fn require_certificates(&self, stem: &str) -> Result<Vec<Certificate>, CliError> {
         self.directory.read_certificates(stem)?.ok_or_else(|| {
             let stems = self.directory.list_stems().unwrap_or_default();

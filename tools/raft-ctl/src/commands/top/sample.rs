@@ -22,7 +22,7 @@ pub(crate) struct ClusterSample {
     /// Later than `status_requested_at` if a node doesn't respond to the status request.
     load_requested_at: Instant,
     pub(in crate::commands) status: ClusterStatus,
-    /// Each node's report, in the order of `nodes`. `None` if the node is down.
+    /// Each node's report, in the order of the nodes in `status`. `None` if the node is down.
     reports: Vec<Option<Result<LoadReport, ClientError>>>,
 }
 

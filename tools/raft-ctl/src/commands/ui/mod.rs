@@ -41,8 +41,8 @@ pub(super) fn run(args: &UiArgs, context: Context, out: &mut Output) -> Result<E
     server.start(listener).map_err(listen_error)?;
     thread::spawn(move || live::monitor_cluster(&context, &publisher));
 
-    // The authenticator issues a ticket at startup, and another whenever one is used. Only a signal
-    // ends this loop.
+    // A ticket is the one-time secret in a link. The authenticator issues one at startup, and
+    // another whenever one is used. Only a signal ends this loop.
     let links = tickets.iter().map(|ticket| format!("http://{address}/#{ticket}"));
     for (index, link) in links.enumerate() {
         if index == 0 {

@@ -109,7 +109,7 @@ fn is_streamed_data(frame_prefix: &[u8]) -> bool {
     matches!(frame_prefix, [0, _, _, DATA, flags, ..] if flags & END_STREAM == 0)
 }
 
-/// The offset of the authority's first byte in a frame that begins with `frame_prefix`, if it must be renamed.
+/// Returns the offset of the authority's first byte in the frame, if the header must be renamed.
 ///
 /// Only a request as Go sends it is recognised: a HEADERS frame without padding or priority, with the
 /// method `POST`, the scheme, the path and the authority in this order.
@@ -129,7 +129,7 @@ fn find_malformed_authority(frame_prefix: &[u8]) -> Option<usize> {
         return None;
     }
     let [METHOD_POST, SCHEME_HTTP | SCHEME_HTTPS, from_path @ ..] = headers else { return None };
-    // Each `from_X` is the rest of the head, from X on.
+    // Each `from_X` is the rest of the prefix, from X on.
     let from_authority = match from_path {
         [PATH | PATH_ALT, length, rest @ ..] => rest.get(usize::from(length & INTEGER_MASK)..)?,
         // The path is in the table because an earlier call used it.
@@ -157,11 +157,14 @@ mod tests {
 
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+    /// Builds a frame for stream 1 with the END_HEADERS flag. `kind` is 0 for DATA, 1 for HEADERS
+    /// or 4 for SETTINGS.
     fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
         let [high, low] = (payload.len() as u16).to_be_bytes();
         [&[0, high, low, kind, 4, 0, 0, 0, 1], payload].concat()
     }
 
+    /// Encodes `:method POST`, `:scheme http`, the already encoded `path`, and one literal header.
     fn header_block(path: &[u8], name: u8, value: &[u8]) -> Vec<u8> {
         [&[0x83, 0x86], path, &[name, value.len() as u8], value].concat()
     }
@@ -175,6 +178,8 @@ mod tests {
     #[test]
     fn malformed_authority_is_renamed_for_any_chunk_size() {
         let connection = |name| {
+            // The DATA payload looks like HEADERS frames, but must not be patched. The paths are a
+            // one-byte index, a literal and a two-byte index.
             let data = frame(0, &frame(1, &header_block(b"\xbe", AUTHORITY, b"#")).repeat(30));
             let first = frame(1, &header_block(b"\x45\x04/a/b", name, b"http://gate:2379"));
             let second = frame(1, &header_block(b"\xff\x01", name, b"#initially=[gate:2379]"));

@@ -44,8 +44,8 @@ const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent calls per connection. gRPC clients queue further calls.
 const MAX_STREAMS: u32 = 16 << 10;
 
-/// The flow-control windows of HTTP/2. Half of the connection's window is also the library's limit for
-/// [unread frames](super::body).
+/// The flow-control windows of HTTP/2. Half of the connection's window is also the HTTP/2 library's
+/// limit for [unread frames](super::body).
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 

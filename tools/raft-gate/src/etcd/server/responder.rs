@@ -86,7 +86,7 @@ impl Responder {
         self.grpc_message(message.map(|bytes| [bytes]))
     }
 
-    /// Responds to a `EncodedRange` call whose result has only partly arrived from the node.
+    /// Responds to a Range call whose result has only partly arrived from the node.
     pub(super) async fn long_range(self, mut range: EncodedRange) -> HttpResponse {
         if self.protocol == Protocol::Grpc
             && let Some(permit) = self.conn.shared.streamed_ranges.try_acquire()
@@ -153,8 +153,8 @@ impl Responder {
         pending().await
     }
 
-    /// Responds to a `EncodedRange` call whose result has arrived completely. For gRPC, the fields
-    /// after the header are forwarded without being decoded.
+    /// Responds to a Range call whose result has arrived completely. For gRPC, the fields after the
+    /// header are forwarded without being decoded.
     pub(super) fn buffered_range(self, range: EncodedRange) -> HttpResponse {
         let EncodedRange { head, received: payload, .. } = range;
         if self.protocol == Protocol::Json {

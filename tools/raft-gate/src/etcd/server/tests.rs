@@ -63,6 +63,7 @@ fn invalid_json_is_rejected() {
         r#"{"sort_order":7}"#,
     ] {
         let error = decode_range(json).expect_err(json);
+        // gRPC code 3 is INVALID_ARGUMENT.
         assert_eq!((error.code as u8, json::http_status(&error).as_u16()), (3, 400), "{json}");
     }
     let too_deep = r#"{"success":[{"request_txn":"#.repeat(200) + "{}" + &"}]}".repeat(200);
@@ -101,6 +102,7 @@ fn json_responses_use_etcd_names_and_omit_empty_fields() {
 
 #[test]
 fn transient_errors_map_to_unavailable_only_in_json() {
+    // gRPC code 14 is UNAVAILABLE, and 8 is RESOURCE_EXHAUSTED.
     for error in [BUSY, NO_SPACE] {
         let expected = format!(r#"{{"error":"{0}","message":"{0}","code":14}}"#, error.message);
         assert_eq!(json::encode_error(&error), expected.as_bytes());
@@ -131,6 +133,7 @@ fn invalid_grpc_prefix_is_rejected_before_message_arrives() {
 
 #[test]
 fn flood_of_empty_operations_is_rejected_before_decoding() {
+    // A gRPC prefix, followed by empty elements of `success` (tag 0x12, length 0).
     let flood = [&[0; 5][..], &[0x12, 0].repeat(700_000)].concat();
     assert_eq!(grpc::decode::<TxnRequest>(flood.into(), TXN_LIMIT), Err(TOO_MANY_OPS));
 }

@@ -1,5 +1,5 @@
-//! Tracks a feed's *coverage*: which keys it requests from the leader in the poll that its watches
-//! share, and whether it requests previous values.
+//! A *feed* serves all etcd watches of one user by polling the leader for changes. This file tracks
+//! its *coverage*: which keys the shared poll requests, and whether it requests previous values.
 //!
 //! The poll requests all keys that have the same first byte as a watched key. That set rarely
 //! changes, and keeps most writes by other applications away from the gate.

@@ -1,4 +1,5 @@
-//! Finds the events for each watch in a poll response.
+//! Finds the events for each etcd watch in a poll response, the list of changes that the gate has
+//! fetched from the leader.
 //!
 //! One response serves many watches. So its events are sorted by key once, and each watch finds its
 //! range by binary search. An event is copied at most once, and the messages of all matching
@@ -16,7 +17,6 @@ use crate::etcd::messages::{Event, KeyValue};
 /// An event that is shared by all watches that it matches.
 pub(super) struct SharedEvent {
     pub(super) event: Event,
-    /// The event's memory usage.
     pub(super) memory_bytes: usize,
 }
 

@@ -8,7 +8,8 @@ use interavl::IntervalTree;
 use super::feed::Serial;
 use super::key_range::{KeyBound, WatchRange};
 
-/// Watches indexed by key range. Watches with the same range share a tree node.
+/// The serials (internal ids) of watches, indexed by key range. Watches with the same range share a
+/// tree node.
 #[derive(Default)]
 pub(super) struct WatchTree(IntervalTree<KeyBound, BTreeSet<Serial>>);
 

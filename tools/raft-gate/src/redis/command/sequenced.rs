@@ -1,4 +1,5 @@
-//! The commands that `RAFT.ONCE session number command ...` sends as store transactions.
+//! The commands that `RAFT.ONCE session number command ...`, the gate's exactly-once wrapper, sends
+//! as store transactions.
 //!
 //! The cluster caches the response to such a *sequenced* command in the session. A retry may go
 //! through another gate, and gets the cached response. So gates of all versions must send a
@@ -7,7 +8,7 @@
 //! client that the command had no effect.
 //!
 //! This compatibility is the only reason for the file. Without `RAFT.ONCE`, the leader's executor
-//! runs every command that isn't a [`DirectCommand`].
+//! thread runs every command that isn't a [`DirectCommand`].
 //!
 //! [`SequencedCommand::append_to`] builds the transaction, and returns the [`ExpectedResponse`].
 

@@ -6,7 +6,8 @@ use raft_commands::redis::{ArgError, Args, Reply, quote_arg};
 pub(super) struct Subcommand {
     /// The full name, such as `client|id`.
     pub(super) name: &'static str,
-    /// The number of arguments in a request, as in `Entry::arity`.
+    /// The number of arguments, including the command name. A negative value means "at least this
+    /// many".
     arity: i8,
     /// The usage text that follows the name.
     pub(super) usage: &'static str,

@@ -66,7 +66,7 @@ pub(crate) struct Batch {
     pub(crate) transaction: TransactionBuilder,
     /// The payload of any other batch.
     pub(crate) calls: redis::Batch,
-    /// The report to request in `calls` if the nodes turn out to support reports.
+    /// The execution statistics to request in `calls`, if the nodes turn out to support them.
     pub(crate) report_request: ReportRequest,
     /// One item per command, in insertion order.
     pub(super) items: Vec<BatchItem>,

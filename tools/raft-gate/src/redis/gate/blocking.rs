@@ -103,9 +103,9 @@ impl Client {
 }
 
 impl Gate {
-    /// Blocks a client whose attempt has found nothing. `attempt_ticket` holds the attempt's log index and
-    /// the call's position in that entry. It becomes the client's ticket, unless the client already
-    /// has one.
+    /// Blocks a client whose attempt has found nothing. `attempt_ticket` holds the attempt's log
+    /// index and the call's position in that entry. It becomes the client's ticket, unless the
+    /// client already has one.
     pub(super) fn block(
         &mut self,
         id: ClientId,

@@ -46,7 +46,8 @@ const REPEAT_DELAY: Duration = Duration::from_millis(10);
 /// instead.
 const MAX_FAN_OUT: usize = 200_000;
 
-/// The memory limit for the read tables of all users together.
+/// The memory limit for the *read tables* of all users together. A read table records which clients
+/// have read which keys.
 const MAX_READ_TABLE_BYTES: usize = 128 << 20;
 
 /// The maximum number of keys evicted from the read tables per event loop iteration, in addition to
@@ -231,7 +232,7 @@ impl Gate {
     ) {
         for id in readers {
             let Some(client) = self.client_mut(id) else { continue };
-            // Since its read, it may have logged in again, or changed its kind of tracking.
+            // Since its read, the client may have logged in again, or changed its tracking mode.
             if client.user == user && client.tracking_mode() != Some(TrackingMode::Broadcast) {
                 self.invalidate(id, invalidation.clone());
             }

@@ -124,8 +124,8 @@ impl Gate {
             }
             _ => {}
         }
-        // `preferred_kind` suits the command on its own. In a mixed pipeline, a read joins an
-        // executed batch.
+        // `preferred_kind` suits the command on its own. In a pipeline that mixes reads and writes,
+        // a read joins an executed batch.
         let preferred_kind =
             if mode == CommandMode::Read { BatchKind::Read } else { BatchKind::Executed };
         let kind = self.choose_batch_kind(slot, preferred_kind);
@@ -246,7 +246,7 @@ impl Gate {
         self.finish_command(id, &reply);
     }
 
-    /// As in Redis, a script that can't be compiled isn't kept.
+    /// Removes the scripts that failed to compile from the cache, as Redis does.
     fn evict_invalid_scripts(&mut self, call: &Call, reply: &Reply) {
         let replies = match reply {
             Reply::Array(replies) if call.is_transaction => replies,

@@ -107,8 +107,8 @@ pub(crate) struct Client {
     pub(super) pipeline: PipelineState,
     /// Set, and never cleared, once the client has sent too much without reading its replies.
     pub(super) discarding: Option<DiscardState>,
-    /// Until this time the leader executes all of the client's writes, because one was
-    /// [rejected](super::resend).
+    /// Until this time the client's writes don't join direct batches (shared store transactions),
+    /// because one was [rejected](super::resend).
     pub(super) direct_disabled_until: Time,
     /// The approximate memory usage of the requests in progress. Reset when the client is idle
     /// again.

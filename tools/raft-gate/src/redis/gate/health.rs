@@ -1,4 +1,5 @@
-//! How `PING`, `INFO`, `ROLE` and `HELLO` report that clients can't write through this gate.
+//! How `PING`, `INFO`, `ROLE` and `HELLO` report that clients can't write through this gate (proxy
+//! instance).
 //!
 //! A thread probes the leader periodically, and `Gate::health` holds the result: healthy, or the
 //! reason why not ([`HealthError`]). Without a leader, the gate poses as a replica that has lost
@@ -38,7 +39,7 @@ impl Gate {
         (self.clients[slot].name == EXPORTER_CLIENT_NAME).then(|| unwritable_reply(&cause))
     }
 
-    /// The `ReplicationBuffers` section of `INFO`.
+    /// The "Replication" section of `INFO`.
     pub(super) fn replication_info(&self) -> String {
         let role = match self.health.check_leader_contact() {
             Ok(()) => "role:master\r\n",

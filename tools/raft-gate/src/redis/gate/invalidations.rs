@@ -1,8 +1,8 @@
-//! Sends a client the keys that it must drop from its cache.
+//! Sends a client with `CLIENT TRACKING` the keys that it must drop from its cache.
 //!
 //! As in Redis, a client gets the reply to its own write before the invalidation, and with `NOLOOP`
 //! only that reply shows that the write was its own. So invalidations are queued while a client has
-//! commands in flight, unless they are flushed early.
+//! commands in flight, unless they must be sent early.
 //!
 //! A client's *slot* is its index in `Gate::clients`.
 

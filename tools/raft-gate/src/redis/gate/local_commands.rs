@@ -23,8 +23,7 @@ use crate::redis::resp::RequestReader;
 use crate::redis::scripts::ScriptCache;
 
 /// The version in the reply to `HELLO`. redis-py doesn't allow client-side caching with a lower
-/// one. `INFO` reports a [lower version](raft_commands::differential::table::ETCD_VERSION), which
-/// applications use to choose their commands.
+/// one. `INFO` reports the lower `REDIS_VERSION`, which applications use to choose their commands.
 const HELLO_REDIS_VERSION: &str = "7.4.0";
 
 /// The reply to a command, or an argument error to send to the client.

@@ -1,4 +1,5 @@
-//! `AUTH` and `HELLO ... AUTH`: clients log in as users of the cluster, with their tokens.
+//! `AUTH` and `HELLO ... AUTH`: Redis clients log in as users of the cluster, with their tokens as
+//! passwords. A client's *slot* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_client::ClientAuth;

@@ -1,5 +1,6 @@
-//! The sans-I/O state machine of the gate's Redis proxy. It has no sockets or clocks: it parses
-//! client requests and produces a [`WorkItem`] for each request to the cluster.
+//! The sans-I/O state machine with which the *gate*, the cluster's proxy, serves Redis clients. It
+//! has no sockets or clocks: it parses client requests and produces a [`WorkItem`] for each request
+//! to the cluster.
 //!
 //! The event loop drives a command through these steps:
 //!
@@ -160,7 +161,8 @@ pub(crate) struct Gate {
     is_roster_stale: bool,
     /// How many of the clients are on the Sentinel port.
     sentinel_client_count: usize,
-    /// Whether all nodes are known to support the feature level [`REPORTS_LEVEL`].
+    /// Whether all nodes are known to support the feature level [`REPORTS_LEVEL`], from which they
+    /// report execution statistics with a batch's response.
     nodes_support_reports: bool,
     /// The number of voters that form a majority, once known.
     quorum_size: Option<usize>,
@@ -421,7 +423,7 @@ fn error_reply(error: &ClientError, user: UserId) -> Reply {
             _ if error.may_have_crashed_node() => ErrorCode::NotReady.reply(rejection),
             RejectionReason::Node { code, text } if !code.retry_safe() => Reply::error(text),
             RejectionReason::TooLarge { .. } => Reply::error(rejection),
-            // No node lets the gate connect with the token of this user.
+            // The nodes reject the handshake (`Door`) with this user's token.
             RejectionReason::Door { code: HelloRejection::AUTHENTICATION, text }
                 if user != UserId::GATE =>
             {

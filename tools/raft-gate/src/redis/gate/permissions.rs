@@ -1,10 +1,10 @@
 //! Permission checks for the commands that the gate handles locally, and audit events for denied
 //! requests.
 //!
-//! `SCRIPT FLUSH`, `SLOWLOG GET` and `RESET`, and `CONFIG SET` and `RESETSTAT` require an admin.
-//! `CLIENT KILL`, `LIST` and `UNBLOCK` apply to all connections for an admin, and otherwise only to
-//! the user's own. Only the nodes know a user's roles, which may change at any time. So before each
-//! of these commands, the gate queries the nodes with the internal command `RAFT.ADMIN`.
+//! `SCRIPT FLUSH`, `SLOWLOG GET|RESET` and `CONFIG SET|RESETSTAT` require an admin.
+//! `CLIENT KILL|LIST|UNBLOCK` applies to all connections for an admin, and otherwise only to the
+//! user's own. Only the nodes know a user's roles, which may change at any time. So before each of
+//! these commands, the gate queries the nodes with the internal command `RAFT.ADMIN`.
 //!
 //! A client's *slot* is its index in `Gate::clients`.
 
@@ -51,8 +51,8 @@ pub(super) fn needs_admin_check(name: &str, args: &[Bytes]) -> bool {
 }
 
 impl Gate {
-    /// Queries the nodes whether the client's user is an admin. The command in `args` waits for the
-    /// reply.
+    /// Sends the query that checks whether the client's user is an admin. The command in `args`
+    /// waits for the reply.
     pub(super) fn start_admin_check(
         &mut self,
         slot: usize,

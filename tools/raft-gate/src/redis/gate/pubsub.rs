@@ -36,7 +36,7 @@ const SUBSCRIPTION_COMMANDS: [[&str; 2]; TopicKind::PUBSUB.len()] =
 pub(super) struct Subscriber {
     /// The names of the confirmed topics, indexed by `TopicKind`.
     topic_names: [BTreeSet<Bytes>; TopicKind::ALL.len()],
-    /// The approximate memory usage of `names`. It is 0 only if there are no topics.
+    /// The approximate memory usage of `topic_names`. It is 0 only if there are no topics.
     topic_bytes: usize,
     /// The change that is waiting for the leader's confirmation.
     pending_change: Option<Box<SubscriptionChange>>,

@@ -217,7 +217,7 @@ impl Gate {
         outcome
     }
 
-    /// Routes a command to the store, the leader's executor, or the gate itself.
+    /// Routes a command to the store, the leader's executor thread, or the gate itself.
     fn dispatch(
         &mut self,
         slot: usize,
@@ -262,7 +262,8 @@ impl Gate {
         }
     }
 
-    /// Adds a command to a direct batch, as steps of its transaction.
+    /// Adds a command to a *direct* batch: a store transaction that the commands of many clients
+    /// share.
     fn start_direct(
         &mut self,
         slot: usize,

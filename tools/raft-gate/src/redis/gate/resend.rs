@@ -25,9 +25,9 @@ use super::{ClockReading, Gate};
 /// The message for a command whose timeout was used up by earlier commands in its batch.
 const TIMED_OUT_IN_BATCH: &str = "timed out behind slow scripts or commands; nothing was done";
 
-/// A call is resent only if at least `timeout / MIN_TIME_DIVISOR` remains. With less time, a script
-/// would probably time out with an unknown outcome, whereas an unsent call is certain to have no
-/// effect.
+/// A call is resent only if at least `timeout / MIN_REMAINING_DIVISOR` remains. With less time, a
+/// script would probably time out with an unknown outcome, whereas an unsent call is certain to
+/// have no effect.
 const MIN_REMAINING_DIVISOR: u32 = 8;
 
 /// How long a rejection keeps a client out of direct batches. A successful command doesn't lift the

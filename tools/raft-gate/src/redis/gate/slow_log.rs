@@ -48,7 +48,7 @@ impl SlowLog {
 }
 
 impl Gate {
-    /// Logs a call that a node has reported as slow.
+    /// Logs a call (a command or transaction) that a node has reported as slow.
     pub(super) fn log_slow_call(&mut self, id: ClientId, call: &Call, duration: Duration) {
         // Of the gate's internal commands, only the steps of a flush are work that a client has asked for.
         let is_client_command =

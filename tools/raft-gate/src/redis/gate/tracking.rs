@@ -87,8 +87,9 @@ impl Gate {
             self.subscribe_to_keys(slot, options, topics);
             return Ok(Disposition::Started);
         }
-        // An older leader would close the link on receiving a key topic. So first probe with a
-        // command that fails as long as there can be such a leader.
+        // An older leader would close the *link*, the gate's subscription connection, on receiving
+        // a subscription to keys. So first probe with a command that fails as long as there can be
+        // such a leader.
         let continuation =
             Continuation::EnableTracking(Box::new(TrackingRequest { options, topics }));
         let job = CallJob::new(client.database, vec![NOTIFICATIONS_COMMAND.into()], continuation);
@@ -197,8 +198,8 @@ impl Client {
     /// Whether the keys that this job reads must be tracked.
     pub(super) fn should_track_reads(&self, job: &CallJob) -> bool {
         let Some(tracker) = &self.tracker else { return false };
-        // If a write is retried after an election, its missing report would flush the client's
-        // whole cache.
+        // If a write is retried after an election, its response lacks the report of the keys read,
+        // which would flush the client's whole cache.
         if !job.call.commands.iter().any(|args| find_cacheable(&args[0]).is_some()) {
             return false;
         }

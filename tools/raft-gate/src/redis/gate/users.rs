@@ -41,8 +41,11 @@ pub(crate) struct User {
     pub(crate) auth: ClientAuth,
     token_hash: Option<TokenHash>,
     client_count: usize,
+    /// The user's unsent batches.
     pub(super) outbox: Outbox,
+    /// The user's blocked and subscribed clients, which the leader must know.
     pub(super) registry: LinkRegistry,
+    /// The state for `CLIENT TRACKING`.
     pub(super) caches: CacheState,
 }
 

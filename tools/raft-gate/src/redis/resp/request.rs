@@ -217,6 +217,7 @@ impl RequestReader {
         };
         let length = length.filter(|length| (0..=MAX_ARGUMENT_BYTES).contains(length));
         let length = length.ok_or(ProtocolError::InvalidBulkLength)? as usize;
+        // The argument ends here, and is followed by 2 bytes of CRLF.
         let end = line.next_start + length;
         if self.is_too_large || end > MAX_REQUEST_BYTES || self.arg_ranges.len() == MAX_ARGS {
             self.is_too_large = true;

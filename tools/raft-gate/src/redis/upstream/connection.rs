@@ -16,8 +16,8 @@
 //! | writes otherwise | `ReadLogTime`, `OpenSession`, `SendWork` |
 //! | `RAFT.ONCE`, with the client's session and sequence number | `ReadClientSession`, `SendWork` |
 //!
-//! The encoding of a batch depends on the cluster's feature level. Until the gate knows that, `FindLeader` and
-//! `ReadLevel` precede these requests.
+//! The encoding of a batch depends on the cluster's feature level. Until the gate knows the level,
+//! `FindLeader` and `ReadLevel` precede these requests.
 
 use std::time::Duration;
 
@@ -102,7 +102,8 @@ pub(super) enum RequestPurpose {
     FindLeader,
     /// Reads that node's status, for the feature level.
     ReadLevel,
-    /// Reads the cluster's log time. A session is identified by its name and the log time of its opening.
+    /// Reads the cluster's log time (the replicated clock). A session is identified by its name and
+    /// the log time of its opening.
     ReadLogTime,
     /// Opens this session, which then becomes the connection's own.
     OpenSession(Session),

@@ -213,6 +213,7 @@ impl<T: Transport> LinkManager<T> {
     /// Adds a closed link for each user that needs one and has none.
     fn add_missing_links(&mut self, gate: &mut Gate, now: Time) {
         while let Some((user, auth)) = gate.poll_new_link() {
+            // The process may now hold a user's token, so it must not leave a core dump.
             daemon::disable_core_dumps();
             let handshake = self.handshake.clone().with_auth(auth);
             self.links.insert(Link {

@@ -1,4 +1,5 @@
-//! Decides which upstream connection carries which work.
+//! Decides which *upstream* connection (from the gate to the cluster) carries which batch of
+//! commands.
 //!
 //! The pool has a fixed set of connections, which the event loop identifies by index:
 //!
@@ -27,11 +28,9 @@ use super::dialer::Dialer;
 use super::transport::{DispatcherFactory, Transport};
 use crate::redis::gate::{BatchKind, Gate, UserId, WorkItem};
 
-/// The numbers of dedicated write and read connections.
 const DEDICATED_WRITER_COUNT: usize = 16;
 const DEDICATED_READER_COUNT: usize = 2;
 
-/// The numbers of shared write and read connections.
 const SHARED_WRITER_COUNT: usize = 24;
 const SHARED_READER_COUNT: usize = 8;
 

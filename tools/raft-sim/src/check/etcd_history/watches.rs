@@ -2,8 +2,8 @@
 //!
 //! A watch's *position* is the first revision that it still needs. Each response advances the
 //! position, and must contain exactly the changes between the old position and the new one. Clients
-//! resume at their position, so across all its streams and gates, a watch sees every change once
-//! and in order until it receives "compacted".
+//! resume at their position, so across all its streams and gates (etcd proxies), a watch sees every
+//! change once and in order until it receives "compacted".
 
 use raft_commands::etcd::messages::{Event, EventType};
 use raft_gate::simulation::watch::{Filter, WatchCreateRequest, WatchResponse};
@@ -30,8 +30,8 @@ impl WatchDelivery {
         }
     }
 
-    /// Checks the response. `events_by_revision[r]` has all changes of revision `r`, ordered by key, for each revision
-    /// up to that of the response's header.
+    /// Checks the response. `events_by_revision[r]` has all changes of revision `r`, ordered by
+    /// key, for each revision up to that of the response's header.
     pub(super) fn check(&self, events_by_revision: &[Vec<Event>]) -> Result<(), String> {
         let WatchCreateRequest { key, range_end, start_revision: position, .. } = &self.watch;
         let subject = format!("a watch of {key:?} to {range_end:?} that needs revision {position}");

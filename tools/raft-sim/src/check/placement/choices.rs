@@ -1,4 +1,8 @@
 //! Enumerates the choices at each step of the placement search, and prunes those that can't help.
+//!
+//! The search assigns log indexes to rejected writes and to *unknown writes*, whose outcome no
+//! client learned. Interchangeable unknown writes form a *class*. An *inferred write* is one whose
+//! index a read revealed. See `timeline.rs`.
 
 use super::{PlacementSearch, SearchChoice, SearchCursor, WriteRef};
 use crate::check::history::WriteOp;
@@ -122,6 +126,7 @@ impl PlacementSearch<'_> {
                 (write_class.op, eligible_count.saturating_sub(*placed_count) as u64)
             })
             .collect();
+        // To get back to a version that it has reached, the key needs a delete first.
         let missing_writes = if version < required_version {
             required_version - version
         } else {

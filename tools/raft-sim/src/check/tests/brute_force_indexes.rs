@@ -18,6 +18,7 @@ struct MergedWrite {
     key: KeyId,
     op: WriteOp,
     called_us: u64,
+    /// The return time, entry id and result, or `None` if the outcome is unknown.
     ack: Option<(u64, Option<LogId>, WriteResult)>,
 }
 
@@ -90,6 +91,8 @@ fn is_legal_by_brute_force(history: &History) -> bool {
     )
 }
 
+/// Whether the writes from `position` onwards can be given free indexes up to `max_index`, or none,
+/// so that `assignment` is valid.
 fn has_valid_assignment(
     history: &History,
     writes: &[MergedWrite],
@@ -278,6 +281,7 @@ fn compare_with_brute_force(seed: u64, history_count: u32, max_calls: u64, unkno
         assert_eq!(is_detected, !is_legal, "{report}: {calls:#?}");
         verdict_counts[usize::from(is_legal)] += 1;
     }
+    // Both legal and illegal histories must be common.
     assert!(
         verdict_counts.iter().all(|verdict_counts| *verdict_counts > history_count / 6),
         "{verdict_counts:?}"

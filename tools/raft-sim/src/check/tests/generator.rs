@@ -173,6 +173,7 @@ impl HistoryGenerator {
         }
         self.states_by_index.push(records);
         let entry_id = LogId::new(Term(self.term), Index(index));
+        // The response to a rejected increment may or may not name its entry, so generate both.
         let reports_entry_id = !matches!(result, WriteResult::NotANumber | WriteResult::Overflow)
             || index.is_multiple_of(3);
         CallCompletion::Applied { entry_id: reports_entry_id.then_some(entry_id), result }

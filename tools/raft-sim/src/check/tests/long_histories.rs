@@ -76,6 +76,7 @@ fn restore_old_value(records: &mut Records, old_records: &Records, key: &str) ->
     }
 }
 
+/// A put for a key with an even id, and an increment for a key with an odd id.
 fn write_operation<'a>(key_id: u64, key: &'a [u8], value: &'a str) -> Operation<'a> {
     match key_id % 2 {
         0 => Operation::Put { key, value: value.as_bytes() },
@@ -95,9 +96,9 @@ fn incremented_value(records: &Records, key: &str) -> i64 {
     records.get(key).map_or(0, |record| record.value.parse().unwrap_or(0)) + 2
 }
 
-/// Generates and checks a history of `operation_count` operations by eight clients on `key_count` keys. The
-/// bug triggers once, at the first opportunity in the second half. Keys with an odd id are
-/// counters.
+/// Generates and checks a history of `operation_count` operations by eight clients on `key_count`
+/// keys. The bug triggers once, at the first opportunity in the second half. Keys with an odd id
+/// are counters.
 fn check_random_history(
     seed: u64,
     operation_count: u64,

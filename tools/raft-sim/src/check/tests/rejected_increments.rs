@@ -1,4 +1,8 @@
 //! Tests histories with rejected increments, whose responses name no log entry.
+//!
+//! The arguments are `put(called_us, returned_us, value, version, index)`, `start_*(called_us, ..)`
+//! and `finish_write(returned_us, index, response)`. A write that is never finished has an unknown
+//! outcome.
 
 use raft_state::kv::{CommandRejection, ExpectedState, Operation, Response};
 
@@ -54,6 +58,8 @@ fn rejected_increment_needs_its_own_entry() {
 
 #[test]
 fn rejected_increments_respect_real_time_order() {
+    // The increment of `other` fits only index 2, and that of `k` only an index after 5. So the
+    // former must not be called after the latter has returned.
     let history = |called_us| {
         new_history()
             .start_write(1, Operation::Put { key: b"other", value: b"text" })

@@ -1,4 +1,11 @@
-//! Tests histories that contain writes with an unknown outcome ("unknown writes").
+//! Tests histories that contain writes with an unknown outcome ("unknown writes"). Such a write is
+//! a `start_*(called_us, ..)` without a `finish_write(returned_us, index, response)`.
+//!
+//! Complete calls take their call and return times first, and the log index last:
+//!
+//! - `put(called_us, returned_us, value, version, index)`, and likewise `increment`\n-
+//!   `get(called_us, returned_us, item(value, version, mod_index), index)`\n- `delete(called_us,
+//!   returned_us, existed, index)`
 
 use raft_state::kv::{ExpectedState, Operation, PreviousState, Response};
 

@@ -1,4 +1,5 @@
-//! Tests the effect of each disk fault.
+//! Tests the effect of each disk fault. A sector has 512 bytes and a page 4096, and times are in
+//! nanoseconds. `contents(path, true)` reads the device, and `contents(path, false)` the cache.
 
 use std::io::ErrorKind;
 
@@ -42,6 +43,7 @@ fn failed_sync_can_keep_new_bytes_in_cache_until_eviction() {
         let file = disk.open(&path("a"), AccessMode::Write).unwrap();
         file.write_at(0, &[2; 512]).unwrap();
         disk.set_faults(DiskFaults { sync_error_keeps_cache_ppm: ALWAYS_PPM, ..no_faults() });
+        // 5 is EIO.
         assert_eq!(file.sync().unwrap_err().raw_os_error(), Some(5));
         disk.set_faults(no_faults());
         file.sync().unwrap();

@@ -62,6 +62,7 @@ fn power_loss_leaves_synced_or_later_data() {
         let mut now = disk.completion_time();
         for _ in 0..6 {
             let file = disk.open(&path("a"), AccessMode::Write).unwrap();
+            // The completion time of each sync, and the version of each sector that it covers.
             let mut syncs: Vec<(u64, Vec<usize>)> = Vec::new();
             let started_at = disk.completion_time();
             for _ in 0..1 + rng.below(12) {
@@ -100,6 +101,7 @@ fn power_loss_leaves_synced_or_later_data() {
                 );
             }
             model.reset(&contents);
+            // The model can't represent a torn sector, so this seed ends at one.
             if (0..SECTOR_COUNT).any(|index| {
                 contents[index * SECTOR_SIZE..][..SECTOR_SIZE]
                     != [contents[index * SECTOR_SIZE]; SECTOR_SIZE]
@@ -177,6 +179,7 @@ fn power_loss_keeps_exactly_the_allowed_subsets_of_directory_changes() {
             names.into_iter().map(|(name, byte)| format!("{name}{byte}")).collect();
         outcomes.insert(names.join(" "));
     }
+    // Each file is listed as its name and its first byte.
     let allowed = ["a0 x1 y2", "x1 y2", "a0 y1", "y1", "a0 z1", "z1"];
     assert_eq!(outcomes, allowed.iter().map(|names| (*names).to_owned()).collect());
 }
@@ -193,6 +196,7 @@ fn power_loss_can_keep_any_subset_of_unsynced_sectors() {
         let bytes = disk.contents(&path("a"), true);
         outcomes.insert([2, 3, 9, 10].map(|sector| bytes[sector * SECTOR_SIZE] == 7));
     }
+    // All subsets of the 4 written sectors.
     assert_eq!(outcomes.len(), 16);
 }
 

@@ -62,6 +62,7 @@ fn acknowledged_entries_survive_any_crash() {
                 storage.initial_state.runs.last().unwrap().term,
                 storage.initial_state.last,
             );
+            // The completion time and the index of each write.
             let mut completions = Vec::new();
             let mut file_thread_free_at = now;
             for _ in 0..1 + rng.below(20) {
@@ -74,6 +75,7 @@ fn acknowledged_entries_survive_any_crash() {
                 let batches = vec![build_batch(&[StoredEntry { header, payload }])];
                 let work = LogWork::Write { seq: WriteSeq(1), hard_state, prev: last_id, batches };
                 storage.writer.perform(work).unwrap();
+                // Sometimes the file thread creates a spare segment concurrently with the write.
                 if file_thread_free_at <= now && rng.flip_coin() {
                     let log_completed_at = disk.completion_time();
                     disk.start_work(now);
@@ -86,6 +88,7 @@ fn acknowledged_entries_survive_any_crash() {
                 last_id = id;
                 completions.push((now, id.index));
             }
+            // Crash during the last write, or up to 50 microseconds after it.
             let last_write_start =
                 completions.len().checked_sub(2).map_or(0, |position| completions[position].0);
             let crash_at =

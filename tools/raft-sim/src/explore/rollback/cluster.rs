@@ -1,5 +1,7 @@
 //! Three Raft cores with the real [`RollbackProtection`], wired together as in the server. Writes
 //! become durable immediately.
+//!
+//! `docs/rollback-protocol.md` explains the terms *doubt*, *fork* and *yield*.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -20,9 +22,12 @@ pub(super) const NODE_INDEXES: [usize; 3] = [0, 1, 2];
 #[derive(Clone)]
 pub(super) struct ModelNode {
     pub(super) host: ScriptHost,
+    /// The durable state of the rollback protocol, which survives a crash.
     pub(super) provenance: Provenance,
+    /// The entries that the node removed from its log when it yielded to the other side of a fork.
     pub(super) quarantined: Vec<StoredEntry>,
     start_count: u64,
+    /// `None` while the node is down.
     protection: Option<RollbackProtection>,
     /// The progress that this node has seen each node acknowledge.
     progress: [KnownProgress; 3],
@@ -38,6 +43,7 @@ enum Frame {
 #[derive(Clone, Debug, Default)]
 struct Link {
     in_flight: Vec<Frame>,
+    /// The last state of the sender that the receiver has seen.
     delivered_state: PeerState,
 }
 
@@ -60,6 +66,7 @@ impl ModelNode {
         protection.local_state(raft)
     }
 
+    /// Returns a number that is unique to this start of this node.
     fn start_number(&self) -> StartNumber {
         StartNumber(100 * self.start_count + u64::from(self.host.local_member().id.number()))
     }
@@ -202,7 +209,7 @@ impl ModelCluster {
         }
     }
 
-    /// Returns whether `to` accepts the hello.
+    /// Delivers the hello (the handshake message) of `from`. Returns whether `to` accepts it.
     fn send_hello(&mut self, from: usize, to: usize) -> bool {
         let (peer, receiver) =
             (self.nodes[from].host.local_member(), self.nodes[to].host.local_member());

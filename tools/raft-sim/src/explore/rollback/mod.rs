@@ -1,11 +1,11 @@
-//! Model-checks the rollback protocol. Node 3 (the *victim*) restarts from an old disk image, which
-//! leaves node 1 (the *witness*) with the only copy of an acknowledged write. Node 2 (the
-//! *absentee*) was down during that write.
+//! Model-checks the rollback protocol (see `docs/rollback-protocol.md`). Node 3 (the *victim*)
+//! restarts from an old disk image, which leaves node 1 (the *witness*) with the only copy of an
+//! acknowledged write. Node 2 (the *absentee*) was down during that write.
 //!
-//! The log may fork here, which the other scopes rule out. Steps are also coarser than in those
-//! scopes: a step is a start, a crash, a handshake, a timeout, a proposal, or the delivery of all
-//! frames in flight from one node to another. In-flight frames are delivered in a fixed order, and
-//! only crashes can be interleaved with them.
+//! The log may *fork* here: nodes may commit different entries at one index, which the other scopes
+//! rule out. Steps are also coarser than in those scopes: a step is a start, a crash, a handshake,
+//! a timeout, a proposal, or the delivery of all frames in flight from one node to another.
+//! In-flight frames are delivered in a fixed order, and only crashes can be interleaved with them.
 
 mod cluster;
 #[cfg(test)]
@@ -33,6 +33,7 @@ const NODE_PAIRS: [(usize, usize); 3] = [(0, 1), (0, 2), (1, 2)];
 /// The number of chances that each node gets to win an election after the faults have stopped.
 const RECOVERY_ROUNDS: usize = 4;
 
+/// A step of the search. The fields are zero-based node indexes.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Start(usize),
@@ -53,8 +54,8 @@ struct SearchState {
     path: Vec<Step>,
 }
 
-/// Searches the scope breadth-first. `lost_terms` is the number of elections between taking the image
-/// and the write.
+/// Searches the scope breadth-first. `lost_terms` is the number of elections between taking the
+/// image and the write.
 pub(super) fn search(
     scope: &Scope,
     lost_terms: u8,

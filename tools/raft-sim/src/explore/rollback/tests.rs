@@ -1,4 +1,8 @@
 //! Tests for the rules of the rollback protocol that the explored scopes don't reach.
+//!
+//! The *victim* restarts from an old disk image that lacks an acknowledged write. The *witness*
+//! holds that write, and the *absentee* never received it. `docs/rollback-protocol.md` explains
+//! *doubt*, *fork* and *yield*.
 
 use raft_model::{
     AppendEntries, DoubtReason, LogId, Message, MessageBody, Provenance, StartNumber, Term,
@@ -35,6 +39,7 @@ fn node_in_doubt_catches_up_but_does_not_count_towards_commit() {
     ]);
     assert_eq!(state.log(VICTIM), state.log(WITNESS));
     assert_eq!(state.committed_entries(WITNESS).last(), Some(&acked_write));
+    // Five heartbeat intervals make up one election timeout.
     state.apply_and_settle(&[Step::Heartbeat(WITNESS); 5]);
     assert_eq!(
         state.cluster.raft(WITNESS).unwrap().leadership_term(),

@@ -28,9 +28,10 @@ pub(super) enum BucketFault {
     Slow,
     /// Some requests fail, before or after they take effect.
     Flaky,
+    /// All requests of this kind fail without effect.
     Rejects(BucketOp),
-    /// Uploads of merged files are acknowledged but not stored. No data is lost as long as the
-    /// original files remain.
+    /// Uploads of merged files (several log files combined into one) are acknowledged but not
+    /// stored. No data is lost as long as the original files remain.
     DropsMergedFiles,
 }
 

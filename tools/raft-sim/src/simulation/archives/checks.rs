@@ -27,7 +27,8 @@ const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct RestoreChecker {
-    /// The time and timeline of each successful point-in-time restore.
+    /// The time and timeline of each successful point-in-time restore. The archive starts a new
+    /// *timeline* after each rollback of the cluster.
     restored_points: Vec<(WallTime, u32)>,
 }
 

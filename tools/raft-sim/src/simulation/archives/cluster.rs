@@ -29,10 +29,12 @@ pub(super) struct ClusterModel {
     /// All entries, by log index, starting at 0.
     log: Vec<ModelEntry>,
     compacted_index: Index,
+    /// The index of the last checkpoint, the entry at which the latest snapshot was taken.
     checkpoint_index: Index,
     /// The maximum number of entries that are retained for a lagging archiver.
     max_lag_entries: u64,
-    /// When the leader was elected, and the log time at that moment. `None` if there is no leader.
+    /// When the leader was elected, and the log time (the clock that timestamps entries) at that
+    /// moment. `None` if there is no leader.
     leader_since: Option<(Time, LogTime)>,
     /// The number of outages so far. An outage breaks all connections.
     pub(super) outage_count: u64,
@@ -164,6 +166,7 @@ impl ClusterModel {
         }
     }
 
+    /// Returns a page of the entries that follow the first of the requested ids that the log holds.
     pub(super) fn read_log(&self, request: &LogRequest) -> LogPage {
         let last = self.last_id();
         let is_in_log = |id: &LogId| {

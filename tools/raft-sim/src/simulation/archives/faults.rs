@@ -142,6 +142,7 @@ fn roll_back_cluster(process: &SimProcess) -> Result<(), ArchiveError> {
     inject_outage(process, last_index.0 - copied_index.0)
 }
 
+/// Stops the cluster for a while, and restarts it without its last `lost_entry_count` entries.
 fn inject_outage(process: &SimProcess, lost_entry_count: u64) -> Result<(), ArchiveError> {
     let mut sim = process.sim();
     if !sim.cluster.is_up() {

@@ -1,6 +1,7 @@
-//! Simulates the continuous backup (the `Archives` fault). The real archiver and restore code run
-//! against a model of the cluster and a bucket that loses files and delays or rejects requests. A
-//! run covers minutes of simulated time, which would be too slow with fully simulated nodes.
+//! Simulates the continuous backup (the `Archives` fault), in which an *archiver* copies the log
+//! and full backups to an object store. The real archiver and restore code run against a model of
+//! the cluster and a bucket that loses files and delays or rejects requests. A run covers minutes
+//! of simulated time, which would be too slow with fully simulated nodes.
 
 mod bucket;
 mod checks;
@@ -43,6 +44,7 @@ struct ArchiveSimulation {
     bucket: Bucket,
     retention_period: Duration,
     violation: Option<Violation>,
+    /// How often each coverage marker (a rare state) was reached.
     markers: BTreeMap<&'static str, u64>,
     trace: Trace,
     /// The event log of the run. `None` unless the run is verbose.
@@ -67,6 +69,7 @@ pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     // A stable archiver never crashes, so it must repair the archive without the help of a restart.
     let has_stable_archiver = rng.flip_coin();
     background.extend(has_stable_archiver.then(start_archiver));
+    // Add archivers that keep crashing, for a total of one or two archivers.
     for _ in u64::from(has_stable_archiver)..rng.between(1, 2) {
         fault_processes
             .push(spawn_loop(&main, move |process| faults::run_and_kill_archiver(process, config)));
@@ -114,6 +117,7 @@ fn check_until(
     }
 }
 
+/// Checks that the archive becomes healthy after the faults have ended, and stays healthy.
 fn check_recovery(main: &SimProcess, checker: &mut RestoreChecker) {
     let healed_at = main.scheduler.now();
     let mut last_unhealthy_at = healed_at;

@@ -31,6 +31,7 @@ pub(super) struct SimProcess {
 /// A connection to the leader. An outage breaks it, unless the client reconnects in time.
 struct SimConnection {
     process: SimProcess,
+    /// The cluster's outage count when the connection was last used.
     outage_count: u64,
 }
 

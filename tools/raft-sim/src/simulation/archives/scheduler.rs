@@ -1,5 +1,5 @@
-//! Runs blocking code deterministically. Each task has a thread, but only one runs at a time: when it sleeps,
-//! the simulated clock jumps to the task that wakes next.
+//! Runs blocking code deterministically. Each task has a thread, but only one runs at a time: when
+//! it sleeps, the simulated clock jumps to the task that wakes next.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};

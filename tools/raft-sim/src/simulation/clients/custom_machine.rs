@@ -1,6 +1,6 @@
 //! Client behavior under `simulate`, where the nodes run a custom state machine instead of the
 //! key-value store. Clients send the commands and queries that the application's `CustomWorkload`
-//! generates, and record the responses in it. At the end of the run, `world/custom_machine.rs`
+//! generates, and record the responses in it. At the end of the run, `simulation/custom_machine.rs`
 //! checks these responses against a replay of the log.
 
 use raft_client::{ClientError, ClientRequest, RejectionReason};

@@ -1,6 +1,6 @@
 //! A workload in which clients elect a leader among themselves, as Patroni does. A client opens a
-//! lease, acquires the leader key with it, and keeps the lease alive. Sometimes it resigns, renews
-//! too late, or restarts with a new lease.
+//! lease (a session with a TTL), acquires the leader key with it, and keeps the lease alive.
+//! Sometimes it resigns, renews too late, or restarts with a new lease.
 
 use std::time::Duration;
 
@@ -106,6 +106,7 @@ impl ElectionWorkload {
                 ClientRequest::command(&Command::OpenSession { id, timeout: Some(lease.ttl) })
             }
             ElectionStep::Acquire(mod_index) => {
+                // Alternate between the two forms of the transaction after every second lease.
                 txn_request(&if (self.lease_count / 2).is_multiple_of(2) {
                     acquire_txn(&self.server_name, lease)
                 } else {
@@ -167,6 +168,7 @@ impl ElectionWorkload {
         }
         let leader = key.map(|key| (key.created, key.value.unwrap_or_default().to_vec()));
         history.record_observation(page.id.index, page.log_time, leader.clone());
+        // 0 closes the lease, 1 deletes the key, 2 restarts, and 3 to 7 renew the lease.
         let roll = self.rng.below(12);
         let session = session.filter(|session| {
             self.lease.as_ref().is_some_and(|lease| lease.opened_at == session.opened_at)

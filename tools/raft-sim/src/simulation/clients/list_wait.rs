@@ -1,15 +1,16 @@
 //! Waits for a list element after a `BLPOP` has blocked. A *worker* (a simulated client that sends
-//! batches of Redis commands) does what a gate does for a blocked client. It turns its connection
-//! into a *link*, on which the leader pushes notifications, and registers a waiter on that link:
+//! batches of Redis commands) does what the proxy `raft-gate` does for a blocked client. It turns
+//! its connection into a *link*, on which the leader pushes notifications, and registers a waiter
+//! on that link:
 //!
 //! ```text
-//! worker                               leader          the worker's state afterwards
-//!   |--- Update::Open ------------------>|             Opening
-//!   |<-- Answer -------------------------|
-//!   |--- Update::Change, with a waiter ->|             Registering
-//!   |<-- Answer -------------------------|             Registered
-//!   |<-- Events without notices ---------|             Registered (a heartbeat, any number of times)
-//!   |<-- Events with Notice::Wake -------|             the wait ends
+//! worker                                    leader   the worker's state afterwards
+//!   |--- LinkUpdate::Open ------------------->|      Opening
+//!   |<-- response ----------------------------|
+//!   |--- LinkUpdate::Change, with a waiter -->|      Registering
+//!   |<-- response ----------------------------|      Registered
+//!   |<-- Events without notifications --------|      Registered (any number of heartbeats)
+//!   |<-- Events with LinkNotification::Wake --|      the wait ends
 //! ```
 //!
 //! The wait also ends if the node rejects or closes the link, or when the worker's timer fires. In

@@ -18,6 +18,7 @@ impl SimClient {
         } else {
             ExpiryPolicy::TimeToLive(ttl)
         };
+        // The id determines the accounts, the amount and the form of the transaction.
         let payment_id = self.payment_rng.below(112);
         let payment = build_payment(payment_id, expiry);
         self.next_seq += u64::from(self.session.is_some());

@@ -1,6 +1,6 @@
-//! The Redis workload. A [worker](super::worker) sends *batches* of Redis commands, as a gate does.
-//! A batch is a list of calls, each a single command or a `MULTI` transaction, which [`commands`]
-//! generates.
+//! The Redis workload. A [worker](super::worker) (a simulated client) sends *batches* of Redis
+//! commands, as a *gate* (the proxy `raft-gate`) does. A batch is a list of calls, each a single
+//! command or a `MULTI` transaction, which [`commands`] generates.
 //!
 //! Most calls are random. Some follow up on a response, and are *planned* for the next write batch:
 //!
@@ -126,8 +126,9 @@ fn random_read_batch(
     (request.expect("the request is small"), WorkerOp::Read(calls))
 }
 
-/// Builds a native store command that increments the same key as the batches do. The executor must
-/// account for such a write although it doesn't execute it.
+/// Builds a native store command that increments the same key as the batches do. The leader's
+/// executor thread, which runs the batches, must account for such a write although it doesn't
+/// execute it.
 fn native_increment() -> ClientRequest {
     let operation = Operation::Increment { key: SHARED_COUNTER_KEY.as_bytes(), by: 1 };
     ClientRequest::command(&Command::Change { session: None, operation })

@@ -1,6 +1,7 @@
-//! A *worker* is a simulated client that sends the same requests as a gate, which the leader's
-//! executor runs. It uses either the [Redis](super::redis) or the [etcd](super::etcd) workload.
-//! This module holds what both share: the request lifecycle and retries.
+//! A *worker* is a simulated client that sends the same requests as the proxy `raft-gate`. The
+//! leader runs them on its executor thread. A worker uses either the [Redis](super::redis) or the
+//! [etcd](super::etcd) workload. This module holds what both share: the request lifecycle and
+//! retries.
 //!
 //! A worker has one request in flight at a time. `clients.rs` sends it to the cluster, and calls
 //! into this module:

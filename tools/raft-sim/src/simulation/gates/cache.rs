@@ -1,5 +1,5 @@
-//! A simulated Redis client with a client-side cache, which `CLIENT TRACKING` invalidates. It reads
-//! and increments two of the counters that all clients share.
+//! A simulated client of a gate (Redis proxy) with a client-side cache, which `CLIENT TRACKING`
+//! invalidates. It reads and increments two of the counters that all clients share.
 //!
 //! An invalidation may be late, so a stale value alone isn't a violation. But the gate guarantees
 //! that the reply to a write arrives with the invalidations for all earlier writes. So after each
@@ -46,6 +46,7 @@ pub(super) struct CachingClient {
     /// Whether an increment in the current pipeline was acknowledged.
     has_written: bool,
     pending_commands: VecDeque<PendingCommand>,
+    /// The last value of each counter in a reply on this connection.
     last_seen: ConnectionCounters,
     /// When to send the next pipeline, in nanoseconds.
     pub(super) send_at: Option<u64>,

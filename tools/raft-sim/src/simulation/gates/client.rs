@@ -1,6 +1,6 @@
-//! A simulated Redis client that connects to a gate. An [`GateOperation`] consists of one or more
-//! commands, and a *pipeline* is a list of operations that are sent together. The client has one
-//! pipeline in flight at a time:
+//! A simulated Redis client that connects to a gate (the proxy `raft-gate`). A [`GateOperation`]
+//! consists of one or more commands, and a *pipeline* is a list of operations that are sent
+//! together. The client has one pipeline in flight at a time:
 //!
 //! 1. At `send_at`, [`RedisClient::tick`] generates a pipeline and sends it. Some pipelines are
 //!    split into two chunks, and a later `tick` sends the second chunk.
@@ -64,7 +64,7 @@ pub(super) struct ClientContext<'a> {
 
 pub(super) struct RedisClient {
     /// Each gate has one *producer*, which never blocks or subscribes. At the end of the run, it
-    /// pushes jobs until no client is blocked in `BLPOP`.
+    /// pushes jobs (list elements) until no client is blocked in `BLPOP`.
     is_producer: bool,
     /// The mean delay between two pipelines.
     mean_think_nanos: u64,

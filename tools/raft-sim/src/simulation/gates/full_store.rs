@@ -1,5 +1,5 @@
-//! The final check of a run with gates: locks must keep working when the nodes have reached their
-//! memory limit.
+//! The final check of a run with gates (Redis proxies): locks must keep working when the nodes have
+//! reached their memory limit.
 //!
 //! In each *round*, new clients send writes that must be rejected. Between these writes, another
 //! client acquires a lock and deletes it. That must succeed, and rounds must soon become *cheap*:
@@ -24,7 +24,8 @@ const REJECTED_WRITE_COUNT: usize = 20;
 const REQUIRED_CHEAP_ROUNDS: u32 = 3;
 const MAX_ROUNDS: u32 = 100;
 
-/// One batch for the rejected transaction, and one that resends its commands as separate calls.
+/// The gate sends the cluster one batch for the rejected transaction, and one that resends its
+/// commands as separate calls.
 const MAX_BATCHES_PER_CHEAP_ROUND: u64 = 2;
 
 const ROUND_TIMEOUT_NANOS: u64 = 120_000_000_000;

@@ -1,7 +1,8 @@
-//! The workload of a gate's simulated clients. An [`GateOperation`] consists of one or more Redis
-//! commands, such as a transaction. This module generates operations, converts them to commands,
-//! and parses the replies into an [`OperationResult`] for the checks in `check/gates.rs`. Each job,
-//! message and echo is a unique number, called a *token*.
+//! The workload of the simulated clients of a gate (Redis proxy). A [`GateOperation`] consists of
+//! one or more Redis commands, such as a transaction. This module generates operations, converts
+//! them to commands, and parses the replies into an [`OperationResult`] for the checks in
+//! `check/gates.rs`. Each job (list element), message and echo is a unique number, called a
+//! *token*.
 
 use super::resp::RespValue;
 use crate::check::gates::{

@@ -1,5 +1,8 @@
 //! Handles network events: delivers connection requests, data and FINs, retransmits across cut
 //! links, and fails connections.
+//!
+//! Side 0 of a connection is the dialer, and side 1 the acceptor. A `direction` is the side that
+//! sends, so `1 - direction` receives.
 
 use std::io::ErrorKind;
 
@@ -48,6 +51,7 @@ impl Network {
         connection.sockets[1].owner = SocketOwner::Host(host_id);
         let (from, to) = (connection.sockets[0].owner, SocketOwner::Host(host_id));
         if !self.is_reachable(from, to) || !self.is_reachable(to, from) {
+            // Retransmit the SYN after one second.
             self.scheduled_events
                 .push((self.now + 1_000_000_000, NetworkEvent::Syn(connection_id)));
             return;

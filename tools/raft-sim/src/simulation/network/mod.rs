@@ -32,6 +32,7 @@ struct SocketState {
     owner: SocketOwner,
     /// The generation of the process that owns the socket.
     generation: u64,
+    /// The token under which the owner has registered the socket for readiness events.
     token: Option<usize>,
     is_open: bool,
     is_connected: bool,
@@ -77,7 +78,7 @@ pub(crate) struct NetworkHost {
     pub(crate) is_listening: bool,
     /// Whether inbound connections from other hosts are blocked. Outbound connections still work.
     pub(crate) is_firewalled: bool,
-    /// The generation of the current or most recent process.
+    /// Identifies the host's process. It is incremented whenever a process exits.
     pub(crate) generation: u64,
     /// The zero-based index of the node that runs on the host.
     pub(crate) node_index: usize,

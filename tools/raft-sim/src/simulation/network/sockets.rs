@@ -1,4 +1,7 @@
 //! The socket operations of the simulated network: dial, accept, read, write and close.
+//!
+//! Side 0 of a connection is the dialer, and side 1 the acceptor. A socket writes to `pipes[side]`
+//! and reads from `pipes[1 - side]`. All times are in nanoseconds.
 
 use std::io::{self, ErrorKind};
 use std::mem;
@@ -190,6 +193,7 @@ impl Network {
         pipe.last_arrival_at
     }
 
+    /// Closes a socket. As in TCP, the peer gets a reset instead of a FIN if data is left unread.
     pub(crate) fn close(&mut self, connection_id: usize, side: usize) {
         let Some(connection) = &mut self.connections[connection_id] else { return };
         let has_unread_data = !connection.pipes[1 - side].recv_buffer.is_empty();

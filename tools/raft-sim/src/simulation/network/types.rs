@@ -7,9 +7,9 @@ pub(crate) enum SocketOwner {
     Host(usize),
     /// A client with a connection of its own.
     Client(usize),
-    /// A dispatcher, which several clients share.
+    /// A dispatcher (the client library's request loop), which several clients share.
     Dispatcher(usize),
-    /// A gate for Redis clients.
+    /// A gate, the proxy for Redis clients.
     Gate(usize),
 }
 
@@ -42,7 +42,8 @@ impl NetworkConditions {
     };
 }
 
-/// A scheduled network event, named after its TCP equivalent.
+/// A scheduled network event, named after its TCP equivalent. `side` is 0 for the dialer and 1 for
+/// the acceptor, and `direction` is the side that sends.
 #[derive(Debug)]
 pub(crate) enum NetworkEvent {
     /// The request to open the connection with this id reaches the target.

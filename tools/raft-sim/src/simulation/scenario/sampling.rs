@@ -60,7 +60,7 @@ pub(super) fn choose_faults(
     }
     faults.retain(is_allowed);
     if faults.contains(&Fault::AutoJoins) {
-        // `AutoJoin` rules out `--form`.
+        // `AutoJoin` rules out `--form`, which competing bootstraps need.
         faults.retain(|fault| *fault != Fault::Bootstraps);
         faults.extend([Fault::Changes, Fault::Wipes]);
         faults.sort();

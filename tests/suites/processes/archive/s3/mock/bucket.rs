@@ -1,4 +1,4 @@
-//! The mock's in-memory bucket, which executes S3 requests.
+//! The in-memory bucket of the mock S3 server, which executes the requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,8 +6,11 @@ use super::http::{Operation, Request, Response};
 use crate::archive::s3::KEY_PREFIX;
 
 pub(super) struct Bucket {
+    /// The objects, by their keys without the archive's prefix.
     pub(super) files: BTreeMap<String, Vec<u8>>,
+    /// The `xmlns` attribute of XML responses.
     pub(super) namespace: &'static str,
+    /// The maximum number of entries in one page of a listing.
     pub(super) page_size: usize,
     /// The multipart uploads in progress, by upload id and part number.
     uploads: BTreeMap<String, BTreeMap<u32, Vec<u8>>>,
@@ -52,6 +55,7 @@ impl Bucket {
         }
     }
 
+    /// Lists one page of the files and directories directly under the requested prefix.
     fn list(&self, request: &Request) -> Response {
         let prefix = &request.path;
         let suffixes = self.files.keys().filter_map(|path| path.strip_prefix(prefix));

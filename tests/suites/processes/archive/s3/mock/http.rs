@@ -77,6 +77,7 @@ impl Request {
         Some(Request { operation, path: path.to_owned(), url: url.to_owned(), headers, query })
     }
 
+    /// Reads the body, throttled to `bytes_per_second` if that is set.
     pub(super) fn read_body(
         &self,
         stream: &mut BufReader<impl Read + Write>,
@@ -114,7 +115,7 @@ impl Response {
         self
     }
 
-    /// Truncates the body to `len`. `Content-Length` still announces the whole body.
+    /// Truncates the body to `len` bytes. `Content-Length` still announces the whole body.
     pub(super) fn truncate(mut self, len: usize) -> Response {
         self.body.truncate(len);
         self

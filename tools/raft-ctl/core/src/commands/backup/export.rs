@@ -18,13 +18,14 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Output};
 
-/// The lease id of a key without a lease.
+/// The etcd lease id of a key without a lease.
 const NO_LEASE: i64 = 0;
 
 /// Exports the keys of a state that was replayed from the archive.
 struct KeyExporter<'a> {
     state: &'a State,
-    /// The restore point.
+    /// The restore point, in both wall-clock time and log time (the cluster's clock, by which keys
+    /// expire).
     restore_time: DualTimestamp,
     /// When the export started. It is fixed so that a collection can't expire between two of its
     /// records.
@@ -131,6 +132,7 @@ impl KeyExporter<'_> {
         }
     }
 
+    /// Classifies a key that is deleted with a session. etcd leases are stored as sessions too.
     fn classify_session_key(&self, record: &TypedRecord, session_name: &[u8]) -> KeyDisposition {
         let Some(session) = self.state.session(session_name) else { return KeyDisposition::Absent };
         let lease = attached_lease_id(Expiry::WithSession(session_name));

@@ -1,4 +1,7 @@
 //! `backup log`: print archived entries, so that an operator can find a harmful write.
+//!
+//! The entries come from one *timeline*. An archive starts a new timeline whenever the cluster is
+//! rolled back.
 
 use raft_archive::{
     ArchiveError, Catalog, EntryTimeResolver, FileName, LogFileReader, RestorePoint, Timeline,

@@ -24,6 +24,7 @@ pub(super) struct RecoveryWindowJson {
     last_index: u64,
     /// The number of full backups.
     bases: usize,
+    /// The archive starts a new timeline whenever the cluster is rolled back.
     timeline: u32,
 }
 
@@ -43,6 +44,7 @@ pub(super) fn run(args: &TargetArgs, out: &mut Output) -> Result<Exit, CliError>
     out.flush()?;
     for Timeline { catalog, .. } in &timelines {
         warn_about_gaps(catalog);
+        // A gap is a range that the archiver skipped, whereas a hole is left by a missing file.
         if !catalog.holes().is_empty() {
             log::warn!("files are missing: `raft-ctl backup verify` names them");
         }

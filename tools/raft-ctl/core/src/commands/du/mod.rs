@@ -112,6 +112,7 @@ fn print_table(report: &UsageReport, total: SpaceUsage, out: &mut Output) -> Res
     };
     let mut table = Table::new(&[">SIZE", ">SHARE", ">KEYS", "PREFIX"]);
     for (prefix, usage) in &report.prefixes {
+        // Leave 32 columns for the numbers.
         table.add_row(
             row(*usage, output::quote_truncated(prefix, out.width().saturating_sub(32))),
             None,

@@ -20,7 +20,7 @@ pub(in crate::commands) struct DecodedEntry<'a> {
 pub(super) enum EntryBody<'a> {
     /// A key-value store command, which each node evaluates.
     Command(Command<'a>),
-    /// The effects of a command that the leader executed.
+    /// The effects of a Redis command or etcd call, which only the leader executed.
     Executed(ExecutedCommand<'a>),
     /// A command of a custom state machine.
     Custom { machine: &'a str, session: Option<SessionHeader<'a>>, command: &'a [u8] },
@@ -161,10 +161,12 @@ impl<'a> KeyWrite<'a> {
     }
 }
 
+/// Returns the actions of the `then` branch, followed by those of the `else` branch.
 pub(super) fn all_actions<'a>(transaction: &Transaction<'a>) -> impl Iterator<Item = Action<'a>> {
     transaction.actions(true).chain(transaction.actions(false))
 }
 
+/// Whether the action may have no effect, depending on the state to which it is applied.
 fn may_fail(action: Action<'_>) -> bool {
     match action {
         Action::Change(operation) | Action::Attempt(operation) => match operation {

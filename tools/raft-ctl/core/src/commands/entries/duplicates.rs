@@ -1,5 +1,5 @@
-//! Detects requests that a client retried, or sent after closing its session, without the session's
-//! state.
+//! Detects requests that a client retried, or sent after closing its session. It works from the log
+//! entries alone, without the cluster's session table.
 
 use std::collections::HashMap;
 use std::mem;

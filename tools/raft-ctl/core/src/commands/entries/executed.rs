@@ -15,7 +15,8 @@ use super::style::LineStyle;
 use crate::commands::redis_replies;
 use crate::output::{self, Blob};
 
-/// One item in the text of an entry: a single effect, or a summarized flush.
+/// One item in the text of an entry: a single effect with its key, or the summary of a flush
+/// (`FLUSHALL` or `FLUSHDB`).
 pub(super) enum DisplayItem<'a> {
     Effect(&'a [u8], Effect<'a>),
     Flush(FlushSummary),
@@ -28,7 +29,8 @@ pub(super) fn to_json(executed: &ExecutedCommand<'_>) -> Value {
     json!({ "effects": effects, "replies": replies })
 }
 
-/// Formats the effects that match the filter. `time` is the entry's log time.
+/// Formats the effects that match the filter. `time` is the entry's log time, the cluster's clock
+/// by which keys expire.
 pub(super) fn to_text(
     executed: &ExecutedCommand<'_>,
     time: LogTime,
@@ -66,6 +68,8 @@ pub(super) fn display_items<'a>(
     filter: &EntryFilter,
 ) -> Vec<DisplayItem<'a>> {
     let mut items = Vec::new();
+    // A run is a sequence of deletions in ascending key order. If a flush marker ends it, one
+    // summary replaces its items.
     let mut run_keys: Vec<&[u8]> = Vec::new();
     let mut run_start = 0;
     for (key, effect, continues_run) in effects_in_runs(executed) {

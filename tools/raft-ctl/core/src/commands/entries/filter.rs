@@ -20,8 +20,8 @@ pub(super) const EXPIRED_TYPE: &str = "expired";
 #[derive(Clone, Copy)]
 pub(in crate::commands) enum EntryDate {
     WallClock(WallTime),
-    /// The log has no wall-clock time for the entry. Its log time may be much earlier than the real
-    /// date.
+    /// The log has no wall-clock time for the entry. Its log time (the leader's timestamp, which
+    /// doesn't advance while there is no leader) may be much earlier than the real date.
     LogTime(WallTime),
 }
 
@@ -190,6 +190,7 @@ impl EntryFilter {
         self.key_ranges.is_empty() || self.key_ranges.iter().any(|range| range.contains(key))
     }
 
+    /// Whether `--type` explicitly lists expired keys.
     pub(in crate::commands) fn requests_expiries(&self) -> bool {
         self.types.iter().any(|name| name == EXPIRED_TYPE)
     }

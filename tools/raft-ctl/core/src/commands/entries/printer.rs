@@ -19,7 +19,8 @@ pub(in crate::commands) const UNDATED_NOTE: &str =
 const UNCERTAIN_NOTE: &str =
     "note: ? marks a write that may have failed; --replay shows the outcome";
 
-/// The maximum time between two pages of the same flush.
+/// A `FLUSHALL` or `FLUSHDB` deletes keys a page at a time, and is printed as one line. This is the
+/// maximum time between two pages of the same flush.
 const MAX_FLUSH_PAGE_GAP_MS: u64 = 1000;
 
 /// The maximum number of lines that are deferred until a flush ends.
@@ -31,7 +32,6 @@ pub(in crate::commands) struct EntryPrinter {
     pending_flush: Option<PendingFlush>,
     /// The notes required by the lines printed so far.
     notes: Vec<&'static str>,
-    /// How many of `notes` have been printed.
     printed_note_count: usize,
 }
 

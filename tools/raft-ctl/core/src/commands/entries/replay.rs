@@ -98,8 +98,8 @@ impl EntryReplayer {
         if self.response == FOREIGN_SESSION_RESPONSE {
             return Some("permission_denied");
         }
-        // The leader logs only effects that happen. Their response is a rejection if it is too
-        // large to cache.
+        // For an executed command, the leader logs only effects that take place. Its response may
+        // still be a rejection, if it was too large to cache.
         if matches!(decoded.body, EntryBody::Executed(_)) || !changes.is_empty() {
             return None;
         }

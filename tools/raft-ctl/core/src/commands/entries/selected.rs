@@ -32,7 +32,8 @@ pub(in crate::commands) struct SelectedEntry<'a> {
 pub(in crate::commands) struct EntryJson<'a> {
     index: u64,
     term: u64,
-    /// The log time for a node's log, or the wall-clock time for an archive.
+    /// The log time (the leader's timestamp) for a node's log, or the wall-clock time for an
+    /// archive.
     time: WallTime,
     #[serde(skip_serializing_if = "Option::is_none")]
     time_nanoseconds: Option<u64>,
@@ -78,6 +79,8 @@ impl<'a> SelectedEntry<'a> {
             && (self.is_session_closed || self.decoded.is_conditional())
     }
 
+    /// Builds the JSON object. `located` is the entry's position on disk, or `None` for an archived
+    /// entry.
     pub(in crate::commands) fn to_json(&self, located: Option<LocatedEntry<'a>>) -> EntryJson<'a> {
         let entry = self.decoded.entry;
         let time_nanoseconds = located.map(|_| entry.time().0);

@@ -1,5 +1,5 @@
-//! Matches entries against `--type`. Gates batch their clients' writes into a `txn` or `exec`
-//! entry, so those entries also match the types of the writes that they contain.
+//! Matches entries against `--type`. The proxy `raft-gate` batches its clients' writes into a `txn`
+//! or `exec` entry, so those entries also match the types of the writes that they contain.
 
 use raft_state::kv::{Action, Command, Effect, ExecutedCommand};
 

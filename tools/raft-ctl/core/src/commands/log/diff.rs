@@ -133,6 +133,8 @@ fn find_cluster_mismatch(
     Ok(is_mismatch.then_some(ids.into()))
 }
 
+/// Returns the hash of the cluster's first entry, which is read from the log or else from a
+/// snapshot header.
 fn bootstrap_entry_hash(source: &LogSource) -> Result<Option<u128>, CliError> {
     let snapshots = source.directory.as_ref().map(Inspector::snapshots).transpose()?;
     let mut headers = snapshots.into_iter().flatten().filter_map(|snapshot| snapshot.metadata.ok());

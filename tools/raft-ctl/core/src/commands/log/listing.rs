@@ -103,6 +103,7 @@ fn load_state_before(source: &LogSource, first: Index) -> Result<Machine, CliErr
     // Snapshots are sorted newest first.
     let (later, earlier) =
         snapshots.split_at(snapshots.partition_point(|snapshot| snapshot.last.index >= first));
+    // An uncompacted log can be replayed from the empty state, so it needs no later snapshot.
     let later = if base == LogId::ORIGIN { &[] } else { later };
     let mut last_error =
         CliError::usage(format!("--replay needs a snapshot, because the log begins after {base}"))

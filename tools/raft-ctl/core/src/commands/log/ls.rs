@@ -23,8 +23,10 @@ pub(super) struct SegmentJson<'a> {
     range: RangeJson,
     entries: u64,
     blocks: u64,
+    /// The index and term of the entry that precedes the segment.
     before_index: u64,
     before_term: u64,
+    /// Whether the log restarts with this segment, which replaces all earlier ones.
     reset: bool,
     used_bytes: u64,
     file_bytes: u64,

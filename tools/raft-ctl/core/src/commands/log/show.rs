@@ -76,6 +76,7 @@ fn print_text(
     let block_note = if located.ends_block { ", last entry of its block" } else { "" };
     out.print_line(format!("  offset    {:#x}{block_note}", located.offset))?;
     let fields = selected.json_fields();
+    // Align the values with those above, whose labels take 9 columns.
     let name_width = fields.keys().map(String::len).max().unwrap_or(0).max(9);
     let max_width = if full { usize::MAX } else { out.width().saturating_sub(name_width + 3) };
     for (name, value) in &fields {

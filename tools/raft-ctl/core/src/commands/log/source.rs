@@ -50,6 +50,7 @@ impl LogSource {
         Ok(LogSource { path, directory: None, view, meta_issues: Vec::new() })
     }
 
+    /// Whether a running node is using the directory.
     pub(super) fn is_live(&self) -> bool {
         self.directory.as_ref().is_some_and(Inspector::is_live)
     }

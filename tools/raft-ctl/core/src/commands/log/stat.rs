@@ -33,6 +33,8 @@ struct StatJson<'a> {
     blocks: u64,
     first_term: Option<u64>,
     last_term: Option<u64>,
+    /// The `time` fields are log time (the leader's timestamps), and the `date` fields are
+    /// wall-clock time.
     first_time: Option<String>,
     last_time: Option<String>,
     seconds: f64,

@@ -50,7 +50,8 @@ pub(super) fn run(
         let last_seen_index = source.last_index();
         let first_new_index = source.view.advance(directory)?;
         if first_new_index <= last_seen_index.max(source.view.base().index) {
-            // A replay can neither rewind nor skip entries, so start over.
+            // Printed entries were overwritten, or unread ones were compacted. A replay can neither
+            // rewind nor skip entries, so start over.
             source = LogSource::from_path(source.path)?;
             for (last, reason) in
                 [(last_seen_index, REPLACED_MESSAGE), (source.view.base().index, COMPACTED_MESSAGE)]

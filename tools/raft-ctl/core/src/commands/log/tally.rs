@@ -17,6 +17,7 @@ pub(super) struct SizeStats {
 #[derive(Default)]
 pub(super) struct SizeTally {
     buckets: Vec<(Vec<u8>, SizeStats)>,
+    /// The position of each name in `buckets`.
     positions: HashMap<Vec<u8>, usize>,
     /// The position of the most recent name. The next name is often the same, which saves a hash
     /// lookup.

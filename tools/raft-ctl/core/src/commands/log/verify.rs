@@ -1,4 +1,5 @@
-//! `log verify`: check every byte, and distinguish corruption from a torn tail.
+//! `log verify`: check every byte, and distinguish corruption from a torn tail (an incomplete last
+//! block, which a crash leaves).
 
 use raft_ctl_args::{DataDirArgs, GlobalArgs};
 use raft_storage::{Corruption, Integrity, SegmentSummary, TornTail, VerifyIssue, VerifyReport};

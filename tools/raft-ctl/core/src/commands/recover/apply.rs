@@ -1,4 +1,5 @@
-//! `recover apply`: apply the plan to one data directory after another.
+//! `recover apply`: apply a recovery plan to one data directory after another, which starts a new
+//! *epoch* (generation of the cluster) in each. See docs/lost-majority.md.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt;

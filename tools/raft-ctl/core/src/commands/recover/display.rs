@@ -1,4 +1,5 @@
-//! Prints recovery plans and surveys as text.
+//! Prints recovery plans and surveys (summaries of surviving data directories) as text. The plan's
+//! *base* is the survivor whose log the others adopt.
 
 use raft_ctl_args::RecoverPlanArgs;
 

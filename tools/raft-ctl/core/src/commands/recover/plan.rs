@@ -1,5 +1,5 @@
-//! The recovery plan for a new epoch. It is built from the state of the surviving nodes, and
-//! identified by its hash.
+//! The plan for recovering from a lost majority by starting a new *epoch* (generation of the
+//! cluster). It is built from the state of the surviving nodes, and identified by its hash.
 //!
 //! The *base* is the survivor with the most up-to-date log. The other survivors adopt that log.
 
@@ -53,7 +53,9 @@ pub(super) struct RecoveryPlan {
 #[serde(deny_unknown_fields)]
 pub(super) struct RetainedNode {
     pub(super) node: u16,
+    /// The random id of the node's data directory.
     pub(super) incarnation: String,
+    /// The number of starts on that directory.
     pub(super) boot: u64,
     pub(super) term: u64,
     pub(super) voted_for: Option<u16>,
@@ -85,6 +87,7 @@ pub(super) fn build_plan(survivors: &[Survivor], keep: &[u16]) -> Result<Recover
     check_same_cluster(survivors)?;
     check_no_fork(survivors)?;
     let retained = select_retained(survivors, keep)?;
+    // Among equal logs, prefer a retained node, and then the lowest id.
     let log_rank = |candidate: &&&Survivor| {
         (candidate.last, retained.contains(*candidate), Reverse(candidate.node))
     };
@@ -236,7 +239,8 @@ fn check_majority_lost(base: &Survivor, survivors: &[Survivor]) -> Result<(), Cl
     let voters = configuration.members().iter().filter(|info| info.standing.votes());
     let surviving_voters =
         voters.clone().filter(|info| info.identity().is_some_and(has_survived)).count();
-    // Nodes in doubt resume voting once all voters can reach each other.
+    // A node that suspects that its data was rolled back is *in doubt*, and doesn't vote. It
+    // resumes voting once all voters can reach each other.
     let all_voters_survived = surviving_voters == voters.clone().count() && survivors.len() > 1;
     if !all_voters_survived && !is_quorum(&configuration, would_vote) {
         return Ok(());

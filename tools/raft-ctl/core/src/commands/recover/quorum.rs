@@ -3,7 +3,8 @@
 use raft_model::{Configuration, Member, MemberInfo};
 
 /// Whether the members selected by `is_present` are a majority of each voter set, and so could
-/// commit entries on their own. A vacancy counts as an absent voter.
+/// commit entries on their own. A vacancy (an initial member whose node hasn't joined yet) counts
+/// as an absent voter.
 pub(super) fn is_quorum(
     configuration: &Configuration,
     is_present: impl Fn(Member) -> bool,
@@ -26,6 +27,7 @@ fn is_majority(voters: &[&MemberInfo], is_present: &impl Fn(Member) -> bool) -> 
     present_count > voters.len() / 2
 }
 
+/// Returns the outgoing and incoming voters, which are the same unless the configuration is joint.
 fn voter_sets(configuration: &Configuration) -> [Vec<&MemberInfo>; 2] {
     let members = || configuration.members().iter();
     [

@@ -55,9 +55,12 @@ pub(super) struct MemberRecord {
 pub(super) struct Survivor {
     pub(super) v: u32,
     pub(super) node: u16,
+    /// The random id of the data directory.
     pub(super) incarnation: String,
     pub(super) cluster: String,
+    /// The generation of the cluster, which each recovery increments.
     pub(super) epoch: u64,
+    /// The number of starts on the data directory.
     pub(super) boot: u64,
     pub(super) term: u64,
     pub(super) voted_for: Option<u16>,
@@ -71,13 +74,15 @@ pub(super) struct Survivor {
     pub(super) configuration_index: u64,
     /// The cluster's members.
     pub(super) seats: Vec<MemberRecord>,
-    /// Whether the node abstains from voting until the other voters respond.
+    /// Whether the node suspects that its data was rolled back, and abstains from voting until the
+    /// other voters respond. See docs/rollback-protocol.md.
     #[serde(default)]
     pub(super) in_doubt: bool,
     /// An entry that the node lacks, but that a candidate must have to get its vote.
     #[serde(default)]
     pub(super) election_floor: Option<LogPosition>,
-    /// The log's [`Lineage`], encoded as base64. Empty in files from earlier releases.
+    /// The log's [`Lineage`] (its recent terms, by which forks are detected), encoded as base64.
+    /// Empty in files from earlier releases.
     #[serde(default)]
     pub(super) lineage: String,
 }

@@ -32,6 +32,7 @@ struct RepairedSegmentJson {
     segment: String,
     /// The name under which the corrupt file was retained.
     kept: Option<String>,
+    /// The number of entries fetched from other nodes.
     fetched: u64,
 }
 

@@ -21,6 +21,7 @@ pub(super) struct RepairPlan {
     pub(super) corruptions: Vec<Corruption>,
     /// What the first step needs; `None` if nothing can be repaired.
     need: Option<RepairNeed>,
+    /// Identifies the directory and its corruption, so that `repair apply` can detect a change.
     pub(super) hash: String,
 }
 
@@ -135,6 +136,8 @@ fn query_sources(
         let name = source.name();
         diagnostics.push(
             match repair.check_lineage(source).and_then(|_| source.log(prev_candidates, until)) {
+                // `behind` is set only if the node has both an entry that precedes the lost ones
+                // and the last of them.
                 Ok(page) if until.is_some() && page.behind.is_some() => {
                     is_repairable = true;
                     format!("{name}: holds the lost entries")

@@ -15,7 +15,7 @@ use crate::error::CliError;
 /// The snapshots of all nodes.
 pub(in crate::commands) struct SnapshotInventory {
     cluster: ClusterStatus,
-    /// Each node's snapshots, or why the query failed, in the same order as `nodes`.
+    /// Each node's snapshots, or why the query failed, in the same order as `cluster.nodes`.
     responses: Vec<Result<Vec<RetainedSnapshot>, String>>,
 }
 
@@ -116,7 +116,8 @@ impl SnapshotInventory {
         (is_comparable.then_some(mismatches.is_empty()), mismatches)
     }
 
-    /// Returns the current log time in nanoseconds, or 0 if no node reports it.
+    /// Returns the current log time (the clock with which the leader timestamps entries) in
+    /// nanoseconds, or 0 if no node reports it.
     pub(super) fn log_time(&self) -> u64 {
         self.cluster.live_statuses().map(|status| status.log_time.0).max().unwrap_or(0)
     }

@@ -21,6 +21,7 @@ const HASH_DIGITS: usize = 12;
 #[derive(Serialize)]
 struct ListJson<'a> {
     v: u32,
+    /// Whether all snapshots at the same index agree, or `None` if no two share an index.
     agree: Option<bool>,
     nodes: Vec<NodeJson<'a>>,
 }

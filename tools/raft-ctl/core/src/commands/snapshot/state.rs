@@ -30,6 +30,7 @@ pub(in crate::commands) fn load_store(path: &Path) -> Result<Machine, CliError> 
     let mut last_error = None;
     let result = file.read(&mut |payload| {
         last_error = match custom::split_machine_name(payload) {
+            // The snapshot of a custom state machine starts with that state machine's name.
             Ok((Some(machine_name), _)) if loaded_bytes == 0 => {
                 Some(custom_machine_error(machine_name))
             }

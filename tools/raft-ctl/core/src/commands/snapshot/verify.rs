@@ -66,6 +66,7 @@ fn verify_file(path: &Path) -> Result<VerificationReport, CliError> {
     let mut bytes_read = 0;
     let mut is_kv_store = true;
     let errors = SnapshotFile::find_errors(&RealDisk, path, &mut |payload| {
+        // The first payload of a custom state machine starts with that state machine's name.
         is_kv_store &=
             bytes_read > 0 || !matches!(custom::split_machine_name(payload), Ok((Some(_), _)));
         bytes_read += payload.len() as u64;

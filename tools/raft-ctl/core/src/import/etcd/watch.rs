@@ -122,8 +122,8 @@ impl EtcdWatcher<'_> {
         Ok(())
     }
 
-    /// Returns the lag after a round. `latest_revision` and `changes_before` are etcd's revision and the
-    /// change count at the start of the round.
+    /// Returns the lag after a round. `latest_revision` and `changes_before` are etcd's revision
+    /// and the change count at the start of the round.
     fn lag(&self, latest_revision: i64, changes_before: u64) -> ReplicationLag {
         // If etcd has only reported progress, its later revisions concern other keys, and don't
         // count as lag.

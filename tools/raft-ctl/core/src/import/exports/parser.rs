@@ -95,7 +95,7 @@ impl ParsePosition {
 
 /// Whether the input starts like an export. Reads no more of it than necessary.
 pub(crate) fn is_export(input: impl BufRead) -> bool {
-    // The first key decides.
+    // The first key determines the result.
     let mut detected = None;
     let mut has_header = false;
     let mut callback = |event| {

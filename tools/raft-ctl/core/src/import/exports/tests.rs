@@ -1,3 +1,5 @@
+//! Tests of detecting and parsing the JSON exports of etcd and Consul.
+
 use std::io::{Read, Write};
 
 use rand::rngs::StdRng;
@@ -75,6 +77,7 @@ fn random_exports_are_parsed_and_truncated_ones_are_rejected() {
             ErrorCode::BadInput,
             "seed {seed}"
         );
+        // A corrupted byte may leave the export valid, so only the error code is checked.
         bytes[offset] = rng.random();
         if let Err(error) = read_items(&bytes) {
             assert_eq!(error.code(), ErrorCode::BadInput, "seed {seed}");

@@ -42,8 +42,8 @@ pub(super) struct DumpFile {
     databases: DatabaseFilter,
     mode: ImportMode,
     /// Whether keys in the cluster may have postponed expiry times. With `--follow`,
-    /// [`postpone_expiry`] moves them into the future, so that only Redis expires keys. The owner
-    /// clears this flag when it restores them.
+    /// [`postpone_expiry`] moves them into the future, so that only Redis expires keys.
+    /// `RedisSource::finish` clears this flag when it restores them.
     pub(super) has_postponed_expiries: bool,
     /// The file offsets of the collections that turned out to be unsupported after their first part
     /// was emitted. Later passes, such as the write pass, emit none of their parts.

@@ -145,8 +145,9 @@ impl PageCursor {
     }
 }
 
-/// Returns `None` if the key's expiry wasn't postponed. The result is negative if the original
-/// expiry time has passed.
+/// The TTL that the key would have without the postponement, or `None` if its expiry wasn't
+/// postponed. The result is negative if the original expiry time has passed. `now` is the cluster's
+/// replicated clock, by which keys expire.
 fn original_ttl_ms(key: &InspectedKey, now: LogTime) -> Option<i64> {
     let KeyExpiry::Until(expires_at) = key.life else { return None };
     let remaining_ms = Duration::from_nanos(expires_at.0.saturating_sub(now.0)).as_millis() as i64;

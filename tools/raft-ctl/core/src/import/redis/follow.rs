@@ -52,8 +52,8 @@ impl<'a> RedisReplica<'a> {
         }
     }
 
-    /// Runs until `observer` is stopped and the cluster has applied every write that Redis had at
-    /// that moment.
+    /// Runs until `observer` reports that the import is stopped, and the cluster has applied every
+    /// write that Redis had at that moment.
     pub(super) fn run(mut self, observer: &mut dyn FollowObserver) -> Result<(), CliError> {
         // Redis' offset when the operator stopped the import.
         let mut final_offset = None;

@@ -187,7 +187,8 @@ impl ImportSource for RedisSource {
         };
         let mut translator = CommandTranslator::new(self.databases, self.file.stream_database());
         let result = RedisReplica::new(server, feed, &mut translator, context).run(observer);
-        // Even after a failure, `finish` must restore the expiry times that were postponed so far.
+        // Expiry times are postponed during `--follow` (see `expiry.rs`). `finish` must restore
+        // them even after a failure.
         self.file.has_postponed_expiries |= translator.has_postponed_expiries;
         result.map_err(|error| {
             error.hint(

@@ -11,13 +11,14 @@ use raft_state::kv::MapKind;
 
 use super::resp::encode_command;
 
-/// Encodes the records of a scan, which must be passed in scan order.
+/// Encodes the records of a scan, which must be passed in scan order. A record holds a string, or
+/// one chunk of a collection.
 #[derive(Default)]
 pub(crate) struct PipeEncoder {
     /// The database of the last `SELECT`.
     selected_database: Option<Database>,
-    /// The consumer groups of the stream that is being written. They are collected from its parts,
-    /// and their counters are set after the last part.
+    /// The consumer groups of the stream that is being written. They are collected from its chunks,
+    /// and their counters are set after the last chunk.
     groups: Vec<Element>,
     /// The commands for the current record.
     out: Vec<u8>,
@@ -45,7 +46,7 @@ impl PipeEncoder {
             // An export requests contents, so it never receives lengths.
             RecordContent::Length(_) => {}
         }
-        // Set the expiry last. If a collection expired between two parts, the later parts would
+        // Set the expiry last. If a collection expired between two chunks, the later chunks would
         // recreate it without a TTL.
         let is_last_record_of_key = record.resume_position().is_none();
         if is_last_record_of_key && let Some(expiry_ms) = expires_at_ms {
@@ -76,7 +77,7 @@ impl PipeEncoder {
         (database, key.slice_ref(database.strip_prefix(key)))
     }
 
-    /// Adds the commands for one record of a collection. A large collection has several such parts.
+    /// Adds the commands for one chunk of a collection.
     fn push_chunk(&mut self, target: &RestoreTarget, chunk: &CollectionChunk) {
         // The first string of a stream element is a tag that identifies its type.
         let has_tag = |element: &Element, tag: &str| {

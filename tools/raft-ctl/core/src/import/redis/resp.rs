@@ -61,7 +61,7 @@ pub(super) fn connection_closed() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed")
 }
 
-/// Reads the values of the protocol from any buffered reader. An error reply becomes an error for which
+/// Reads RESP values from any buffered reader. An error reply becomes an `io::Error` for which
 /// [`is_error_reply`] holds.
 pub(super) trait ReadResp: BufRead + Sized {
     /// Reads the next non-empty line, without its line terminator.

@@ -16,7 +16,7 @@ use crate::import::source::now_ms;
 pub(super) type Argv = Vec<Bytes>;
 
 /// A command or `MULTI` block whose [`estimated_size`] exceeds this is split, to stay within the
-/// limits of a call.
+/// cluster's limits for one command or transaction.
 pub(super) const MAX_ESTIMATED_SIZE: usize = 1 << 20;
 
 /// The overhead per argument, since each argument may become a separate change in the log entry.

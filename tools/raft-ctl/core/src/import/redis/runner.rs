@@ -125,8 +125,8 @@ impl BatchRunner<'_> {
     }
 }
 
-/// Redis replicates only successful commands, so an error reply means that the cluster has diverged
-/// from Redis.
+/// Fails if any command of the call got an error reply. Redis replicates only successful commands,
+/// so an error reply means that the cluster has diverged from Redis.
 fn check_reply(call: &Call, reply: &Reply) -> Result<(), CliError> {
     let replies = match reply {
         Reply::Array(replies) if call.is_transaction => replies,

@@ -36,8 +36,8 @@ pub(super) struct CommandTranslator {
     /// The number of commands that certainly came from clients. `DEL` and `UNLINK` aren't counted,
     /// because Redis also sends them when keys expire.
     pub(super) client_write_count: u64,
-    /// Whether `rewrite_command` may have postponed the expiry of a key. If so, the import must
-    /// restore the original expiry times when it finishes.
+    /// Whether `rewrite_command` may have postponed the expiry of a key (see `expiry.rs`). If so,
+    /// the import must restore the original expiry times when it finishes.
     pub(super) has_postponed_expiries: bool,
 }
 
@@ -62,7 +62,8 @@ impl CommandTranslator {
         match &name[..] {
             // These change no keys.
             b"ping" | b"replconf" | b"script" | b"publish" | b"spublish" => {}
-            // Redis replicates this read when it caches the count in the value. The cluster needs no cache.
+            // Redis replicates this read when it caches the count in the value. The cluster needs
+            // no cache.
             b"pfcount" => {}
             b"function" => log::warn!("the functions of Redis have changed; the cluster has none"),
             b"select" => match integer_at(&command, 1) {

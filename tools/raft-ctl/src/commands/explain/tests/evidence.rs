@@ -1,7 +1,8 @@
 //! Tests that `explain` claims no more than the events prove. Most tests change one thing in a
 //! recorded fixture, so that it no longer supports the same cause.
 //!
-//! `event(node, second, (term, role), json)` builds an event at that second after 13:00.
+//! `event(node, second, (term, role), json)` builds an event at that second after 13:00. The event
+//! `was_away` reports an event loop stall, and `disk_waits` a sync that hasn't finished.
 
 use super::*;
 
@@ -174,6 +175,7 @@ fn recovered_silence_is_ignored_for_later_election() {
         event(2, 10, (1, "follower"), LEADER_SILENT),
         event(2, 11, (1, "follower"), "\"leader\",\"leader\":1"),
     ];
+    // Counting from the start of the earlier silence, at second 9, would give a 41 s outage.
     cluster_with_leader([events, node_2_elected(50)].concat())
         .assert_mentions("no event says why")
         .assert_omits("41");

@@ -1,10 +1,14 @@
-//! Tests that many minor incidents don't hide an important one.
+//! Tests that many minor incidents don't hide an important one in the output of `explain`.
+//!
+//! `event(node, second, (term, role), json)` builds an event at that second after 13:00. The event
+//! `was_away` reports an event loop stall.
 
 use super::evidence::{LEADER_SILENT, cluster_with_leader, node_2_elected};
 use super::*;
 
 /// Builds `count` short stalls of `leader`, ten seconds apart, starting at `first_second`.
 fn short_pauses(count: u32, leader: u16, first_second: u32) -> Vec<Event> {
+    // In these tests, node N leads term N.
     let term_and_role = (leader.into(), "leader");
     let stall = |index| {
         event(leader, first_second + 10 * index, term_and_role, "\"was_away\",\"seconds\":0.4")

@@ -1,4 +1,5 @@
-//! Adds a watch to a user's feed when a client requests one, or rejects it as etcd would.
+//! Adds a watch to a *feed*, which serves all etcd watches of one user, or rejects the watch as
+//! etcd would. The parent module defines *synced* watches and the *shared poll*.
 //!
 //! The stream's request task calls [`WatchFeed::create_watch`] after the cluster has confirmed that
 //! the user may read the keys. The client gets its response immediately, even if the watch still

@@ -1,4 +1,5 @@
-//! Delivers the events in a poll response to the watches.
+//! Delivers the events in a poll response to the watches of a *feed*, which serves all etcd watches
+//! of one user.
 //!
 //! The *shared poll* serves all *synced* watches, which advance with the feed's `next_revision`. An
 //! *unsynced* watch has its own position, and gets its events from *catch-up polls*.

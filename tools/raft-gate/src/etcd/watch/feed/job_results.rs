@@ -1,4 +1,5 @@
-//! Applies the result of a finished job to a watch feed.
+//! Applies the result of a finished *job* (a request to the cluster) to a *feed*, which serves all
+//! etcd watches of one user.
 //!
 //! A job is either the *shared poll*, which serves all up-to-date (*synced*) watches, or a
 //! *catch-up job* for *unsynced* watches of one stream.

@@ -1,4 +1,4 @@
-//! The *feed*: a state machine for the watch streams of one user. It does no I/O and reads no
+//! The *feed*: a state machine for the etcd watch streams of one user. It does no I/O and reads no
 //! clock.
 //!
 //! A client opens a *stream*, and creates any number of *watches* on it. A watch has a position in
@@ -140,7 +140,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// Whether its last access check was made at this revision or later.
+    /// Whether the watch's last access check was made at this revision or later.
     const fn is_checked_since(&self, revision: u64) -> bool {
         self.access_checked_at >= revision
     }

@@ -1,5 +1,5 @@
-//! A randomized test that runs a real watch feed between a model of the cluster and clients that
-//! verify every response.
+//! A randomized test that runs a real watch feed (see the parent module) between a model of the
+//! cluster and clients that verify every response.
 //!
 //! - [`ModelCluster`] is a list of the events in each revision. It responds to polls and access
 //!   checks as a node would.
@@ -323,7 +323,7 @@ impl ModelClient {
         let revisions = |list: &[Event]| Vec::from_iter(list.iter().map(event_revision));
         assert!(
             events == expected,
-            "{:?} for {:?}: {request:?}",
+            "got revisions {:?}, expected {:?}: {request:?}",
             revisions(events),
             revisions(&expected)
         );
@@ -372,7 +372,7 @@ impl Simulation {
             // etcd has two filters, with the numbers 0 and 1.
             filters: (0..2).filter(|_| rng.random_bool(0.2)).collect(),
             prev_kv: rng.random_bool(0.2),
-            // Two of three requests get 0, which leaves the id to the feed.
+            // Two out of three requests get 0, which lets the feed choose the id.
             watch_id: rng.random_range(-9..6).max(0),
             fragment: rng.random(),
         }

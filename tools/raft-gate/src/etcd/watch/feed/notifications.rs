@@ -1,4 +1,5 @@
-//! Progress notifications, for the watches that were created with `progress_notify`.
+//! Progress notifications, for the etcd watches that were created with `progress_notify`. The
+//! parent module defines the *feed* and *synced* watches.
 //!
 //! After a broken stream, a client resumes each watch from its last message. etcd keeps its history
 //! on disk, and can afford to notify an idle watch every ten minutes. A node's history is lost at a
@@ -35,7 +36,6 @@ const IDLE_ROUND_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct ProgressNotifier {
     /// The last message of each watch that wants notifications.
     last_messages: BTreeMap<Serial, LastMessage>,
-    /// When the last round started.
     last_round_at: Time,
     /// Whether any watch may have advanced since the last round.
     has_advanced: bool,

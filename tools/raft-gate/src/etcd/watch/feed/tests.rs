@@ -1,5 +1,5 @@
 //! Watch feed tests for what the [randomized test](super::model_tests) doesn't cover: limits, costs
-//! and stream termination.
+//! and stream termination. The parent module defines the feed, its jobs and the shared poll.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Fixture {
         self.finish_poll(job, events);
     }
 
-    /// Reads the stream, and returns the watch and the revision of each notification.
+    /// Reads the stream, and returns `(watch id, revision)` for each progress notification.
     fn read_notifications(&mut self) -> Vec<(i64, i64)> {
         let mut responses = self.read_responses();
         responses.retain(|response| !response.created && response.events.is_empty());
@@ -272,7 +272,10 @@ fn many_watches_are_notified_less_often() {
         fixture.finish_poll_after(Duration::from_millis(100), &[put_event("ab", revision, 1)]);
         notification_count += fixture.read_notifications().len();
     }
-    assert_eq!(notification_count, 2000, "in ten seconds");
+    assert_eq!(
+        notification_count, 2000,
+        "1000 watches get a round every 4 s, so two rounds in 10 s"
+    );
 }
 
 #[test]

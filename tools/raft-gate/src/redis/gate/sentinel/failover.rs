@@ -1,4 +1,4 @@
-//! Makes Sentinel clients fail over to another gate.
+//! Makes Sentinel clients fail over to another gate (proxy instance).
 //!
 //! Many clients look up the master again only when their connection closes. So a gate that has lost
 //! the leader disconnects them, just as Sentinel disconnects the clients of a master that it
@@ -28,8 +28,8 @@ impl Gate {
         }
     }
 
-    /// Closes the Sentinel port until the next roster arrives, since the stale roster might name a
-    /// failed master.
+    /// Closes the Sentinel port until the next *roster* (the leader's list of gates) arrives, since
+    /// the stale roster might name a failed master.
     pub(crate) fn on_roster_lost(&mut self) {
         self.is_roster_stale = true;
         for id in self.clients_on_sentinel_port() {

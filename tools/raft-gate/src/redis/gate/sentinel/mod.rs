@@ -1,4 +1,4 @@
-//! Redis Sentinel emulation.
+//! Redis Sentinel emulation, with which clients find a working *gate* (proxy instance).
 //!
 //! All gates can write, so disagreement about the master can't harm data. But some clients
 //! reconnect whenever any sentinel reports a different master. So on the Sentinel port, all gates

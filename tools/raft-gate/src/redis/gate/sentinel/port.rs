@@ -1,4 +1,7 @@
-//! How connections to the Sentinel port differ from others: their commands, their login, and their `INFO`.
+//! How connections to the Sentinel port differ from others: their commands, their login, and their
+//! `INFO`.
+//!
+//! The *roster* is the leader's list of gates. A client's *slot* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_commands::redis::table::REDIS_VERSION;

@@ -1,5 +1,7 @@
 //! The subcommands of `SENTINEL`. The maps in their replies contain only strings, and the field
-//! order matters because Predis finds fields by position.
+//! order matters because the Predis client finds fields by position.
+//!
+//! The *roster* is the leader's list of gates; its first gate is the master.
 
 use bytes::Bytes;
 use raft_commands::redis::{ArgError, Args, Reply};

@@ -1,5 +1,5 @@
 //! Tests of the monitoring and administration commands (`INFO`, `SLOWLOG`, `CONFIG`), `WAIT` and
-//! `CLIENT REPLY`.
+//! `CLIENT REPLY`. Expected replies are RESP with spaces for line ends.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -63,6 +63,7 @@ fn slow_log_excludes_calls_that_only_waited() {
         _ => Duration::from_millis(20),
     };
     harness.send(client, &encode_pipeline("CLIENT SETNAME me; GET a; KEYS *; GET b"));
+    // One entry: id, Unix time, duration in microseconds, command, client address and client name.
     let expected_log = "*1 *6 :0 :1700000000 :20000 *2 $4 KEYS $1 * $4 test $2 me";
     check_replies(
         &mut harness,
@@ -75,6 +76,7 @@ fn slow_log_excludes_calls_that_only_waited() {
 fn config_set_and_slow_log_require_admin_and_tokens_are_not_logged() {
     let mut harness = Harness::with_users();
     harness.gate.nodes_support_reports = true;
+    // `ann` is an admin, and `bot` is not.
     let ann = harness.connect_as("ann");
     check_replies(&mut harness, ann, &[("CONFIG SET slowlog-log-slower-than 0", "+OK")]);
     let bot = harness.connect_as("bot");
@@ -115,6 +117,7 @@ fn notification_setting_is_not_a_key_and_survives_flush() {
 #[test]
 fn wait_reports_quorum_unless_write_outcome_is_unknown() {
     let (mut harness, client) = Harness::with_client();
+    // `WAIT` gets no reply until the quorum size is known.
     check_replies(&mut harness, client, &[("SET k v; WAIT 4 0", "+OK")]);
     harness.gate.quorum_size = Some(3);
     harness.advance_time(harness.gate.next_deadline().unwrap().since(harness.now.time));

@@ -27,8 +27,8 @@ impl Harness {
         all_changes
     }
 
-    /// Opens the link at a new leader, which confirms all subscriptions. Returns the tickets that the gate
-    /// registers there.
+    /// Opens the link at a new leader, which confirms all subscriptions. Returns the *tickets* (the
+    /// blocked clients' positions in the wait queue) that the gate registers there.
     pub(super) fn open_link(&mut self) -> Vec<WaitTicket> {
         self.gate.on_link_opened(USER);
         let to_ticket = |change| {
@@ -210,6 +210,7 @@ fn disk_full_fails_every_blocking_command() {
 fn subscriber_receives_only_messages_between_confirmations() {
     let (mut harness, client) = Harness::with_client();
     check_replies(&mut harness, client, &[("SUBSCRIBE c; GET k; PING", "")]);
+    // `u64::MAX` means "from now": there are no messages to replay yet.
     assert_eq!(harness.gate.link_open_request(USER), LinkUpdate::Open(Index(u64::MAX)));
     harness.gate.on_link_opened(USER);
     harness.notify([message("1")]);

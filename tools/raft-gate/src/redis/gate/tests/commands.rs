@@ -1,4 +1,8 @@
-//! Commands and their replies, as clients see them.
+//! Tests of commands and their replies, as Redis clients see them. Expected replies are RESP with
+//! spaces for line ends.
+//!
+//! `RAFT.ONCE session seq command` executes a command exactly once. A *direct* batch is one store
+//! transaction; in an *executed* batch, the leader runs each command.
 
 use raft_state::kv::{Action, Comparand, CompareOp, Condition, Operation};
 
@@ -376,6 +380,7 @@ fn write_batch_lingers_only_behind_same_kind() {
         let client = harness.connect();
         harness.feed(client, &encode_pipeline(command));
     }
+    // One direct batch is in flight, and no executed batch.
     let mut poll_write =
         || harness.gate.poll_write(UserId::GATE, |kind| (kind == BatchKind::Direct).into());
     assert!(matches!(poll_write(), Some(WorkItem::Batch(Batch { kind: BatchKind::Executed, .. }))));
@@ -389,6 +394,7 @@ fn write_does_not_wait_for_slow_commit() {
     let linger = harness.gate.next_deadline().unwrap().since(harness.now.time);
     assert!(linger < Duration::from_millis(5));
     harness.advance_time(linger);
+    // The closure returns the number of batches in flight. After the linger time, the limit is 8.
     assert!(harness.gate.poll_write(UserId::GATE, |_| 8).is_none());
     assert!(harness.gate.next_deadline() > Some(harness.now.time), "the event loop would spin");
     assert!(harness.gate.poll_write(UserId::GATE, |_| 7).is_some());

@@ -194,6 +194,7 @@ fn random_command<'a>(rng: &mut TestRng, seconds: &'a str) -> Vec<&'a str> {
 fn random_commands_match_redis() {
     let mut redis = RedisServer::start();
     let mut rng = TestRng(7);
+    // 40 distinct TTLs, 20 seconds apart, in a shuffled order.
     let seconds: Vec<String> =
         (0..40).map(|index| (1100 + index * 37 % 40 * 20).to_string()).collect();
     for round in 0..200 {

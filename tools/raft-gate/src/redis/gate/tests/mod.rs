@@ -1,4 +1,5 @@
-//! The test harness: a gate that is backed by an in-memory store instead of a cluster.
+//! The test harness: a gate (the Redis proxy's state machine) that is backed by an in-memory store
+//! instead of a cluster.
 
 mod admin;
 mod blocking;
@@ -49,7 +50,7 @@ impl ScriptEngine for FakeScriptEngine {
 struct Harness {
     gate: Gate,
     node: LocalExecutor,
-    /// The maximum number of calls that the node executes per batch.
+    /// The node stops after this many calls, so that the gate must resend the rest.
     max_calls_per_batch: usize,
     /// The cached `RAFT.ONCE` responses, by session name and sequence number.
     once_responses: BTreeMap<(Bytes, u64), ReplyBody>,

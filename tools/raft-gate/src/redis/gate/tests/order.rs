@@ -348,6 +348,8 @@ impl Network {
         // No two writes have the same timestamp, so `WATCH` detects every TTL update.
         self.harness.advance_clock(Duration::from_millis(1));
         self.harness.max_calls_per_batch = 1 + self.rng.below(4);
+        // 0 and 1 reject the request, 2 loses it, and 3 loses its response. Other values inject no
+        // fault.
         let fault = if self.has_faults { self.rng.below(20) } else { 20 };
         let response = self.harness.authorize(&work).and_then(|()| match fault {
             0 | 1 => Err(memory_full_error()),

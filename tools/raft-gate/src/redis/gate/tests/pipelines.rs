@@ -1,5 +1,5 @@
 //! Tests that no write is duplicated when the cluster fails and clients retry whole pipelines, as
-//! redis-py and go-redis do.
+//! redis-py and go-redis do. They retry after `LOADING` and `NOAUTH`, but not after `NOTREADY`.
 
 use raft_wire::{PERMISSION_DENIED, UNKNOWN_USER};
 
@@ -214,6 +214,8 @@ fn rest_of_pipeline_fails_fast_after_lost_response() {
 
 #[test]
 fn only_blocked_sentinel_client_is_disconnected_after_lost_response() {
+    // (client address, commands, expected reply codes). Only the host 127.0.0.1 has queried
+    // Sentinel.
     let cases = [
         ("127.0.0.1:2", "BRPOP jobs 1", ""),
         ("127.0.0.1:2", "BLMOVE jobs taken LEFT LEFT 0", ""),

@@ -9,6 +9,7 @@ use super::*;
 
 const USER: UserId = UserId::GATE;
 
+// Expected replies are RESP3 with spaces for line ends: `>2` starts a push, and `_` is nil.
 const INVALIDATE_K: &str = ">2 $10 invalidate *1 $1 k";
 const INVALIDATE_ALL: &str = ">2 $10 invalidate _";
 

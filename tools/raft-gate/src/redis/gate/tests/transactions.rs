@@ -1,4 +1,5 @@
-//! Tests of `MULTI`, `EXEC` and `WATCH`.
+//! Tests of `MULTI`, `EXEC` and `WATCH`. Expected replies are RESP with spaces for line ends; `*-1`
+//! is an aborted transaction.
 
 use super::*;
 
@@ -14,7 +15,7 @@ fn transaction_aborts_if_watched_key_changed() {
     check_replies(&mut harness, watcher, &[("INCR k", "+QUEUED")]);
     check_replies(&mut harness, other, &[("SET k 5", "+OK")]);
     check_replies(&mut harness, watcher, &[("EXEC", "*-1"), ("GET k", "$1 5")]);
-    // So does a read-only transaction, which needs no log entry.
+    // A read-only transaction, which needs no log entry, aborts too.
     check_replies(
         &mut harness,
         watcher,
@@ -74,6 +75,7 @@ fn transaction_queue_size_is_bounded() {
         [&["ECHO", &large_value][..], &script, &["SET", "k", &large_value], &invalid_command]
     {
         harness.call(client, &["MULTI"]);
+        // The 16th command of 1 MiB exceeds the limit of 16 MiB.
         for _ in 0..15 {
             assert_eq!(harness.call(client, command), "+QUEUED\r\n");
         }

@@ -288,6 +288,7 @@ fn denied_command_does_not_affect_its_batch() {
     while harness.step() {}
     for client in &clients {
         let replies = harness.take_output(*client);
+        // One number per reply; -1 stands for an error.
         let mut numbers = Vec::new();
         let mut lines = replies.lines();
         while let Some(line) = lines.next() {

@@ -38,8 +38,8 @@ const MAX_WATCHES: usize = 3;
 /// The watch id of a progress notification that applies to all watches on the stream.
 const BROADCAST_WATCH_ID: i64 = -1;
 
-/// A watch, as the request that would resume it: `start_revision` is the first revision that it still needs.
-/// Until the watch is created, that may be 0, which means "from now".
+/// A watch, as the request that would resume it: `start_revision` is the first revision that it
+/// still needs. Until the watch is created, that may be 0, which means "from now".
 type Watch = WatchCreateRequest;
 
 pub(super) struct WatchClient {
@@ -149,7 +149,8 @@ impl WatchClient {
         rng.permille(self.read_permille)
     }
 
-    /// Reads all messages that the feed has for the stream. If the stream has ended, resumes on a new one.
+    /// Reads all messages that the feed has for the stream. If the stream has ended, resumes on a
+    /// new one.
     pub(super) fn read_responses(&mut self, feed: &mut WatchFeed, history: &mut EtcdHistory) {
         while let Poll::Ready(messages) = feed.poll_take(self.stream_id, Waker::noop()) {
             // Each message fills in its own revision. The client ignores the other header fields.

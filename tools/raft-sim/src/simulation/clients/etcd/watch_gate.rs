@@ -1,4 +1,4 @@
-//! A simulated gate that serves etcd watches to a few [`WatchClient`]s. It runs the real
+//! A simulated gate (etcd proxy) that serves watches to a few [`WatchClient`]s. It runs the real
 //! [`WatchFeed`] of `raft-gate`, which implements the watch logic without sockets or clocks.
 //!
 //! The gate has no connection of its own. It belongs to a *worker*, a simulated client that
@@ -310,7 +310,7 @@ fn to_job_result(request: &JobRequest, response: Result<TaskResponse, EtcdError>
         (JobRequest::CheckAccess(spans), Err(error)) => {
             JobResult::CheckAccess(vec![Err(error); spans.len()])
         }
-        (_, Ok(_)) => unreachable!("a response is decoded according to its query"),
+        (_, Ok(_)) => unreachable!("a response is decoded according to its request"),
     }
 }
 

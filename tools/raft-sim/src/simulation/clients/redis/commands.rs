@@ -117,7 +117,7 @@ pub(super) fn random_read(rng: &mut Random) -> Call {
         2..40 => single_call(&["LRANGE", list, "0", "-1"]),
         40..55 => single_call(&["HGET", HASH_KEY, MOVES_FIELD]),
         55..70 => single_call(&["GET", SHARED_COUNTER_KEY]),
-        // A gate implements a client's `WATCH` with this read.
+        // `raft-gate` implements a client's `WATCH` with this read.
         _ => single_call(&["RAFT.WATCH", pick_key(rng, &[list, HASH_KEY])]),
     }
 }

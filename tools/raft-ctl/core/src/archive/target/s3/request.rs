@@ -30,7 +30,8 @@ const MIN_BYTES_PER_SECOND: usize = 5_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum AttemptMode {
     Normal,
-    /// An earlier attempt got no response.
+    /// An earlier attempt got no response, so this one allows for a slower transfer and sends
+    /// `Expect: 100-continue` before a body.
     Cautious,
 }
 
@@ -43,6 +44,7 @@ pub(super) struct S3Request<'a> {
     pub(super) headers: Map<'a>,
     pub(super) body: Option<&'a [u8]>,
     pub(super) retry_budget: Duration,
+    /// The idle timeout, not counting the time that the server needs to read the body.
     processing_timeout: Duration,
 }
 

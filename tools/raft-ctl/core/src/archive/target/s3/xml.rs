@@ -3,7 +3,7 @@
 
 use xmlparser::{ElementEnd, Reference, Stream, Token, Tokenizer};
 
-/// For comparison, a listing page has about 10,000 elements.
+/// Larger documents are rejected. A listing page has about 10,000 elements.
 const MAX_ELEMENTS: usize = 200_000;
 
 pub(super) struct Document<'a> {

@@ -14,6 +14,7 @@ pub(super) struct EventPrinter<'a>(pub(super) &'a ArchiverConfig);
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 enum EventFields {
+    /// The archiver has started.
     Following {
         after_index: Option<u64>,
         keep_seconds: Seconds,
@@ -24,15 +25,18 @@ enum EventFields {
         index: u64,
         bytes: u64,
     },
+    /// These entries were skipped, and can't be restored.
     Gap {
         first_index: u64,
         last_index: u64,
         from: WallTime,
     },
+    /// Files beyond the retention period were deleted.
     Expired {
         files: u64,
         oldest: WallTime,
     },
+    /// The target has lost the entries after this index, or all full backups if it is `None`.
     Missing {
         after_index: Option<u64>,
     },
@@ -41,6 +45,7 @@ enum EventFields {
         first_index: u64,
         last_index: u64,
     },
+    /// The cluster has lost an archived entry, so the archive continues on a new timeline.
     RolledBack {
         lost_index: u64,
         timeline: u32,
@@ -135,8 +140,8 @@ impl EventPrinter<'_> {
                 format!("stored entries {first} to {last} again")
             }
             ArchiverEvent::RolledBack { lost_index, timeline } => format!(
-                "{} the nodes have lost the archived entry {lost_index}. Beginning timeline {timeline}; \
-                 the earlier one can be restored until it expires",
+                "{} the nodes have lost the archived entry {lost_index}. Beginning timeline \
+                 {timeline}; the earlier one can be restored until it expires",
                 highlight("rolled back:")
             ),
         }

@@ -30,6 +30,7 @@ pub(super) struct LeaderClient {
     /// Identifies the leader's data directory. A wiped node at the same address may lead another
     /// cluster.
     member: Member,
+    /// The hash of the bootstrap entry, which identifies the cluster.
     cluster_hash: ClusterHash,
 }
 
@@ -76,6 +77,7 @@ impl archiver::LeaderConnection for LeaderClient {
         // This log id doesn't exist until a new leader has applied an entry of its own term.
         let last = LogId::new(status.term, status.applied);
         let page = self.connection.read_log(last, last)?;
+        // `behind` is `None` if the leader's log doesn't contain that entry.
         if page.behind.is_none() {
             return Err(ArchiveError::NoLeader);
         }

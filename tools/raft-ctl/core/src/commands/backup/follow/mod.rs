@@ -1,4 +1,5 @@
-//! `backup follow` and `backup base`: run the tasks of the [archiver](raft_archive::archiver) on threads.
+//! `backup follow` (continuous backup) and `backup base` (a single full backup): run the tasks of
+//! the [archiver](raft_archive::archiver) on threads.
 
 mod cluster_io;
 mod events;
@@ -70,6 +71,7 @@ pub(super) fn run(args: &FollowArgs, context: Context, out: &mut Output) -> Resu
         );
     }
     for task in Archiver::TASKS {
+        // These tasks run until they fail, so they return only an error.
         handle.spawn_task(move |archiver| Err(task(archiver)));
     }
     let mut event = first_event;

@@ -1,5 +1,8 @@
 //! `backup verify`: report what is wrong with an archive, what can still be restored, and what to
 //! do.
+//!
+//! Each *timeline* is verified separately. An archive starts a new timeline whenever the cluster is
+//! rolled back.
 
 mod verifier;
 
@@ -53,6 +56,7 @@ pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, Cli
     for (newer_timeline_count, timeline) in timelines.iter().rev().enumerate() {
         let machine = ReplayMachine::start(args.replay.program.as_deref(), &identities)?;
         let mut timeline_report = verifier::verify_timeline(timeline, &identities, machine)?;
+        // Only the newest timeline still receives full backups, so only there can one be overdue.
         timeline_report
             .file_errors
             .retain(|error| newer_timeline_count == 0 || error.kind != FileErrorKind::Overdue);

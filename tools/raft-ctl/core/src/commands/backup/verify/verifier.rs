@@ -1,5 +1,6 @@
-//! Verifies a timeline by reading every file and replaying all entries. The replayed state hash
-//! must match the cluster's hash at each recorded checkpoint, and the hash of each full backup.
+//! Verifies one timeline of an archive (the files between two rollbacks of the cluster) by reading
+//! every file and replaying all entries. The replayed state hash must match the cluster's hash at
+//! each recorded checkpoint, and the hash of each full backup.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,7 +27,8 @@ struct TimelineVerifier<'a> {
     replayer: Replayer<ReplayMachine<'a>>,
     /// The full backups that the replay hasn't reached yet.
     pending_backups: VecDeque<FileName>,
-    /// The [holes](Catalog::holes) for which the name of the missing file isn't known yet.
+    /// The [holes](Catalog::holes) for which the name of the missing file isn't known yet, as
+    /// (first missing index, next existing file).
     holes: Vec<(Index, FileName)>,
     /// Keyed by file path.
     file_errors: BTreeMap<String, FileError>,

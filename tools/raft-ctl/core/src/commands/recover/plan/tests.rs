@@ -1,3 +1,7 @@
+//! Tests of the plan for recovering from a lost majority. The plan's *base* is the survivor whose
+//! log the others adopt. In the file formats, `seats` are members and `standing` is a member's
+//! role.
+
 use serde_json::{Value, json};
 
 use super::*;

@@ -215,7 +215,8 @@ impl<R: Read + Seek> RdbReader<R> {
     }
 }
 
-/// Values have no length prefix, so a value of an unknown type can't be skipped.
+/// Builds the error for an unknown value type. It is fatal, because values have no length prefix
+/// and so can't be skipped.
 fn unknown_type_error(key: &RdbKey) -> CliError {
     let name = output::quote_truncated(&key.name, MAX_NAME_WIDTH);
     let message = format!("the key {name} has a type that the cluster lacks ({})", key.value_type);

@@ -139,7 +139,8 @@ impl<R: Read + Seek> RdbInput<R> {
         ])
     }
 
-    /// Returns whether the group has released entries: pending ones that no consumer owns.
+    /// Emits a consumer group. Returns whether it has released entries: pending ones that no
+    /// consumer owns.
     fn read_group(
         &mut self,
         version: StreamVersion,
@@ -189,7 +190,8 @@ impl<R: Read + Seek> RdbInput<R> {
         Ok(pending)
     }
 
-    /// Returns how many pending entries the consumer owns.
+    /// Emits a consumer's pending entries, and then the consumer. Returns the number of those
+    /// entries.
     fn read_consumer(
         &mut self,
         version: StreamVersion,

@@ -1,3 +1,5 @@
+//! Tests of the RDB parser, with dumps from real servers and with handcrafted or corrupted ones.
+
 use std::io::Cursor;
 
 use rand::rngs::StdRng;
@@ -14,7 +16,8 @@ const DUMPS: [&[u8]; 4] = [
     include_bytes!("../../../../../tests/dumps/valkey-9.1.rdb"),
 ];
 
-/// Parses a dump, and describes each key in a line. The lines are sorted.
+/// Parses a dump, and describes each key in a line: `DATABASE/NAME[ until EXPIRY_MS]: VALUE`. The
+/// lines are sorted, and the 80-byte test string is abbreviated as `LONG`.
 fn describe_keys(bytes: &[u8]) -> Result<Vec<String>> {
     let mut reader = RdbReader::open(Cursor::new(bytes))?;
     let mut lines = Vec::new();
@@ -60,6 +63,7 @@ fn dumps_of_all_versions_are_parsed() {
         // Redis 6.2 lacks some stream counters, and its hash fields can't expire.
         let is_redis_6 = dump == DUMPS[0];
         let entries_read = if is_redis_6 { -1 } else { 2 };
+        // The stream's count of added entries, and its greatest deleted id.
         let end_counters = if is_redis_6 { "2 0-0" } else { "3 2-0" };
         let expiring_hash = |plain| if is_redis_6 { plain } else { FIELD_TTL_MESSAGE };
         let numbers = "0, 12, 13, -1, 127, 128, -4096, 4096, -32769, 8388608, -2147483649";
@@ -87,9 +91,11 @@ fn dumps_of_all_versions_are_parsed() {
 
 #[test]
 fn modules_and_oversized_strings_are_reported_and_skipped() {
+    // This id encodes the module name "ReJSON-RL".
     let module_id = encode_number(0x45e2_5238_df91_2c03);
     // An integer, a string, a float, and the end.
     let module_data = [&module_id[..], b"\x02\x07", b"\x05\x01x", b"\x03abcd", b"\0"].concat();
+    // The parser's limit is 16 MiB.
     let oversized_string = [encode_number(17 << 20), vec![0; 17 << 20]].concat();
     let body = [
         &b"REDIS0009"[..],
@@ -152,7 +158,8 @@ fn corruption_without_checksum_does_not_panic() {
         let mut body = dump[..dump.len() - CHECKSUM_BYTES as usize].to_vec();
         for _ in 0..rng.random_range(1..4) {
             let offset = rng.random_range(HEADER_BYTES as usize..body.len());
-            // Insert a number of any size, remove a byte, flip a bit, or replace a byte.
+            // Replace a byte with a number of any size, remove a byte, flip a bit, or randomize a
+            // byte.
             match rng.random_range(0..8) {
                 0 => {
                     drop(body.splice(
@@ -167,5 +174,6 @@ fn corruption_without_checksum_does_not_panic() {
         }
         error_count += usize::from(describe_keys(&with_zero_checksum(&body)).is_err());
     }
+    // Both outcomes must be common: some corrupted dumps are rejected, and others still parse.
     assert!((5000..19_000).contains(&error_count), "{error_count}");
 }

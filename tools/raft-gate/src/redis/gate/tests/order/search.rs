@@ -226,6 +226,7 @@ impl OrderSearch<'_> {
             let call = Call { database, is_transaction, watched, ..Call::default() };
             encode_reply(&next_model.execute(commands, call))
         };
+        // With an unknown outcome, the request may or may not have taken effect.
         if let Some(client) = after_unknown_outcome {
             return vec![(model.clone(), client.clone()), (next_model, client)];
         }
