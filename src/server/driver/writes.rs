@@ -24,8 +24,11 @@ impl Driver {
         if execution.blocks_proposals() {
             return execution.defer_write(consensus, waiter, command);
         }
-        let body = RequestBody::Write(command.clone());
-        access.authorize_request(consensus, clients, replica, waiter.client, &body)?;
+        // The clone may allocate, so clusters without permissions skip it.
+        if access.needs_authorization(replica) {
+            let body = RequestBody::Write(command.clone());
+            access.authorize_request(consensus, clients, replica, waiter.client, &body)?;
+        }
         let kind = self.admit_write(&command)?;
         if self.replica.needs_execution(&command) {
             return self.execution.queue_write(&self.consensus, waiter, command);

@@ -90,6 +90,14 @@ impl AccessControl {
 
 /// Authorization.
 impl AccessControl {
+    /// Whether permissions are enabled, or may be enabled by state that this node hasn't applied.
+    pub(crate) fn needs_authorization(&self, replica: &Replica) -> bool {
+        let state = replica.state();
+        state.permissions().is_enabled()
+            || self.has_unapplied_changes(state.applied().index)
+            || replica.is_loading_in_place()
+    }
+
     /// Checks whether the client may make this request now.
     pub(crate) fn authorize_request(
         &self,
@@ -99,6 +107,9 @@ impl AccessControl {
         client: ClientId,
         request: &RequestBody,
     ) -> Result<(), RequestError> {
+        if !self.needs_authorization(replica) {
+            return Ok(());
+        }
         let state = replica.state();
         let is_leader = consensus.raft().leadership_term().or(consensus.leader_term()).is_some();
         // While a snapshot is loading, the permissions predate it, and can't authorize access to
