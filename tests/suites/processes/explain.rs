@@ -77,7 +77,7 @@ fn explains_killed_leader_before_and_after_restart() {
     let text = wait_for_cause(&cluster, &[cluster.data_directory(leader)], &cause);
     assert!(!text.contains("are missing"), "{text}");
     cluster.start_node(leader);
-    wait_for_cause(&cluster, &[], &format!("{cause}: it was killed or crashed, and was started"));
+    wait_for_cause(&cluster, &[], &format!("{cause}: it was killed or crashed, and was restarted"));
 }
 
 #[test]

@@ -57,7 +57,7 @@ mod tests {
         let (_, table) = page.split_once("\n.nf\nConditions:  value(KEY) = TEXT").unwrap();
         let (table, rest) = table.split_once("\n.fi\n").unwrap();
         assert!(
-            table.contains("\nSigns:       =  !=  <  <=  >  >=\nSteps:       get KEY"),
+            table.contains("\nOperators:   =  !=  <  <=  >  >=\nSteps:       get KEY"),
             "{table}"
         );
         assert!(rest.starts_with("\nAn absent key has"), "{rest}");

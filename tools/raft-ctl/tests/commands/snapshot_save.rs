@@ -337,7 +337,7 @@ fn save_fails_if_snapshot_does_not_exist() {
         1,
         "no_snapshot",
     );
-    assert!(output.stderr.contains("doesn't keep a snapshot of entry 7"), "{}", output.stderr);
+    assert!(output.stderr.contains("doesn't have a snapshot of entry 7"), "{}", output.stderr);
 }
 
 #[test]

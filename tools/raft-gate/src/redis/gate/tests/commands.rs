@@ -192,7 +192,7 @@ fn command_docs_describes_all_commands() {
     let (mut harness, client) = Harness::with_client();
     let docs = harness.call(client, &["COMMAND", "DOCS", "Incr", "nonsense"]);
     assert!(docs.starts_with("*2\r\n$4\r\nincr\r\n*6\r\n"), "{docs}");
-    assert!(docs.contains("$7\r\nsummary\r\n$19\r\nAdds 1 to a number.\r\n"), "{docs}");
+    assert!(docs.contains("$7\r\nsummary\r\n$27\r\nIncrements an integer by 1.\r\n"), "{docs}");
     let all_docs = harness.call(client, &["COMMAND", "DOCS"]);
     let count = harness.call(client, &["COMMAND", "COUNT"]);
     let count: usize = count.trim().trim_start_matches(':').parse().unwrap();
