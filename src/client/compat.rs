@@ -11,10 +11,10 @@ use raft_state::kv::{Command, ExpiryPolicy, Operation, Query, SessionState, Watc
 #[cfg(feature = "serde")]
 use raft_state::machine::SerdeMachine;
 use raft_wire::{AdminRequest, Consistency, RequestBody};
-
-use super::*;
 #[cfg(feature = "tls")]
 use {super::tls::*, raft_ops::config, std::io, std::time::SystemTime};
+
+use super::*;
 
 /// The aliases in `raft_node::client`.
 pub mod client {

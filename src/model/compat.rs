@@ -1,18 +1,17 @@
 //! The names that earlier releases used. They keep old programs compiling; new code must not use
 //! them.
 
+// Variants can't be imported through a type alias, so enums are re-exported.
+pub use super::InstallSnapshotReply as PieceReply;
 use super::*;
 pub use super::{
     AppendEntries as Append, AppendEntriesReply as AppendReply, AuditActor as Actor,
     AuditKind as IncidentKind, AuditRecord as Incident, DecodeError as Malformed,
     EntryMeta as EntryMark, HistoryId as History, IndexRange as Span, InitialState as Restored,
-    InstallSnapshot as Chunk, InstallSnapshotReply as ChunkReply, MessageBody as Body,
-    ReadIndexId as ReadQuestion, SnapshotProgress as Receipt, decode_printable as printable,
+    InstallSnapshot as Chunk, InstallSnapshotReply as ChunkReply, MemberRole as Standing,
+    MessageBody as Body, ReadIndexId as ReadQuestion, SnapshotProgress as Receipt,
+    decode_printable as printable,
 };
-
-// Variants can't be imported through a type alias, so enums are re-exported.
-pub use super::InstallSnapshotReply as PieceReply;
-pub use super::MemberRole as Standing;
 
 pub type Seat = MemberInfo;
 pub type Founding = Bootstrap;

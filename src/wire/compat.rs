@@ -6,14 +6,14 @@ use raft_model::*;
 
 use super::*;
 pub use super::{
-    AUTH_TOKEN as TOKEN, AdminRequest as NodeQuestion, CaptureReader as Capture,
-    ConnectionKind as Purpose, DecodedFrame as Incoming, DescribeFn as Describe,
-    EventsReplyBuilder as OpenEvents, FillResult as Filled, FillStopReason as FillEnd,
-    ForeignProtocol as Foreign, FrameBuilder as OpenFrame, FrameKind as Kind,
-    GateAnnouncement as Announcement, GateEndpoint as GatePort, GateInfo as ListedGate,
-    GateRoster as Roster, HELLO_REPLY_MAGIC as ANSWER_MAGIC, HelloRejection as HelloRefusal,
-    HelloReply as HelloAnswer, HelloResult as HelloVerdict, HelloResult as Verdict,
-    IntendedAction as Intent, LARGE_REDIS_BATCH_LEVEL as LONG_CALLS_LEVEL,
+    AUTH_TOKEN as TOKEN, AdminRequest as NodeQuestion, BootstrapReply as FoundingReply,
+    CaptureReader as Capture, ConnectionKind as Purpose, DecodedFrame as Incoming,
+    DescribeFn as Describe, EventsReplyBuilder as OpenEvents, FillResult as Filled,
+    FillStopReason as FillEnd, ForeignProtocol as Foreign, FrameBuilder as OpenFrame,
+    FrameKind as Kind, GateAnnouncement as Announcement, GateEndpoint as GatePort,
+    GateInfo as ListedGate, GateRoster as Roster, HELLO_REPLY_MAGIC as ANSWER_MAGIC,
+    HelloRejection as HelloRefusal, HelloReply as HelloAnswer, HelloResult as HelloVerdict,
+    HelloResult as Verdict, IntendedAction as Intent, LARGE_REDIS_BATCH_LEVEL as LONG_CALLS_LEVEL,
     LegacyArchiveReport as ArchiveReport, LogPage as LogPart, LogRequest as LogQuestion,
     MAX_AUDIT_RECORDS as MAX_REPORTED, MAX_LOG_ANCHORS as MAX_PLACES,
     MAX_REDIS_BATCH_BYTES as MAX_CALLS_BYTES, MessageSummary as Summary, MissingNode as Awaited,
@@ -21,15 +21,12 @@ pub use super::{
     ReadPartBuilder as OpenPart, Recipient as Addressed, RejectionCause as RefusalCause,
     RejectionCode as RefusalCode, RetainedSnapshot as KeptSnapshot, SummaryValue as Field,
     TrafficKind as Traffic, UNKNOWN_USER as NOT_A_USER, WRONG_STATE_MACHINE as OTHER_MACHINE,
-    encode_append_header as encode_append_head, encode_leader_hint as encode_follows,
+    encode_append_header as encode_append_head, encode_bootstrap as encode_founding,
+    encode_checkpoint_report as encode_point_report, encode_leader_hint as encode_follows,
     encode_read_reply as encode_answer, encode_rejection as encode_refused,
     encode_write_reply as encode_done, start_events_reply as open_events,
     start_read_part as open_part, start_read_reply as open_answer, start_write_reply as open_done,
 };
-
-pub use super::BootstrapReply as FoundingReply;
-pub use super::encode_bootstrap as encode_founding;
-pub use super::encode_checkpoint_report as encode_point_report;
 
 #[doc(hidden)]
 impl AdminRequest {

@@ -3,16 +3,17 @@
 
 use std::sync::Arc;
 
+pub use PointVerdict as Verdict;
 use bytes::BytesMut;
 use raft_model::*;
 
 use super::*;
 pub use super::{
     AccessRight as Right, ApplyResult as Applied, CACHED_RESPONSE_OVERHEAD as ANSWER_OVERHEAD,
-    CommandRejection as CommandRefusal, CommandRejection as Refusal, CompareOp as Sign,
-    DivergenceDetector as CheckpointKeeper, ExecutedCommand as Executed,
-    ExecutionResult as Execution, ExpectedState as Expected, Expiry as KeyEnd,
-    ExpiryPolicy as Lifetime, FOREIGN_SESSION_RESPONSE as FOREIGN_SESSION_ANSWER,
+    CheckpointVerdict as PointVerdict, CommandRejection as CommandRefusal,
+    CommandRejection as Refusal, CompareOp as Sign, DivergenceDetector as CheckpointKeeper,
+    ExecutedCommand as Executed, ExecutionResult as Execution, ExpectedState as Expected,
+    Expiry as KeyEnd, ExpiryPolicy as Lifetime, FOREIGN_SESSION_RESPONSE as FOREIGN_SESSION_ANSWER,
     InspectionProgress as InspectionPage, InvalidCommandError as Rejected,
     MAX_RESPONSE_BYTES as MAX_ANSWER_BYTES, MAX_RETURNED_VALUE_BYTES as TOLD_VALUE_BYTES,
     MAX_ROLES_PER_USER as MAX_ROLES_OF_USER, PermissionRejection as PermissionRefusal,
@@ -22,10 +23,6 @@ pub use super::{
     has_nested_response as is_newer_answer, is_valid_name as is_name,
     required_feature_level as level_of_command,
 };
-
-pub use PointVerdict as Verdict;
-
-pub use super::CheckpointVerdict as PointVerdict;
 
 pub type Point = super::Checkpoint;
 pub type PointReport = super::CheckpointReport;

@@ -20,9 +20,9 @@ use raft_ctl_args::OutputFormat;
 use raft_ctl_core::client_cache::ClientCache;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-pub use raft_ctl_core::import::redis::rdb::fuzzing;
 use raft_ctl_core::output::Output;
 use raft_ctl_core::{logger, output};
+pub use raft_ctl_import::redis::rdb::fuzzing;
 
 /// The environment variable values that clap treats as true.
 const TRUTHY_VALUES: &[&str] = &["1", "y", "yes", "t", "true", "on"];

@@ -23,7 +23,7 @@ macro_rules! codes {
                 match self { $(ErrorCode::$variant => $name),* }
             }
 
-            pub(crate) fn from_name(name: &str) -> Option<ErrorCode> {
+            pub fn from_name(name: &str) -> Option<ErrorCode> {
                 ErrorCode::ALL.iter().copied().find(|code| code.name() == name)
             }
 

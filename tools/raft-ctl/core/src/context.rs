@@ -103,12 +103,12 @@ impl Context {
     }
 
     /// Returns client options that use only `endpoints` and don't retry.
-    pub(crate) fn direct_options(&self, endpoints: Vec<Endpoint>, timeout: Duration) -> Options {
+    pub fn direct_options(&self, endpoints: Vec<Endpoint>, timeout: Duration) -> Options {
         Options { endpoints, timeout, fixed: true, patient: false, ..self.client_options() }
     }
 
     /// Creates a client for a single node, with [`Context::direct_options`].
-    pub(crate) fn direct_client(&self, endpoint: &Endpoint, timeout: Duration) -> Client {
+    pub fn direct_client(&self, endpoint: &Endpoint, timeout: Duration) -> Client {
         Client::from_setup(
             self.direct_options(vec![endpoint.clone()], timeout).with_auth(&self.auth),
         )
@@ -134,7 +134,7 @@ impl Context {
     }
 
     /// The consistency level of reads.
-    pub(crate) fn consistency(&self) -> raft_wire::Consistency {
+    pub fn consistency(&self) -> raft_wire::Consistency {
         match self.global.consistency.unwrap_or_default() {
             Consistency::Linearizable => raft_wire::Consistency::Linearizable,
             Consistency::Lease => raft_wire::Consistency::Lease,

@@ -178,7 +178,7 @@ pub fn short_reason(error: &ClientError) -> String {
 }
 
 /// Returns the error code name for a node's rejection.
-pub(crate) fn rejection_code_name(code: RejectionCode, text: &str) -> &'static str {
+pub fn rejection_code_name(code: RejectionCode, text: &str) -> &'static str {
     refine_rejection(code, text).map_or(code.name(), |(code, _)| code.name())
 }
 

@@ -44,7 +44,7 @@ impl<R: BufRead> Utf8Reader<R> {
     }
 
     /// How many bytes were read, before conversion.
-    pub(crate) fn bytes_read(&self) -> u64 {
+    pub fn bytes_read(&self) -> u64 {
         self.bytes_read
     }
 

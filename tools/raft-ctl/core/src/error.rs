@@ -106,7 +106,7 @@ impl CliError {
     }
 
     /// Adds a line below the message.
-    pub(crate) fn detail(mut self, detail: impl Into<String>) -> CliError {
+    pub fn detail(mut self, detail: impl Into<String>) -> CliError {
         self.details.push(detail.into());
         self
     }

@@ -6,7 +6,6 @@
 #![allow(missing_docs, reason = "this is not a stable API")]
 
 pub(crate) mod archive;
-pub mod bench;
 pub mod client_cache;
 pub mod codes;
 pub mod commands;
@@ -16,7 +15,6 @@ pub mod dry_run;
 pub mod encoding;
 pub mod error;
 pub mod exit;
-pub mod import;
 pub mod input;
 pub mod log_time;
 pub mod logger;

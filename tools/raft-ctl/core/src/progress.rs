@@ -15,34 +15,34 @@ const DRAWS_PER_SECOND: u8 = 10;
 
 impl Progress {
     /// Shows progress through a known number of bytes.
-    pub(crate) fn bytes(total: u64) -> Progress {
+    pub fn bytes(total: u64) -> Progress {
         let template = "{wide_bar} {bytes}/{total_bytes}  {bytes_per_sec}  {msg}";
         Progress::new(ProgressBar::new(total), template)
     }
 
     /// Shows a running count whose total is unknown.
-    pub(crate) fn counter(unit: &str) -> Progress {
+    pub fn counter(unit: &str) -> Progress {
         let template = format!("{{spinner}} {{human_pos}} {unit}  {{per_sec}}  {{msg}}");
         Progress::new(ProgressBar::no_length(), &template)
     }
 
     /// Shows nothing.
-    pub(crate) fn hidden() -> Progress {
+    pub fn hidden() -> Progress {
         Progress { bar: ProgressBar::hidden() }
     }
 
     /// Shows progress through a known duration.
-    pub(crate) fn time(total: Duration) -> Progress {
+    pub fn time(total: Duration) -> Progress {
         Progress::steps(total.as_millis() as u64)
     }
 
     /// Shows progress through a known number of steps.
-    pub(crate) fn steps(total: u64) -> Progress {
+    pub fn steps(total: u64) -> Progress {
         Progress::new(ProgressBar::new(total), "{wide_bar} {msg}")
     }
 
     /// Shows a spinner with a fixed label and the elapsed time.
-    pub(crate) fn spinner(label: &str) -> Progress {
+    pub fn spinner(label: &str) -> Progress {
         Progress::with_steady_tick(&format!("{{spinner}} {label}  {{elapsed}}"))
     }
 
@@ -60,19 +60,19 @@ impl Progress {
     }
 
     /// Shows how many keys a read benchmark has preloaded.
-    pub(crate) fn preload(total: u64) -> Progress {
+    pub fn preload(total: u64) -> Progress {
         let template = "{wide_bar} {human_pos}/{human_len} keys written before they are read";
         Progress::new(ProgressBar::new(total), template)
     }
 
     /// Shows progress in percent.
-    pub(crate) fn percent(label: &str) -> Progress {
+    pub fn percent(label: &str) -> Progress {
         let template = format!("{label} {{wide_bar}} {{percent}}%  {{elapsed}}");
         Progress::new(ProgressBar::no_length(), &template)
     }
 
     /// Shows progress through a known number of keys.
-    pub(crate) fn keys(label: &str, total: u64) -> Progress {
+    pub fn keys(label: &str, total: u64) -> Progress {
         let template =
             format!("{label} {{wide_bar}} {{human_pos}}/{{human_len}} keys  {{eta}} left");
         Progress::new(ProgressBar::new(total), &template)
@@ -90,29 +90,29 @@ impl Progress {
         Progress { bar }
     }
 
-    pub(crate) fn set_position(&mut self, position: u64) {
+    pub fn set_position(&mut self, position: u64) {
         self.bar.set_position(position);
     }
 
     /// Sets the position, and updates the total if it has changed.
-    pub(crate) fn set_position_and_total(&mut self, position: u64, total: u64) {
+    pub fn set_position_and_total(&mut self, position: u64, total: u64) {
         if self.bar.length() != Some(total) {
             self.bar.set_length(total);
         }
         self.set_position(position);
     }
 
-    pub(crate) fn is_visible(&self) -> bool {
+    pub fn is_visible(&self) -> bool {
         !self.bar.is_hidden()
     }
 
     /// Hides the progress line while `print` runs.
-    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+    pub fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bar.suspend(print)
     }
 
     /// Prints a note above the progress line.
-    pub(crate) fn print_note(&self, text: &str) {
+    pub fn print_note(&self, text: &str) {
         self.suspend(|| crate::output::print_note(text));
     }
 
@@ -122,12 +122,12 @@ impl Progress {
     }
 
     /// Clears the progress line, for example before printing an error.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.bar.finish_and_clear();
     }
 
     /// Clears the progress line, and prints `message` if standard error is a terminal.
-    pub(crate) fn finish(&mut self, message: &str) {
+    pub fn finish(&mut self, message: &str) {
         let was_visible = self.is_visible();
         self.clear();
         if was_visible {

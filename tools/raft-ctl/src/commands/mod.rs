@@ -29,15 +29,14 @@ mod watchdog;
 mod write;
 
 use raft_ctl_args::{Cli, Command, SnapshotCommand};
-use raft_ctl_core::bench;
+use raft_ctl_bench::{self as bench, check};
 use raft_ctl_core::client_cache::ClientCache;
-use raft_ctl_core::commands::{
-    backup, check, du, export, import, log, meta, recover, repair, scan, snapshot, watch,
-};
+use raft_ctl_core::commands::{backup, du, log, meta, recover, repair, scan, snapshot, watch};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::Output;
+use raft_ctl_import::commands::{export, import};
 pub(crate) use watchdog::run as run_as_watchdog;
 
 /// Runs the selected subcommand. Its requests reuse the client in `client_cache` where possible.

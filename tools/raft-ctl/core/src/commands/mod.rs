@@ -1,15 +1,12 @@
 //! The commands whose running time grows with the amount of data, and their helpers.
 
 pub mod backup;
-pub mod check;
 pub mod child;
 pub mod cluster_status;
 pub mod collections;
 pub mod du;
 pub(crate) mod entries;
 pub mod exclusion;
-pub mod export;
-pub mod import;
 pub mod kv_format;
 pub mod log;
 pub mod member_list;

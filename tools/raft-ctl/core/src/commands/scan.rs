@@ -20,7 +20,7 @@ use crate::staleness::Staleness;
 
 /// A key, as `--json` and `export` print it.
 #[derive(Serialize)]
-pub(super) struct RecordObject<'a> {
+pub struct RecordObject<'a> {
     key: Blob<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Blob<'a>>,
@@ -75,7 +75,7 @@ impl RecordObject<'_> {
     }
 
     /// Builds the object for `export`, which contains everything that `import` needs.
-    pub(super) fn for_export(record: &TypedRecord, expires_at_ms: Option<i64>) -> RecordObject<'_> {
+    pub fn for_export(record: &TypedRecord, expires_at_ms: Option<i64>) -> RecordObject<'_> {
         let chunk = record.collection();
         RecordObject {
             collection: chunk.map(CollectionObject::with_elements),
@@ -167,7 +167,7 @@ fn format_key_argument(key: &[u8], context: &Context) -> String {
     if needs_escaped_flag { format!("{quoted} --escaped") } else { quoted }
 }
 
-pub(super) fn scan_from_args(args: &KeyRangeArgs) -> Result<Scan<'_>, CliError> {
+pub fn scan_from_args(args: &KeyRangeArgs) -> Result<Scan<'_>, CliError> {
     Ok(Scan {
         prefix: parse_bound("PREFIX", &args.prefix)?,
         from: parse_bound("--from", &args.from)?,

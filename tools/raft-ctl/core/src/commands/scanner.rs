@@ -48,7 +48,7 @@ struct ReadIndexRange {
 /// A resumable scan and its position.
 pub struct KeyScanner<'a> {
     context: &'a Context,
-    pub(super) scan: Scan<'a>,
+    pub scan: Scan<'a>,
     detail: ScanDetail,
     /// The maximum number of keys to read.
     pub limit: u64,
@@ -63,7 +63,7 @@ pub struct KeyScanner<'a> {
     /// The number of restarts of the current collection. A record with a different key resets it.
     restart_count: u32,
     /// How many keys were read completely.
-    pub(super) keys_read: u64,
+    pub keys_read: u64,
     /// `None` before the first page.
     read_indexes: Option<ReadIndexRange>,
 }
@@ -177,7 +177,7 @@ impl<'a> KeyScanner<'a> {
     }
 
     /// Prints a note if not all keys were read as of the same entry.
-    pub(super) fn warn_if_inconsistent(&self) {
+    pub fn warn_if_inconsistent(&self) {
         let Some(ReadIndexRange { lowest, highest }) = self.read_indexes else { return };
         if lowest == highest {
             return;

@@ -22,7 +22,7 @@ impl Serialize for Blob<'_> {
 
 /// Bytes read from JSON.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OwnedBlob(pub(crate) Vec<u8>);
+pub struct OwnedBlob(pub Vec<u8>);
 
 impl<'de> Deserialize<'de> for OwnedBlob {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {

@@ -1,0 +1,205 @@
+//! Discovers the nodes and settings of the cluster under test.
+
+use std::collections::BTreeMap;
+
+use raft_client::{Client, ClientAuth, Endpoint, Options, query_each_node, survey_with};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::diagnose;
+use raft_ctl_core::error::CliError;
+use raft_model::{Index, LogTime, NodeId, Term};
+use raft_wire::{AdminRequest, Consistency};
+
+use super::observer::{ClusterObserver, ObservedNode, STATUS_TIMEOUT};
+use super::plan::{BenchPlan, KEY_PREFIX, RoutingPolicy};
+
+/// The cluster under test.
+pub(super) struct TargetCluster {
+    pub(super) observer: ClusterObserver,
+    /// The number of user-supplied endpoints. They come first in the observer's node list.
+    seed_count: usize,
+    pub(super) voter_count: Option<usize>,
+    /// The storage class of the log.
+    pub(super) storage: Option<&'static str>,
+    /// Whether any node is a debug build. `None` if no node reports this.
+    pub(super) is_debug_build: Option<bool>,
+    /// Whether the leader can hold a lease. `None` if it doesn't report this.
+    pub(super) lease_reads: Option<bool>,
+    pub(super) auth: ClientAuth,
+}
+
+/// A sample of the leader's log write counters.
+#[derive(Clone, Copy)]
+pub(super) struct LogWriteStats {
+    term: Term,
+    last_index: Index,
+    write_count: u64,
+}
+
+impl LogWriteStats {
+    /// The average number of entries in each write since `before`.
+    pub(super) fn entries_per_write(self, before: LogWriteStats) -> Option<f64> {
+        if self.term != before.term {
+            return None;
+        }
+        let entry_count = self.last_index.0.checked_sub(before.last_index.0)?;
+        let write_count = self
+            .write_count
+            .checked_sub(before.write_count)
+            .filter(|write_count| *write_count > 0)?;
+        Some(entry_count as f64 / write_count as f64)
+    }
+}
+
+impl TargetCluster {
+    /// Discovers the members and the leader. Fails if the cluster can't serve the workload at all.
+    pub(super) fn discover(plan: &BenchPlan, context: &Context) -> Result<TargetCluster, CliError> {
+        // Probe with a read that uses the same options as the workload, and so hits the same
+        // errors.
+        let consistency =
+            if plan.has_writes() { Consistency::Linearizable } else { plan.consistency };
+        read_log_time(consistency, context)?;
+        let mut nodes = query_statuses(context.endpoints.clone(), context);
+        let seed_count = nodes.len();
+        // Writes follow the leader even with --node.
+        if !context.fixed_endpoints || plan.routing() == RoutingPolicy::Leader {
+            nodes.extend(query_statuses(unlisted_members(&nodes), context));
+        }
+        for status in nodes.iter().filter_map(|node| node.status.as_ref()) {
+            context.client_options().check_name(&status.cluster_name);
+        }
+        let settings_by_node = query_settings(&nodes, context);
+        let observer = ClusterObserver::start(nodes, context)
+            .map_err(|error| CliError::local_io("can't observe the nodes", error))?;
+        let view = observer.view();
+        let voter_ids: Vec<NodeId> = view.voter_liveness.keys().copied().collect();
+        let voter_count = view.leader().map(|_| voter_ids.len());
+        let storage = view.leader().map(|leader| leader.storage.name());
+        let lease_reads = view
+            .leader()
+            .and_then(|leader| supports_lease_reads(leader.node.id, &voter_ids, &settings_by_node));
+        drop(view);
+        let is_debug_build =
+            settings_by_node.values().map(|settings| settings.is_debug_build).max();
+        let auth = context.auth.clone();
+        Ok(TargetCluster {
+            observer,
+            seed_count,
+            voter_count,
+            storage,
+            is_debug_build,
+            lease_reads,
+            auth,
+        })
+    }
+
+    /// Returns `context` extended with all reachable members, since the user-supplied endpoints may
+    /// fail during the run.
+    pub(super) fn context_with_all_members(&self, context: &Context) -> Context {
+        let mut extended = context.clone();
+        if !context.fixed_endpoints {
+            let view = self.observer.view();
+            let discovered =
+                view.nodes[self.seed_count..].iter().filter(|node| node.status.is_some());
+            extended.endpoints.extend(discovered.map(|node| node.endpoint.clone()));
+        }
+        extended
+    }
+
+    /// The user-supplied endpoints that respond, or all of them if none does.
+    pub(super) fn reachable_endpoints(&self) -> Vec<Endpoint> {
+        let view = self.observer.view();
+        let seeds = &view.nodes[..self.seed_count];
+        let all_unreachable = seeds.iter().all(|node| node.status.is_none());
+        let usable = seeds.iter().filter(|node| all_unreachable || node.status.is_some());
+        usable.map(|node| node.endpoint.clone()).collect()
+    }
+
+    /// Queries the leader's last index and its number of log writes.
+    pub(super) fn log_write_stats(&self, context: &Context) -> Option<LogWriteStats> {
+        let (term, leader) = self.observer.view().leader_endpoint()?;
+        let status = context.direct_client(&leader, STATUS_TIMEOUT).status().ok()?;
+        (status.term == term).then_some(LogWriteStats {
+            term,
+            last_index: status.last,
+            write_count: status.writes,
+        })
+    }
+}
+
+/// Reads a key, and returns the log time (the replicated clock of the cluster) of the response.
+pub(super) fn read_log_time(
+    consistency: Consistency,
+    context: &Context,
+) -> Result<LogTime, CliError> {
+    let options = Options { consistency, ..context.client_options() };
+    let response = Client::from_setup(options.with_auth(&context.auth)).get(&[KEY_PREFIX]);
+    response
+        .map(|response| response.log_time)
+        .map_err(|error| diagnose::to_cli_error(&error, context))
+}
+
+fn query_statuses(endpoints: Vec<Endpoint>, context: &Context) -> Vec<ObservedNode> {
+    let responses = survey_with(&context.direct_options(endpoints, STATUS_TIMEOUT), &context.auth);
+    responses
+        .into_iter()
+        .map(|(endpoint, response)| ObservedNode::new(endpoint, response.ok()))
+        .collect()
+}
+
+/// Returns the members of the newest configuration that are not already in `nodes`.
+fn unlisted_members(nodes: &[ObservedNode]) -> Vec<Endpoint> {
+    let statuses = nodes.iter().filter_map(|node| node.status.as_deref());
+    let newest = statuses.max_by_key(|status| status.configuration_index);
+    let members = newest.into_iter().flat_map(|status| status.configuration.members());
+    let endpoints = members.filter_map(|member| {
+        let endpoint = Endpoint::parse(&member.address).ok()?;
+        Some(Endpoint { node: Some(member.id), ..endpoint })
+    });
+    endpoints
+        .filter(|candidate| nodes.iter().all(|node| node.endpoint.node != candidate.node))
+        .collect()
+}
+
+/// How a node is built and configured.
+#[derive(Clone, Copy)]
+struct NodeSettings {
+    is_debug_build: bool,
+    lease_reads: bool,
+}
+
+impl NodeSettings {
+    /// Parses the `name=0` and `name=1` lines in the response to `AdminRequest::Clients`.
+    fn parse(response: &[u8]) -> Option<NodeSettings> {
+        let text = String::from_utf8_lossy(response);
+        let flag = |name| Some(text.lines().find_map(|line| line.strip_prefix(name))? == "1");
+        Some(NodeSettings {
+            is_debug_build: flag("debug_build=")?,
+            lease_reads: flag("lease_reads=")?,
+        })
+    }
+}
+
+/// Queries the settings of the reachable nodes. Older nodes don't report them, and the user needs
+/// the `monitor` privilege.
+fn query_settings(nodes: &[ObservedNode], context: &Context) -> BTreeMap<NodeId, NodeSettings> {
+    let reachable = nodes.iter().filter(|node| node.status.is_some());
+    let options = context
+        .direct_options(reachable.map(|node| node.endpoint.clone()).collect(), STATUS_TIMEOUT);
+    let query = |client: &mut Client| {
+        NodeSettings::parse(&client.admin_request(&AdminRequest::Clients).ok()?)
+    };
+    let responses = query_each_node(&options, &context.auth, query);
+    responses.into_iter().filter_map(|(endpoint, settings)| endpoint.node.zip(settings)).collect()
+}
+
+/// A lease needs `LeaseReads` on the leader, and on a majority that grants it.
+fn supports_lease_reads(
+    leader: NodeId,
+    voters: &[NodeId],
+    settings_by_node: &BTreeMap<NodeId, NodeSettings>,
+) -> Option<bool> {
+    let may_grant =
+        |id: &&NodeId| settings_by_node.get(id).is_none_or(|settings| settings.lease_reads);
+    let grant_count = voters.iter().filter(may_grant).count();
+    Some(settings_by_node.get(&leader)?.lease_reads && grant_count > voters.len() / 2)
+}

@@ -1,0 +1,165 @@
+//! `raft-ctl bench`: generates load on a cluster over many connections, and reports throughput and
+//! latency.
+//!
+//! A `BenchPlan` holds the parameters of a run, which a `BenchRunner` executes on worker threads.
+//! With `--check`, a `WriteLedger` records the acknowledged writes, so that they can be read back
+//! at the end.
+
+#![allow(missing_docs, reason = "this is not a stable API")]
+
+pub mod check;
+mod clean;
+mod cluster;
+mod connection;
+mod interrupt;
+mod latency;
+mod ledger;
+pub(crate) mod limits;
+mod observer;
+mod plan;
+mod plot;
+mod print;
+mod report;
+mod request;
+mod runner;
+mod schedule;
+mod search;
+mod session;
+mod shared;
+mod sparkline;
+mod targets;
+mod timeline;
+mod watchers;
+mod worker;
+
+use std::fs;
+use std::path::Path;
+
+use cluster::TargetCluster;
+use interrupt::InterruptHandler;
+use ledger::{VerificationResult, WriteLedger};
+use plan::BenchPlan;
+use raft_ctl_args::{BenchArgs, Workload};
+use raft_ctl_core::context::Context;
+use raft_ctl_core::diagnose;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{self, Output};
+use raft_ctl_core::progress::Progress;
+use report::{BenchReport, HostLimits};
+use runner::{BenchRunner, Measurement};
+use search::RateSearch;
+
+pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+    if args.operation == Workload::Clean {
+        return clean::run(context, out);
+    }
+    if context.global.dry_run {
+        return Err(CliError::usage(
+            "bench has no --dry-run, since it can't measure without writing",
+        ));
+    }
+    let plan = BenchPlan::new(args, context.consistency(), context.timeout())?;
+    let cluster = TargetCluster::discover(&plan, context)?;
+    let context = &cluster.context_with_all_members(context);
+    let limits = measure_limits(args, context)?;
+    let interrupt = InterruptHandler::install()?;
+    let mut runner = BenchRunner {
+        cluster: &cluster,
+        context,
+        interrupt: &interrupt,
+        ledger: WriteLedger::default(),
+    };
+    if plan.needs_preload() {
+        runner.preload(&plan)?;
+    }
+    let mut search = args.max_p99.map(RateSearch::new);
+    let measurement = match &mut search {
+        Some(search) => search.run(&plan, &mut runner, |step| print::print_step(step, out))?,
+        None => runner.measure(&plan)?,
+    };
+    let cleanup_hint = format!("`{}` deletes the keys", clean::command_line(context));
+    if measurement.totals.op_count == 0 {
+        let exit =
+            interrupt.exit_code().ok_or_else(|| runner::all_failed_error(&measurement.totals))?;
+        output::print_note(&format!("interrupted before anything was measured; {cleanup_hint}"));
+        return Ok(exit);
+    }
+    let report = BenchReport {
+        interrupted: interrupt.is_triggered(),
+        search,
+        per_second: args.per_second.then(|| measurement.second_summaries.clone()),
+        check: plan
+            .verifies_writes
+            .then(|| verify_writes(&runner.ledger, &plan, context))
+            .transpose()?,
+        ..BenchReport::new(&measurement, &cluster, limits)
+    };
+    if out.is_json() {
+        out.print_json(&report)?;
+    } else {
+        report.print(&measurement.second_summaries, out)?;
+        out.print_line(cleanup_hint)?;
+    }
+    write_histogram_and_plot(args, &report, &measurement)?;
+    Ok(exit_code(&report, &interrupt))
+}
+
+fn exit_code(report: &BenchReport, interrupt: &InterruptHandler) -> Exit {
+    // Data loss takes precedence over how the run ended.
+    if report.check.as_ref().is_some_and(|check| !check.is_ok()) {
+        return Exit::NegativeResult;
+    }
+    let search_failed = report.search.as_ref().is_some_and(|search| search.rate.is_none());
+    interrupt.exit_code().unwrap_or(if search_failed {
+        Exit::NegativeResult
+    } else {
+        Exit::Success
+    })
+}
+
+fn write_histogram_and_plot(
+    args: &BenchArgs,
+    report: &BenchReport,
+    measurement: &Measurement,
+) -> Result<(), CliError> {
+    let write = |path: &Path, text: String| {
+        fs::write(path, text).map_err(|error| CliError::file_io(path, "written", &error))
+    };
+    if let Some(path) = &args.histogram {
+        write(path, latency::format_hgrm(&measurement.latencies()))?;
+    }
+    if let Some(path) = &args.plot {
+        write(path, plot::render_svg(report, measurement))?;
+    }
+    Ok(())
+}
+
+fn verify_writes(
+    ledger: &WriteLedger,
+    plan: &BenchPlan,
+    context: &Context,
+) -> Result<VerificationResult, CliError> {
+    let mut progress = Progress::spinner("reading everything back");
+    let result = ledger.verify(plan, context);
+    progress.clear();
+    result.map_err(|error| diagnose::to_cli_error(&error, context))
+}
+
+/// Measures the disk and loopback limits of this host.
+fn measure_limits(args: &BenchArgs, context: &Context) -> Result<HostLimits, CliError> {
+    if args.no_limits {
+        return Ok(HostLimits::default());
+    }
+    let data_dir = context.config.as_ref().map(|config| config.cluster.data_directory.clone());
+    let disk = match (&args.disk, data_dir) {
+        (Some(directory), _) => Some(
+            limits::measure_disk(directory)
+                .map_err(|error| CliError::file_io(directory, "measured", &error))?,
+        ),
+        // If the directory is on another host or isn't writable, the report omits the disk limits.
+        (None, Some(directory)) => limits::measure_disk(&directory).ok(),
+        (None, None) => None,
+    };
+    Ok(HostLimits { disk, loopback: limits::measure_loopback().ok() })
+}

@@ -1,0 +1,404 @@
+//! The validated parameters of a benchmark, and the generator of its keys and values.
+
+use std::time::Duration;
+
+use raft_ctl_args::{BenchArgs, Workload};
+use raft_ctl_core::error::CliError;
+use raft_state::kv::{MAX_COMMAND_BYTES, MAX_KEY_BYTES, SESSION_WINDOW};
+use raft_wire::Consistency;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use rand_distr::{Distribution, Zipf};
+
+use super::timeline::LatencyKind;
+
+/// The prefix of all keys.
+pub(super) const KEY_PREFIX: &[u8] = b"bench:";
+
+/// A prime far larger than any key count. Multiplying by it scatters the hot keys across the key
+/// space.
+const SCATTER_PRIME: u64 = (1 << 61) - 1;
+
+/// The maximum key count for `--check`, which needs 16 bytes per key and thread.
+const MAX_CHECKED_KEYS: u64 = 100_000_000;
+
+/// An upper bound of what a transaction adds to each key and value.
+const STEP_OVERHEAD_BYTES: usize = 128;
+
+/// The time limit of a run that ends after a number of requests.
+const MAX_RUN_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The parameters of one benchmark run.
+#[derive(Clone, Debug)]
+pub(super) struct BenchPlan {
+    pub(super) workload: Workload,
+    pub(super) client_count: u16,
+    pub(super) pipeline_depth: u16,
+    pub(super) key_bytes: usize,
+    pub(super) value_bytes: usize,
+    pub(super) key_count: u64,
+    /// The exponent of the Zipf distribution of keys. `None` for a uniform distribution.
+    pub(super) zipf: Option<f64>,
+    /// Whether keys are used in order instead of at random.
+    pub(super) is_sequential: bool,
+    pub(super) keys_per_request: u32,
+    pub(super) watcher_count: u16,
+    /// Whether each connection writes in a session.
+    pub(super) uses_sessions: bool,
+    /// The number of requests after which the run ends.
+    pub(super) request_count: Option<u64>,
+    pub(super) duration: Duration,
+    pub(super) warm_up: Duration,
+    /// The requests per second of an open loop, which sends on a fixed schedule. `None` for a
+    /// closed loop, which sends a request whenever another one completes.
+    pub(super) rate: Option<f64>,
+    pub(super) read_ratio: f64,
+    pub(super) thread_count: u16,
+    /// Whether everything is read back at the end.
+    pub(super) verifies_writes: bool,
+    pub(super) consistency: Consistency,
+    /// The timeout of requests and of new connections.
+    pub(super) timeout: Duration,
+}
+
+impl BenchPlan {
+    pub(super) fn new(
+        args: &BenchArgs,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<BenchPlan, CliError> {
+        check_sizes(args)?;
+        let read_ratio = match args.operation {
+            Workload::Put | Workload::Txn | Workload::Watch | Workload::Clean => 0.0,
+            Workload::Get | Workload::Scan => 1.0,
+            Workload::Mixed => args.read_ratio,
+        };
+        let keys_per_request = match args.operation {
+            Workload::Txn => args.txn_keys,
+            Workload::Scan => args.scan_keys,
+            _ => 1,
+        };
+        let duration = match args.requests {
+            Some(_) => MAX_RUN_DURATION,
+            None => Duration::from_secs(u64::from(args.seconds)),
+        };
+        let plan = BenchPlan {
+            workload: args.operation,
+            client_count: args.clients,
+            pipeline_depth: args.depth,
+            key_bytes: args.key_size,
+            value_bytes: args.value_size,
+            key_count: args.keys,
+            zipf: args.zipf,
+            is_sequential: false,
+            keys_per_request: u64::from(keys_per_request).min(args.keys) as u32,
+            watcher_count: if args.operation == Workload::Watch { args.watchers } else { 0 },
+            uses_sessions: args.session,
+            request_count: args.requests,
+            duration,
+            warm_up: Duration::from_secs(u64::from(args.warm_up)),
+            rate: args.rate,
+            read_ratio,
+            thread_count: args.threads.min(args.clients),
+            verifies_writes: args.check,
+            consistency,
+            timeout,
+        };
+        plan.check_workload()?;
+        Ok(plan)
+    }
+
+    fn check_workload(&self) -> Result<(), CliError> {
+        if self.uses_sessions && !self.has_writes() {
+            return Err(CliError::usage(
+                "--session applies to writes, but this workload only reads",
+            ));
+        }
+        if self.uses_sessions && u64::from(self.pipeline_depth) > SESSION_WINDOW {
+            let message = format!("with --session, --depth may be at most {SESSION_WINDOW}");
+            return Err(CliError::usage(message));
+        }
+        if self.watcher_count > 0 && self.value_bytes < ValueTag::BYTES {
+            let message = format!("watch needs a --value-size of at least {}", ValueTag::BYTES);
+            return Err(CliError::usage(message).hint("each value carries the time of its put"));
+        }
+        // A transaction contains each key twice: in a condition and in a put.
+        let max_keys =
+            MAX_COMMAND_BYTES / (2 * self.key_bytes + self.value_bytes + STEP_OVERHEAD_BYTES);
+        if self.workload == Workload::Txn && self.keys_per_request as usize > max_keys {
+            let message = format!("with these sizes, --txn-keys may be at most {max_keys}");
+            return Err(CliError::usage(message));
+        }
+        Ok(())
+    }
+
+    /// The plan for writing every key once before the keys are read.
+    pub(super) fn preload_plan(&self) -> BenchPlan {
+        BenchPlan {
+            workload: Workload::Put,
+            read_ratio: 0.0,
+            rate: None,
+            is_sequential: true,
+            keys_per_request: 1,
+            uses_sessions: false,
+            request_count: Some(self.key_count),
+            duration: MAX_RUN_DURATION,
+            warm_up: Duration::ZERO,
+            ..self.clone()
+        }
+    }
+
+    /// Whether the keys are written before the measurement.
+    pub(super) fn needs_preload(&self) -> bool {
+        matches!(self.workload, Workload::Get | Workload::Mixed | Workload::Scan)
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        self.read_ratio < 1.0
+    }
+
+    /// The kinds of latency that make up the main result.
+    pub(super) fn latency_kinds(&self) -> &'static [LatencyKind] {
+        if self.watcher_count > 0 {
+            &[LatencyKind::WatchEvent]
+        } else {
+            &[LatencyKind::Read, LatencyKind::Write]
+        }
+    }
+
+    pub(super) fn routing(&self) -> RoutingPolicy {
+        match self.consistency {
+            Consistency::Stale if !self.has_writes() => RoutingPolicy::RoundRobin,
+            Consistency::Linearizable if !self.has_writes() => RoutingPolicy::LeaderIfListed,
+            _ => RoutingPolicy::Leader,
+        }
+    }
+
+    /// The time between two requests of an open loop.
+    pub(super) fn request_interval(&self) -> Duration {
+        self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(1.0 / rate))
+    }
+
+    /// Returns the keys of the write whose first key is `first`. They are far apart, since adjacent
+    /// keys would be cheaper for the store.
+    pub(super) fn written_keys(&self, first: u64) -> impl Iterator<Item = u64> + use<> {
+        let key_count = u128::from(self.key_count);
+        let keys_per_request = u128::from(self.keys_per_request);
+        (0..keys_per_request).map(move |step| {
+            ((u128::from(first) + key_count / keys_per_request * step) % key_count) as u64
+        })
+    }
+}
+
+/// The number of decimal digits in the highest key number.
+fn key_digits(key_count: u64) -> usize {
+    (key_count - 1).to_string().len()
+}
+
+fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
+    let min_key_size = KEY_PREFIX.len() + key_digits(args.keys);
+    if args.key_size < min_key_size {
+        let message = format!("--key-size {} is too small", args.key_size);
+        return Err(CliError::usage(message)
+            .hint(format!("{} keys need at least {min_key_size} bytes each", args.keys)));
+    }
+    let max_key_size = MAX_KEY_BYTES as usize;
+    if args.key_size > max_key_size {
+        return Err(CliError::usage(format!("--key-size may be at most {max_key_size}")));
+    }
+    if args.value_size > MAX_COMMAND_BYTES / 2 {
+        let max_value_size = MAX_COMMAND_BYTES / 2;
+        return Err(CliError::usage(format!("--value-size may be at most {max_value_size}")));
+    }
+    if args.check && args.keys > MAX_CHECKED_KEYS {
+        return Err(CliError::usage(format!("--check supports at most {MAX_CHECKED_KEYS} keys")));
+    }
+    Ok(())
+}
+
+/// Selects the nodes that receive the load.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RoutingPolicy {
+    Leader,
+    /// The leader if it is one of the endpoints, otherwise all of them.
+    LeaderIfListed,
+    /// All endpoints.
+    RoundRobin,
+}
+
+/// The leading bytes of a value, which identify the write. The remaining bytes are the same in all
+/// values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct ValueTag(pub(super) u64);
+
+impl ValueTag {
+    const BYTES: usize = size_of::<u64>();
+
+    pub(super) fn from_value(value: &[u8]) -> Option<ValueTag> {
+        value.first_chunk().map(|bytes| ValueTag(u64::from_le_bytes(*bytes)))
+    }
+}
+
+/// Generates keys, values and random choices. It is deterministic for a given seed.
+pub(super) struct DataGenerator {
+    rng: SmallRng,
+    key_count: u64,
+    zipf: Option<Zipf<f64>>,
+    key: Vec<u8>,
+    /// The offset in `key` at which the zero padding ends and the key number starts.
+    number_offset: usize,
+    value: Vec<u8>,
+}
+
+impl DataGenerator {
+    pub(super) fn new(plan: &BenchPlan, seed: u64) -> DataGenerator {
+        let mut key = vec![b'0'; plan.key_bytes];
+        key[..KEY_PREFIX.len()].copy_from_slice(KEY_PREFIX);
+        // Use a fixed seed, so that all threads generate the same values.
+        let mut value = vec![0; plan.value_bytes];
+        SmallRng::seed_from_u64(0).fill(&mut value[..]);
+        let zipf = plan.zipf.map(|exponent| {
+            Zipf::new(plan.key_count as f64, exponent)
+                .expect("the key count is positive and the exponent is not negative")
+        });
+        let number_offset = plan.key_bytes - key_digits(plan.key_count);
+        DataGenerator {
+            rng: SmallRng::seed_from_u64(seed),
+            key_count: plan.key_count,
+            zipf,
+            key,
+            number_offset,
+            value,
+        }
+    }
+
+    /// Draws a key number from the configured distribution.
+    pub(super) fn random_key(&mut self) -> u64 {
+        let Some(zipf) = &self.zipf else { return self.rng.random_range(0..self.key_count) };
+        let rank = zipf.sample(&mut self.rng) as u64;
+        (u128::from(rank) * u128::from(SCATTER_PRIME) % u128::from(self.key_count)) as u64
+    }
+
+    /// Returns `true` with the given probability.
+    pub(super) fn random_bool(&mut self, probability: f64) -> bool {
+        probability > 0.0 && self.rng.random_bool(probability)
+    }
+
+    /// Generates the tag of a new value.
+    pub(super) fn random_tag(&mut self) -> ValueTag {
+        ValueTag(self.rng.random())
+    }
+
+    /// Returns the key with the given number and the value with the given tag.
+    pub(super) fn key_value(&mut self, number: u64, tag: ValueTag) -> (&[u8], &[u8]) {
+        let mut rest = number;
+        for digit in self.key[self.number_offset..].iter_mut().rev() {
+            *digit = b'0' + (rest % 10) as u8;
+            rest /= 10;
+        }
+        let tag = tag.0.to_le_bytes();
+        let tag_len = self.value.len().min(tag.len());
+        self.value[..tag_len].copy_from_slice(&tag[..tag_len]);
+        (&self.key, &self.value)
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct TestCli {
+        #[command(flatten)]
+        args: BenchArgs,
+    }
+
+    pub(crate) fn parse_plan(arguments: &str) -> Result<BenchPlan, CliError> {
+        let arguments = std::iter::once("bench").chain(arguments.split_whitespace());
+        let args = TestCli::try_parse_from(arguments).unwrap().args;
+        BenchPlan::new(&args, Consistency::Linearizable, Duration::from_secs(5))
+    }
+
+    #[test]
+    fn keys_and_values_have_requested_sizes() {
+        let plan = parse_plan("put --key-size 20 --value-size 3 --keys 1000").unwrap();
+        let mut generator = DataGenerator::new(&plan, 7);
+        let (key, value) = generator.key_value(42, ValueTag(0x0403_0201));
+        assert_eq!((key, value), (&b"bench:00000000000042"[..], &[1, 2, 3][..]));
+    }
+
+    /// How often each key is drawn, the most frequent first.
+    fn key_frequencies(arguments: &str) -> Vec<u64> {
+        let mut generator = DataGenerator::new(&parse_plan(arguments).unwrap(), 7);
+        let mut counts = vec![0; 1000];
+        for _ in 0..100_000 {
+            counts[generator.random_key() as usize] += 1;
+        }
+        counts.sort_unstable_by(|a, b| b.cmp(a));
+        counts
+    }
+
+    #[test]
+    fn zipf_draws_first_key_twice_as_often_as_second() {
+        let uniform = key_frequencies("put --keys 1000");
+        assert!(uniform[0] < 200 && uniform[999] > 30, "{uniform:?}");
+        let skewed = key_frequencies("put --keys 1000 --zipf 1");
+        assert!((11_000..16_000).contains(&skewed[0]), "{skewed:?}");
+        assert!((5_500..8_000).contains(&skewed[1]), "{skewed:?}");
+        assert!(skewed[999] > 0, "every key is drawn: {skewed:?}");
+    }
+
+    #[test]
+    fn values_do_not_depend_on_seed() {
+        let plan = parse_plan("put --value-size 100").unwrap();
+        let value = |seed| DataGenerator::new(&plan, seed).key_value(1, ValueTag(5)).1.to_vec();
+        assert_eq!(value(1), value(2));
+    }
+
+    #[test]
+    fn reads_match_requested_ratio() {
+        let plan = parse_plan("mixed --read-ratio 0.25").unwrap();
+        let mut generator = DataGenerator::new(&plan, 7);
+        let read_count = (0..10_000).filter(|_| generator.random_bool(plan.read_ratio)).count();
+        assert!((2300..2700).contains(&read_count), "{read_count}");
+        assert!(generator.random_bool(1.0) && !generator.random_bool(0.0));
+    }
+
+    #[test]
+    fn key_size_is_validated() {
+        assert!(parse_plan("put --key-size 8 --keys 1000").is_err());
+        assert!(parse_plan("put --key-size 9 --keys 1000").is_ok());
+        assert!(parse_plan("put --key-size 5000").is_err());
+    }
+
+    #[test]
+    fn only_read_workloads_can_bypass_leader() {
+        assert_eq!(parse_plan("get").unwrap().routing(), RoutingPolicy::LeaderIfListed);
+        let mut stale = parse_plan("get").unwrap();
+        stale.consistency = Consistency::Stale;
+        assert_eq!(stale.routing(), RoutingPolicy::RoundRobin);
+        stale.read_ratio = 0.5;
+        assert_eq!(stale.routing(), RoutingPolicy::Leader);
+    }
+
+    #[test]
+    fn invalid_workloads_are_rejected() {
+        for (arguments, reason) in [
+            ("scan --session", "only reads"),
+            ("put --session --depth 1025", "at most 1024"),
+            ("watch --value-size 7", "at least 8"),
+            ("txn --txn-keys 8 --value-size 1MiB", "at most 7"),
+        ] {
+            assert!(parse_plan(arguments).unwrap_err().message().ends_with(reason), "{arguments}");
+        }
+    }
+
+    #[test]
+    fn transaction_keys_are_distinct() {
+        let keys = |arguments| parse_plan(arguments).unwrap().written_keys(1).collect::<Vec<_>>();
+        assert_eq!(keys("txn --keys 10 --txn-keys 3"), [1, 4, 7]);
+        assert_eq!(keys("txn --keys 2 --txn-keys 3"), [1, 0]);
+    }
+}

@@ -1,0 +1,308 @@
+//! Runs a benchmark plan: spawns the threads, monitors their progress, and merges their results.
+
+use std::sync::Mutex;
+use std::sync::atomic::Ordering;
+use std::thread::{self, Scope, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+use std::{io, mem};
+
+use hdrhistogram::Histogram;
+use raft_ctl_core::codes::ErrorCode;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output;
+use raft_ctl_core::progress::Progress;
+use raft_model::Index;
+use raft_wire::Consistency;
+
+use super::cluster::{TargetCluster, read_log_time};
+use super::interrupt::InterruptHandler;
+use super::ledger::WriteLedger;
+use super::observer::ClusterEvent;
+use super::plan::BenchPlan;
+use super::shared::SharedState;
+use super::timeline::{IntervalStats, SecondSummary, Timeline};
+use super::watchers::Watcher;
+use super::worker::{Worker, WorkerStats};
+
+/// How often progress is printed.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The cluster counts as down if it has been unresponsive for longer than this at the end of a
+/// measurement.
+const MAX_FINAL_STALL: Duration = Duration::from_secs(2);
+
+/// The result of one run.
+pub(super) struct Measurement {
+    pub(super) plan: BenchPlan,
+    pub(super) totals: IntervalStats,
+    pub(super) second_summaries: Vec<SecondSummary>,
+    pub(super) worker_stats: WorkerStats,
+    /// The events that all watchers have received.
+    pub(super) watch_event_count: u64,
+    pub(super) cluster_events: Vec<ClusterEvent>,
+    pub(super) nodes_down: Vec<u16>,
+    pub(super) entries_per_write: Option<f64>,
+}
+
+impl Measurement {
+    pub(super) fn latencies(&self) -> Histogram<u64> {
+        self.totals.latencies(self.plan.latency_kinds())
+    }
+
+    /// Converts a count into a rate over the measured period.
+    pub(super) fn per_second(&self, count: u64) -> f64 {
+        if count == 0 { 0.0 } else { count as f64 / self.worker_stats.duration.as_secs_f64() }
+    }
+}
+
+/// The combined result of the threads of a run.
+struct RunOutcome {
+    worker_stats: WorkerStats,
+    watch_event_count: u64,
+    last_response_at: Instant,
+    /// Whether the run was aborted because the cluster stopped responding.
+    has_stalled: bool,
+}
+
+/// Runs plans on one cluster.
+pub(super) struct BenchRunner<'a> {
+    pub(super) cluster: &'a TargetCluster,
+    pub(super) context: &'a Context,
+    pub(super) interrupt: &'a InterruptHandler,
+    /// The writes of all runs.
+    pub(super) ledger: WriteLedger,
+}
+
+impl BenchRunner<'_> {
+    /// Writes every key once.
+    pub(super) fn preload(&mut self, plan: &BenchPlan) -> Result<(), CliError> {
+        let missing_count = plan.key_count - self.run(&plan.preload_plan())?.totals.op_count;
+        if missing_count > 0 && !self.interrupt.is_triggered() {
+            output::print_note(&format!(
+                "{missing_count} of the keys couldn't be written before they are read"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Warms up and measures.
+    pub(super) fn measure(&mut self, plan: &BenchPlan) -> Result<Measurement, CliError> {
+        if plan.request_count.is_none() || plan.warm_up.is_zero() {
+            return self.run(plan);
+        }
+        // The count is only exact if no request of the warm-up is still in flight.
+        let measured_plan = BenchPlan { warm_up: Duration::ZERO, ..plan.clone() };
+        self.run(&BenchPlan { request_count: None, duration: Duration::ZERO, ..plan.clone() })?;
+        Ok(Measurement { plan: plan.clone(), ..self.run(&measured_plan)? })
+    }
+
+    fn run(&mut self, plan: &BenchPlan) -> Result<Measurement, CliError> {
+        let BenchRunner { cluster, context, .. } = *self;
+        let watchers = Watcher::open_all(plan, cluster, context)?;
+        let session_opened_at =
+            plan.uses_sessions.then(|| read_log_time(Consistency::Linearizable, context));
+        let log_stats_before = cluster.log_write_stats(context).filter(|_| plan.has_writes());
+        cluster.observer.view().start_run();
+        let shared = SharedState::new(plan, session_opened_at.transpose()?);
+        shared.should_stop.store(self.interrupt.is_triggered(), Ordering::Relaxed);
+        let mut timeline = Timeline::new(plan.latency_kinds());
+        let outcome = self.run_threads(plan, &shared, watchers, &mut timeline);
+        let mut outcome = outcome.map_err(|error| generator_error(&error))?;
+        let (totals, second_summaries) = timeline.finish();
+        if !self.interrupt.is_triggered() {
+            check_for_stall(plan, &shared, &outcome, &totals)?;
+        }
+        self.ledger.merge(mem::take(&mut outcome.worker_stats.ledger));
+        let entries_per_write = log_stats_before.and_then(|log_stats_before| {
+            cluster.log_write_stats(context)?.entries_per_write(log_stats_before)
+        });
+        let view = cluster.observer.view();
+        Ok(Measurement {
+            plan: plan.clone(),
+            totals,
+            second_summaries,
+            worker_stats: outcome.worker_stats,
+            watch_event_count: outcome.watch_event_count,
+            cluster_events: view.events(shared.window.warm_up_end),
+            nodes_down: view.down_during_run.iter().copied().collect(),
+            entries_per_write,
+        })
+    }
+
+    fn run_threads(
+        &self,
+        plan: &BenchPlan,
+        shared: &SharedState,
+        watchers: Vec<Watcher>,
+        timeline: &mut Timeline,
+    ) -> io::Result<RunOutcome> {
+        if watchers.is_empty() {
+            return self.run_workers(plan, shared, timeline);
+        }
+        let recorder = &Mutex::new(timeline.new_recorder(shared.window));
+        thread::scope(|scope| {
+            let spawn_watcher =
+                |watcher: Watcher| spawn(scope, "watcher", || watcher.run(shared, recorder));
+            let threads: io::Result<Vec<_>> = watchers.into_iter().map(spawn_watcher).collect();
+            let result = threads
+                .and_then(|threads| Ok((threads, self.run_workers(plan, shared, timeline)?)));
+            // The watchers must stop even if the workers failed.
+            let last_index =
+                result.as_ref().map_or(Index::ZERO, |(_, outcome)| outcome.worker_stats.last_index);
+            shared.load_end.get_or_init(|| (Instant::now(), last_index));
+            let (threads, outcome) = result?;
+            Ok(RunOutcome { watch_event_count: threads.into_iter().map(join).sum(), ..outcome })
+        })
+    }
+
+    fn run_workers(
+        &self,
+        plan: &BenchPlan,
+        shared: &SharedState,
+        timeline: &mut Timeline,
+    ) -> io::Result<RunOutcome> {
+        thread::scope(|scope| {
+            let spawn_worker = |worker_id| {
+                let recorder = timeline.new_recorder(shared.window);
+                let worker = Worker::new(worker_id, plan, self.cluster, shared, recorder)?;
+                spawn(scope, &format!("load {worker_id}"), || worker.run())
+            };
+            let threads: io::Result<Vec<_>> = (0..plan.thread_count).map(spawn_worker).collect();
+            let threads =
+                threads.inspect_err(|_| shared.should_stop.store(true, Ordering::Relaxed))?;
+            let is_finished = || threads.iter().all(ScopedJoinHandle::is_finished);
+            let mut outcome = self.monitor_progress(plan, shared, timeline, is_finished);
+            for thread in threads {
+                outcome.worker_stats.merge(join(thread)?);
+            }
+            Ok(outcome)
+        })
+    }
+
+    /// Shows progress until the workers have finished. Stops them on a signal, or if the cluster
+    /// stops responding.
+    fn monitor_progress(
+        &self,
+        plan: &BenchPlan,
+        shared: &SharedState,
+        timeline: &mut Timeline,
+        is_finished: impl Fn() -> bool,
+    ) -> RunOutcome {
+        let window = shared.window;
+        let mut progress = match plan.request_count {
+            Some(key_count) if plan.is_sequential => Progress::preload(key_count),
+            Some(request_count) => Progress::steps(request_count),
+            None => Progress::time(window.end - window.start),
+        };
+        let mut prev_completed = 0;
+        let mut last_response_at = window.start;
+        let mut has_stalled = false;
+        while !is_finished() {
+            thread::sleep(PROGRESS_INTERVAL);
+            timeline.merge_received();
+            let now = Instant::now();
+            let completed_count = shared.completed_count.load(Ordering::Relaxed);
+            let rate = (completed_count - prev_completed) as f64 / PROGRESS_INTERVAL.as_secs_f64();
+            let phase = if now < window.warm_up_end { "  warming up" } else { "" };
+            progress.set_position(
+                plan.request_count
+                    .map_or((now - window.start).as_millis() as u64, |_| completed_count),
+            );
+            progress.set_message(format!("{} ops/s{phase}", output::format_count(rate as u64)));
+            if completed_count > prev_completed && !has_stalled {
+                last_response_at = now;
+            }
+            prev_completed = completed_count;
+            // At a low open-loop rate, a whole request interval may pass without any response.
+            has_stalled |=
+                now.min(window.end) - last_response_at > plan.timeout + plan.request_interval();
+            if has_stalled || self.interrupt.is_triggered() {
+                shared.should_stop.store(true, Ordering::Relaxed);
+            }
+        }
+        progress.clear();
+        RunOutcome {
+            worker_stats: WorkerStats::default(),
+            watch_event_count: 0,
+            last_response_at,
+            has_stalled,
+        }
+    }
+}
+
+fn spawn<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'scope,
+) -> io::Result<ScopedJoinHandle<'scope, T>> {
+    thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, work)
+}
+
+fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+    thread.join().expect("a thread of the load generator doesn't panic")
+}
+
+/// Fails if the cluster has stopped responding. A leader change causes a shorter stall, and is part
+/// of the measurement.
+fn check_for_stall(
+    plan: &BenchPlan,
+    shared: &SharedState,
+    outcome: &RunOutcome,
+    totals: &IntervalStats,
+) -> Result<(), CliError> {
+    let completed_count = shared.completed_count.load(Ordering::Relaxed);
+    let final_stall = shared.window.end.saturating_duration_since(outcome.last_response_at);
+    let stalled_at_end = plan.request_count.is_none()
+        && final_stall > MAX_FINAL_STALL
+        && !totals.errors_by_code.is_empty();
+    match completed_count {
+        0 if outcome.has_stalled => Err(all_failed_error(totals)),
+        1.. if outcome.has_stalled || stalled_at_end => Err(stalled_error(
+            completed_count,
+            outcome.last_response_at - shared.window.start,
+            totals,
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn stalled_error(completed_count: u64, elapsed: Duration, totals: &IntervalStats) -> CliError {
+    let message = format!(
+        "the cluster stopped responding {} after the start; there is no result",
+        output::format_duration(elapsed)
+    );
+    CliError::new(ErrorCode::TimedOut, message)
+        .detail(format!("{} requests had completed by then", output::format_count(completed_count)))
+        .details(format_error_counts(totals))
+        .hint("`raft-ctl health` shows what is wrong; `raft-ctl bench clean` deletes the keys")
+}
+
+fn generator_error(error: &io::Error) -> CliError {
+    CliError::new(ErrorCode::LocalIo, format!("the load can't be generated: {error}"))
+        .hint("each connection needs a file descriptor: see `ulimit -n`")
+}
+
+pub(super) fn all_failed_error(totals: &IntervalStats) -> CliError {
+    // If all requests failed with the same code, report that code.
+    let mut names = totals.errors_by_code.keys();
+    let code = names
+        .next()
+        .filter(|_| totals.errors_by_code.len() == 1)
+        .and_then(|name| ErrorCode::from_name(name));
+    let hint = match code {
+        Some(ErrorCode::TooLarge) => "see --value-size, and MaxValueSize in raft.ini",
+        _ => "`raft-ctl health` shows what is wrong",
+    };
+    CliError::new(code.unwrap_or(ErrorCode::TimedOut), "no request succeeded")
+        .details(format_error_counts(totals))
+        .hint(hint)
+}
+
+/// Formats the number of errors for each error code.
+fn format_error_counts(totals: &IntervalStats) -> impl Iterator<Item = String> {
+    totals
+        .errors_by_code
+        .iter()
+        .map(|(code, count)| format!("{}  {code}", output::format_count(*count)))
+}

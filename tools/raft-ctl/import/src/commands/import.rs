@@ -1,0 +1,189 @@
+//! `import`: bulk-loads keys from a file or another store.
+
+use std::os::unix::ffi::OsStrExt;
+use std::time::{Duration, Instant};
+
+use raft_ctl_args::ImportArgs;
+use raft_ctl_core::codes::ErrorCode;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::diagnose;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{self, GOOD, JSON_VERSION, Output, Seconds, styled};
+use raft_ctl_core::progress::Progress;
+use serde::Serialize;
+
+use crate::{ImportInput, ImportInterruption, ImportReport, StopReason};
+
+/// How long the import may go without progress, unless `--timeout` is given.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The maximum number of invalid lines to print.
+const MAX_REPORTED_LINES: usize = 20;
+
+/// The result, as `--json` prints it.
+#[derive(Serialize)]
+struct ImportObject {
+    v: u32,
+    outcome: &'static str,
+    dry_run: bool,
+    lines: u64,
+    imported: u64,
+    value_bytes: u64,
+    seconds: Seconds,
+    lines_per_second: f64,
+}
+
+pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+    let mut import_context = context.clone();
+    import_context.global.timeout = Some(context.timeout_or(DEFAULT_TIMEOUT));
+    // The final comparison must see the imported data, regardless of `--consistency`.
+    import_context.global.consistency = None;
+    let (reader, file_bytes) = match crate::open(args, &import_context)? {
+        ImportInput::Lines { reader, file_bytes } => (reader, file_bytes),
+        ImportInput::Source(mut source) => {
+            crate::run(&mut *source, args, &import_context, out)?;
+            return Ok(Exit::Success);
+        }
+    };
+    // Progress is measured in bytes for a file, and in lines for a pipe.
+    let is_file = file_bytes.is_some();
+    let mut progress = match file_bytes {
+        Some(file_bytes) => Progress::bytes(file_bytes),
+        None => Progress::counter("imported"),
+    };
+    let start = Instant::now();
+    let result = if context.global.dry_run {
+        let show_progress =
+            |bytes_read| progress.set_position(if is_file { bytes_read } else { 0 });
+        crate::check_lines(reader, Some(context), show_progress)
+    } else {
+        let show_progress = |bytes_read, imported_count| {
+            if is_file {
+                progress.set_position(bytes_read);
+                progress.set_message(format!("{} done", output::format_count(imported_count)));
+            } else {
+                progress.set_position(imported_count);
+            }
+        };
+        crate::import_lines(reader, &import_context.client_setup(), args.clients, show_progress)
+            .map_err(|error| diagnose::to_cli_error(&error, context))
+    };
+    progress.clear();
+    let report = result?;
+    if let Some(warning) = &report.warning {
+        log::warn!("{warning}");
+    }
+    if let Some(interruption) = &report.interruption {
+        return Err(interrupted_error(interruption, &report, args, context));
+    }
+    if !report.errors.is_empty() {
+        return Err(invalid_lines_error(&report, context.global.dry_run));
+    }
+    print_report(&report, start.elapsed(), context.global.dry_run, out)?;
+    Ok(Exit::Success)
+}
+
+fn print_report(
+    report: &ImportReport,
+    elapsed: Duration,
+    dry_run: bool,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let lines_per_second = report.lines_read as f64 / elapsed.as_secs_f64().max(1e-9);
+    if out.is_json() {
+        return out.print_json(&ImportObject {
+            v: JSON_VERSION,
+            outcome: "ok",
+            dry_run,
+            lines: report.lines_read,
+            imported: report.lines_written,
+            value_bytes: report.value_bytes,
+            seconds: Seconds(elapsed),
+            lines_per_second: (lines_per_second * 10.0).round() / 10.0,
+        });
+    }
+    let bytes = output::format_bytes(report.value_bytes);
+    if dry_run {
+        let line_count = output::format_count(report.lines_read);
+        return out.print_line(format!(
+            "{} {line_count} lines, {bytes} of values",
+            styled(GOOD, "would import")
+        ));
+    }
+    out.print_line(format!(
+        "{} {} lines, {bytes} of values, in {} ({}/s)",
+        styled(GOOD, "imported"),
+        output::format_count(report.lines_written),
+        output::format_duration(elapsed),
+        output::format_count(lines_per_second as u64)
+    ))
+}
+
+fn format_invalid_lines(report: &ImportReport) -> Vec<String> {
+    let (reported, omitted) = report.errors.split_at(report.errors.len().min(MAX_REPORTED_LINES));
+    let reported = reported.iter().map(|line| format!("line {}: {}", line.number, line.reason));
+    let omitted = (!omitted.is_empty()).then(|| {
+        format!(
+            "and {} more",
+            output::format_count(omitted.len() as u64 + report.omitted_error_count)
+        )
+    });
+    reported.chain(omitted).collect()
+}
+
+fn invalid_lines_error(report: &ImportReport, dry_run: bool) -> CliError {
+    let invalid_count =
+        output::format_count(report.errors.len() as u64 + report.omitted_error_count);
+    let line_count = output::format_count(report.lines_read);
+    let outcome = if dry_run {
+        "nothing was sent".to_owned()
+    } else {
+        format!("the other {} are done", output::format_count(report.lines_written))
+    };
+    CliError::new(
+        ErrorCode::BadInput,
+        format!("{invalid_count} of {line_count} lines can't be imported; {outcome}"),
+    )
+    .details(format_invalid_lines(report))
+    .hint("correct them and run the command again: importing a line twice is harmless")
+}
+
+fn interrupted_error(
+    interruption: &ImportInterruption,
+    report: &ImportReport,
+    args: &ImportArgs,
+    context: &Context,
+) -> CliError {
+    let imported_count = output::format_count(report.lines_written);
+    let resume_line = interruption.resume_line;
+    let error = match &interruption.reason {
+        StopReason::Input(error) => CliError::file_io(args.input(), "read", error),
+        StopReason::TooManyErrors => {
+            CliError::new(ErrorCode::BadInput, "too many lines have failed: the import has stopped")
+        }
+        StopReason::Cluster(cause) => {
+            let code = diagnose::to_cli_error(cause, context).code();
+            CliError::new(code, format!("the import stopped: {cause}"))
+        }
+    };
+    let mut error = error.detail(format!(
+        "{imported_count} lines are done, all before line {resume_line} among them"
+    ));
+    if interruption.uncertain_lines > 0 {
+        let in_flight = output::format_count(interruption.uncertain_lines);
+        error = error.detail(format!("{in_flight} lines were in flight and may be done"));
+    }
+    let hint = match args.input().to_str() {
+        Some("-") => format!("run it again from the start, or from line {resume_line} on"),
+        _ if !report.is_splittable => "run it again from the start".to_owned(),
+        _ => {
+            let file = output::shell_quote(args.input().as_os_str().as_bytes());
+            format!(
+                "run it again from the start, or from that line: tail -n +{resume_line} {file} | \
+                 raft-ctl import -"
+            )
+        }
+    };
+    error.details(format_invalid_lines(report)).hint(hint)
+}

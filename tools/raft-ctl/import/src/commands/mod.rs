@@ -1,0 +1,4 @@
+//! `raft-ctl import` and `raft-ctl export`.
+
+pub mod export;
+pub mod import;

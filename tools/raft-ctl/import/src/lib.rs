@@ -1,0 +1,40 @@
+//! Imports keys into the cluster. `open.rs` detects the input format, and chooses one of two modes:
+//!
+//! - `streaming.rs` writes JSON lines as they arrive.
+//! - `migration.rs` reads any other [source](source::ImportSource) three times: to validate it
+//!   (`check.rs`), to write it (`writer.rs`), and to compare it with the cluster (`compare.rs`).
+//!
+//! Both modes write through a pool of connections (`pool.rs`, `worker.rs`).
+
+#![allow(missing_docs, reason = "this is not a stable API")]
+
+mod check;
+mod collection;
+pub mod commands;
+mod compare;
+mod etcd;
+mod exports;
+mod fingerprint;
+mod follow_console;
+mod format_hints;
+mod json_lines_source;
+mod lease_resolver;
+mod lines;
+mod lookup;
+mod migration;
+mod open;
+mod pool;
+mod probe;
+pub mod redis;
+mod remote;
+mod rereadable;
+mod session;
+mod source;
+mod streaming;
+mod worker;
+mod writer;
+
+pub(crate) use lookup::expiry_times;
+pub use migration::run;
+pub use open::{ImportInput, open};
+pub use streaming::{ImportInterruption, ImportReport, StopReason, check_lines, import_lines};

@@ -1,0 +1,225 @@
+//! A streaming parser for RDB files, the dump format of Redis and Valkey.
+//!
+//! ```text
+//! file    = header, records, END, checksum
+//! header  = "REDIS" and four digits, or "VALKEY" and three
+//! record  = an opcode and its data, or: value type, key, value
+//! ```
+//!
+//! `input.rs` reads the numbers and strings that make up all records, and `value.rs` reads the
+//! values.
+
+pub mod fuzzing;
+mod input;
+mod packed;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod value;
+
+use std::io::{Read, Seek};
+
+use bytes::Bytes;
+use raft_commands::redis::elements::Element;
+use raft_commands::redis::parse_integer;
+use raft_ctl_core::codes::ErrorCode;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::output;
+use raft_state::kv::MapKind;
+
+pub(super) use self::input::{CHECKSUM_BYTES, encode_number};
+use self::input::{RdbInput, Result};
+use self::value::RdbDialect;
+
+// The opcodes. A record that begins with any other byte is a key, and that byte is its value type.
+
+/// Three numbers: a Redis Cluster slot, its key count, and its count of expiring keys.
+const OPCODE_SLOT_INFO: u8 = 244;
+/// A string: the source code of a function library.
+const OPCODE_FUNCTION: u8 = 245;
+/// Module data that belongs to no key.
+const OPCODE_MODULE_AUX: u8 = 247;
+/// A number: how long the next key has been idle, for eviction by LRU.
+const OPCODE_IDLE: u8 = 248;
+/// A byte: how often the next key is used, for eviction by LFU.
+const OPCODE_FREQ: u8 = 249;
+/// Two strings: the name and the value of an auxiliary metadata field.
+const OPCODE_AUX: u8 = 250;
+/// Two numbers: the current database's key count, and its count of expiring keys.
+const OPCODE_RESIZE_DB: u8 = 251;
+/// Eight bytes: the next key's expiry, as a Unix time in milliseconds.
+pub(super) const OPCODE_EXPIRE_TIME_MS: u8 = 252;
+/// Four bytes: the next key's expiry, as a Unix time in seconds.
+const OPCODE_EXPIRE_TIME: u8 = 253;
+/// A number: the database of the following keys.
+pub(super) const OPCODE_SELECT_DB: u8 = 254;
+/// Only the checksum follows.
+pub(super) const OPCODE_EOF: u8 = 255;
+
+const HEADER_BYTES: u64 = 9;
+
+/// The maximum width, in columns, of a name from the dump in a message.
+const MAX_NAME_WIDTH: usize = 60;
+
+/// A callback that gets each element of a collection.
+type ElementCallback<'a> = &'a mut dyn FnMut(MapKind, Element) -> Result<()>;
+
+/// A reader for the records of an RDB file.
+pub(super) struct RdbReader<R> {
+    input: RdbInput<R>,
+    dialect: RdbDialect,
+    /// The database of the next key.
+    database: u64,
+    /// The database that is selected when the replication stream begins after this dump. It matters
+    /// only if the server is itself a replica: a primary begins its stream with `SELECT`.
+    pub(super) stream_database: i64,
+}
+
+/// The result of [`RdbReader::next_record`].
+pub(super) enum RdbRecord {
+    /// [`RdbReader::read_value`] must be called next.
+    Key(RdbKey),
+    /// A description of data that belongs to no key, and that the cluster can't store.
+    Unsupported(String),
+    Eof,
+}
+
+pub(super) struct RdbKey {
+    pub(super) database: u64,
+    pub(super) name: Bytes,
+    /// The key's expiry, as a Unix time in milliseconds.
+    pub(super) expires_at_ms: Option<i64>,
+    value_type: u8,
+}
+
+/// The result of [`RdbReader::read_value`].
+#[derive(PartialEq, Debug)]
+pub(super) enum RdbValue {
+    String(Bytes),
+    /// A collection, whose elements were passed to the callback.
+    Collection,
+    /// The cluster can't store the value, for the given reason.
+    Unsupported(String),
+}
+
+/// Whether a file that starts with `prefix` is an RDB file.
+pub(crate) fn is_dump(prefix: &[u8]) -> bool {
+    prefix.starts_with(b"REDIS0") || prefix.starts_with(b"VALKEY0")
+}
+
+impl<R: Read + Seek> RdbReader<R> {
+    /// Verifies the header and the checksum, and seeks to the first record.
+    pub(super) fn open(file: R) -> Result<RdbReader<R>> {
+        let mut input = RdbInput::new(file)?;
+        let header = input.read_bytes(HEADER_BYTES)?;
+        if !is_dump(&header) {
+            return Err(input.corruption_error("it has no header"));
+        }
+        let is_intact = input.verify_checksum()?;
+        if !is_intact {
+            let message = "the checksum of the Redis dump is wrong: it is truncated or damaged";
+            let hint = "an append-only file can't be imported; `redis-cli --rdb FILE` makes a dump";
+            return Err(CliError::new(ErrorCode::BadInput, message).hint(hint));
+        }
+        let dialect =
+            if header.starts_with(b"VALKEY") { RdbDialect::Valkey } else { RdbDialect::Redis };
+        let mut reader = RdbReader { input, dialect, database: 0, stream_database: 0 };
+        reader.rewind()?;
+        Ok(reader)
+    }
+
+    /// Seeks back to the first record.
+    pub(super) fn rewind(&mut self) -> Result<()> {
+        self.database = 0;
+        self.input.seek_to(HEADER_BYTES)
+    }
+
+    /// The size of the file in bytes.
+    pub(super) fn size(&self) -> u64 {
+        self.input.size
+    }
+
+    /// The offset of the next byte to read.
+    pub(super) fn position(&self) -> u64 {
+        self.input.position
+    }
+
+    /// Returns the next key, unsupported record or end of file. Metadata records are handled
+    /// internally.
+    pub(super) fn next_record(&mut self) -> Result<RdbRecord> {
+        let input = &mut self.input;
+        input.oversized_string_len = None;
+        let mut expires_at_ms = None;
+        loop {
+            match input.read_byte()? {
+                OPCODE_EOF if input.remaining_bytes() == CHECKSUM_BYTES => {
+                    return Ok(RdbRecord::Eof);
+                }
+                OPCODE_EOF => {
+                    return Err(input.corruption_error("it doesn't end with its checksum"));
+                }
+                OPCODE_SELECT_DB => self.database = input.read_number()?,
+                OPCODE_EXPIRE_TIME_MS => expires_at_ms = Some(input.read_time_ms()?),
+                OPCODE_EXPIRE_TIME => {
+                    let seconds = i32::from_le_bytes(input.read_array()?);
+                    expires_at_ms = Some(1000 * i64::from(seconds));
+                }
+                OPCODE_AUX => {
+                    let name = input.read_string()?;
+                    let value = input.read_string()?;
+                    if name == "repl-stream-db" {
+                        self.stream_database = parse_integer(&value).unwrap_or(0);
+                    }
+                    // An oversized auxiliary field must not mark the next key as unsupported.
+                    input.oversized_string_len = None;
+                }
+                OPCODE_FREQ => input.skip_bytes(1)?,
+                OPCODE_IDLE => input.skip_numbers(1)?,
+                OPCODE_RESIZE_DB => input.skip_numbers(2)?,
+                OPCODE_SLOT_INFO => input.skip_numbers(3)?,
+                OPCODE_MODULE_AUX => {
+                    let module = input.skip_module_data()?;
+                    return Ok(RdbRecord::Unsupported(format!("data of the module {module}")));
+                }
+                OPCODE_FUNCTION => {
+                    let code = input.read_string()?;
+                    // The first line names the library: "#!lua name=mylib".
+                    let first_line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                    let library = output::quote_truncated(first_line, MAX_NAME_WIDTH);
+                    return Ok(RdbRecord::Unsupported(format!("the function library {library}")));
+                }
+                value_type => {
+                    let name = input.read_string()?;
+                    let key = RdbKey { database: self.database, name, expires_at_ms, value_type };
+                    return Ok(RdbRecord::Key(key));
+                }
+            }
+        }
+    }
+
+    /// Reads the value of the key that [`RdbReader::next_record`] has just returned. The elements
+    /// of a collection are passed to `on_element` as they are read, even if the value later turns
+    /// out to be unsupported.
+    pub(super) fn read_value(
+        &mut self,
+        key: &RdbKey,
+        on_element: ElementCallback<'_>,
+    ) -> Result<RdbValue> {
+        let Some(value) = self.input.read_value(key.value_type, self.dialect, on_element)? else {
+            return Err(unknown_type_error(key));
+        };
+        match self.input.oversized_string_len {
+            Some(len) => Ok(RdbValue::Unsupported(format!("it holds a string of {len} bytes"))),
+            None => Ok(value),
+        }
+    }
+}
+
+/// Builds the error for an unknown value type. It is fatal, because values have no length prefix
+/// and so can't be skipped.
+fn unknown_type_error(key: &RdbKey) -> CliError {
+    let name = output::quote_truncated(&key.name, MAX_NAME_WIDTH);
+    let message = format!("the key {name} has a type that the cluster lacks ({})", key.value_type);
+    CliError::new(ErrorCode::NotImportable, message)
+        .hint("the dump can't be read beyond it: delete such keys in Redis first")
+}

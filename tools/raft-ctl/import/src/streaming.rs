@@ -1,0 +1,223 @@
+//! Imports JSON lines as they arrive. Invalid lines are reported, and valid lines are written.
+
+use std::io::{self, BufRead};
+use std::sync::Arc;
+
+use raft_client::{ClientError, ClientSetup};
+use raft_ctl_core::codes::ErrorCode;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::diagnose;
+use raft_ctl_core::error::CliError;
+
+use super::lease_resolver::LeaseResolver;
+use super::lines::{ImportLine, LineError, LineReader};
+use super::pool::WorkerPool;
+use super::probe::{ClusterProbe, Permission};
+use super::source::RecordValue;
+
+/// The import aborts after this many invalid lines.
+const MAX_LINE_ERRORS: usize = 1000;
+
+/// The result of an import, or of its dry run.
+#[derive(Default)]
+pub struct ImportReport {
+    /// Non-empty lines read.
+    pub(crate) lines_read: u64,
+    /// Lines that the cluster has acknowledged.
+    pub(crate) lines_written: u64,
+    /// The total size of the values in those lines.
+    pub(crate) value_bytes: u64,
+    /// Lines that can't be imported, in input order.
+    pub(crate) errors: Vec<LineError>,
+    /// Invalid lines beyond the limit. A dry run reads to the end, and only counts these.
+    pub(crate) omitted_error_count: u64,
+    /// Whether line-oriented tools would split the input into the same lines. Only then can the
+    /// operator remove the completed lines and resume with the rest.
+    pub(crate) is_splittable: bool,
+    /// A warning about lines that were skipped because their lease has expired.
+    pub(crate) warning: Option<String>,
+    /// Why the import ended early, if it did.
+    pub(crate) interruption: Option<ImportInterruption>,
+}
+
+/// Why and where an import stopped early.
+pub struct ImportInterruption {
+    pub(crate) reason: StopReason,
+    /// Every line before this one was either written or invalid.
+    pub(crate) resume_line: u64,
+    /// How many lines were in flight, and so may or may not have been written.
+    pub(crate) uncertain_lines: u64,
+}
+
+/// Why an import ended early.
+pub enum StopReason {
+    /// The input can't be read.
+    Input(io::Error),
+    /// The cluster didn't respond.
+    Cluster(ClientError),
+    /// Too many lines were invalid.
+    TooManyErrors,
+}
+
+impl ImportReport {
+    /// Counts a line, and returns it if it is valid.
+    fn add_line(&mut self, line: Result<ImportLine, LineError>) -> Option<ImportLine> {
+        self.lines_read += 1;
+        match line {
+            Ok(line) => return Some(line),
+            Err(line_error) if self.errors.len() < MAX_LINE_ERRORS => self.errors.push(line_error),
+            Err(_) => self.omitted_error_count += 1,
+        }
+        None
+    }
+}
+
+/// The dry run: validates all lines without writing. With a `context`, it also checks whether the
+/// cluster would accept them. `on_progress` receives the number of bytes read.
+pub fn check_lines<R: BufRead>(
+    input: R,
+    context: Option<&Context>,
+    mut on_progress: impl FnMut(u64),
+) -> Result<ImportReport, CliError> {
+    let mut lines = LineReader::new(input);
+    let mut probe = context.map(ClusterProbe::new);
+    let mut lease_resolver = context.map(|context| LeaseResolver::new(context.client_setup()));
+    let mut report = ImportReport { is_splittable: true, ..ImportReport::default() };
+    let read_error = loop {
+        let mut parsed = match lines.next_line() {
+            Ok(Some(parsed)) => parsed,
+            Ok(None) => {
+                report.warning = lease_resolver.as_ref().and_then(LeaseResolver::warning);
+                return Ok(report);
+            }
+            Err(error) => break error,
+        };
+        if let Ok(line) = &parsed
+            && let Some(reason) = probe_line(&mut probe, line)?
+        {
+            parsed = Err(LineError { number: line.number, reason });
+        }
+        if let Some(line) = report.add_line(parsed) {
+            report.value_bytes += line.record.value_bytes();
+            // The probe is `None` if the cluster doesn't respond.
+            if let (Some(lease_resolver), Some(context), Some(_)) =
+                (&mut lease_resolver, context, &probe)
+            {
+                lease_resolver
+                    .resolve(line)
+                    .map_err(|client_error| diagnose::to_cli_error(&client_error, context))?;
+            }
+        }
+        on_progress(lines.bytes_read());
+    };
+    let stop_reason = StopReason::Input(read_error);
+    report.interruption = Some(ImportInterruption {
+        reason: stop_reason,
+        resume_line: lines.resume_line(),
+        uncertain_lines: 0,
+    });
+    Ok(report)
+}
+
+/// Returns why the cluster would reject a line. If the cluster doesn't respond, this drops the
+/// probe, and the dry run continues without it.
+fn probe_line(
+    probe: &mut Option<ClusterProbe<'_>>,
+    line: &ImportLine,
+) -> Result<Option<String>, CliError> {
+    let Some(active_probe) = probe else { return Ok(None) };
+    let permission = match line.record.value {
+        // Collections are written with Redis commands, which also read the key.
+        RecordValue::Part(_) => Permission::ReadWrite,
+        RecordValue::String(_) | RecordValue::Absent => Permission::Write,
+    };
+    match active_probe.rejection_reason(&line.record, permission) {
+        Err(error) if error.code() != ErrorCode::PermissionDenied => {
+            log::warn!("permissions and limits aren't checked: {}", error.message());
+            *probe = None;
+            Ok(None)
+        }
+        result => result,
+    }
+}
+
+/// Writes every line. `on_progress` receives the numbers of bytes read and of lines written.
+pub fn import_lines<R: BufRead>(
+    input: R,
+    setup: &ClientSetup,
+    connection_count: u16,
+    mut on_progress: impl FnMut(u64, u64),
+) -> Result<ImportReport, ClientError> {
+    let mut pool = WorkerPool::start(setup, connection_count)?;
+    let stats = Arc::clone(&pool.stats);
+    let mut lines = LineReader::new(input);
+    let mut report = ImportReport::default();
+    let mut lease_resolver = LeaseResolver::new(setup.clone());
+    let mut unresolved_line = None;
+    // The loop yields `None` at the end of the input, and if a worker has failed.
+    let stop_reason = loop {
+        let parsed = match lines.next_line() {
+            Ok(Some(parsed)) => parsed,
+            Ok(None) => break None,
+            Err(error) => break Some(StopReason::Input(error)),
+        };
+        if let Some(line) = report.add_line(parsed) {
+            let line_number = line.number;
+            let line = match lease_resolver.resolve(line) {
+                Ok(Some(line)) => line,
+                Ok(None) => continue,
+                Err(client_error) => {
+                    unresolved_line = Some(line_number);
+                    break Some(StopReason::Cluster(client_error));
+                }
+            };
+            // If a worker has exited, `finish` returns the reason.
+            let Ok(()) = pool.enqueue(line) else { break None };
+        }
+        if report.errors.len() + stats.rejected_lines().len() >= MAX_LINE_ERRORS {
+            break Some(StopReason::TooManyErrors);
+        }
+        on_progress(lines.bytes_read(), stats.lines_written());
+    };
+    let worker_errors = pool.finish(|| on_progress(lines.bytes_read(), stats.lines_written()));
+
+    report.warning = lease_resolver.warning();
+    report.is_splittable = lines.is_splittable();
+    report.lines_written = stats.lines_written();
+    report.value_bytes = stats.value_bytes();
+    report.errors.extend(stats.rejected_lines().drain(..).map(|rejected| rejected.error));
+    report.errors.sort_by_key(|line_error| line_error.number);
+
+    // Resume at the first line that wasn't read, wasn't sent to its worker, or wasn't written.
+    let has_unread_lines = stop_reason.is_some() || !lines.is_eof;
+    let first_unread = has_unread_lines.then_some(lines.resume_line());
+    let first_unwritten =
+        worker_errors.iter().filter_map(|worker_error| worker_error.resume_line).min();
+    let candidates = [first_unread, unresolved_line, pool.first_unsent_line, first_unwritten];
+    let resume_line = candidates.into_iter().flatten().min().unwrap_or(u64::MAX);
+
+    let uncertain_lines =
+        worker_errors.iter().map(|worker_error| worker_error.uncertain_lines).sum();
+    let reason = match worker_errors.into_iter().next() {
+        Some(worker_error) => Some(StopReason::Cluster(worker_error.cause)),
+        None => stop_reason,
+    };
+    report.interruption =
+        reason.map(|reason| ImportInterruption { reason, resume_line, uncertain_lines });
+    Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dry_run_counts_all_errors_but_stores_only_up_to_limit() {
+        let report =
+            check_lines("no value\n".repeat(3 * MAX_LINE_ERRORS).as_bytes(), None, |_| ()).unwrap();
+        assert_eq!(
+            (report.errors.len(), report.omitted_error_count),
+            (MAX_LINE_ERRORS, 2 * MAX_LINE_ERRORS as u64)
+        );
+    }
+}
