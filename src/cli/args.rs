@@ -24,8 +24,8 @@ const SINGLE_DATA_DIR_ENV: (&str, &str) = ("RAFT_CLUSTER_DATADIRECTORY", "./data
 /// Run a node of a durable key-value store that is replicated with Raft
 #[derive(Parser, Clone, Debug)]
 #[command(name = "raft", version, max_term_width = 80, after_help = after_help())]
-#[command(group = ArgGroup::new("what").args(["node", "all", "single", "check_config", "pages"]).required(true).multiple(true))]
-#[command(group = ArgGroup::new("one").args(["node", "single"]))]
+#[command(group = ArgGroup::new("mode").args(["node", "all", "single", "check_config", "pages"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("single_node").args(["node", "single"]))]
 pub(crate) struct CliArgs {
     /// Read this configuration [default: ./raft.ini, else /etc/raft/raft.ini]
     #[arg(short, long, value_name = "FILE", env = "RAFT_CONFIG")]
@@ -52,23 +52,23 @@ pub(crate) struct CliArgs {
     pub(crate) check_config: bool,
 
     /// Keep the node's files in this directory
-    #[arg(long, value_name = "DIR", requires = "one")]
+    #[arg(long, value_name = "DIR", requires = "single_node")]
     pub(crate) data: Option<String>,
 
     /// Advertise this host to peers and clients, instead of the configured one
-    #[arg(long, value_name = "HOST", requires = "one")]
+    #[arg(long, value_name = "HOST", requires = "single_node")]
     pub(crate) host: Option<String>,
 
     /// Advertise this port to peers and clients, instead of the configured one
-    #[arg(long, value_name = "PORT", requires = "one")]
+    #[arg(long, value_name = "PORT", requires = "single_node")]
     pub(crate) port: Option<String>,
 
     /// Bind this address instead of the advertised one, for example 0.0.0.0
-    #[arg(long, value_name = "HOST[:PORT]", requires = "one")]
+    #[arg(long, value_name = "HOST[:PORT]", requires = "single_node")]
     pub(crate) listen: Option<String>,
 
     /// Serve the node's metrics and health over HTTP at this address
-    #[arg(long, value_name = "HOST:PORT", requires = "one")]
+    #[arg(long, value_name = "HOST:PORT", requires = "single_node")]
     pub(crate) http: Option<String>,
 
     /// Override a configuration key, for example Cluster.ElectionTimeout=2s; can be repeated

@@ -66,7 +66,7 @@ mod tests {
             ExitReason::StateDiverged(text()),
             ExitReason::MemoryCorrupt(text()),
             ExitReason::Disk(text()),
-            ExitReason::DirectoryInUse(text()),
+            ExitReason::Unavailable(text()),
             ExitReason::DiskStalled(std::time::Duration::ZERO),
             ExitReason::Configuration(text()),
             ExitReason::UpgradeRequired(text()),

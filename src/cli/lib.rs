@@ -129,7 +129,7 @@ fn open_machine(
                  directory out of the data directory, and start the node again: it rebuilds the \
                  machine from its snapshot and its log"
             )),
-            _ => raft_server::ExitReason::DirectoryInUse(format!(
+            _ => raft_server::ExitReason::Unavailable(format!(
                 "can't open the state machine in {path}: {error}; nothing was started"
             )),
         }

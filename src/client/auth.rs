@@ -293,8 +293,8 @@ impl ClientAuth {
         is_secure: bool,
     ) -> Result<Authentication, ClientAuthError> {
         if self.token.is_some() && !is_secure {
-            let text = "the token wasn't sent, because others could read it on the way: \
-                        connect with TLS, or to a node on this machine";
+            let text = "the token wasn't sent, because others could read it in transit: \
+                        connect with TLS, or to a node on this host";
             return Err(ClientAuthError::new(text));
         }
         let token = self.token.as_ref().map(TokenSource::to_bytes);

@@ -417,7 +417,7 @@ fn is_tls_error(error: &io::Error) -> bool {
 }
 
 #[cfg(not(feature = "tls"))]
-const fn is_by_tls(_: &io::Error) -> bool {
+const fn is_tls_error(_: &io::Error) -> bool {
     false
 }
 
@@ -432,7 +432,7 @@ fn certificate_rejection(error: &io::Error) -> Option<String> {
 }
 
 #[cfg(not(feature = "tls"))]
-const fn refusal(_: &io::Error) -> Option<String> {
+const fn certificate_rejection(_: &io::Error) -> Option<String> {
     None
 }
 

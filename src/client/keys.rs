@@ -68,9 +68,9 @@ impl Client {
         &mut self,
         key: &[u8],
         value: &[u8],
-        lifetime: ExpiryPolicy,
+        expiry: ExpiryPolicy,
     ) -> Result<WriteResponse<u64>, ClientError> {
-        self.write_operation(Operation::PutFor { key, value, lifetime }, extract_version)
+        self.write_operation(Operation::PutFor { key, value, lifetime: expiry }, extract_version)
     }
 
     /// Replaces the expiry of a key, counting from now. Returns whether the key exists. The key's
@@ -78,11 +78,13 @@ impl Client {
     pub fn set_expiry(
         &mut self,
         key: &[u8],
-        lifetime: ExpiryPolicy,
+        expiry: ExpiryPolicy,
     ) -> Result<WriteResponse<bool>, ClientError> {
-        self.write_operation(Operation::SetLifetime { key, lifetime }, |response| match response {
-            Response::LifetimeSet { existed } => Some(*existed),
-            _ => None,
+        self.write_operation(Operation::SetLifetime { key, lifetime: expiry }, |response| {
+            match response {
+                Response::LifetimeSet { existed } => Some(*existed),
+                _ => None,
+            }
         })
     }
 
@@ -132,22 +134,24 @@ impl Client {
     /// ```
     /// # use raft_test_cluster::lone_node;
     /// use raft_node::client::{Client, Endpoint, Options};
-    /// use raft_node::kv::{Action, Response, Operation, Refusal, TransactionBuilder};
+    /// use raft_node::kv::{Action, CommandRejection, Operation, Response, TransactionBuilder};
     ///
     /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
     /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
     /// let mut client = Client::new(Options::new(vec![endpoint]));
-    /// let mut refused = TransactionBuilder::default();
-    /// refused.then_do(&Action::Change(Operation::Put { key: b"name", value: b"ann" }));
-    /// refused.then_do(&Action::Change(Operation::Increment { key: b"name", by: 1 }));
+    /// let mut rejected = TransactionBuilder::default();
+    /// rejected.then_do(&Action::Change(Operation::Put { key: b"name", value: b"ann" }));
+    /// rejected.then_do(&Action::Change(Operation::Increment { key: b"name", by: 1 }));
     /// let mut builder = TransactionBuilder::default();
-    /// builder.then_do(&Action::Nested(refused.transaction()?));
+    /// builder.then_do(&Action::Nested(rejected.transaction()?));
     /// builder.then_do(&Action::Change(Operation::Put { key: b"city", value: b"oslo" }));
-    /// let done = client.transact_and(&builder.transaction()?, |answer| match answer {
-    ///     Response::Transacted { answers, .. } => answers[0] == Response::Refused(Refusal::NotANumber),
+    /// let response = client.transact_and(&builder.transaction()?, |response| match response {
+    ///     Response::Transacted { answers, .. } => {
+    ///         answers[0] == Response::Refused(CommandRejection::NotANumber)
+    ///     }
     ///     _ => false,
     /// })?;
-    /// assert!(done.answer, "only the nested transaction was refused");
+    /// assert!(response.answer, "only the nested transaction was rejected");
     /// assert_eq!(client.get_one(b"name")?.answer, None);
     /// assert_eq!(client.get_one(b"city")?.answer.expect("it was written").value, b"oslo");
     /// # Ok::<(), Box<dyn std::error::Error>>(())

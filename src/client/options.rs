@@ -85,6 +85,6 @@ impl Options {
             return;
         }
         let nodes: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
-        log::info!(target: log_target::CLIENT, "no answer yet; trying {}", nodes.join(", "));
+        log::info!(target: log_target::CLIENT, "no response yet; trying {}", nodes.join(", "));
     }
 }

@@ -218,7 +218,7 @@ pub enum RejectionReason {
     NoLeader,
     /// There was no response before the deadline. The request was a read, or was never sent
     /// completely.
-    #[error("no answer within {}; nothing was changed", format_duration(.0))]
+    #[error("no response within {}; nothing was changed", format_duration(.0))]
     TimedOut(Duration),
     /// A node rejected the request.
     #[error("{text}")]
@@ -250,7 +250,7 @@ pub enum RejectionReason {
     #[error("a session's name has 1 to {MAX_SESSION_NAME_BYTES} bytes; nothing was sent")]
     SessionName,
     /// Invalid response: the node's response doesn't match the request.
-    #[error("the answer can't be read: {0}")]
+    #[error("the response can't be decoded: {0}")]
     #[doc(alias = "InvalidResponse")]
     Answer(DecodeError),
 }
@@ -279,21 +279,21 @@ impl fmt::Display for UnknownOutcomeError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnknownOutcomeReason {
     /// Disconnected: the connection was lost before the response arrived.
-    #[error("the connection to {0} ended before the answer")]
+    #[error("the connection to {0} ended before the response")]
     #[doc(alias = "Disconnected")]
     Cut(Endpoint),
     /// The node closed the connection before responding, for the given reason.
     #[error("{0} closed the connection: {1}")]
     Closed(Endpoint, String),
     /// The deadline passed before the response arrived.
-    #[error("no answer within {}", format_duration(.0))]
+    #[error("no response within {}", format_duration(.0))]
     TimedOut(Duration),
     /// The node itself doesn't know the outcome, for example because it lost leadership in the
     /// meantime.
     #[error("{0}")]
     Node(String),
     /// Invalid response: the response can't be decoded.
-    #[error("the answer can't be read: {0}")]
+    #[error("the response can't be decoded: {0}")]
     #[doc(alias = "InvalidResponse")]
     Answer(DecodeError),
     /// The state machine no longer has the outcome in its session cache.
@@ -344,11 +344,11 @@ pub enum AttemptResult {
         text: String,
     },
     /// Disconnected: the connection was lost before the response arrived.
-    #[error("the connection ended before the answer")]
+    #[error("the connection ended before the response")]
     #[doc(alias = "Disconnected")]
     Cut,
     /// Timed out: the node didn't respond in time.
-    #[error("no answer in time")]
+    #[error("no response in time")]
     #[doc(alias = "TimedOut")]
     Silent,
     /// The node doesn't know whether the request took effect.

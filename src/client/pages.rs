@@ -224,7 +224,7 @@ impl<'a> ReplyStream<'a> {
     /// Closes the connection, since nothing else on it can be trusted.
     fn on_decode_error(&mut self, error: DecodeError) -> AttemptResult {
         self.client.dispatcher.disconnect();
-        AttemptResult::Unwelcome(format!("the answer can't be read: {error}"))
+        AttemptResult::Unwelcome(format!("the response can't be decoded: {error}"))
     }
 }
 

@@ -105,7 +105,7 @@ pub enum WatchError {
     /// Cluster replaced: the nodes belong to a different or a restored cluster, so their entries
     /// don't continue the watched ones. Start over, as for [`WatchError::Gone`].
     #[error(
-        "the cluster is another one or was restored, so its changes don't follow those that were \
+        "the cluster was replaced or restored, so its changes don't follow those that were \
          watched: read the state, then watch from the entry after the read index"
     )]
     #[doc(alias = "ClusterReplaced")]

@@ -50,11 +50,10 @@ struct PendingReplies {
 
 impl FollowerState {
     pub(super) fn new(leader: Option<Member>) -> FollowerState {
-        let (match_index, acked_index) = (Index::ZERO, Index::ZERO);
         FollowerState {
             leader,
-            match_index,
-            acked_index,
+            match_index: Index::ZERO,
+            acked_index: Index::ZERO,
             offered_snapshot: None,
             deferred_failover_from: None,
             early_pre_vote: None,

@@ -168,9 +168,9 @@ impl Raft {
                 );
             }
         }
-        let read_pairs =
+        let mut read_pairs =
             leader_state.pending_reads.iter().zip(leader_state.pending_reads.iter().skip(1));
-        assert!(read_pairs.into_iter().all(|(prev, next)| prev.round <= next.round));
+        assert!(read_pairs.all(|(prev, next)| prev.round <= next.round));
     }
 
     /// Once a leader has committed an entry of its term, it has at most one uncommitted

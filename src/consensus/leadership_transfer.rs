@@ -44,14 +44,12 @@ impl Raft {
             }
             Role::Leader(_) => match self.select_transfer_target(to) {
                 Some(target) => {
-                    let (token, is_explicit_target) = (Some(token), to.is_some());
-                    let (timeout_now_sent_at, must_step_down) = (None, false);
                     let transfer = LeadershipTransfer {
-                        token,
+                        token: Some(token),
                         target,
-                        is_explicit_target,
-                        timeout_now_sent_at,
-                        must_step_down,
+                        is_explicit_target: to.is_some(),
+                        timeout_now_sent_at: None,
+                        must_step_down: false,
                         reason,
                     };
                     return self.start_transfer(transfer);
@@ -69,12 +67,11 @@ impl Raft {
         if let Some(transfer) = &mut leader_state.transfer {
             transfer.must_step_down = true;
         } else if let Some(target) = self.select_transfer_target(None) {
-            let (token, timeout_now_sent_at) = (None, None);
             let transfer = LeadershipTransfer {
-                token,
+                token: None,
                 target,
                 is_explicit_target: false,
-                timeout_now_sent_at,
+                timeout_now_sent_at: None,
                 must_step_down: true,
                 reason,
             };

@@ -45,11 +45,11 @@ impl VoterSets {
 
     /// The highest value that a majority of each set has reached, such as the commit index for
     /// match indexes. `min_value` is the value of a vacancy, and the result for an empty set.
-    pub(super) fn quorum_value<L: Copy + Ord>(
+    pub(super) fn quorum_value<T: Copy + Ord>(
         &self,
-        min_value: L,
-        voter_value: impl Fn(Member) -> L,
-    ) -> L {
+        min_value: T,
+        voter_value: impl Fn(Member) -> T,
+    ) -> T {
         let majority_values = self.sets().map(|set| {
             let mut values = [min_value; MAX_MEMBERS as usize];
             let values = &mut values[..set.len()];

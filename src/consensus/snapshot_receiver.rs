@@ -53,12 +53,11 @@ impl IncomingSnapshot {
     /// before a restart.
     pub(super) fn new(snapshot: SnapshotId, stored_bytes: u64) -> IncomingSnapshot {
         let stored_bytes = stored_bytes.min(snapshot.bytes);
-        let (accepted_bytes, pending_chunks) = (stored_bytes, 0);
         IncomingSnapshot {
             snapshot,
             stored_bytes,
-            accepted_bytes,
-            pending_chunks,
+            accepted_bytes: stored_bytes,
+            pending_chunks: 0,
             is_offered: false,
             is_loading: false,
         }

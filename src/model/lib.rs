@@ -19,7 +19,6 @@ mod bootstrap;
 mod clock_offset;
 mod codec;
 #[doc(hidden)]
-#[doc(hidden)]
 pub mod compat;
 mod configuration;
 mod entry;

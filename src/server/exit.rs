@@ -44,9 +44,9 @@ pub enum ExitReason {
     /// A disk operation failed.
     #[error("{0}")]
     Disk(String),
-    /// Another process is using the data directory.
+    /// Another process is using the data directory, or the state machine can't be opened.
     #[error("{0}")]
-    DirectoryInUse(String),
+    Unavailable(String),
     /// The node can't listen on its address. `address` includes the host name, if there is one.
     #[error("cannot listen on {address}: {error}; nothing was changed: {}", bind_advice(error))]
     Listen { address: String, error: io::Error },
@@ -93,7 +93,7 @@ impl ExitReason {
             ExitReason::StateDiverged(_) => 70,
             ExitReason::MemoryCorrupt(_) => 71,
             ExitReason::Disk(_) => 74,
-            ExitReason::DirectoryInUse(_)
+            ExitReason::Unavailable(_)
             | ExitReason::Restart(_)
             | ExitReason::DirectoryReplaced(_)
             | ExitReason::Listen { .. }

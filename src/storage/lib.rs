@@ -63,9 +63,9 @@
 //! let (first, last) = segment.range().expect("the segment has entries");
 //! let mut indexes = Vec::new();
 //! segment.read(first..=last, &mut |item| {
-//!     if let LogItem::Entry(placed) = item {
-//!         println!("entry {} is at offset {}", placed.entry.id(), placed.offset);
-//!         indexes.push(placed.entry.id().index);
+//!     if let LogItem::Entry(located) = item {
+//!         println!("entry {} is at offset {}", located.entry.id(), located.offset);
+//!         indexes.push(located.entry.id().index);
 //!     }
 //!     ControlFlow::Continue(())
 //! })?;

@@ -42,7 +42,6 @@ mod bootstrap;
 mod capture;
 mod codes;
 #[doc(hidden)]
-#[doc(hidden)]
 pub mod compat;
 mod error;
 mod event_page;

@@ -85,8 +85,8 @@ impl MessageSummary {
                     Some(state) => summary
                         .number("sender_term", state.term.0)
                         .number("commit", state.lineage.committed().index.0)
-                        .field("serves", SummaryValue::Flag(state.is_serving))
-                        .field("in_doubt", SummaryValue::Flag(state.is_in_doubt)),
+                        .flag("serves", state.is_serving)
+                        .flag("in_doubt", state.is_in_doubt),
                     None => summary,
                 }
             }

@@ -89,7 +89,7 @@ fn closed_loop(pipelines: Vec<Pipeline>, plan: LoadPlan) -> Result<f64> {
 }
 
 fn fill_pipeline(pipeline: &mut Pipeline, plan: LoadPlan, depth: usize) {
-    while pipeline.under_way() < depth && pipeline.has_room() {
+    while pipeline.in_flight() < depth && pipeline.has_capacity() {
         let command = [next_key().into_bytes(), plan.value()].concat();
         pipeline.propose_bytes(ByteCounter::NAME, &command);
     }

@@ -38,13 +38,14 @@ impl Supervisor<'_> {
         }
         let Some(readiness) = self.pending_announcement.take() else { return };
         match (readiness, self.log.format()) {
-            (Readiness::Ready { nodes, leader }, LogFormat::Json) => {
-                info!(target: log_target::CLI, nodes, leader; "cluster_serves")
+            (Readiness::Ready { node_count, leader }, LogFormat::Json) => {
+                info!(target: log_target::CLI, nodes = node_count, leader; "cluster_serves")
             }
-            (Readiness::Ready { nodes, leader }, LogFormat::Text) => {
-                let subject = if nodes == 1 { "node is" } else { "nodes are" };
+            (Readiness::Ready { node_count, leader }, LogFormat::Text) => {
+                let subject = if node_count == 1 { "node is" } else { "nodes are" };
                 let suggestion = self.suggest_command();
-                self.log.print(&format!("{nodes} {subject} up, {leader} leads; {suggestion}\n"));
+                self.log
+                    .print(&format!("{node_count} {subject} up, {leader} leads; {suggestion}\n"));
             }
             (Readiness::NoLeader(reason), LogFormat::Json) => {
                 warn!(target: log_target::CLI, reason; "cluster_waits")

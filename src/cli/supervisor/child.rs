@@ -79,7 +79,7 @@ impl ChildProcess {
         let named_thread = |name: &str| thread::Builder::new().name(name.to_owned());
         let spawn_result = named_thread("child's log").spawn(copy_log);
         let spawn_result =
-            spawn_result.and_then(|_| named_thread("child's reports").spawn(read_notifications));
+            spawn_result.and_then(|_| named_thread("child notify").spawn(read_notifications));
         spawn_result.inspect_err(|_| child.send_signal(Signal::KILL))?;
         Ok(child)
     }

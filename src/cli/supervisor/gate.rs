@@ -47,7 +47,7 @@ impl Supervisor<'_> {
                 .send(SupervisorEvent::ClusterIdentified(cluster_identity::read(&directory)));
         };
         if let Err(error) =
-            thread::Builder::new().name("own cluster".to_owned()).spawn(read_identity)
+            thread::Builder::new().name("cluster identity".to_owned()).spawn(read_identity)
         {
             error!(target: log_target::CLI, reason = "no thread can be started", error:%; "not_started");
             self.handle_gate_failure(exit::UNAVAILABLE);

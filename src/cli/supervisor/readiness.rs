@@ -24,7 +24,7 @@ pub(super) enum Readiness {
     /// All nodes follow the same leader, and a read succeeded.
     Ready {
         /// The number of nodes running on this host.
-        nodes: usize,
+        node_count: usize,
         /// The label of the leader.
         leader: String,
     },
@@ -65,7 +65,7 @@ impl ReadinessProbe {
         let generation = latest.fetch_add(1, Ordering::Relaxed) + 1;
         let is_latest = move || latest.load(Ordering::Relaxed) == generation;
         let poll = move || {
-            poll_until_ready((&config, &auth), &nodes, is_latest, |readiness| {
+            poll_until_ready(&config, &auth, &nodes, is_latest, |readiness| {
                 report(generation, readiness)
             })
         };
@@ -79,7 +79,8 @@ impl ReadinessProbe {
 }
 
 fn poll_until_ready(
-    (config, auth): (&Config, &ClientAuth),
+    config: &Config,
+    auth: &ClientAuth,
     nodes: &[NodeConfig],
     is_latest: impl Fn() -> bool,
     report: impl Fn(Readiness) -> bool,
@@ -104,7 +105,7 @@ fn poll_until_ready(
         {
             let label = config.node_by_id(leader).map(|node| node.label.clone());
             let leader = label.unwrap_or_else(|| format!("node {leader}"));
-            report(Readiness::Ready { nodes: nodes.len(), leader });
+            report(Readiness::Ready { node_count: nodes.len(), leader });
             return;
         }
         if !has_reported_no_leader && started_at.elapsed() >= NO_LEADER_REPORT_DELAY {
@@ -136,7 +137,7 @@ fn common_leader(replies: &[Option<Box<StatusReply>>]) -> Option<NodeId> {
 /// Explains why there is no leader, based on the nodes' status replies.
 fn no_leader_reason(config: &Config, replies: &[Option<Box<StatusReply>>]) -> String {
     let statuses: Vec<&StatusReply> = replies.iter().flatten().map(|reply| &**reply).collect();
-    let mut text = format!("{} of {} nodes answer", statuses.len(), config.nodes.len());
+    let mut text = format!("{} of {} nodes respond", statuses.len(), config.nodes.len());
     let waiting = statuses.iter().find_map(|reply| Some((reply, reply.waits_for.first()?)));
     if let Some((reply, missing)) = waiting {
         text += &format!(

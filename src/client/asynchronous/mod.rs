@@ -290,9 +290,10 @@ impl AsyncClient {
         &self,
         key: &[u8],
         value: &[u8],
-        lifetime: ExpiryPolicy,
+        expiry: ExpiryPolicy,
     ) -> Result<WriteResponse<u64>, ClientError> {
-        self.write_operation(Operation::PutFor { key, value, lifetime }, extract_version).await
+        self.write_operation(Operation::PutFor { key, value, lifetime: expiry }, extract_version)
+            .await
     }
 
     /// Deletes a key. Returns whether it existed.

@@ -86,7 +86,7 @@ fn client_with_certificate_uses_tls() {
     let node = start_node_signed_by(&authority);
     let alice = authority.issue("user-alice.raft.raft.internal", 2);
     let auth = ClientAuth::new().tls(load_credentials(&authority, Some(&alice)));
-    let mut client = Client::from_setup(node.options(LONG_TIMEOUT).with(&auth));
+    let mut client = Client::from_setup(node.options(LONG_TIMEOUT).with_auth(&auth));
     // The second value needs many records, which arrive one by one.
     for value in [&b"v"[..], &vec![7; 900_000]] {
         assert_eq!(client.put(b"k", value).unwrap().answer, 1);
@@ -124,7 +124,7 @@ fn plaintext_node_is_distinguished_from_unreachable_node() {
     let plaintext_node = FakeNode::start(|_| reply_to_write(7, &PUT_RESPONSE));
     let error = put_once(plaintext_node.options(LONG_TIMEOUT), &auth).unwrap_err();
     let text = error.attempts()[0].result.to_string();
-    assert!(text.contains("doesn't answer with TLS"), "{text}");
+    assert!(text.contains("doesn't respond with TLS"), "{text}");
     assert_eq!(rejection_reason(error), RejectionReason::CannotConnect);
     assert_eq!(plaintext_node.request_count(), 0);
 }
@@ -139,7 +139,7 @@ fn client_learns_why_its_certificate_is_rejected() {
     super::certificates::write_private_file(&directory.path().join("ca.pem"), &ca_bundle);
     let auth = ClientAuth::new().tls(Credentials::load(&files).unwrap());
     let text = auth_failure_message(start_node_signed_by(&authority).options(LONG_TIMEOUT), &auth);
-    assert!(text.contains("refuses this side's certificate"), "{text}");
+    assert!(text.contains("rejected this side's certificate"), "{text}");
 }
 
 #[test]

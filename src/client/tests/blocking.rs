@@ -241,7 +241,7 @@ fn explicit_seq_is_sent_with_the_session_opening_time() {
         _ => reply_to_write(5, &PUT_RESPONSE),
     });
     let mut client = node.client(LONG_TIMEOUT);
-    client.number_next(b"job", 7).unwrap();
+    client.set_next_seq(b"job", 7).unwrap();
     client.put(b"k", b"v").unwrap();
     // The lowest sequence number (3) and the opening time (40) come from `OPEN_SESSION`.
     assert_eq!(session_fields(&node.requests()[1]), Some((7, 3, LogTime(40))));
@@ -348,7 +348,7 @@ fn invalid_request_size_is_rejected_before_sending() {
             RejectionReason::SessionName
         );
         assert_eq!(
-            rejection_reason(client.number_next(name, 1).unwrap_err()),
+            rejection_reason(client.set_next_seq(name, 1).unwrap_err()),
             RejectionReason::SessionName
         );
     }

@@ -128,7 +128,11 @@ fn cached_reply_can_be_read_from_the_session() {
     });
     let mut client = node.client(LONG_TIMEOUT);
     let cached_reply = |seq| {
-        client.remembered::<EchoMachine>(b"s", seq).unwrap().answer.map(|applied| applied.answer)
+        client
+            .cached_response::<EchoMachine>(b"s", seq)
+            .unwrap()
+            .answer
+            .map(|applied| applied.answer)
     };
     let expected = [Ok(7), Err(SequenceOutcome::Forgotten), Err(SequenceOutcome::NotDone)];
     assert_eq!([1, 2, 3].map(cached_reply), expected);

@@ -59,7 +59,8 @@ fn busy_pipeline_switches_to_a_new_token() {
     std::fs::write(&file, "old").unwrap();
     let files = crate::ClientAuthFiles { token: Some(file.path().into()), ..Default::default() };
     let auth = files.load(None).unwrap();
-    let mut pipeline = Pipeline::open_with(node.options(LONG_TIMEOUT).with(&auth), b"p").unwrap();
+    let mut pipeline =
+        Pipeline::open_with(node.options(LONG_TIMEOUT).with_auth(&auth), b"p").unwrap();
     submit_put(&mut pipeline, 1).unwrap();
     std::fs::write(&file, "new").unwrap();
     auth.reload().unwrap();

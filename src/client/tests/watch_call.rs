@@ -167,8 +167,8 @@ fn watch_fails_only_if_all_nodes_have_compacted() {
     let mut watch = WatchHarness::start(Some(5));
     watch.assert_fails_over_after(compacted(90));
     watch.assert_fails_over_after(compacted(70));
-    let next = watch.inject(compacted(80));
-    let WatchAction::End(WatchError::Gone { next, first }) = next else { panic!("{next:?}") };
+    let action = watch.inject(compacted(80));
+    let WatchAction::End(WatchError::Gone { next, first }) = action else { panic!("{action:?}") };
     assert_eq!((next, first), (Index(5), Index(70)));
 }
 

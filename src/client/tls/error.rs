@@ -15,7 +15,7 @@ use super::verifier::NameMismatchError;
 pub enum TlsError {
     /// The peer doesn't appear to use TLS: it closed the connection or sent other data before its
     /// first TLS record.
-    #[error("the other side doesn't answer with TLS: it may take only connections without it")]
+    #[error("the peer doesn't respond with TLS: it may accept only unencrypted connections")]
     NoTls,
     /// The peer's certificate was rejected.
     #[error("{0}")]
@@ -29,7 +29,7 @@ pub enum TlsError {
     #[doc(alias = "Protocol")]
     Broken(String),
     /// The peer closed the connection during the handshake, without giving a reason.
-    #[error("the other side has closed the connection during the TLS handshake")]
+    #[error("the peer has closed the connection during the TLS handshake")]
     Closed,
 }
 
@@ -52,17 +52,17 @@ impl TlsError {
                 TlsError::Refused(describe_peer_certificate_error(reason))
             }
             Error::InvalidCertRevocationList(reason) => TlsError::Refused(format!(
-                "can't check whether the other side's certificate was revoked: the revocation list \
+                "can't check whether the peer's certificate was revoked: the revocation list \
                  {}",
                 messages::describe_crl_error(reason)
             )),
             Error::NoCertificatesPresented => {
-                TlsError::Refused("the other side has no certificate".to_owned())
+                TlsError::Refused("the peer has no certificate".to_owned())
             }
             Error::AlertReceived(alert) => alert_to_error(*alert),
             Error::PeerIncompatible(PeerIncompatible::SupportedVersionsExtensionRequired)
             | Error::PeerIncompatible(PeerIncompatible::Tls13RequiredForQuic) => {
-                TlsError::Broken("the other side doesn't support TLS 1.3".to_owned())
+                TlsError::Broken("the peer doesn't support TLS 1.3".to_owned())
             }
             other => TlsError::Broken(format!(
                 "the TLS connection is broken: {}",
@@ -80,7 +80,7 @@ fn describe_peer_certificate_error(reason: &CertificateError) -> String {
         }
         CertificateError::Other(other) if other.0.is::<NameMismatchError>() => other.0.to_string(),
         other => {
-            format!("the other side's certificate {}", messages::describe_certificate_error(other))
+            format!("the peer's certificate {}", messages::describe_certificate_error(other))
         }
     }
 }
@@ -92,7 +92,7 @@ pub(super) fn format_expired(elapsed: Duration) -> String {
         seconds @ 7200..172_800 => format!(" {} hours ago", seconds / 3600),
         seconds => format!(" {} days ago", seconds / 86_400),
     };
-    format!("the other side's certificate has expired{elapsed}: renew it")
+    format!("the peer's certificate has expired{elapsed}: renew it")
 }
 
 /// Converts an alert from the peer, which is usually about the local certificate.
@@ -100,22 +100,22 @@ fn alert_to_error(alert: AlertDescription) -> TlsError {
     let reason = match alert {
         // A wrong clock on either side has the same effect.
         AlertDescription::CertificateExpired => {
-            "it has expired, or isn't valid yet: compare the clocks of both machines, and renew \
+            "it has expired, or isn't valid yet: compare the clocks of both hosts, and renew \
              it if they are right"
         }
         AlertDescription::CertificateRevoked => "it was revoked: issue another one",
         AlertDescription::UnknownCA => {
-            "it comes from none of the CAs that the other side trusts: compare the CA files \
+            "it comes from none of the CAs that the peer trusts: compare the CA files \
              (ca.pem) of both"
         }
-        AlertDescription::CertificateRequired => "there is none, and the other side needs one",
+        AlertDescription::CertificateRequired => "there is none, and the peer needs one",
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateUnknown
         | AlertDescription::AccessDenied => "its log or message says why",
         other => return TlsError::Broken(describe_fatal_alert(other)),
     };
-    TlsError::RefusedByOther(format!("the other side refuses this side's certificate: {reason}"))
+    TlsError::RefusedByOther(format!("the peer rejected this side's certificate: {reason}"))
 }
 
 /// Describes an alert that isn't about a certificate.
@@ -131,5 +131,5 @@ fn describe_fatal_alert(alert: AlertDescription) -> String {
         AlertDescription::BadRecordMac => "a message was modified in transit",
         _ => "its log may say why",
     };
-    format!("the other side has ended the TLS connection with alert {}: {reason}", u8::from(alert))
+    format!("the peer has ended the TLS connection with alert {}: {reason}", u8::from(alert))
 }

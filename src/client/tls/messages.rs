@@ -146,16 +146,16 @@ pub(super) const fn describe_crl_parse_error(reason: &webpki::Error) -> &'static
 pub(super) const fn describe_protocol_error(error: &Error) -> &'static str {
     match error {
         Error::PeerIncompatible(_) | Error::NoApplicationProtocol => {
-            "the other side has no TLS version, cipher, key exchange or signature algorithm in \
+            "the peer has no TLS version, cipher, key exchange or signature algorithm in \
              common with this one; nodes need TLS 1.3, and a gate's clients 1.2 or 1.3"
         }
         Error::DecryptError => "a message can't be decrypted: it was modified in transit",
         Error::InvalidMessage(_) | Error::PeerSentOversizedRecord => {
-            "the other side has sent something that isn't a TLS message"
+            "the peer has sent something that isn't a TLS message"
         }
         Error::InappropriateMessage { .. }
         | Error::InappropriateHandshakeMessage { .. }
-        | Error::PeerMisbehaved(_) => "the other side doesn't follow the TLS protocol",
+        | Error::PeerMisbehaved(_) => "the peer doesn't follow the TLS protocol",
         Error::FailedToGetCurrentTime => "this host's clock can't be read",
         Error::FailedToGetRandomBytes => "this host's random number generator failed",
         _ => "the TLS library has failed",

@@ -215,7 +215,7 @@ impl TlsSession {
         self.unread.start += consumed;
         self.overhead_bytes += consumed;
         if self.overhead_bytes > MAX_OVERHEAD_BYTES {
-            let text = "the other side sends TLS records without data";
+            let text = "the peer sends TLS records without data";
             return Err(self.fail(TlsError::Broken(text.to_owned())));
         }
         if let Err(error) = self.tls.process_new_packets() {

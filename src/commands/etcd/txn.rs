@@ -21,7 +21,7 @@ use raft_state::machine::state::CommonState;
 
 use super::error::{
     COMPACTED, Code, EtcdError, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_SPACE,
-    TOO_LARGE,
+    REQUEST_TOO_LARGE,
 };
 use super::executor::WriteLimits;
 use super::messages::{
@@ -234,7 +234,7 @@ impl TxnExecutor<'_> {
         let logged_bytes =
             self.access.logged_bytes() + put.key.len() + value.len() + PUT_EFFECT_BYTES;
         if put.value.len() as u64 > limits.max_value_bytes || logged_bytes > MAX_EFFECT_BYTES {
-            return Err(TOO_LARGE);
+            return Err(REQUEST_TOO_LARGE);
         }
         // In the store, a lease is a session, and a key with a lease expires with that session.
         let owned_expiry = match previous {

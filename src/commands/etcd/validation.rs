@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use raft_state::kv::MAX_KEY_BYTES;
 
 use super::error::{
-    Code, DUPLICATE_KEY, EtcdError, KEY_NOT_FOUND, LEASE_PROVIDED, NO_KEY, TOO_MANY_OPS,
+    Code, DUPLICATE_KEY, EMPTY_KEY, EtcdError, KEY_NOT_FOUND, LEASE_PROVIDED, TOO_MANY_OPS,
     VALUE_PROVIDED,
 };
 use super::messages::{PutRequest, RequestOp, TxnRequest};
@@ -15,7 +15,7 @@ use super::{TxnLimit, to_key_range};
 /// Checks that the key isn't empty, and that neither the key nor the range end is too long.
 fn check_range(key: &[u8], range_end: &[u8]) -> Result<(), EtcdError> {
     if key.is_empty() {
-        return Err(NO_KEY);
+        return Err(EMPTY_KEY);
     }
     if key.len().max(range_end.len()) > MAX_KEY_BYTES as usize {
         let message = format!("a key has at most {MAX_KEY_BYTES} bytes");

@@ -138,7 +138,7 @@ impl<const IS_PROCESS: bool> ScriptEngine for LuaRunner<IS_PROCESS> {
         execute: CommandCallback<'_>,
     ) -> Result<Reply, AbortError> {
         if invocation.source.len() > MAX_SCRIPT_BYTES {
-            return Err(AbortError::LimitExceeded(LimitError::ScriptSize.into()));
+            return Err(AbortError::WithReply(LimitError::ScriptSize.into()));
         }
         let start = Instant::now();
         let run_result = self.try_run(invocation, execute);
@@ -155,7 +155,7 @@ impl<const IS_PROCESS: bool> ScriptEngine for LuaRunner<IS_PROCESS> {
             Ok(result) => result,
             Err(error) => {
                 let reply = self.kill_interpreter(error);
-                Err(AbortError::LimitExceeded(reply))
+                Err(AbortError::WithReply(reply))
             }
         }
     }
@@ -389,7 +389,7 @@ impl InterpreterHandle {
                     }
                 }
                 REPLY => return read_reply(&message).map(Ok),
-                ABORT => return Ok(Err(AbortError::LimitExceeded(read_reply(&message)?))),
+                ABORT => return Ok(Err(AbortError::WithReply(read_reply(&message)?))),
                 NO_MEMORY => return Ok(Err(AbortError::OutOfMemory)),
                 // The request had no source code, but the interpreter lacks the compiled script: it
                 // has reset Lua to free memory, or the source didn't compile last time.

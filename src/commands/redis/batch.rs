@@ -384,7 +384,7 @@ pub(super) fn put_log_line(line: &[u8], response: &mut Vec<u8>) {
     response.put_long_bytes(line);
 }
 
-pub(super) fn put_list<T, O: BufMut>(items: &[T], out: &mut O, put_item: impl Fn(&T, &mut O)) {
+pub(super) fn put_list<T, B: BufMut>(items: &[T], out: &mut B, put_item: impl Fn(&T, &mut B)) {
     out.put_u32_le(items.len() as u32);
     items.iter().for_each(|item| put_item(item, out));
 }

@@ -44,7 +44,7 @@ pub(super) enum CommandError {
     Redis(Reply),
     /// Redis would accept this command, but the cluster doesn't support it: its key is too long,
     /// for example. A script can catch the error with `redis.pcall` and continue. If the error ends
-    /// the call instead, it becomes an [`AbortError::LimitExceeded`], and the whole call is rolled
+    /// the call instead, it becomes an [`AbortError::WithReply`], and the whole call is rolled
     /// back.
     Unsupported(Reply),
     /// A blocking command, such as `BLPOP`, has found no element, so its client must wait.
@@ -61,7 +61,7 @@ pub(super) enum CommandError {
 pub enum AbortError {
     /// The call fails with this reply, usually at a limit such as `MaxValueSize` or `MaxScriptTime`. Code
     /// that was written for Redis doesn't expect to stop there, so it must not be left half done.
-    LimitExceeded(Reply),
+    WithReply(Reply),
     /// The user lacks the permission for a key or channel.
     PermissionDenied,
     /// The batch has used up its budget of work, reply bytes or changes. The executor retries the call if

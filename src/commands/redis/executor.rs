@@ -333,7 +333,7 @@ impl<'a> Keyspace<'a> {
                     self.env.permission_denied.set(true);
                     CallOutcome::Reply(Reply::Error(NOT_PERMITTED.into()))
                 }
-                Err(AbortError::LimitExceeded(error)) => CallOutcome::Reply(error),
+                Err(AbortError::WithReply(error)) => CallOutcome::Reply(error),
             };
             let previous_len = response.len();
             outcome.encode(&mut response);
@@ -466,7 +466,7 @@ impl<'a> Keyspace<'a> {
                 Ok(CompletedCall::Outcome(CallOutcome::Wait(*wait)))
             }
             Err(CommandError::ChunkedReply(reply)) => Ok(CompletedCall::Chunked(reply)),
-            Err(CommandError::Unsupported(error)) => Err(AbortError::LimitExceeded(error)),
+            Err(CommandError::Unsupported(error)) => Err(AbortError::WithReply(error)),
             Err(CommandError::Abort(abort_error)) => Err(abort_error),
         }
     }
@@ -490,14 +490,14 @@ impl<'a> Keyspace<'a> {
                 // error is repeated for all of them, unless that would make the reply too long.
                 Err(
                     CommandError::Unsupported(error)
-                    | CommandError::Abort(AbortError::LimitExceeded(error)),
+                    | CommandError::Abort(AbortError::WithReply(error)),
                 ) => {
                     let count = call.commands.len();
                     let fits = error.payload_len() * count <= self.budget.get().reply_bytes
                         && (size_of::<Reply>() + error.memory_bytes()) * count
                             <= self.free_memory();
                     let reply = if fits { Reply::Array(vec![error; count]) } else { error };
-                    return Err(AbortError::LimitExceeded(reply).into());
+                    return Err(AbortError::WithReply(reply).into());
                 }
                 Err(other) => return Err(other),
             }

@@ -468,7 +468,7 @@ impl Keyspace<'_> {
             return Ok(());
         }
         let message = format_args!("the value has {bytes} bytes; MaxValueSize allows {max_bytes}");
-        Err(AbortError::LimitExceeded(Reply::error(message)).into())
+        Err(AbortError::WithReply(Reply::error(message)).into())
     }
 
     /// Like [`Keyspace::prepare_write`], for a write that creates the key if it is absent.

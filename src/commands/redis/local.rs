@@ -115,7 +115,7 @@ impl LocalExecutor {
     }
 
     /// Runs one command in database 0. A read-only command takes the read path.
-    pub fn run_command<W: AsRef<[u8]>>(&mut self, args: &[W]) -> CallOutcome {
+    pub fn run_command<A: AsRef<[u8]>>(&mut self, args: &[A]) -> CallOutcome {
         let args: Vec<Bytes> =
             args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
         let is_write = find_command(&args[0]).is_none_or(|spec| spec.is_write());
@@ -131,7 +131,7 @@ impl LocalExecutor {
     }
 
     /// Like [`LocalExecutor::run_command`], but a command that would block gets its timeout reply.
-    pub fn call<W: AsRef<[u8]>>(&mut self, args: &[W]) -> Reply {
+    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
         match self.run_command(args) {
             CallOutcome::Reply(reply) => reply,
             CallOutcome::Wait(_) => Reply::NullArray,

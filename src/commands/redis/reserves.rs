@@ -63,7 +63,7 @@ impl StoreSizeLimits {
                 && size_after <= self.max_bytes_for_locks)
             || (footprint.is_consumer() && size_after <= self.max_bytes_for_consumers);
         let error = if self.is_disk_bound { VOLUME_FULL } else { MEMORY_FULL };
-        if fits { Ok(()) } else { Err(AbortError::LimitExceeded(Reply::Error(error.into()))) }
+        if fits { Ok(()) } else { Err(AbortError::WithReply(Reply::Error(error.into()))) }
     }
 }
 

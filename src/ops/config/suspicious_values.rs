@@ -137,12 +137,17 @@ impl SuspiciousValue {
                     "leave it as it is, since nodes with another cluster name are rejected";
                 (
                     Severity::Warning,
-                    format!("{setting}: all of this is the cluster's name; {advice}"),
+                    format!(
+                        "{setting}: the value is taken literally as the cluster name; {advice}"
+                    ),
                 )
             }
             (true, _) => {
                 let advice = "to correct it, stop the node and move the directory";
-                (Severity::Warning, format!("{setting}: all of this is the path; {advice}"))
+                (
+                    Severity::Warning,
+                    format!("{setting}: the value is taken literally as the path; {advice}"),
+                )
             }
         };
         Diagnostic { severity, place: location.clone(), message }

@@ -63,22 +63,22 @@ pub(super) fn report_variables(
     }
     for name in environment.unused() {
         let hint = closest_match(name, known.iter().map(String::as_str))
-            .map(|known| format!("; did you mean {known}?"))
+            .map(|suggestion| format!("; did you mean {suggestion}?"))
             .unwrap_or_default();
         let message = format!("no key has this name, so it has no effect{hint}");
         report.warning(&Origin::Environment(name.to_owned()), message);
     }
     for service in environment.service_links() {
-        let (first_variable, others) =
+        let (first_variable, other_variables) =
             service.variables.split_first().expect("a service has a variable");
-        let others = match others.len() {
+        let count_suffix = match other_variables.len() {
             0 => String::new(),
             1 => " with another one".to_owned(),
             count => format!(" with {count} others"),
         };
         let message = format!(
-            "ignored{others}: Kubernetes or a Docker link sets it for a service, whose variables \
-             begin with {}",
+            "ignored{count_suffix}: Kubernetes or a Docker link sets it for a service, whose \
+             variables begin with {}",
             service.name
         );
         report.warning(&Origin::Environment(first_variable.clone()), message);
@@ -108,7 +108,7 @@ fn unknown_section_message(name: &str, labels: &[&str]) -> String {
         .chain(["Nodes"])
         .chain(node_sections.iter().map(String::as_str));
     let hint = match closest_match(name, known) {
-        Some(known) => format!("; did you mean [{known}]?"),
+        Some(suggestion) => format!("; did you mean [{suggestion}]?"),
         None => {
             format!("; valid sections are [{}], [Nodes] and [Node.X]", GLOBAL_SECTIONS.join("], ["))
         }

@@ -90,9 +90,10 @@ pub fn problem_samples(
 #[derive(Clone, Copy, Debug)]
 pub struct NodeObservation<'a> {
     pub status: &'a StatusReply,
-    /// The number of committed entries that the node is missing, and the time that they span, by
-    /// the entries' timestamps.
-    pub lag: (u64, Duration),
+    /// The number of committed entries that the node is missing.
+    pub lag_entries: u64,
+    /// The time that the missing entries span, by their timestamps.
+    pub lag_time: Duration,
     /// The round-trip time from the leader to the node.
     pub round_trip: Option<Duration>,
 }
@@ -152,10 +153,10 @@ pub const NODE_METRICS: &[StatusMetric] = &[
         |node| integer(node.status.snapshot.0),
     ),
     status_metric("raft_behind_entries", "Committed entries that the node is missing.", |node| {
-        integer(node.lag.0)
+        integer(node.lag_entries)
     }),
     status_metric("raft_behind_seconds", "How far the state is behind the newest one.", |node| {
-        Some(MetricValue::Duration(node.lag.1))
+        Some(MetricValue::Duration(node.lag_time))
     }),
     status_metric(
         "raft_round_trip_seconds",

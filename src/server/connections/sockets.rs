@@ -206,18 +206,15 @@ mod tests {
     #[test]
     fn address_in_use_is_fatal_only_if_it_is_first() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let in_use = listener
-            .local_addr()
-            .map(|address| (listener, address))
-            .expect("the listener is bound");
+        let in_use = listener.local_addr().expect("the listener is bound");
         let free = "127.0.0.2:0".parse().expect("the address is valid");
-        let bind_error = bind(&[in_use.1, free]).expect_err("the first address is in use");
+        let bind_error = bind(&[in_use, free]).expect_err("the first address is in use");
         assert_eq!(
             (bind_error.address, bind_error.error.kind()),
-            (in_use.1, io::ErrorKind::AddrInUse)
+            (in_use, io::ErrorKind::AddrInUse)
         );
-        let (sockets, errors) = bind(&[free, in_use.1]).expect("the first address is free");
-        assert_eq!((sockets.len(), errors[0].address), (1, in_use.1));
+        let (sockets, errors) = bind(&[free, in_use]).expect("the first address is free");
+        assert_eq!((sockets.len(), errors[0].address), (1, in_use));
     }
 
     #[test]

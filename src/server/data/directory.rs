@@ -528,7 +528,7 @@ pub(crate) fn storage_error_to_exit(error: StorageError) -> ExitReason {
     let message = format_with_advice(&error);
     match error.class() {
         ErrorClass::Disk | ErrorClass::NoSpace => ExitReason::Disk(message),
-        ErrorClass::InUse => ExitReason::DirectoryInUse(message),
+        ErrorClass::InUse => ExitReason::Unavailable(message),
         ErrorClass::Corrupt => ExitReason::Corrupt(message),
         ErrorClass::Identity => ExitReason::Rejected(message),
         ErrorClass::Memory => match error {

@@ -265,12 +265,14 @@ impl<I: Io> Server<I> {
         self.handshaker.clear_progress();
         let cluster = offer.bootstrap().cluster;
         let epoch = offer.bootstrap().epoch;
+        let (log_bytes, segment_count) = (0, 1);
         let metadata = self.settings.node_metadata(
             self.handshaker.local_node(),
             cluster,
             epoch,
             initial_state.boot,
-            (0, 1),
+            log_bytes,
+            segment_count,
         );
         self.start_driver(
             (initial_state, Provenance::default()),

@@ -169,12 +169,14 @@ impl<I: Io> Server<I> {
 
     pub(super) fn status_before_bootstrap(&self) -> StatusReply {
         let local_node = self.handshaker.local_node();
+        let (log_bytes, segment_count) = (0, 0);
         let metadata = self.settings.node_metadata(
             self.handshaker.local_node(),
             ClusterId(0),
             Epoch::ZERO,
             local_node.boot,
-            (0, 0),
+            log_bytes,
+            segment_count,
         );
         let clients = self.connections.values();
         let client_count = clients

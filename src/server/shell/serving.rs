@@ -50,7 +50,8 @@ impl<I: Io> Server<I> {
             cluster,
             epoch,
             initial_state.boot,
-            (log_bytes, segment_count),
+            log_bytes,
+            segment_count,
         );
         self.start_driver(
             (initial_state, provenance),

@@ -37,26 +37,26 @@ macro_rules! etcd_errors {
 }
 
 etcd_errors! {
-    NO_KEY = InvalidArgument "etcdserver: key is not provided";
+    EMPTY_KEY = InvalidArgument "etcdserver: key is not provided";
     KEY_NOT_FOUND = InvalidArgument "etcdserver: key not found";
     VALUE_PROVIDED = InvalidArgument "etcdserver: value is provided";
     LEASE_PROVIDED = InvalidArgument "etcdserver: lease is provided";
     DUPLICATE_KEY = InvalidArgument "etcdserver: duplicate key given in txn request";
     TOO_MANY_OPS = InvalidArgument "etcdserver: too many operations in txn request";
-    TOO_LARGE = InvalidArgument "etcdserver: request is too large";
+    REQUEST_TOO_LARGE = InvalidArgument "etcdserver: request is too large";
     USER_EMPTY = InvalidArgument "etcdserver: user name is empty";
     AUTH_FAILED = InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
     COMPACTED = OutOfRange "etcdserver: mvcc: required revision has been compacted";
     FUTURE_REVISION = OutOfRange "etcdserver: mvcc: required revision is a future revision";
     LEASE_NOT_FOUND = NotFound "etcdserver: requested lease not found";
     LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
-    LEASE_TOO_LONG = OutOfRange "etcdserver: too large lease TTL";
-    AUTH_OFF = FailedPrecondition "etcdserver: authentication is not enabled";
-    BAD_TOKEN = Unauthenticated "etcdserver: invalid auth token";
-    DENIED = PermissionDenied "etcdserver: permission denied";
+    LEASE_TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
+    AUTH_NOT_ENABLED = FailedPrecondition "etcdserver: authentication is not enabled";
+    INVALID_AUTH_TOKEN = Unauthenticated "etcdserver: invalid auth token";
+    PERMISSION_DENIED = PermissionDenied "etcdserver: permission denied";
     NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
     NO_MEMORY = ResourceExhausted "the request needs more memory than the node has left (MaxMemory): ask for fewer keys or values at once";
-    BUSY = ResourceExhausted "etcdserver: too many requests";
+    TOO_MANY_REQUESTS = ResourceExhausted "etcdserver: too many requests";
     NO_LEADER = Unavailable "etcdserver: no leader";
     TIMED_OUT = Unavailable "etcdserver: request timed out";
     DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";

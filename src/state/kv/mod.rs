@@ -5,7 +5,6 @@ mod action;
 mod changes;
 mod command;
 #[doc(hidden)]
-#[doc(hidden)]
 pub mod compat;
 mod condition;
 mod detailed_event;

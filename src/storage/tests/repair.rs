@@ -243,10 +243,7 @@ fn corrupt_segment_is_backed_up_without_overwriting_earlier_backup() {
         assert!(run_repair(&disk, &expected.1).unwrap().is_some());
         let backups = disk.files_with_extension("bad");
         assert_eq!(backups.len(), repair_count);
-        assert!(
-            backups.iter().any(|backups| disk.device_bytes(backups) == corrupted),
-            "{backups:?}"
-        );
+        assert!(backups.iter().any(|backup| disk.device_bytes(backup) == corrupted), "{backups:?}");
         assert_recovers(&disk.deep_clone(), &expected, "after a repair");
     }
 }

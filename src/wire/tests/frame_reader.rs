@@ -186,7 +186,8 @@ fn out_of_bounds_length_is_rejected_from_the_header_alone() {
 
 #[test]
 fn unexpected_frame_kind_is_rejected_by_name() {
-    let timeout_now_result = decode_frame(TrafficKind::Requests, &build_raw_frame(9, &[0; 8]));
+    let timeout_now_result =
+        decode_frame(TrafficKind::Requests, &build_raw_frame(FrameKind::TimeoutNow as u8, &[0; 8]));
     assert_eq!(
         timeout_now_result.unwrap_err().to_string(),
         "frame at offset 0: unexpected timeout_now, this connection only takes requests"

@@ -98,7 +98,9 @@ fn small_batches_do_not_pin_the_receive_buffer() {
 #[test]
 fn bootstrap_frame_must_hold_exactly_one_valid_bootstrap_entry() {
     let bootstrap_error = |bytes: &[u8]| {
-        let error = decode_frame(TrafficKind::Peers, &build_raw_frame(0x10, bytes)).unwrap_err();
+        let error =
+            decode_frame(TrafficKind::Peers, &build_raw_frame(FrameKind::Founding as u8, bytes))
+                .unwrap_err();
         assert!(error.to_string().starts_with("frame at offset 0: founding: entries from 10"));
         error.to_string()
     };
@@ -144,8 +146,11 @@ fn control_characters_are_replaced_on_encode_and_rejected_on_decode() {
     let decoded = decode_frame(TrafficKind::Requests, &bytes);
     assert_eq!(decoded, Ok(Some(DecodedFrame::Goodbye("two lines  [2J ".to_owned()))));
 
-    let error =
-        decode_frame(TrafficKind::Requests, &build_raw_frame(0x30, b"\x03\0a\nb")).unwrap_err();
+    let error = decode_frame(
+        TrafficKind::Requests,
+        &build_raw_frame(FrameKind::Goodbye as u8, b"\x03\0a\nb"),
+    )
+    .unwrap_err();
     let expected = "frame at offset 0: goodbye: text at offset 13: 10 is not a value of this field";
     assert_eq!(error.to_string(), expected);
 }

@@ -40,8 +40,8 @@ pub fn node_files(input: &[u8]) {
     files.append(&mut metadata_files);
     let disk = disk_with_files(&files);
     let expected = reference_parse(&files);
-    let actual =
-        Inspector::open(disk.clone(), Path::new(DATA_DIR)).and_then(|actual| actual.metadata());
+    let actual = Inspector::open(disk.clone(), Path::new(DATA_DIR))
+        .and_then(|inspector| inspector.metadata());
     assert_matches_reference(&actual, &expected);
     match open_storage(&disk) {
         Err(error) => {

@@ -148,13 +148,13 @@ fn restarted_node_replays_its_log() {
         cluster.send_put(leader, &format!("k{n}"), "v");
     }
     cluster.converge();
-    for n in 1..=3 {
-        cluster.kill(n);
-        cluster.start(n);
-        assert_eq!(cluster.applied_index(n), Index::ZERO);
+    for node_id in 1..=3 {
+        cluster.kill(node_id);
+        cluster.start(node_id);
+        assert_eq!(cluster.applied_index(node_id), Index::ZERO);
         cluster.wait_for_leader();
         cluster.converge();
-        assert!(cluster.applied_index(n) > Index(200));
+        assert!(cluster.applied_index(node_id) > Index(200));
     }
     let leader = cluster.wait_for_leader();
     assert_eq!(cluster.read(leader, "k199", Consistency::Linearizable), "v");
@@ -169,8 +169,8 @@ fn killing_all_nodes_loses_no_acknowledged_write() {
     let acked: Vec<usize> =
         (0..300).filter(|n| cluster.outcome(puts[*n]).as_deref() == Some("done")).collect();
     assert!(!acked.is_empty());
-    (1..=3).for_each(|i| cluster.kill(i));
-    (1..=3).for_each(|i| cluster.start(i));
+    (1..=3).for_each(|node_id| cluster.kill(node_id));
+    (1..=3).for_each(|node_id| cluster.start(node_id));
     let leader = cluster.wait_for_leader();
     for i in acked {
         assert_eq!(cluster.read(leader, &format!("k{i}"), Consistency::Linearizable), "v");

@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use raft_commands::etcd::error::{
     COMPACTED, Code, DUPLICATE_KEY, EtcdError, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE,
-    TOO_LARGE, TOO_MANY_OPS,
+    REQUEST_TOO_LARGE, TOO_MANY_OPS,
 };
 use raft_commands::etcd::messages::{
     CompactionRequest, Compare, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest,
@@ -390,7 +390,7 @@ fn transaction_failing_after_its_first_write_has_no_effect() {
     etcd.compact(first_revision).unwrap();
     let failing_operations = [
         (range("a", first_revision - 1, 0), COMPACTED),
-        (put("b", &"v".repeat(2 << 20)), TOO_LARGE),
+        (put("b", &"v".repeat(2 << 20)), REQUEST_TOO_LARGE),
     ];
     for (operation, error) in failing_operations {
         // The second request runs in the same job, on the state that the first leaves behind.

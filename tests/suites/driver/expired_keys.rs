@@ -116,9 +116,9 @@ fn expired_keys_are_invisible_during_mass_deletion() {
     cluster.run_ms(600);
     let applied_before = cluster.applied_index(leader);
     let scan = Query::Scan(Scan::ALL);
-    for n in [leader, follower] {
-        let get = cluster.send_get(n, &key(2999), LINEARIZABLE);
-        let scan_id = cluster.send(n, 0, read(&scan));
+    for node_id in [leader, follower] {
+        let get = cluster.send_get(node_id, &key(2999), LINEARIZABLE);
+        let scan_id = cluster.send(node_id, 0, read(&scan));
         assert_eq!(cluster.wait_for_outcome(get), "absent");
         let ReplyBody::Answer { answer: response, .. } = &cluster.wait_for_reply(scan_id) else {
             panic!("no page")

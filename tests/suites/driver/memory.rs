@@ -74,8 +74,8 @@ fn full_memory_rejects_writes_until_keys_are_deleted() {
     let follower = leader % 3 + 1;
     assert_eq!(cluster.write(follower, "k", "v"), "not_leader");
     cluster.converge();
-    for n in 1..=3 {
-        assert_eq!(health_codes(&mut cluster, n), ["memory_full"], "node {n}");
+    for node_id in 1..=3 {
+        assert_eq!(health_codes(&mut cluster, node_id), ["memory_full"], "node {node_id}");
     }
     delete(&mut cluster, leader, "k000");
     assert_eq!(cluster.write(leader, "k000", "v"), "done");
@@ -452,7 +452,7 @@ fn snapshot_too_large_to_coexist_with_state_is_loaded_in_place() {
         let unready_reason = cluster.node(lagging).driver.unready_reason();
         assert_eq!(
             unready_reason.as_deref(),
-            Some("the node is loading a snapshot in place of its data")
+            Some("the node is replacing its data with a snapshot")
         );
 
         cluster.stalled_file_threads.clear();

@@ -35,8 +35,15 @@ fn scan_request(scan: &Scan<'_>) -> RequestBody {
     RequestBody::Scan { consistency: Consistency::Linearizable, query }
 }
 
-/// The keys and the read indexes of all replies so far, and whether the last reply has arrived.
-fn scan_progress(cluster: &Cluster, request_id: u64) -> (Vec<String>, Vec<Index>, bool) {
+/// What the replies to a scan have delivered so far.
+struct ScanProgress {
+    keys: Vec<String>,
+    read_indexes: Vec<Index>,
+    /// Whether the last reply has arrived.
+    is_complete: bool,
+}
+
+fn scan_progress(cluster: &Cluster, request_id: u64) -> ScanProgress {
     let (mut keys, mut read_indexes, mut is_complete) = (Vec::new(), Vec::new(), false);
     for reply in cluster.received_replies(request_id) {
         assert!(!is_complete, "a reply after the last one");
@@ -54,7 +61,7 @@ fn scan_progress(cluster: &Cluster, request_id: u64) -> (Vec<String>, Vec<Index>
         keys.extend(items.iter().map(|item| String::from_utf8_lossy(item.key).into_owned()));
         read_indexes.push(*read_index);
     }
-    (keys, read_indexes, is_complete)
+    ScanProgress { keys, read_indexes, is_complete }
 }
 
 #[test]
@@ -67,9 +74,9 @@ fn all_pages_come_from_one_index_despite_concurrent_writes() {
         cluster.send_put(1, &format!("a{round}"), "new");
         cluster.send_put(1, &format!("z{round}"), "new");
         round += 1;
-        scan_progress(cluster, scan_id).2
+        scan_progress(cluster, scan_id).is_complete
     });
-    let (keys, read_indexes, _) = scan_progress(&cluster, scan_id);
+    let ScanProgress { keys, read_indexes, .. } = scan_progress(&cluster, scan_id);
     assert_eq!(keys.len(), 2000);
     assert!(keys.iter().all(|key| key.starts_with('k')) && keys.is_sorted());
     assert!(read_indexes.len() > 4, "{} replies", read_indexes.len());
@@ -81,8 +88,8 @@ fn single_page_scan_has_one_reply() {
     let mut cluster = cluster_with_keys(20);
     let scan = Scan { prefix: b"k0000", limit: 5, ..Scan::ALL };
     let scan_id = cluster.send(1, 0, scan_request(&scan));
-    cluster.run_until("the page", |cluster| scan_progress(cluster, scan_id).2);
-    let (keys, read_indexes, _) = scan_progress(&cluster, scan_id);
+    cluster.run_until("the page", |cluster| scan_progress(cluster, scan_id).is_complete);
+    let ScanProgress { keys, read_indexes, .. } = scan_progress(&cluster, scan_id);
     assert_eq!((keys.len(), read_indexes.len()), (5, 1));
 }
 
@@ -91,8 +98,8 @@ fn scan_limit_applies_across_pages() {
     let mut cluster = cluster_with_keys(1000);
     let scan = Scan { limit: 700, max_bytes: 50_000, ..Scan::ALL };
     let scan_id = cluster.send(1, 0, scan_request(&scan));
-    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan_id).2);
-    let (keys, read_indexes, _) = scan_progress(&cluster, scan_id);
+    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan_id).is_complete);
+    let ScanProgress { keys, read_indexes, .. } = scan_progress(&cluster, scan_id);
     assert_eq!(keys.len(), 700);
     assert!(read_indexes.len() >= 14, "{} replies", read_indexes.len());
     let ReplyBody::Answer { answer: response, .. } = cluster.wait_for_reply(scan_id) else {
@@ -115,8 +122,8 @@ fn no_pages_are_produced_for_a_client_that_does_not_read_them() {
     );
     assert_eq!(cluster.write(1, "other", "value"), "done", "other clients aren't blocked");
     cluster.resume_client(SLOW_CLIENT);
-    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan_id).2);
-    assert_eq!(scan_progress(&cluster, scan_id).0.len(), 3000);
+    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan_id).is_complete);
+    assert_eq!(scan_progress(&cluster, scan_id).keys.len(), 3000);
 }
 
 #[test]
@@ -237,6 +244,6 @@ fn disconnect_frees_scan_slots_for_other_clients() {
     assert_eq!(cluster.request(1, scan_request(&Scan::ALL)), "busy");
     cluster.disconnect_client(1, clients[3]);
     let scan_id = cluster.send(1, 0, scan_request(&Scan::ALL));
-    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan_id).2);
-    assert_eq!(scan_progress(&cluster, scan_id).0.len(), 600);
+    cluster.run_until("the last page", |cluster| scan_progress(cluster, scan_id).is_complete);
+    assert_eq!(scan_progress(&cluster, scan_id).keys.len(), 600);
 }

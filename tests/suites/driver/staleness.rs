@@ -30,7 +30,7 @@ fn deposed_leader_reports_staleness_since_its_isolation() {
 
 #[test]
 fn messages_queued_during_pause_do_not_reset_staleness() {
-    let staleness = |cluster: &mut Cluster, node_id| {
+    let read_staleness = |cluster: &mut Cluster, node_id| {
         let stale_read = cluster.send_get(node_id, "k", Consistency::Stale);
         let ReplyBody::Answer { heard_ago, .. } = cluster.wait_for_reply(stale_read) else {
             panic!()
@@ -47,7 +47,7 @@ fn messages_queued_during_pause_do_not_reset_staleness() {
         cluster.run_ms(10_000);
         cluster.paused_nodes.remove(&paused_node);
         for _ in 0..10 {
-            let staleness = staleness(&mut cluster, paused_node);
+            let staleness = read_staleness(&mut cluster, paused_node);
             assert!(
                 staleness >= Duration::from_secs(10),
                 "{staleness:?}, as the leader: {is_leader}"
@@ -57,7 +57,7 @@ fn messages_queued_during_pause_do_not_reset_staleness() {
         cluster.paused_nodes.clear();
         cluster.run_ms(2000);
         assert!(
-            staleness(&mut cluster, paused_node) < Duration::from_millis(50),
+            read_staleness(&mut cluster, paused_node) < Duration::from_millis(50),
             "the node has a leader again"
         );
     }

@@ -30,14 +30,15 @@ struct WatchProgress {
 }
 
 fn start_watch(cluster: &mut Cluster, node_id: u16, from: Option<u64>, keys: &KeyRange) -> u64 {
-    start_watch_as(cluster, CLIENT, node_id, (from, keys))
+    start_watch_as(cluster, CLIENT, node_id, from, keys)
 }
 
 fn start_watch_as(
     cluster: &mut Cluster,
     client: ClientId,
     node_id: u16,
-    (from, keys): (Option<u64>, &KeyRange),
+    from: Option<u64>,
+    keys: &KeyRange,
 ) -> u64 {
     let body = RequestBody::Watch { from: from.map(Index), keys: encoded(|out| keys.encode(out)) };
     cluster.send_as(client, node_id, 0, body)
@@ -100,7 +101,7 @@ fn watch_reports_exactly_the_changes_to_its_keys() {
     cluster.converge();
     let follower = leader % 3 + 1;
     let watches = [leader, follower].map(|node_id| {
-        start_watch_as(&mut cluster, OTHER_CLIENT, node_id, (None, &KeyRange::prefix(b"user:")))
+        start_watch_as(&mut cluster, OTHER_CLIENT, node_id, None, &KeyRange::prefix(b"user:"))
     });
     let first_index = cluster.applied_index(leader).0 + 1;
     let (key, value) = (b"user:1".as_slice(), b"7".as_slice());
@@ -180,7 +181,7 @@ fn idle_watch_gets_progress_notifications() {
 fn slow_watch_is_closed_with_first_retained_index_and_delays_no_others() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
     cluster.stalled_clients.insert(OTHER_CLIENT);
-    let slow_watch = start_watch_as(&mut cluster, OTHER_CLIENT, leader, (None, &KeyRange::all()));
+    let slow_watch = start_watch_as(&mut cluster, OTHER_CLIENT, leader, None, &KeyRange::all());
     let fast_watch = start_watch(&mut cluster, leader, None, &KeyRange::all());
     for _ in 0..50 {
         put_many(&mut cluster, leader, 100, 1000);
@@ -211,7 +212,7 @@ fn slow_watch_is_closed_with_first_retained_index_and_delays_no_others() {
 #[test]
 fn slow_watch_within_retained_history_misses_nothing() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
-    let slow_watch = start_watch_as(&mut cluster, OTHER_CLIENT, leader, (None, &KeyRange::all()));
+    let slow_watch = start_watch_as(&mut cluster, OTHER_CLIENT, leader, None, &KeyRange::all());
     for _ in 0..10 {
         cluster.stalled_clients.insert(OTHER_CLIENT);
         put_many(&mut cluster, leader, 700, 1000);
@@ -276,7 +277,7 @@ fn fan_out_to_many_watchers_is_spread_over_iterations() {
     let clients = (100..500).map(ClientId);
     let watches: Vec<u64> = clients
         .clone()
-        .map(|client| start_watch_as(&mut cluster, client, leader, (None, &KeyRange::key(b"k"))))
+        .map(|client| start_watch_as(&mut cluster, client, leader, None, &KeyRange::key(b"k")))
         .collect();
     cluster.run_ms(5);
     cluster.stalled_clients.extend(clients.clone());
@@ -298,7 +299,7 @@ fn changes_exceeding_one_dispatch_batch_arrive_in_order() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
     let watches: Vec<u64> = (100..600)
         .map(|client| {
-            start_watch_as(&mut cluster, ClientId(client), leader, (None, &KeyRange::all()))
+            start_watch_as(&mut cluster, ClientId(client), leader, None, &KeyRange::all())
         })
         .collect();
     cluster.run_ms(5);
@@ -320,7 +321,8 @@ fn historical_watches_catch_up_over_several_iterations() {
                 &mut cluster,
                 ClientId(client),
                 leader,
-                (Some(2), &KeyRange::key(b"other")),
+                Some(2),
+                &KeyRange::key(b"other"),
             );
         }
     }
@@ -337,10 +339,10 @@ fn historical_watches_catch_up_over_several_iterations() {
 fn watches_per_client_are_limited() {
     let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
     for _ in 0..1024 {
-        start_watch_as(&mut cluster, OTHER_CLIENT, leader, (None, &KeyRange::key(b"k1")));
+        start_watch_as(&mut cluster, OTHER_CLIENT, leader, None, &KeyRange::key(b"k1"));
     }
     let excess_watch =
-        start_watch_as(&mut cluster, OTHER_CLIENT, leader, (None, &KeyRange::key(b"k1")));
+        start_watch_as(&mut cluster, OTHER_CLIENT, leader, None, &KeyRange::key(b"k1"));
     assert_eq!(cluster.wait_for_outcome(excess_watch), "busy");
     let other_watch = start_watch(&mut cluster, leader, None, &KeyRange::key(b"k1"));
     put_many(&mut cluster, leader, 2, 1);
@@ -348,8 +350,7 @@ fn watches_per_client_are_limited() {
         watch_progress(cluster, other_watch).events.len() == 1
     });
     cluster.disconnect_client(leader, OTHER_CLIENT);
-    let new_watch =
-        start_watch_as(&mut cluster, OTHER_CLIENT, leader, (None, &KeyRange::key(b"k1")));
+    let new_watch = start_watch_as(&mut cluster, OTHER_CLIENT, leader, None, &KeyRange::key(b"k1"));
     cluster.step();
     assert_eq!(watch_progress(&cluster, new_watch).final_reply, None);
 }
@@ -367,7 +368,7 @@ struct ResumingWatcher {
 
 impl ResumingWatcher {
     fn new(cluster: &mut Cluster, node_id: u16, keys: KeyRange) -> ResumingWatcher {
-        let request_id = start_watch_as(cluster, OTHER_CLIENT, node_id, (Some(1), &keys));
+        let request_id = start_watch_as(cluster, OTHER_CLIENT, node_id, Some(1), &keys);
         ResumingWatcher { keys, node_id, request_id, through: 0, events: Vec::new() }
     }
 
@@ -384,7 +385,7 @@ impl ResumingWatcher {
         }
         self.node_id = node_id;
         self.request_id =
-            start_watch_as(cluster, OTHER_CLIENT, node_id, (Some(self.through + 1), &self.keys));
+            start_watch_as(cluster, OTHER_CLIENT, node_id, Some(self.through + 1), &self.keys);
     }
 }
 

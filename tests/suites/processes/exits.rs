@@ -158,6 +158,6 @@ fn quoted_data_path_is_rejected_unless_it_contains_data() {
     cluster.write_config(&original_config.replace(&data_dir, "\"data\""));
     cluster.start_node(1);
     assert_eq!(cluster.client().get("greeting").as_deref(), Some("hello"));
-    let warning = "warning: DataDirectory = \"data\": all of this is the path";
+    let warning = "warning: DataDirectory = \"data\": the value is taken literally as the path";
     cluster.node(1).wait_for_output(warning);
 }

@@ -19,10 +19,10 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
     let key = |number: usize| format!("key-{number}");
     let mut client = cluster.client();
     client.put_until_acked("greeting", "hello");
-    let written =
+    let key_count =
         (0..1000).find(|number| client.put(&key(*number), &value) == WriteOutcome::Rejected);
-    let written = written.expect("the memory limit should be reached");
-    assert!((90..150).contains(&written), "{written}");
+    let key_count = key_count.expect("the memory limit should be reached");
+    assert!((90..150).contains(&key_count), "{key_count}");
     let error = cluster.try_ctl(&format!("put key {} --json", &value[..5000])).expect_code(4);
     assert_contains(&error, &["\"code\":\"memory_full\""]);
     let health = cluster.try_ctl("health --json").expect_code(1);
@@ -33,7 +33,7 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
     cluster.wait_for_convergence();
     let mut client = cluster.client();
     assert_eq!(
-        client.get(&key(written - 1)),
+        client.get(&key(key_count - 1)),
         Some(value.clone()),
         "an acknowledged write was lost"
     );
@@ -51,8 +51,8 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
         redis.set::<_, _, ()>("key", &value).expect_err("the write should exceed the memory limit");
     assert_eq!(error.code(), Some("OOM"), "{error}");
     // The gate sends both commands together. The deletion frees hardly any memory.
-    let error = redis::pipe().del("greeting").set("key", &value).exec(&mut redis);
-    assert!(error.is_err());
+    let result = redis::pipe().del("greeting").set("key", &value).exec(&mut redis);
+    assert!(result.is_err());
     assert_eq!(client.get("greeting"), None);
     for number in 0..10 {
         let deleted: u64 = redis.del(key(number)).expect("a delete should need no memory");
@@ -63,9 +63,9 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
     cluster.replace_in_config("MaxMemory = 64MiB", "MaxMemory = 1GiB");
     cluster.ids().for_each(|id| cluster.node(id).signal(Signal::HUP));
     wait_until("the leader to learn of the higher limit", || {
-        let written = (0..20)
+        let acked_writes = (0..20)
             .filter(|number| client.put(&key(*number), &value) == WriteOutcome::Acknowledged);
-        written.count() == 20
+        acked_writes.count() == 20
     });
 }
 

@@ -87,7 +87,7 @@ fn monitoring_and_backup_need_no_admin_privilege() {
         .expect("failed to read the directory")
         .flatten()
         .map(|entry| entry.path());
-    assert_eq!(paths.filter(|item| item.extension().is_some_and(|item| item == "snap")).count(), 1);
+    assert_eq!(paths.filter(|path| path.extension().is_some_and(|ext| ext == "snap")).count(), 1);
 }
 
 #[test]

@@ -100,7 +100,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     assert!(apply_output.contains("start raft on nodes 1 and 2"), "{apply_output}");
     // Applying the plan is idempotent.
     let retry_output = cluster.ctl(&apply_command);
-    assert!(retry_output.contains("was begun before"), "{retry_output}");
+    assert!(retry_output.contains("was already started"), "{retry_output}");
     cluster.start_node(1);
     cluster.start_node(2);
     for status in wait_until_converged(&cluster, &[1, 2]) {

@@ -68,13 +68,12 @@ fn all_nodes_start_together_and_one_signal_stops_all() {
 /// Returns the disk space that `path` occupies, in bytes.
 fn disk_usage(path: &Path) -> u64 {
     let metadata = fs::symlink_metadata(path).expect("the file should exist");
-    let entries = if metadata.is_dir() {
-        fs::read_dir(path)
-            .expect("failed to read the directory")
-            .map(|entry| entry.expect("failed to read a directory entry"))
-    } else {
+    if !metadata.is_dir() {
         return metadata.blocks() * 512;
-    };
+    }
+    let entries = fs::read_dir(path)
+        .expect("failed to read the directory")
+        .map(|entry| entry.expect("failed to read a directory entry"));
     entries.map(|entry| disk_usage(&entry.path())).sum()
 }
 

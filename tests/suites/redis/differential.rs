@@ -154,31 +154,31 @@ impl RedisHarness {
         }
     }
 
-    pub(crate) fn call_redis<W: AsRef<str>>(&mut self, args: &[W]) -> RespValue {
-        let encode_arg = |arg: &W| format!("${}\r\n{}\r\n", arg.as_ref().len(), arg.as_ref());
+    pub(crate) fn call_redis<S: AsRef<str>>(&mut self, args: &[S]) -> RespValue {
+        let encode_arg = |arg: &S| format!("${}\r\n{}\r\n", arg.as_ref().len(), arg.as_ref());
         let request =
             format!("*{}\r\n{}", args.len(), args.iter().map(encode_arg).collect::<String>());
         self.redis.get_mut().write_all(request.as_bytes()).expect("failed to write to Redis");
         RespValue::read(&mut self.redis)
     }
 
-    pub(crate) fn call_store<W: AsRef<str>>(&mut self, args: &[W]) -> RespValue {
-        let (args, mut out) = (args.iter().map(W::as_ref).collect::<Vec<_>>(), BytesMut::new());
+    pub(crate) fn call_store<S: AsRef<str>>(&mut self, args: &[S]) -> RespValue {
+        let (args, mut out) = (args.iter().map(S::as_ref).collect::<Vec<_>>(), BytesMut::new());
         self.command_log.push(args.join(" "));
         self.store.call(&args).encode(self.resp_version, &mut out);
         RespValue::read(&mut &out[..])
     }
 
     /// Runs a command on both sides, and asserts that the replies and notifications are equal.
-    pub(crate) fn assert_same<W: AsRef<str>>(&mut self, args: &[W]) {
+    pub(crate) fn assert_same<S: AsRef<str>>(&mut self, args: &[S]) {
         self.assert_same_by(args, |reply| reply);
     }
 
     /// Like `assert_same`, but first applies `normalize` to both replies, for example to remove an
     /// order that Redis doesn't guarantee.
-    pub(crate) fn assert_same_by<W: AsRef<str>>(
+    pub(crate) fn assert_same_by<S: AsRef<str>>(
         &mut self,
-        args: &[W],
+        args: &[S],
         normalize: impl Fn(RespValue) -> RespValue,
     ) {
         // Discard the events of commands that were sent to only one side.
@@ -231,7 +231,7 @@ impl RedisHarness {
     }
 }
 
-fn events_may_differ<W: AsRef<str>>(args: &[W]) -> bool {
+fn events_may_differ<S: AsRef<str>>(args: &[S]) -> bool {
     match args[0].as_ref() {
         // Our store notifies only if the value has changed. Redis decides per operation.
         "BITFIELD" => true,

@@ -17,7 +17,7 @@ use crate::keys::run_command;
 
 const PLACEHOLDERS: &[(&str, &str)] = &[
     ("key", "a|a|a|b|b|c|string"),
-    ("it", "x|x|y|z|1|\"\""),
+    ("element", "x|x|y|z|1|\"\""),
     ("n", "0|0|1|1|2|3|5|-1|-1|-2|-4|99|-99|x|9223372036854775807|-9223372036854775807"),
     ("end", "LEFT|left|RIGHT|RIGHT|up"),
     ("keys", "1,$key|2,$key,$key|2,$key,$key|3,$key|0,$key|x,$key"),
@@ -25,17 +25,17 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
 ];
 
 const TEMPLATES: &[&str] = &[
-    "LPUSH|RPUSH $key $it $it $it| $it|",
-    "LPUSH|RPUSH|LPUSHX|RPUSHX $key $it $it|",
+    "LPUSH|RPUSH $key $element $element $element| $element|",
+    "LPUSH|RPUSH|LPUSHX|RPUSHX $key $element $element|",
     "LPOP|RPOP $key ||$n|$n|1,1",
     "LLEN|EXISTS|TYPE $key",
     "LINDEX $key $n",
     // Redis 7.2 truncates this index to 32 bits.
-    "LSET $key 0|1|3|-1|-4|99|x $it",
-    "LREM $key $n $it",
+    "LSET $key 0|1|3|-1|-4|99|x $element",
+    "LREM $key $n $element",
     "LRANGE|LRANGE|LTRIM $key $n $n",
-    "LINSERT $key BEFORE|after|AFTER|at $it $it",
-    "LPOS $key $it $option $option $option",
+    "LINSERT $key BEFORE|after|AFTER|at $element $element",
+    "LPOS $key $element $option $option $option",
     "LMOVE $key $key $end $end",
     "RPOPLPUSH $key $key",
     "LMPOP $keys $end |COUNT,$n|COUNT,2|COUNT|COUNT,1,COUNT,1",

@@ -8,8 +8,8 @@ use crate::keys::{error_text, run_command};
 const PLACEHOLDERS: &[(&str, &str)] = &[
     ("key", "a|a|b|c|hash"),
     ("value", "\"\"|0|7|-3|007|9223372036854775807|hello|ohmytext|mynewtext|\u{ff}\u{7f}"),
-    ("at", "0|1|2|5|9|23|-1|-2|-9|-100|100"),
-    ("number", "$at|$at|x|9223372036854775807|-9223372036854775808"),
+    ("offset", "0|1|2|5|9|23|-1|-2|-9|-100|100"),
+    ("number", "$offset|$offset|x|9223372036854775807|-9223372036854775808"),
     ("expiry", "||EX,5000|PX,0|EX,x|EXAT,1|PXAT,4000000000000|KEEPTTL|PERSIST|EX"),
     ("type", "i1|u1|i5|u8|i8|u13|i64|u63|u64|x"),
     ("field", "$type 0|3|8|#1|#2|70|70|-1"),
@@ -39,7 +39,7 @@ fn random_commands_match_redis() {
         "MSET|MSETNX $key $value |$key|$key,$value",
         "INCRBY|DECRBY $key $number",
         "GETRANGE|SUBSTR $key $number $number",
-        "SETRANGE $key $at|x $value",
+        "SETRANGE $key $offset|x $value",
         "LCS $key $key |LEN|IDX|IDX |WITHMATCHLEN|x |MINMATCHLEN,2|MINMATCHLEN|LEN",
     ]);
 }
@@ -51,10 +51,10 @@ fn bit_commands_match_redis() {
         "HSET hash f v",
         "DEL $key",
         "SET $key $value",
-        "SETBIT $key $at|x 0|1|1|2",
+        "SETBIT $key $offset|x 0|1|1|2",
         "GETBIT $key $number",
-        "BITCOUNT $key |$at,$at|$at,$at,BIT|$at,$at,BYTE",
-        "BITPOS $key 0|1|2 |$at|$at,$at|$at,$at,BIT|$at,$at,BYTE",
+        "BITCOUNT $key |$offset,$offset|$offset,$offset,BIT|$offset,$offset,BYTE",
+        "BITPOS $key 0|1|2 |$offset|$offset,$offset|$offset,$offset,BIT|$offset,$offset,BYTE",
         "BITOP AND|OR|XOR|NOT|x $key $key |$key",
         "BITFIELD $key $action $action $action",
         "BITFIELD|BITFIELD_RO $key $action |||GET|OVERFLOW,x",
@@ -143,9 +143,9 @@ fn commands_exceeding_size_or_step_limits_are_rejected() {
 #[test]
 #[ignore = "needs redis-server"]
 fn partial_updates_of_long_values_match_redis() {
-    let placeholders = [("at", "0|3|299|300|700|5001"), ("bit", "0|9|2399|2400|9001|50003")];
+    let placeholders = [("offset", "0|3|299|300|700|5001"), ("bit", "0|9|2399|2400|9001|50003")];
     let templates = [
-        "SETRANGE k $at a|bcd",
+        "SETRANGE k $offset a|bcd",
         "APPEND k e|fgh",
         "SETBIT k $bit 0|1",
         "BITFIELD k SET u13 $bit 0|5000 INCRBY i7 $bit 3",

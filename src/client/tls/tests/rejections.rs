@@ -30,7 +30,7 @@ fn assert_rejected(
             assert!(local_message.contains(local_text), "{local_message}");
             assert!(peer_message.contains(peer_text), "{peer_message}");
         }
-        peer_error => panic!("{peer_error:?}"),
+        errors => panic!("{errors:?}"),
     }
 }
 
@@ -191,5 +191,5 @@ fn node_rejects_tls_1_2() {
     ]
     .concat();
     let error = node.accept().read(&mut &hello[..], &mut [0]).unwrap_err();
-    assert_eq!(error.to_string(), "the other side doesn't support TLS 1.3");
+    assert_eq!(error.to_string(), "the peer doesn't support TLS 1.3");
 }

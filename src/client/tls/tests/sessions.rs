@@ -168,7 +168,7 @@ fn records_without_application_data_are_limited() {
         // Session tickets are records without application data.
         let mut server = TestPeer::new(node2.with_tickets(20).accept(), b"");
         let [error, _] = run_connection(&mut client, &mut server, usize::MAX);
-        let is_overhead_error = |error| error == "the other side sends TLS records without data";
+        let is_overhead_error = |error| error == "the peer sends TLS records without data";
         let is_rejected = matches!(&error, Some(TlsError::Broken(text)) if is_overhead_error(text));
         assert_eq!(is_rejected, exceeds_budget, "{error:?}");
     }

@@ -114,7 +114,7 @@ pub trait ScriptEngine: Send {
         _: &ScriptInvocation<'_>,
         _execute: &mut dyn FnMut(&[Bytes]) -> std::result::Result<Reply, AbortError>,
     ) -> std::result::Result<Reply, AbortError> {
-        Err(AbortError::LimitExceeded(Reply::error("this node was built without scripts")))
+        Err(AbortError::WithReply(Reply::error("this node was built without scripts")))
     }
 }
 
@@ -221,7 +221,7 @@ fn find_script<'a>(keyspace: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script>
         Some(script) => Ok(script),
         None => {
             let error = Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into());
-            Err(AbortError::LimitExceeded(error).into())
+            Err(AbortError::WithReply(error).into())
         }
     }
 }
@@ -278,7 +278,7 @@ fn run_script(
     if hit_unsupported && matches!(reply, Reply::Error(_)) {
         // Redis might have accepted the rejected command, so the script's author could not have
         // expected it to fail here. Roll back the script's writes.
-        return Err(AbortError::LimitExceeded(reply).into());
+        return Err(AbortError::WithReply(reply).into());
     }
     keyspace.charge_reply_bytes(reply.payload_len())?;
     Ok(reply)

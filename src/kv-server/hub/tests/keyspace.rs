@@ -32,15 +32,11 @@ impl TestLeader {
     }
 }
 
-fn one_subscriber(kind: TopicKind, name: &'static str) -> InterestChange {
-    InterestChange::Subscribers(Topic { kind, name: name.into() }, 1)
-}
-
 #[test]
 fn catching_up_link_uses_the_notification_setting_at_each_entry() {
     let mut leader = TestLeader::new();
     let start_index = leader.history.last_index();
-    let all_events = one_subscriber(TopicKind::Pattern, "__key*");
+    let all_events = subscribe(TopicKind::Pattern, "__key*");
     leader.send_update(GATE_A, OPEN_FROM_NOW);
     leader.send_changes(GATE_A, [all_events.clone()]);
 
@@ -72,8 +68,8 @@ fn catching_up_link_uses_the_notification_setting_at_each_entry() {
 #[test]
 fn links_are_notified_of_changes_to_tracked_keys() {
     let mut leader = TestLeader::with_links();
-    leader.send_changes(GATE_A, [one_subscriber(TopicKind::ReadKeys, "")]);
-    leader.send_changes(GATE_B, [one_subscriber(TopicKind::KeyPrefix, "b")]);
+    leader.send_changes(GATE_A, [subscribe(TopicKind::ReadKeys, "")]);
+    leader.send_changes(GATE_B, [subscribe(TopicKind::KeyPrefix, "b")]);
     // This is the stored form of the key `b1` in database 3.
     leader.apply_native(Operation::PutFor { key: b"\xff3/b1", value: b"", lifetime: SHORT_TTL });
     leader.log_time = leader.log_time + Duration::from_secs(2);
@@ -85,7 +81,7 @@ fn links_are_notified_of_changes_to_tracked_keys() {
 #[test]
 fn flush_or_too_many_changed_keys_yield_one_flush_notification() {
     let mut leader = TestLeader::with_links();
-    leader.send_changes(GATE_A, [one_subscriber(TopicKind::ReadKeys, "")]);
+    leader.send_changes(GATE_A, [subscribe(TopicKind::ReadKeys, "")]);
     // 300 keys of 4000 bytes exceed the 1 MiB limit on an entry's changed keys.
     let keys: Vec<String> = (0..300).map(|number| format!("{number:4000}")).collect();
     leader.apply_effects(&Vec::from_iter(keys.iter().map(|key| (key.as_str(), Effect::Put(b"")))));
@@ -99,8 +95,8 @@ fn flush_or_too_many_changed_keys_yield_one_flush_notification() {
 #[test]
 fn omitted_events_are_derived_or_reported_as_a_gap_to_their_subscribers() {
     let mut leader = TestLeader::with_links();
-    let news = one_subscriber(TopicKind::Channel, "news");
-    leader.send_changes(GATE_A, [one_subscriber(TopicKind::Pattern, "__key*"), news.clone()]);
+    let news = subscribe(TopicKind::Channel, "news");
+    leader.send_changes(GATE_A, [subscribe(TopicKind::Pattern, "__key*"), news.clone()]);
     leader.send_changes(GATE_B, [news]);
     leader.apply_native(Operation::Put { key: SETTING_KEY, value: b"AE" });
     let derived = ["__keyevent@3__:del k", "news done"];

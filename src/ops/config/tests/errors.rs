@@ -177,7 +177,9 @@ fn suspicious_path_or_name_is_an_error_unless_data_exists() {
         };
         for node in [Some("A"), None] {
             let warning = check_start(&text, node, &[&directory]).unwrap();
-            let expected = format!("raft.ini:2:{column}: warning: {key} = {value}: all of this is");
+            let expected = format!(
+                "raft.ini:2:{column}: warning: {key} = {value}: the value is taken literally"
+            );
             assert!(warning.starts_with(&expected), "{warning}");
         }
         // A client, which only needs the node addresses, accepts the file as it is.

@@ -82,6 +82,10 @@ MaxBatchBytes = 2MiB
 MaxUnpersistedBytes = 32MiB
 RecentBytes = 128MiB
 NodeCount = 3
+AutoJoin = on
+FormCluster = off
+MaxFeatureLevel = 9
+MaxArchiveAge = 5m
 [Storage]
 SegmentSize = 16MiB
 Sync = none
@@ -116,6 +120,17 @@ Timeout = 1s
 MaxClients = 50
 AllowFlush = yes
 RequireLogin = on
+RedisSocket = /run/gate.sock
+Sentinel = [::1]:7002
+SentinelNames = cache,jobs
+SentinelAddress = 10.0.0.1:7000
+SentinelAnnounce = 10.0.0.1:7002
+SentinelPasswordFile = /etc/raft/sentinel
+SentinelOnRedisPort = off
+Certificate = gate.pem
+Key = gate.key
+ClientCa = clients.pem
+MaxTxnOps = 256
 [Nodes]
 Node10 = ten
 Node2 = two
@@ -154,6 +169,9 @@ fn every_key_sets_its_field() {
     assert_eq!(cluster.data_directory, Path::new("/var/lib/raft"));
     assert_eq!((cluster.max_inflight_bytes, cluster.max_batch_bytes), (1 << 20, 2 << 20));
     assert_eq!((cluster.max_unpersisted_bytes, cluster.recent_bytes), (32 << 20, 128 << 20));
+    assert!(loaded.auto_join && !loaded.form_cluster);
+    assert_eq!(loaded.max_feature_level, Some(9));
+    assert_eq!(loaded.max_archive_age, MaxArchiveAge::Limit(Duration::from_secs(300)));
     let storage = StorageConfig {
         segment_size: 16 << 20,
         sync: SyncPolicy::None,
@@ -180,7 +198,17 @@ fn every_key_sets_its_field() {
     assert_eq!(loaded.max_script_time(), Duration::from_secs(30));
     assert_eq!(gate.redis, Some("[::1]:7000".parse().unwrap()));
     assert_eq!((gate.timeout, gate.max_clients), (Duration::from_secs(1), 50));
-    assert!(gate.allow_flush && gate.require_login);
+    assert!(gate.allow_flush && gate.require_login && !gate.sentinel_on_redis_port);
+    assert_eq!(gate.redis_socket, Some(PathBuf::from("/run/gate.sock")));
+    assert_eq!(gate.sentinel, Some("[::1]:7002".parse().unwrap()));
+    assert_eq!(gate.sentinel_names, ["cache", "jobs"]);
+    assert_eq!(gate.sentinel_address.as_ref().unwrap().to_string(), "10.0.0.1:7000");
+    assert_eq!(gate.sentinel_announce.as_ref().unwrap().to_string(), "10.0.0.1:7002");
+    assert_eq!(gate.sentinel_password_file, Some(PathBuf::from("/etc/raft/sentinel")));
+    assert_eq!(gate.certificate, Some(PathBuf::from("gate.pem")));
+    assert_eq!(gate.key, Some(PathBuf::from("gate.key")));
+    assert_eq!(gate.client_ca, Some(PathBuf::from("clients.pem")));
+    assert_eq!(gate.max_txn_ops, 256);
     let tls = loaded.tls();
     assert_eq!((tls.mode, tls.directory.as_path()), (TlsMode::Prefer, Path::new("/etc/raft/tls")));
     assert_eq!(tls.ca_file(), Path::new("/etc/ssl/our-ca.pem"));

@@ -42,7 +42,7 @@ pub enum RequestError {
     #[error("the state machine rejected the command: {0}; nothing was changed")]
     CommandFailed(String),
     #[error(
-        "the command holds only in term {expected}, and this is term {current}; nothing was \
+        "the command is valid only in term {expected}, and this is term {current}; nothing was \
          changed"
     )]
     WrongTerm { expected: Term, current: Term },
@@ -85,13 +85,13 @@ pub enum RequestError {
     Stopping,
     #[error("the node knows no leader")]
     NoLeader,
-    #[error("node {leader} leads")]
+    #[error("node {leader} is the leader")]
     NotLeader { leader: NodeId },
     #[error("the node has no contact with a leader, so it may miss changes; watch at another node")]
     Isolated,
-    #[error("the node loads a snapshot in place of its data; nothing was done: ask another node")]
+    #[error("the node is replacing its data with a snapshot; nothing was done: try another node")]
     LoadingSnapshot,
-    #[error("the node is catching up with its leader; nothing was done: ask another node")]
+    #[error("the node is catching up with its leader; nothing was done: try another node")]
     CatchingUp,
     #[error("only a leader serves the link of a gate")]
     LinkNeedsLeader,

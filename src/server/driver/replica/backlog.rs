@@ -239,7 +239,7 @@ impl Replica {
 
     pub(crate) fn replay_problem(&self) -> Option<HealthProblem> {
         let message = if self.is_loading_in_place {
-            "the node is loading a snapshot in place of its data".to_owned()
+            "the node is replacing its data with a snapshot".to_owned()
         } else {
             format!("the node {}", self.replay_progress()?)
         };

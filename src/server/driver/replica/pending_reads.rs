@@ -11,6 +11,9 @@ use crate::driver::clients::ClientRead;
 /// The maximum number of reads that may wait for the Raft core or the state machine.
 const MAX_WAITING_READS: usize = 1 << 16;
 
+/// The maximum number of empty groups that are kept to reuse their allocations.
+const MAX_SPARE_GROUPS: usize = 16;
+
 /// The reads that haven't been served yet.
 ///
 /// All reads that arrive in one event loop iteration form a group, which the core treats as a
@@ -108,7 +111,7 @@ impl PendingReads {
             let (_, mut group) = self.confirmed.pop_front().expect("the queue isn't empty");
             self.waiting_count -= group.len();
             self.ready.extend(group.drain(..));
-            if self.spare_groups.len() < 16 {
+            if self.spare_groups.len() < MAX_SPARE_GROUPS {
                 self.spare_groups.push(group);
             }
         }

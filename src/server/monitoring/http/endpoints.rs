@@ -161,7 +161,8 @@ pub(crate) fn metrics_page(view: &MonitoringView<'_>) -> String {
     let status = &view.status;
     let labels = Labels::default().with("node", status.node.id);
     write_metric(&mut page, UP, [UP.sample(labels.clone(), MetricValue::Integer(1))]);
-    let observation = NodeObservation { status, lag: view.lag, round_trip: None };
+    let (lag_entries, lag_time) = view.lag;
+    let observation = NodeObservation { status, lag_entries, lag_time, round_trip: None };
     for family in NODE_METRICS {
         let value = (family.extract_value)(&observation);
         write_metric(

@@ -168,7 +168,8 @@ impl NodeSettings {
         cluster: ClusterId,
         epoch: Epoch,
         boot: Boot,
-        (log_bytes, segment_count): (u64, usize),
+        log_bytes: u64,
+        segment_count: usize,
     ) -> NodeMetadata {
         let node = self.config.node_by_id(local_node.member.id);
         NodeMetadata {

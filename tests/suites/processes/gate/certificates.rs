@@ -50,7 +50,7 @@ fn ctl_as_root(cluster: &Cluster, line: &str) {
 }
 
 /// Runs etcdctl with the certificate of the given name, or without one if the name is empty.
-fn etcdctl((cluster, gate): (&Cluster, &Gate), certificate: &str, line: &str) -> ProcessOutput {
+fn etcdctl(cluster: &Cluster, gate: &Gate, certificate: &str, line: &str) -> ProcessOutput {
     let mut command = Command::new("etcdctl");
     command.current_dir(cluster.directory()).env("ETCDCTL_API", "3");
     command.arg(format!("--endpoints=https://{}:{}", gate.host, gate.etcd_port));
@@ -72,7 +72,7 @@ fn client_certificate_identifies_etcdctl_user() {
     cluster.append_config("[Gate]\nCertificate = gate.pem\nClientCa = ca.pem\nRequireLogin = True");
     let mut gate = Gate::start_with(&cluster, &["--token-file", "gate.token"]);
     gate.process.wait_for_output("cluster_serves");
-    let etcdctl_as = |certificate, line: &str| etcdctl((&cluster, &gate), certificate, line);
+    let etcdctl_as = |certificate, line: &str| etcdctl(&cluster, &gate, certificate, line);
     let assert_rejected = |certificate, line: &str, expected| {
         let output = etcdctl_as(certificate, line);
         assert!(
@@ -127,12 +127,12 @@ fn client_names_setting_restricts_accepted_certificates() {
     let flags = ["--token-file", "gate.token", "--client-names", "bot=CN:No Such User"];
     let mut gate = Gate::start_with(&cluster, &flags);
     gate.process.wait_for_output("cluster_serves");
-    assert_ne!(etcdctl((&cluster, &gate), "cat", "put cat/1 v --command-timeout=1s").code, 0);
+    assert_ne!(etcdctl(&cluster, &gate, "cat", "put cat/1 v --command-timeout=1s").code, 0);
     gate.process.wait_for_output("has CN:cat, which ClientNames in [Gate] doesn't list");
     ctl_as_root(&cluster, "user enable root");
-    assert_eq!(etcdctl((&cluster, &gate), "stranger", "put bot/1 v").expect_code(0), "OK\n");
+    assert_eq!(etcdctl(&cluster, &gate, "stranger", "put bot/1 v").expect_code(0), "OK\n");
     assert_contains(
-        &etcdctl((&cluster, &gate), "stranger", "get cat/1").stderr,
+        &etcdctl(&cluster, &gate, "stranger", "get cat/1").stderr,
         &[PERMISSION_DENIED],
     );
 }

@@ -176,7 +176,10 @@ impl RustWorker {
 
 /// Counts a write as acknowledged or unknown, according to its `result`.
 fn count_outcome(result: Result<(), RedisError>, acknowledged: &mut u64, unknown: &mut u64) {
-    let Err(error) = result else { return *acknowledged += 1 };
+    let Err(error) = result else {
+        *acknowledged += 1;
+        return;
+    };
     if error.code() == Some("UNKNOWN") {
         *unknown += 1;
     } else {

@@ -67,7 +67,7 @@ fn rejected_client_learns_what_is_wrong_with_its_certificate() {
     cluster.node(1).wait_for_output("expired 3 days ago: renew it");
     let alice = "user-alice.test.raft.internal";
     let text = rejection_reason(&cluster, &other_ca.pem(), Some(&other_ca.issue(alice, 1)));
-    assert!(text.contains("none of the CAs that the other side"), "{text}");
+    assert!(text.contains("none of the CAs that the peer"), "{text}");
     cluster.node(1).wait_for_output("none of the CAs that this side trusts");
 }
 

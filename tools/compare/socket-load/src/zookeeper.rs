@@ -106,7 +106,7 @@ fn reply_body(mut frame: &[u8], opcode: i32, request: Request) -> Option<&[u8]> 
     let reply_xid = take_i32(&mut frame)?;
     frame = frame.get(ZXID_BYTES..)?;
     let error = take_i32(&mut frame)?;
-    (answered == xid(opcode, request) && error == NO_ERROR).then_some(frame)
+    (reply_xid == xid(opcode, request) && error == NO_ERROR).then_some(frame)
 }
 
 fn take_i32(input: &mut &[u8]) -> Option<i32> {

@@ -35,7 +35,7 @@ pub enum UserCommand {
         user: String,
         /// Remove the token with this id, which `user ls` shows
         #[arg(long = "rm", value_name = "ID")]
-        removed: Option<String>,
+        token_to_remove: Option<String>,
     },
     /// Enable permissions: users may do only what their roles permit
     ///

@@ -103,24 +103,24 @@ impl BenchConnection {
         }
     }
 
-    /// Starts connecting to `target`: an address, and the id of the node there if it is known.
+    /// Starts connecting to `address`. `node` is the id of the node there, if it is known.
     pub(super) fn connect(
         &mut self,
-        target: (SocketAddr, Option<NodeId>),
+        (address, node): (SocketAddr, Option<NodeId>),
         handshake: &HandshakeOptions,
         registry: &Registry,
         timeout: Duration,
     ) -> io::Result<()> {
-        let mut stream = TcpStream::connect(target.0)?;
+        let mut stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         registry.register(&mut stream, self.token, Interest::READABLE | Interest::WRITABLE)?;
-        let result = rules::Connection::new(handshake, target.1, stream, target.0.ip());
+        let result = rules::Connection::new(handshake, node, stream, address.ip());
         let inner = self.inner.insert(result.map_err(io::Error::other)?);
         if let Some(session) = &self.session {
             inner.channel.queue_command(OPEN_SESSION_ID, timeout, &session.open_command());
             self.is_opening_session = true;
         }
-        self.node = target.1;
+        self.node = node;
         self.connect_started_at = Instant::now();
         Ok(())
     }

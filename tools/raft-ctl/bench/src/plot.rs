@@ -122,7 +122,7 @@ fn draw_grid(svg: &mut Svg, scale: &PlotScale) {
         }
     }
     let middle = f64::midpoint(LEFT, RIGHT);
-    let axis_title = "of the requests took no longer";
+    let axis_title = "percentile of requests";
     svg.add_text((middle, BOTTOM + 40.0), "text-anchor=\"middle\"", axis_title);
     for power in scale.min_log.floor() as i32..=scale.max_log.ceil() as i32 {
         for step in [1.0, 2.0, 5.0] {

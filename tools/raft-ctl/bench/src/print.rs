@@ -66,7 +66,7 @@ pub(super) fn print_step(step: &SearchStep, out: &mut Output) -> Result<(), CliE
     let actual_rate = format_rounded(step.ops_per_second);
     let p99 = format_micros(step.p99_us);
     out.print_line(format!(
-        "{target_rate:>9}/s asked for  {actual_rate:>9}/s done  p99 {p99:>7}  {verdict}"
+        "{target_rate:>9}/s requested  {actual_rate:>9}/s done  p99 {p99:>7}  {verdict}"
     ))?;
     out.flush()
 }
@@ -119,7 +119,7 @@ impl BenchReport {
         };
         let rate = self
             .rate
-            .map_or(String::new(), |rate| format!("  {}/s asked for", format_rounded(rate)));
+            .map_or(String::new(), |rate| format!("  {}/s requested", format_rounded(rate)));
         let clients = if self.clients == 1 { "client" } else { "clients" };
         format!(
             "{}{nodes}  {} {clients} x {}  keys {} B  values {} B  {:.1} s{rate}",
@@ -297,7 +297,7 @@ impl BenchReport {
                 format_micros(disk.sync_p99_us)
             ))?;
             out.print_line(format!(
-                "              durable: {}/s, and {}/s each of three at a time",
+                "              durable: {}/s, and {}/s each with three writers",
                 output::format_bytes(disk.durable_bytes_per_second as u64),
                 output::format_bytes(disk.shared_bytes_per_second as u64)
             ))?;
@@ -315,11 +315,11 @@ impl BenchReport {
         }
         let Some(shares) = &self.shares else { return Ok(()) };
         out.print_line(format!(
-            "  so          the median write took {:.1} times a sync and two round trips;",
+            "  so          the median write took {:.1} x (one sync + two round trips);",
             shares.least_latencies
         ))?;
         out.print_line(format!(
-            "              values came at {:.0} % of what each of three could store",
+            "              throughput was {:.0} % of one node's share of the disk bandwidth",
             shares.bandwidth * 100.0
         ))
     }

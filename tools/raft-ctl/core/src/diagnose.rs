@@ -27,8 +27,8 @@ const RETRY_HINT: &str = "try again; nothing was written";
 /// Converts a client error into a user-facing error.
 pub fn to_cli_error(error: &ClientError, context: &Context) -> CliError {
     match error {
-        ClientError::Refused(rejection) => self::rejection_error(rejection, context),
-        ClientError::Unknown(unknown) => self::unknown_outcome_error(unknown, context),
+        ClientError::Refused(rejection) => rejection_error(rejection, context),
+        ClientError::Unknown(unknown) => unknown_outcome_error(unknown, context),
     }
 }
 
@@ -163,9 +163,12 @@ fn not_bootstrapped_error(statuses: &[&StatusReply]) -> CliError {
             details.push(line);
         }
     }
-    CliError::new(ErrorCode::NotFormed, "the cluster hasn't formed yet; its nodes wait for others")
-        .details(details)
-        .hint("start raft on them, then `raft-ctl wait --leader`; nothing was written")
+    CliError::new(
+        ErrorCode::NotFormed,
+        "the cluster hasn't been bootstrapped yet; its nodes are waiting for their peers",
+    )
+    .details(details)
+    .hint("start raft on them, then `raft-ctl wait --leader`; nothing was written")
 }
 
 /// Returns a short description of why a request to a node failed.

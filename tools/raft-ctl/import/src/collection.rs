@@ -53,7 +53,10 @@ pub(super) fn parse(line: &[u8]) -> Result<ImportRecord, Error> {
         return Err(Error::custom("\"type\" must be hash, list, set, zset or stream"));
     };
     let database = Database::from_key(&key).ok_or_else(|| {
-        Error::custom("the key of a collection begins with the byte 0xff only as in a database")
+        Error::custom(
+            "a collection's key may start with the byte 0xff only as part of a Redis database \
+             prefix",
+        )
     })?;
     let mut elements = Vec::new();
     for (json, position) in object.elements.into_iter().zip(1_usize..) {

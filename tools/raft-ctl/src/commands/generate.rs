@@ -63,9 +63,6 @@ mod tests {
         assert!(rest.starts_with("\nAn absent key has"), "{rest}");
         assert!(!rest.contains(".nf"), "{rest}");
         let root_page = String::from_utf8(render_man_page(&command)).unwrap();
-        assert!(
-            root_page.contains("reading or writing on this machine failed\n.fi\n.SH VERSION\n"),
-            "{root_page}"
-        );
+        assert!(root_page.contains("local I/O error\n.fi\n.SH VERSION\n"), "{root_page}");
     }
 }

@@ -85,9 +85,9 @@ pub(crate) fn run(
         })?;
     } else if is_healthy {
         let (voters, _up) = cluster.voters();
-        let voters = voters.len();
+        let voter_count = voters.len();
         out.print_line(format!(
-            "{}  {voters} voters up, all of them follow",
+            "{}  {voter_count} voters up, all of them follow",
             styled(GOOD, "healthy")
         ))?;
     } else {
@@ -204,17 +204,17 @@ fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
         let missing_list = Vec::from_iter(missing_list).join(", ");
         return add_issue(
             "not_formed",
-            format!("the cluster hasn't formed yet; it waits for {missing_list}"),
+            format!("the cluster hasn't been bootstrapped yet; it is waiting for {missing_list}"),
         );
     }
     let (voters, voters_up) = cluster.voters();
     match cluster.leader().map(|leader| leader.node.id) {
         None => {
-            let voters_up = voters_up.len();
-            let voters = voters.len();
+            let up_count = voters_up.len();
+            let voter_count = voters.len();
             let unreachable_message = cluster.unreachable_leader().map(|leader| leader.message());
             let no_leader_message =
-                || format!("there is no leader; {voters_up} of {voters} voters answer");
+                || format!("there is no leader; {up_count} of {voter_count} voters answer");
             add_issue("no_leader", unreachable_message.unwrap_or_else(no_leader_message));
         }
         Some(id) if !cluster.has_quorum() => {

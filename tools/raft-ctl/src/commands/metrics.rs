@@ -61,7 +61,8 @@ pub(super) fn collect_metrics(
             let status = node.status()?;
             let round_trip =
                 cluster.peer_report(Some(status.node.id)).and_then(|peer| peer.round_trip);
-            let observation = NodeObservation { status, lag: cluster.lag(status), round_trip };
+            let (lag_entries, lag_time) = cluster.lag(status);
+            let observation = NodeObservation { status, lag_entries, lag_time, round_trip };
             Some(
                 family
                     .metric

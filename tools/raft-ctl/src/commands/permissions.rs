@@ -58,8 +58,10 @@ pub(crate) fn run_user(
                 out,
             )
         }
-        UserCommand::Token { user, removed: None } => add_token(validate_name(user)?, context, out),
-        UserCommand::Token { user, removed: Some(id) } => {
+        UserCommand::Token { user, token_to_remove: None } => {
+            add_token(validate_name(user)?, context, out)
+        }
+        UserCommand::Token { user, token_to_remove: Some(id) } => {
             let user = validate_name(user)?;
             let permissions = fetch_permissions(context)?;
             let tokens = permissions.user(user).into_iter().flat_map(|user| &user.tokens);

@@ -10,9 +10,9 @@ use crate::support::{FakeCluster, NodeBehavior, raft_ctl, raft_ctl_command};
 fn waiting_command_prints_endpoints_being_tried() {
     let unreachable_args = ["-e", "127.0.0.1:1,127.0.0.1:2", "-t", "2s"];
     let cases = [
-        (&["get", "k"][..], "no answer yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
-        (&["put", "k", "v"], "no answer yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
-        (&["watch"], "no answer yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
+        (&["get", "k"][..], "no response yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
+        (&["put", "k", "v"], "no response yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
+        (&["watch"], "no response yet; trying 127.0.0.1:1, 127.0.0.1:2\n"),
         (&["members", "rm", "1"], "no leader yet; asking 127.0.0.1:1, 127.0.0.1:2\n"),
     ];
     let assert_notice = |command: &[&str], notice: &str| {
@@ -39,7 +39,7 @@ fn waiting_notice_names_unresponsive_node() {
     let cluster = FakeCluster::start(NodeBehavior::Unresponsive);
     let output = cluster.run_line("-t 2s put k v").expect_code(5);
     assert!(
-        output.stderr.starts_with("no answer yet; trying 127.0.0.1:PORT\nerror: "),
+        output.stderr.starts_with("no response yet; trying 127.0.0.1:PORT\nerror: "),
         "{}",
         output.stderr
     );

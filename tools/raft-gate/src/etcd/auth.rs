@@ -8,7 +8,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use raft_client::{AsyncClient, ClientRequest};
-use raft_commands::etcd::error::{AUTH_FAILED, AUTH_OFF, BAD_TOKEN, DENIED, EtcdError, USER_EMPTY};
+use raft_commands::etcd::error::{
+    AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError, INVALID_AUTH_TOKEN, PERMISSION_DENIED, USER_EMPTY,
+};
 use raft_model::{AuditKind, Index};
 use raft_ops::daemon;
 use raft_state::kv::{TokenHash, UserQuery, UserQueryResponse};
@@ -33,12 +35,12 @@ impl ApiState {
     pub(super) fn audit_denial(&self, user: &UserIdentity, address: SocketAddr, error: &EtcdError) {
         // `UserIdentity::Gate` means that the client presented neither a token nor a certificate.
         let is_anonymous =
-            *error == USER_EMPTY || (*error == BAD_TOKEN && *user == UserIdentity::Gate);
-        let (kind, reason) = if *error == DENIED {
+            *error == USER_EMPTY || (*error == INVALID_AUTH_TOKEN && *user == UserIdentity::Gate);
+        let (kind, reason) = if *error == PERMISSION_DENIED {
             (AuditKind::Request, "a call of etcd uses a key or lease without permission")
         } else if is_anonymous {
             (AuditKind::Request, "an etcd client hasn't logged in")
-        } else if *error == BAD_TOKEN {
+        } else if *error == INVALID_AUTH_TOKEN {
             (AuditKind::Login, audit::UNKNOWN_TOKEN)
         } else {
             return;
@@ -78,9 +80,12 @@ impl CallContext {
         let (name, auth) = match &self.user {
             UserIdentity::Gate => return Ok(Arc::clone(gate_upstream)),
             UserIdentity::Token(token) => {
-                let auth =
-                    gate_upstream.auth.clone().token(token.as_bytes()).map_err(|_| BAD_TOKEN)?;
-                let name = self.look_up_token(token).await?.name.ok_or(BAD_TOKEN)?;
+                let auth = gate_upstream
+                    .auth
+                    .clone()
+                    .token(token.as_bytes())
+                    .map_err(|_| INVALID_AUTH_TOKEN)?;
+                let name = self.look_up_token(token).await?.name.ok_or(INVALID_AUTH_TOKEN)?;
                 // The process now holds a valid token in memory, so core dumps must be disabled.
                 daemon::disable_core_dumps();
                 (name, auth)
@@ -88,7 +93,7 @@ impl CallContext {
             // The nodes decide for each request whether the gate may act as this user.
             UserIdentity::Certificate(name) => (
                 name.to_string(),
-                gate_upstream.auth.clone().on_behalf_of(name).map_err(|_| DENIED)?,
+                gate_upstream.auth.clone().on_behalf_of(name).map_err(|_| PERMISSION_DENIED)?,
             ),
         };
         self.api.upstreams.add(&self.user, name, auth)
@@ -127,7 +132,7 @@ impl CallContext {
         let AuthenticateRequest { name, password: token } = request;
         let TokenOwner { name: owner, is_auth_enabled } = self.look_up_token(&token).await?;
         if !is_auth_enabled && !self.api.requires_login {
-            return Err(AUTH_OFF);
+            return Err(AUTH_NOT_ENABLED);
         }
         if owner.as_ref() != Some(&name) {
             audit::record_wrong_password(

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use raft_client::{ClientError, RejectionReason};
 use raft_commands::etcd::error::{
-    BAD_TOKEN, BUSY, Code, DENIED, EtcdError, NO_LEADER, NO_SPACE, TIMED_OUT, TOO_LARGE,
+    Code, EtcdError, INVALID_AUTH_TOKEN, NO_LEADER, NO_SPACE, PERMISSION_DENIED, REQUEST_TOO_LARGE,
+    TIMED_OUT, TOO_MANY_REQUESTS,
 };
 use raft_state::kv::CommandRejection;
 use raft_wire::{HelloRejection, RejectionCode};
@@ -18,16 +19,16 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Whether a retry of the request may succeed.
 pub(super) fn is_transient(error: &EtcdError) -> bool {
-    error.code == Code::Unavailable || *error == BUSY
+    error.code == Code::Unavailable || *error == TOO_MANY_REQUESTS
 }
 
 /// Converts the error of a cluster request to an etcd error.
 pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
     if error.is_unknown_user() {
-        return BAD_TOKEN;
+        return INVALID_AUTH_TOKEN;
     }
     if error.is_permission_denied() {
-        return DENIED;
+        return PERMISSION_DENIED;
     }
     // The read is valid, but may have crashed a node. Clients must not retry it automatically, as
     // they do after `Unavailable`.
@@ -39,11 +40,11 @@ pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
     match rejection.reason {
         RejectionReason::NoLeader => NO_LEADER,
         RejectionReason::CannotConnect | RejectionReason::TimedOut(_) => TIMED_OUT,
-        RejectionReason::TooLarge { .. } => TOO_LARGE,
+        RejectionReason::TooLarge { .. } => REQUEST_TOO_LARGE,
         RejectionReason::Node { code, text } => match code {
-            RejectionCode::TooLarge => TOO_LARGE,
+            RejectionCode::TooLarge => REQUEST_TOO_LARGE,
             RejectionCode::DiskFull => NO_SPACE,
-            RejectionCode::Busy => BUSY,
+            RejectionCode::Busy => TOO_MANY_REQUESTS,
             RejectionCode::NoLeader | RejectionCode::NotLeader => NO_LEADER,
             _ if code.retry_safe() => TIMED_OUT,
             // The cluster is being upgraded, or has only just been bootstrapped.
@@ -51,7 +52,7 @@ pub(super) fn to_etcd_error(error: ClientError) -> EtcdError {
             _ => EtcdError::new(Code::InvalidArgument, text),
         },
         // `Door` means that a node rejected the handshake.
-        RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. } => BAD_TOKEN,
+        RejectionReason::Door { code: HelloRejection::AUTHENTICATION, .. } => INVALID_AUTH_TOKEN,
         // `OpeningAhead`: the opening time of a session is later than log time (the replicated
         // clock), which will catch up.
         reason @ (RejectionReason::Door { .. }
@@ -68,7 +69,8 @@ impl CallContext {
     pub(super) fn map_error(&self, error: ClientError) -> EtcdError {
         let error = self.api.cluster.add_upgrade_hint(error);
         let UserIdentity::Certificate(user) = &self.user else { return to_etcd_error(error) };
-        // A client with a certificate has no token that it could renew, so `BAD_TOKEN` would mislead it.
+        // A client with a certificate has no token that it could renew, so `INVALID_AUTH_TOKEN`
+        // would mislead it.
         let reason = error.to_string();
         if error.is_unknown_user() {
             // The client gets no reason, but the operator needs one.
@@ -76,12 +78,16 @@ impl CallContext {
             if DENIAL_LOG_LIMIT.try_acquire() {
                 log::warn!(user = &**user, reason; "certificate_denied");
             }
-            return DENIED;
+            return PERMISSION_DENIED;
         }
         let etcd_error = to_etcd_error(error);
         // The gate acts for this user with its own credentials. So a rejected token is the gate's,
         // and the client can only try another gate.
-        if etcd_error == BAD_TOKEN { EtcdError::new(Code::Unavailable, reason) } else { etcd_error }
+        if etcd_error == INVALID_AUTH_TOKEN {
+            EtcdError::new(Code::Unavailable, reason)
+        } else {
+            etcd_error
+        }
     }
 }
 

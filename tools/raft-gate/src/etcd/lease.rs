@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use raft_client::{ClientError, ClientRequest, RejectionReason, Session};
 use raft_commands::etcd::error::{
-    EtcdError, LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, NO_SPACE,
+    EtcdError, LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, NO_SPACE,
 };
 use raft_commands::etcd::{Lease, LeaseQuery, Request, lease_session_name};
 use raft_model::LogTime;
@@ -54,7 +54,7 @@ impl CallContext {
         let id = if request.id == 0 { rand::random_range(1..=i64::MAX) } else { request.id };
         let (_, lease) = self.read_lease(id).await?;
         if ttl > lease.max_ttl_seconds {
-            return Err(LEASE_TOO_LONG);
+            return Err(LEASE_TTL_TOO_LARGE);
         }
         if lease.opened_at.is_some() {
             return Err(LEASE_EXISTS);

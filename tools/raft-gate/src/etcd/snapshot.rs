@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, stream};
 use raft_client::{AsyncClient, ClientRequest, Options};
-use raft_commands::etcd::error::{BUSY, EtcdError, TIMED_OUT};
+use raft_commands::etcd::error::{EtcdError, TIMED_OUT, TOO_MANY_REQUESTS};
 use raft_model::{SnapshotId, etcd_trailer};
 use raft_wire::ReplyBody;
 use sha2::{Digest, Sha256};
@@ -47,7 +47,7 @@ impl CallContext {
 impl SnapshotDownload {
     async fn start(call: CallContext) -> Result<SnapshotDownload, EtcdError> {
         let upstream = call.upstream().await?;
-        let permit = call.api.downloads.try_acquire().ok_or(BUSY)?;
+        let permit = call.api.downloads.try_acquire().ok_or(TOO_MANY_REQUESTS)?;
         let options = Options { timeout: SNAPSHOT_TIMEOUT, ..upstream.client.options().clone() };
         let client = AsyncClient::from_setup(options.with_auth(&upstream.auth));
         let reply = client

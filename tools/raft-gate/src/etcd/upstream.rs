@@ -17,7 +17,7 @@ use raft_client::{
     AsyncClient, ClientAuth, ClientError, ClientRequest, Options, RejectedError, RejectionReason,
     SequenceGuard,
 };
-use raft_commands::etcd::error::{BUSY, EtcdError};
+use raft_commands::etcd::error::{EtcdError, TOO_MANY_REQUESTS};
 use raft_state::kv::{GATE_SESSION_PREFIX, SessionHeader};
 use raft_wire::ReplyBody;
 use tokio::time::{Instant, timeout};
@@ -97,15 +97,17 @@ impl UserUpstreams {
         UserUpstreams { options, gate_user, by_user: Mutex::new(LruCache::unbounded()) }
     }
 
-    /// Returns a user's upstream, if there is one. Fails with `BUSY` if it has too many active
-    /// calls.
+    /// Returns a user's upstream, if there is one. Fails with `TOO_MANY_REQUESTS` if it has too
+    /// many active calls.
     pub(super) fn find(&self, user: &UserIdentity) -> Result<Option<Arc<Upstream>>, EtcdError> {
         let existing = match user {
             UserIdentity::Gate => Some(Arc::clone(&self.gate_user)),
             _ => self.lock_by_user().get(user).cloned(),
         };
         match existing {
-            Some(upstream) if active_call_count(&upstream) > MAX_CALLS_PER_USER => Err(BUSY),
+            Some(upstream) if active_call_count(&upstream) > MAX_CALLS_PER_USER => {
+                Err(TOO_MANY_REQUESTS)
+            }
             existing => Ok(existing),
         }
     }
@@ -119,7 +121,7 @@ impl UserUpstreams {
     }
 
     /// Creates an upstream for a user. At the limit, evicts the least recently used idle upstream,
-    /// or fails with `BUSY` if there is none.
+    /// or fails with `TOO_MANY_REQUESTS` if there is none.
     pub(super) fn add(
         &self,
         user: &UserIdentity,
@@ -136,7 +138,7 @@ impl UserUpstreams {
             // The cache lists the most recently used first.
             let oldest_idle =
                 by_user.iter().rfind(|(_, upstream)| active_call_count(upstream) == 0);
-            let (idle_user, upstream) = oldest_idle.ok_or(BUSY)?;
+            let (idle_user, upstream) = oldest_idle.ok_or(TOO_MANY_REQUESTS)?;
             // The new user reuses the name of the evicted session, so that the new session replaces
             // it. Otherwise sessions would pile up: the cluster retains even a closed session for
             // an hour.

@@ -321,10 +321,10 @@ fn report_too_few_entries(
     dead_end: &DeadEnd,
     report: &mut CheckReport,
 ) {
-    let timeline = timelines[dead_end.position.0];
+    let timeline = timelines[dead_end.timeline];
     let message = "each key can be explained on its own, but there are too few free entries for \
                    all keys together";
-    let call_id = timeline.events.get(dead_end.position.1).map(|event| event.call_id);
+    let call_id = timeline.events.get(dead_end.event).map(|event| event.call_id);
     let call_ids: Vec<usize> = dead_end.witness_call.into_iter().chain(call_id).collect();
     report.add_violation(history, CheckKind::Indexes, Some(timeline.key), message, &call_ids);
 }
@@ -335,7 +335,7 @@ fn report_dead_end(
     dead_end: &DeadEnd,
     report: &mut CheckReport,
 ) {
-    let (check, message, call_id) = match timeline.events.get(dead_end.position.1) {
+    let (check, message, call_id) = match timeline.events.get(dead_end.event) {
         Some(event) => (
             check_kind_for_call(history, event.call_id),
             event.violation_message(dead_end.state),

@@ -50,9 +50,11 @@ pub(super) enum PlacementResult {
 /// An event that the search could not explain.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DeadEnd {
-    /// The positions of the timeline and of the event within it. An event position past the end
-    /// denotes an unjustified rejection.
-    pub(super) position: (usize, usize),
+    /// The position of the timeline.
+    pub(super) timeline: usize,
+    /// The position of the event in the timeline. A position past the end denotes an unjustified
+    /// rejection.
+    pub(super) event: usize,
     /// The state of the key before the event.
     pub(super) state: Option<IndexedValue>,
     /// The call to cite as evidence of `state`.
@@ -277,9 +279,16 @@ impl PlacementSearch<'_> {
 
     fn record_dead_end(&mut self, cursor: SearchCursor) {
         let position = (cursor.timeline, cursor.event);
-        if self.furthest_dead_end.is_none_or(|furthest| furthest.position < position) {
-            self.furthest_dead_end =
-                Some(DeadEnd { position, state: cursor.state, witness_call: cursor.witness_call });
+        if self
+            .furthest_dead_end
+            .is_none_or(|furthest| (furthest.timeline, furthest.event) < position)
+        {
+            self.furthest_dead_end = Some(DeadEnd {
+                timeline: cursor.timeline,
+                event: cursor.event,
+                state: cursor.state,
+                witness_call: cursor.witness_call,
+            });
         }
     }
 

@@ -23,7 +23,8 @@ pub(super) fn run(args: &RunArgs) -> u8 {
             print_lines([format!("FOUND {message}\nreplay it with: {replay_command}")])
         });
     });
-    let report = run_simulation(&scenario, false);
+    let record_timeline = false;
+    let report = run_simulation(&scenario, record_timeline);
     let print_result = if args.json {
         print_lines([format_json(&report)])
     } else {
@@ -43,7 +44,8 @@ pub(super) fn replay(args: &ReplayArgs) -> u8 {
         // If printing fails, the exit code still reports the violation.
         drop(print_lines(lines.into_iter().chain([format!("FOUND {message}")])));
     });
-    let report = run_simulation(&scenario, true);
+    let record_timeline = true;
+    let report = run_simulation(&scenario, record_timeline);
     // In the timeline, "  : " marks the nodes' own log lines.
     let should_print = |line: &&String| args.verbose || !line.contains("  : ");
     let lines = report.timeline.iter().filter(should_print);

@@ -39,7 +39,8 @@ pub(super) fn run_worker(args: &WorkerArgs) -> u8 {
     });
     for seed in (args.first..=args.last).step_by(args.step) {
         let start_cpu_ms = cpu_time_ms();
-        let report = run(&Scenario::generate(seed, &overrides), false);
+        let record_timeline = false;
+        let report = run(&Scenario::generate(seed, &overrides), record_timeline);
         print_report(&SeedReport {
             steps: report.steps,
             simulated_time: report.simulated_time,

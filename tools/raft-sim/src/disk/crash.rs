@@ -1,7 +1,7 @@
 //! The effects of process crashes and power losses on a simulated disk.
 
 use super::directory::linked_files;
-use super::file::{FileState, PAGE_SIZE, Page, sector_ranges};
+use super::file::{FileState, PAGE_SIZE, Page, TO_END_OF_FILE, sector_ranges};
 use super::markers::DiskMarker;
 use super::state::DiskState;
 use super::undo_log::UndoAction;
@@ -130,7 +130,7 @@ impl DiskState {
         file.apply_pending_lengths(surviving_count as usize);
         file.len = file.device_len;
         let page_count = file.len.div_ceil(PAGE_SIZE as u64);
-        for page_index in file.dirty_pages_in(0, u64::MAX / 2) {
+        for page_index in file.dirty_pages_in(0, TO_END_OF_FILE) {
             if u64::from(page_index) >= page_count {
                 continue;
             }

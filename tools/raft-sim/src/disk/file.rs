@@ -4,6 +4,9 @@
 pub(super) const PAGE_SIZE: usize = 4096;
 pub(super) const SECTOR_SIZE: usize = 512;
 
+/// A length that reaches past the end of any file, and can be added to an offset without overflow.
+pub(super) const TO_END_OF_FILE: u64 = u64::MAX / 2;
+
 type PageBuffer = Box<[u8; PAGE_SIZE]>;
 
 const ZERO_PAGE: [u8; PAGE_SIZE] = [0; PAGE_SIZE];

@@ -8,6 +8,7 @@ use raft_storage::{AccessMode, Disk, DiskFile, MappedRegion};
 
 use super::SimulatedDisk;
 use super::directory::DirState;
+use super::file::TO_END_OF_FILE;
 use super::markers::DiskMarker;
 use super::state::{DiskState, IoKind, io_error, no_space_error};
 use super::undo_log::UndoAction;
@@ -256,7 +257,7 @@ impl DiskFile for SimulatedFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.lock_state()?.sync(self.file_id, 0, u64::MAX / 2)
+        self.lock_state()?.sync(self.file_id, 0, TO_END_OF_FILE)
     }
 
     fn drop_cache(&self) -> io::Result<()> {

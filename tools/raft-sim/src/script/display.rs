@@ -13,7 +13,7 @@ use super::host::{ScriptHost, StoredEntry};
 
 pub(crate) fn format_message(message: &Message) -> String {
     let Message { from, to, term, body } = message;
-    format!("{from}->{to} t{term} {}", self::format_body(body))
+    format!("{from}->{to} t{term} {}", format_body(body))
 }
 
 fn format_body(body: &MessageBody) -> String {
@@ -72,11 +72,11 @@ fn format_body(body: &MessageBody) -> String {
         }) => {
             format!("PieceReply {} done", snapshot.last)
         }
-        MessageBody::ReadIndex(read_id) => format!("ReadIndex {}", self::format_read_id(*read_id)),
+        MessageBody::ReadIndex(read_id) => format!("ReadIndex {}", format_read_id(*read_id)),
         MessageBody::ReadIndexReply { question: read_id, confirmed } => {
             let confirmed = confirmed.map(|(index, _)| format!("at {index}"));
             let confirmed = confirmed.unwrap_or("refused".to_owned());
-            format!("ReadIndexReply {} {confirmed}", self::format_read_id(*read_id))
+            format!("ReadIndexReply {} {confirmed}", format_read_id(*read_id))
         }
     }
 }
@@ -110,14 +110,14 @@ pub(crate) fn format_output(host: &ScriptHost, output: &Output) -> Option<String
             let token = token.map_or(String::new(), |token| format!(" #{}", token.0));
             let members = configuration
                 .as_ref()
-                .map(|proposed| format!(" {}", self::format_configuration(proposed)));
+                .map(|proposed| format!(" {}", format_configuration(proposed)));
             format!("proposed{token} {} {kind}{}", header.id, members.unwrap_or_default())
         }
         Output::Rejected { token, reason } => {
             format!("refused #{}: {}", token.0, format_error(*reason))
         }
         Output::ExtendLog { last_kept, batch } => {
-            format!("extend keep={last_kept} {}", self::format_batch(batch))
+            format!("extend keep={last_kept} {}", format_batch(batch))
         }
         Output::Write(write) => format_write(write),
         Output::Send(_) | Output::SendAppendEntries { .. } | Output::SendChunk { .. } => {
@@ -209,7 +209,7 @@ fn format_error(reason: RaftError) -> String {
 fn format_event(event: &Event) -> String {
     match event {
         Event::RoleChanged { role, term, reason } => {
-            format!("{} of t{term}: {reason}", self::role_name(*role))
+            format!("{} of t{term}: {reason}", role_name(*role))
         }
         Event::LeaderChanged { leader: Some(leader), term } => {
             format!("leader of t{term} is {leader}")
@@ -239,7 +239,7 @@ fn format_event(event: &Event) -> String {
             format!("drops {}..{last_dropped}", last_kept.next())
         }
         Event::ConfigurationChanged { index, configuration } => {
-            format!("configuration at {index}: {}", self::format_configuration(configuration))
+            format!("configuration at {index}: {}", format_configuration(configuration))
         }
         Event::LeadershipTransfer { to, status, .. } => format!("transfer to {to} {status}"),
         Event::SnapshotUnavailable { peer, base } => {
@@ -371,7 +371,7 @@ pub fn format_membership_change(status: &Status) -> String {
     let (index, configuration) = &status.configuration;
     let stage =
         status.membership_change.map_or("none under way".to_owned(), |stage| format!("{stage:?}"));
-    let mut line = format!("{stage}, {index}: {}", self::format_configuration(configuration));
+    let mut line = format!("{stage}, {index}: {}", format_configuration(configuration));
     for peer in &status.peers {
         let caught_up = if peer.is_caught_up { "caught up" } else { "not caught up" };
         write!(line, " [{} {} behind, {caught_up}]", peer.member, peer.lag_entries)

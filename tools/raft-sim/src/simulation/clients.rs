@@ -463,8 +463,8 @@ impl SimClient {
                 }
                 self.start_session(log_time);
             }
-            (CallPurpose::CustomMachine { query, min_index: since }, result) => {
-                self.handle_custom_result(now, query, since, result)
+            (CallPurpose::CustomMachine { query, min_index }, result) => {
+                self.handle_custom_result(now, query, min_index, result)
             }
             #[cfg(feature = "store")]
             (CallPurpose::Worker { op, min_index }, result) => {

@@ -11,6 +11,7 @@ use raft_server::driver::Driver;
 use raft_state::kv::{
     ExecutedCommand, FEATURE_LEVEL, FeatureLevel, MAPS_LEVEL, required_feature_level,
 };
+use raft_state::machine::users::SESSION_OWNERS_FEATURE_LEVEL;
 use raft_storage::LogWork;
 
 use super::event_queue::SimEvent;
@@ -101,7 +102,7 @@ impl Simulation {
                 )),
                 Err(error) => Err(format!("{id} can't be read: {error}")),
             },
-            EntryKind::USER_COMMAND if cluster_level < 6 => {
+            EntryKind::USER_COMMAND if cluster_level < SESSION_OWNERS_FEATURE_LEVEL => {
                 Err(format!("{id} names a user, but the cluster has feature level {cluster_level}"))
             }
             EntryKind::FEATURE_LEVEL => {

@@ -74,10 +74,11 @@ impl UnreachableLeader<'_> {
                 output::format_duration(elapsed)
             )
         };
-        CliError::new(ErrorCode::NoLeader, self.message()).details(self.follower.heard_ago.map(format_last_contact)).hint(
-            "give --endpoints an address of each node that works from here, or run raft-ctl in the \
-             cluster's network; nothing was written",
-        )
+        let hint = "give --endpoints an address of each node that works from here, or run raft-ctl \
+                    in the cluster's network; nothing was written";
+        CliError::new(ErrorCode::NoLeader, self.message())
+            .details(self.follower.heard_ago.map(format_last_contact))
+            .hint(hint)
     }
 }
 

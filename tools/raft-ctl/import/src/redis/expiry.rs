@@ -51,7 +51,7 @@ pub(super) fn restore_expiries(
     context: &Context,
 ) -> Result<(), CliError> {
     let mut runners: [_; CONNECTION_COUNT] = std::array::from_fn(|_| BatchRunner::new(context));
-    let mut progress = Progress::counter("times to live started");
+    let mut progress = Progress::counter("TTLs restored");
     let mut restored_count = 0;
     let mut client = context.client();
     for database in databases.iter() {

@@ -44,7 +44,7 @@ pub(super) fn render(load: &ClusterLoad<'_>, width: usize, max_rows: usize) -> V
     lines.extend(table.lines());
     lines.extend(issues.iter().map(|issue| {
         let line = format!("{} {}", styled(WARN, "!"), health::format_issue(issue));
-        output::wrap_text(&line, 17, width)
+        output::wrap_text(&line, health::MESSAGE_INDENT, width)
     }));
     lines.push(String::new());
     match &load.error {

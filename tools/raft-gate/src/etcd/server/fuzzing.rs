@@ -61,7 +61,7 @@ pub fn parse_etcd_stream(
     parse(protocol, stream, chunk_len)
 }
 
-fn parse_stream<Q: Message + JsonCodec + 'static>(
+fn parse_stream<Req: Message + JsonCodec + 'static>(
     protocol: EtcdProtocol,
     stream: &[u8],
     chunk_len: usize,
@@ -77,17 +77,17 @@ fn parse_stream<Q: Message + JsonCodec + 'static>(
                 EtcdProtocol::Json => scanner.first_object_len(&buffer),
             };
             let Some(length) = length else { break };
-            messages.extend(decode::<Q>(protocol, buffer.split_to(length).freeze())?);
+            messages.extend(decode::<Req>(protocol, buffer.split_to(length).freeze())?);
         }
     }
     Ok(messages)
 }
 
-fn decode<Q: Message + JsonCodec + 'static>(
+fn decode<Req: Message + JsonCodec + 'static>(
     protocol: EtcdProtocol,
     bytes: Bytes,
 ) -> Result<Option<EtcdMessage>, EtcdError> {
-    let request: Option<Q> = match protocol {
+    let request: Option<Req> = match protocol {
         EtcdProtocol::Grpc => Some(grpc::decode(bytes, TxnLimit::DEFAULT)?),
         EtcdProtocol::Json => json::decode(&bytes, TxnLimit::DEFAULT)?,
     };

@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use prost::Message;
-use raft_commands::etcd::error::{Code, EtcdError, TOO_LARGE, TOO_MANY_OPS};
+use raft_commands::etcd::error::{Code, EtcdError, REQUEST_TOO_LARGE, TOO_MANY_OPS};
 use raft_commands::etcd::messages::TxnRequest;
 use raft_commands::etcd::{MAX_REQUEST_BYTES, TxnLimit};
 
@@ -33,24 +33,24 @@ pub(super) fn first_message_len(bytes: &[u8]) -> Result<Option<usize>, EtcdError
     }
     let message_bytes = u32::from_be_bytes(*length) as usize;
     if message_bytes > MAX_REQUEST_BYTES {
-        return Err(TOO_LARGE);
+        return Err(REQUEST_TOO_LARGE);
     }
     let total_bytes = PREFIX_BYTES + message_bytes;
     Ok((total_bytes <= bytes.len()).then_some(total_bytes))
 }
 
 /// Decodes one complete message including its prefix, as delimited by [`first_message_len`].
-pub(super) fn decode<Q: Message + Default + 'static>(
+pub(super) fn decode<Req: Message + Default + 'static>(
     mut bytes: Bytes,
     limit: TxnLimit,
-) -> Result<Q, EtcdError> {
+) -> Result<Req, EtcdError> {
     bytes.advance(PREFIX_BYTES);
     // The operations of a transaction are counted before they are decoded: an empty one takes two bytes on
     // the wire, and hundreds in memory.
-    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !limit.allows(&bytes) {
+    if TypeId::of::<Req>() == TypeId::of::<TxnRequest>() && !limit.allows(&bytes) {
         return Err(TOO_MANY_OPS);
     }
-    Q::decode(bytes).map_err(malformed_request)
+    Req::decode(bytes).map_err(malformed_request)
 }
 
 pub(super) fn encode(message: &impl Message) -> Vec<u8> {

@@ -3,7 +3,7 @@
 
 use hyper::StatusCode;
 use raft_commands::etcd::TxnLimit;
-use raft_commands::etcd::error::{BUSY, Code, EtcdError, NO_SPACE};
+use raft_commands::etcd::error::{Code, EtcdError, NO_SPACE, TOO_MANY_REQUESTS};
 use serde_json::Value;
 
 use super::request_reader::malformed_request;
@@ -55,14 +55,17 @@ impl ObjectScanner {
 }
 
 /// Decodes the first object, if there is one.
-pub(super) fn decode<Q: JsonCodec>(bytes: &[u8], limit: TxnLimit) -> Result<Option<Q>, EtcdError> {
+pub(super) fn decode<Req: JsonCodec>(
+    bytes: &[u8],
+    limit: TxnLimit,
+) -> Result<Option<Req>, EtcdError> {
     // An empty object takes two bytes here, and hundreds in memory. Keys and values don't count, since
     // base64 has no braces.
     if memchr::memchr_iter(b'{', bytes).count() > limit.max_submessages() {
         let message = format!("a request has at most {} objects", limit.max_submessages());
         return Err(EtcdError::new(Code::InvalidArgument, message));
     }
-    for value in serde_json::Deserializer::from_slice(bytes).into_iter::<Nullable<Q>>() {
+    for value in serde_json::Deserializer::from_slice(bytes).into_iter::<Nullable<Req>>() {
         // A `null` is skipped.
         if let Nullable(Some(request)) = value.map_err(malformed_request)? {
             return Ok(Some(request));
@@ -89,7 +92,7 @@ pub(super) fn encode_streamed(message: &impl JsonCodec) -> Vec<u8> {
 /// where etcd uses another code. Patroni (a PostgreSQL failover manager) then retries or fails over
 /// to another gate; after other errors, its primary gives up.
 fn grpc_code(error: &EtcdError) -> Code {
-    if [NO_SPACE, BUSY].contains(error) { Code::Unavailable } else { error.code }
+    if [NO_SPACE, TOO_MANY_REQUESTS].contains(error) { Code::Unavailable } else { error.code }
 }
 
 /// The HTTP status that etcd's gateway uses for this error's code.

@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use hyper::body::Incoming;
 use prost::Message;
-use raft_commands::etcd::error::{BUSY, Code, EtcdError, TOO_LARGE};
+use raft_commands::etcd::error::{Code, EtcdError, REQUEST_TOO_LARGE, TOO_MANY_REQUESTS};
 
 use super::body::IncomingBody;
 use super::connection::ClientConnection;
@@ -70,9 +70,9 @@ impl RequestReader {
     }
 
     /// Reads the request of a unary call.
-    pub(super) async fn read_unary<Q: Message + JsonCodec + 'static>(
+    pub(super) async fn read_unary<Req: Message + JsonCodec + 'static>(
         &mut self,
-    ) -> Result<Q, EtcdError> {
+    ) -> Result<Req, EtcdError> {
         let _time_limit = self.conn.start_time_limit();
         let txn_limit = self.conn.shared.api.txn_limit;
         let request = match self.protocol {
@@ -93,7 +93,9 @@ impl RequestReader {
     }
 
     /// The remaining messages of a stream.
-    pub(super) fn into_messages<Q: Message + JsonCodec + 'static>(mut self) -> MessageStream<Q> {
+    pub(super) fn into_messages<Req: Message + JsonCodec + 'static>(
+        mut self,
+    ) -> MessageStream<Req> {
         if self.protocol == Protocol::Grpc {
             self.body = self.body.read_ahead(&self.conn.shared.read_ahead_memory);
         }
@@ -109,9 +111,9 @@ impl RequestReader {
 
     /// Reads the next message of a stream. No time limit applies until the client starts the
     /// message.
-    pub(super) async fn next_message<Q: Message + JsonCodec + 'static>(
+    pub(super) async fn next_message<Req: Message + JsonCodec + 'static>(
         &mut self,
-    ) -> Result<Option<Q>, EtcdError> {
+    ) -> Result<Option<Req>, EtcdError> {
         let txn_limit = self.conn.shared.api.txn_limit;
         let mut time_limit = None;
         loop {
@@ -169,7 +171,7 @@ impl RequestReader {
             Protocol::Json => {
                 let length = self.scanner.first_object_len(&self.buffer);
                 let min_len = length.unwrap_or(self.buffer.len());
-                if min_len > json::MAX_REQUEST_BYTES { Err(TOO_LARGE) } else { Ok(length) }
+                if min_len > json::MAX_REQUEST_BYTES { Err(REQUEST_TOO_LARGE) } else { Ok(length) }
             }
         }
     }
@@ -185,7 +187,7 @@ impl RequestReader {
                 return Ok(std::mem::take(&mut self.buffer).freeze());
             }
         }
-        Err(TOO_LARGE)
+        Err(REQUEST_TOO_LARGE)
     }
 
     /// Appends the next chunk of the body to the buffer. Returns `false` at the end of the body.
@@ -197,7 +199,8 @@ impl RequestReader {
         self.buffer.extend_from_slice(&chunk);
         // Release the old reservation first, or the buffer would be counted twice.
         self.memory_permit = None;
-        self.memory_permit = Some(self.conn.shared.reserve_memory(self.buffer.len()).ok_or(BUSY)?);
+        self.memory_permit =
+            Some(self.conn.shared.reserve_memory(self.buffer.len()).ok_or(TOO_MANY_REQUESTS)?);
         Ok(true)
     }
 

@@ -52,10 +52,10 @@ pub(super) struct Responder {
 
 /// The owner of bytes that were given to hyper. hyper drops it when it has sent them, which releases their
 /// memory and stops their time limit.
-struct TrackedBytes<B, H> {
+struct TrackedBytes<B, G> {
     bytes: B,
     /// A [`SendGuard`], or an `Arc` of one.
-    _guard: H,
+    _guard: G,
 }
 
 /// The resources that a message holds until it has been sent completely.
@@ -65,7 +65,7 @@ struct SendGuard {
     _time_limit: TimeLimitGuard,
 }
 
-impl<B: AsRef<[u8]>, H> AsRef<[u8]> for TrackedBytes<B, H> {
+impl<B: AsRef<[u8]>, G> AsRef<[u8]> for TrackedBytes<B, G> {
     fn as_ref(&self) -> &[u8] {
         self.bytes.as_ref()
     }
@@ -73,9 +73,9 @@ impl<B: AsRef<[u8]>, H> AsRef<[u8]> for TrackedBytes<B, H> {
 
 impl Responder {
     /// Responds to a unary call.
-    pub(super) fn unary<A: Message + JsonCodec>(
+    pub(super) fn unary<Resp: Message + JsonCodec>(
         self,
-        result: Result<A, EtcdError>,
+        result: Result<Resp, EtcdError>,
     ) -> HttpResponse {
         if self.protocol == Protocol::Json {
             return self.plain(json::CONTENT_TYPE, result.map(|result| json::encode(&result)));
@@ -225,10 +225,10 @@ impl Responder {
     }
 
     /// Forwards the messages, and yields the error [`STOPPED`] when the gate starts to shut down.
-    pub(super) fn until_shutdown<A: 'static>(
+    pub(super) fn until_shutdown<Resp: 'static>(
         &self,
-        mut messages: MessageStream<A>,
-    ) -> MessageStream<A> {
+        mut messages: MessageStream<Resp>,
+    ) -> MessageStream<Resp> {
         let mut shutdown = self.conn.shared.shutdown_signal().boxed().fuse();
         let forwarded = stream::poll_fn(move |context| match shutdown.poll_unpin(context) {
             Poll::Ready(()) => Poll::Ready(Some(Err(STOPPED))),
@@ -239,16 +239,16 @@ impl Responder {
 
     /// Responds with a stream of messages, up to the first error. Each message gets its own frame,
     /// since JSON clients parse each chunk separately.
-    pub(super) fn stream<A: Message + JsonCodec + 'static>(
+    pub(super) fn stream<Resp: Message + JsonCodec + 'static>(
         self,
-        messages: MessageStream<A>,
+        messages: MessageStream<Resp>,
     ) -> HttpResponse {
         let content_type = match self.protocol {
             Protocol::Grpc => grpc::CONTENT_TYPE,
             Protocol::Json => json::CONTENT_TYPE,
         };
         // The state is `None` after the last frame.
-        let next_frame = |state: Option<(Responder, MessageStream<A>)>| async move {
+        let next_frame = |state: Option<(Responder, MessageStream<Resp>)>| async move {
             let (responder, mut messages) = state?;
             let error = match messages.next().await {
                 Some(message) => {
@@ -300,8 +300,8 @@ impl Responder {
         bytes: impl AsRef<[u8]> + Send + 'static,
         start_time_limit: StartTimeLimit,
     ) -> Result<Bytes, EtcdError> {
-        // The call has been executed, and `BUSY` would imply that it had no effect. `TIMED_OUT`
-        // leaves the outcome open.
+        // The call has been executed, and `TOO_MANY_REQUESTS` would imply that it had no effect.
+        // `TIMED_OUT` leaves the outcome open.
         let permit = self.conn.shared.reserve_memory(bytes.as_ref().len()).ok_or(TIMED_OUT)?;
         let time_limit = start_time_limit(&self.conn);
         let guard = SendGuard { _permit: permit, _time_limit: time_limit };

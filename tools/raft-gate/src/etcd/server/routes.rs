@@ -22,7 +22,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, EXPECT, HOST, HeaderName, Heade
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Version};
 use prost::Message;
-use raft_commands::etcd::error::{BUSY, Code, EtcdError};
+use raft_commands::etcd::error::{Code, EtcdError, TOO_MANY_REQUESTS};
 use tokio::time::timeout;
 
 use self::probes::{HealthProbe, handle_health_watch};
@@ -167,7 +167,7 @@ pub(super) fn handle_request(
             Ok(Route::Probe(probe)) if probe.is_liveness() => {
                 ready(probe.liveness_response()).boxed()
             }
-            _ => reject(requests, responder, BUSY).boxed(),
+            _ => reject(requests, responder, TOO_MANY_REQUESTS).boxed(),
         };
     }
     match route {
@@ -259,10 +259,10 @@ async fn reject(requests: RequestReader, responder: Responder, error: EtcdError)
     responder.error(&error)
 }
 
-async fn abort_on_shutdown<A>(
-    response: impl Future<Output = Result<A, EtcdError>>,
+async fn abort_on_shutdown<Resp>(
+    response: impl Future<Output = Result<Resp, EtcdError>>,
     conn: &ClientConnection,
-) -> Result<A, EtcdError> {
+) -> Result<Resp, EtcdError> {
     tokio::select! {
         biased;
         response = response => response,
@@ -296,9 +296,9 @@ fn page_handler(path: &str) -> Option<Handler> {
 
 /// Responds with a stream. In JSON the head waits for the first message, so that a rejection gets
 /// an HTTP error status.
-async fn respond_with_stream<A: Message + JsonCodec + 'static>(
+async fn respond_with_stream<Resp: Message + JsonCodec + 'static>(
     responder: Responder,
-    messages: MessageStream<A>,
+    messages: MessageStream<Resp>,
 ) -> HttpResponse {
     let mut messages = responder.until_shutdown(messages);
     if responder.protocol == Protocol::Grpc {

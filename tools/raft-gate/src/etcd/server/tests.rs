@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use raft_commands::etcd::error::{BUSY, Code, EtcdError, NO_SPACE, TOO_LARGE, TOO_MANY_OPS};
+use raft_commands::etcd::error::{
+    Code, EtcdError, NO_SPACE, REQUEST_TOO_LARGE, TOO_MANY_OPS, TOO_MANY_REQUESTS,
+};
 use raft_commands::etcd::{MAX_REQUEST_BYTES, TxnLimit};
 use serde_json::Value;
 
@@ -103,7 +105,7 @@ fn json_responses_use_etcd_names_and_omit_empty_fields() {
 #[test]
 fn transient_errors_map_to_unavailable_only_in_json() {
     // gRPC code 14 is UNAVAILABLE, and 8 is RESOURCE_EXHAUSTED.
-    for error in [BUSY, NO_SPACE] {
+    for error in [TOO_MANY_REQUESTS, NO_SPACE] {
         let expected = format!(r#"{{"error":"{0}","message":"{0}","code":14}}"#, error.message);
         assert_eq!(json::encode_error(&error), expected.as_bytes());
         assert_eq!(json::http_status(&error), 503);
@@ -127,7 +129,7 @@ fn invalid_grpc_prefix_is_rejected_before_message_arrives() {
     };
     assert_eq!(grpc::first_message_len(&prefix(0, 0)), Ok(Some(5)));
     assert_eq!(grpc::first_message_len(&prefix(0, MAX_REQUEST_BYTES)), Ok(None));
-    assert_eq!(grpc::first_message_len(&prefix(0, MAX_REQUEST_BYTES + 1)), Err(TOO_LARGE));
+    assert_eq!(grpc::first_message_len(&prefix(0, MAX_REQUEST_BYTES + 1)), Err(REQUEST_TOO_LARGE));
     assert_eq!(grpc::first_message_len(&prefix(1, 1)).unwrap_err().code, Code::Unimplemented);
 }
 

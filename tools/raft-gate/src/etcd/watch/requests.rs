@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
 use raft_commands::etcd::KeySpan;
-use raft_commands::etcd::error::{BUSY, Code, EtcdError, FUTURE_REVISION, NO_LEADER};
+use raft_commands::etcd::error::{Code, EtcdError, FUTURE_REVISION, NO_LEADER, TOO_MANY_REQUESTS};
 use tokio::time::sleep;
 
 use super::feed::{EMPTY_RANGE, Serial, WatchFeed};
@@ -158,7 +158,7 @@ impl RequestTask {
         request: &WatchCreateRequest,
         revision: u64,
     ) -> Result<(), EtcdError> {
-        let permit = self.call.api.watches.quota.try_acquire().ok_or(BUSY)?;
+        let permit = self.call.api.watches.quota.try_acquire().ok_or(TOO_MANY_REQUESTS)?;
         match immediate_cancellation(request, revision) {
             Some(cancellation) => {
                 feed.send(self.stream, request.watch_id, MessageContent::Created);

@@ -20,17 +20,17 @@ impl Network {
                 }
                 self.notify_readiness(connection_id, 0, false, true);
             }
-            NetworkEvent::Data { connection_id: connection, direction, bytes, .. } => {
-                self.on_data(connection, direction, bytes);
+            NetworkEvent::Data { connection_id, direction, bytes, .. } => {
+                self.on_data(connection_id, direction, bytes);
             }
-            NetworkEvent::Fin { connection_id: connection, direction, .. } => {
-                self.on_fin(connection, direction)
+            NetworkEvent::Fin { connection_id, direction, .. } => {
+                self.on_fin(connection_id, direction)
             }
-            NetworkEvent::Reset { connection_id: connection, side } => {
-                self.fail_socket(connection, side, ErrorKind::ConnectionReset)
+            NetworkEvent::Reset { connection_id, side } => {
+                self.fail_socket(connection_id, side, ErrorKind::ConnectionReset)
             }
-            NetworkEvent::Retransmit { connection_id: connection, direction, backoff } => {
-                self.on_retransmit(connection, direction, backoff);
+            NetworkEvent::Retransmit { connection_id, direction, backoff } => {
+                self.on_retransmit(connection_id, direction, backoff);
             }
         }
     }

@@ -89,7 +89,7 @@ fn describe_configuration(payload: &[u8]) -> Option<EntryDescription> {
 
 fn describe_settings(settings: Settings) -> EntryDescription {
     let text = format!(
-        "session timeout {}, {} sessions, {} of answers",
+        "session timeout {}, {} sessions, {} of cached responses",
         output::format_exact_duration(settings.session_timeout),
         settings.max_sessions,
         output::format_bytes(settings.max_answer_bytes)

@@ -77,7 +77,7 @@ fn partial_failure_error(error: CliError, completed_count: usize) -> CliError {
     match completed_count {
         0 => error,
         _ => error.detail(format!(
-            "the new epoch has begun in {completed_count} of the directories; the others are \
+            "the new epoch has started in {completed_count} of the directories; the others are \
              unchanged"
         )),
     }
@@ -202,9 +202,9 @@ fn print_result(
     }
     for (task, status) in tasks.iter().zip(statuses) {
         let description = match (status, dry_run) {
-            (EpochStart::Before, _) => "was begun before",
-            (EpochStart::Now, false) => "has begun",
-            (EpochStart::Now, true) => "would begin",
+            (EpochStart::Before, _) => "was already started",
+            (EpochStart::Now, false) => "has started",
+            (EpochStart::Now, true) => "would start",
         };
         let description = styled(GOOD, format!("epoch {} {description}", plan.epoch));
         out.print_wrapped(

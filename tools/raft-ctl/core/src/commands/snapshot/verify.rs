@@ -122,8 +122,8 @@ fn find_header_mismatch(header: &SnapshotHeader, machine: &Machine) -> Option<St
     let expected = header.last;
     let actual = machine.applied();
     ((expected, header.time) != (actual, machine.log_time())).then(|| {
-        let [expected_time, actual_time] = [header.time, machine.log_time()]
-            .map(|expected_time| output::format_wall_time(expected_time.0));
+        let [expected_time, actual_time] =
+            [header.time, machine.log_time()].map(|time| output::format_wall_time(time.0));
         format!(
             "the header names entry {expected} at log time {expected_time}, but the content \
              ends with entry {actual} at {actual_time}"

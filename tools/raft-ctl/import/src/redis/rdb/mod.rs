@@ -1,7 +1,7 @@
 //! A streaming parser for RDB files, the dump format of Redis and Valkey.
 //!
 //! ```text
-//! file    = header, records, END, checksum
+//! file    = header, records, OPCODE_EOF, checksum
 //! header  = "REDIS" and four digits, or "VALKEY" and three
 //! record  = an opcode and its data, or: value type, key, value
 //! ```

@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use raft_commands::etcd::error::{BUSY, COMPACTED};
+use raft_commands::etcd::error::{COMPACTED, TOO_MANY_REQUESTS};
 
 use super::{Serial, Watch, WatchFeed, WatchStream};
 use crate::etcd::messages::{Filter, WatchCreateRequest};
@@ -111,7 +111,7 @@ impl WatchStream {
         if request.watch_id != AUTO_WATCH_ID && self.serials_by_id.contains_key(&request.watch_id) {
             return Err(DUPLICATE_ID.into());
         }
-        let permit = permit.ok_or(BUSY.message)?;
+        let permit = permit.ok_or(TOO_MANY_REQUESTS.message)?;
         Ok((keys, permit))
     }
 

@@ -17,7 +17,7 @@ use std::task::{Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_commands::etcd::error::{BUSY, DENIED, EtcdError, TIMED_OUT};
+use raft_commands::etcd::error::{EtcdError, PERMISSION_DENIED, TIMED_OUT, TOO_MANY_REQUESTS};
 use raft_commands::etcd::{self, KeySpan, PollResponse, to_key_range};
 use raft_model::Time;
 use rand::rngs::StdRng;
@@ -92,7 +92,7 @@ impl ModelCluster {
     fn check_access(&self, key: &[u8], range_end: &[u8]) -> Result<u64, EtcdError> {
         let is_denied =
             self.forbidden_key.is_some_and(|forbidden| range_contains(key, range_end, forbidden));
-        if is_denied { Err(DENIED) } else { Ok(self.revision()) }
+        if is_denied { Err(PERMISSION_DENIED) } else { Ok(self.revision()) }
     }
 
     /// The first revision from which the history is complete for this range. As in a node, that depends on
@@ -148,7 +148,7 @@ impl ModelCluster {
     }
 
     fn respond(&self, request: &JobRequest, rng: &mut StdRng, should_fail: bool) -> JobResult {
-        let error = if rng.random() { TIMED_OUT } else { BUSY };
+        let error = if rng.random() { TIMED_OUT } else { TOO_MANY_REQUESTS };
         let check = |span: &KeySpan| {
             let revision = self.check_access(&span.key, &span.range_end)?.cast_signed();
             Ok(ResponseHeader { revision, ..ResponseHeader::default() })
@@ -273,7 +273,11 @@ impl ModelClient {
         }
         match (compact_revision, &response.cancel_reason[..]) {
             (0, "") if self.canceled_ids.contains(&id) => "canceled",
-            (0, reason) if reason == DENIED.message && cluster.permissions_revision > 0 => "denied",
+            (0, reason)
+                if reason == PERMISSION_DENIED.message && cluster.permissions_revision > 0 =>
+            {
+                "denied"
+            }
             (1.., "") => "compacted",
             _ => panic!("the watch was canceled without a valid reason: {response:?}"),
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use raft_commands::etcd::PollResponse;
-use raft_commands::etcd::error::{BAD_TOKEN, EtcdError, NO_LEADER, TIMED_OUT};
+use raft_commands::etcd::error::{EtcdError, INVALID_AUTH_TOKEN, NO_LEADER, TIMED_OUT};
 use raft_model::Time;
 
 use super::*;
@@ -313,11 +313,11 @@ fn outage_ends_only_hasleader_streams_and_revoked_token_cancels_all_watches() {
         (vec![], vec![Err(NO_LEADER)])
     );
     let job = fixture.next_job();
-    fixture.feed.finish_job(job, JobResult::Poll(Err(BAD_TOKEN)), fixture.now);
+    fixture.feed.finish_job(job, JobResult::Poll(Err(INVALID_AUTH_TOKEN)), fixture.now);
     let cancellation = fixture.read_responses().remove(0);
     assert_eq!(
         (cancellation.canceled, &cancellation.cancel_reason[..]),
-        (true, &BAD_TOKEN.message[..])
+        (true, &INVALID_AUTH_TOKEN.message[..])
     );
 }
 
