@@ -325,7 +325,7 @@ pub(super) fn validate_token(token: &[u8]) -> Result<Arc<[u8]>, ClientAuthError>
     match token.len() {
         1..=MAX_TOKEN_BYTES => Ok(token.into()),
         length => Err(ClientAuthError(format!(
-            "a token has 1 to {MAX_TOKEN_BYTES} bytes, and this one has {length}"
+            "a token must have 1 to {MAX_TOKEN_BYTES} bytes, and this one has {length}"
         ))),
     }
 }

@@ -247,7 +247,7 @@ pub enum RejectionReason {
         bytes: usize,
     },
     /// The session name is empty or too long.
-    #[error("a session's name has 1 to {MAX_SESSION_NAME_BYTES} bytes; nothing was sent")]
+    #[error("a session's name must have 1 to {MAX_SESSION_NAME_BYTES} bytes; nothing was sent")]
     SessionName,
     /// Invalid response: the node's response doesn't match the request.
     #[error("the response can't be decoded: {0}")]

@@ -119,7 +119,7 @@ fn bind_advice(error: &io::Error) -> &'static str {
              others reach the node through that address, set Listen = 0.0.0.0"
         }
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 need a privilege. Give the node a higher Port in raft.ini, or the \
+            "ports below 1024 are privileged. Give the node a higher Port in raft.ini, or the \
              capability CAP_NET_BIND_SERVICE"
         }
         _ => "give the node another Host, Port or Listen in raft.ini",

@@ -86,8 +86,8 @@ pub enum StorageError {
     },
     /// The directory holds files that don't belong to a node.
     #[error(
-        "{}: holds {name:?}, which isn't a node's file, and no identity; nothing was changed: give \
-         the node a directory of its own",
+        "{}: holds {name:?}, which isn't a node's file, and has no identity file; nothing was \
+         changed: give the node a directory of its own",
         path.display()
     )]
     ForeignFile {
@@ -116,10 +116,10 @@ pub enum StorageError {
     QuarantineFull { path: PathBuf, directories: usize },
     /// The in-memory state turned out to be corrupt while a snapshot of it was being taken.
     #[error(
-        "the state in memory after entry {last} isn't the one that its entries produce: the memory \
-         of this host has damaged it. The files on disk are good, and the snapshot that was being \
-         taken of this state is discarded: start the node again, and it rebuilds its state from the \
-         previous snapshot and the log. Have the memory of this host checked"
+        "the state in memory after entry {last} isn't the one that its entries produce: it was \
+         corrupted in this host's memory. The files on disk are good, and the snapshot that was \
+         being taken of this state is discarded: start the node again, and it rebuilds its state \
+         from the previous snapshot and the log. Have the memory of this host checked"
     )]
     StateCorrupt {
         /// The last entry of the snapshot.
@@ -264,8 +264,8 @@ impl std::fmt::Display for Corruption {
         }
         write!(
             f,
-            ". These bytes were durable, so this is damage and not the unfinished end that a crash \
-             leaves. Nothing was changed"
+            ". These bytes were durable, so this is damage and not an incomplete write left by a \
+             crash. Nothing was changed"
         )
     }
 }

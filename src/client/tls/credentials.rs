@@ -180,7 +180,7 @@ impl Credentials {
             |subject: &&CertificateSubject| !new_subjects().any(|candidate| candidate == *subject);
         match session.peer().and_then(|peer| peer.subjects(None).find(is_removed)) {
             Some(subject) => Err(TlsError::Refused(format!(
-                "the peer's certificate is no longer one of {subject}: NodeNames or \
+                "the peer's certificate no longer identifies {subject}: NodeNames or \
                  UserNames in [Tls] has changed"
             ))),
             None => Ok(()),

@@ -9,7 +9,7 @@ const UNSUPPORTED_SIGNATURE: &str = "is signed with an algorithm that isn't supp
                                      P-256, P-384, Ed25519 or RSA, and SHA-256 or SHA-384";
 
 const WRONG_PURPOSE: &str =
-    "isn't for this purpose: a node needs one for servers and clients, a user one for clients";
+    "isn't for this purpose: a node needs serverAuth and clientAuth, and a user needs clientAuth";
 
 const UNSUPPORTED_EXTENSION: &str =
     "has a critical extension that isn't supported: issue one without it";

@@ -176,7 +176,7 @@ pub(super) fn parse_label(text: &str) -> Result<String, String> {
         return Err(format!("must be 1..{MAX_NAME_BYTES} letters, digits, \"-\", \"_\" or \".\""));
     }
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err("a label must not be all digits; it would be taken for a number".to_owned());
+        return Err("a label must not be all digits; it would be mistaken for a node id".to_owned());
     }
     Ok(text.to_owned())
 }

@@ -154,7 +154,7 @@ impl<D: Disk> LogRepair<D> {
             Err("isn't the leader".to_owned())
         } else if term < local_term {
             Err(format!(
-                "leads in term {term}, and the damaged node has made promises up to term \
+                "leads in term {term}, but the damaged node has already reached term \
                  {local_term}: `raft-ctl transfer-leader` raises the term by one each time"
             ))
         } else {

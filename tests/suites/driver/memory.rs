@@ -105,7 +105,7 @@ fn lowest_member_limit_applies_even_while_that_member_is_disconnected() {
     cluster.isolate(small_node);
     let (written_count, rejection) = fill_memory(&mut cluster, leader);
     assert!((45..60).contains(&written_count), "{written_count}");
-    assert!(rejection.contains(&format!("node {small_node} may take 28 MiB")), "{rejection}");
+    assert!(rejection.contains(&format!("node {small_node} is limited to 28 MiB")), "{rejection}");
     assert_eq!(
         health_codes(&mut cluster, leader),
         Vec::<String>::new(),

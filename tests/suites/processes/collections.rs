@@ -138,7 +138,7 @@ fn import_rejects_incomplete_or_malformed_collections() {
     let [first, second, third] = [0, 1, 2]
         .map(|index| exported.lines().nth(index).expect("the export should have three lines"));
     for (lines, reason) in [
-        (&[second][..], "line 1: it continues a collection, but not the line before it"),
+        (&[second][..], "line 1: it continues a collection, but not the one on the previous line"),
         (&[first, third], "line 2: it continues"),
         (&[first, second], "line 1: the list \"a\" is incomplete"),
         (&[first, r#"{"key":"b","value":""}"#], "line 1: the list \"a\" is incomplete"),

@@ -84,7 +84,7 @@ fn two_survivors_of_five_recover_with_their_data() {
     let plan_hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     assert_contains(
         &plan_text,
-        &[plan_hash, "epoch 1 ends, epoch 2 begins", "given up for good", "lost"],
+        &[plan_hash, "epoch 1 ends, epoch 2 begins", "permanently removed", "lost"],
     );
     assert_contains(&plan, &["\"base\":1,", "\"may_lose\":true", "\"epoch\":2,"]);
     let error = cluster.try_ctl("recover apply --plan 0123 data/1 data/2 --json").expect_code(6);

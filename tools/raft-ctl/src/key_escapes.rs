@@ -36,7 +36,10 @@ fn unescape_key(key: &OsStr) -> Result<OsString, String> {
     for chunk in key.as_encoded_bytes().utf8_chunks() {
         let Some(unescaped) = output::unescape_bytes(chunk.valid()) else {
             let key = key.display();
-            return Err(format!("{key} has a \\ that begins no escape: {}", output::ESCAPES_HINT));
+            return Err(format!(
+                "{key} has a \\ that doesn't start a valid escape sequence: {}",
+                output::ESCAPES_HINT
+            ));
         };
         bytes.extend(unescaped);
         // Bytes that aren't valid UTF-8 are taken literally.

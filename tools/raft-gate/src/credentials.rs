@@ -132,7 +132,8 @@ impl GateCredentials {
             error!(reason = format!("{error}; what was loaded earlier stays in use"); "not_reloaded");
         }
         if needs_restart == Ok(true) {
-            let reason = "raft.ini has changed, and all but NodeNames is read only at the start: restart the gate";
+            let reason =
+                "raft.ini has changed, but only NodeNames can be reloaded: restart the gate";
             warn!(reason; "not_reloaded");
         }
     }

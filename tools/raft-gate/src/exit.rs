@@ -63,7 +63,7 @@ fn listen_hint(error: &io::Error, option: &str) -> String {
             format!("it isn't an address of this machine; choose another one with {option}")
         }
         io::ErrorKind::PermissionDenied => format!(
-            "ports below 1024 need a privilege; choose a higher one with {option}, or give the \
+            "ports below 1024 are privileged; choose a higher one with {option}, or give the \
              process the capability CAP_NET_BIND_SERVICE"
         ),
         _ => format!("choose another address with {option}"),

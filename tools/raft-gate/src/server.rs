@@ -72,7 +72,7 @@ const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 const MEMORY_LIMIT_REASON: &str =
-    "all clients together take too much memory, and this one the most";
+    "clients use too much memory in total, and this one uses the most";
 
 /// The state of the event loop.
 pub(crate) struct Server {
@@ -404,7 +404,7 @@ impl Server {
             self.evict_client(victim, MEMORY_LIMIT_REASON);
         }
         if self.gate.clients.get(slot).is_some_and(Client::exceeds_sentinel_memory_limit) {
-            self.evict_client(slot, "it takes more memory than a client of Sentinel needs");
+            self.evict_client(slot, "it exceeds the memory limit for a Sentinel client");
         }
     }
 

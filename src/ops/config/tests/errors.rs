@@ -354,8 +354,8 @@ fn node_sections_must_match_node_list() {
     );
     let text = three_node_ini("").replace("= C", "= 33").replace("Node.C", "Node.33");
     assert!(load_errors(&text).starts_with(
-        "raft.ini:5:9: error: Node3 = 33: a label must not be all digits; it would be taken for a \
-         number\n"
+        "raft.ini:5:9: error: Node3 = 33: a label must not be all digits; it would be mistaken \
+         for a node id\n"
     ));
     assert_errors_after_replace(
         "Node3 = C",

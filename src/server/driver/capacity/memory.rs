@@ -326,10 +326,10 @@ impl CapacityTracker {
             return Some(RequestError::MemoryTemporarilyFull);
         }
         let shortage = match limit {
-            0 => format!("the process of node {node} takes more than it may"),
+            0 => format!("the process of node {node} exceeds its memory limit"),
             _ => {
                 let (estimate, limit) = (format_mib(estimate), format_mib(limit));
-                format!("a node needs {estimate}, and node {node} may take {limit}")
+                format!("a node needs {estimate}, and node {node} is limited to {limit}")
             }
         };
         Some(RequestError::MemoryFull { shortage })
@@ -514,8 +514,9 @@ const fn without_allocator_overhead(bytes: i64) -> i64 {
 
 fn describe_usage(estimate: u64, over_limit_usage: Option<u64>, limit: u64) -> String {
     let (estimate, limit) = (format_mib(estimate), format_mib(limit));
-    let message =
-        format!("the data needs {estimate} of memory, and the node may take {limit} (MaxMemory)");
+    let message = format!(
+        "the data needs {estimate} of memory, and the node is limited to {limit} (MaxMemory)"
+    );
     match over_limit_usage.map(format_mib) {
         Some(usage) => format!(
             "{message}; the process takes {usage}: the node is defragmenting its memory; if \

@@ -93,7 +93,7 @@ pub enum RequestError {
     LoadingSnapshot,
     #[error("the node is catching up with its leader; nothing was done: try another node")]
     CatchingUp,
-    #[error("only a leader serves the link of a gate")]
+    #[error("only the leader accepts a gate's link")]
     LinkNeedsLeader,
     #[error("leadership is being transferred; try again in a moment")]
     Transferring,
@@ -149,7 +149,7 @@ pub enum RequestError {
     #[error("the request needs more memory than the node has left (MaxMemory); nothing was done")]
     ExceedsMemoryLimit,
     #[error(
-        "replies that clients haven't read take the memory that the request needs; nothing was \
+        "unread replies to clients occupy the memory that the request needs; nothing was \
          done: try again in a moment"
     )]
     ReplyMemoryExhausted,

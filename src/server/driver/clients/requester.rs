@@ -241,7 +241,8 @@ impl Requester {
                 || (state.session(name).is_some() && state.session_owner(name).is_none())
         };
         if Envelope::decode(command)?.session_name().is_some_and(is_unowned) {
-            let action = "use a session without an owner, having `backup` and no right to write";
+            let action = "use a session without an owner, because the user has `backup` but no \
+                          write permission";
             return Err(self.denial_error(DeniedAction::Other(action.to_owned())));
         }
         Ok(())

@@ -58,7 +58,10 @@ impl MachineType {
     #[must_use]
     pub fn custom<M: machine::Machine>(machine: M) -> MachineType {
         let name = M::NAME;
-        assert!(is_valid_name(name), "a machine's NAME has 1 to 58 of a-z, 0-9, - and _: {name:?}");
+        assert!(
+            is_valid_name(name),
+            "a state machine's NAME must have 1 to 58 characters from a-z, 0-9, - and _: {name:?}"
+        );
         MachineType::from_shared(Arc::new(SharedMachine::new(machine)))
     }
 

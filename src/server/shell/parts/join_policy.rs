@@ -20,7 +20,8 @@ use crate::monitoring::http::AutoJoinRecord;
 
 /// The reason why a node started with `--restore` can't join through `AutoJoin`.
 pub(crate) const BACKUP_MISMATCH_REASON: &str = "its cluster isn't known to be restored from the \
-    file of --restore. To join it all the same, start without --restore";
+                                                 --restore file. To join it anyway, start without \
+                                                 --restore";
 
 /// The settings and state that determine how an empty node enters a cluster.
 pub(crate) struct JoinPolicy {

@@ -138,7 +138,7 @@ fn certificates_matching_no_name_rule_are_rejected() {
     });
     cluster.replace_in_config("billing/{user}", "sales/{user}");
     assert!(try_reload(&mut cluster, 1));
-    cluster.node(1).wait_for_output("is no longer one of user invoices");
+    cluster.node(1).wait_for_output("no longer identifies user invoices");
     watch.kill();
     assert_ctl_fails(
         &cluster,

@@ -91,7 +91,7 @@ fn gate_logs_what_sighup_did_and_did_not_reload() {
     fs::write(cluster.directory().join("token"), "").expect("failed to write the token");
     cluster.append_config("[Gate]\nMaxClients = 7");
     gate.process.signal(Signal::HUP);
-    gate.process.wait_for_output("not_reloaded reason=\"token: a token has 1 to");
+    gate.process.wait_for_output("not_reloaded reason=\"token: a token must have 1 to");
     gate.process.wait_for_output("not_reloaded reason=\"raft.ini has changed");
     assert_eq!(gate.connect().incr("n", 1), Ok(1), "the earlier token stays in use");
 }

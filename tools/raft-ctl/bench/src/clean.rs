@@ -52,8 +52,8 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     let deleted_keys = output::pluralize(summary.deleted, "key", "keys");
     if let Err(error) = result {
         let is_partial = summary.deleted > 0 && !dry_run;
-        let detail =
-            is_partial.then(|| format!("deleted {deleted_keys} before; repeat it for the rest"));
+        let detail = is_partial
+            .then(|| format!("deleted {deleted_keys} so far; run the command again for the rest"));
         return Err(diagnose::to_cli_error(&error, context).details(detail));
     }
     if out.is_json() {

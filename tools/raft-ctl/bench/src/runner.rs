@@ -79,9 +79,7 @@ impl BenchRunner<'_> {
     pub(super) fn preload(&mut self, plan: &BenchPlan) -> Result<(), CliError> {
         let missing_count = plan.key_count - self.run(&plan.preload_plan())?.totals.op_count;
         if missing_count > 0 && !self.interrupt.is_triggered() {
-            output::print_note(&format!(
-                "{missing_count} of the keys couldn't be written before they are read"
-            ));
+            output::print_note(&format!("{missing_count} of the keys couldn't be preloaded"));
         }
         Ok(())
     }

@@ -61,7 +61,7 @@ impl Progress {
 
     /// Shows how many keys a read benchmark has preloaded.
     pub fn preload(total: u64) -> Progress {
-        let template = "{wide_bar} {human_pos}/{human_len} keys written before they are read";
+        let template = "{wide_bar} {human_pos}/{human_len} keys preloaded";
         Progress::new(ProgressBar::new(total), template)
     }
 

@@ -135,7 +135,8 @@ impl CollectionTracker {
             let continued =
                 previous.filter(|open| open.kind == part.kind && open.next_offset == part.offset);
             let Some(continued) = continued else {
-                let reason = "it continues a collection, but not the line before it".to_owned();
+                let reason =
+                    "it continues a collection, but not the one on the previous line".to_owned();
                 return Err(LineError { number: line.number, reason });
             };
             line.key_start_line = continued.first_line;

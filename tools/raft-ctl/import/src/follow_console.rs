@@ -24,7 +24,7 @@ const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 const SIGNAL_EXIT_BASE: i32 = 128;
 
 const UNFINISHED_CUTOVER_WARNING: &str = "the switch is unfinished: the cluster may lack the last \
-                                          changes, and times to live are still too long; keep the \
+                                          changes, and TTLs are still too long; keep the \
                                           clients at the source, and import again with --follow \
                                           --replace";
 

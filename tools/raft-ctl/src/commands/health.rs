@@ -87,7 +87,7 @@ pub(crate) fn run(
         let (voters, _up) = cluster.voters();
         let voter_count = voters.len();
         out.print_line(format!(
-            "{}  {voter_count} voters up, all of them follow",
+            "{}  {voter_count} voters up, all following the leader",
             styled(GOOD, "healthy")
         ))?;
     } else {
@@ -177,7 +177,7 @@ pub(super) fn cluster_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
         }
         if let Some(sync_p99) = status.sync_p99.filter(|sync_p99| *sync_p99 > SLOW_SYNC_THRESHOLD) {
             let sync_p99 = output::format_duration(sync_p99);
-            add_issue("slow_sync", format!("{name}: 1 of 100 syncs takes {sync_p99} or longer"));
+            add_issue("slow_sync", format!("{name}: its p99 sync latency is {sync_p99}"));
         }
         let (lag_entries, lag_time) = cluster.lag(status);
         if lag_entries > MAX_LAG_ENTRIES && lag_time > MAX_LAG_TIME {

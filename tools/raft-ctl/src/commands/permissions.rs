@@ -50,7 +50,7 @@ pub(crate) fn run_user(
         UserCommand::Ls => list_users(context, out),
         UserCommand::Add { user, roles } => add_user(validate_name(user)?, roles, context, out),
         UserCommand::Remove { user } => {
-            let message = "removed; connections of this user may do nothing any more";
+            let message = "removed; this user's connections have lost all permissions";
             apply_and_print(
                 &PermissionChange::RemoveUser { name: validate_name(user)? },
                 message,

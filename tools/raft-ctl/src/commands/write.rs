@@ -84,7 +84,7 @@ pub(crate) fn delete(
 ) -> Result<Exit, CliError> {
     let keys = input::parse_keys(&args.keys)?;
     if keys.len() > 1 && context.global.client_id.is_some() {
-        return Err(CliError::usage("--seq numbers a single request: give only one key"));
+        return Err(CliError::usage("--seq applies to a single request: give only one key"));
     }
     if context.global.dry_run {
         let deletions: Vec<_> = keys.iter().map(|key| Operation::Delete { key }).collect();

@@ -16,5 +16,9 @@ fn keys_are_unescaped_only_with_escaped_option() {
     assert_eq!(cluster.run_with_input(&["shell", "--escaped"], script).stdout, "binary");
 
     let invalid = cluster.run_line(r"del --escaped a\q");
-    assert!(invalid.code == 2 && invalid.stderr.contains("begins no escape"), "{}", invalid.stderr);
+    assert!(
+        invalid.code == 2 && invalid.stderr.contains("valid escape sequence"),
+        "{}",
+        invalid.stderr
+    );
 }

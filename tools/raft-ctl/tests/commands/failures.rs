@@ -308,7 +308,11 @@ fn failed_import_reports_where_to_resume() {
     assert!([4, 5].contains(&output.code), "{output:?}");
     let resume_command = format!("'{}' | raft-ctl import -", file.replace('\'', "'\\''"));
     assert!(output.stderr.contains(&resume_command), "{}", output.stderr);
-    assert!(output.stderr.contains("lines are done, all before line "), "{}", output.stderr);
+    assert!(
+        output.stderr.contains("lines are done, including all before line "),
+        "{}",
+        output.stderr
+    );
     let cluster = FakeCluster::start(NodeBehavior::DisconnectAfter(3));
     let args = ["-t", "1s", "import", "--clients", "1", "-"];
     let output = cluster.run_with_input(&args, lines.as_bytes());

@@ -209,7 +209,7 @@ fn watch_runs_command_for_each_change_until_it_fails() {
         output.stdout,
         "2 put user:1=ann v1 ann\n3 put visits=7 v1 7\n4 deleted user:1= v\n"
     );
-    assert!(output.stderr.contains("failed with a change by entry 4"), "{}", output.stderr);
+    assert!(output.stderr.contains("failed on a change from entry 4"), "{}", output.stderr);
 }
 
 #[test]

@@ -37,7 +37,7 @@ impl ApiState {
         let is_anonymous =
             *error == USER_EMPTY || (*error == INVALID_AUTH_TOKEN && *user == UserIdentity::Gate);
         let (kind, reason) = if *error == PERMISSION_DENIED {
-            (AuditKind::Request, "a call of etcd uses a key or lease without permission")
+            (AuditKind::Request, "an etcd request uses a key or lease without permission")
         } else if is_anonymous {
             (AuditKind::Request, "an etcd client hasn't logged in")
         } else if *error == INVALID_AUTH_TOKEN {

@@ -171,7 +171,7 @@ async fn node_failure_mid_range_closes_client_connection() {
     let mut gate = start_gate(relay);
     let mut client = GrpcClient::connect(&mut gate).await;
     assert_disconnected(start_range(&mut client, 2 * LARGE_KEY_COUNT).await).await;
-    gate.wait_for_output("a node hasn't finished a long range: timed out");
+    gate.wait_for_output("a node didn't finish a large range response: timed out");
 
     // From now on, the relay closes the connection instead of stalling.
     thread::spawn(move || {

@@ -193,7 +193,7 @@ fn clients_exhausting_memory_with_partial_requests_are_disconnected() {
         clients.retain_mut(|client| client.try_send(&chunk).is_ok());
     }
     gate.wait_for_output("client_expelled");
-    let reason = "all clients together take too much memory, and this one the most";
+    let reason = "clients use too much memory in total, and this one uses the most";
     assert!(gate.output().contains(reason));
     assert_eq!(bystander.call("SELECT 0"), "+OK");
     assert!(resident_bytes(&gate) < 1 << 30, "{} bytes", resident_bytes(&gate));

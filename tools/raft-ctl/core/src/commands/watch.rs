@@ -98,7 +98,7 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
                 let program = output::quote(program.as_bytes());
                 let index = event.index;
                 output::print_note(&format!(
-                    "{program} failed with a change by entry {index}: {status}"
+                    "{program} failed on a change from entry {index}: {status}"
                 ));
                 return Ok(exit_from_status(status));
             }

@@ -168,7 +168,7 @@ fn interrupted_error(
         }
     };
     let mut error = error.detail(format!(
-        "{imported_count} lines are done, all before line {resume_line} among them"
+        "{imported_count} lines are done, including all before line {resume_line}"
     ));
     if interruption.uncertain_lines > 0 {
         let in_flight = output::format_count(interruption.uncertain_lines);

@@ -21,9 +21,9 @@ pub(super) fn confirm_if_risky(
 fn describe_risks(target: &TargetMembership<'_>) -> Option<String> {
     let tolerance_before = fault_tolerance(count_voters(target.current_members()));
     let tolerance_after = fault_tolerance(count_voters(&target.members));
-    let removals = target
-        .removed_members()
-        .map(|member| format!("node {} at {} leaves for good", member.id, member.address));
+    let removals = target.removed_members().map(|member| {
+        format!("node {} at {} will be removed permanently", member.id, member.address)
+    });
     let reduced_tolerance = (tolerance_after < tolerance_before).then(|| {
         format!(
             "the cluster will tolerate the failure of {tolerance_after} of its voters, not \

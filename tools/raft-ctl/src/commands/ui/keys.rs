@@ -62,7 +62,9 @@ impl KeyRequest<'_> {
     fn key_parameter(&self, name: &str) -> Result<Vec<u8>, CliError> {
         let text = self.query.get(name).map_or("", String::as_str);
         let Some(key) = unescape_bytes(text) else {
-            let error = CliError::usage(format!("the {name} has a \\ that begins no escape"));
+            let error = CliError::usage(format!(
+                "the {name} has a \\ that doesn't start a valid escape sequence"
+            ));
             return Err(error.hint(output::ESCAPES_HINT));
         };
         if !key.is_empty() {

@@ -60,7 +60,7 @@ impl CallContext {
             self.api.members.node_client.for_endpoint(endpoint, &self.api.upstreams.gate_user);
         check_node(&client, leader).await.map_err(|reason| {
             let MemberInfo { id, address, .. } = node;
-            let message = format!("node {id} at {address}, which this gate stands for, {reason}");
+            let message = format!("node {id} at {address}, which this gate represents, {reason}");
             EtcdError::new(Code::Unavailable, message)
         })
     }

@@ -112,7 +112,7 @@ impl ClientConnection {
     /// Closes the connection with all its calls, because a partly sent message can't be completed.
     pub(super) fn abort(&self, cause: &io::Error) {
         if self.shared.connection_log_limit.try_acquire() {
-            let reason = format!("a node hasn't finished a long range: {cause}");
+            let reason = format!("a node didn't finish a large range response: {cause}");
             warn!(client:% = self.client_addr, reason; "connection_failed");
         }
         self.close_signal.notify_one();

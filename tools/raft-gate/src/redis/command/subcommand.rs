@@ -55,7 +55,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     spec("client|unblock", -3, " <id> [TIMEOUT|ERROR]", "Unblock a connection of this user."),
     spec("client|help", 2, "", HELP_SUMMARY),
     spec("command|count", 2, "", "Return the number of commands."),
-    spec("command|docs", -2, " [<command> ...]", "Return what commands take and do."),
+    spec("command|docs", -2, " [<command> ...]", "Return the documentation of commands."),
     spec("command|getkeys", -3, " <full-command>", "Return the keys of a command."),
     spec("command|info", -2, " [<command> ...]", "Return details about commands."),
     spec("command|list", 2, "", "Return the names of all commands."),

@@ -61,7 +61,7 @@ pub(crate) enum ProtocolError {
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
     /// A web page may have made a browser send this, so no later line is executed.
-    #[error("this is an HTTP request, and not one of a Redis client")]
+    #[error("this is an HTTP request, not a Redis command")]
     HttpRequest,
 }
 

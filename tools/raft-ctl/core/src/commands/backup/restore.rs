@@ -106,7 +106,7 @@ pub(super) fn replay_archive<'a>(
     warn_if_multiple_timelines(timelines, outcome.timeline);
     if outcome.may_lack_entries {
         log::warn!(
-            "the entries after {} have no certain dates, so this state may lack writes from \
+            "the entries after {} have no reliable timestamps, so this state may lack writes from \
              before that time: look at `raft-ctl backup log`, and restore by index",
             outcome.index
         );

@@ -91,7 +91,7 @@ fn find_plan(args: &RecoverApplyArgs) -> Result<RecoveryPlan, CliError> {
         let bytes = fs::read(path).map_err(|error| CliError::file_io(path, "read", &error))?;
         let plan = RecoveryPlan::parse(&bytes).ok_or_else(|| {
             let message =
-                format!("{} isn't a file of `raft-ctl recover plan --save`", path.display());
+                format!("{} wasn't written by `raft-ctl recover plan --save`", path.display());
             CliError::usage(message)
         })?;
         return check_plan_hash(plan, args);

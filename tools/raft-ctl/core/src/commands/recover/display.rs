@@ -66,7 +66,7 @@ pub(super) fn print_plan(
     }
     out.print_table(&table)?;
     out.print_line("")?;
-    out.print_line("given up for good:")?;
+    out.print_line("permanently removed:")?;
     print_members(&plan.given_up, out)?;
     if !plan.left_out.is_empty() {
         let nodes = join_ids(&plan.left_out, ", ");

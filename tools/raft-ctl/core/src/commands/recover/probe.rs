@@ -25,7 +25,7 @@ pub(super) fn ensure_unreachable<'a>(
     let message =
         "something listens at the address of a member, so not all nodes are stopped or lost";
     Err(CliError::new(ErrorCode::NotLost, message).details(reachable).hint(
-        "don't give up a node that runs: with it there may be a majority. Stop it. If another \
+        "don't abandon a running node: it may complete a majority. Stop it. If another \
          program listens there, skip this check with --no-probe; nothing was changed",
     ))
 }

@@ -171,7 +171,7 @@ impl Survivor {
         }
         let bytes = fs::read(path).map_err(|error| CliError::file_io(path, "read", &error))?;
         serde_json::from_slice(&bytes).ok().filter(Survivor::is_valid).ok_or_else(|| {
-            let message = format!("{} isn't a file of `raft-ctl recover survey`", path.display());
+            let message = format!("{} wasn't written by `raft-ctl recover survey`", path.display());
             CliError::usage(message).hint("give the directory of a node, or such a file")
         })
     }

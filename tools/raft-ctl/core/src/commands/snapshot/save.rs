@@ -165,7 +165,7 @@ fn mismatch_error(index: Index, candidates: &[(&QueriedNode, RetainedSnapshot)])
 fn dry_run(args: &SnapshotSaveArgs, context: &Context, out: &mut Output) -> Result<(), CliError> {
     let (description, json) = if args.trigger {
         ClusterStatus::wait_for_leader(context)?;
-        ("a snapshot that is taken first".to_owned(), SaveJson::new(args, None, &[], None))
+        ("a new snapshot".to_owned(), SaveJson::new(args, None, &[], None))
     } else {
         let (snapshot, sources) = select_snapshot(args, None, context)?;
         let size = output::format_bytes(snapshot.id.bytes);

@@ -31,7 +31,7 @@ pub(super) fn resolve_bucket(name: &str, get_env: EnvLookup<'_>) -> Result<Bucke
     let style = url_style(name, endpoint.is_some(), get_env)?;
     let default_endpoint = region.as_deref().map(aws_endpoint);
     let endpoint = endpoint.or(default_endpoint).ok_or_else(|| {
-        CliError::usage("the server of the bucket is unknown")
+        CliError::usage("no S3 endpoint is configured for the bucket")
             .hint("set AWS_REGION for AWS, or AWS_ENDPOINT_URL for another server")
     })?;
     let region = region.unwrap_or_else(|| DEFAULT_REGION.to_owned());

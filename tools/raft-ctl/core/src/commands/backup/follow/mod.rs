@@ -135,9 +135,7 @@ impl ArchiverHandle {
         context: &Context,
     ) -> Result<ArchiverHandle, CliError> {
         if context.global.dry_run || context.fixed_endpoints {
-            return Err(CliError::usage(
-                "this command works neither with --dry-run nor with --node",
-            ));
+            return Err(CliError::usage("this command doesn't support --dry-run or --node"));
         }
         let recipients = Recipients::parse(&args.recipient)?;
         let config = ArchiverConfig {
