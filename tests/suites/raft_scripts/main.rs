@@ -1,7 +1,7 @@
 //! Tests of the consensus core in whole clusters: scripted scenarios with golden results, and
 //! clusters with random faults.
 //!
-//! The scenarios are in `tests/data/scripts`. Its `planted` subdirectory has the shortest scenario
+//! The scenarios are in `tests/data/scripts`. Its `mutants` subdirectory has the shortest scenario
 //! that exposes each mutant of the core, with the output of the correct code. With
 //! `UPDATE_GOLDEN=1` in the environment, the test rewrites the files with the current output.
 //! Review the diff before committing it.
@@ -20,7 +20,7 @@ use raft_sim::script;
 fn script_paths() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/scripts");
     let list_dir = |dir| std::fs::read_dir(dir).expect("failed to list the script directory");
-    let mut paths: Vec<PathBuf> = list_dir(dir.join("planted"))
+    let mut paths: Vec<PathBuf> = list_dir(dir.join("mutants"))
         .chain(list_dir(dir))
         .map(|entry| entry.expect("failed to read a directory entry").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
