@@ -434,3 +434,19 @@ impl<S: Read + Write> Connection<S> {
         Self::new(handshake, node, socket, address)
     }
 }
+
+#[cfg(feature = "tls")]
+#[doc(hidden)]
+impl TlsSession {
+    pub fn held_bytes(&self) -> usize {
+        self.max_buffered_bytes()
+    }
+
+    pub const fn failure(&self) -> Option<&TlsError> {
+        self.error()
+    }
+
+    pub fn has_ended(&mut self, source: &mut impl Read) -> bool {
+        self.is_peer_closed(source)
+    }
+}

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-pub use PointVerdict as Verdict;
 use bytes::BytesMut;
 use raft_model::*;
 
 use super::*;
 pub use super::{
     AccessRight as Right, ApplyResult as Applied, CACHED_RESPONSE_OVERHEAD as ANSWER_OVERHEAD,
-    CheckpointVerdict as PointVerdict, CommandRejection as CommandRefusal,
-    CommandRejection as Refusal, CompareOp as Sign, DivergenceDetector as CheckpointKeeper,
-    ExecutedCommand as Executed, ExecutionResult as Execution, ExpectedState as Expected,
-    Expiry as KeyEnd, ExpiryPolicy as Lifetime, FOREIGN_SESSION_RESPONSE as FOREIGN_SESSION_ANSWER,
+    CheckpointVerdict as PointVerdict, CheckpointVerdict as Verdict,
+    CommandRejection as CommandRefusal, CommandRejection as Refusal, CompareOp as Sign,
+    DivergenceDetector as CheckpointKeeper, ExecutedCommand as Executed,
+    ExecutionResult as Execution, ExpectedState as Expected, Expiry as KeyEnd,
+    ExpiryPolicy as Lifetime, FOREIGN_SESSION_RESPONSE as FOREIGN_SESSION_ANSWER,
     InspectionProgress as InspectionPage, InvalidCommandError as Rejected,
     MAX_RESPONSE_BYTES as MAX_ANSWER_BYTES, MAX_RETURNED_VALUE_BYTES as TOLD_VALUE_BYTES,
     MAX_ROLES_PER_USER as MAX_ROLES_OF_USER, PermissionRejection as PermissionRefusal,

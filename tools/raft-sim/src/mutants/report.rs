@@ -42,7 +42,7 @@ impl MutantReport {
                 ("-".to_owned(), format!("DOESN'T APPLY: {reason}"))
             }
             MutantResult::NotSwitchable(reason) => {
-                ("-".to_owned(), format!("CAN'T BE SWITCHED: {reason}"))
+                ("-".to_owned(), format!("CAN'T BE BUILT: {reason}"))
             }
         };
         let (name, elapsed_secs) = (self.mutant.full_name(), self.elapsed.as_secs());
