@@ -71,14 +71,14 @@ impl<M: Replayable> Replayer<M> {
             && self.applied_index < Some(checkpoint.index)
             && checkpoint.index <= last_index
         {
-            self.apply(file, checkpoint.index)?;
+            self.apply_entries(file, checkpoint.index)?;
             let replayed_hash = self.machine.state_hash()?;
             if let Err(error) = self.verify_hash(&file.name, replayed_hash, checkpoint.hash) {
                 self.applied_index = None;
                 return Ok(Err(error));
             }
         }
-        self.apply(file, last_index).map(Ok)
+        self.apply_entries(file, last_index).map(Ok)
     }
 
     /// Compares the replayed state hash at the current entry with the cluster's hash, as recorded
@@ -115,7 +115,7 @@ impl<M: Replayable> Replayer<M> {
         recorded.is_some_and(|recorded| recorded != applied)
     }
 
-    fn apply(&mut self, file: &LogFile, last_index: Index) -> Result<(), ArchiveError> {
+    fn apply_entries(&mut self, file: &LogFile, last_index: Index) -> Result<(), ArchiveError> {
         let first_index = self.applied_index.expect("the caller has checked `can_apply`").next();
         let Some(entries) =
             file.entries.as_ref().and_then(|batch| batch.slice(first_index, last_index))

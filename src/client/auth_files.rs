@@ -28,7 +28,7 @@ pub struct ClientAuthFiles {
 }
 
 impl ClientAuthFiles {
-    /// Loads the files. `settings` is the `[Tls]` section of raft.ini, if the application has read
+    /// Loads the files. `tls_config` is the `[Tls]` section of raft.ini, if the application has read
     /// one. The settings alone enable TLS as soon as the nodes use it among themselves, that is,
     /// from `Mode = prefer` on.
     ///
@@ -38,24 +38,24 @@ impl ClientAuthFiles {
     /// # Errors
     ///
     /// If a file can't be read or used. The error names the file and says what to do.
-    pub fn load(&self, settings: Option<&TlsConfig>) -> Result<ClientAuth, ClientAuthError> {
-        let names = settings.map(|tls| tls.names.clone()).unwrap_or_default();
-        self.load_with(settings, names)
+    pub fn load(&self, tls_config: Option<&TlsConfig>) -> Result<ClientAuth, ClientAuthError> {
+        let names = tls_config.map(|tls| tls.names.clone()).unwrap_or_default();
+        self.load_with(tls_config, names)
     }
 
     /// Like [`ClientAuthFiles::load`], but uses `names` instead of the certificate names in
-    /// `settings`.
+    /// `tls_config`.
     ///
     /// # Errors
     ///
     /// As for [`ClientAuthFiles::load`].
     pub fn load_with(
         &self,
-        settings: Option<&TlsConfig>,
+        tls_config: Option<&TlsConfig>,
         names: CertificateNames,
     ) -> Result<ClientAuth, ClientAuthError> {
         let mut auth = ClientAuth::new();
-        if let Some(files) = self.resolve_tls_files(settings)? {
+        if let Some(files) = self.resolve_tls_files(tls_config)? {
             auth = auth.tls_files_with(files, names)?;
         }
         if let Some(path) = self.token.clone() {
@@ -68,20 +68,20 @@ impl ClientAuthFiles {
     /// Resolves the paths of the TLS files. Returns `None` if TLS isn't used.
     fn resolve_tls_files(
         &self,
-        settings: Option<&TlsConfig>,
+        tls_config: Option<&TlsConfig>,
     ) -> Result<Option<TlsFiles>, ClientAuthError> {
-        let is_enabled_by_config = settings.is_some_and(|settings| match settings.mode {
+        let is_enabled_by_config = tls_config.is_some_and(|tls_config| match tls_config.mode {
             TlsMode::Off | TlsMode::Allow => false,
             // The nodes still accept clients without TLS, such as those without any files.
-            TlsMode::Prefer => settings.ca_file().exists(),
+            TlsMode::Prefer => tls_config.ca_file().exists(),
             TlsMode::Require => true,
         });
         if self.ca.is_none() && self.certificate.is_none() && !is_enabled_by_config {
             return Ok(None);
         }
-        let (ca, default_cert) = match (&self.ca, settings) {
+        let (ca, default_cert) = match (&self.ca, tls_config) {
             (Some(ca), _) => (ca.clone(), ca.with_file_name("client.pem")),
-            (None, Some(settings)) => (settings.ca_file(), settings.client_files().0),
+            (None, Some(tls_config)) => (tls_config.ca_file(), tls_config.client_files().0),
             (None, None) => {
                 let text = "a certificate alone isn't enough: name the certificates of the CA too";
                 return Err(ClientAuthError::new(text));
@@ -94,7 +94,7 @@ impl ClientAuthFiles {
             let key = self.key.clone().unwrap_or_else(|| certificate.with_extension("key"));
             (certificate, key)
         });
-        let revoked = settings.map(TlsConfig::revoked_file);
+        let revoked = tls_config.map(TlsConfig::revoked_file);
         Ok(Some(TlsFiles { ca, own: identity, revoked, revoked_may_be_missing: true }))
     }
 }

@@ -452,7 +452,7 @@ impl ClientRequest {
 
     /// Whether nodes of this version can decode the command or query. A node that still reports it
     /// as malformed must run an earlier version.
-    pub(super) fn is_well_formed(&self) -> bool {
+    pub(super) fn is_known_well_formed(&self) -> bool {
         match &self.0 {
             _ if self.is_redis_or_etcd() => true,
             RequestKind::Write { command, .. } => {

@@ -58,7 +58,7 @@ pub(super) struct RequestTracker {
     pub(super) is_long_running: bool,
     /// The buffering limit for a multi-part response. Beyond it, the request completes and takes
     /// over the connection to read the rest.
-    pub(super) max_joined_bytes: usize,
+    pub(super) max_buffered_bytes: usize,
     /// The last rejection of the request by a node.
     last_rejection: Option<(RejectionCode, String)>,
     /// The target of the most recent leader hint.
@@ -111,7 +111,7 @@ impl RequestTracker {
             attempts: Vec::new(),
             unknown_reason: None,
             is_long_running: false,
-            max_joined_bytes: usize::MAX,
+            max_buffered_bytes: usize::MAX,
             last_rejection: None,
             hinted_leader: None,
             last_overload: None,
@@ -405,7 +405,7 @@ impl RequestTracker {
         text: String,
     ) -> AttemptDecision {
         let (code, text) = match code {
-            RejectionCode::BadRequest if self.request.is_well_formed() => {
+            RejectionCode::BadRequest if self.request.is_known_well_formed() => {
                 (RejectionCode::Unsupported, format!("the node runs an earlier version: {text}"))
             }
             _ => (code, text),

@@ -44,7 +44,7 @@ enum WatchState {
     Listening {
         is_ping_pending: bool,
     },
-    Ended,
+    Inactive,
 }
 
 /// The next action that the application must perform for a watch.
@@ -133,7 +133,7 @@ impl WatchCall {
             delivered_in_entry: 0,
             duplicates_to_skip: 0,
             cluster: None,
-            state: WatchState::Ended,
+            state: WatchState::Inactive,
         }
     }
 
@@ -174,7 +174,7 @@ impl WatchCall {
         cluster: Option<(ClusterId, Epoch)>,
     ) -> WatchAction {
         if self.cluster.is_some() && cluster.is_some() && self.cluster != cluster {
-            self.state = WatchState::Ended;
+            self.state = WatchState::Inactive;
             return WatchAction::End(WatchError::Anew);
         }
         self.cluster = self.cluster.or(cluster);
@@ -212,7 +212,7 @@ impl WatchCall {
                 finder.on_failure();
                 self.begin(finder, now)
             }
-            (WatchState::Ended, event) => {
+            (WatchState::Inactive, event) => {
                 panic!("unexpected event {event:?} after the watch has ended")
             }
         }
@@ -256,7 +256,7 @@ impl WatchCall {
             }
             CallAction::End(Err(error)) => WatchError::Failed(error),
         };
-        self.state = WatchState::Ended;
+        self.state = WatchState::Inactive;
         WatchAction::End(watch_error)
     }
 
@@ -273,7 +273,7 @@ impl WatchCall {
                 WatchAction::Told { told: batch, until: now + self.options.timeout }
             }
             Err(error) => {
-                self.state = WatchState::Ended;
+                self.state = WatchState::Inactive;
                 WatchAction::End(
                     ClientError::rejected(RejectionReason::Answer(error), Vec::new()).into(),
                 )

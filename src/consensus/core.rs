@@ -435,7 +435,7 @@ impl Raft {
             self.complete_read(read.origin, Err(RaftError::LeadershipLost));
         }
         if let Some(transfer) = leader_state.transfer {
-            self.finish_transfer(&transfer, transfer_succeeded);
+            self.report_transfer_outcome(&transfer, transfer_succeeded);
         }
     }
 

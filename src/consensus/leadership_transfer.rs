@@ -197,7 +197,7 @@ impl Raft {
             // A removed leader never learns about the new leader, because the remaining members
             // close their connections to it. The disconnect therefore counts as success.
             None if !is_member && leader_state.has_sent_timeout_now => {
-                self.finish_transfer(&transfer, true);
+                self.report_transfer_outcome(&transfer, true);
                 self.become_follower(
                     self.durability.current_term(),
                     None,
@@ -238,7 +238,7 @@ impl Raft {
     pub(super) fn abort_transfer(&mut self) {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let Some(transfer) = leader_state.transfer.take() else { return };
-        self.finish_transfer(&transfer, false);
+        self.report_transfer_outcome(&transfer, false);
         if !transfer.must_step_down {
             return;
         }
@@ -254,7 +254,11 @@ impl Raft {
         self.become_follower(self.durability.current_term(), None, reason);
     }
 
-    pub(super) fn finish_transfer(&mut self, transfer: &LeadershipTransfer, succeeded: bool) {
+    pub(super) fn report_transfer_outcome(
+        &mut self,
+        transfer: &LeadershipTransfer,
+        succeeded: bool,
+    ) {
         let status = if succeeded { "done" } else { "failed" };
         self.emit_event(Event::LeadershipTransfer {
             to: transfer.target,

@@ -105,7 +105,7 @@ impl Raft {
             return self.on_lease_read(token);
         }
         if !self.can_request_read_index() {
-            self.queue_read(ReadOrigin::Local(token));
+            self.queue_leader_read(ReadOrigin::Local(token));
         } else if self.follower_reads.reads.len() < self.config.max_pending_reads {
             self.follower_reads.reads.push_back((token, self.follower_reads.last_sent_seq + 1));
         } else {
@@ -128,16 +128,16 @@ impl Raft {
             {
                 self.complete_read(ReadOrigin::Local(token), Ok(self.commit_index));
             }
-            _ => self.queue_read(ReadOrigin::Local(token)),
+            _ => self.queue_leader_read(ReadOrigin::Local(token)),
         }
     }
 
     /// Handles a follower's ReadIndex request.
     pub(super) fn on_read_index(&mut self, from: Member, request_id: ReadIndexId) {
-        self.queue_read(ReadOrigin::Follower(from, request_id));
+        self.queue_leader_read(ReadOrigin::Follower(from, request_id));
     }
 
-    fn queue_read(&mut self, origin: ReadOrigin) {
+    fn queue_leader_read(&mut self, origin: ReadOrigin) {
         let error = match &mut self.role {
             Role::Leader(leader_state)
                 if leader_state.pending_reads.len() < self.config.max_pending_reads =>

@@ -100,7 +100,7 @@ impl Executor for StoreService {
         needs_execution(request)
     }
 
-    fn is_slow(&self, query: &[u8]) -> bool {
+    fn is_slow_query(&self, query: &[u8]) -> bool {
         self.state_machine.might_skip_many_hidden_keys(query)
     }
 
@@ -148,7 +148,7 @@ impl Executor for StoreService {
         })
     }
 
-    fn is_heavy(&self, entry: EntryRef<'_>, min_effects: usize) -> bool {
+    fn is_heavy_entry(&self, entry: EntryRef<'_>, min_effects: usize) -> bool {
         !self.prepared_stores.is_next(entry.id())
             && raft_state::kv::ExecutedCommand::from_entry(entry).is_some_and(|executed| {
                 executed.effect_count() >= min_effects && self.store().should_prepare(&executed)
@@ -457,7 +457,7 @@ fn execute_writes(
     mut env: ExecutionEnv,
     script_engine: &mut (dyn ScriptEngine + 'static),
 ) -> Vec<ExecutionResult> {
-    let free_slots = prepared_stores.remaining_capacity();
+    let max_prepared_stores = prepared_stores.remaining_capacity();
     // The new entries will follow the uncommitted entries, so apply those to the clone first.
     let mut response = BytesMut::new();
     for entry in writes.uncommitted.iter().flat_map(raft_model::Batch::iter) {
@@ -491,7 +491,7 @@ fn execute_writes(
         };
         // The node keeps only a few prepared stores (see prepared.rs). For further entries, it
         // reapplies the effects instead.
-        if results.len() >= free_slots
+        if results.len() >= max_prepared_stores
             && let ExecutionResult::Entry { prepared, .. } = &mut result
         {
             *prepared = None;

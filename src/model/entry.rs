@@ -168,9 +168,9 @@ impl<'a> EntryRef<'a> {
         if found != computed {
             return Err(EntryError::Checksum { found, computed });
         }
-        let format = entry.bytes[8];
-        if format > ENTRY_FORMAT {
-            return Err(EntryError::Format(format));
+        let format_version = entry.bytes[8];
+        if format_version > ENTRY_FORMAT {
+            return Err(EntryError::Format(format_version));
         }
         for (field, offset, expected) in
             [("format", 8, ENTRY_FORMAT), ("flags", 9, 0), ("reserved", 11, 0)]

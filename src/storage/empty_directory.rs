@@ -159,13 +159,14 @@ impl<D: Disk> EmptyDirectory<D> {
         let first_batch = Some(bootstrap.batch()).filter(|_| prev == LogId::ORIGIN);
         let block_bytes =
             first_batch.map_or(0, |first_batch| BLOCK_HEADER_BYTES + first_batch.bytes_len());
-        let spare = shared.create_spare(shared.segment_bytes_for(block_bytes as u64))?;
+        let preallocated_file =
+            shared.create_spare(shared.segment_bytes_for(block_bytes as u64))?;
         let record = hard_state.record();
         let cluster = Some((bootstrap.bootstrap().cluster, epoch));
         let identity = DirectoryIdentity { cluster, ..record.identity };
         let ordinal = record.floor.ordinal + 1;
         let spec = SegmentSpec { identity, ordinal, prev, reset: true, boot: record.boot };
-        let segment = OpenSegment::create(shared, spare, spec, first_batch)?;
+        let segment = OpenSegment::create(shared, preallocated_file, spec, first_batch)?;
         hard_state.update(|record| {
             record.floor = DurableFloor { ordinal, offset: segment.end() };
             record.identity = identity;

@@ -76,7 +76,7 @@ pub(super) fn start<D: Disk>(
     let outcome = directory.check_plan(plan)?;
     match outcome {
         EpochStart::Now => directory.start(plan)?,
-        EpochStart::Before => directory.finish()?,
+        EpochStart::Before => directory.finish_interrupted_start()?,
     }
     Ok(outcome)
 }
@@ -202,7 +202,7 @@ impl<D: Disk> LockedDirectory<D> {
     }
 
     /// Completes the epoch change in a directory whose log is already in the new epoch.
-    fn finish(self) -> Result<(), StorageError> {
+    fn finish_interrupted_start(self) -> Result<(), StorageError> {
         let last_segment = self.log.segments.last().expect("a log in a cluster has a segment");
         let (identity, ordinal, end) =
             (last_segment.header.identity, last_segment.header.ordinal, last_segment.end);

@@ -119,7 +119,7 @@ impl<D: Disk> PendingQuarantine<D> {
         }
         let target = self.target_layout(&format!("{SUPERSEDED_PREFIX}{number}"));
         self.move_data(&target, move_file)?;
-        self.mark_stale(&target)?;
+        self.mark_in_doubt(&target)?;
         Ok(target.root)
     }
 
@@ -132,7 +132,7 @@ impl<D: Disk> PendingQuarantine<D> {
             // The node stays the same member, with its term and vote.
             self.move_data(&target, copy_file)?;
         }
-        self.mark_stale(&target)?;
+        self.mark_in_doubt(&target)?;
         let bootstrap = self.read_bootstrap(&target)?;
         self.remove_log()?;
         self.create_log(bootstrap, fork_index)?;
@@ -249,7 +249,7 @@ impl<D: Disk> PendingQuarantine<D> {
 
     /// The quarantine directory is now a stale copy, so a node that is started on it must be in
     /// doubt.
-    fn mark_stale(&self, target: &DirectoryLayout) -> Result<(), StorageError> {
+    fn mark_in_doubt(&self, target: &DirectoryLayout) -> Result<(), StorageError> {
         sync_if_exists(&self.disk, &target.root)?;
         let loaded = hard_state::read(&self.disk, target, AccessMode::Read)?;
         let mut file = HardStateFile::open(&self.disk, target, &loaded)?;

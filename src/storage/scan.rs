@@ -122,7 +122,7 @@ pub(super) struct ReadWindow<'a, F: DiskFile> {
     path: PathBuf,
     after_read: &'a ReadHook<'a>,
     length: u64,
-    start: u64,
+    buffer_start: u64,
     buffer: Vec<u8>,
     pub(super) bytes_read: u64,
 }
@@ -131,7 +131,7 @@ impl<'a, F: DiskFile> ReadWindow<'a, F> {
     pub(super) fn new(file: &'a F, path: PathBuf) -> Result<ReadWindow<'a, F>, StorageError> {
         let length = file.length().map_err(StorageError::disk("read the length of", &path))?;
         let (after_read, buffer) = (NO_HOOK, Vec::new());
-        Ok(ReadWindow { file, path, after_read, length, start: 0, buffer, bytes_read: 0 })
+        Ok(ReadWindow { file, path, after_read, length, buffer_start: 0, buffer, bytes_read: 0 })
     }
 
     /// Sets a callback that runs after each read from the file.
@@ -160,18 +160,18 @@ impl<'a, F: DiskFile> ReadWindow<'a, F> {
         if len == 0 {
             return Ok(&[]);
         }
-        let buffered = self.start..self.start + self.buffer.len() as u64;
+        let buffered = self.buffer_start..self.buffer_start + self.buffer.len() as u64;
         if !(buffered.start <= offset && offset + len as u64 <= buffered.end) {
             let read_len = (self.length - offset).min(READ_BUFFER_BYTES.max(len) as u64);
             self.buffer.resize(read_len as usize, 0);
             self.file
                 .read_at(offset, &mut self.buffer)
                 .map_err(StorageError::disk("read", &self.path))?;
-            self.start = offset;
+            self.buffer_start = offset;
             self.bytes_read += read_len;
             (self.after_read)()?;
         }
-        let buffer_offset = (offset - self.start) as usize;
+        let buffer_offset = (offset - self.buffer_start) as usize;
         Ok(&self.buffer[buffer_offset..buffer_offset + len])
     }
 }

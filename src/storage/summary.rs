@@ -48,8 +48,8 @@ impl<D: Disk> Inspector<D> {
             return Err(corruption.clone().into());
         }
         let snapshots = self.verified_snapshots(&metadata, &log)?;
-        let newest = snapshots.first();
-        let last_time = match newest {
+        let newest_snapshot = snapshots.first();
+        let last_time = match newest_snapshot {
             Some((_, header)) if log.map.last() == header.last => header.time,
             _ => self.entry_time(log.map.last().index)?,
         };
@@ -60,8 +60,12 @@ impl<D: Disk> Inspector<D> {
             runs: log.map.runs().to_vec(),
             last: log.map.last(),
             last_time,
-            configuration: effective_configuration(&log, newest.map(|(_, header)| header)),
-            cut_short: interrupted_operation(&metadata, &log, newest.map(|(_, header)| header)),
+            configuration: effective_configuration(&log, newest_snapshot.map(|(_, header)| header)),
+            cut_short: interrupted_operation(
+                &metadata,
+                &log,
+                newest_snapshot.map(|(_, header)| header),
+            ),
             snapshots: snapshots.into_iter().map(|(id, _)| id).collect(),
             torn: log.torn_tail,
             meta: metadata,
@@ -104,9 +108,9 @@ impl<D: Disk> Inspector<D> {
 /// The latest configuration in the log or in the newest snapshot.
 fn effective_configuration(
     log: &ScannedLog,
-    newest: Option<&SnapshotHeader>,
+    newest_snapshot: Option<&SnapshotHeader>,
 ) -> Option<(Index, Configuration)> {
-    let from_snapshot = newest.map(|header| &header.configuration);
+    let from_snapshot = newest_snapshot.map(|header| &header.configuration);
     let from_log = log.configurations.last();
     from_snapshot.into_iter().chain(from_log).max_by_key(|(index, _)| *index).cloned()
 }
@@ -114,12 +118,12 @@ fn effective_configuration(
 fn interrupted_operation(
     metadata: &DirectoryMetadata,
     log: &ScannedLog,
-    newest: Option<&SnapshotHeader>,
+    newest_snapshot: Option<&SnapshotHeader>,
 ) -> Option<&'static str> {
     if log_cluster(log) != metadata.identity.cluster {
         return Some("its bootstrap, or its change to another epoch");
     }
-    if newest.is_some_and(|header| !log.map.contains(header.last)) {
+    if newest_snapshot.is_some_and(|header| !log.map.contains(header.last)) {
         return Some("the installation of a snapshot from another node");
     }
     None

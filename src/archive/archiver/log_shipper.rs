@@ -164,10 +164,11 @@ fn check_continuity(
     }
     // After an interruption, the next entries may follow a different entry that has replaced the
     // last archived one.
-    let is_trusted = matches!(resume_point, ResumePoint::PreviousHead(_)) || last_file.last == last;
+    let is_id_sufficient =
+        matches!(resume_point, ResumePoint::PreviousHead(_)) || last_file.last == last;
     Ok(match source.find_last_entry(&last_file)? {
         EntryLookup::Found(fingerprint) => LogContinuity::Contiguous(last_file, Some(fingerprint)),
-        EntryLookup::Compacted if last_file.last == compacted && is_trusted => {
+        EntryLookup::Compacted if last_file.last == compacted && is_id_sufficient => {
             LogContinuity::Contiguous(last_file, None)
         }
         EntryLookup::Compacted => LogContinuity::Detached(Some(last_file)),

@@ -49,9 +49,9 @@ pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveErr
         );
         return Ok(());
     }
-    let has_warned =
+    let has_warned_long_enough =
         now.since(full_since) > retention_period.min(MAX_WARNING_TIME) + REPORT_INTERVAL;
-    if !has_warned || delete_expired(archiver, target, cutoff)? > 0 {
+    if !has_warned_long_enough || delete_expired(archiver, target, cutoff)? > 0 {
         return Ok(());
     }
     let Some(backup) = archiver.list_full_backups(target)?.full_backups.pop() else {

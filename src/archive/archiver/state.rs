@@ -107,7 +107,8 @@ impl ArchiverState {
         if status.is_broken || status.is_base_overdue {
             self.last_failure_at = Some(now);
         }
-        let has_recovered = |time: &mut Time| status.age.is_some_and(|age| age < now.since(*time));
+        let has_recovered =
+            |failed_at: &mut Time| status.age.is_some_and(|age| age < now.since(*failed_at));
         self.last_failure_at.take_if(has_recovered).is_some()
     }
 

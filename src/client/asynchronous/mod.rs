@@ -55,7 +55,7 @@ use super::{
 };
 
 /// The `max_joined_bytes` value that buffers the whole response, regardless of its size.
-const NO_JOIN_LIMIT: usize = usize::MAX;
+const NO_BUFFER_LIMIT: usize = usize::MAX;
 
 /// An async client for tokio, with the same calls and outcomes as [`Client`](super::Client).
 /// Requires the `tokio` feature.
@@ -459,7 +459,7 @@ impl AsyncClient {
         let guard = self.with_deadline(deadline, Arc::clone(window).acquire()).await?;
         let request = make_request(Some(guard.part()))?;
         window.reopen_state().add_dependency(dependency);
-        let (reply, _) = self.submit(request, Some(guard), deadline, NO_JOIN_LIMIT).await?;
+        let (reply, _) = self.submit(request, Some(guard), deadline, NO_BUFFER_LIMIT).await?;
         Ok(reply)
     }
 
@@ -524,16 +524,16 @@ impl AsyncClient {
         self.execute_with_deadline(request, self.deadline()).await
     }
 
-    /// Like `execute`, for a Redis or etcd read. Once more than `max_joined_bytes` of an incomplete
+    /// Like `execute`, for a Redis or etcd read. Once more than `max_buffered_bytes` of an incomplete
     /// response have arrived, they are returned as a [`ReplyBody::Part`]. The other in-flight
     /// requests are then resent, so this client should be used only for reads.
     #[doc(hidden)]
     pub async fn execute_streaming(
         &self,
         request: ClientRequest,
-        max_joined_bytes: usize,
+        max_buffered_bytes: usize,
     ) -> Result<(ReplyBody, RemainingParts), ClientError> {
-        self.submit(request, None, self.deadline(), max_joined_bytes).await
+        self.submit(request, None, self.deadline(), max_buffered_bytes).await
     }
 
     /// Executes a request for which the task needn't hold a sequence number.
@@ -542,7 +542,7 @@ impl AsyncClient {
         request: ClientRequest,
         deadline: Time,
     ) -> Result<ReplyBody, ClientError> {
-        let (reply, _) = self.submit(request, None, deadline, NO_JOIN_LIMIT).await?;
+        let (reply, _) = self.submit(request, None, deadline, NO_BUFFER_LIMIT).await?;
         Ok(reply)
     }
 
@@ -553,12 +553,12 @@ impl AsyncClient {
         request: ClientRequest,
         seq: Option<SequenceGuard>,
         deadline: Time,
-        max_joined_bytes: usize,
+        max_buffered_bytes: usize,
     ) -> Result<(ReplyBody, RemainingParts), ClientError> {
         let has_effect = request.has_effect();
         let (result_tx, result_rx) = oneshot::channel();
         let responder = Responder { result_tx, seq };
-        let job = Job { request, deadline, max_joined_bytes, responder };
+        let job = Job { request, deadline, max_buffered_bytes, responder };
         let is_queued = self.with_deadline(deadline, self.0.job_tx.send(job)).await?.is_ok();
         match result_rx.await {
             Ok(result) => result,

@@ -31,8 +31,8 @@ pub(super) const MAX_PENDING_REQUESTS: usize = 1024;
 pub(super) struct Job {
     pub(super) request: ClientRequest,
     pub(super) deadline: Time,
-    /// See [`RequestTracker::max_joined_bytes`].
-    pub(super) max_joined_bytes: usize,
+    /// See [`RequestTracker::max_buffered_bytes`].
+    pub(super) max_buffered_bytes: usize,
     pub(super) responder: Responder,
 }
 
@@ -79,10 +79,10 @@ pub(super) async fn serve(
             count = job_rx.recv_many(&mut new_jobs, capacity), if has_clients && capacity > 0 => {
                 // `recv_many` returns 0 only after the last sender was dropped.
                 has_clients = count > 0;
-                for Job { request, deadline, max_joined_bytes, responder } in new_jobs.drain(..) {
+                for Job { request, deadline, max_buffered_bytes, responder } in new_jobs.drain(..) {
                     let options = &dispatcher.options;
                     let mut tracker = RequestTracker::new(request, options, deadline, options.timeout);
-                    tracker.max_joined_bytes = max_joined_bytes;
+                    tracker.max_buffered_bytes = max_buffered_bytes;
                     tracker.owns_seq = responder.seq.is_some();
                     dispatcher.enqueue(tracker, responder);
                 }

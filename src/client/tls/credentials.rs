@@ -86,13 +86,13 @@ impl Credentials {
                 .map_err(|error| files.verifier_error(&error))?;
         let algorithms = provider.signature_verification_algorithms;
         let name_rules = Arc::new(name_rules.clone());
-        let verifier = NodeVerifier {
+        let node_verifier = NodeVerifier {
             roots,
             algorithms,
             client_verifier: client_verifier.clone(),
             name_rules: name_rules.clone(),
         };
-        let identity = LocalIdentity::load(files, &cas, &verifier)?;
+        let identity = LocalIdentity::load(files, &cas, &node_verifier)?;
         let validity = match &identity {
             Some(identity) => identity.validity(),
             None => Validity::from_cas(&cas)
@@ -104,7 +104,7 @@ impl Credentials {
             identity.build_server_config(&provider, NODE_TLS_VERSIONS, client_verifier.clone())
         });
         let server_config = server_config.transpose()?;
-        let client_config = build_client_config(&provider, verifier, identity)?;
+        let client_config = build_client_config(&provider, node_verifier, identity)?;
         Ok(Credentials {
             server_config,
             client_config,
@@ -124,10 +124,10 @@ impl Credentials {
     /// As for [`Credentials::load`], and if the certificate identifies a different subject.
     pub fn load_as(
         files: &TlsFiles,
-        names: &CertificateNames,
+        name_rules: &CertificateNames,
         name: &CertificateName,
     ) -> Result<Credentials, LoadError> {
-        let credentials = Credentials::load_with(files, names)?;
+        let credentials = Credentials::load_with(files, name_rules)?;
         let subject = name.subject();
         let cluster = name.cluster();
         match (&files.own, &credentials.certificate) {
@@ -135,8 +135,10 @@ impl Credentials {
                 if !certificate.subjects(Some(cluster)).any(|candidate| candidate == subject) =>
             {
                 let expected_name = match subject {
-                    _ if !names.has_rules() => format!("the subject alternative name DNS:{name}"),
-                    CertificateSubject::Node(id) => names.names_for_node(*id).join(" or "),
+                    _ if !name_rules.has_rules() => {
+                        format!("the subject alternative name DNS:{name}")
+                    }
+                    CertificateSubject::Node(id) => name_rules.names_for_node(*id).join(" or "),
                     CertificateSubject::User(_) => "a name of UserNames".to_owned(),
                 };
                 let problem = format!(
@@ -279,11 +281,11 @@ impl LocalIdentity<'_> {
         cert_path: &'a Path,
         key_path: &'a Path,
         cas: &[CertificateDer<'_>],
-        names: &CertificateNames,
+        name_rules: &CertificateNames,
     ) -> Result<LocalIdentity<'a>, LoadError> {
         let chain = files::read_certificates(cert_path)?;
         let key = files::read_private_key(key_path)?;
-        let certificate = Certificate::parse(&chain, cas, names).map_err(|reason| {
+        let certificate = Certificate::parse(&chain, cas, name_rules).map_err(|reason| {
             LoadError::new(
                 cert_path,
                 format!("its certificate {}", messages::describe_chain_error(&reason)),

@@ -137,11 +137,11 @@ pub fn read(state: &State, request: &Request, limits: ReadLimits) -> ReadOutcome
         (Ok(response), budget) => {
             let range = response.txn.and_then(|mut txn| txn.responses.pop()?.response_range);
             let range = range.expect("the request is a range");
-            let owned_bytes = limits.memory_bytes - budget.memory_bytes;
+            let used_bytes = limits.memory_bytes - budget.memory_bytes;
             ReadOutcome::Chunked(ChunkedRange::new(
                 response_header(state.applied()),
                 range,
-                owned_bytes,
+                used_bytes,
             ))
         }
         failure => finish_read(failure, state, limits),

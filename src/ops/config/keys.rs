@@ -47,7 +47,7 @@ pub(super) enum ValueKind<T> {
     Choice {
         choices: &'static [&'static str],
         store: fn(&mut T, usize),
-        format: fn(&T) -> usize,
+        selected_index: fn(&T) -> usize,
     },
     /// A value with a custom parser.
     Text {
@@ -106,8 +106,10 @@ impl<T: Clone> KeySpec<T> {
             }
             ValueKind::Directory(field) => field(&mut copy).display().to_string(),
             ValueKind::File(field) => field(&mut copy).as_ref()?.display().to_string(),
-            ValueKind::Choice { choices, format, .. } => choices[format(source)].to_owned(),
-            ValueKind::Text { format, .. } => return format(source),
+            ValueKind::Choice { choices, selected_index, .. } => {
+                choices[selected_index(source)].to_owned()
+            }
+            ValueKind::Text { format: selected_index, .. } => return selected_index(source),
         })
     }
 

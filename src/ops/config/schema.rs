@@ -62,7 +62,7 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
             store: |storage, index| {
                 storage.log.sync = [SyncPolicy::Always, SyncPolicy::None][index];
             },
-            format: |storage| usize::from(storage.log.sync == SyncPolicy::None),
+            selected_index: |storage| usize::from(storage.log.sync == SyncPolicy::None),
         },
         doc: "With `none`, a power failure may lose acknowledged writes. Use it only for data that \
               you can recreate.",
@@ -280,7 +280,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
         kind: ValueKind::Choice {
             choices: &["voter", "learner"],
             store: |node, index| node.role = [Role::Voter, Role::Learner][index],
-            format: |node| usize::from(node.role == Role::Learner),
+            selected_index: |node| usize::from(node.role == Role::Learner),
         },
         doc: "Applies only at bootstrap, or when AutoJoin adds the node. A learner \
               doesn't vote.",

@@ -62,7 +62,7 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
         kind: ValueKind::Choice {
             choices: MODE_NAMES,
             store: |tls, index| tls.mode = TlsMode::ALL[index],
-            format: |tls| tls.mode as usize,
+            selected_index: |tls| tls.mode as usize,
         },
         doc: "`allow` and `prefer` accept connections with and without TLS, so that a running \
               cluster can [switch](security.md#change-a-running-cluster). With `prefer`, the node \

@@ -411,11 +411,11 @@ impl Handshaker {
             );
             return Err(HandshakeError { code: HelloRejection::REMOVED, index, message });
         }
-        let is_listed = configuration.members().iter().any(|info| info.id == member.id);
+        let is_id_listed = configuration.members().iter().any(|info| info.id == member.id);
         // An uncommitted configuration may be overwritten, so a leaving node is a member until it
         // commits.
         let is_committed_member = local.committed_config.is_some_and(|(_, committed)| {
-            if is_listed {
+            if is_id_listed {
                 committed.member(member).is_some()
             } else {
                 committed.has_slot_for(member)
@@ -423,7 +423,7 @@ impl Handshaker {
         });
         // A peer whose log is ahead of this node's may be a member of a later configuration.
         let is_ahead = peer.cluster.is_some() && peer.last > local.last_log_id;
-        let is_in_memory_restart = is_listed && self.local_node.is_in_memory;
+        let is_in_memory_restart = is_id_listed && self.local_node.is_in_memory;
         if configuration.has_slot_for(member)
             || is_committed_member
             || is_ahead
@@ -431,7 +431,7 @@ impl Handshaker {
         {
             return Ok(());
         }
-        if is_listed {
+        if is_id_listed {
             let message = format!(
                 "node {} is already a member, with a different data directory: the old one was \
                  lost or replaced, and a node that has forgotten its votes must not vote again. \

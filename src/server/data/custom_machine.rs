@@ -29,18 +29,18 @@ pub(super) enum ResumeDecision {
     Rebuild { reason: &'static str },
 }
 
-pub(super) fn has_bookmark(instance: &dyn MachineInstance) -> Result<bool, ExitReason> {
-    let bookmark = instance.bookmark().map_err(machine_error_to_exit)?;
+pub(super) fn has_bookmark(machine: &dyn MachineInstance) -> Result<bool, ExitReason> {
+    let bookmark = machine.bookmark().map_err(machine_error_to_exit)?;
     Ok(bookmark.is_some_and(|keys| !keys.is_empty()))
 }
 
 /// Compares the state machine's bookmark with the open `directory`.
 pub(super) fn evaluate_bookmark<D: Disk>(
-    instance: Arc<dyn MachineInstance>,
+    machine: Arc<dyn MachineInstance>,
     outcome: &OpenOutcome<D>,
     directory: &Path,
 ) -> Result<ResumeDecision, ExitReason> {
-    let bookmark = instance.bookmark().map_err(machine_error_to_exit)?.unwrap_or_default();
+    let bookmark = machine.bookmark().map_err(machine_error_to_exit)?.unwrap_or_default();
     let Some(manifest) = BookmarkManifest::from_bookmark(&bookmark) else {
         return Ok(ResumeDecision::Rebuild {
             reason: "its bookmark was revoked, or has another format",
@@ -57,7 +57,7 @@ pub(super) fn evaluate_bookmark<D: Disk>(
     let OpenOutcome::Recovered(recovered) = outcome else {
         return Ok(ResumeDecision::Rebuild { reason: "a restore was interrupted" });
     };
-    match instance.resume(bookmark, &manifest) {
+    match machine.resume(bookmark, &manifest) {
         Ok(state) if can_resume_after(&recovered.initial_state, state.0.common().applied()) => {
             Ok(ResumeDecision::Resume(state))
         }
@@ -83,20 +83,20 @@ fn can_resume_after(log: &InitialState, entry: LogId) -> bool {
 /// snapshot, clears it, and checks that its hash equals the hash of the empty state that the
 /// directory has stored.
 pub(super) fn prepare<D: Disk>(
-    instance: Arc<dyn MachineInstance>,
+    machine: Arc<dyn MachineInstance>,
     outcome: &OpenOutcome<D>,
     disk: &D,
     directory: &Path,
     can_resume: bool,
 ) -> Result<(), ExitReason> {
-    if can_resume && instance.bookmark().map_err(machine_error_to_exit)?.is_some() {
-        instance.enable_bookmark(incarnation(outcome));
+    if can_resume && machine.bookmark().map_err(machine_error_to_exit)?.is_some() {
+        machine.enable_bookmark(incarnation(outcome));
     }
     if matches!(outcome, OpenOutcome::Recovered(recovered) if recovered.initial_state.applied > Index::ZERO)
     {
         return Ok(());
     }
-    let hash = instance.clear().map_err(machine_error_to_exit)?;
+    let hash = machine.clear().map_err(machine_error_to_exit)?;
     if let OpenOutcome::Empty(_) = outcome {
         return empty_hash::write(disk, directory, hash).map_err(storage_error_to_exit);
     }

@@ -132,7 +132,15 @@ pub(crate) fn open(
             let path = absolute_data_path(config, node);
             let type_and_sink = (machine_type, SnapshotLoader::background_sink as SinkFactory);
             (
-                open_with_sink(RealDisk, config, node, random, &path, restore_path, type_and_sink),
+                open_and_recover(
+                    RealDisk,
+                    config,
+                    node,
+                    random,
+                    &path,
+                    restore_path,
+                    type_and_sink,
+                ),
                 Some(path),
             )
         }
@@ -159,7 +167,7 @@ pub fn open_on_disk<D: Disk>(
     restore_path: Option<&Path>,
 ) -> Result<(DataDirectory, RecoveryReport), ExitReason> {
     let directory = config.data_directory(node);
-    open_with_sink(
+    open_and_recover(
         disk,
         config,
         node,
@@ -180,7 +188,7 @@ pub(crate) fn absolute_data_path(config: &Config, node: &NodeConfig) -> PathBuf 
 /// Creates the sink into which a snapshot is loaded.
 type SinkFactory = fn(&MachineType) -> Box<dyn SnapshotSink>;
 
-fn open_with_sink<D: Disk>(
+fn open_and_recover<D: Disk>(
     disk: D,
     config: &Config,
     node: &NodeConfig,
@@ -195,9 +203,9 @@ fn open_with_sink<D: Disk>(
     // With an in-memory log, the node is a new member after every restart.
     let can_resume = config.cluster.storage_class == StorageClass::File;
     let (outcome, resumed_state) =
-        open_or_resume(&disk, directory, &options, &machine_type, make_sink, can_resume)?;
-    if let Some(instance) = machine_type.instance() {
-        custom_machine::prepare(instance, &outcome, &disk, directory, can_resume)?;
+        open_storage(&disk, directory, &options, &machine_type, make_sink, can_resume)?;
+    if let Some(custom_instance) = machine_type.custom_machine() {
+        custom_machine::prepare(custom_instance, &outcome, &disk, directory, can_resume)?;
     }
     let has_resumed = resumed_state.is_some();
     let (data_dir, report) = match outcome {
@@ -262,9 +270,9 @@ fn finish_pending_quarantine<D: Disk>(
     let pending =
         PendingQuarantine::find(disk.clone(), directory, options).map_err(storage_error_to_exit)?;
     let Some(pending) = pending else { return Ok(()) };
-    if let Some(instance) = machine_type.instance() {
+    if let Some(custom_instance) = machine_type.custom_machine() {
         // An on-disk state machine has applied the entries that are being quarantined.
-        instance.revoke_bookmark().map_err(|error| ExitReason::Panic(error.to_string()))?;
+        custom_instance.revoke_bookmark().map_err(|error| ExitReason::Panic(error.to_string()))?;
     }
     let quarantine = pending.execute().map_err(storage_error_to_exit)?;
     let detail = describe_quarantine(&quarantine);
@@ -281,7 +289,7 @@ fn finish_pending_quarantine<D: Disk>(
 
 /// Opens the directory. If an on-disk state machine can resume, also returns its state; otherwise
 /// loads the newest snapshot.
-fn open_or_resume<D: Disk>(
+fn open_storage<D: Disk>(
     disk: &D,
     directory: &Path,
     options: &OpenOptions,
@@ -299,12 +307,14 @@ fn open_or_resume<D: Disk>(
         }
         Ok(outcome)
     };
-    let instance = match machine_type.instance() {
-        Some(instance) if can_resume && custom_machine::has_bookmark(&*instance)? => instance,
+    let custom_instance = match machine_type.custom_machine() {
+        Some(custom_instance) if can_resume && custom_machine::has_bookmark(&*custom_instance)? => {
+            custom_instance
+        }
         _ => return Ok((open(make_sink)?, None)),
     };
     let outcome = open(|_| Box::new(SnapshotLoader::Skipped))?;
-    let decision = custom_machine::evaluate_bookmark(instance, &outcome, directory)?;
+    let decision = custom_machine::evaluate_bookmark(custom_instance, &outcome, directory)?;
     let OpenOutcome::Recovered(mut recovered) = outcome else { return Ok((outcome, None)) };
     match decision {
         ResumeDecision::Resume(state) => {

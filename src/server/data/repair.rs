@@ -117,7 +117,7 @@ impl StartupRepair<'_> {
     fn diagnose(&self) -> Result<Diagnosis<RealDisk>, ExitReason> {
         let machine_type = self.machine_type.clone();
         // Loading would clear a custom state machine, which may be able to resume after the repair.
-        let make_sink = move || match machine_type.instance() {
+        let make_sink = move || match machine_type.custom_machine() {
             None => SnapshotLoader::sink(&machine_type),
             Some(_) => SnapshotLoader::verify_only_sink(),
         };

@@ -93,7 +93,7 @@ impl Driver {
     ) {
         let id = entry.id();
         let outcome = self.replica.on_entry_applied(&self.consensus, entry);
-        self.snapshots.record_entry(entry, steps, self.replica.state().log_time());
+        self.snapshots.record_entry(entry, steps, self.replica.common_state().log_time());
         match outcome {
             Some(DecidedWrite::Applied(waiter)) if entry.kind() == EntryKind::CONFIGURATION => {
                 let body = ReplyBody::Members { index: id.index };
@@ -124,7 +124,7 @@ impl Driver {
     }
 
     fn respond_to_write(&mut self, waiter: Waiter, entry_id: LogId, job_response: Option<&[u8]>) {
-        if let Some(frames) = self.execution.take_reply(self.replica.state().applied()) {
+        if let Some(frames) = self.execution.take_reply(self.replica.common_state().applied()) {
             return self.clients.complete_executed_write(self.consensus.now(), waiter, frames);
         }
         let response = job_response.unwrap_or_else(|| self.replica.machine().last_response());

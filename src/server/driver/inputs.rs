@@ -147,7 +147,7 @@ impl Driver {
             }
             DriverInput::ClientDisconnected(client) => self.on_client_disconnected(client),
             DriverInput::LogDone { report, elapsed } => self.on_log_done(report, elapsed),
-            DriverInput::LogFull { error } => self.on_log_full(error),
+            DriverInput::LogFull { error } => self.on_log_disk_full(error),
             DriverInput::FileDone(report) => self.on_file_done(report),
             DriverInput::JobDone(report) => self.on_job_done(report),
             DriverInput::SnapshotJobDone(report) => self.on_snapshot_job_done(report),

@@ -92,7 +92,7 @@ impl Driver {
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
         if self.replica.has_pending_work(&self.log)
-            || self.execution.has_pending_work(&self.clients)
+            || self.execution.has_ready_stream(&self.clients)
             || self.is_defragmenting()
         {
             return Some(self.consensus.now());
@@ -161,7 +161,7 @@ impl Driver {
         self.snapshots.write_pending(&self.consensus, self.log.files(), &self.replica);
         // A running job would keep the dropped data in memory.
         if self.execution.is_idle() {
-            self.snapshots.start_in_place_load(&self.consensus, &mut self.log, &self.replica);
+            self.snapshots.maybe_start_in_place_load(&self.consensus, &mut self.log, &self.replica);
         }
         self.log.start_file_work(self.consensus.outbox())
     }
@@ -200,12 +200,12 @@ impl Driver {
     fn expire_requests(&mut self) {
         let Driver { consensus, clients, replica, snapshots, execution, .. } = self;
         replica.expire_writes(consensus, clients);
-        replica.expire_reads(consensus, clients, execution.blocks_proposals());
+        replica.reject_timed_out_reads(consensus, clients, execution.blocks_proposals());
         snapshots.expire_requests(consensus, clients);
         execution.expire_requests(consensus, clients, replica);
         execution.check_suspect(consensus, clients, replica);
         let reserve_bytes = reply_reserve_bytes(consensus);
-        execution.abort_stale_responses(consensus, clients, replica, reserve_bytes);
+        execution.abort_responses_pinning_memory(consensus, clients, replica, reserve_bytes);
     }
 
     fn tick_streams(&mut self) {

@@ -32,7 +32,7 @@ impl Driver {
             let (streams, mut context) = self.streams_and_context();
             return streams.start_scan(&mut context, &read, staleness);
         }
-        if replica.has_custom_machine() && !CommonState::handles_query(&read.query) {
+        if replica.has_custom_machine() && !CommonState::is_common_query(&read.query) {
             execution.queue_read(consensus, clients, read);
             return 0;
         }

@@ -198,7 +198,7 @@ impl Driver {
         request_id: u64,
         response: &[u8],
     ) {
-        let applied = self.replica.state().applied().index;
+        let applied = self.replica.common_state().applied().index;
         let log_time = self.consensus.raft().log_time();
         let staleness = self.consensus.staleness();
         self.clients.reply(client, |out| {

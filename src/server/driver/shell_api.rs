@@ -74,7 +74,7 @@ impl Driver {
     /// The part of the replicated state that is common to all state machines.
     #[must_use]
     pub fn state(&self) -> &CommonState {
-        self.replica.state()
+        self.replica.common_state()
     }
 
     #[must_use]
@@ -101,7 +101,7 @@ impl Driver {
 
     /// The client's user name, if it has authenticated as a user.
     pub fn user_name(&mut self, client: ClientId) -> Option<String> {
-        let requester = self.clients.requester(client, self.replica.state().permissions());
+        let requester = self.clients.requester(client, self.replica.common_state().permissions());
         requester.user().map(str::to_owned)
     }
 

@@ -72,20 +72,20 @@ pub struct Metrics {
 impl Driver {
     #[must_use]
     pub fn status(&self) -> StatusReply {
-        let raft = self.consensus.raft().status();
+        let raft_status = self.consensus.raft().status();
         let metadata = self.consensus.metadata();
         let (snapshot, snapshot_time) = self.snapshots.newest();
         let checkpoint = self.replica.latest_checkpoint();
         let state_hash_index = checkpoint.map_or(Index::ZERO, |report| report.index);
         let state_hash = checkpoint.map_or(0, |report| report.hash);
-        let role = match raft.role {
+        let role = match raft_status.role {
             RoleKind::Leader => StatusRole::Leader,
             RoleKind::Candidate => StatusRole::Candidate,
             RoleKind::PreCandidate => StatusRole::PreCandidate,
-            RoleKind::Follower if raft.is_voter => StatusRole::Follower,
+            RoleKind::Follower if raft_status.is_voter => StatusRole::Follower,
             RoleKind::Follower => StatusRole::Learner,
         };
-        let peers = raft.peers.iter().map(|peer| PeerReport {
+        let peers = raft_status.peers.iter().map(|peer| PeerReport {
             member: peer.member,
             connected: self.consensus.peers().is_connected(peer.member),
             matched: peer.match_index,
@@ -106,17 +106,17 @@ impl Driver {
             epoch: metadata.epoch,
             role,
             role_for: self.consensus.now().since(self.members.role_since()),
-            term: raft.term,
-            leader: raft.leader.map(|leader| leader.id),
+            term: raft_status.term,
+            leader: raft_status.leader.map(|leader| leader.id),
             heard_ago: self.consensus.raft().since_leader_contact(),
-            voter: raft.is_voter,
-            first: raft.log_base.index.next(),
-            last: raft.last_log_id.index,
-            durable: raft.durable_index,
-            commit: raft.commit_index,
-            applied: self.replica.state().applied().index,
-            applied_time: self.replica.state().log_time(),
-            log_time: raft.log_time,
+            voter: raft_status.is_voter,
+            first: raft_status.log_base.index.next(),
+            last: raft_status.last_log_id.index,
+            durable: raft_status.durable_index,
+            commit: raft_status.commit_index,
+            applied: self.replica.common_state().applied().index,
+            applied_time: self.replica.common_state().log_time(),
+            log_time: raft_status.log_time,
             snapshot,
             snapshot_time,
             log_bytes: self.log.disk_bytes(),
@@ -125,14 +125,14 @@ impl Driver {
             storage: metadata.storage,
             disk_ok: self.log.disk_problem(&self.consensus).is_none(),
             sync_p99: self.log.writes().sync_p99(self.consensus.now()),
-            feature_level: self.replica.state().feature_level(),
+            feature_level: self.replica.common_state().feature_level(),
             state_hash,
             state_hash_index,
             keys: self.replica.machine().usage().key_count,
             state_bytes: self.replica.machine().usage().bytes,
             clients: self.clients.count(),
-            configuration_index: raft.configuration.0,
-            configuration: raft.configuration.1,
+            configuration_index: raft_status.configuration.0,
+            configuration: raft_status.configuration.1,
             peers: peers.collect(),
             waits_for: Vec::new(),
             reasons: self.health_reasons(),

@@ -23,7 +23,7 @@ impl Driver {
         );
     }
 
-    pub(super) fn on_log_full(&mut self, error: String) {
+    pub(super) fn on_log_disk_full(&mut self, error: String) {
         self.log.on_disk_full(&mut self.consensus, error);
         self.snapshots.reject_on_disk_full(&self.consensus, &mut self.clients);
     }
@@ -56,7 +56,7 @@ impl Driver {
     pub fn on_process_pause(&mut self, now: Time) {
         self.log.reset_timers(now);
         if self.replica.has_custom_machine() {
-            self.execution.reset_timer(now);
+            self.execution.reset_job_timer(now);
             self.snapshots.reset_timer(now);
         }
     }

@@ -27,14 +27,16 @@ impl RollbackProtection {
         ) && (message.term > term
             || message.term == term
                 && leader.is_none_or(|known_leader| known_leader == message.from));
-        let is_new_leader = would_follow && (self.leader != sender || !self.is_leader_checked);
+        let is_unchecked_leader =
+            would_follow && (self.leader != sender || !self.is_leader_checked);
         let is_vote_request =
             matches!(message.body, MessageBody::PreVote { .. } | MessageBody::Vote { .. });
         // A leader running an earlier release has reported no state since its hello. The core
         // protects the entries that it has committed.
-        let is_state_stale =
-            would_follow && state.is_legacy && (is_new_leader || !raft.has_committed_in_term());
-        if !is_new_leader && !is_state_stale && !is_vote_request && message.term <= term {
+        let is_state_stale = would_follow
+            && state.is_legacy
+            && (is_unchecked_leader || !raft.has_committed_in_term());
+        if !is_unchecked_leader && !is_state_stale && !is_vote_request && message.term <= term {
             return PeerVerdict::Accept;
         }
         // This node may have committed more since the peer's state arrived.
@@ -46,7 +48,7 @@ impl RollbackProtection {
             self.record_fork(message.from, state, fork_index);
             return PeerVerdict::Fork(fork_index);
         }
-        if is_new_leader {
+        if is_unchecked_leader {
             if self.provenance.has_conflicting_leader(&state.lineage) {
                 return PeerVerdict::Restart;
             }

@@ -130,7 +130,7 @@ impl EventLogger {
             NodeEvent::SlowSync(elapsed) => self.log_slow_sync(now, *elapsed),
             NodeEvent::SlowCommit(elapsed) => self.log_slow_commit(now, *elapsed),
             NodeEvent::SlowStateMachine { machine, busy_for, method } => {
-                self.log_slow_machine(now, machine, *busy_for, method)
+                self.log_slow_state_machine(now, machine, *busy_for, method)
             }
             NodeEvent::SlowExecution { busy_for, script } => {
                 self.log_slow_execution(now, *busy_for, script.as_ref())
@@ -238,7 +238,13 @@ impl EventLogger {
             script_seconds = elapsed, repeated = suppressed; "slow_execution");
     }
 
-    fn log_slow_machine(&mut self, now: Time, machine: &str, busy_for: Duration, method: &str) {
+    fn log_slow_state_machine(
+        &mut self,
+        now: Time,
+        machine: &str,
+        busy_for: Duration,
+        method: &str,
+    ) {
         let key = format!("{method} {}", duration_bucket(busy_for));
         let route = self.stall_limiter.route(now, "slow_machine", &key, NODE);
         let Some((target, suppressed)) = route else { return };

@@ -218,7 +218,8 @@ impl EventLoop {
             return Err(ExitReason::System { resource: "to wait for events", error });
         }
         if let Some(watcher) = &self.directory_watcher
-            && let Some(quarantines) = watcher.check(self.server.join_policy().auto_join())?
+            && let Some(quarantines) =
+                watcher.check(self.server.join_policy().is_auto_join_enabled())?
         {
             self.server.record_quarantines(quarantines);
         }

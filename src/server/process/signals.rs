@@ -103,14 +103,14 @@ impl Signals {
         let SignalSource::Embedded { metrics_requests, .. } = &self.source else { return };
         // Collect first, so that a caller that immediately sends another request can't stall the
         // loop iteration.
-        let requests: Vec<Sender<String>> = metrics_requests.try_iter().collect();
-        if requests.is_empty() {
+        let response_senders: Vec<Sender<String>> = metrics_requests.try_iter().collect();
+        if response_senders.is_empty() {
             return;
         }
         let page = render_page();
-        for request in requests {
+        for response_sender in response_senders {
             // The caller is waiting for the response, so this doesn't fail.
-            let _ = request.send(page.clone());
+            let _ = response_sender.send(page.clone());
         }
     }
 

@@ -161,16 +161,16 @@ pub fn run_with_signals(options: StartOptions, signals: Signals) -> ExitReason {
     let node = options.config.node_by_id(options.local_id).filter(|_| is_persistent);
     let directory = node.map(|node| absolute_data_path(&options.config, node));
     let is_relative = node.is_some_and(|node| options.config.data_directory(node).is_relative());
-    let search = MisplacedDataSearch::new(&options);
-    search.iter().for_each(MisplacedDataSearch::warn_if_found);
+    let misplaced_data_search = MisplacedDataSearch::new(&options);
+    misplaced_data_search.iter().for_each(MisplacedDataSearch::warn_if_found);
     let recorder = options.recorder.clone();
     let machine_type = options.machine_type.clone();
     let exit = match build_event_loop(options, signals) {
         Ok(event_loop) => event_loop.run(),
         Err(exit) => exit,
     };
-    let exit = match search {
-        Some(search) => search.annotate_exit(exit),
+    let exit = match misplaced_data_search {
+        Some(misplaced_data_search) => misplaced_data_search.annotate_exit(exit),
         None => exit,
     };
     if let (ExitReason::Corrupt(_), Some(directory)) = (&exit, &directory) {
@@ -215,8 +215,8 @@ fn quarantine_diverged_state(
     directory: &Path,
     machine_type: &MachineType,
 ) -> ExitReason {
-    if let Some(instance) = machine_type.instance()
-        && let Err(revoke_error) = instance.revoke_bookmark()
+    if let Some(custom_machine) = machine_type.custom_machine()
+        && let Err(revoke_error) = custom_machine.revoke_bookmark()
     {
         text += &format!(". Remove the state machine's files first, because {revoke_error}");
     }

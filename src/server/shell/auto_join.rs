@@ -85,7 +85,7 @@ impl<I: Io> Server<I> {
         if has_other_backup {
             return BACKUP_MISMATCH_REASON.clone_into(&mut rejection.message);
         }
-        if !self.join_policy.auto_join() {
+        if !self.join_policy.is_auto_join_enabled() {
             rejection.message += &format!(". AutoJoin is off at node {}", self.local_id);
             return;
         }

@@ -196,7 +196,7 @@ impl<I: Io> Server<I> {
 
     /// After an election, closes the connections to nodes with a different bootstrap entry. The
     /// next hello reports the higher term, which may make them abandon their entry.
-    pub(super) fn announce_election(&mut self) {
+    pub(super) fn reconnect_after_election(&mut self) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let (_, last) = serving.driver.raft().on_disk_position();
         if mem::replace(&mut serving.announced_term, last.term) == last.term {

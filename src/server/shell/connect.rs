@@ -191,7 +191,7 @@ impl<I: Io> Server<I> {
     /// Accepts connections until none is pending or the per-iteration limit is reached.
     pub(super) fn accept_connections(&mut self) {
         for _ in 0..MAX_ACCEPTS_PER_ITERATION {
-            if !self.listener.is_ready() || self.tls.is_busy() {
+            if !self.listener.is_ready() || self.tls.is_handshake_budget_exhausted() {
                 return;
             }
             match self.io.accept() {

@@ -110,7 +110,7 @@ impl<I: Io> Server<I> {
             let text = format!("this node has reached its limit of {max_connections} clients");
             return Err(reject(HelloRejection::TOO_MANY, text));
         }
-        if !is_client && self.connections.count_peers() >= MAX_PEER_CONNECTIONS {
+        if !is_client && self.connections.count_established_peers() >= MAX_PEER_CONNECTIONS {
             let text = format!(
                 "this node has reached its limit of {MAX_PEER_CONNECTIONS} peer connections"
             );
@@ -164,7 +164,7 @@ impl<I: Io> Server<I> {
             Ok((relation, identity)) => self.admit(id, hello, relation, identity),
             Err(error) => {
                 let shares_history = !is_unauthenticated && self.shares_history(id, &hello.party);
-                self.reject_hello(id, hello, &error);
+                self.close_rejected_inbound(id, hello, &error);
                 if hello.purpose == ConnectionKind::Peer && shares_history {
                     self.stop_if_superseded(&hello.party)?;
                 }
@@ -283,7 +283,12 @@ impl<I: Io> Server<I> {
         self.notify_driver(DriverInput::LoginFailed(record));
     }
 
-    fn reject_hello(&mut self, id: ConnectionId, hello: &Hello, rejection: &HandshakeError) {
+    fn close_rejected_inbound(
+        &mut self,
+        id: ConnectionId,
+        hello: &Hello,
+        rejection: &HandshakeError,
+    ) {
         let node = hello.party.member.map(|member| member.id);
         let remote = self.connections.get(id).map(|connection| connection.remote_addr);
         let code_name = rejection.code.name().unwrap_or("refused");

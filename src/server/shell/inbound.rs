@@ -71,7 +71,8 @@ impl<I: Io> Server<I> {
     /// Returns whether it was deferred.
     fn defer_handshake_if_busy(&mut self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(id) else { return false };
-        let is_deferred = connection.transport.is_handshaking() && self.tls.is_busy();
+        let is_deferred =
+            connection.transport.is_handshaking() && self.tls.is_handshake_budget_exhausted();
         if is_deferred {
             connection.is_ready = false;
             self.connections.mark_ready(id);
@@ -235,7 +236,7 @@ impl<I: Io> Server<I> {
         &mut self,
         id: ConnectionId,
         from: Member,
-        start: StartNumber,
+        start_number: StartNumber,
         relation: PeerRelation,
     ) -> Result<Option<DecodedFrame>, ConnectionClosedError> {
         let to = self.handshaker.local_node().member;
@@ -253,7 +254,8 @@ impl<I: Io> Server<I> {
                     let raft = serving.driver.raft();
                     // A member reports its state first.
                     let Some(state) = &connection.peer_state else { continue };
-                    let verdict = serving.protection.on_message(raft, &message, start, state);
+                    let verdict =
+                        serving.protection.on_message(raft, &message, start_number, state);
                     if verdict != PeerVerdict::Accept {
                         self.disconnect_unless_accepted(from, verdict);
                         continue;

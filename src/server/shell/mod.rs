@@ -259,7 +259,10 @@ impl<I: Io> Server<I> {
 
     /// Returns how long to wait for events, which is zero if work remains.
     pub fn poll_timeout(&mut self) -> Option<Duration> {
-        if self.connections.has_work() || self.tls.has_work() || self.listener.is_ready() {
+        if self.connections.has_work()
+            || self.tls.has_pending_reverifications()
+            || self.listener.is_ready()
+        {
             return Some(Duration::ZERO);
         }
         let deadlines = [
@@ -344,7 +347,7 @@ impl<I: Io> Server<I> {
             self.dial(target);
         }
         self.maybe_bootstrap()?;
-        self.announce_election();
+        self.reconnect_after_election();
         self.log_missing_votes();
         self.maybe_rebootstrap();
         self.dial_members();

@@ -60,7 +60,7 @@ impl<I: Io> Server<I> {
             rejected_by,
             member_state,
             is_decisive,
-            auto_join: self.join_policy.auto_join(),
+            auto_join: self.join_policy.is_auto_join_enabled(),
             voters,
         };
         match serving.rejections.on_rejected(self.now, context) {

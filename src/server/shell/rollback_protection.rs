@@ -40,7 +40,7 @@ impl<I: Io> Server<I> {
         let NodePhase::Serving(serving) = &mut self.phase else {
             return IdentityTags { address_hashes, ..IdentityTags::default() };
         };
-        let can_spare = recipient
+        let has_quorum_without_recipient = recipient
             .is_some_and(|recipient| serving.driver.is_member_expendable(self.now, recipient.id));
         let state = serving.protection.local_state(serving.driver.raft());
         IdentityTags {
@@ -49,7 +49,7 @@ impl<I: Io> Server<I> {
             known_progress: recipient.map(|recipient| {
                 (recipient.incarnation, self.handshaker.known_progress(recipient))
             }),
-            member_state: can_spare.then_some(MemberState::Replaceable),
+            member_state: has_quorum_without_recipient.then_some(MemberState::Replaceable),
             state: Some(PeerState { configuration: None, ..state }),
             admitted_start: recipient
                 .and_then(|recipient| self.handshaker.admitted_start(recipient)),
@@ -119,7 +119,7 @@ impl<I: Io> Server<I> {
             }
             // Another incarnation has this node's id.
             Some(HelloRejection::REMOVED)
-                if self.join_policy.auto_join() && tags.member_state.is_some() =>
+                if self.join_policy.is_auto_join_enabled() && tags.member_state.is_some() =>
             {
                 true
             }

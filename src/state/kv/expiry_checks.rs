@@ -47,7 +47,7 @@ fn referenced_keys(query: &[u8]) -> Option<Vec<&[u8]>> {
         return ranges.iter().map(single_key).collect();
     }
     // Queries about sessions and users read no keys.
-    if CommonState::handles_query(query) {
+    if CommonState::is_common_query(query) {
         return Some(Vec::new());
     }
     match Query::decode(query).ok()? {

@@ -311,7 +311,7 @@ impl Machine {
     /// - each user, role and token that a permission change copied.
     #[must_use]
     pub const fn steps(&self) -> usize {
-        self.state.0.steps
+        self.state.0.last_apply_steps
     }
 
     /// Defragments memory by copying the values of the keys > `after` to new allocations, for about

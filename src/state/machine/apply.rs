@@ -229,7 +229,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
     #[inline(always)]
     pub(crate) fn start_entry(&mut self, id: LogId, time: LogTime) {
         // Each entry counts as at least one step.
-        self.steps = 1;
+        self.last_apply_steps = 1;
         self.common.applied = id;
         self.common.log_time = self.log_time.max(time);
         self.expire_sessions();
@@ -246,7 +246,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
     /// Applies a change to users and roles if it is valid, and appends the response.
     fn apply_permission_change(&mut self, change: &PermissionChange<'_>, out: &mut BytesMut) {
         // The change is made on a copy of all permissions.
-        self.steps += self.permissions.item_count();
+        self.last_apply_steps += self.permissions.item_count();
         let outcome = match self.permissions.with_change(change) {
             Ok(permissions) => {
                 self.common.permissions = Arc::new(permissions);
@@ -277,7 +277,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
         out: &mut BytesMut,
     ) -> LogId {
         let DecodedCommand { envelope, machine_command } = command;
-        self.steps += machine_command.as_ref().map_or(0, M::extra_steps);
+        self.last_apply_steps += machine_command.as_ref().map_or(0, M::extra_steps);
         // Only the state machine knows which sessions its command attaches keys to.
         let attaches_to_foreign_session = match (sender, &machine_command) {
             (Some(sender), Some(command)) => M::attaches_to_foreign_session(command, &|session| {
@@ -421,7 +421,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
         let context = Context { session, user, ..Context::new(&self.common) };
         method(&mut self.machine, &context);
         // A state machine may report any count, so cap it to keep the sum from overflowing.
-        self.steps += context.steps.get().min(u32::MAX as usize);
+        self.last_apply_steps += context.steps.get().min(u32::MAX as usize);
     }
 }
 
@@ -430,10 +430,10 @@ impl<M: NativeMachine> ReplicatedState<M> {
 impl<M: NativeMachine> ReplicatedState<M> {
     /// Removes the sessions that have expired. The work is bounded; later entries remove the rest.
     fn expire_sessions(&mut self) {
-        let step_limit = self.steps + MAX_REMOVED_PER_ENTRY;
+        let step_limit = self.last_apply_steps + MAX_REMOVED_PER_ENTRY;
         let has_lease_limits = self.has_lease_limits();
         let now = self.log_time;
-        while self.steps < step_limit {
+        while self.last_apply_steps < step_limit {
             let did_expire =
                 self.common.sessions.expire_next(&self.common.settings, has_lease_limits, now);
             if !did_expire {
@@ -449,9 +449,9 @@ impl<M: NativeMachine> ReplicatedState<M> {
         self.notify_ended_sessions();
         // This must precede the eviction, which prefers sessions without keys.
         self.update_session_keys();
-        let step_limit = self.steps + MAX_REMOVED_PER_ENTRY;
+        let step_limit = self.last_apply_steps + MAX_REMOVED_PER_ENTRY;
         let max_sessions = u64::from(self.settings.max_sessions);
-        while self.steps < step_limit && self.evictable_session_count() > max_sessions {
+        while self.last_apply_steps < step_limit && self.evictable_session_count() > max_sessions {
             // The current entry's session is never evicted.
             let current_index = self.applied.index;
             let exempts_leases = self.exempts_leases();
@@ -472,7 +472,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
     /// deletes their keys. Adds that work, and the number of removed sessions and responses, to
     /// `self.steps`.
     fn notify_ended_sessions(&mut self) {
-        self.steps += self.common.sessions.take_removed_count();
+        self.last_apply_steps += self.common.sessions.take_removed_count();
         while let Some(name) = self.common.sessions.pop_ended() {
             self.call_machine(|machine, context| machine.end_session(context, name.as_bytes()));
         }

@@ -52,7 +52,7 @@ pub struct ReplicatedState<M> {
     pub machine: M,
     /// The work done to apply the last entry, in the steps of [`Context::count_steps`].
     #[doc(hidden)]
-    pub steps: usize,
+    pub last_apply_steps: usize,
 }
 
 /// Allows reading the common state directly, as in `state.sessions`. Mutation goes through
@@ -69,19 +69,19 @@ impl<M: NativeMachine> ReplicatedState<M> {
     /// The state before the first entry.
     #[doc(hidden)]
     pub fn new(machine: M) -> ReplicatedState<M> {
-        ReplicatedState { common: CommonState::default(), machine, steps: 0 }
+        ReplicatedState { common: CommonState::default(), machine, last_apply_steps: 0 }
     }
 
     /// The hash of the state; docs/state-machine.md defines it.
     #[must_use]
     pub fn state_hash(&self) -> u128 {
-        self.machine.hash().wrapping_add(self.hash_sum())
+        self.machine.hash().wrapping_add(self.common_hash_sum())
     }
 
     /// Like `state_hash`, but uses the fallible [`NativeMachine::try_hash`].
     #[doc(hidden)]
     pub fn try_state_hash(&mut self) -> Result<u128, Error> {
-        Ok(self.machine.try_hash()?.wrapping_add(self.hash_sum()))
+        Ok(self.machine.try_hash()?.wrapping_add(self.common_hash_sum()))
     }
 
     /// The earliest log time at which something expires. A checkpoint is worth proposing then,
@@ -101,7 +101,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
         query: &[u8],
         out: &mut BytesMut,
     ) -> Result<(), Error> {
-        if CommonState::handles_query(query) {
+        if CommonState::is_common_query(query) {
             return Ok(self.common.handle_query(user, query, out)?);
         }
         let user = user.filter(|_| self.permissions.is_enabled());
@@ -179,7 +179,7 @@ impl CommonState {
     }
 
     /// The contribution of the sessions, users and settings to the state hash.
-    pub(super) fn hash_sum(&self) -> u128 {
+    pub(super) fn common_hash_sum(&self) -> u128 {
         self.sessions
             .hash_sum()
             .wrapping_add(self.permissions.hash_sum())
@@ -188,7 +188,7 @@ impl CommonState {
 
     /// Whether a query concerns sessions or users, and so bypasses the state machine.
     #[doc(hidden)]
-    pub fn handles_query(query: &[u8]) -> bool {
+    pub fn is_common_query(query: &[u8]) -> bool {
         SessionQuery::matches_tag(query)
             || Permissions::is_query(query)
             || UserQuery::matches_tag(query)

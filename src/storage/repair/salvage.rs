@@ -61,7 +61,7 @@ pub(super) fn salvage_segment<D: Disk>(
                 record,
                 header,
                 expected_last,
-                is_last: later_segments.is_empty(),
+                is_last_segment: later_segments.is_empty(),
             };
             salvager.salvage(name, map)
         }
@@ -110,7 +110,7 @@ struct SegmentSalvager<'a, D: Disk> {
     header: SegmentHeader,
     /// The last entry of this segment, according to the next segment's header.
     expected_last: Option<LogId>,
-    is_last: bool,
+    is_last_segment: bool,
 }
 
 impl<D: Disk> SegmentSalvager<'_, D> {
@@ -137,13 +137,13 @@ impl<D: Disk> SegmentSalvager<'_, D> {
             }
         }
         if let Some(id) = self.expected_last {
-            truncate_after(&mut parts, id, map);
+            end_parts_at(&mut parts, id, map);
         }
         let is_truncated = self.header.check_length(window.length()).is_err();
-        let floor = self.record.floor;
+        let durable_floor = self.record.floor;
         let has_lost_tail =
-            |scan: &SegmentScan| is_truncated || scan.is_tail_lost(&self.header, floor);
-        let is_tail_lost = self.is_last && scans.last().is_some_and(has_lost_tail);
+            |scan: &SegmentScan| is_truncated || scan.is_tail_lost(&self.header, durable_floor);
+        let is_tail_lost = self.is_last_segment && scans.last().is_some_and(has_lost_tail);
         let (header, name) = (self.header, Some(name.to_owned()));
         // The blocks before the first gap are already in the map.
         let indexed_end = scans.first().map_or(FIRST_BLOCK_OFFSET, |scan| scan.end);
@@ -162,7 +162,7 @@ fn push_gap(parts: &mut VecDeque<SegmentPart>, id: LogId) {
 
 /// Removes the parts after the last block that ends with `id`, where the segment ended according to
 /// the next header.
-fn truncate_after(parts: &mut VecDeque<SegmentPart>, id: LogId, map: &LogMap) {
+fn end_parts_at(parts: &mut VecDeque<SegmentPart>, id: LogId, map: &LogMap) {
     let ends_at_id =
         |part: &SegmentPart| matches!(part, SegmentPart::Block(location) if location.last == id);
     match parts.iter().rposition(ends_at_id) {

@@ -270,11 +270,12 @@ impl<D: Disk> SnapshotReader<D> {
                 }
             }
             if section == SnapshotSection::Footer {
-                let computed = self.hash.clone().finish();
-                let found = LittleEndian::read_u128(&section_bytes[32..48]);
-                if found != computed {
-                    let reason =
-                        format!("the footer records hash {found:032x}, not {computed:032x}");
+                let computed_hash = self.hash.clone().finish();
+                let stored_hash = LittleEndian::read_u128(&section_bytes[32..48]);
+                if stored_hash != computed_hash {
+                    let reason = format!(
+                        "the footer records hash {stored_hash:032x}, not {computed_hash:032x}"
+                    );
                     return Err(SnapshotFileError::Damaged { offset: 0, what: reason });
                 }
             } else {

@@ -37,11 +37,11 @@ pub(super) fn check_cluster(
     record: &HardStateRecord,
     log: &ScannedLog,
 ) -> Result<(), StorageError> {
-    let current = log_cluster(log);
-    if current == identity.cluster && current == record.identity.cluster {
+    let cluster_in_log = log_cluster(log);
+    if cluster_in_log == identity.cluster && cluster_in_log == record.identity.cluster {
         return Ok(());
     }
-    if identity.cluster != current
+    if identity.cluster != cluster_in_log
         && (is_freshly_bootstrapped(log) || is_freshly_restored(identity, log))
     {
         return Ok(());
@@ -49,7 +49,7 @@ pub(super) fn check_cluster(
     // Each value is (cluster, epoch). An epoch change updates the log, then the hard state, and
     // then the identity.
     if let (Some(in_identity), Some(in_hard_state), Some(in_log)) =
-        (identity.cluster, record.identity.cluster, current)
+        (identity.cluster, record.identity.cluster, cluster_in_log)
         && (in_identity.0, in_hard_state.0) == (in_hard_state.0, in_log.0)
         && in_identity.1 <= in_hard_state.1
         && in_hard_state.1 <= in_log.1
@@ -60,7 +60,7 @@ pub(super) fn check_cluster(
         "its cluster is {}, that of the hard state {}, that of the log {}",
         format_cluster(identity.cluster),
         format_cluster(record.identity.cluster),
-        format_cluster(current)
+        format_cluster(cluster_in_log)
     );
     Err(layout.corruption(&layout.identity, 0, reason).into())
 }

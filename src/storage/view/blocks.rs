@@ -96,10 +96,10 @@ impl<D: Disk> BlockReader<'_, D> {
                 Err(error) => return Ok(error),
             };
             end = block.header.end();
-            let is_live =
+            let is_in_log =
                 !self.has_reached_end() || self.expected_end == SegmentEnd::At(block.last);
             pending.push(block);
-            if is_live {
+            if is_in_log {
                 pending.drain(..).for_each(|block| self.add_block(&block));
             }
         }
@@ -209,7 +209,7 @@ impl<D: Disk> BlockReader<'_, D> {
     }
 
     fn is_corruption(&mut self, scan: &SegmentScan) -> Result<bool, StorageError> {
-        let floor =
+        let durable_floor =
             self.view.hard_state_record.as_ref().map(|record| record.floor).unwrap_or_default();
         match self.expected_end {
             SegmentEnd::At(_) => Ok(true),
@@ -219,7 +219,7 @@ impl<D: Disk> BlockReader<'_, D> {
             {
                 self.is_still_unreadable(scan)
             }
-            _ if !scan.is_tail_lost(&self.header, floor) => Ok(false),
+            _ if !scan.is_tail_lost(&self.header, durable_floor) => Ok(false),
             SegmentEnd::Open => self.is_still_unreadable(scan),
             SegmentEnd::Unknown => Ok(true),
         }

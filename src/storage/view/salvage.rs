@@ -95,12 +95,14 @@ impl<D: Disk> BlockReader<'_, D> {
         let mut intact_end = offset;
         let mut checksum_failures = 0;
         while offset < range.end && checksum_failures < MAX_CHECKSUM_FAILURES {
-            let next = self.view.runs.last.next();
+            let expected_index = self.view.runs.last.next();
             // Only the first entry of a block can replace others.
             let min_index =
-                if offset == range.start { self.view.base().index.next() } else { next };
-            let max_skipped = (offset - intact_end) / ENTRY_HEADER_BYTES as u64;
-            match self.probe(offset..limit, min_index..=next + max_skipped)? {
+                if offset == range.start { self.view.base().index.next() } else { expected_index };
+            let max_skipped_entries = (offset - intact_end) / ENTRY_HEADER_BYTES as u64;
+            match self
+                .try_add_entry(offset..limit, min_index..=expected_index + max_skipped_entries)?
+            {
                 ProbeResult::Intact { end } => {
                     offset = end;
                     intact_end = end;
@@ -126,7 +128,7 @@ impl<D: Disk> BlockReader<'_, D> {
     }
 
     /// Adds the entry at the start of `range` if it is intact and its index is in `indexes`.
-    fn probe(
+    fn try_add_entry(
         &mut self,
         range: Range<u64>,
         indexes: RangeInclusive<Index>,

@@ -84,7 +84,7 @@ impl ClusterInfo {
 
     /// Updates the cluster id and the feature level from the status of a node that has just served
     /// a read as the leader.
-    pub(crate) fn update_level(&self, status: &StatusReply) {
+    pub(crate) fn update_id_and_level(&self, status: &StatusReply) {
         self.id.store(truncated_cluster_id(status), Ordering::Relaxed);
         // The level never decreases, but a node reports a lower one until it has applied its log.
         self.level.fetch_max(status.feature_level, Ordering::Relaxed);

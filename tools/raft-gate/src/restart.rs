@@ -61,7 +61,7 @@ impl RestartHandle {
     }
 
     /// Duplicates the sockets that the new binary will inherit.
-    pub(crate) fn retain_sockets(&mut self, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+    pub(crate) fn duplicate_sockets(&mut self, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
         let mut next_fd = 0;
         while let Some(socket) = sockets.get(self.sockets.len()) {
             let duplicate = fcntl_dupfd_cloexec(socket, next_fd)?;

@@ -277,7 +277,7 @@ impl Server {
         let upstream = self.upstreams.get_mut(index);
         // `action` may resend the batch, which must not pop an element for a blocked client that
         // has disconnected in the meantime.
-        upstream.revise_batch(|batch| self.gate.withdraw_abandoned_attempts(batch));
+        upstream.withdraw_commands(|batch| self.gate.withdraw_abandoned_attempts(batch));
         let completed = action(upstream, &io);
         let response_bytes = match &completed {
             Some((

@@ -178,12 +178,12 @@ fn is_condition_met(keyspace: &Keyspace<'_>, key: &[u8], condition: &SetConditio
         SetCondition::None => Ok(true),
         SetCondition::Absent => Ok(keyspace.get(key)?.is_none()),
         SetCondition::Present => Ok(keyspace.get(key)?.is_some()),
-        SetCondition::Equal(value) => has_value(keyspace, key, value),
-        SetCondition::NotEqual(value) => Ok(!has_value(keyspace, key, value)?),
+        SetCondition::Equal(value) => value_equals(keyspace, key, value),
+        SetCondition::NotEqual(value) => Ok(!value_equals(keyspace, key, value)?),
     }
 }
 
-fn has_value(keyspace: &Keyspace<'_>, key: &[u8], value: &[u8]) -> Result<bool> {
+fn value_equals(keyspace: &Keyspace<'_>, key: &[u8], value: &[u8]) -> Result<bool> {
     keyspace.charge_visit(value.len())?;
     Ok(keyspace.get_string(key)? == Some(value))
 }

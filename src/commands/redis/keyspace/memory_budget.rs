@@ -181,17 +181,17 @@ impl Keyspace<'_> {
 
     /// Accounts for the pages and leaves that an effect is about to copy.
     fn record_copies(&mut self, key: &[u8], effect: Effect<'_>) {
-        let StoreAccess::Write(store, log, index) = &self.access else { return };
+        let StoreAccess::Write(store, effect_log, entry_index) = &self.access else { return };
         let writes = &mut self.memory.writes;
         writes.effect_count += 1;
-        if !log.is_current_key(key) && !matches!(effect, Effect::Publish(_)) {
+        if !effect_log.is_current_key(key) && !matches!(effect, Effect::Publish(_)) {
             let existing = store.get_typed(key);
             let scattered_map = match existing {
                 Some((TypedValue::Map(map), _)) if has_scattered_writes(map.kind()) => Some(map),
                 _ => None,
             };
             writes.is_last_key_scattered = scattered_map.is_some();
-            let is_first_write = existing.is_none_or(|(_, mod_index)| mod_index != *index);
+            let is_first_write = existing.is_none_or(|(_, mod_index)| mod_index != *entry_index);
             if is_first_write {
                 writes.changed_key_count += 1;
                 writes.map_bytes += scattered_map.map_or(0, |map| map.memory_usage() as usize);

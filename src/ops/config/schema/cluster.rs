@@ -186,7 +186,9 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             store: |section, index| {
                 section.cluster.storage_class = [StorageClass::File, StorageClass::Memory][index];
             },
-            format: |section| usize::from(section.cluster.storage_class == StorageClass::Memory),
+            selected_index: |section| {
+                usize::from(section.cluster.storage_class == StorageClass::Memory)
+            },
         },
         doc: "With `InMemoryStorage`, a restarted node has no data and joins as a new member.",
     },

@@ -157,7 +157,7 @@ impl AccessControl {
         // Don't log a change that the state machine will reject. The leader can predict that,
         // because it has applied all earlier changes, unless it bypasses permission checks.
         let may_take_effect =
-            self.is_bypassed || replica.state().permissions().with_change(&change).is_ok();
+            self.is_bypassed || replica.common_state().permissions().with_change(&change).is_ok();
         if may_take_effect {
             self.track_change(
                 clients,
@@ -277,7 +277,10 @@ fn resolve_actor(replica: &Replica, origin: &ClientOrigin) -> AuditActor {
 /// The connection's own user, even if it acts on behalf of another user.
 fn claimed_user(replica: &Replica, identity: &ClientIdentity) -> ClaimedUser {
     let authenticated = identity.authenticated();
-    match (Requester::new(authenticated, replica.state().permissions()).user(), authenticated) {
+    match (
+        Requester::new(authenticated, replica.common_state().permissions()).user(),
+        authenticated,
+    ) {
         (Some(user), _) => ClaimedUser { name: user.to_owned(), exists: true },
         (None, ClientIdentity::User(name)) => ClaimedUser { name: name.clone(), exists: false },
         (None, _) => ClaimedUser { name: String::new(), exists: false },

@@ -92,7 +92,7 @@ impl AccessControl {
 impl AccessControl {
     /// Whether permissions are enabled, or may be enabled by state that this node hasn't applied.
     pub(crate) fn needs_authorization(&self, replica: &Replica) -> bool {
-        let state = replica.state();
+        let state = replica.common_state();
         state.permissions().is_enabled()
             || self.has_unapplied_changes(state.applied().index)
             || replica.is_loading_in_place()
@@ -110,7 +110,7 @@ impl AccessControl {
         if !self.needs_authorization(replica) {
             return Ok(());
         }
-        let state = replica.state();
+        let state = replica.common_state();
         let is_leader = consensus.raft().leadership_term().or(consensus.leader_term()).is_some();
         // While a snapshot is loading, the permissions predate it, and can't authorize access to
         // newer state.
@@ -153,7 +153,7 @@ impl AccessControl {
         client: ClientId,
         command: Bytes,
     ) -> Result<(EntryKind, Bytes), RequestError> {
-        let state = replica.state();
+        let state = replica.common_state();
         let is_enforced = state.permissions().is_enabled() && !self.is_bypassed;
         let Some(term) = consensus.raft().leadership_term().filter(|_| is_enforced) else {
             return Ok((EntryKind::COMMAND, command));
@@ -224,8 +224,8 @@ impl AccessControl {
         if replica.is_loading_in_place() {
             return Err(RequestError::LoadingSnapshot);
         }
-        let is_unrestricted = !replica.state().permissions().is_enabled()
-            && !self.has_unapplied_changes(replica.state().applied().index);
+        let is_unrestricted = !replica.common_state().permissions().is_enabled()
+            && !self.has_unapplied_changes(replica.common_state().applied().index);
         if is_unrestricted || self.is_bypassed {
             return Ok(());
         }
@@ -263,7 +263,7 @@ impl AccessControl {
 
     /// Picks up any change to users and roles. Returns whether watches and scans must be rechecked.
     pub(crate) fn refresh_permissions(&mut self, clients: &mut Clients, replica: &Replica) -> bool {
-        let permissions = replica.state().permissions();
+        let permissions = replica.common_state().permissions();
         if Arc::ptr_eq(&self.checked_permissions, permissions) {
             return false;
         }
@@ -316,7 +316,7 @@ fn authorize_enabling(
     let Ok(PermissionChange::Enable { by: user }) = PermissionChange::decode(command) else {
         return Ok(());
     };
-    let requester = clients.requester(client, replica.state().permissions());
+    let requester = clients.requester(client, replica.common_state().permissions());
     // A follower may not know the user yet. The core redirects the client to the leader.
     if requester.user() == Some(user) || consensus.raft().leadership_term().is_none() {
         return Ok(());

@@ -26,7 +26,7 @@ pub fn authorize(
             requester.require_admin("change users and roles")
         }
         RequestBody::Read { query, .. }
-            if CommonState::handles_query(query) || AdminRequest::matches_tag(query) =>
+            if CommonState::is_common_query(query) || AdminRequest::matches_tag(query) =>
         {
             authorize_query(requester, query, machine)
         }

@@ -167,7 +167,7 @@ impl CapacityTracker {
         // The entry cache and the store's watch history mostly share the same entries.
         let entry_bytes = consensus.raft().estimated_cache_bytes().max(usage.history_bytes);
         estimate_for_data(
-            data_size(replica) + replica.state().cached_response_bytes() + entry_bytes,
+            data_size(replica) + replica.common_state().cached_response_bytes() + entry_bytes,
         ) + self.memory.interpreter_bytes
     }
 
@@ -436,7 +436,7 @@ impl CapacityTracker {
         };
         // The log may have been truncated since startup. A leader that has applied an entry from
         // its own term has applied all earlier entries.
-        let applied_term = replica.state().applied().term;
+        let applied_term = replica.common_state().applied().term;
         let is_behind = consensus.leader_term().is_some_and(|term| applied_term < term);
         if is_behind && replica.is_replaying() { copied + log.disk_bytes() } else { copied }
     }
@@ -495,7 +495,7 @@ impl CapacityTracker {
 /// The total size of the keys, values and leases.
 fn data_size(replica: &Replica) -> u64 {
     let usage = replica.machine().usage();
-    usage.bytes + usage.overhead_bytes + replica.state().lease_memory_usage()
+    usage.bytes + usage.overhead_bytes + replica.common_state().lease_memory_usage()
 }
 
 /// The estimated memory of a node that holds `bytes` of data.

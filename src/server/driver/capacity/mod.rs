@@ -76,8 +76,9 @@ impl CapacityTracker {
             memory_budget: reply_budget.allowance_for_job(),
             headroom: self.write_headroom(consensus, replica, snapshots),
             memory_gauge: self.memory_gauge(consensus, replica, snapshots),
-            must_wait_for_commit: reply_budget
-                .should_wait_for_commit(execution.uncommitted_bytes(replica.state().applied())),
+            must_wait_for_commit: reply_budget.should_wait_for_commit(
+                execution.uncommitted_bytes(replica.common_state().applied()),
+            ),
         }
     }
 

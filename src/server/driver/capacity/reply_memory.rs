@@ -45,7 +45,7 @@ pub(crate) struct ReplyBudget {
     total: usize,
     reserve: usize,
     /// The memory in use, excluding the running job's allowance.
-    held: usize,
+    held_bytes: usize,
     /// The running job's allowance.
     job_bytes: usize,
 }
@@ -67,7 +67,7 @@ pub(crate) fn held_reply_bytes(
     replica: &Replica,
     execution: &JobScheduler,
 ) -> usize {
-    clients.held_bytes() + execution.retained_bytes(replica.state().applied())
+    clients.held_bytes() + execution.retained_bytes(replica.common_state().applied())
 }
 
 impl CapacityTracker {
@@ -81,7 +81,7 @@ impl CapacityTracker {
         ReplyBudget {
             total: self.memory_for_replies(consensus, replica),
             reserve: reply_reserve_bytes(consensus) as usize,
-            held: held_reply_bytes(clients, replica, execution),
+            held_bytes: held_reply_bytes(clients, replica, execution),
             job_bytes: execution.job_bytes(),
         }
     }
@@ -103,10 +103,10 @@ impl ReplyBudget {
     }
 
     pub(super) fn allowance_for_job(&self) -> MemoryBudget {
-        let ReplyBudget { total, reserve, held, .. } = *self;
-        let free_bytes = job_share(total.saturating_sub(held)).max(MIN_ALLOWANCE_BYTES);
+        let ReplyBudget { total, reserve, held_bytes, .. } = *self;
+        let free_bytes = job_share(total.saturating_sub(held_bytes)).max(MIN_ALLOWANCE_BYTES);
         let bytes = free_bytes.max(job_share(reserve));
-        let is_congested = held > total / CONGESTION_DIVISOR;
+        let is_congested = held_bytes > total / CONGESTION_DIVISOR;
         MemoryBudget { bytes, free_bytes, can_grow: is_congested && bytes < job_share(total) }
     }
 
@@ -116,9 +116,9 @@ impl ReplyBudget {
         clients: &Clients,
         client: ClientId,
     ) -> MemoryBudget {
-        let ReplyBudget { total, held, job_bytes, .. } = *self;
+        let ReplyBudget { total, held_bytes, job_bytes, .. } = *self;
         let job_reserve = job_bytes.max(total / HEADROOM_DIVISOR);
-        let free = total.saturating_sub(held).saturating_sub(job_reserve);
+        let free = total.saturating_sub(held_bytes).saturating_sub(job_reserve);
         let min_bytes = MIN_ALLOWANCE_BYTES.saturating_sub(clients.unsent_bytes(client));
         let bytes = free.max(min_bytes);
         // An executor job may get a larger allowance.

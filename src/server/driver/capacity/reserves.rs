@@ -38,7 +38,7 @@ impl ReserveBaseline {
             ReserveBaseline::Pending(index) => index,
             ReserveBaseline::Measured(_) => return self,
         };
-        let is_applied = replica.state().applied().index >= last_accepted;
+        let is_applied = replica.common_state().applied().index >= last_accepted;
         if is_applied {
             ReserveBaseline::Measured(data_bytes)
         } else {

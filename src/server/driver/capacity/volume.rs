@@ -107,7 +107,7 @@ impl CapacityTracker {
             && self.volume.next_measurement_at <= consensus.now()
         {
             self.volume.next_measurement_at = consensus.now() + MEASURE_INTERVAL;
-            log.files().measure_space();
+            log.files().request_space_check();
         }
         let Some(space) = self.volume.space else { return };
         let configured = self.volume.configured_limits;
@@ -135,7 +135,7 @@ impl CapacityTracker {
     fn maybe_transfer_leadership(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
         // Until its first entry is committed, a new leader may not have had a response from any
         // successor.
-        let is_established = consensus.leader_term() == Some(replica.state().applied().term);
+        let is_established = consensus.leader_term() == Some(replica.common_state().applied().term);
         if !is_established
             || consensus.now() < self.volume.next_transfer_at
             || consensus.is_stopping()
@@ -216,17 +216,19 @@ impl CapacityTracker {
     pub(super) fn volume_headroom(&self, snapshots: &SnapshotManager) -> Option<WriteHeadroom> {
         let schedule = snapshots.schedule();
         let free = headroom(self.volume.max_data_bytes()?, schedule.next_snapshot_bytes());
-        let above_baseline = |reserve| {
+        let headroom_with_reserve = |reserve| {
             free.max(0) + self.volume.baseline.remaining_reserve(reserve, schedule.data_bytes())
         };
-        let above_records = |extra| {
-            above_baseline(RECORDS_RESERVE_BYTES + extra).min(free + RECORDS_CEILING_BYTES + extra)
+        let headroom_with_records_reserve = |extra| {
+            headroom_with_reserve(RECORDS_RESERVE_BYTES + extra)
+                .min(free + RECORDS_CEILING_BYTES + extra)
         };
         // Locks must work even if other programs have pushed the limit far below the data.
-        let for_locks = above_records(LOCKS_RESERVE_BYTES).max(above_baseline(LOCKS_RESERVE_BYTES));
+        let for_locks = headroom_with_records_reserve(LOCKS_RESERVE_BYTES)
+            .max(headroom_with_reserve(LOCKS_RESERVE_BYTES));
         Some(WriteHeadroom {
             for_all: free,
-            for_records: above_records(0),
+            for_records: headroom_with_records_reserve(0),
             for_locks,
             for_consumers: for_locks,
             is_volume_limited: true,

@@ -144,9 +144,9 @@ impl Requester {
     pub fn attach_user<'a>(&'a self, command: &'a [u8]) -> Option<UserCommand<'a>> {
         let user = self.user()?;
         let envelope = Envelope::decode(command).ok()?;
-        let opens_shared = envelope.session_name().is_some_and(is_gate_session);
+        let opens_unowned_session = envelope.session_name().is_some_and(is_gate_session);
         let is_exempt = self.is_admin() && matches!(envelope, Envelope::Close(_));
-        (!is_exempt).then_some(UserCommand::new(user, command, opens_shared))
+        (!is_exempt).then_some(UserCommand::new(user, command, opens_unowned_session))
     }
 
     pub fn is_admin(&self) -> bool {

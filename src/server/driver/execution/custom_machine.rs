@@ -128,7 +128,7 @@ impl JobScheduler {
             // While the read was queued, its client may have fallen behind on reading replies, or
             // lost its permissions.
             let Some(read) = access.admit_read(consensus, clients, replica, read) else { continue };
-            let requester = clients.requester(read.client, replica.state().permissions());
+            let requester = clients.requester(read.client, replica.common_state().permissions());
             let user = requester.user().map(str::to_owned);
             queries.push(MachineQuery { user, bytes: read.query.clone() });
             reads.push(read);

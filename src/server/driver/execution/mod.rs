@@ -166,7 +166,7 @@ impl JobScheduler {
     /// `uncommitted_bytes` plus the memory of the streaming responses that aren't fully encoded
     /// yet.
     pub(crate) fn retained_bytes(&self, applied: LogId) -> usize {
-        self.streaming_responses.retained_bytes() + self.uncommitted_bytes(applied)
+        self.streaming_responses.owned_bytes() + self.uncommitted_bytes(applied)
     }
 
     /// Returns a health problem if this leader's executor has been blocking all writes for too
@@ -185,7 +185,7 @@ impl JobScheduler {
     }
 
     /// Measures the running job's duration from `now`.
-    pub(crate) const fn reset_timer(&mut self, now: Time) {
+    pub(crate) const fn reset_job_timer(&mut self, now: Time) {
         self.slow_jobs.start_job(now);
     }
 

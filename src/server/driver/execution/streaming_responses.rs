@@ -29,13 +29,13 @@ const MAX_INLINE_DROP_BYTES: usize = 8 << 20;
 /// The responses that aren't fully encoded yet, in round-robin order.
 #[derive(Debug, Default)]
 pub(super) struct StreamingResponses {
-    streams: Vec<ResponseStream>,
+    streams: Vec<InFlightResponse>,
     /// The sum of the responses' `owned_bytes`.
-    retained_bytes: usize,
+    owned_bytes: usize,
 }
 
 #[derive(Debug)]
-struct ResponseStream {
+struct InFlightResponse {
     client: ClientId,
     request_id: u64,
     response: StreamingResponse,
@@ -44,25 +44,25 @@ struct ResponseStream {
 }
 
 impl StreamingResponses {
-    pub(super) const fn retained_bytes(&self) -> usize {
-        self.retained_bytes
+    pub(super) const fn owned_bytes(&self) -> usize {
+        self.owned_bytes
     }
 
-    fn push(&mut self, stream: ResponseStream) {
-        self.retained_bytes += stream.response.parts.owned_bytes();
+    fn push(&mut self, stream: InFlightResponse) {
+        self.owned_bytes += stream.response.parts.owned_bytes();
         self.streams.push(stream);
     }
 
-    fn remove(&mut self, position: usize) -> ResponseStream {
+    fn remove(&mut self, position: usize) -> InFlightResponse {
         let stream = self.streams.remove(position);
-        self.retained_bytes -= stream.response.parts.owned_bytes();
+        self.owned_bytes -= stream.response.parts.owned_bytes();
         stream
     }
 
     fn remove_first(
         &mut self,
-        predicate: impl Fn(&ResponseStream) -> bool,
-    ) -> Option<ResponseStream> {
+        predicate: impl Fn(&InFlightResponse) -> bool,
+    ) -> Option<InFlightResponse> {
         let position = self.streams.iter().position(predicate)?;
         Some(self.remove(position))
     }
@@ -84,7 +84,7 @@ impl JobScheduler {
     }
 
     /// Whether any client is ready for the next part of a streaming response.
-    pub(crate) fn has_pending_work(&self, clients: &Clients) -> bool {
+    pub(crate) fn has_ready_stream(&self, clients: &Clients) -> bool {
         self.streaming_responses.next_ready(clients).is_some()
     }
 
@@ -111,7 +111,7 @@ impl JobScheduler {
         }
         clients.add_unencoded(client, bytes);
         let copied_bytes_at_start = replica.copied_bytes();
-        self.streaming_responses.push(ResponseStream {
+        self.streaming_responses.push(InFlightResponse {
             client,
             request_id,
             response,
@@ -127,7 +127,7 @@ impl JobScheduler {
         clients: &mut Clients,
     ) -> Option<usize> {
         let position = self.streaming_responses.next_ready(clients)?;
-        let ResponseStream { client, request_id, response, .. } =
+        let InFlightResponse { client, request_id, response, .. } =
             &mut self.streaming_responses.streams[position];
         let client = *client;
         let remaining_before = response.parts.remaining_bytes();
@@ -166,27 +166,27 @@ impl JobScheduler {
     }
 
     /// While the process exceeds its memory limit, aborts the responses that may retain more than
-    /// `reserve_bytes`, and their clients retry. A response retains the values that were replaced
+    /// `max_pinned_bytes`, and their clients retry. A response retains the values that were replaced
     /// or deleted since it started.
-    pub(crate) fn abort_stale_responses(
+    pub(crate) fn abort_responses_pinning_memory(
         &mut self,
         consensus: &mut RaftHandle,
         clients: &mut Clients,
         replica: &Replica,
-        reserve_bytes: u64,
+        max_pinned_bytes: u64,
     ) {
         if consensus.limits().over_limit_usage.is_none() {
             return;
         }
         let copied_bytes = replica.copied_bytes();
-        let retains_too_much = |stream: &ResponseStream| {
+        let pins_too_much = |stream: &InFlightResponse| {
             let shared_bytes = stream.response.parts.shared_bytes() as u64;
-            shared_bytes.min(copied_bytes - stream.copied_bytes_at_start) > reserve_bytes
+            shared_bytes.min(copied_bytes - stream.copied_bytes_at_start) > max_pinned_bytes
         };
         self.abort_responses_if(
             consensus.outbox(),
             clients,
-            retains_too_much,
+            pins_too_much,
             &RequestError::ReplyMemoryExhausted,
         );
     }
@@ -204,7 +204,7 @@ impl JobScheduler {
         &mut self,
         outbox: &mut Outbox,
         clients: &mut Clients,
-        should_abort: impl Fn(&ResponseStream) -> bool,
+        should_abort: impl Fn(&InFlightResponse) -> bool,
         error: &RequestError,
     ) {
         while let Some(stream) = self.streaming_responses.remove_first(&should_abort) {

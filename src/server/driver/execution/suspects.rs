@@ -104,8 +104,8 @@ impl JobScheduler {
         if !clients.wants_suspect_reports(client) {
             return;
         }
-        let index = replica.state().applied().index;
-        let log_time = replica.state().log_time();
+        let index = replica.common_state().applied().index;
+        let log_time = replica.common_state().log_time();
         clients.send_stream_reply(client, |out| {
             let frame = start_read_part(SLOW_REQUESTS_PING_ID, index, log_time, None, out);
             if let Some(request_id) = self.suspects.suspect_for(client) {

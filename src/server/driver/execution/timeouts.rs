@@ -16,7 +16,7 @@ impl JobScheduler {
         clients: &mut Clients,
         replica: &Replica,
     ) {
-        let applied = replica.state().applied();
+        let applied = replica.common_state().applied();
         self.replies.remove_stale(applied);
         if self.earliest_deadline.is_none_or(|deadline| consensus.now() < deadline) {
             return;

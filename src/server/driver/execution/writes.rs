@@ -88,11 +88,11 @@ impl JobScheduler {
         if self.replies.frame_bytes() >= MAX_PENDING_REPLY_BYTES || budget.must_wait_for_commit {
             return false;
         }
-        let Some(uncommitted) = self.uncommitted_entries(consensus, log, replica) else {
+        let Some(unapplied) = self.unapplied_entries(consensus, log, replica) else {
             return false;
         };
         // A new leader first applies an entry of its own term, and with it all earlier ones.
-        if replica.state().applied().term != term {
+        if replica.common_state().applied().term != term {
             return false;
         }
 
@@ -110,7 +110,7 @@ impl JobScheduler {
             )
         };
         let job = executor(replica).write_job(ExecutorWrites {
-            uncommitted,
+            uncommitted: unapplied,
             first_entry: LogId::new(term, prev_entry.index.next()),
             log_time,
             requests: writes.iter().map(to_request).collect(),
@@ -143,14 +143,14 @@ impl JobScheduler {
     }
 
     /// The entries that aren't applied yet. `None` if the job should wait until there are fewer.
-    fn uncommitted_entries(
+    fn unapplied_entries(
         &mut self,
         consensus: &RaftHandle,
         log: &Log,
         replica: &Replica,
     ) -> Option<Vec<Batch>> {
         let range = IndexRange {
-            first: replica.state().applied().index.next(),
+            first: replica.common_state().applied().index.next(),
             last: consensus.raft().last_log_id().index,
         };
         self.uncommitted_job_ends.retain(|end| *end >= range.first);

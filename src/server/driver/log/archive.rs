@@ -40,7 +40,7 @@ struct ReceivedReport {
 }
 
 impl ReceivedReport {
-    fn age(&self, now: Time) -> Duration {
+    fn archive_age(&self, now: Time) -> Duration {
         self.status.age.unwrap_or_default() + now.since(self.received_at)
     }
 
@@ -50,8 +50,8 @@ impl ReceivedReport {
 
     /// Whether `later` replaces this report regardless of its content.
     fn is_superseded_by(&self, later: &ReceivedReport) -> bool {
-        let archiver = self.status.archiver;
-        let is_same_archiver = archiver != 0 && archiver == later.status.archiver;
+        let archiver_id = self.status.archiver;
+        let is_same_archiver = archiver_id != 0 && archiver_id == later.status.archiver;
         is_same_archiver || later.received_at.since(self.received_at) > REPORT_TTL
     }
 }
@@ -136,8 +136,11 @@ impl ArchiveMonitor {
         if !self.remaining_validity(freshest, now).is_zero() {
             return None;
         }
-        Some(if freshest.age(now) >= self.age_limit() {
-            format!("hasn't been up to date for {} s or longer", freshest.age(now).as_secs())
+        Some(if freshest.archive_age(now) >= self.age_limit() {
+            format!(
+                "hasn't been up to date for {} s or longer",
+                freshest.archive_age(now).as_secs()
+            )
         } else {
             format!("hasn't listed its files for {} s", freshest.audit_age(now).as_secs())
         })
@@ -145,7 +148,7 @@ impl ArchiveMonitor {
 
     /// How much longer `report` shows that the archive is within its age limits.
     fn remaining_validity(&self, report: ReceivedReport, now: Time) -> Duration {
-        let entries_validity = self.age_limit().saturating_sub(report.age(now));
+        let entries_validity = self.age_limit().saturating_sub(report.archive_age(now));
         let audit_validity =
             self.age_limit().max(DEFAULT_MAX_AGE).saturating_sub(report.audit_age(now));
         entries_validity.min(audit_validity)
@@ -164,7 +167,7 @@ impl ArchiveMonitor {
 
     fn state(&self, now: Time) -> ArchiveState {
         let freshest = self.freshest.filter(|_| self.max_age != MaxArchiveAge::Off);
-        let age = freshest.map(|report| report.age(now));
+        let age = freshest.map(|report| report.archive_age(now));
         ArchiveState { is_configured: self.max_age != MaxArchiveAge::Unset, age }
     }
 }

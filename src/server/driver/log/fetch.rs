@@ -29,7 +29,7 @@ impl Log {
             return Err(RequestError::busy(consensus));
         }
         let until = log_request.until;
-        let Some(prev) = find_in_log(consensus, &log_request.behind, until) else {
+        let Some(prev) = find_prev_entry(consensus, &log_request.behind, until) else {
             send_log_page(consensus, clients, client, request_id, None, Bytes::new());
             return Ok(false);
         };
@@ -59,7 +59,7 @@ pub(super) fn send_fetched_entries(
     let is_in_log =
         |batch: &Batch| consensus.raft().log_id_at(batch.last().index) == Some(batch.last());
     let matched_prev =
-        find_in_log(consensus, &[prev], until).filter(|_| batch.is_none_or(is_in_log));
+        find_prev_entry(consensus, &[prev], until).filter(|_| batch.is_none_or(is_in_log));
     let entries = batch.filter(|_| matched_prev.is_some()).map(Batch::bytes);
     send_log_page(
         consensus,
@@ -78,7 +78,7 @@ pub(super) fn send_no_entries(consensus: &RaftHandle, clients: &mut Clients, fet
 
 /// Returns the first of `candidates` that is in the log. Returns `None` if `until` isn't in the
 /// log.
-fn find_in_log(
+fn find_prev_entry(
     consensus: &RaftHandle,
     candidates: &[LogId],
     until: Option<LogId>,

@@ -194,7 +194,7 @@ impl FileQueue {
         });
     }
 
-    pub(crate) const fn measure_space(&mut self) {
+    pub(crate) const fn request_space_check(&mut self) {
         self.needs_space_check = true;
     }
 

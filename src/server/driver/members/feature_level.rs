@@ -42,7 +42,7 @@ impl MembershipManager {
         replica: &Replica,
         required: u32,
     ) -> Result<(), RequestError> {
-        let current = replica.state().feature_level();
+        let current = replica.common_state().feature_level();
         if required <= current {
             return Ok(());
         }
@@ -50,7 +50,8 @@ impl MembershipManager {
             return Err(RequestError::not_leader(consensus));
         };
         // The entry that raises the level may still have to be applied, or proposed.
-        if replica.state().applied().term < term || self.common_level(consensus) >= required {
+        if replica.common_state().applied().term < term || self.common_level(consensus) >= required
+        {
             return Err(RequestError::from_raft_error(RaftError::NotReady, consensus));
         }
         // The members of a new cluster are about to connect.
@@ -76,12 +77,12 @@ impl MembershipManager {
     /// The level that a peer must support: the cluster's current level, or the level that it is
     /// about to start with.
     pub(crate) fn required_level(&self, replica: &Replica) -> u32 {
-        replica.state().feature_level().max(self.levels.initial)
+        replica.common_state().feature_level().max(self.levels.initial)
     }
 
     /// Raises the feature level to the highest that all members support.
     pub(super) fn raise_feature_level(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
-        let current = replica.state().feature_level();
+        let current = replica.common_state().feature_level();
         let level = self.common_level(consensus);
         if level > current {
             let mut payload = BytesMut::new();

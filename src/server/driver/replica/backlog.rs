@@ -150,14 +150,14 @@ impl Replica {
 
     /// Whether a linearizable read would wait a long time for this node to catch up with a known
     /// leader.
-    pub(super) fn is_far_behind_leader(&self, consensus: &RaftHandle) -> bool {
+    pub(super) fn would_stall_reads(&self, consensus: &RaftHandle) -> bool {
         let (_, leader) = consensus.raft().term_and_leader();
-        let has_leader = leader.is_some_and(|leader| leader != consensus.local_member());
+        let follows_leader = leader.is_some_and(|leader| leader != consensus.local_member());
         // A follower that is merely slow keeps serving reads, since its client may be unable to
         // reach another node.
         let is_replay_slow =
             self.is_lagging_behind_leader(consensus) && self.replay_progress().is_some();
-        has_leader && (consensus.raft().is_receiving_snapshot() || is_replay_slow)
+        follows_leader && (consensus.raft().is_receiving_snapshot() || is_replay_slow)
     }
 
     /// Notifies the Raft core of whether there is a backlog. Called after an iteration has applied
@@ -215,9 +215,9 @@ impl Replica {
     /// applied entry (zero if unknown).
     pub(crate) fn apply_lag(&self, consensus: &RaftHandle) -> (u64, Duration) {
         let commit = self.highest_known_commit(consensus);
-        let lag_entries = commit.0.saturating_sub(self.state().applied().index.0);
+        let lag_entries = commit.0.saturating_sub(self.common_state().applied().index.0);
         // This is 0 until the first entry is applied.
-        let applied_time = self.state().log_time().0;
+        let applied_time = self.common_state().log_time().0;
         if lag_entries == 0 || applied_time == 0 {
             return (lag_entries, Duration::ZERO);
         }
@@ -230,7 +230,7 @@ impl Replica {
     /// Why new clients should use another node for now, if this one is far behind.
     pub(crate) fn lag_reason(&self, consensus: &RaftHandle) -> Option<String> {
         let (lag_entries, lag_time) = self.apply_lag(consensus);
-        let has_state = self.state().log_time().0 > 0;
+        let has_state = self.common_state().log_time().0 > 0;
         let is_far_behind =
             lag_entries > MAX_LAG_ENTRIES && (lag_time > MAX_LAG_TIME || !has_state);
         (is_far_behind || self.is_lagging_behind_leader(consensus))

@@ -313,7 +313,7 @@ impl Replica {
 
     /// Whether the snapshot may contain the wrong state: at its last entry or an earlier
     /// checkpoint, the members report different states, and none has a majority.
-    pub(crate) fn is_disputed(&self, snapshot: SnapshotId) -> bool {
+    pub(crate) fn is_snapshot_state_disputed(&self, snapshot: SnapshotId) -> bool {
         self.checkpoints.dispute_start().is_some_and(|since| since <= snapshot.last.index)
     }
 

@@ -48,7 +48,8 @@ impl Replica {
         let id = entry.id();
         let had_job = self.heavy_entry.as_ref().is_some_and(|heavy| heavy.batch.first() == id);
         let executor = self.machine.executor();
-        if had_job || !executor.is_some_and(|executor| executor.is_heavy(entry, min_effects)) {
+        if had_job || !executor.is_some_and(|executor| executor.is_heavy_entry(entry, min_effects))
+        {
             return false;
         }
         let batch = entries.slice(id.index, id.index).expect("the batch contains the entry");

@@ -34,7 +34,7 @@ impl Replica {
     /// Drops the data to free memory for a snapshot that is loaded in place.
     pub(crate) fn drop_data(&mut self, outbox: &mut Outbox, snapshot: SnapshotId) {
         // Keep the users: without them, the node would admit every client.
-        let without_data = self.machine.machine_type().without_data(self.state().clone());
+        let without_data = self.machine.machine_type().without_data(self.common_state().clone());
         self.replace_state(outbox, without_data);
         self.is_loading_in_place = true;
         // The event reports a lack of memory, whereas a custom state machine is always loaded in
@@ -49,7 +49,7 @@ impl Replica {
         self.replace_state(consensus.outbox(), loaded);
         self.is_loading_in_place = false;
         // The last entry of a snapshot is a checkpoint.
-        let index = self.state().applied().index;
+        let index = self.common_state().applied().index;
         let hash = self.machine.state_hash();
         self.on_checkpoint_applied(consensus, CheckpointReport { index, hash });
         self.release_reads(index);

@@ -54,7 +54,7 @@ impl Replica {
             self.await_leader_renewal(consensus);
             return false;
         }
-        let applied = self.state().applied();
+        let applied = self.common_state().applied();
         // A leader is sure to know all leases only after it has applied an entry of its own term.
         if consensus.leader_term() != Some(applied.term) || !can_propose {
             return false;
@@ -71,7 +71,7 @@ impl Replica {
                 last_proposed: applied.index,
             },
         };
-        self.renew_next_leases(consensus, progress)
+        self.run_renewal_round(consensus, progress)
     }
 
     /// On a follower, gives the leader time to renew the leases, and then assumes that it has done
@@ -79,7 +79,7 @@ impl Replica {
     fn await_leader_renewal(&mut self, consensus: &RaftHandle) {
         // The leader can't start until an entry of its term is committed.
         let (term, _) = consensus.raft().term_and_leader();
-        if self.state().applied().term != term {
+        if self.common_state().applied().term != term {
             return;
         }
         self.lease_renewal = match self.lease_renewal {
@@ -96,7 +96,7 @@ impl Replica {
     }
 
     /// Runs one round, and returns whether it has made progress.
-    fn renew_next_leases(
+    fn run_renewal_round(
         &mut self,
         consensus: &mut RaftHandle,
         mut progress: RenewalProgress,
@@ -108,9 +108,9 @@ impl Replica {
             return false;
         }
         let mut made_progress = false;
-        for (expiry, name) in sessions.take(SESSIONS_PER_ROUND) {
-            let (_, last_active) = expiry;
-            if last_active <= progress.start_index
+        for (deadline, name) in sessions.take(SESSIONS_PER_ROUND) {
+            let (_, last_active_index) = deadline;
+            if last_active_index <= progress.start_index
                 && let Some(command) = state.lease_renewal_command(name)
             {
                 let Some(index) = consensus.try_propose_internal(EntryKind::COMMAND, command)
@@ -119,7 +119,7 @@ impl Replica {
                 };
                 progress.last_proposed = index;
             }
-            progress.cursor = expiry;
+            progress.cursor = deadline;
             made_progress = true;
         }
         self.lease_renewal = LeaseRenewal::Running(progress);

@@ -90,7 +90,7 @@ impl Replica {
     }
 
     /// The part of the replicated state that is common to all state machines.
-    pub(crate) fn state(&self) -> &CommonState {
+    pub(crate) fn common_state(&self) -> &CommonState {
         self.machine.common()
     }
 

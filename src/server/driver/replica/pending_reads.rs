@@ -168,10 +168,10 @@ impl PendingReads {
     }
 
     /// Takes the reads whose deadline has passed.
-    pub(super) fn take_expired(&mut self, now: Time) -> Vec<ClientRead> {
-        let mut expired = Vec::new();
+    pub(super) fn take_timed_out(&mut self, now: Time) -> Vec<ClientRead> {
+        let mut timed_out = Vec::new();
         if self.earliest_deadline.is_none_or(|at| at > now) {
-            return expired;
+            return timed_out;
         }
         let groups = self.unconfirmed.iter_mut().map(|(_, group)| group);
         let groups = groups.chain(self.confirmed.iter_mut().map(|(_, group)| group));
@@ -179,16 +179,16 @@ impl PendingReads {
         for group in
             groups.chain([&mut self.open_group, &mut self.open_lease_group, &mut self.deferred])
         {
-            expired.extend(group.extract_if(.., |read| read.deadline <= now));
+            timed_out.extend(group.extract_if(.., |read| read.deadline <= now));
             let min_deadline = group.iter().map(|read| read.deadline).min();
             self.earliest_deadline = self.earliest_deadline.into_iter().chain(min_deadline).min();
         }
-        self.waiting_count -= expired.len();
-        self.query_bytes -= total_query_bytes(&expired);
-        expired
+        self.waiting_count -= timed_out.len();
+        self.query_bytes -= total_query_bytes(&timed_out);
+        timed_out
     }
 
-    /// When [`PendingReads::take_expired`] may return something.
+    /// When [`PendingReads::take_timed_out`] may return something.
     pub(super) const fn deadline(&self) -> Option<Time> {
         self.earliest_deadline
     }
@@ -296,8 +296,8 @@ mod tests {
         reads.add(read(2, 150)).unwrap();
         reads.close_group().unwrap();
         reads.add(read(3, 200)).unwrap();
-        assert_eq!(reads.take_expired(Time::from_nanos(99)), []);
-        let expired = reads.take_expired(Time::from_nanos(160));
+        assert_eq!(reads.take_timed_out(Time::from_nanos(99)), []);
+        let expired = reads.take_timed_out(Time::from_nanos(160));
         assert_eq!(expired.iter().map(|read| read.request_id).collect::<Vec<_>>(), [2, 1]);
         assert_eq!(reads.deadline(), Some(Time::from_nanos(200)));
         assert_eq!(reads.pending_count(), 1);
@@ -322,8 +322,8 @@ mod tests {
     fn deferred_read_can_time_out_or_be_rejected() {
         let mut reads = PendingReads::default();
         reads.defer(attempted_read(1, 50)).unwrap();
-        assert_eq!(reads.take_expired(Time::from_nanos(99)), []);
-        assert_eq!(reads.take_expired(Time::from_nanos(100)), [attempted_read(1, 50)]);
+        assert_eq!(reads.take_timed_out(Time::from_nanos(99)), []);
+        assert_eq!(reads.take_timed_out(Time::from_nanos(100)), [attempted_read(1, 50)]);
         reads.defer(attempted_read(2, 50)).unwrap();
         assert_eq!(reads.take_deferred(), [attempted_read(2, 50)]);
         assert_eq!(reads.pending_count(), 0);

@@ -13,9 +13,9 @@ use crate::driver::consensus::RaftHandle;
 impl Replica {
     /// Whether this query goes through the `Executor`, because it needs execution or is slow.
     pub(crate) fn is_executed_read(&self, query: &[u8]) -> bool {
-        self.machine
-            .executor()
-            .is_some_and(|executor| executor.needs_execution(query) || executor.is_slow(query))
+        self.machine.executor().is_some_and(|executor| {
+            executor.needs_execution(query) || executor.is_slow_query(query)
+        })
     }
 
     /// Sends the response that a job produced, or queries the state machine if there is none.

@@ -38,7 +38,7 @@ impl Replica {
                 Ok(())
             }
             _ if consensus.is_stopping() => Err(RequestError::Stopping),
-            Consistency::Linearizable if self.is_far_behind_leader(consensus) => {
+            Consistency::Linearizable if self.would_stall_reads(consensus) => {
                 Err(catching_up_error(consensus))
             }
             Consistency::Linearizable | Consistency::Lease => {
@@ -138,20 +138,20 @@ impl Replica {
 
     /// Redirects the waiting reads to the leader if this node is far behind it.
     pub(crate) fn redirect_waiting_reads(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
-        if self.is_far_behind_leader(consensus) {
+        if self.would_stall_reads(consensus) {
             for read in self.reads.take_waiting() {
                 clients.reject_read(&read, &catching_up_error(consensus));
             }
         }
     }
 
-    pub(crate) fn expire_reads(
+    pub(crate) fn reject_timed_out_reads(
         &mut self,
         consensus: &RaftHandle,
         clients: &mut Clients,
         proposals_blocked: bool,
     ) {
-        for read in self.reads.take_expired(consensus.now()) {
+        for read in self.reads.take_timed_out(consensus.now()) {
             // Only a deferred read has a log time, which its first attempt has set.
             let error = match read.log_time {
                 None => RequestError::ReadNotConfirmed,

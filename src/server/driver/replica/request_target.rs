@@ -40,7 +40,7 @@ fn request_target(request: &RequestBody) -> RequestTarget<'_> {
             command
         }
         RequestBody::Read { query, .. }
-            if !CommonState::handles_query(query) && !AdminRequest::matches_tag(query) =>
+            if !CommonState::is_common_query(query) && !AdminRequest::matches_tag(query) =>
         {
             query
         }

@@ -227,7 +227,7 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
                 if let ApplyResult::Point { report, .. } = applied {
                     self.last_checkpoint = Some(report);
                 }
-                return Ok((applied, self.state.steps));
+                return Ok((applied, self.state.last_apply_steps));
             }
             // The entry needs a newer version of the program.
             Ok(Err(error)) => FatalError::UpgradeRequired(error.to_string()),

@@ -21,7 +21,7 @@ pub trait Executor {
     fn needs_execution(&self, request: &[u8]) -> bool;
 
     /// Whether a query that needs no execution is currently too expensive for the event loop.
-    fn is_slow(&self, query: &[u8]) -> bool;
+    fn is_slow_query(&self, query: &[u8]) -> bool;
 
     /// Serves a read on the event loop if it is cheap.
     fn try_read(&self, read: &ExecutorRead) -> Result<ReadOutput, TryReadError>;
@@ -35,7 +35,7 @@ pub trait Executor {
 
     /// Whether the next entry has at least `min_effects` effects, and a job could take that work
     /// off the event loop.
-    fn is_heavy(&self, entry: EntryRef<'_>, min_effects: usize) -> bool;
+    fn is_heavy_entry(&self, entry: EntryRef<'_>, min_effects: usize) -> bool;
 
     /// Creates a job that applies the next entry to a clone of the state. The batch contains only
     /// that entry.

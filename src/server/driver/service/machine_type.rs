@@ -104,7 +104,7 @@ impl MachineType {
     }
 
     /// `None` for the key-value store.
-    pub(crate) fn instance(&self) -> Option<Arc<dyn MachineInstance>> {
+    pub(crate) fn custom_machine(&self) -> Option<Arc<dyn MachineInstance>> {
         match &self.source {
             MachineSource::Store { .. } => None,
             MachineSource::Custom(instance) => Some(Arc::clone(instance)),
@@ -113,7 +113,7 @@ impl MachineType {
 
     /// Lets a test inspect a custom state machine while no job is using it.
     pub fn inspect<M: machine::Machine, T>(&self, f: impl FnOnce(&M) -> T) -> Result<T, Error> {
-        let instance: Arc<dyn Any> = self.instance().ok_or("the node runs the store")?;
+        let instance: Arc<dyn Any> = self.custom_machine().ok_or("the node runs the store")?;
         let shared: &SharedMachine<M> =
             instance.downcast_ref().ok_or("the node runs another machine")?;
         Ok(shared.call("be inspected", |machine| Ok(f(machine)))?)

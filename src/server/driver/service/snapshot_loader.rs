@@ -48,7 +48,7 @@ impl SnapshotLoader {
     pub(crate) fn background_sink(machine_type: &MachineType) -> Box<dyn SnapshotSink> {
         // A dropped sink's thread keeps running for a while, and would share a custom state machine
         // with the next sink.
-        if machine_type.instance().is_some() {
+        if machine_type.custom_machine().is_some() {
             return SnapshotLoader::sink(machine_type);
         }
         match LoaderThread::spawn(machine_type) {

@@ -160,8 +160,13 @@ impl SnapshotManager {
 /// Inputs to the snapshot schedule.
 impl SnapshotManager {
     #[inline]
-    pub(crate) fn record_entry(&mut self, entry: EntryRef<'_>, steps: usize, log_time: LogTime) {
-        self.schedule.record_steps(steps);
+    pub(crate) fn record_entry(
+        &mut self,
+        entry: EntryRef<'_>,
+        apply_steps: usize,
+        log_time: LogTime,
+    ) {
+        self.schedule.record_steps(apply_steps);
         self.schedule.record_entry(entry.bytes().len(), is_state_change(entry.kind()), log_time);
     }
 
@@ -188,7 +193,8 @@ impl SnapshotManager {
     /// and this startup. Otherwise frequent restarts would postpone the next snapshot forever.
     fn record_resumed_log(&mut self, consensus: &RaftHandle, replica: &Replica) {
         let (snapshot_index, _) = self.newest();
-        let resumed_entries = replica.state().applied().index.0.saturating_sub(snapshot_index.0);
+        let resumed_entries =
+            replica.common_state().applied().index.0.saturating_sub(snapshot_index.0);
         if !replica.has_custom_machine() || resumed_entries == 0 {
             return;
         }
@@ -196,7 +202,7 @@ impl SnapshotManager {
             consensus.raft().last_log_id().index.0 - consensus.raft().status().log_base.index.0;
         // Estimate the size of these entries from the average entry size.
         let resumed_bytes = consensus.metadata().log_bytes / log_entries * resumed_entries;
-        let log_time = replica.state().log_time();
+        let log_time = replica.common_state().log_time();
         self.schedule.record_resumed_log(resumed_bytes, log_time);
     }
 }

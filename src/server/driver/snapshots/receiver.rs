@@ -110,7 +110,7 @@ impl SnapshotManager {
     /// Starts the load once the old data and log have been freed, since the file thread won't free
     /// them during the load. A snapshot that is being written still references the data. So would a
     /// job, so the executor must be idle. The log is removed once its reset is durable.
-    pub(crate) fn start_in_place_load(
+    pub(crate) fn maybe_start_in_place_load(
         &mut self,
         consensus: &RaftHandle,
         log: &mut Log,
@@ -138,7 +138,7 @@ impl SnapshotManager {
     /// Called once the replica has the snapshot's state. Returns any newer snapshot that arrived
     /// during the load.
     pub(crate) fn on_installed(&mut self, replica: &Replica) -> Option<SnapshotId> {
-        self.schedule.on_installed(replica.state().log_time(), replica.machine().usage());
+        self.schedule.on_installed(replica.common_state().log_time(), replica.machine().usage());
         self.in_place_load.take()?.next
     }
 }

@@ -43,7 +43,7 @@ impl SnapshotManager {
 
     /// Rejects the clients whose snapshots depend on log writes for which the disk has no space.
     pub(crate) fn reject_on_disk_full(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
-        let waiters = self.schedule.take_unserved(consensus.raft().durable_index());
+        let waiters = self.schedule.take_unserved_waiters(consensus.raft().durable_index());
         clients.reject_all(waiters, &RequestError::DiskFullBeforeSnapshot);
     }
 
@@ -54,13 +54,13 @@ impl SnapshotManager {
         consensus: &RaftHandle,
         clients: &mut Clients,
     ) {
-        let waiters = self.schedule.take_unserved(Index(u64::MAX));
+        let waiters = self.schedule.take_unserved_waiters(Index(u64::MAX));
         clients.reject_all(waiters, &RequestError::leadership_lost(consensus));
     }
 
     pub(crate) fn expire_requests(&mut self, consensus: &RaftHandle, clients: &mut Clients) {
         clients.reject_all(
-            self.schedule.take_expired(consensus.now()),
+            self.schedule.take_expired_waiters(consensus.now()),
             &RequestError::SnapshotNotFinished,
         );
     }
@@ -78,7 +78,7 @@ impl SnapshotManager {
         if !is_pinned && !self.schedule.is_retained(snapshot) {
             return Err(RequestError::SnapshotGone);
         }
-        if replica.is_disputed(snapshot) {
+        if replica.is_snapshot_state_disputed(snapshot) {
             return Err(RequestError::SnapshotDisputed);
         }
         if files.reads().client_snapshot_read_count() >= MAX_QUEUED_READS {

@@ -199,8 +199,8 @@ impl SnapshotSchedule {
     /// Whether a snapshot is due: by policy, because one was lost, or because a client is waiting.
     /// Only one snapshot is taken at a time.
     pub(crate) fn is_due(&self, log_time: LogTime) -> bool {
-        let is_log_long =
-            self.log_bytes() >= self.interval_bytes() || self.apply_steps >= self.interval_steps();
+        let is_log_long = self.current_interval_bytes() >= self.interval_bytes()
+            || self.apply_steps >= self.interval_steps();
         let age = self.interval_start.map_or(0, |start| log_time.0.saturating_sub(start.0));
         let is_old = self.has_changed && u128::from(age) >= self.policy.max_age.as_nanos();
         let is_needed = self.has_lost_snapshot || !self.waiters.is_empty();
@@ -212,7 +212,8 @@ impl SnapshotSchedule {
     /// previous snapshot.
     pub(super) fn is_overdue(&self) -> bool {
         let Some(budget) = self.budget.filter(|_| self.is_bounded()) else { return false };
-        self.log_bytes() >= self.interval_bytes().saturating_add(budget.unpersisted_bytes)
+        self.current_interval_bytes()
+            >= self.interval_bytes().saturating_add(budget.unpersisted_bytes)
             || self.apply_steps / 2 >= self.interval_steps()
     }
 
@@ -267,7 +268,7 @@ impl SnapshotSchedule {
     }
 
     /// The size of the current interval so far.
-    fn log_bytes(&self) -> u64 {
+    fn current_interval_bytes(&self) -> u64 {
         if self.is_bounded() {
             self.appended_bytes + self.unused_bytes
         } else {
@@ -363,7 +364,7 @@ impl SnapshotSchedule {
     /// checkpoint. Also returns the waiting clients.
     pub(super) fn on_disk_full(&mut self, now: Time) -> (ActiveSnapshot, Vec<Waiter>) {
         self.retry_at = Some(now + DISK_FULL_RETRY_DELAY);
-        (self.take_active(), self.take_unserved(Index::ZERO))
+        (self.take_active(), self.take_unserved_waiters(Index::ZERO))
     }
 
     /// Postpones the snapshot that is due now to the next checkpoint.
@@ -381,7 +382,7 @@ impl SnapshotSchedule {
     /// clients.
     pub(super) fn cancel(&mut self) -> Vec<Waiter> {
         self.take_active();
-        self.take_unserved(Index::ZERO)
+        self.take_unserved_waiters(Index::ZERO)
     }
 
     /// Adds a durable snapshot, whether taken locally or received.
@@ -411,14 +412,14 @@ impl SnapshotSchedule {
     }
 
     /// Removes all retained snapshots except those in `keep`.
-    pub(super) fn retain(&mut self, keep: &[SnapshotId]) {
+    pub(super) fn keep_only(&mut self, keep: &[SnapshotId]) {
         self.retained.retain(|retained| keep.contains(&retained.id));
     }
 
     /// Takes the clients that the active snapshot doesn't satisfy, because the next snapshot may
     /// never be taken. If the active snapshot ends after `through`, it may not complete either, so
     /// all clients are taken.
-    pub(super) fn take_unserved(&mut self, through: Index) -> Vec<Waiter> {
+    pub(super) fn take_unserved_waiters(&mut self, through: Index) -> Vec<Waiter> {
         let active_index = self.active.map_or(Index::ZERO, |active| active.index);
         let covered_index = if active_index <= through { active_index } else { Index::ZERO };
         let unserved = self.waiters.extract_if(.., |(last, _)| *last >= covered_index);
@@ -426,12 +427,12 @@ impl SnapshotSchedule {
     }
 
     /// Takes the clients whose deadline has passed.
-    pub(super) fn take_expired(&mut self, now: Time) -> Vec<Waiter> {
+    pub(super) fn take_expired_waiters(&mut self, now: Time) -> Vec<Waiter> {
         let expired = self.waiters.extract_if(.., |(_, waiter)| waiter.deadline <= now);
         expired.map(|(_, waiter)| waiter).collect()
     }
 
-    /// When [`SnapshotSchedule::take_expired`] may return something.
+    /// When [`SnapshotSchedule::take_expired_waiters`] may return something.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.waiters.iter().map(|(_, waiter)| waiter.deadline).min()
     }
@@ -604,9 +605,9 @@ mod tests {
         schedule.add_waiter(waiter(1), Index(6));
         assert!(schedule.try_start(Index(7), LogTime(3), Time::ZERO));
         schedule.add_waiter(waiter(2), Index(7));
-        assert_eq!(schedule.take_unserved(Index(7)), [waiter(2)]);
+        assert_eq!(schedule.take_unserved_waiters(Index(7)), [waiter(2)]);
         assert_eq!(
-            schedule.take_unserved(Index(6)),
+            schedule.take_unserved_waiters(Index(6)),
             [waiter(1)],
             "its snapshot waits for the log to be durable"
         );
@@ -632,7 +633,7 @@ mod tests {
         schedule.add_retained(retained(7, 500));
         schedule.add_retained(retained(7, 500));
         assert_eq!(schedule.retained(), [retained(9, 500), retained(7, 500), retained(5, 500)]);
-        schedule.retain(&[retained(9, 500).id, retained(7, 500).id]);
+        schedule.keep_only(&[retained(9, 500).id, retained(7, 500).id]);
         assert_eq!(schedule.retained(), [retained(9, 500), retained(7, 500)]);
     }
 }

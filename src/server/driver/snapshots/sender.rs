@@ -32,7 +32,7 @@ impl SnapshotManager {
     ) {
         // A member that needs another chunk no longer needs the previous one.
         self.deferred_reads.remove(&peer);
-        if replica.is_disputed(snapshot) {
+        if replica.is_snapshot_state_disputed(snapshot) {
             self.deferred_reads.insert(peer, (snapshot, read));
         } else {
             files.queue_read(read);
@@ -148,7 +148,7 @@ impl SnapshotManager {
     }
 
     pub(crate) fn retain_snapshots(&mut self, files: &mut FileQueue, mut keep: Vec<SnapshotId>) {
-        self.schedule.retain(&keep);
+        self.schedule.keep_only(&keep);
         let pinned = self.pinned.map(|pinned| pinned.id).filter(|id| !keep.contains(id));
         keep.extend(pinned);
         files.retain_snapshots(keep);

@@ -30,7 +30,7 @@ pub(super) struct SnapshotThread {
     dump: Option<SnapshotDump>,
     restore: Option<SnapshotRestore>,
     job_started_at: Time,
-    next_report_at: Time,
+    next_warning_at: Time,
 }
 
 /// Writing a snapshot. The key-value store needs no jobs for this.
@@ -126,7 +126,7 @@ impl SnapshotManager {
     /// Measures the running job's duration from `now`.
     pub(crate) fn reset_timer(&mut self, now: Time) {
         self.thread.job_started_at = now;
-        self.thread.next_report_at = now + SLOW_JOB_THRESHOLD;
+        self.thread.next_warning_at = now + SLOW_JOB_THRESHOLD;
     }
 
     /// Handles the result of a job. Returns the loaded state if an in-place load has finished.
@@ -163,8 +163,8 @@ impl SnapshotManager {
             Some(SnapshotOperation::Loading) => "restore",
             None => return,
         };
-        if self.thread.next_report_at <= outbox.now() {
-            self.thread.next_report_at = outbox.now() + STALL_TIMEOUT;
+        if self.thread.next_warning_at <= outbox.now() {
+            self.thread.next_warning_at = outbox.now() + STALL_TIMEOUT;
             let busy_for = outbox.now().since(self.thread.job_started_at);
             outbox.emit_event(replica.slow_machine_event(method, busy_for));
         }

@@ -43,7 +43,7 @@ impl SnapshotManager {
         hash: u128,
         is_memory_low: bool,
     ) {
-        let time = replica.state().log_time();
+        let time = replica.common_state().log_time();
         self.update_data_size(replica);
         // Unlike clients, a replay can't be throttled. It would copy most pages of the image, which
         // costs memory and time.

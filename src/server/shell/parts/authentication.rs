@@ -124,18 +124,18 @@ impl Authenticator<'_> {
 /// Checks a hello against its sender's already verified certificate. For a client, returns the
 /// identity in the certificate.
 fn check_certificate(
-    cluster: &str,
+    cluster_name: &str,
     hello: &Hello,
     certificate: Option<&Certificate>,
     needs_certificate: bool,
 ) -> Result<ClientIdentity, String> {
-    let label = cluster_label(cluster).map_err(|error| error.to_string())?;
+    let label = cluster_label(cluster_name).map_err(|error| error.to_string())?;
     let node = hello.party.member.filter(|_| hello.purpose == ConnectionKind::Peer);
     let Some(certificate) = certificate else {
         return match node {
             Some(_) => Err("a node needs a certificate to connect with TLS".to_owned()),
             None if needs_certificate => Err(format!(
-                "a client needs a certificate for a user of the cluster {cluster}, or a token of \
+                "a client needs a certificate for a user of the cluster {cluster_name}, or a token of \
                  a user that this node knows: if the token is new, try again in a moment"
             )),
             None => Ok(ClientIdentity::Anonymous),
@@ -146,7 +146,7 @@ fn check_certificate(
             Ok(ClientIdentity::Anonymous)
         } else {
             Err(format!(
-                "the sender claims to be node {} of the cluster {cluster}, but its certificate \
+                "the sender claims to be node {} of the cluster {cluster_name}, but its certificate \
                  names {certificate}: use the certificate of that node there, or see NodeNames \
                  in [Tls]",
                 node.id
@@ -158,7 +158,7 @@ fn check_certificate(
         // A node that is repairing its log connects to its peers as a client.
         Some(CertificateSubject::Node(_)) => Ok(ClientIdentity::Node),
         None => Err(format!(
-            "the certificate names {certificate}, but this is the cluster {cluster}: use a \
+            "the certificate names {certificate}, but this is the cluster {cluster_name}: use a \
              certificate of this cluster, or add its name to UserNames in [Tls] of the nodes"
         )),
     }

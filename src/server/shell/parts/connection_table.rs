@@ -100,7 +100,7 @@ impl<S> ConnectionTable<S> {
         self.by_id.get(&id).is_some_and(|connection| connection.stage.is_peer())
     }
 
-    pub(crate) fn count_peers(&self) -> usize {
+    pub(crate) fn count_established_peers(&self) -> usize {
         let connections = self.by_id.values();
         connections
             .filter(|connection| matches!(connection.stage, ConnectionStage::Peer { .. }))

@@ -70,7 +70,7 @@ impl JoinPolicy {
         self.seed_address.as_ref()
     }
 
-    pub(crate) const fn auto_join(&self) -> bool {
+    pub(crate) const fn is_auto_join_enabled(&self) -> bool {
         self.auto_join
     }
 

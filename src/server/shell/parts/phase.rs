@@ -196,12 +196,12 @@ impl ServingState {
     /// Returns whether this node should abandon its bootstrap entry for `competing`.
     pub(crate) fn should_yield_to(&self, competing: &CompetingBootstrap) -> bool {
         let raft = self.driver.raft();
-        let peer_claim = BootstrapCandidate {
+        let peer_candidate = BootstrapCandidate {
             bootstrap: competing.offer.bootstrap(),
             last_term: competing.last_term,
         };
         let bootstrap = self.driver.bootstrap_entry().bootstrap();
-        let local_claim = BootstrapCandidate {
+        let local_candidate = BootstrapCandidate {
             bootstrap,
             last_term: raft.last_log_id().term.max(self.adopted_term),
         };
@@ -213,6 +213,6 @@ impl ServingState {
         is_original_epoch
             && is_log_intact
             && raft.is_bootstrap_tentative()
-            && local_claim.yields_to(&peer_claim)
+            && local_candidate.yields_to(&peer_candidate)
     }
 }

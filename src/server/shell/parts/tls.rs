@@ -83,7 +83,7 @@ impl TlsState {
 
     /// Returns whether this iteration's handshake budget is exhausted, so that no more handshakes
     /// should start.
-    pub(crate) const fn is_busy(&self) -> bool {
+    pub(crate) const fn is_handshake_budget_exhausted(&self) -> bool {
         self.remaining_handshake_steps == 0
     }
 
@@ -92,7 +92,7 @@ impl TlsState {
     }
 
     /// Returns whether any certificates are waiting to be reverified.
-    pub(crate) fn has_work(&self) -> bool {
+    pub(crate) fn has_pending_reverifications(&self) -> bool {
         !self.reverify_queue.is_empty()
     }
 

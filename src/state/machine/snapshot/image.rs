@@ -159,7 +159,7 @@ impl SnapshotImage {
     /// the last chunk.
     #[must_use]
     pub fn is_intact(&self) -> bool {
-        !self.is_corrupt && self.failure.is_none() && self.hash_sum == self.common.hash_sum()
+        !self.is_corrupt && self.failure.is_none() && self.hash_sum == self.common.common_hash_sum()
     }
 
     /// Encodes the next parts, and advances the stage.

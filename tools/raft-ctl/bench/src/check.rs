@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use raft_ctl_args::CheckCommand;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, Blob, GOOD, JSON_VERSION, Output, styled};
+use raft_ctl_core::output::{self, Blob, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, styled};
 use raft_ctl_core::progress::Progress;
 use raft_storage::{AccessMode, Disk, DiskFile, MappedRegion, RealDisk};
 use rustix::fs::statfs;
@@ -221,10 +221,10 @@ fn print_report(report: &DiskReport<'_>, out: &mut Output) -> Result<(), CliErro
     let timeout = report.election_timeout_ms;
     out.print_wrapped(&format!("ElectionTimeout: {timeout} ms or more for this disk"), 2)?;
     for reason in &report.reasons {
-        out.print_wrapped(&format!("{}  {reason}", styled(BAD, "not fit")), 2)?;
+        out.print_wrapped(&format!("{}  {reason}", styled(ERROR_STYLE, "not fit")), 2)?;
     }
     if report.fit {
-        out.print_line(styled(GOOD, "fit"))?;
+        out.print_line(styled(SUCCESS_STYLE, "fit"))?;
     }
     Ok(())
 }

@@ -45,15 +45,19 @@ pub(super) struct BenchConnection {
 }
 
 impl BenchConnection {
-    pub(super) fn new(token: Token, depth: u16, session: Option<BenchSession>) -> BenchConnection {
+    pub(super) fn new(
+        token: Token,
+        pipeline_depth: u16,
+        session: Option<BenchSession>,
+    ) -> BenchConnection {
         let now = Instant::now();
         BenchConnection {
             token,
             inner: None,
             connect_started_at: now,
             resume_at: now,
-            slots: vec![None; usize::from(depth)],
-            free_slots: (0..usize::from(depth)).rev().collect(),
+            slots: vec![None; usize::from(pipeline_depth)],
+            free_slots: (0..usize::from(pipeline_depth)).rev().collect(),
             retries: Vec::new(),
             session,
             is_opening_session: false,
@@ -61,7 +65,7 @@ impl BenchConnection {
         }
     }
 
-    pub(super) fn is_connected(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.inner.is_some()
     }
 

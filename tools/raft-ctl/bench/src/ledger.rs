@@ -124,12 +124,12 @@ impl WriteLedger {
     /// Compares the value of a key with the recorded writes.
     fn verify_key(
         &self,
-        key: u64,
+        key_number: u64,
         value: Option<&Value>,
         generator: &mut DataGenerator,
     ) -> Option<Violation> {
-        let (acked_index, tag) = self.last_acked_puts[key as usize];
-        let quoted_key = output::quote(generator.key_value(key, tag).0);
+        let (acked_index, tag) = self.last_acked_puts[key_number as usize];
+        let quoted_key = output::quote(generator.key_value(key_number, tag).0);
         let Some(value) = value else {
             return Some(Violation::Lost(format!(
                 "{quoted_key} is gone; entry {acked_index} wrote it"
@@ -142,12 +142,12 @@ impl WriteLedger {
             );
             return Some(Violation::Lost(message));
         }
-        let mut has_tag = |tag| generator.key_value(key, tag).1 == value.value;
+        let mut has_tag = |tag| generator.key_value(key_number, tag).1 == value.value;
         // Only a put with an unknown outcome can have replaced the last acknowledged one.
         let is_valid = if mod_index == acked_index {
             has_tag(tag)
         } else {
-            self.uncertain_puts.iter().any(|put| put.key == key && has_tag(put.tag))
+            self.uncertain_puts.iter().any(|put| put.key == key_number && has_tag(put.tag))
         };
         let message =
             format!("{quoted_key} has a value in entry {mod_index} that wasn't written there");

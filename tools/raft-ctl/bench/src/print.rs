@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use raft_ctl_core::error::CliError;
-use raft_ctl_core::output::{self, BAD, BOLD, DIM, GOOD, Output, Table, WARN, or_dash, styled};
+use raft_ctl_core::output::{
+    self, BOLD, DIM, ERROR_STYLE, Output, SUCCESS_STYLE, Table, WARNING_STYLE, or_dash, styled,
+};
 
 use super::latency::LatencySummary;
 use super::observer::{ClusterChange, ClusterEvent};
@@ -57,10 +59,10 @@ pub(super) fn print_step(step: &SearchStep, out: &mut Output) -> Result<(), CliE
         return Ok(());
     }
     let verdict = match step.verdict {
-        StepVerdict::Ok => styled(GOOD, "ok"),
-        StepVerdict::TooSlow => styled(WARN, "too slow"),
-        StepVerdict::Errors => styled(WARN, "errors"),
-        StepVerdict::FellBehind => styled(WARN, "fell behind"),
+        StepVerdict::Ok => styled(SUCCESS_STYLE, "ok"),
+        StepVerdict::TooSlow => styled(WARNING_STYLE, "too slow"),
+        StepVerdict::Errors => styled(WARNING_STYLE, "errors"),
+        StepVerdict::FellBehind => styled(WARNING_STYLE, "fell behind"),
     };
     let target_rate = format_rounded(step.rate);
     let actual_rate = format_rounded(step.ops_per_second);
@@ -99,11 +101,11 @@ impl BenchReport {
         self.print_sparklines(seconds, out)?;
         self.print_errors(out)?;
         self.print_events(out)?;
-        self.print_check(out)?;
+        self.print_readback_check(out)?;
         self.print_per_second(out)?;
         self.print_limits(out)?;
         for warning in &self.warnings {
-            out.print_wrapped(&format!("{} {warning}", styled(WARN, "warning:")), 2)?;
+            out.print_wrapped(&format!("{} {warning}", styled(WARNING_STYLE, "warning:")), 2)?;
         }
         Ok(())
     }
@@ -242,7 +244,7 @@ impl BenchReport {
                 output::format_count(*errors),
                 format_events(events, |event| event.change.describe()).join(", "),
             ];
-            table.add_row(cells, (*errors > 0).then_some(WARN));
+            table.add_row(cells, (*errors > 0).then_some(WARNING_STYLE));
         }
         out.print_line("")?;
         out.print_table(&table)
@@ -257,7 +259,7 @@ impl BenchReport {
             .iter()
             .map(|(code, count)| format!("{code} {}", output::format_count(*count)))
             .collect();
-        let count = styled(WARN, output::format_count(self.errors));
+        let count = styled(WARNING_STYLE, output::format_count(self.errors));
         let retries = output::format_count(self.retries);
         out.print_wrapped(
             &format!("  errors      {count} ({}), {retries} retried", counts_by_code.join(", ")),
@@ -265,7 +267,7 @@ impl BenchReport {
         )
     }
 
-    fn print_check(&self, out: &mut Output) -> Result<(), CliError> {
+    fn print_readback_check(&self, out: &mut Output) -> Result<(), CliError> {
         let Some(check) = &self.check else { return Ok(()) };
         let keys = output::pluralize(check.keys, "key", "keys");
         if check.is_ok() {
@@ -274,7 +276,7 @@ impl BenchReport {
         let lost = output::format_count(check.lost);
         let wrong = output::format_count(check.wrong);
         let text = format!("{lost} lost and {wrong} wrong");
-        out.print_line(format!("  check       {keys} read back: {}", styled(BAD, text)))?;
+        out.print_line(format!("  check       {keys} read back: {}", styled(ERROR_STYLE, text)))?;
         for violation in &check.findings {
             out.print_wrapped(&format!("    {violation}"), 6)?;
         }

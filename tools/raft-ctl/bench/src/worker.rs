@@ -248,7 +248,7 @@ impl<'a> Worker<'a> {
 
     /// Reads the available replies, starts as many requests as fit, and flushes once.
     fn handle_readiness(&mut self, index: usize, is_closed: bool) {
-        if !self.connections[index].is_connected() {
+        if !self.connections[index].is_open() {
             return;
         }
         let mut reader = ReplyReader::new(!is_closed);
@@ -360,7 +360,7 @@ impl<'a> Worker<'a> {
             if !connection.is_backoff_over(now) {
                 continue;
             }
-            if !connection.is_connected() {
+            if !connection.is_open() {
                 self.connect(index);
             } else if connection.has_connect_timed_out(now, self.plan.timeout) {
                 self.on_connection_error(index);

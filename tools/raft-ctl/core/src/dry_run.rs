@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::diagnose::{self, short_reason};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{GOOD, JSON_VERSION, Output, styled};
+use crate::output::{JSON_VERSION, Output, SUCCESS_STYLE, styled};
 
 /// Fails as the command would if the user lacks a permission.
 pub fn check_permission(intent: IntendedAction, context: &Context) -> Result<(), CliError> {
@@ -81,7 +81,9 @@ pub fn print_would_send(op: &str, subject: &str, out: &mut Output) -> Result<Exi
             &serde_json::json!({ "v": JSON_VERSION, "outcome": "ok", "dry_run": true, "op": op }),
         )?
     } else {
-        out.print_line(format!("{} {op} {subject}", styled(GOOD, "would send")).trim_end())?
+        out.print_line(
+            format!("{} {op} {subject}", styled(SUCCESS_STYLE, "would send")).trim_end(),
+        )?
     }
     Ok(Exit::Success)
 }

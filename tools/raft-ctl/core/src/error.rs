@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::codes::ErrorCode;
 use crate::exit::Exit;
 use crate::output::{
-    BAD, BOLD, JSON_VERSION, print_note, sanitize_json, stderr_width, styled, wrap_text,
+    BOLD, ERROR_STYLE, JSON_VERSION, print_note, sanitize_json, stderr_width, styled, wrap_text,
 };
 
 /// The error returned by a failed command.
@@ -156,7 +156,7 @@ impl CliError {
         if self.is_broken_pipe {
             return;
         }
-        let mut lines = vec![format!("{} {}", styled(BAD, "error:"), self.message)];
+        let mut lines = vec![format!("{} {}", styled(ERROR_STYLE, "error:"), self.message)];
         lines.extend(self.details.iter().map(|detail| format!("  {detail}")));
         if let Some(hint) = &self.hint {
             lines.push(format!("  {} {hint}", styled(BOLD, "hint:")));

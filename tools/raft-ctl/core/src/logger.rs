@@ -9,7 +9,7 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 use raft_ctl_args::OutputFormat;
 use raft_model::log_target;
 
-use crate::output::{self, WARN, styled};
+use crate::output::{self, WARNING_STYLE, styled};
 
 /// A logger that suppresses repeated messages.
 struct StderrLogger {
@@ -54,7 +54,9 @@ impl Log for StderrLogger {
         if !last_printed.contains_key(&message) {
             last_printed.insert(message.clone(), Instant::now());
             output::print_note(&match record.level() {
-                Level::Error | Level::Warn => format!("{} {message}", styled(WARN, "warning:")),
+                Level::Error | Level::Warn => {
+                    format!("{} {message}", styled(WARNING_STYLE, "warning:"))
+                }
                 _ => message,
             });
         }

@@ -11,7 +11,7 @@ use raft_ctl_core::error::CliError;
 use raft_ctl_core::progress::Progress;
 use raft_ctl_core::{input, output};
 
-use super::probe::{ClusterProbe, Permission};
+use super::probe::{Permission, RecordValidator};
 use super::source::{ImportRecord, ImportSource, SourceItem};
 
 /// How many keys or warnings of each kind are printed by default.
@@ -54,11 +54,11 @@ pub(super) struct CheckReport {
 }
 
 impl CheckReport {
-    /// Reads the source, and prints unsupported items as it finds them. `probe` checks the
+    /// Reads the source, and prints unsupported items as it finds them. `validator` checks the
     /// cluster's limits and the user's permissions. Without a probe, only key lengths are checked.
     pub(super) fn from_source(
         source: &mut dyn ImportSource,
-        mut probe: Option<ClusterProbe<'_>>,
+        mut validator: Option<RecordValidator<'_>>,
         detail: ReportDetail,
     ) -> Result<CheckReport, CliError> {
         let mut report = CheckReport::default();
@@ -67,7 +67,7 @@ impl CheckReport {
         let result = source.read(&mut |item| {
             match item {
                 SourceItem::Record(record) => {
-                    if let Some(description) = report.add_record(&record, probe.as_mut())? {
+                    if let Some(description) = report.add_record(&record, validator.as_mut())? {
                         report.add_unsupported(&description, detail, &progress);
                     }
                 }
@@ -106,14 +106,14 @@ impl CheckReport {
     fn add_record(
         &mut self,
         record: &ImportRecord,
-        probe: Option<&mut ClusterProbe<'_>>,
+        validator: Option<&mut RecordValidator<'_>>,
     ) -> Result<Option<String>, CliError> {
         if self.is_skipped(record) {
             return Ok(None);
         }
-        let rejection = match probe {
+        let rejection = match validator {
             // Write permission isn't enough, since the final comparison reads each key.
-            Some(probe) => probe.rejection_reason(record, Permission::ReadWrite)?,
+            Some(validator) => validator.rejection_reason(record, Permission::ReadWrite)?,
             None => input::validate_key(&record.key).err(),
         };
         if let Some(reason) = rejection {

@@ -227,7 +227,7 @@ impl SourceComparator<'_> {
     ) -> Result<Option<MismatchKind>, CliError> {
         let fingerprint = match (actual, expected.fingerprint) {
             (None, _) => ValueFingerprint::Absent,
-            (Some(actual), _) if self.is_written_by_client(actual) => return Ok(None),
+            (Some(actual), _) if self.is_written_after_cutover(actual) => return Ok(None),
             (Some(_), ValueFingerprint::Collection(..)) => {
                 self.fingerprint_collection(client, &expected.key)?
             }
@@ -253,7 +253,7 @@ impl SourceComparator<'_> {
         Ok(if lease_may_have_expired { None } else { Some(MismatchKind::Missing) })
     }
 
-    fn is_written_by_client(&self, actual: &ActualKey) -> bool {
+    fn is_written_after_cutover(&self, actual: &ActualKey) -> bool {
         self.cutover_index.is_some_and(|cutover_index| actual.key.mod_index > cutover_index)
     }
 

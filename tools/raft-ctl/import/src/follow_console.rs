@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use raft_ctl_core::error::CliError;
-use raft_ctl_core::output::{self, GOOD, JSON_VERSION, Output, styled};
+use raft_ctl_core::output::{self, JSON_VERSION, Output, SUCCESS_STYLE, styled};
 use raft_ctl_core::progress::Progress;
 use raft_ctl_core::signals;
 use serde_json::{Value, json};
@@ -122,7 +122,7 @@ impl FollowObserver for FollowConsole<'_> {
         let was_safe = self.last_line.is_some_and(|line| line.was_safe);
         self.last_line = Some(StatusLine { printed_at: Instant::now(), was_safe: is_safe });
         let text = if is_safe {
-            let label = styled(GOOD, "safe to switch");
+            let label = styled(SUCCESS_STYLE, "safe to switch");
             let quiet_period = output::format_duration(QUIET_PERIOD);
             format!(
                 "{label}: the cluster has all changes, and there was none for {quiet_period}; \

@@ -111,7 +111,7 @@ impl<R: BufRead> LineReader<R> {
         if self.pending.is_some() {
             return Ok(self.pending.take());
         }
-        let parsed = self.read_line()?;
+        let parsed = self.parse_next_line()?;
         let key = match &parsed {
             Some(Ok(line)) => Some(&line.record.key[..]),
             Some(Err(_)) | None => None,
@@ -135,12 +135,12 @@ impl<R: BufRead> LineReader<R> {
         }
     }
 
-    fn read_line(&mut self) -> io::Result<Option<Result<ImportLine, LineError>>> {
+    fn parse_next_line(&mut self) -> io::Result<Option<Result<ImportLine, LineError>>> {
         loop {
             let is_after_cr = std::mem::take(&mut self.is_after_cr);
             self.buffer.clear();
             if !self.is_eof {
-                self.fill_buffer()?;
+                self.read_raw_line()?;
             }
             if self.buffer.is_empty() {
                 self.is_eof = true;
@@ -174,7 +174,7 @@ impl<R: BufRead> LineReader<R> {
 
     /// Reads the next line into the buffer, including its terminator. An overlong line is
     /// truncated. At the end of the input, the buffer stays empty.
-    fn fill_buffer(&mut self) -> io::Result<()> {
+    fn read_raw_line(&mut self) -> io::Result<()> {
         loop {
             let available = match self.input.fill_buf() {
                 Ok(available) => available,

@@ -18,7 +18,7 @@ use raft_ctl_args::ImportArgs;
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
-use raft_ctl_core::output::{self, GOOD, JSON_VERSION, Output, Seconds, styled};
+use raft_ctl_core::output::{self, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, styled};
 use raft_ctl_core::progress::Progress;
 use raft_ctl_core::{diagnose, input};
 use raft_model::Index;
@@ -29,7 +29,7 @@ use serde_json::json;
 use super::check::{CheckReport, ReportDetail};
 use super::compare::SourceComparator;
 use super::follow_console::{FollowConsole, print_status};
-use super::probe::{ClusterProbe, Permission, first_key_scan, range_delete_action};
+use super::probe::{Permission, RecordValidator, first_key_scan, range_delete_action};
 use super::source::ImportSource;
 use super::writer::RecordWriter;
 use super::{lookup, session};
@@ -94,7 +94,7 @@ impl Migration<'_> {
     /// import requires `--replace` and the operator's confirmation.
     fn check_existing_keys(&mut self) -> Result<(), CliError> {
         let ranges = self.source.ranges();
-        let probe = ClusterProbe::new(self.context);
+        let probe = RecordValidator::new(self.context);
         for range in &ranges {
             probe
                 .check_permission(range, Permission::ReadWrite)
@@ -122,7 +122,7 @@ impl Migration<'_> {
     /// The first pass. It fails if something can't be imported, unless the operator allows that.
     fn check_source(&mut self) -> Result<CheckReport, CliError> {
         // A comparison writes nothing, so the cluster's limits and write permissions don't matter.
-        let probe = if self.args.compare { None } else { Some(ClusterProbe::new(self.context)) };
+        let probe = if self.args.compare { None } else { Some(RecordValidator::new(self.context)) };
         let detail =
             if self.context.global.dry_run { ReportDetail::Full } else { ReportDetail::Truncated };
         let check_report = CheckReport::from_source(self.source, probe, detail)?;
@@ -200,7 +200,7 @@ impl Migration<'_> {
         let response = self.context.request(|client| client.inspect(&Inspection::default()))?;
         let cutover_index = response.read_index;
         is_switched.store(true, Ordering::Relaxed);
-        let step = styled(GOOD, "start the clients now:");
+        let step = styled(SUCCESS_STYLE, "start the clients now:");
         let text = format!("{step} the source is no longer followed, only compared once more");
         let object = json!({ "v": JSON_VERSION, "state": "switched", "index": cutover_index.0 });
         print_status(self.out, &text, Some(object));
@@ -286,7 +286,7 @@ impl Migration<'_> {
 
     /// Prints a completed step in text mode. With `--json`, only the summary is printed.
     fn print_step(&mut self, step: &str, text: &str) {
-        print_status(self.out, &format!("{} {text}", styled(GOOD, step)), None);
+        print_status(self.out, &format!("{} {text}", styled(SUCCESS_STYLE, step)), None);
     }
 
     fn print_summary(mut self) -> Result<(), CliError> {

@@ -25,7 +25,7 @@ pub(super) enum Permission {
 }
 
 /// Checks records against the cluster. Responses are cached, so most records need no request.
-pub(super) struct ClusterProbe<'a> {
+pub(super) struct RecordValidator<'a> {
     context: &'a Context,
     /// The prefixes for which the user is known to have a permission.
     granted_prefixes: Vec<(Vec<u8>, Permission)>,
@@ -36,9 +36,9 @@ pub(super) struct ClusterProbe<'a> {
     min_rejected_bytes: usize,
 }
 
-impl ClusterProbe<'_> {
-    pub(super) fn new(context: &Context) -> ClusterProbe<'_> {
-        ClusterProbe {
+impl RecordValidator<'_> {
+    pub(super) fn new(context: &Context) -> RecordValidator<'_> {
+        RecordValidator {
             context,
             granted_prefixes: Vec::new(),
             max_accepted_bytes: SAFE_VALUE_BYTES,

@@ -12,7 +12,7 @@ use raft_ctl_core::error::CliError;
 use super::lease_resolver::LeaseResolver;
 use super::lines::{ImportLine, LineError, LineReader};
 use super::pool::WorkerPool;
-use super::probe::{ClusterProbe, Permission};
+use super::probe::{Permission, RecordValidator};
 use super::source::RecordValue;
 
 /// The import aborts after this many invalid lines.
@@ -80,7 +80,7 @@ pub fn check_lines<R: BufRead>(
     mut on_progress: impl FnMut(u64),
 ) -> Result<ImportReport, CliError> {
     let mut lines = LineReader::new(input);
-    let mut probe = context.map(ClusterProbe::new);
+    let mut validator = context.map(RecordValidator::new);
     let mut lease_resolver = context.map(|context| LeaseResolver::new(context.client_setup()));
     let mut report = ImportReport { is_splittable: true, ..ImportReport::default() };
     let read_error = loop {
@@ -93,7 +93,7 @@ pub fn check_lines<R: BufRead>(
             Err(error) => break error,
         };
         if let Ok(line) = &parsed
-            && let Some(reason) = probe_line(&mut probe, line)?
+            && let Some(reason) = validate_line(&mut validator, line)?
         {
             parsed = Err(LineError { number: line.number, reason });
         }
@@ -101,7 +101,7 @@ pub fn check_lines<R: BufRead>(
             report.value_bytes += line.record.value_bytes();
             // The probe is `None` if the cluster doesn't respond.
             if let (Some(lease_resolver), Some(context), Some(_)) =
-                (&mut lease_resolver, context, &probe)
+                (&mut lease_resolver, context, &validator)
             {
                 lease_resolver
                     .resolve(line)
@@ -121,20 +121,20 @@ pub fn check_lines<R: BufRead>(
 
 /// Returns why the cluster would reject a line. If the cluster doesn't respond, this drops the
 /// probe, and the dry run continues without it.
-fn probe_line(
-    probe: &mut Option<ClusterProbe<'_>>,
+fn validate_line(
+    validator: &mut Option<RecordValidator<'_>>,
     line: &ImportLine,
 ) -> Result<Option<String>, CliError> {
-    let Some(active_probe) = probe else { return Ok(None) };
+    let Some(active_validator) = validator else { return Ok(None) };
     let permission = match line.record.value {
         // Collections are written with Redis commands, which also read the key.
         RecordValue::Part(_) => Permission::ReadWrite,
         RecordValue::String(_) | RecordValue::Absent => Permission::Write,
     };
-    match active_probe.rejection_reason(&line.record, permission) {
+    match active_validator.rejection_reason(&line.record, permission) {
         Err(error) if error.code() != ErrorCode::PermissionDenied => {
             log::warn!("permissions and limits aren't checked: {}", error.message());
-            *probe = None;
+            *validator = None;
             Ok(None)
         }
         result => result,

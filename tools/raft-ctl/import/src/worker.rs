@@ -243,9 +243,9 @@ impl ImportWorker {
         }
     }
 
-    fn record_rejection(&self, error: &ImportLine, reason: String) {
-        let key = error.record.key.clone();
-        let error = LineError { number: error.number, reason };
+    fn record_rejection(&self, line: &ImportLine, reason: String) {
+        let key = line.record.key.clone();
+        let error = LineError { number: line.number, reason };
         self.stats.rejected_lines().push(RejectedLine { key, error });
     }
 

@@ -8,7 +8,9 @@ use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, GOOD, JSON_VERSION, Output, Table, WARN, styled};
+use raft_ctl_core::output::{
+    self, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, Table, WARNING_STYLE, styled,
+};
 use serde::Serialize;
 
 /// How often the nodes are polled until all have reported a hash for the same log index.
@@ -93,20 +95,23 @@ fn print_text(comparison: &HashComparison, out: &mut Output) -> Result<(), CliEr
         let index_cell = output::or_dash(node.state_hash_index, output::format_count);
         let hash = if node.up { node.state_hash.as_deref().unwrap_or("-") } else { "down" };
         let cells = vec![output::node_cell(node.id), index_cell, hash.to_owned()];
-        table.add_row(cells, (!node.up).then_some(BAD));
+        table.add_row(cells, (!node.up).then_some(ERROR_STYLE));
     }
     out.print_table(&table)?;
     let index = comparison.index.map_or_else(String::new, output::format_count);
     let reporting_count = comparison.nodes.iter().filter(|node| node.state_hash.is_some()).count();
     out.print_line(match comparison.agree {
         Some(true) if reporting_count == 1 => {
-            format!("{}: only one node responds", styled(WARN, "not compared"))
+            format!("{}: only one node responds", styled(WARNING_STYLE, "not compared"))
         }
-        Some(true) => format!("{} at entry {index}", styled(GOOD, "equal")),
+        Some(true) => format!("{} at entry {index}", styled(SUCCESS_STYLE, "equal")),
         Some(false) => format!(
             "{} at entry {index}: keep all data directories as they are",
-            styled(BAD, "DIFFERENT")
+            styled(ERROR_STYLE, "DIFFERENT")
         ),
-        None => format!("{}: the nodes reported no entry in common", styled(WARN, "not compared")),
+        None => format!(
+            "{}: the nodes reported no entry in common",
+            styled(WARNING_STYLE, "not compared")
+        ),
     })
 }

@@ -13,7 +13,9 @@ use raft_ctl_core::commands::exclusion::ExclusionReason;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, DIM, GOOD, JSON_VERSION, Output, Seconds, WARN, styled};
+use raft_ctl_core::output::{
+    self, DIM, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, WARNING_STYLE, styled,
+};
 use raft_wire::StatusRole;
 use serde::Serialize;
 
@@ -88,10 +90,10 @@ pub(crate) fn run(
         let voter_count = voters.len();
         out.print_line(format!(
             "{}  {voter_count} voters up, all following the leader",
-            styled(GOOD, "healthy")
+            styled(SUCCESS_STYLE, "healthy")
         ))?;
     } else {
-        out.print_line(styled(BAD, "unhealthy"))?;
+        out.print_line(styled(ERROR_STYLE, "unhealthy"))?;
         for issue in &issues {
             out.print_wrapped(&format!("  {}", format_issue(issue)), MESSAGE_INDENT)?;
         }
@@ -121,7 +123,7 @@ pub(super) fn print_reminders(cluster: &ClusterStatus, out: &mut Output) -> Resu
             "MaxFeatureLevel = {level} keeps newer features off: remove it at {capped_nodes} \
              once you no longer need to downgrade"
         );
-        out.print_wrapped(&styled(WARN, reminder), 0)?;
+        out.print_wrapped(&styled(WARNING_STYLE, reminder), 0)?;
     }
     if !uses_tls(cluster) {
         out.print_wrapped(&styled(DIM, NO_TLS_REMINDER), 0)?;

@@ -240,13 +240,13 @@ fn run_command(
 ) -> Result<Option<Exit>, CliError> {
     let mut command = SupervisedCommand::spawn(program, args, held_lock.lock.token(), is_json)?;
     let mut is_terminating = false;
-    let mut was_stopped = false;
+    let mut was_stop_requested = false;
     let exit = held_lock.poll_until(|must_exit| {
         // A signal from the terminal has reached the command already. A signal that was sent to
         // this process alone is meant for both.
         if (must_exit || stop_requested.load(Ordering::Relaxed)) && !is_terminating {
             is_terminating = true;
-            was_stopped = stop_requested.load(Ordering::Relaxed);
+            was_stop_requested = stop_requested.load(Ordering::Relaxed);
             command.terminate();
         }
         command.try_wait()
@@ -255,7 +255,7 @@ fn run_command(
         command.kill();
     }
     // Discard the exit code if the command was terminated because the lock was about to expire.
-    Ok(exit.filter(|_| !is_terminating || was_stopped))
+    Ok(exit.filter(|_| !is_terminating || was_stop_requested))
 }
 
 /// Holds the lock until standard input reaches EOF or a signal arrives. Returns `None` if the lock

@@ -7,7 +7,7 @@ use raft_ctl_core::diagnose::{self, short_reason};
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{BAD, JSON_VERSION, Output, Table, node_cell};
+use raft_ctl_core::output::{ERROR_STYLE, JSON_VERSION, Output, Table, node_cell};
 use raft_wire::{AdminRequest, IntendedAction};
 use serde::Serialize;
 
@@ -63,7 +63,7 @@ pub(crate) fn run(
         let mut table = Table::new(&["NODE", "LOG"]);
         for row in rows {
             let id = node_cell(row.id);
-            let style = row.error.is_some().then_some(BAD);
+            let style = row.error.is_some().then_some(ERROR_STYLE);
             table.add_row(vec![id, row.levels.or(row.error).unwrap_or_default()], style);
         }
         out.print_table(&table)?;

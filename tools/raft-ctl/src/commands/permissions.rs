@@ -17,7 +17,7 @@ use raft_ctl_core::diagnose;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output, Table, WARN, styled};
+use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output, Table, WARNING_STYLE, styled};
 use raft_state::kv::{
     AccessRight, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES_PER_USER,
     PermissionChange, PermissionRejection, Permissions, Privilege, Role, TokenHash, User,
@@ -323,7 +323,7 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     out.print_wrapped(state, 0)?;
     for id in ignoring_nodes {
         out.print_wrapped(
-            &format!("{} {}", styled(WARN, "!"), permissions_ignored_warning(id)),
+            &format!("{} {}", styled(WARNING_STYLE, "!"), permissions_ignored_warning(id)),
             2,
         )?;
     }

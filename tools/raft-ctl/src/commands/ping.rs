@@ -9,7 +9,7 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose::{short_reason, unreachable_hint};
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, JSON_VERSION, Output, Seconds, Table};
+use raft_ctl_core::output::{self, ERROR_STYLE, JSON_VERSION, Output, Seconds, Table};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -61,7 +61,7 @@ pub(crate) fn run(args: &PingArgs, context: &Context, out: &mut Output) -> Resul
             round_trips.map(|time| output::or_dash(time, |time| output::format_duration(time.0))),
         );
         cells.push(node.error.unwrap_or_default());
-        table.add_row(cells, (!node.up).then_some(BAD));
+        table.add_row(cells, (!node.up).then_some(ERROR_STYLE));
     }
     out.print_table(&table)?;
     Ok(Exit::Success)

@@ -105,8 +105,8 @@ fn list_sessions(context: &Context, out: &mut Output) -> Result<(), CliError> {
                 table.add_row(session_row(name, state, now), None)
             }
         }
-        let last_of_full_page = sessions.into_iter().nth(MAX_KEYS as usize - 1);
-        match last_of_full_page {
+        let next_page_after = sessions.into_iter().nth(MAX_KEYS as usize - 1);
+        match next_page_after {
             Some((name, _)) => last_name = name,
             None => break now,
         }

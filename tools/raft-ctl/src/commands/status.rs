@@ -11,7 +11,9 @@ use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, BOLD, GOOD, JSON_VERSION, Output, Seconds, WARN, styled};
+use raft_ctl_core::output::{
+    self, BOLD, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, WARNING_STYLE, styled,
+};
 use raft_ctl_core::signals;
 use raft_model::Epoch;
 use raft_wire::StorageKind;
@@ -136,7 +138,7 @@ fn print_status(
     }
     for issue in &issues {
         out.print_wrapped(
-            &format!("{} {}", styled(WARN, "!"), health::format_issue(issue)),
+            &format!("{} {}", styled(WARNING_STYLE, "!"), health::format_issue(issue)),
             health::MESSAGE_INDENT,
         )?;
     }
@@ -192,7 +194,7 @@ pub(super) fn heading_lines(
             // The cluster was recovered after losing its majority.
             Some((Some(cluster_id), epoch)) => format!("cluster {cluster_id:.6} epoch {epoch}"),
             Some((None, _)) => "cluster not formed".to_owned(),
-            None => styled(BAD, "no node answers"),
+            None => styled(ERROR_STYLE, "no node answers"),
         },
     );
     match cluster.leader() {
@@ -204,13 +206,19 @@ pub(super) fn heading_lines(
             leader.term
         )),
         None => parts.push(match cluster.unreachable_leader() {
-            Some(leader) => styled(BAD, format!("{} leads, unreachable", leader.node.name())),
-            None => styled(BAD, "no leader"),
+            Some(leader) => {
+                styled(ERROR_STYLE, format!("{} leads, unreachable", leader.node.name()))
+            }
+            None => styled(ERROR_STYLE, "no leader"),
         }),
     }
     let (voters, voters_up) = cluster.voters();
     let up_text = format!("voters {}/{} up", voters_up.len(), voters.len());
-    parts.push(if voters_up.len() == voters.len() { up_text } else { styled(WARN, up_text) });
+    parts.push(if voters_up.len() == voters.len() {
+        up_text
+    } else {
+        styled(WARNING_STYLE, up_text)
+    });
     if let Some(commit) = cluster.commit_index() {
         let commit_rate = commit_rate.map_or_else(String::new, |commit_rate| {
             format!(" ({}/s)", output::format_count(commit_rate.round() as u64))
@@ -220,9 +228,13 @@ pub(super) fn heading_lines(
     let storage = latest_status
         .map(|status| status.storage)
         .filter(|storage| *storage != StorageKind::Synced);
-    parts.extend(storage.map(|storage| styled(WARN, storage.name())));
+    parts.extend(storage.map(|storage| styled(WARNING_STYLE, storage.name())));
     parts.extend(version.map(|version| format!("version {version}")));
-    parts.push(if is_healthy { styled(GOOD, "healthy") } else { styled(BAD, "unhealthy") });
+    parts.push(if is_healthy {
+        styled(SUCCESS_STYLE, "healthy")
+    } else {
+        styled(ERROR_STYLE, "unhealthy")
+    });
     // If the heading doesn't fit on one line, prefer to break it before the voter count.
     let lines = output::wrap_parts(&parts, width);
     let two_lines = [parts[..2].join("  "), parts[2..].join("  ")];

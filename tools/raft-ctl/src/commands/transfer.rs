@@ -14,7 +14,7 @@ use raft_ctl_core::diagnose;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{GOOD, JSON_VERSION, Output, styled};
+use raft_ctl_core::output::{JSON_VERSION, Output, SUCCESS_STYLE, styled};
 use raft_model::{MemberRole, NodeId, Term};
 use raft_wire::{IntendedAction, StatusReply};
 use serde::Serialize;
@@ -54,12 +54,18 @@ pub(crate) fn run(
             to: target,
         })?;
     } else if !dry_run {
-        out.print_line(format!("{}  term {term}", styled(GOOD, format!("leader {leader}"))))?;
+        out.print_line(format!(
+            "{}  term {term}",
+            styled(SUCCESS_STYLE, format!("leader {leader}"))
+        ))?;
     } else if target == Some(leader) {
-        out.print_line(format!("{}  node {leader} leads already", styled(GOOD, "nothing to do")))?;
+        out.print_line(format!(
+            "{}  node {leader} leads already",
+            styled(SUCCESS_STYLE, "nothing to do")
+        ))?;
     } else {
         let default_target = "the most up-to-date of the other nodes".to_owned();
-        let action = styled(GOOD, "would ask");
+        let action = styled(SUCCESS_STYLE, "would ask");
         let target = target.map_or(default_target, |target| format!("node {target}"));
         out.print_line(format!("{action} node {leader} to transfer leadership to {target}"))?;
     }

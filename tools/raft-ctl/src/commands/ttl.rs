@@ -8,7 +8,7 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
-use raft_ctl_core::output::{self, Blob, GOOD, JSON_VERSION, Output, styled};
+use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output, SUCCESS_STYLE, styled};
 use raft_model::LogTime;
 use raft_state::kv::{ExpiryPolicy, Operation};
 use serde_json::json;
@@ -91,7 +91,7 @@ fn set_ttl(
             "existed": existed,
         }))?;
     } else if existed {
-        out.print_line(styled(GOOD, "set"))?;
+        out.print_line(styled(SUCCESS_STYLE, "set"))?;
     }
     Ok(existed)
 }

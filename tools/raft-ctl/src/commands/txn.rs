@@ -9,7 +9,9 @@ use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
-use raft_ctl_core::output::{self, Blob, GOOD, JSON_VERSION, Output, WARN, styled};
+use raft_ctl_core::output::{
+    self, Blob, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled,
+};
 use raft_ctl_core::transaction::{self, ParsedTransaction};
 use raft_state::kv::{Action, Command, Transaction, TransactionBuilder};
 use serde_json::{Value, json};
@@ -20,7 +22,7 @@ pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result
     let ParsedTransaction { builder, warnings } =
         transaction::parse(&input::read_transaction(args.text.as_ref())?)?;
     for warning in &warnings {
-        output::print_note(&format!("{} {warning}", styled(WARN, "warning:")));
+        output::print_note(&format!("{} {warning}", styled(WARNING_STYLE, "warning:")));
     }
     let txn = builder.transaction().map_err(|error| {
         CliError::new(ErrorCode::TooLarge, format!("the transaction is too large: {error}"))
@@ -40,7 +42,7 @@ pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result
                 "v": JSON_VERSION, "outcome": "ok", "dry_run": true, "op": "txn", "text": formatted,
             }))?
         } else {
-            out.print_line(format!("{} txn {formatted}", styled(GOOD, "would send")))?
+            out.print_line(format!("{} txn {formatted}", styled(SUCCESS_STYLE, "would send")))?
         }
         return Ok(Exit::Success);
     }
@@ -80,7 +82,7 @@ fn print_result(
     let summary = match (matched, txn.conditions().next()) {
         (true, None) => "done".to_owned(),
         (true, Some(_)) => "the conditions hold".to_owned(),
-        (false, _) => styled(WARN, "the conditions don't hold"),
+        (false, _) => styled(WARNING_STYLE, "the conditions don't hold"),
     };
     out.print_line(format!("{summary}  {}", kv_format::format_log_id(response.id)))?;
     for (action, result) in action_results {

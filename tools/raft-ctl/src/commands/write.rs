@@ -10,7 +10,9 @@ use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::input;
-use raft_ctl_core::output::{self, Blob, GOOD, JSON_VERSION, Output, WARN, styled};
+use raft_ctl_core::output::{
+    self, Blob, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled,
+};
 use raft_model::Index;
 use raft_state::kv::{ExpectedState, ExpiryPolicy, Operation};
 use serde::Serialize;
@@ -149,7 +151,7 @@ pub(crate) fn cas(args: &CasArgs, context: &Context, out: &mut Output) -> Result
 
 fn describe_swap<'a>(swap: &'a SwapResult, new_value: &'a [u8]) -> (WriteResultJson<'a>, String) {
     let swapped = matches!(swap, SwapResult::Swapped { .. });
-    let not_swapped = styled(WARN, "not swapped");
+    let not_swapped = styled(WARNING_STYLE, "not swapped");
     match *swap {
         SwapResult::Swapped { version } => (
             WriteResultJson::Swapped { swapped, version, value: Blob(new_value) },
@@ -250,8 +252,11 @@ pub(super) fn dry_run_writes(
             let key = Blob(key);
             out.print_json(&DryRunJson { v: JSON_VERSION, outcome: "ok", dry_run: true, op, key })?;
         } else {
-            let line =
-                format!("{} {op} {} {detail}", styled(GOOD, "would send"), output::quote(key));
+            let line = format!(
+                "{} {op} {} {detail}",
+                styled(SUCCESS_STYLE, "would send"),
+                output::quote(key)
+            );
             out.print_line(line.trim_end())?;
         }
     }

@@ -57,14 +57,14 @@ impl CertificateAuthority {
         validity: Duration,
     ) -> Result<Certificate, CliError> {
         let not_after = (SystemTime::now() + validity).min(self.certificate.not_after);
-        let host = match subject {
+        let subject_name = match subject {
             Subject::Member(name) => name.to_string(),
-            Subject::Gate(host) => host.clone(),
+            Subject::Gate(subject_name) => subject_name.clone(),
         };
-        let mut params = base_params(&host, serial, not_after);
-        params.subject_alt_names = vec![match host.parse() {
+        let mut params = base_params(&subject_name, serial, not_after);
+        params.subject_alt_names = vec![match subject_name.parse() {
             Ok(address) => SanType::IpAddress(address),
-            Err(_) => SanType::DnsName(host.try_into().map_err(generation_error)?),
+            Err(_) => SanType::DnsName(subject_name.try_into().map_err(generation_error)?),
         }];
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -197,8 +197,8 @@ fn serve(
     let is_etcd_requested =
         args.etcd.is_some() || loaded.is_some_and(|loaded| loaded.is_set("Gate", "Etcd"));
     let sockets = Listeners::open(&gate_config, is_etcd_requested, inherited)?;
-    let retain_result = restart.retain_sockets(&sockets.fds());
-    retain_result
+    let duplicate_result = restart.duplicate_sockets(&sockets.fds());
+    duplicate_result
         .map_err(|error| ExitReason::System { action: "duplicate a file descriptor", error })?;
     let Listeners { redis, etcd, sentinel, unix } = sockets;
     let redis_address = bound_address(redis.as_ref());

@@ -50,13 +50,13 @@ impl Announcer {
     fn run(mut self, mut client: Client, timeout: Duration, sender: &SyncSender<RosterUpdate>) {
         let mut failing_since = None;
         loop {
-            let started_at = failing_since.take().unwrap_or_else(Instant::now);
+            let first_attempt_at = failing_since.take().unwrap_or_else(Instant::now);
             match self.fetch_roster(&mut client) {
                 Ok(roster) => self.apply_roster(roster),
                 Err(error) if is_permanent_error(&error) => {
                     self.become_standalone(OLD_LEADER_REASON)
                 }
-                Err(_) => failing_since = Some(started_at),
+                Err(_) => failing_since = Some(first_attempt_at),
             }
             let is_current = failing_since.is_none_or(|since| since.elapsed() < timeout);
             if sender.send(is_current.then(|| self.known_gates.clone())).is_err() {

@@ -103,7 +103,7 @@ impl Prober {
         let status = status
             .map_err(|client_error| HealthError::diagnose(&client_error, &mut self.client))?;
         self.cluster.update_quorum_size(&status.configuration);
-        self.cluster.update_level(&status);
+        self.cluster.update_id_and_level(&status);
         if has_host_names(&status.configuration) {
             // Older nodes reject this request, and are then reached only by their host names.
             drop(self.client.update_routes());

@@ -62,10 +62,11 @@ impl ExpiryChecker {
             self.write_times.iter().filter(|(id, _)| is_committed(**id))
         {
             // Each entry is checked as B, and then becomes an A for the entries after it.
-            if let Some((max_skew, granting_entry)) = min_skew
-                && skew(log_time, written_at) > max_skew + TOLERANCE_NANOS
+            if let Some((allowed_skew, granting_entry)) = min_skew
+                && skew(log_time, written_at) > allowed_skew + TOLERANCE_NANOS
             {
-                let early_by = Duration::from_nanos((skew(log_time, written_at) - max_skew) as u64);
+                let early_by =
+                    Duration::from_nanos((skew(log_time, written_at) - allowed_skew) as u64);
                 return Err(format!(
                     "nothing expires early: entry {id} would expire a TTL granted by entry \
                      {granting_entry} {early_by:?} too early"

@@ -131,11 +131,10 @@ pub(super) fn resolve_conflicts(
     placements.sort_unstable();
     // Only rejected writes have a return time.
     if placements.iter().any(|placement| placement.returned_us.is_some()) {
-        let mut pairs = (0..placements.len())
-            .flat_map(|second| (0..second).map(move |next_index| (next_index, second)));
-        let all_compatible = pairs.all(|(next_index, second)| {
-            are_compatible(&placements[next_index], &placements[second])
-        });
+        let mut pairs =
+            (0..placements.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
+        let all_compatible =
+            pairs.all(|(first, second)| are_compatible(&placements[first], &placements[second]));
         return all_compatible.then_some(placements);
     }
     let (mut resolved, movable): (Vec<Placement>, Vec<Placement>) =

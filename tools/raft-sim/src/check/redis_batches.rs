@@ -98,7 +98,7 @@ impl RedisBatchHistory {
         let index = entry.id().index;
         replay.model.advance(index, entry.time());
         // An entry affects the model either as a plain increment or as an executed batch.
-        let expected_count = is_shared_counter_increment(entry)
+        let expected_counter_value = is_shared_counter_increment(entry)
             .then(|| replay.model.increment(SHARED_COUNTER_KEY.as_bytes()));
         let executed = match ExecutedCommand::from_entry(entry) {
             // The entry is empty if the request is a duplicate or was rejected by its session.
@@ -117,9 +117,12 @@ impl RedisBatchHistory {
                         format_request_id(id)
                     )),
                 },
-                RedisObservation::Incremented(value) if Some(*value) == expected_count => Ok(()),
+                RedisObservation::Incremented(value) if Some(*value) == expected_counter_value => {
+                    Ok(())
+                }
                 RedisObservation::Incremented(value) => Err(format!(
-                    "an increment returned {value}, but the model returned {expected_count:?}"
+                    "an increment returned {value}, but the model returned \
+                     {expected_counter_value:?}"
                 )),
                 RedisObservation::Read(calls, time, outcomes) => {
                     // A read has its own log time, by which more keys may have expired. That must

@@ -83,7 +83,7 @@ impl DiskState {
     /// may survive.
     pub(super) fn lose_power(&mut self, now: u64) {
         self.crash_process(now);
-        let (data_mode, entry_mode) = match self.rng.below(8) {
+        let (data_mode, directory_mode) = match self.rng.below(8) {
             0 => (SurvivalMode::LoseAll, SurvivalMode::LoseAll),
             1 => (SurvivalMode::KeepAll, SurvivalMode::KeepAll),
             2 => (SurvivalMode::LoseAll, SurvivalMode::KeepAll),
@@ -99,7 +99,7 @@ impl DiskState {
             self.files[index] = file;
         }
         for index in 0..self.directories.len() {
-            self.apply_power_loss_to_directory(index, entry_mode, &files_with_loss);
+            self.apply_power_loss_to_directory(index, directory_mode, &files_with_loss);
         }
         self.is_read_only = false;
         self.misdirect_target = None;

@@ -374,9 +374,9 @@ fn check_configuration(host: &ScriptHost) {
 fn check_leader_stickiness(before: &ScriptHost, after: &ScriptHost, packet: &Packet) {
     let [message] = &packet[..] else { return };
     let (old_term, new_term) = (before.raft().hard_state().term, after.raft().hard_state().term);
-    let has_leader = before.raft().term_and_leader().1.is_some();
+    let knows_leader = before.raft().term_and_leader().1.is_some();
     let is_vote = matches!(message.body, MessageBody::Vote { .. });
-    if has_leader && is_vote && depends_on_leader_timeout(before, message) {
+    if knows_leader && is_vote && depends_on_leader_timeout(before, message) {
         assert!(
             old_term == new_term,
             "node {} abandons a leader despite recent contact",

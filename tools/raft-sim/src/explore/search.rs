@@ -101,12 +101,12 @@ impl<const N: usize> StateSearch<N> {
             .into_values()
             .map(|host| {
                 let node_state_id = self.local_states.node_states.intern_state(host);
-                let local_id = self.local_states.intern(node_state_id, Vec::new());
-                self.local_states.enqueue(local_id, outbox_id)
+                let local_state_id = self.local_states.intern(node_state_id, Vec::new());
+                self.local_states.enqueue(local_state_id, outbox_id)
             })
             .collect();
-        let view = |local_id: &LocalStateId| {
-            self.local_states.node_states.view(self.local_states.node_state_id(*local_id))
+        let view = |local_state_id: &LocalStateId| {
+            self.local_states.node_states.view(self.local_states.node_state_id(*local_state_id))
         };
         let history = SafetyHistory::from_nodes(&local_ids.iter().map(view).collect::<Vec<_>>());
         let history_id = self.histories.intern(history);
@@ -175,14 +175,14 @@ impl<const N: usize> StateSearch<N> {
         let mut local_ids = cluster.local_ids;
         local_ids[node_index] = next;
         if outbox_id != 0 {
-            for (peer_index, local_id) in local_ids.iter_mut().enumerate() {
+            for (peer_index, local_state_id) in local_ids.iter_mut().enumerate() {
                 if peer_index != node_index {
-                    *local_id = self.local_states.enqueue(*local_id, outbox_id);
+                    *local_state_id = self.local_states.enqueue(*local_state_id, outbox_id);
                 }
             }
         }
-        let view = |local_id| {
-            self.local_states.node_states.view(self.local_states.node_state_id(local_id))
+        let view = |local_state_id| {
+            self.local_states.node_states.view(self.local_states.node_state_id(local_state_id))
         };
         history.check_read_outcomes(self.local_states.node_states.read_outcomes(reads_id))?;
         history.check_step(
@@ -201,7 +201,8 @@ impl<const N: usize> StateSearch<N> {
     /// down and its in-flight messages lost.
     fn check_liveness(&mut self, state_index: u32) -> Result<(), Counterexample> {
         let local_ids = self.reached[state_index as usize].local_ids;
-        let node_state_ids = local_ids.map(|local_id| self.local_states.node_state_id(local_id));
+        let node_state_ids =
+            local_ids.map(|local_state_id| self.local_states.node_state_id(local_state_id));
         if !self.liveness_checked.insert(node_state_ids) {
             return Ok(());
         }

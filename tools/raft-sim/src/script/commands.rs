@@ -114,16 +114,14 @@ impl ScriptRunner {
             "node" => self.create_node(&args),
             "start" => self.restart(&args),
             "crash" => self.crash(&args),
-            "campaign" => {
-                self.for_each_node(&args, |runner, id| runner.handle_input(id, Input::Campaign))
-            }
-            "timeout" => {
-                self.for_each_node(&args, |runner, id| runner.with_host(id, ScriptHost::time_out))
-            }
+            "campaign" => self
+                .for_each_listed_node(&args, |runner, id| runner.handle_input(id, Input::Campaign)),
+            "timeout" => self.for_each_listed_node(&args, |runner, id| {
+                runner.with_host(id, ScriptHost::time_out)
+            }),
             "tick" => self.tick(&args),
-            "wait" => {
-                self.for_each_node(&args, |runner, id| runner.host_mut(id).skip_to_deadline())
-            }
+            "wait" => self
+                .for_each_listed_node(&args, |runner, id| runner.host_mut(id).skip_to_deadline()),
             "propose" => self.propose(&args),
             "read" => self.read(&args),
             "transfer" => self.transfer_leadership(&args),
@@ -139,7 +137,7 @@ impl ScriptRunner {
                 self.with_host(args.node_id(), |host| host.handle_port_closed(peer));
             }
             "persist" => self.persist(&args),
-            "persist-votes" => self.for_each_node(&args, |script_runner, id| {
+            "persist-votes" => self.for_each_listed_node(&args, |script_runner, id| {
                 script_runner.with_host(id, ScriptHost::persist_hard_state)
             }),
             "read-log" => self.with_host(args.node_id(), ScriptHost::read_log),
@@ -161,7 +159,7 @@ impl ScriptRunner {
             }),
             "log" => self.print_nodes(&args, display::format_log),
             "snapshots" => self.print_nodes(&args, display::format_snapshots),
-            "snapshot" => self.for_each_node(&args, ScriptRunner::take_snapshot),
+            "snapshot" => self.for_each_listed_node(&args, ScriptRunner::take_snapshot),
             "compact" => {
                 let to = args.named.get("to").map(|to| Index(parse_number(to)));
                 self.with_host(args.node_id(), |host| host.compact(to));
@@ -292,7 +290,11 @@ impl ScriptRunner {
         }
     }
 
-    fn for_each_node(&mut self, args: &CommandArgs<'_>, action: impl Fn(&mut ScriptRunner, u16)) {
+    fn for_each_listed_node(
+        &mut self,
+        args: &CommandArgs<'_>,
+        action: impl Fn(&mut ScriptRunner, u16),
+    ) {
         for id in args.node_ids() {
             action(self, id);
         }

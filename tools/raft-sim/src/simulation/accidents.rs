@@ -46,7 +46,7 @@ pub(super) enum Accident {
     /// history (the hash of the first log entry).
     ForeignHistory,
     /// See [`super::random_copies`].
-    Mixed,
+    RandomCopies,
 }
 
 /// The host id for each role in an accident.
@@ -55,7 +55,7 @@ struct AccidentRoles {
     /// The node that the accident hits.
     victim: usize,
     /// The only other node that has the latest entries.
-    witness: usize,
+    survivor: usize,
     /// The node that misses the latest entries.
     absentee: usize,
 }
@@ -66,7 +66,7 @@ impl Scenario {
         let accidents =
             [Rollback, RollbackAfterRestart, Fork, LateVolume, Clone, ForeignNode, ForeignHistory];
         if self.has_fault(Fault::Copies) {
-            return Some(Mixed);
+            return Some(RandomCopies);
         }
         self.has_fault(Fault::Accidents).then_some(())?;
         Random::stream(self.seed, "accident").pick(&accidents).copied()
@@ -82,8 +82,8 @@ impl Simulation {
     /// Runs the whole simulation for this accident.
     pub(super) fn run_accident(&mut self, accident: Accident) {
         let victim = self.faults.rng.below(3) as usize;
-        let witness = (victim + 1 + self.faults.rng.below(2) as usize) % 3;
-        let roles = AccidentRoles { victim, witness, absentee: 3 - victim - witness };
+        let survivor = (victim + 1 + self.faults.rng.below(2) as usize) % 3;
+        let roles = AccidentRoles { victim, survivor, absentee: 3 - victim - survivor };
         let result = self.wait_for_commits().and_then(|()| match accident {
             Accident::Rollback => self.run_rollback(roles),
             Accident::RollbackAfterRestart => self.run_rollback_after_restart(roles),
@@ -92,7 +92,7 @@ impl Simulation {
             Accident::Clone => self.run_clone(victim),
             Accident::ForeignNode => self.run_foreign_node(victim),
             Accident::ForeignHistory => self.run_foreign_history(victim),
-            Accident::Mixed => self.run_random_copies(),
+            Accident::RandomCopies => self.run_random_copies(),
         });
         if let Err(message) = result {
             self.report_violation_even_if_forked(format!(
@@ -103,13 +103,13 @@ impl Simulation {
     }
 
     fn run_rollback(&mut self, roles: AccidentRoles) -> Result<(), CheckError> {
-        let AccidentRoles { victim, witness, absentee } = roles;
+        let AccidentRoles { victim, survivor, absentee } = roles;
         self.roll_back_victim(roles)?;
         self.start_process(victim);
         if self.faults.rng.flip_coin() {
             // One contact with the witness must be enough, even if the victim restarts afterwards.
             self.run_for(SECOND);
-            self.kill_if_alive(witness, CrashKind::ProcessKill);
+            self.kill_if_alive(survivor, CrashKind::ProcessKill);
             self.kill_if_alive(victim, CrashKind::PowerLoss);
             self.start_process(victim);
             self.start_process(absentee);
@@ -117,26 +117,26 @@ impl Simulation {
         } else {
             // The other two nodes could elect a leader before the witness responds.
             let pause = self.faults.rng.below(SECOND);
-            self.hosts[witness].paused_until = self.now + pause;
+            self.hosts[survivor].paused_until = self.now + pause;
             self.start_process(absentee);
             // Recovery would end the pause.
             self.run_for(pause);
         }
         self.start_process(absentee);
-        self.start_process(witness);
+        self.start_process(survivor);
         self.recover_without_loss()
     }
 
     fn run_rollback_after_restart(&mut self, roles: AccidentRoles) -> Result<(), CheckError> {
         self.roll_back_victim(roles)?;
-        self.kill_if_alive(roles.witness, CrashKind::ProcessKill);
-        self.start_process(roles.witness);
+        self.kill_if_alive(roles.survivor, CrashKind::ProcessKill);
+        self.start_process(roles.survivor);
         self.run_for(SECOND);
         if self.faults.rng.flip_coin() {
             // The witness is elected, and fails before the victim has caught up.
             self.start_process(roles.victim);
-            self.wait_until("the witness leads", |sim| sim.has_leader(roles.victim))?;
-            self.kill_if_alive(roles.witness, CrashKind::ProcessKill);
+            self.wait_until("the witness leads", |sim| sim.knows_leader(roles.victim))?;
+            self.kill_if_alive(roles.survivor, CrashKind::ProcessKill);
             self.run_for(SECOND);
             self.kill_if_alive(roles.victim, CrashKind::PowerLoss);
             self.start_process(roles.victim);
@@ -147,7 +147,7 @@ impl Simulation {
     }
 
     fn recover_without_loss(&mut self) -> Result<(), CheckError> {
-        self.heal_and_finish();
+        self.heal_and_drain_clients();
         if self.is_forked {
             return Err(
                 "the log forked, although a member had warned the rolled-back node".to_owned()
@@ -159,9 +159,9 @@ impl Simulation {
     fn run_fork(&mut self, roles: AccidentRoles) -> Result<(), CheckError> {
         self.roll_back_victim(roles)?;
         if self.faults.rng.flip_coin() {
-            self.kill_if_alive(roles.witness, CrashKind::ProcessKill)
+            self.kill_if_alive(roles.survivor, CrashKind::ProcessKill)
         } else {
-            self.isolate(roles.witness, 3, self.now + OBSERVATION_NANOS)
+            self.isolate(roles.survivor, 3, self.now + OBSERVATION_NANOS)
         }
         self.start_process(roles.victim);
         self.start_process(roles.absentee);
@@ -169,7 +169,7 @@ impl Simulation {
         let downtime = self.faults.rng.log_uniform(SECOND, OBSERVATION_NANOS);
         self.run_for(downtime);
         self.reconverge()?;
-        if !matches!(self.list_quarantines(roles.witness)[..], [Quarantine::Entries(_)]) {
+        if !matches!(self.list_quarantines(roles.survivor)[..], [Quarantine::Entries(_)]) {
             return Err("committed entries were lost without being quarantined".to_owned());
         }
         Ok(())
@@ -190,7 +190,7 @@ impl Simulation {
     }
 
     fn run_clone(&mut self, victim: usize) -> Result<(), CheckError> {
-        self.heal_and_finish();
+        self.heal_and_drain_clients();
         self.run_for(OBSERVATION_NANOS);
         let copy = self.copy_directory(victim);
         let clone_host = self.install_intruder(self.node_count(), victim, &copy);
@@ -198,30 +198,30 @@ impl Simulation {
         self.start_process(clone_host);
         self.expect_stable("the original keeps running and the clone is rejected", |sim| {
             let is_voting = sim.hosts[victim].raft().is_some_and(|raft| !raft.is_abstaining());
-            is_voting && sim.hosts[victim].generation == generation && !sim.has_leader(clone_host)
+            is_voting && sim.hosts[victim].generation == generation && !sim.knows_leader(clone_host)
         })
     }
 
     fn run_foreign_node(&mut self, victim: usize) -> Result<(), CheckError> {
-        self.heal_and_finish();
+        self.heal_and_drain_clients();
         self.kill_if_alive(victim, CrashKind::ProcessKill);
-        let clone_host = self.install_intruder(
+        let foreign_host = self.install_intruder(
             self.node_count(),
             victim,
             &SimulatedDisk::for_host(&self.scenario, victim),
         );
-        for node in &mut self.hosts[clone_host].config.nodes {
+        for node in &mut self.hosts[foreign_host].config.nodes {
             // The simulated network ignores this octet, so the address acts like a stale host name.
             node.host = node.host.replace("10.0.0.", "10.0.1.");
         }
-        self.start_process(clone_host);
+        self.start_process(foreign_host);
         self.expect_stable("the foreign node is rejected", |sim| {
-            sim.hosts[clone_host].driver().is_none()
+            sim.hosts[foreign_host].driver().is_none()
         })
     }
 
     fn run_foreign_history(&mut self, victim: usize) -> Result<(), CheckError> {
-        self.heal_and_finish();
+        self.heal_and_drain_clients();
         let mut foreign = Simulation::new(&self.scenario, false);
         foreign.rng = Random::stream(self.scenario.seed, "second cluster");
         foreign.wait_for_commits()?;
@@ -231,16 +231,16 @@ impl Simulation {
             foreign.observed[victim].commit > local_commit + ENTRIES_AT_RISK
         })?;
         self.kill_if_alive(victim, CrashKind::ProcessKill);
-        let clone_host =
+        let foreign_host =
             self.install_intruder(self.node_count(), victim, &foreign.copy_directory(victim));
-        self.start_process(clone_host);
+        self.start_process(foreign_host);
         self.expect_stable("the two histories stay apart", |sim| {
-            let Some(raft) = sim.hosts[clone_host].raft() else { return true };
+            let Some(raft) = sim.hosts[foreign_host].raft() else { return true };
             let (_, foreign_config) = raft.configuration();
             let mut admitted =
                 sim.hosts[..3].iter().flat_map(|host| host.process.admission.admitted_members());
             !admitted.any(|member| foreign_config.member(member).is_some())
-                && !sim.has_leader(clone_host)
+                && !sim.knows_leader(foreign_host)
         })
     }
 
@@ -285,7 +285,7 @@ impl Simulation {
         if !matches!(self.list_quarantines(victim)[..], [Quarantine::Directory(_), ..]) {
             return Err("the node's old directory wasn't quarantined".to_owned());
         }
-        self.heal_and_finish();
+        self.heal_and_drain_clients();
         Ok(())
     }
 
@@ -298,7 +298,7 @@ impl Simulation {
         !configuration.is_joint() && new_member.is_some_and(|member| configuration.is_voter(member))
     }
 
-    fn has_leader(&self, host_id: usize) -> bool {
+    fn knows_leader(&self, host_id: usize) -> bool {
         self.hosts[host_id].raft().is_some_and(|raft| raft.term_and_leader().1.is_some())
     }
 
@@ -320,7 +320,7 @@ impl Simulation {
 
     /// Starts all nodes and lets the clients finish. The usual checks then verify the clients'
     /// responses.
-    pub(super) fn heal_and_finish(&mut self) {
+    pub(super) fn heal_and_drain_clients(&mut self) {
         self.heal();
         self.process_network_events();
         self.run_to_completion();

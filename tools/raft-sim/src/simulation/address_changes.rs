@@ -33,7 +33,7 @@ impl Simulation {
             recorder::mark("world", "addresses exchanged");
             self.assign_address(host_id, other_address);
             self.assign_address(other_host, address);
-            self.update_addresses(other_host);
+            self.update_configured_addresses(other_host);
         } else {
             let occupants = self.network.borrow().host_by_address.clone();
             let free_addresses: Vec<usize> =
@@ -46,7 +46,7 @@ impl Simulation {
             self.network.borrow_mut().host_by_address[self.hosts[host_id].address_index] = None;
             self.assign_address(host_id, address_index);
         }
-        self.update_addresses(host_id);
+        self.update_configured_addresses(host_id);
     }
 
     /// Whether the host runs a node that has a log, isn't a clone, and still owns its address.
@@ -68,7 +68,7 @@ impl Simulation {
     }
 
     /// Updates a host's raft.ini to list all nodes at their current addresses.
-    pub(super) fn update_addresses(&mut self, host_id: usize) {
+    pub(super) fn update_configured_addresses(&mut self, host_id: usize) {
         let address_indexes: Vec<usize> =
             self.hosts[..self.node_count()].iter().map(|peer| peer.address_index).collect();
         let host = &mut self.hosts[host_id];
@@ -83,7 +83,7 @@ impl Simulation {
             if is_empty && !self.knows_member_address(host_id) {
                 recorder::mark_regression("has an applicant that knows no address");
                 self.log_event(Some(host_id), || "gets the current addresses".to_owned());
-                self.update_addresses(host_id);
+                self.update_configured_addresses(host_id);
                 self.kill(host_id, CrashKind::ProcessKill);
                 self.queue.push(self.now, SimEvent::StartProcess { host_id });
             }

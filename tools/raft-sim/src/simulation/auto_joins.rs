@@ -76,7 +76,10 @@ impl Simulation {
     /// needs to join.
     pub(super) fn maybe_disrupt_join(&mut self, host_id: usize) {
         let is_active = self.is_fault_active(Fault::AutoJoins) && self.is_bootstrapped();
-        if is_active && self.is_non_member(host_id) && self.faults.rng.permille(CRASH_PERMILLE) {
+        if is_active
+            && self.is_known_non_member(host_id)
+            && self.faults.rng.permille(CRASH_PERMILLE)
+        {
             // Several followers must crash for the leader to lose its majority.
             for victim in 0..self.node_count() {
                 let is_follower = victim != host_id && Some(victim) != self.leader_host();

@@ -92,7 +92,7 @@ impl Simulation {
         }
         let duration = self.faults.rng.log_uniform(ISOLATION_NANOS.0, ISOLATION_NANOS.1);
         if self.faults.rng.permille(PAUSE_PERMILLE) {
-            return self.inject_fault_for(Fault::Pauses, host_id, duration);
+            return self.inject_fault_with_duration(Fault::Pauses, host_id, duration);
         }
         let member_count = self.scenario.initial_nodes;
         self.isolate(host_id, member_count, self.now + duration);

@@ -210,7 +210,7 @@ impl Simulation {
                     }
                 }
                 ObservedEvent::DoubtRaised
-                    if !self.hosts[host_id].is_tainted && !self.is_non_member(host_id) =>
+                    if !self.hosts[host_id].is_tainted && !self.is_known_non_member(host_id) =>
                 {
                     return Err("false alarm: an intact member stopped voting".to_owned());
                 }

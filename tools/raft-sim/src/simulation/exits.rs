@@ -68,9 +68,11 @@ impl Simulation {
                 if self.hosts[host_id].is_clone {
                     recorder::mark("world", "copy told and refused");
                 }
-                is_tainted || self.is_forked || self.is_non_member(host_id)
+                is_tainted || self.is_forked || self.is_known_non_member(host_id)
             }
-            ExitReason::Restart(_) => is_tainted || self.is_forked || self.is_non_member(host_id),
+            ExitReason::Restart(_) => {
+                is_tainted || self.is_forked || self.is_known_non_member(host_id)
+            }
             ExitReason::Corrupt(_) => {
                 let marker = if self.hosts[host_id].has_lost_file {
                     "start refused for a lost file"

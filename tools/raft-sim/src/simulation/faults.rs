@@ -72,7 +72,7 @@ impl FaultInjector {
             data_loss_hosts,
             rng,
             kinds: scenario.faults.iter().copied().filter(is_randomly_timed).collect(),
-            mean_interval: scenario.fault_interval,
+            mean_interval: scenario.fault_interval_nanos,
             fixed_duration: None,
             election_timeout: scenario.election_timeout.as_nanos() as u64,
             last_target: 0,
@@ -155,7 +155,7 @@ impl Simulation {
             (3 * self.faults.election_timeout, self.scenario.duration.as_nanos() as u64 / 4);
         let duration =
             self.faults.rng.log_uniform(min_duration, max_duration.max(min_duration + 1));
-        self.inject_fault_for(kind, host_id, duration);
+        self.inject_fault_with_duration(kind, host_id, duration);
         if self.faults.rng.permille(500) {
             // The next leader may have kept less of its log than the one that waited for this node.
             let at = self.now + self.faults.rng.below(duration);
@@ -164,7 +164,12 @@ impl Simulation {
     }
 
     /// Injects a fault with a fixed duration.
-    pub(super) fn inject_fault_for(&mut self, kind: Fault, host_id: usize, duration: u64) {
+    pub(super) fn inject_fault_with_duration(
+        &mut self,
+        kind: Fault,
+        host_id: usize,
+        duration: u64,
+    ) {
         self.faults.fixed_duration = Some(duration);
         self.inject_fault(kind, host_id);
         self.faults.fixed_duration = None;

@@ -126,7 +126,7 @@ impl ForkChecker {
 impl Simulation {
     /// Checks a node after an event loop iteration, in a simulation with directory copies.
     pub(super) fn check_fork_invariants(&mut self, host_id: usize, events: &[ObservedEvent]) {
-        self.track_doubt(host_id, events);
+        self.track_rollback_doubt(host_id, events);
         let host = &mut self.hosts[host_id];
         let Some(raft) =
             host.server.as_ref().and_then(|server| server.driver()).map(|driver| driver.raft())
@@ -161,7 +161,7 @@ impl Simulation {
 
     /// Updates whether the node is in doubt. Once it counts towards quorums, all other copies of
     /// its directory are considered to lack acknowledged state.
-    pub(super) fn track_doubt(&mut self, host_id: usize, events: &[ObservedEvent]) {
+    pub(super) fn track_rollback_doubt(&mut self, host_id: usize, events: &[ObservedEvent]) {
         let host = &mut self.hosts[host_id];
         for event in events {
             match event {

@@ -201,24 +201,24 @@ impl SimGate {
         for output in self.process.run_iteration(Time::from_nanos(context.now)) {
             match output {
                 GateOutput::Dial(request) => self.open_socket(network, request),
-                GateOutput::Send(connection_id, bytes) => {
-                    if let Some(replies) = self.full_store_replies.get_mut(&connection_id) {
+                GateOutput::Send(client_connection_id, bytes) => {
+                    if let Some(replies) = self.full_store_replies.get_mut(&client_connection_id) {
                         replies.push_str(&String::from_utf8_lossy(&bytes));
                     }
                     for client in &self.clients {
-                        client.check_canceled_pop(connection_id, &bytes)?;
+                        client.check_canceled_pop(client_connection_id, &bytes)?;
                     }
-                    if let Some(client) = self.find_caching_client(connection_id) {
+                    if let Some(client) = self.find_caching_client(client_connection_id) {
                         client.receive(&bytes, context)?;
                     }
-                    let Some(client) = self.find_client(connection_id) else { continue };
+                    let Some(client) = self.find_client(client_connection_id) else { continue };
                     client.receive(&bytes, context)?;
                 }
-                GateOutput::Close(connection_id) => {
-                    if self.find_caching_client(connection_id).is_some() {
+                GateOutput::Close(client_connection_id) => {
+                    if self.find_caching_client(client_connection_id).is_some() {
                         return Err("the caching client was disconnected".to_owned());
                     }
-                    let Some(client) = self.find_client(connection_id) else { continue };
+                    let Some(client) = self.find_client(client_connection_id) else { continue };
                     client.on_closed_by_gate(context)?;
                 }
             }
@@ -227,12 +227,12 @@ impl SimGate {
     }
 
     /// Returns the client with this connection to the gate, unless it has disconnected.
-    fn find_client(&mut self, connection_id: u64) -> Option<&mut RedisClient> {
-        self.clients.iter_mut().find(|client| client.has_connection(connection_id))
+    fn find_client(&mut self, client_connection_id: u64) -> Option<&mut RedisClient> {
+        self.clients.iter_mut().find(|client| client.has_connection(client_connection_id))
     }
 
-    fn find_caching_client(&mut self, connection_id: u64) -> Option<&mut CachingClient> {
-        self.caching_client.as_mut().filter(|client| client.connection_id == connection_id)
+    fn find_caching_client(&mut self, client_connection_id: u64) -> Option<&mut CachingClient> {
+        self.caching_client.as_mut().filter(|client| client.connection_id == client_connection_id)
     }
 
     /// Starts connecting a socket that the gate has requested. [`SimGate::on_readiness`] later

@@ -277,7 +277,7 @@ impl ClusterChecker {
         host_id: usize,
         raft: &Raft,
         commit: Index,
-        quorum: (&LedgerSet, &Configuration),
+        ledgers_and_previous_config: (&LedgerSet, &Configuration),
     ) -> Result<(), CheckError> {
         let known_commit = self.commit_index();
         let common_commit = known_commit.min(commit);
@@ -295,7 +295,7 @@ impl ClusterChecker {
         if commit <= known_commit {
             return Ok(());
         }
-        self.check_durable_on_quorum(raft, commit, quorum)?;
+        self.check_durable_on_quorum(raft, commit, ledgers_and_previous_config)?;
         if let Some((Index(1), bootstrap)) = raft.configuration_as_of(Index(1))
             && known_commit == Index::ZERO
         {

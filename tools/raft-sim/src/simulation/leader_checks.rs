@@ -18,7 +18,7 @@ const MAX_STUCK_CHECKS: u32 = 8;
 
 /// The number of election timeouts for which a leader must keep a snapshot transfer that makes no
 /// progress. The real limit is ten, but the leader's clock may run fast.
-const TRANSFER_STALL_TIMEOUTS: u32 = 8;
+const SNAPSHOT_STALL_TIMEOUTS: u32 = 8;
 
 /// A snapshot that is being sent to a member.
 #[derive(Clone, Copy, Debug)]
@@ -178,7 +178,7 @@ impl Simulation {
         let mut transfers = Vec::new();
         let mut abandoned = None;
         let check_interval = self.scenario.election_timeout / 2;
-        let stall_timeout = TRANSFER_STALL_TIMEOUTS * self.scenario.host_election_timeout(host_id);
+        let stall_timeout = SNAPSHOT_STALL_TIMEOUTS * self.scenario.host_election_timeout(host_id);
         for peer in &status.peers {
             let Some((snapshot, received_bytes)) = peer.snapshot else { continue };
             let mut prior_transfers = previous.snapshot_transfers.iter();

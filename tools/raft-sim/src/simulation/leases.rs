@@ -49,11 +49,11 @@ impl Simulation {
         outputs.any(|output| matches!(output, Output::ReadAt { token: PROBE_TOKEN, .. }))
     }
 
-    fn has_lease_quorum(&self, leader: usize) -> bool {
+    fn has_lease_quorum(&self, leader_host: usize) -> bool {
         let (_, configuration) =
-            self.hosts[leader].raft().expect("the leader is running").configuration();
-        let local_member = self.ledgers.member(leader);
-        let has_granted = |voter| Some(voter) == local_member || !self.may_vote_for_another(voter);
+            self.hosts[leader_host].raft().expect("the leader is running").configuration();
+        let leader_member = self.ledgers.member(leader_host);
+        let has_granted = |voter| Some(voter) == leader_member || !self.may_vote_for_another(voter);
         is_quorum(configuration, |info: &MemberInfo| info.identity().is_some_and(has_granted))
     }
 

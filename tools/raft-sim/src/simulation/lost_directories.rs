@@ -55,7 +55,7 @@ impl Simulation {
     }
 
     /// Whether this host's node is known not to be a member.
-    pub(super) fn is_non_member(&self, host_id: usize) -> bool {
+    pub(super) fn is_known_non_member(&self, host_id: usize) -> bool {
         let member = self.ledgers.member(host_id);
         let configurations = &self.checker.configurations;
         self.scenario.has_fault(Fault::Changes)
@@ -69,7 +69,7 @@ impl Simulation {
         let Some(member) = self.ledgers.member(host_id).filter(|_| may_rejoin) else {
             return false;
         };
-        if !self.is_non_member(host_id) {
+        if !self.is_known_non_member(host_id) {
             return false;
         }
         let at = self.now + self.choose_fault_duration();
@@ -138,15 +138,15 @@ impl Simulation {
         if self.hosts[host_id].state != HostState::Stopped {
             return;
         }
-        let is_member = self.checker.configurations.may_be_member(member);
-        recorder::mark("world", if is_member { "member wiped" } else { "stranger wiped" });
+        let may_be_member = self.checker.configurations.may_be_member(member);
+        recorder::mark("world", if may_be_member { "member wiped" } else { "stranger wiped" });
         self.reset_as_joiner(host_id);
     }
 
     /// Wipes the host, and configures its node to wait until it is added.
     fn reset_as_joiner(&mut self, host_id: usize) {
         self.wipe_directory(host_id);
-        self.update_addresses(host_id);
+        self.update_configured_addresses(host_id);
         (self.hosts[host_id].bootstrap_mode, self.hosts[host_id].is_wipe_scheduled) =
             (BootstrapMode::Join(None), false);
     }
@@ -223,7 +223,7 @@ impl Simulation {
     /// Whether operators must repair the leader's configuration, because it has a member whose
     /// directory is lost or whose address is stale. A node that was offline may not know any node
     /// that could pass its new address to the leader.
-    pub(super) fn needs_repair(&self) -> bool {
+    pub(super) fn needs_membership_repair(&self) -> bool {
         if !self.scenario.has_fault(Fault::Changes) {
             return false;
         }

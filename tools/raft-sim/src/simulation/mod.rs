@@ -349,9 +349,9 @@ impl Simulation {
                 self.network.borrow_mut().handle_event(network_event);
             }
             SimEvent::Iteration { host_id, iteration } => {
-                let log_time = self.flapping_leader_log_time(host_id);
+                let log_time_before = self.flapping_leader_log_time(host_id);
                 self.run_iteration(host_id, iteration);
-                self.check_log_time(host_id, log_time);
+                self.check_log_time(host_id, log_time_before);
             }
             SimEvent::LogWorkDone { host_id, generation } => {
                 self.on_log_work_done(host_id, generation)

@@ -152,7 +152,7 @@ impl Simulation {
         // Take the events now, because the next iteration may belong to another node.
         let events = recorder::take_events();
         let check_result = self.check_new_member(host_id);
-        self.track_doubt(host_id, &events);
+        self.track_rollback_doubt(host_id, &events);
         // A node that starts with at most the bootstrap entry may have quarantined its log.
         if self.hosts[host_id].raft().is_none_or(|raft| raft.last_log_id().index == Index(1)) {
             self.check_quarantine(host_id);

@@ -28,14 +28,15 @@ impl Simulation {
         }
         for _ in 0..ROUND_COUNT {
             (0..self.node_count()).for_each(|host_id| self.take_image(host_id));
-            let mut loss_count = 0;
+            let mut affected_directories = 0;
             for _ in 0..self.faults.rng.between(3, 10) {
-                loss_count += self.inject_copy_fault();
+                affected_directories += self.inject_copy_fault();
                 // Writes are guaranteed to survive only one copy at a time.
-                self.forks.has_undetected_copy_voted |= loss_count > 1;
+                self.forks.has_undetected_copy_voted |= affected_directories > 1;
                 // The checks that assume a single log don't track these clones, which may become
                 // members.
-                self.is_forked |= loss_count > 1 || self.hosts.iter().any(|host| host.is_intruder);
+                self.is_forked |=
+                    affected_directories > 1 || self.hosts.iter().any(|host| host.is_intruder);
                 let delay = self.faults.rng.log_uniform(SECOND / 50, 4 * SECOND);
                 self.run_for(delay);
             }
@@ -46,7 +47,7 @@ impl Simulation {
             self.forks.reset(leader.last_log_id().term);
         }
         if !self.is_forked {
-            self.heal_and_finish();
+            self.heal_and_drain_clients();
         }
         Ok(())
     }

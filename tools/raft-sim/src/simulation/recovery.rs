@@ -132,7 +132,8 @@ impl Simulation {
                     // several seconds, so leadership must stay put.
                     self.clients.iter_mut().for_each(|client| client.transfers_leadership = false);
                 }
-                let is_repaired = has_leader && !self.needs_repair() && !self.has_waiting_joiner();
+                let is_repaired =
+                    has_leader && !self.needs_membership_repair() && !self.has_waiting_joiner();
                 let all_served = self
                     .clients
                     .iter()
@@ -267,8 +268,8 @@ impl Simulation {
         if !verdict.violations.is_empty() {
             self.report_violation(verdict.to_string());
         }
-        let cluster = &self.checker;
-        let is_committed = |index, term| cluster.committed_term(index) == Some(term);
+        let checker = &self.checker;
+        let is_committed = |index, term| checker.committed_term(index) == Some(term);
         let violation = self
             .auth_history
             .find_violation(is_committed)

@@ -208,7 +208,7 @@ pub struct Scenario {
     pub(crate) snapshots: SnapshotSettings,
     pub(crate) network_conditions: NetworkConditions,
     /// The mean time between two faults, in nanoseconds.
-    pub(crate) fault_interval: u64,
+    pub(crate) fault_interval_nanos: u64,
     /// Whether logs are short, so that a node that was offline for a while needs a snapshot.
     pub(crate) has_short_logs: bool,
     /// Whether replays are slow, and only crashes and shutdowns can keep clients waiting.
@@ -303,7 +303,7 @@ impl Scenario {
                 generate_snapshot_settings(&mut Random::stream(seed, "snapshots"))
             },
             network_conditions,
-            fault_interval: rng
+            fault_interval_nanos: rng
                 .log_uniform(election_ms / 2, election_ms * if has_short_logs { 5 } else { 10 })
                 * 1_000_000
                 * if is_low_traffic { 20 } else { 1 },
@@ -333,11 +333,11 @@ impl Scenario {
         scenario.faults.extend([Fault::Cuts, Fault::Crashes, Fault::PowerCuts]);
         // Times scale with the election timeout, so that every seed does about the same amount of
         // work.
-        let election_timeout = scenario.election_timeout.as_nanos() as u64;
+        let election_timeout_nanos = scenario.election_timeout.as_nanos() as u64;
         Scenario {
             duration: 80 * scenario.election_timeout,
-            fault_interval: 8 * election_timeout,
-            think_nanos: election_timeout / 8,
+            fault_interval_nanos: 8 * election_timeout_nanos,
+            think_nanos: election_timeout_nanos / 8,
             has_short_logs: true,
             segment_bytes: 8 << 10,
             snapshots: SnapshotSettings {

@@ -45,7 +45,7 @@ struct ServiceOutage {
     /// The leader's term at the last check, if the leader was replaying its log.
     replaying_term: Option<Term>,
     /// The number of consecutive checks that found that leader.
-    leader_checks: u32,
+    replaying_leader_checks: u32,
 }
 
 impl SlowReplayState {
@@ -93,10 +93,15 @@ impl Simulation {
         let with_same_leader = previous
             .filter(|outage| replaying_term.is_some() && outage.replaying_term == replaying_term);
         let unavailable_checks = previous.map_or(0, |outage| outage.unavailable_checks + 1);
-        let leader_checks = with_same_leader.map_or(0, |outage| outage.leader_checks + 1);
-        self.replays.outage =
-            Some(ServiceOutage { exit_count, unavailable_checks, replaying_term, leader_checks });
-        let problem = if leader_checks > MAX_REPLAYING_LEADER_CHECKS {
+        let replaying_leader_checks =
+            with_same_leader.map_or(0, |outage| outage.replaying_leader_checks + 1);
+        self.replays.outage = Some(ServiceOutage {
+            exit_count,
+            unavailable_checks,
+            replaying_term,
+            replaying_leader_checks,
+        });
+        let problem = if replaying_leader_checks > MAX_REPLAYING_LEADER_CHECKS {
             "for a leader that replays its log"
         } else if unavailable_checks > MAX_UNAVAILABLE_CHECKS {
             "too long for a leader"

@@ -115,7 +115,7 @@ fn reply_with_range(keyspace: &Keyspace<'_>, args: &mut Args<'_>, syntax: RangeS
     let query = RangeQuery::parse(args, syntax)?;
     let set = SortedSetView::open(keyspace, &query.key)?;
     let field_ranks = set.score_field_ranks(&query.ranks(set));
-    let ranks = match query.from {
+    let ranks = match query.start_from {
         CollectionEnd::Front => RankSelection::Ascending(field_ranks),
         CollectionEnd::Back => RankSelection::Descending(field_ranks),
     };
@@ -138,7 +138,7 @@ struct RangeQuery {
     key: Bytes,
     interval: MemberInterval,
     /// The end at which the reply starts.
-    from: CollectionEnd,
+    start_from: CollectionEnd,
     with_scores: bool,
     /// `LIMIT`: the number of members in the interval to skip, and the number to return after them.
     offset: usize,
@@ -152,8 +152,8 @@ impl RangeQuery {
         let bounds = [args.next()?, args.next()?];
         // `BYSCORE`, `BYLEX` and `REV` are accepted only while their variable is `None`: at most
         // once, and never in a legacy command.
-        let (mut range_kind, mut from) = match syntax {
-            RangeSyntax::Legacy(range_kind, from) => (Some(range_kind), Some(from)),
+        let (mut range_kind, mut start_from) = match syntax {
+            RangeSyntax::Legacy(range_kind, start_from) => (Some(range_kind), Some(start_from)),
             RangeSyntax::Zrange | RangeSyntax::ZrangeStore => (None, None),
         };
         let mut with_scores = false;
@@ -165,8 +165,8 @@ impl RangeQuery {
             } else if consume_option_with_values(args, "LIMIT", 2) {
                 offset = args.next_integer()?;
                 count = args.next_integer()?;
-            } else if from.is_none() && args.consume_option("REV") {
-                from = Some(CollectionEnd::Back);
+            } else if start_from.is_none() && args.consume_option("REV") {
+                start_from = Some(CollectionEnd::Back);
             } else if range_kind.is_none() && args.consume_option("BYLEX") {
                 range_kind = Some(RangeKind::Lex);
             } else if range_kind.is_none() && args.consume_option("BYSCORE") {
@@ -176,7 +176,7 @@ impl RangeQuery {
             }
         }
         let range_kind = range_kind.unwrap_or(RangeKind::Rank);
-        let from = from.unwrap_or(CollectionEnd::Front);
+        let start_from = start_from.unwrap_or(CollectionEnd::Front);
 
         if range_kind == RangeKind::Rank {
             if count != NO_LIMIT {
@@ -192,16 +192,16 @@ impl RangeQuery {
                 "syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
-        let interval = MemberInterval::parse(&bounds, range_kind, from)?;
+        let interval = MemberInterval::parse(&bounds, range_kind, start_from)?;
         // A negative offset skips all members, and a negative count means no limit.
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        Ok(RangeQuery { key, interval, from, with_scores, offset, count })
+        Ok(RangeQuery { key, interval, start_from, with_scores, offset, count })
     }
 
     fn copy_members(&self, keyspace: &Keyspace<'_>) -> Result<Vec<ScoredMember>> {
         let set = SortedSetView::open(keyspace, &self.key)?;
-        set.copy_range(keyspace, self.ranks(set), self.from)
+        set.copy_range(keyspace, self.ranks(set), self.start_from)
     }
 
     /// Returns the ranks of the members that the interval and `LIMIT` select.
@@ -209,7 +209,7 @@ impl RangeQuery {
         let interval_ranks = self.interval.ranks(set);
         let offset = self.offset.min(interval_ranks.len());
         let count = self.count.min(interval_ranks.len() - offset);
-        let start = match self.from {
+        let start = match self.start_from {
             CollectionEnd::Front => interval_ranks.start + offset,
             CollectionEnd::Back => interval_ranks.end - offset - count,
         };

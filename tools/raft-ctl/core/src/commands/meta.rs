@@ -9,7 +9,7 @@ use super::log::{open_directory, storage_error};
 use crate::context::data_directory;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{BOLD, GOOD, JSON_VERSION, Output, WARN, styled};
+use crate::output::{BOLD, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled};
 
 /// The metadata, as `--json` prints it. See docs/file-formats.md.
 #[derive(Serialize)]
@@ -126,9 +126,9 @@ fn print_text(
 
 fn format_copy_status(intact: [bool; 2]) -> String {
     match intact {
-        [true, true] => styled(GOOD, "both copies intact"),
-        [true, false] => styled(WARN, "second copy damaged; the next start repairs it"),
-        [false, true] => styled(WARN, "first copy damaged; the next start repairs it"),
-        [false, false] => styled(WARN, "both copies damaged"),
+        [true, true] => styled(SUCCESS_STYLE, "both copies intact"),
+        [true, false] => styled(WARNING_STYLE, "second copy damaged; the next start repairs it"),
+        [false, true] => styled(WARNING_STYLE, "first copy damaged; the next start repairs it"),
+        [false, false] => styled(WARNING_STYLE, "both copies damaged"),
     }
 }

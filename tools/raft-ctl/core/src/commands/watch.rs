@@ -163,7 +163,7 @@ fn event_fields(event: &KeyEvent) -> (&'static str, Option<(u64, &[u8])>) {
     }
 }
 
-fn print_event(event: &KeyEvent, full: bool, out: &mut Output) -> Result<(), CliError> {
+fn print_event(event: &KeyEvent, show_full_value: bool, out: &mut Output) -> Result<(), CliError> {
     let (kind, put) = event_fields(event);
     if out.is_json() {
         return out.print_json(&EventObject {
@@ -175,7 +175,7 @@ fn print_event(event: &KeyEvent, full: bool, out: &mut Output) -> Result<(), Cli
         });
     }
     let index = format!("{:<8}", event.index.0);
-    let width = kv_format::line_width(full, out).saturating_sub(index.len() + 1);
+    let width = kv_format::line_width(show_full_value, out).saturating_sub(index.len() + 1);
     let pair = kv_format::format_pair(&event.key, put.map(|(_, value)| value), width);
     let description = if put.is_some() { pair } else { format!("{pair} {kind}") };
     out.print_line(format!("{} {description}", styled(DIM, index)))

@@ -83,14 +83,14 @@ pub(super) fn is_unsafe_char(ch: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::{GOOD, display_width};
+    use crate::output::{SUCCESS_STYLE, display_width};
 
     #[test]
     fn only_trusted_styles_are_kept() {
-        let text = styled(GOOD, "a\x1b[32m\x1b[0m\r\u{9b}\u{202e}\u{fc}\n");
+        let text = styled(SUCCESS_STYLE, "a\x1b[32m\x1b[0m\r\u{9b}\u{202e}\u{fc}\n");
         let expected = "\x1b[32ma\\u{1b}[32m\\u{1b}[0m\\r\\u{9b}\\u{202e}\u{fc}\n\x1b[0m";
         assert_eq!(sanitize(&text), expected);
-        assert_eq!(display_width(&styled(GOOD, "ok")), 2);
+        assert_eq!(display_width(&styled(SUCCESS_STYLE, "ok")), 2);
     }
 
     #[test]

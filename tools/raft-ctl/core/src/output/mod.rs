@@ -36,9 +36,9 @@ pub use unescape::{ESCAPES_HINT, unescape_bytes, unquote};
 
 use crate::error::CliError;
 
-pub const BAD: Style = AnsiColor::Red.on_default().bold();
-pub const GOOD: Style = AnsiColor::Green.on_default();
-pub const WARN: Style = AnsiColor::Yellow.on_default();
+pub const ERROR_STYLE: Style = AnsiColor::Red.on_default().bold();
+pub const SUCCESS_STYLE: Style = AnsiColor::Green.on_default();
+pub const WARNING_STYLE: Style = AnsiColor::Yellow.on_default();
 /// The style of headings and important numbers.
 pub const BOLD: Style = Style::new().bold();
 /// The style of secondary details.

@@ -45,22 +45,24 @@ pub fn format_condition(condition: &Condition<'_>) -> String {
         Comparand::State { mod_index, expires_at } => {
             ("state", format!("modified {mod_index} expires {}", expires_at.0))
         }
-        Comparand::Range { to, keys, newest } => {
+        Comparand::Range { to, keys: key_count, newest: max_mod_index } => {
             let operator = condition.sign.symbol();
-            // Use the short form `keys(PREFIX)` if the condition only counts the keys with a
+            // Use the short form `key_count(PREFIX)` if the condition only counts the keys with a
             // prefix.
             let is_count_comparison =
                 matches!(condition.sign, CompareOp::Less | CompareOp::AtLeast)
-                    || (condition.sign, keys) == (CompareOp::Equal, 0);
+                    || (condition.sign, key_count) == (CompareOp::Equal, 0);
             let prefix = KeyRange::prefix(condition.key);
             if is_count_comparison
-                && newest == Index::ZERO
+                && max_mod_index == Index::ZERO
                 && to == prefix.end().unwrap_or_default()
             {
-                return format!("keys({key}) {operator} {keys}");
+                return format!("keys({key}) {operator} {key_count}");
             }
             let to = format_range_end(to);
-            return format!("range({key} to {to}) {operator} {keys} keys modified {newest}");
+            return format!(
+                "range({key} to {to}) {operator} {key_count} keys modified {max_mod_index}"
+            );
         }
         Comparand::SessionOpened(time) => ("session", format!("opened {}", time.0)),
         other => ("unknown", format!("{other:?}")),

@@ -9,7 +9,7 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::diagnose;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, GOOD, JSON_VERSION, Output, Seconds, styled};
+use raft_ctl_core::output::{self, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, styled};
 use raft_ctl_core::progress::Progress;
 use serde::Serialize;
 
@@ -23,7 +23,7 @@ const MAX_REPORTED_LINES: usize = 20;
 
 /// The result, as `--json` prints it.
 #[derive(Serialize)]
-struct ImportObject {
+struct ImportJson {
     v: u32,
     outcome: &'static str,
     dry_run: bool,
@@ -92,7 +92,7 @@ fn print_report(
 ) -> Result<(), CliError> {
     let lines_per_second = report.lines_read as f64 / elapsed.as_secs_f64().max(1e-9);
     if out.is_json() {
-        return out.print_json(&ImportObject {
+        return out.print_json(&ImportJson {
             v: JSON_VERSION,
             outcome: "ok",
             dry_run,
@@ -108,12 +108,12 @@ fn print_report(
         let line_count = output::format_count(report.lines_read);
         return out.print_line(format!(
             "{} {line_count} lines, {bytes} of values",
-            styled(GOOD, "would import")
+            styled(SUCCESS_STYLE, "would import")
         ));
     }
     out.print_line(format!(
         "{} {} lines, {bytes} of values, in {} ({}/s)",
-        styled(GOOD, "imported"),
+        styled(SUCCESS_STYLE, "imported"),
         output::format_count(report.lines_written),
         output::format_duration(elapsed),
         output::format_count(lines_per_second as u64)

@@ -7,7 +7,7 @@
 //! The lifecycle of a lease:
 //!
 //! 1. [`LeaseMirror::key_expiry`] queries etcd when the lease's first key is read.
-//! 2. [`LeaseMirror::hold`] creates the lease in the cluster, before that key is written.
+//! 2. [`LeaseMirror::ensure_granted`] creates the lease in the cluster, before that key is written.
 //! 3. During `--follow`, [`LeaseMirror::sweep`] revokes it if it has ended in etcd, and otherwise
 //!    renews it.
 //! 4. [`LeaseMirror::release`] starts its real TTL.
@@ -117,7 +117,11 @@ impl LeaseMirror {
 
     /// Holds these leases in the cluster. Skips unknown and expired leases, and those with at least
     /// half of [`HOLD_TTL`] remaining.
-    pub(super) fn hold(&mut self, ids: Vec<i64>, context: &Context) -> Result<(), CliError> {
+    pub(super) fn ensure_granted(
+        &mut self,
+        ids: Vec<i64>,
+        context: &Context,
+    ) -> Result<(), CliError> {
         let mut updates = Vec::new();
         for id in ids {
             let Some(LeaseState::Live(lease)) = self.by_id.get_mut(&id) else { continue };
@@ -157,7 +161,7 @@ impl LeaseMirror {
             }
         }
         apply_updates(&revocations, context)?;
-        self.hold(ids, context)
+        self.ensure_granted(ids, context)
     }
 
     /// Restores the real TTLs of the held leases, so that they expire unless clients renew them.

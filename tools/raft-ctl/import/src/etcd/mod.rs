@@ -47,7 +47,7 @@ pub(super) struct EtcdSource {
     snapshot: Option<File>,
     /// Initially the snapshot's revision, and later the revision up to which the cluster has all
     /// changes.
-    revision: i64,
+    imported_revision: i64,
     /// How many connections write to the cluster.
     connection_count: u16,
     /// Whether the import has `--follow`.
@@ -73,7 +73,7 @@ impl EtcdSource {
             prefix,
             leases: LeaseMirror::default(),
             snapshot: None,
-            revision: LATEST_REVISION,
+            imported_revision: LATEST_REVISION,
             connection_count: args.clients,
             is_following: args.follow,
         })
@@ -86,8 +86,8 @@ impl EtcdSource {
         let mut paginator = RangePaginator::new(&self.prefix);
         let mut keys_read = 0;
         let mut total_keys = None;
-        self.revision = LATEST_REVISION;
-        while let Some(request) = paginator.next_request(self.revision) {
+        self.imported_revision = LATEST_REVISION;
+        while let Some(request) = paginator.next_request(self.imported_revision) {
             let response = self.client.with_retries(|client| client.call(RANGE_METHOD, &request));
             let page: RangeResponse = match response {
                 Ok(page) => page,
@@ -98,8 +98,8 @@ impl EtcdSource {
                 Err(error) => return Err(self.client.to_cli_error(error)),
             };
             // All later pages are read at the revision of the first.
-            if self.revision == LATEST_REVISION {
-                self.revision = response_revision(&page);
+            if self.imported_revision == LATEST_REVISION {
+                self.imported_revision = response_revision(&page);
             }
             paginator.advance(&page);
             write_page(&page, &mut file).map_err(spool_io_error)?;
@@ -160,7 +160,7 @@ impl ImportSource for EtcdSource {
     }
 
     fn prepare(&mut self, context: &Context) -> Result<(), CliError> {
-        self.leases.hold(self.leases.ids(), context)
+        self.leases.ensure_granted(self.leases.ids(), context)
     }
 
     fn follow(

@@ -22,7 +22,7 @@ use raft_state::kv::KeyRange;
 
 use super::grpc::{GrpcStream, RpcError};
 use super::{EtcdSource, fetch_latest_revision, paginator};
-use crate::probe::{ClusterProbe, Permission};
+use crate::probe::{Permission, RecordValidator};
 use crate::source::{FollowObserver, ImportRecord, RecordExpiry, RecordValue, ReplicationLag};
 use crate::writer::RecordWriter;
 
@@ -39,7 +39,7 @@ struct EtcdWatcher<'a> {
     /// Queues the changes for the cluster. It is flushed after each successful round.
     writer: RecordWriter<'a>,
     /// Checks each change against the cluster's limits and the user's permissions.
-    probe: ClusterProbe<'a>,
+    validator: RecordValidator<'a>,
     /// `None` until the watch is opened, and after it has failed.
     stream: Option<GrpcStream>,
     /// etcd's last message, if that was a progress report.
@@ -69,12 +69,12 @@ pub(super) fn follow(
     observer: &mut dyn FollowObserver,
 ) -> Result<(), CliError> {
     let writer = RecordWriter::start(context, etcd.connection_count)?;
-    let probe = ClusterProbe::new(context);
+    let validator = RecordValidator::new(context);
     let mut watcher = EtcdWatcher {
         etcd,
         context,
         writer,
-        probe,
+        validator,
         stream: None,
         progress_report: None,
         change_count: 0,
@@ -92,7 +92,7 @@ impl EtcdWatcher<'_> {
         // etcd's revision when the operator stopped the import.
         let mut final_revision = None;
         let mut last_success = Instant::now();
-        while final_revision.is_none_or(|end| self.etcd.revision < end) {
+        while final_revision.is_none_or(|end| self.etcd.imported_revision < end) {
             // Read the flag before querying etcd, so that the revision covers all writes before the
             // stop.
             let is_stopped = observer.is_stopped();
@@ -126,7 +126,7 @@ impl EtcdWatcher<'_> {
         // If etcd has only reported progress, its later revisions concern other keys, and don't
         // count as lag.
         let is_idle = self.change_count == changes_before && self.progress_report.is_some();
-        let missing_revisions = latest_revision.saturating_sub(self.etcd.revision).max(0);
+        let missing_revisions = latest_revision.saturating_sub(self.etcd.imported_revision).max(0);
         let behind = if is_idle { 0 } else { missing_revisions.cast_unsigned() };
         ReplicationLag { behind, unit: "revisions", change_count: self.change_count }
     }
@@ -167,7 +167,7 @@ impl EtcdWatcher<'_> {
         let create = WatchCreateRequest {
             key: paginator::range_start(range.start()),
             range_end: paginator::range_end(range.end()),
-            start_revision: self.etcd.revision.saturating_add(1),
+            start_revision: self.etcd.imported_revision.saturating_add(1),
             // etcd may then split a response that would be too large.
             fragment: true,
             ..Default::default()
@@ -179,10 +179,11 @@ impl EtcdWatcher<'_> {
 
     /// Requests a progress report if etcd has revisions that the watch hasn't delivered.
     fn request_progress(&mut self, latest_revision: i64) -> Result<(), RpcError> {
-        let is_behind = self.etcd.revision < latest_revision;
+        let is_behind = self.etcd.imported_revision < latest_revision;
         // A new report would start the settling time again.
-        let is_settling =
-            self.progress_report.is_some_and(|report| report.revision > self.etcd.revision);
+        let is_settling = self
+            .progress_report
+            .is_some_and(|report| report.revision > self.etcd.imported_revision);
         match &mut self.stream {
             Some(stream) if is_behind && !is_settling => stream
                 .send(&WatchRequest { progress_request: Some(Empty {}), ..Default::default() }),
@@ -195,7 +196,7 @@ impl EtcdWatcher<'_> {
         if let Some(report) = self.progress_report
             && report.received_at.elapsed() >= SETTLING_TIME
         {
-            self.etcd.revision = self.etcd.revision.max(report.revision);
+            self.etcd.imported_revision = self.etcd.imported_revision.max(report.revision);
         }
     }
 
@@ -229,7 +230,7 @@ impl EtcdWatcher<'_> {
         let mut records = Vec::new();
         let mut lease_ids = Vec::new();
         // The last revision whose events have all arrived.
-        let mut complete_revision = self.etcd.revision;
+        let mut complete_revision = self.etcd.imported_revision;
         for event in events {
             let Some(kv) = event.kv else { continue };
             // The events of a fragment's last revision may continue in the next fragment.
@@ -248,18 +249,18 @@ impl EtcdWatcher<'_> {
             records.push(record);
         }
         // A lease must exist in the cluster before a key can be attached to it.
-        self.etcd.leases.hold(lease_ids, self.context)?;
+        self.etcd.leases.ensure_granted(lease_ids, self.context)?;
         for record in records {
             self.write_record(record)?;
         }
-        self.etcd.revision = self.etcd.revision.max(complete_revision);
+        self.etcd.imported_revision = self.etcd.imported_revision.max(complete_revision);
         Ok(())
     }
 
     /// Queues a change. Fails if the cluster can't store its key or value.
     fn write_record(&mut self, record: ImportRecord) -> Result<(), CliError> {
         self.change_count += 1;
-        let Some(reason) = self.probe.rejection_reason(&record, Permission::ReadWrite)? else {
+        let Some(reason) = self.validator.rejection_reason(&record, Permission::ReadWrite)? else {
             return self.writer.write(record);
         };
         // The cluster can't have a key that it would reject, so there is nothing to delete.

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use anstyle::Style;
 use log::{Level, Record, kv};
-use raft_ctl_core::output::{BAD, BOLD, GOOD, WARN, styled};
+use raft_ctl_core::output::{BOLD, ERROR_STYLE, SUCCESS_STYLE, WARNING_STYLE, styled};
 use raft_model::NodeId;
 use raft_ops::daemon::{DETAIL_PREFIX, EventSource, write_text_event};
 use serde::Deserialize;
@@ -144,9 +144,9 @@ impl Event {
     pub(crate) fn to_styled_text(&self) -> String {
         let line = self.to_plain_text();
         let level_style = match self.level {
-            Level::Error => BAD,
-            Level::Warn => WARN,
-            Level::Info => GOOD,
+            Level::Error => ERROR_STYLE,
+            Level::Warn => WARNING_STYLE,
+            Level::Info => SUCCESS_STYLE,
             Level::Debug | Level::Trace => return line,
         };
         // Add the styles afterwards, because the output escapes any that don't come from `styled`.

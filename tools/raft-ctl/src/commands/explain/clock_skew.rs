@@ -29,7 +29,7 @@ const NO_LOWER_BOUND: i64 = i64::MIN / 4;
 /// A won election, timed by the winner's clock.
 struct ElectionWin {
     winner: u16,
-    candidacy_at: i64,
+    campaigned_at: i64,
     won_at: i64,
 }
 
@@ -128,10 +128,10 @@ fn find_wins(events: &EventsByNode<'_>) -> BTreeMap<u64, ElectionWin> {
             if event.is_role_change_to("candidate") {
                 candidate_since = Some(event.at);
             } else if event.is_role_change_to("leader") {
-                let candidacy_at = candidate_since.take().unwrap_or(event.at);
+                let campaigned_at = candidate_since.take().unwrap_or(event.at);
                 wins.insert(
                     event.term(),
-                    ElectionWin { winner: node, candidacy_at, won_at: event.at },
+                    ElectionWin { winner: node, campaigned_at, won_at: event.at },
                 );
             }
         }
@@ -152,7 +152,7 @@ fn offset_bounds(events: &[TimedEvent<'_>], term: u64, win: &ElectionWin) -> Opt
 
     // If the clock were further ahead, the node would have voted before the vote request, or
     // learned of the leader before the election.
-    let max_by_vote = vote_index.map(|index| events[index].at - win.candidacy_at);
+    let max_by_vote = vote_index.map(|index| events[index].at - win.campaigned_at);
     let max_by_leader_event = leader_event_index.map(|index| events[index].at - win.won_at);
     let max = max_by_vote.into_iter().chain(max_by_leader_event).min()?;
     // If the clock were further behind, the node would have voted long after the election.

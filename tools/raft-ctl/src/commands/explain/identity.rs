@@ -34,7 +34,7 @@ struct HandshakeOutcome<'a> {
     rejection: Option<&'a str>,
 }
 
-fn reports_state_loss(node: u16, rejection: &str) -> bool {
+fn reports_older_copy(node: u16, rejection: &str) -> bool {
     rejection.contains(&format!("node {node} {LOST_STATE_MARKER}"))
 }
 
@@ -59,7 +59,7 @@ impl<'a> Timeline<'a> {
         let is_wiped = WIPED_REJECTION_PREFIXES.iter().any(|prefix| reason.starts_with(prefix));
         // If the member itself was running, the rejection concerns a second process with its id.
         let lacks_data =
-            (is_wiped || reports_state_loss(node, reason)) && !self.ran_with_data(node, at);
+            (is_wiped || reports_older_copy(node, reason)) && !self.ran_with_data(node, at);
         lacks_data.then_some(HandshakeOutcome { at, rejection: Some(reason) })
     }
 
@@ -148,7 +148,7 @@ impl<'a> Timeline<'a> {
 
     fn advice_for_node(&self, node: u16) -> Option<String> {
         let rejection = self.rejection_at(node, ONGOING)?;
-        if reports_state_loss(node, rejection) {
+        if reports_older_copy(node, rejection) {
             return Some(format!(
                 "Node {node} has an older copy of its directory, and no vote. `raft-ctl health` \
                  says what it needs."

@@ -80,11 +80,14 @@ impl LeaderChange<'_> {
         let mut sentences = Vec::new();
         let supporters: Vec<u16> =
             votes.iter().filter(|vote| vote.granted).map(|vote| vote.node).collect();
-        if let Some(new) = self.new
+        if let Some(new_leadership) = self.new
             && !supporters.is_empty()
         {
             let supporters = format_nodes(&supporters);
-            sentences.push(to_sentence(&format!("{supporters} voted for node {}", new.leader)));
+            sentences.push(to_sentence(&format!(
+                "{supporters} voted for node {}",
+                new_leadership.leader
+            )));
         }
         for Vote { node, candidate, reason, .. } in votes.iter().filter(|vote| !vote.granted) {
             let reason = reason.as_deref().unwrap_or_default();

@@ -2,7 +2,9 @@
 
 use raft_ctl_core::commands::member_list::{member_role_name, members_json};
 use raft_ctl_core::error::CliError;
-use raft_ctl_core::output::{self, GOOD, JSON_VERSION, Output, Table, WARN, styled};
+use raft_ctl_core::output::{
+    self, JSON_VERSION, Output, SUCCESS_STYLE, Table, WARNING_STYLE, styled,
+};
 use raft_model::{Index, MemberInfo, MemberRole};
 use serde::Serialize;
 use serde_json::Value;
@@ -81,7 +83,7 @@ pub(super) fn print_change(
     out.print_wrapped(
         &format!(
             "{}  {}{suffix}",
-            styled(GOOD, label),
+            styled(SUCCESS_STYLE, label),
             format_tolerance(voters_before, voters_after)
         ),
         2,
@@ -94,7 +96,7 @@ pub(super) fn print_change(
         )
     });
     for note in target.notes.iter().chain(&even_voters_note) {
-        out.print_wrapped(&format!("{} {note}", styled(WARN, "note:")), 2)?;
+        out.print_wrapped(&format!("{} {note}", styled(WARNING_STYLE, "note:")), 2)?;
     }
     Ok(())
 }
@@ -111,7 +113,7 @@ fn build_table(target: &TargetMembership<'_>) -> Table {
         };
         let old_role = role_in(target.current_members());
         let new_role = role_in(&target.members);
-        let style = (old_role != new_role).then_some(WARN);
+        let style = (old_role != new_role).then_some(WARNING_STYLE);
         table.add_row(
             vec![member.id.to_string(), member.address.clone(), old_role, new_role],
             style,

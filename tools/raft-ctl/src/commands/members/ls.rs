@@ -6,7 +6,9 @@ use raft_ctl_core::commands::member_list::member_role_name;
 use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{self, BAD, GOOD, JSON_VERSION, Output, Table, WARN, styled};
+use raft_ctl_core::output::{
+    self, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, Table, WARNING_STYLE, styled,
+};
 use raft_model::{MemberInfo, MemberRole};
 use raft_wire::StatusReply;
 use serde::Serialize;
@@ -112,13 +114,13 @@ fn member_json<'a>(info: &'a MemberInfo, cluster: &'a ClusterStatus) -> MemberJs
         matched: progress.map(|(matched, _)| matched),
         behind: progress.map(|(_, behind)| behind),
         state: if up && is_leader {
-            ("LEADER", Some(GOOD))
+            ("LEADER", Some(SUCCESS_STYLE))
         } else if up {
             ("up", None)
         } else if info.standing == MemberRole::Learner {
-            ("DOWN", Some(WARN))
+            ("DOWN", Some(WARNING_STYLE))
         } else {
-            ("DOWN", Some(BAD))
+            ("DOWN", Some(ERROR_STYLE))
         },
     }
 }
@@ -183,7 +185,7 @@ fn print_text(
         2,
     )?;
     if let Some(stage) = listing.change {
-        let heading = styled(WARN, format!("a change is in progress ({stage}):"));
+        let heading = styled(WARNING_STYLE, format!("a change is in progress ({stage}):"));
         out.print_wrapped(&format!("{heading} {}", describe_progress(status)), 2)?;
     }
     Ok(())

@@ -13,7 +13,7 @@ use super::identify::{NewNode, identify_node};
 
 /// The membership that the user has requested.
 pub(super) struct TargetMembership<'a> {
-    leader: StatusReply,
+    leader_status: StatusReply,
     context: &'a Context,
     /// Sorted by node id.
     pub(super) members: Vec<MemberInfo>,
@@ -25,17 +25,17 @@ impl<'a> TargetMembership<'a> {
     /// Queries the leader, and starts from the current members, or from the target of the change in
     /// progress.
     pub(super) fn fetch(context: &'a Context) -> Result<TargetMembership<'a>, CliError> {
-        let leader = ClusterStatus::wait_for_leader(context)?;
+        let leader_status = ClusterStatus::wait_for_leader(context)?;
         Ok(TargetMembership {
-            members: leader.configuration.target_members(),
-            leader,
+            members: leader_status.configuration.target_members(),
+            leader_status,
             context,
             notes: Vec::new(),
         })
     }
 
     pub(super) fn current_members(&self) -> &[MemberInfo] {
-        self.leader.configuration.members()
+        self.leader_status.configuration.members()
     }
 
     /// Returns the current members that aren't part of the target.
@@ -48,17 +48,17 @@ impl<'a> TargetMembership<'a> {
 
     /// Returns the index of the configuration entry that this target is based on.
     pub(super) fn base_index(&self) -> Index {
-        self.leader.configuration_index
+        self.leader_status.configuration_index
     }
 
     /// Whether the target is already the committed membership.
     pub(super) fn is_reached(&self) -> bool {
-        self.current_members() == self.members && self.leader.commit >= self.base_index()
+        self.current_members() == self.members && self.leader_status.commit >= self.base_index()
     }
 
     /// Whether the change in progress leads to this target.
     pub(super) fn is_in_progress(&self) -> bool {
-        self.leader.configuration.target_members() == self.members
+        self.leader_status.configuration.target_members() == self.members
     }
 
     pub(super) fn add(&mut self, nodes: &[String], learner_only: bool) -> Result<(), CliError> {
@@ -100,12 +100,12 @@ impl<'a> TargetMembership<'a> {
                 let member_addresses =
                     old_members.iter().filter_map(|member| member.address.parse().ok());
                 let mut addresses: Vec<Address> = member_addresses.collect();
-                let configured = node_config.map(|name| name.address());
+                let configured = node_config.map(|node| node.address());
                 addresses.extend(configured.filter(|configured| !addresses.contains(configured)));
                 addresses
             }
         };
-        let new_node = identify_node(&addresses, &self.leader, self.context)?;
+        let new_node = identify_node(&addresses, &self.leader_status, self.context)?;
         if new_node.member.id != id {
             let actual_id = new_node.member.id;
             let address = new_node.address;
@@ -206,7 +206,7 @@ impl<'a> TargetMembership<'a> {
             Some(configured) => configured,
             None => parse_address(name)?,
         };
-        identify_node(&[address], &self.leader, self.context)
+        identify_node(&[address], &self.leader_status, self.context)
     }
 
     /// Looks `name` up in raft.ini, or parses it as a node id.
@@ -223,7 +223,7 @@ impl<'a> TargetMembership<'a> {
         if self.current_members().iter().any(|info| info.id == id) {
             return Some(id);
         }
-        let removed = self.leader.configuration.removed();
+        let removed = self.leader_status.configuration.removed();
         if removed.iter().all(|member| member.id != id) {
             return None;
         }

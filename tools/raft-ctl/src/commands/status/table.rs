@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
-use raft_ctl_core::output::{self, BAD, GOOD, Table, node_cell, or_dash};
+use raft_ctl_core::output::{self, ERROR_STYLE, SUCCESS_STYLE, Table, node_cell, or_dash};
 use raft_model::Index;
 use raft_wire::{StatusReply, StatusRole};
 
@@ -40,9 +40,9 @@ pub(super) fn build_table(cluster: &ClusterStatus, width: usize) -> (Table, Opti
     for node in &cluster.nodes {
         let status = node.status();
         let (role, style) = match status.map(|status| status.role) {
-            Some(StatusRole::Leader) => ("LEADER", Some(GOOD)),
+            Some(StatusRole::Leader) => ("LEADER", Some(SUCCESS_STYLE)),
             Some(role) => (role.name(), None),
-            None => ("DOWN", Some(BAD)),
+            None => ("DOWN", Some(ERROR_STYLE)),
         };
         let last_index = match_index(cluster, node).or(status.map(|status| status.durable));
         let cells = vec![

@@ -3,7 +3,7 @@
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{BAD, JSON_VERSION, Output, Table};
+use raft_ctl_core::output::{ERROR_STYLE, JSON_VERSION, Output, Table};
 use serde::Serialize;
 
 use super::ClusterPki;
@@ -39,7 +39,7 @@ fn print_table(rows: &[CertificateStatusJson], out: &mut Output) -> Result<(), C
     for CertificateStatusJson { certificate, problems } in rows {
         let mut cells = certificate.cells();
         cells.push(if problems.is_empty() { "-".to_owned() } else { problems.join("; ") });
-        table.add_row(cells, (!problems.is_empty()).then_some(BAD));
+        table.add_row(cells, (!problems.is_empty()).then_some(ERROR_STYLE));
     }
     out.print_table(&table)
 }

@@ -1,6 +1,8 @@
 //! Renders the `top` screen as lines that fit the terminal.
 
-use raft_ctl_core::output::{self, BAD, DIM, GOOD, Table, WARN, node_cell, or_dash, styled};
+use raft_ctl_core::output::{
+    self, DIM, ERROR_STYLE, SUCCESS_STYLE, Table, WARNING_STYLE, node_cell, or_dash, styled,
+};
 
 use super::sample::{ClientLoad, ClusterLoad, NodeLoad};
 use crate::commands::{health, status};
@@ -34,16 +36,16 @@ pub(super) fn render(load: &ClusterLoad<'_>, width: usize, max_rows: usize) -> V
     let mut table = Table::new(NODE_COLUMNS);
     for node in &load.nodes {
         let style = match node.role {
-            Some("leader") => Some(GOOD),
+            Some("leader") => Some(SUCCESS_STYLE),
             Some(_) => None,
-            None => Some(BAD),
+            None => Some(ERROR_STYLE),
         };
         table.add_row(node_cells(node), style);
     }
     table.fit_to_width(width, OPTIONAL_COLUMNS);
     lines.extend(table.lines());
     lines.extend(issues.iter().map(|issue| {
-        let line = format!("{} {}", styled(WARN, "!"), health::format_issue(issue));
+        let line = format!("{} {}", styled(WARNING_STYLE, "!"), health::format_issue(issue));
         output::wrap_text(&line, health::MESSAGE_INDENT, width)
     }));
     lines.push(String::new());

@@ -33,7 +33,7 @@ impl TerminalGuard {
         let saved = original_termios.clone();
         signals::on_termination(move |_| {
             // Nothing else may be written to the screen after this.
-            let _out = restore(&saved);
+            let _stdout_lock = restore(&saved);
             process::exit(i32::from(Exit::Success.code()));
         })?;
         let previous_hook = panic::take_hook();

@@ -119,7 +119,7 @@ impl ClientConnection {
     }
 
     /// Advances the periods, and returns when the client has exceeded a time limit.
-    async fn time_limit_exceeded(&self) {
+    async fn wait_for_exceeded_time_limit(&self) {
         for next_period in 1.. {
             sleep(self.shared.client_timeout).await;
             // `next_period` is about to start, and reuses the counter of `next_period - 2`. A
@@ -149,7 +149,7 @@ pub(super) async fn serve(
         SocketAddr::new(local_addr.ip().to_canonical(), local_addr.port()).to_string().into();
     let open_timeout = if is_rejected { REJECTION_TIMEOUT } else { IDLE_TIMEOUT };
     let open_result = tokio::select! {
-        open_result = timeout(open_timeout, EtcdSocket::open(stream, shared.certificate.as_ref())) => open_result,
+        open_result = timeout(open_timeout, EtcdSocket::accept(stream, shared.certificate.as_ref())) => open_result,
         () = shared.shutdown_signal() => return,
     };
     let (socket, user) = match open_result {
@@ -179,7 +179,7 @@ pub(super) async fn serve(
                 warn!(client:%, reason; "connection_failed");
             }
         }
-        () = conn.time_limit_exceeded() => {
+        () = conn.wait_for_exceeded_time_limit() => {
             let reason = "it doesn't finish a request, or doesn't read a response";
             warn!(client:%, reason; "client_expelled");
         }

@@ -184,18 +184,18 @@ fn find_route(head: &Parts, protocol: Protocol) -> Result<Route, EtcdError> {
         return Err(EtcdError::new(Code::PermissionDenied, "web pages can't use this API"));
     }
     let path = head.uri.path();
-    let name = match protocol {
+    let api_name = match protocol {
         Protocol::Grpc => Some(path),
         Protocol::Json => JSON_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)),
     };
     let route = match (&head.method, protocol) {
-        (&Method::POST, _) => name.and_then(api_handler).map(Route::Handler),
+        (&Method::POST, _) => api_name.and_then(api_handler).map(Route::Handler),
         (&Method::GET | &Method::HEAD, Protocol::Json) => page_handler(path)
             .map(Route::Handler)
             .or_else(|| HealthProbe::from_uri(&head.uri).map(Route::Probe)),
         _ => None,
     };
-    route.ok_or_else(|| unsupported_error(path, name))
+    route.ok_or_else(|| unsupported_error(path, api_name))
 }
 
 /// The error for a request without a route. `name` is as for [`api_handler`], if the path belongs to the API.

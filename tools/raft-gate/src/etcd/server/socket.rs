@@ -63,7 +63,7 @@ impl From<io::Error> for AcceptError {
 impl EtcdSocket {
     /// Performs the TLS handshake if a certificate is configured. Also returns the user for calls
     /// without a token.
-    pub(super) async fn open(
+    pub(super) async fn accept(
         stream: TcpStream,
         certificate: Option<&ServerCertificate>,
     ) -> Result<(EtcdSocket, UserIdentity), AcceptError> {

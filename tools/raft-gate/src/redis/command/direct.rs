@@ -62,14 +62,14 @@ impl DirectCommand {
         name: &'static str,
         args: &mut Args<'_>,
     ) -> Result<Option<DirectCommand>, ArgError> {
-        match DirectCommand::parse_with_valid_keys(name, args) {
+        match DirectCommand::parse_strict(name, args) {
             // A transaction can't contain an invalid key. The executor treats such a key as absent.
             Err(error) if error.is_cluster_limit() => Ok(None),
             result => result,
         }
     }
 
-    fn parse_with_valid_keys(
+    fn parse_strict(
         name: &'static str,
         args: &mut Args<'_>,
     ) -> Result<Option<DirectCommand>, ArgError> {

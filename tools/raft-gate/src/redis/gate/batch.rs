@@ -215,7 +215,7 @@ impl Batch {
     }
 
     /// Removes a client's last command, which must be a call. Returns false if the client has none here.
-    pub(super) fn withdraw(&mut self, client: ClientId) -> bool {
+    pub(super) fn remove_last_call(&mut self, client: ClientId) -> bool {
         let Some(item_index) = self.items.iter().rposition(|item| item.client == client) else {
             return false;
         };

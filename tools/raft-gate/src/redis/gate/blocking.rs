@@ -299,7 +299,7 @@ impl Gate {
             if self.client_mut(id).is_some_and(|client| !client.has_hung_up) {
                 continue;
             }
-            batch.withdraw(id);
+            batch.remove_last_call(id);
             let Some(client) = self.client_mut(id) else { continue };
             client.discard_input_if_hung_up();
             let has_earlier_commands = batch.clients().any(|other| other == id);

@@ -27,8 +27,8 @@ use super::Gate;
 use super::batch::{Batch, BatchKind};
 use super::clients::ClientId;
 use super::invalidations::Invalidation;
-use super::read_table::ReadTable;
 use super::tracking::{TrackingMode, find_cacheable};
+use super::tracking_table::TrackingTable;
 use super::users::{User, UserId};
 
 /// If the link hasn't reached the log index of a held response within this time, the caches are
@@ -48,7 +48,7 @@ const MAX_FAN_OUT: usize = 200_000;
 
 /// The memory limit for the *read tables* of all users together. A read table records which clients
 /// have read which keys.
-const MAX_READ_TABLE_BYTES: usize = 128 << 20;
+const MAX_TRACKING_TABLE_BYTES: usize = 128 << 20;
 
 /// The maximum number of keys evicted from the read tables per event loop iteration, in addition to
 /// one for each key that is read.
@@ -57,7 +57,7 @@ const MAX_EVICTIONS_PER_ITERATION: usize = 1024;
 /// The state that keeps the client-side caches of one user coherent.
 #[derive(Debug, Default)]
 pub(super) struct CacheState {
-    pub(super) read_table: ReadTable,
+    pub(super) tracking_table: TrackingTable,
     /// Oldest first.
     held_responses: VecDeque<HeldResponse>,
     delayed_invalidations: VecDeque<DelayedInvalidation>,
@@ -161,7 +161,7 @@ impl Gate {
         let Some(user) = self.client_mut(id).map(|client| client.user) else { return };
         let Some(keys) = keys else { return self.flush_cache(id) };
         for key in keys {
-            let table = &mut self.users[user].caches.read_table;
+            let table = &mut self.users[user].caches.tracking_table;
             if table.may_have_changed(key, read_at) {
                 self.invalidate(id, Invalidation::unconditional(Bytes::copy_from_slice(key)));
                 if self.clients[id.slot].redirect_id() > 0 {
@@ -178,14 +178,14 @@ impl Gate {
     /// `BCAST` may read over any other connection.
     pub(super) fn repeat_broadcasts(&mut self, user: UserId, call: &Call, read_at: Index) {
         let Some(User { registry, caches, .. }) = self.users.get(user) else { return };
-        let notified_through = registry.received_through.max(caches.read_table.flushed_through);
+        let notified_through = registry.received_through.max(caches.tracking_table.flushed_through);
         if registry.topics(TopicKind::KeyPrefix).is_empty() || notified_through <= read_at {
             return;
         }
         for args in &call.commands {
             let Some(spec) = find_cacheable(&args[0]) else { continue };
             for key in spec.extract_keys(args) {
-                if self.users[user].caches.read_table.may_have_changed(&key, read_at) {
+                if self.users[user].caches.tracking_table.may_have_changed(&key, read_at) {
                     self.broadcast_invalidation(
                         user,
                         &Invalidation::unconditional(Bytes::copy_from_slice(&key)),
@@ -212,7 +212,7 @@ impl Gate {
     pub(super) fn on_keys_changed(&mut self, user: UserId, keys: Vec<ChangedKey>) {
         let mut fan_out = 0;
         for ChangedKey { index, name: key, cause } in keys {
-            let readers = self.users[user].caches.read_table.take_stale_readers(&key, index);
+            let readers = self.users[user].caches.tracking_table.take_stale_readers(&key, index);
             let written_at = (cause == ChangeCause::Command).then_some(index);
             let invalidation = Invalidation { key, written_at };
             fan_out += readers.len();
@@ -258,7 +258,7 @@ impl Gate {
         let User { registry, caches, .. } = &mut self.users[user];
         // Held responses may now be released before their changes are known.
         let held_indexes = caches.held_responses.iter().map(|held| held.index);
-        caches.read_table.flush(held_indexes.fold(registry.received_through, Index::max));
+        caches.tracking_table.flush(held_indexes.fold(registry.received_through, Index::max));
         let topics =
             TopicKind::TRACKING.into_iter().flat_map(|kind| registry.topics(kind).values());
         let listeners: BTreeSet<ClientId> =
@@ -310,22 +310,26 @@ impl Gate {
     fn evict_tracked_keys(&mut self, max_keys: usize) {
         for _ in 0..max_keys {
             let Some(user) = self.user_to_evict_from() else { return };
-            let Some((key, readers)) = self.users[user].caches.read_table.evict() else { return };
+            let Some((key, readers)) = self.users[user].caches.tracking_table.evict() else {
+                return;
+            };
             self.invalidate_readers(user, readers, &Invalidation::unconditional(key));
         }
     }
 
     /// The user with the largest read table, if the tables together exceed a limit.
     pub(super) fn user_to_evict_from(&self) -> Option<UserId> {
-        let tables = || self.users.iter().map(|user| &user.caches.read_table);
-        let key_count: usize = tables().map(ReadTable::key_count).sum();
-        let total_bytes: usize = tables().map(ReadTable::memory_bytes).sum();
-        if key_count <= self.parameters.max_tracked_keys() && total_bytes <= MAX_READ_TABLE_BYTES {
+        let tables = || self.users.iter().map(|user| &user.caches.tracking_table);
+        let key_count: usize = tables().map(TrackingTable::key_count).sum();
+        let total_bytes: usize = tables().map(TrackingTable::memory_bytes).sum();
+        if key_count <= self.parameters.max_tracked_keys()
+            && total_bytes <= MAX_TRACKING_TABLE_BYTES
+        {
             return None;
         }
         self.users
             .iter()
-            .max_by_key(|user| user.caches.read_table.memory_bytes())
+            .max_by_key(|user| user.caches.tracking_table.memory_bytes())
             .map(|user| user.id)
     }
 }

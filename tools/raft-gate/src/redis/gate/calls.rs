@@ -95,8 +95,8 @@ impl Gate {
         let mode = effective_mode(spec, args);
         let mut job = CallJob::new(self.clients[slot].database, args.to_vec(), Continuation::Reply);
         let args = &mut job.call.commands[0];
-        let has_script = self.prepare_command(spec, args, &mut job.scripts)?;
-        if !has_script {
+        let is_runnable = self.prepare_command(spec, args, &mut job.scripts)?;
+        if !is_runnable {
             return Ok(NO_SCRIPT.into());
         }
         match spec.name {

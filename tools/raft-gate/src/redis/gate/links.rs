@@ -51,7 +51,7 @@ impl Gate {
     }
 
     /// The event loop has removed this user's link, because no client has needed it for some time.
-    pub(crate) fn on_link_closed(&mut self, user: UserId) {
+    pub(crate) fn on_idle_link_removed(&mut self, user: UserId) {
         if let Some(user) = self.users.get_mut(user) {
             user.registry = Default::default();
         }
@@ -75,14 +75,14 @@ impl Gate {
 
     /// No leader has accepted the link. If the cluster just isn't ready, the clients keep waiting for the
     /// next attempt. Any other failure ends their waits and subscriptions.
-    pub(crate) fn on_link_failed(&mut self, user: UserId, error: &ClientError) {
+    pub(crate) fn on_link_open_failed(&mut self, user: UserId, error: &ClientError) {
         let reply = error_reply(error, user);
         if reply.error_code() == Some(ErrorCode::Loading) {
             return;
         }
         let blocked_clients: Vec<ClientId> = self.users[user].registry.blocked_clients().collect();
         for id in blocked_clients {
-            self.audit_unknown_user(id, &reply);
+            self.audit_if_unknown_user(id, &reply);
             self.unblock(id.slot, reply.clone());
         }
         for topic in self.user_topics(user) {
@@ -119,7 +119,7 @@ impl Gate {
         if through < previous_index {
             // The cluster has lost its data and started a new log.
             self.flush_caches(user);
-            self.users[user].caches.read_table.flushed_through = through;
+            self.users[user].caches.tracking_table.flushed_through = through;
         }
         let mut changed_keys = Vec::new();
         for notification in notifications {
@@ -176,7 +176,7 @@ impl Gate {
         let joining =
             subscribers.map(|subscribers| subscribers.joining.clone()).unwrap_or_default();
         for id in joining {
-            self.audit_unknown_user(id, error);
+            self.audit_if_unknown_user(id, error);
             self.abort_subscription_change(id, error);
         }
     }

@@ -51,13 +51,13 @@ impl Gate {
         &mut self,
         slot: usize,
         name: Option<&[u8]>,
-        token_hash: &[u8],
+        password: &[u8],
         hello: Option<HelloOptions>,
         now: ClockReading,
     ) -> HandlerResult {
-        let auth = self.settings.auth.clone().token(token_hash).ok();
+        let auth = self.settings.auth.clone().token(password).ok();
         // A password that isn't a well-formed token is replaced by an empty one, which no user has.
-        let token_hash = TokenHash::from_token(if auth.is_some() { token_hash } else { b"" });
+        let token_hash = TokenHash::from_token(if auth.is_some() { password } else { b"" });
         if name.is_none_or(|name| name == DEFAULT_USER_NAME)
             && self.is_sentinel_password(slot, token_hash)
         {
@@ -123,17 +123,19 @@ impl Gate {
             return;
         };
         let PendingLogin { name, token_hash, auth, hello } = *login;
-        let is_named = name.as_ref().is_some_and(|name| name != DEFAULT_USER_NAME);
-        let needs_token = is_named || permissions_enabled || self.requires_login(id.slot);
+        let has_explicit_user = name.as_ref().is_some_and(|name| name != DEFAULT_USER_NAME);
+        let needs_token = has_explicit_user || permissions_enabled || self.requires_login(id.slot);
         let user = match (owner, auth) {
-            (Some(owner), Some(auth)) if !is_named || name.as_deref() == Some(owner.as_bytes()) => {
+            (Some(owner), Some(auth))
+                if !has_explicit_user || name.as_deref() == Some(owner.as_bytes()) =>
+            {
                 self.users.log_in(owner, auth, token_hash)
             }
             // As in a Redis without a password, `AUTH default` succeeds with any password.
             _ if !needs_token && name.is_some() => UserId::GATE,
             (owner, _) => {
                 self.counters.rejected_logins += 1;
-                let name = name.filter(|_| is_named).unwrap_or_default();
+                let name = name.filter(|_| has_explicit_user).unwrap_or_default();
                 audit::record_wrong_password(
                     &name,
                     &self.clients[id.slot].address,

@@ -37,7 +37,6 @@ mod outbox;
 mod permissions;
 mod pipeline;
 mod pubsub;
-mod read_table;
 mod registry;
 mod requests;
 mod resend;
@@ -48,6 +47,7 @@ mod statistics;
 #[cfg(test)]
 mod tests;
 mod tracking;
+mod tracking_table;
 mod transactions;
 mod users;
 
@@ -260,7 +260,10 @@ impl Gate {
     pub(super) fn find_client_resource(&self) -> Option<&'static str> {
         let resources = [
             (!self.clients.is_empty(), "a connection"),
-            (self.users.iter().any(|user| user.caches.read_table.key_count() > 0), "tracked keys"),
+            (
+                self.users.iter().any(|user| user.caches.tracking_table.key_count() > 0),
+                "tracked keys",
+            ),
             (self.client_memory > 0, "memory"),
             (self.next_deadline().is_some(), "a timer or a batch"),
             (self.users.iter().any(|user| !user.registry.is_empty()), "a waiter or a subscription"),

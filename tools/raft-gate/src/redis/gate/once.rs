@@ -56,9 +56,9 @@ impl Gate {
             }
         } else if is_call(spec, command) && !matches!(spec.name, "select" | "script") {
             let mut job = CallJob::new(args.database(), command.to_vec(), Continuation::Reply);
-            let has_script =
+            let are_scripts_known =
                 self.prepare_command(spec, &mut job.call.commands[0], &mut job.scripts)?;
-            if !has_script {
+            if !are_scripts_known {
                 return Ok(NO_SCRIPT.into());
             }
             job

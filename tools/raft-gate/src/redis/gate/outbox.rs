@@ -116,7 +116,7 @@ impl Outbox {
     pub(super) fn withdraw(&mut self, id: ClientId) -> bool {
         let mut was_removed = false;
         for batch in &mut self.writes {
-            was_removed = batch.withdraw(id);
+            was_removed = batch.remove_last_call(id);
             if was_removed {
                 break;
             }

@@ -129,7 +129,7 @@ impl Gate {
 
     /// Records an audit event if this reply denies the client a permission. A script may have written the
     /// reply, so the event has a fixed reason and never quotes the reply.
-    pub(super) fn audit_denial(&self, slot: usize, reply: &Reply) {
+    pub(super) fn audit_if_denied(&self, slot: usize, reply: &Reply) {
         let Reply::Error(text) = reply else { return };
         let client = &self.clients[slot];
         let user = self.login_name(client);
@@ -150,7 +150,7 @@ impl Gate {
     /// Records an audit event if `error` means that the nodes don't know the client's user. Pass
     /// only errors that the gate has built from a failed request, since a script could forge a
     /// `NOAUTH` reply.
-    pub(super) fn audit_unknown_user(&mut self, id: ClientId, error: &Reply) {
+    pub(super) fn audit_if_unknown_user(&mut self, id: ClientId, error: &Reply) {
         if error.error_code() != Some(ErrorCode::NoAuth) || self.client_mut(id).is_none() {
             return;
         }

@@ -123,7 +123,7 @@ impl Client {
         let position = self.input.position();
         let is_at_end = rejection.end_offset == Some(position);
         let is_in_transaction = self.transaction.is_some();
-        if is_at_end && !self.input.is_in_request() && !is_in_transaction {
+        if is_at_end && !self.input.has_partial_request() && !is_in_transaction {
             self.pipeline.rejection = None;
         } else if rejection.end_offset.is_some_and(|end_offset| end_offset <= position) {
             // A request or transaction is incomplete, so the pipeline continues. `on_caught_up`
@@ -164,7 +164,7 @@ impl Client {
 impl Gate {
     /// Gives a client the reply to a command that went to the cluster.
     pub(super) fn deliver_reply(&mut self, slot: usize, reply: &Reply) {
-        self.audit_denial(slot, reply);
+        self.audit_if_denied(slot, reply);
         let code = reply.error_code();
         if code == Some(ErrorCode::Loading) {
             // The client may retry only if the gate can reject the entire rest of its pipeline. A

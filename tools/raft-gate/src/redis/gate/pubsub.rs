@@ -22,9 +22,9 @@ use raft_commands::redis::{ArgError, Reply, RespVersion};
 
 use super::Gate;
 use super::clients::{Client, ClientId, ClientState};
-use super::read_table::ReadTable;
 use super::requests::{Disposition, HandlerResult};
 use super::tracking::TrackingOptions;
+use super::tracking_table::TrackingTable;
 use super::users::UserId;
 
 /// The commands that subscribe and unsubscribe, by kind of topic.
@@ -383,7 +383,7 @@ impl Gate {
         self.leave_topics(slot, topics);
         let user = &mut self.users[self.clients[slot].user];
         if !user.registry.tracks_keys() {
-            user.caches.read_table = ReadTable::default();
+            user.caches.tracking_table = TrackingTable::default();
         }
     }
 

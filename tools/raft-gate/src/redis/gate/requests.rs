@@ -120,7 +120,7 @@ impl Gate {
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
         client.write_reply(&reply);
         self.count_reply(slot, &reply);
-        self.audit_denial(slot, &reply);
+        self.audit_if_denied(slot, &reply);
         Ok(())
     }
 

@@ -109,7 +109,7 @@ impl Gate {
         match work {
             WorkItem::Batch(batch) => {
                 for item in &batch.items {
-                    self.audit_unknown_user(item.client, error);
+                    self.audit_if_unknown_user(item.client, error);
                 }
                 self.fail_batch(batch, error, now);
             }
@@ -194,9 +194,9 @@ impl Gate {
         let sent_count = batch.calls.calls.len();
         // The leader executes at least one call.
         let (mut outcomes, report) = match CallOutcome::decode_for_forwarding(response) {
-            Ok((outcomes, appendix)) if (1..=sent_count).contains(&outcomes.len()) => {
-                appendix.script_log.iter().for_each(|line| log_script_line(line));
-                (outcomes.into_iter(), appendix.report)
+            Ok((outcomes, trailer)) if (1..=sent_count).contains(&outcomes.len()) => {
+                trailer.script_log.iter().for_each(|line| log_script_line(line));
+                (outcomes.into_iter(), trailer.report)
             }
             _ => return self.handle_mismatched_response(batch, response, now),
         };
@@ -204,7 +204,7 @@ impl Gate {
             self.statistics.add_report(report);
         }
         let report = report.unwrap_or_default();
-        let read_at = self.effective_read_index(&batch, index);
+        let read_index = self.effective_read_index(&batch, index);
         let executed_count = outcomes.len();
         let is_complete = executed_count == sent_count;
         let context =
@@ -223,8 +223,13 @@ impl Gate {
             let call_index = executed_count - outcomes.len();
             match outcomes.next() {
                 Some(CallOutcome::Reply(reply)) => {
-                    self.record_call_report(id, &job.call, report.find_call(call_index), read_at);
-                    self.repeat_broadcasts(context.user, &job.call, read_at);
+                    self.record_call_report(
+                        id,
+                        &job.call,
+                        report.find_call(call_index),
+                        read_index,
+                    );
+                    self.repeat_broadcasts(context.user, &job.call, read_index);
                     self.finish_call(id, job, reply, now);
                 }
                 // A blocking command found no data.
@@ -256,13 +261,13 @@ impl Gate {
         id: ClientId,
         call: &Call,
         report: Option<&CallReport>,
-        read_at: Index,
+        read_index: Index,
     ) {
         if let Some(duration) = report.and_then(|report| report.slow_duration) {
             self.log_slow_call(id, call, duration);
         }
         if call.is_tracked {
-            self.track_reads(id, report.and_then(|report| report.read_keys.as_deref()), read_at);
+            self.track_reads(id, report.and_then(|report| report.read_keys.as_deref()), read_index);
         }
     }
 

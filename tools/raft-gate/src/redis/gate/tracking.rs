@@ -153,8 +153,8 @@ impl Gate {
         let mut reader_count = 0;
         let mut prefix_count = 0;
         for user in self.users.iter() {
-            key_count += user.caches.read_table.key_count();
-            reader_count += user.caches.read_table.reader_count;
+            key_count += user.caches.tracking_table.key_count();
+            reader_count += user.caches.tracking_table.reader_count;
             prefix_count += user.registry.topics(TopicKind::KeyPrefix).len();
         }
         format!(

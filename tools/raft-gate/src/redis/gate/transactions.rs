@@ -156,7 +156,7 @@ impl Gate {
         let mut scripts = Vec::new();
         // `prepare_command` replaces a script's text with its digest, and returns false for an
         // unknown digest.
-        let has_script =
+        let are_scripts_known =
             if is_call { self.prepare_command(spec, &mut args, &mut scripts)? } else { true };
         let queue = self.clients[slot].transaction.as_mut().expect("MULTI was called");
         let mut payload_bytes: usize = args.iter().map(Bytes::len).sum();
@@ -172,7 +172,7 @@ impl Gate {
         // the overhead of both.
         queue.memory_bytes +=
             payload_bytes + size_of::<LocalCommand>() + args.len() * size_of::<Bytes>();
-        queue.has_unknown_script |= !has_script;
+        queue.has_unknown_script |= !are_scripts_known;
         queue.has_write |= effective_mode(spec, &args) != CommandMode::Read;
         queue.has_select |= name == "select";
         if is_call {

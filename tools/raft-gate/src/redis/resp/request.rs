@@ -132,13 +132,13 @@ impl RequestReader {
     }
 
     /// Whether a request has been partly parsed.
-    pub(crate) const fn is_in_request(&self) -> bool {
+    pub(crate) const fn has_partial_request(&self) -> bool {
         self.remaining_args > 0
     }
 
     /// Whether all received bytes have been returned as requests.
     pub(crate) fn is_empty(&self) -> bool {
-        self.input.is_empty() && !self.is_in_request()
+        self.input.is_empty() && !self.has_partial_request()
     }
 
     #[cfg(test)]

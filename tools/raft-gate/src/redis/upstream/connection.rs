@@ -229,7 +229,7 @@ impl<T: Transport> Upstream<T> {
     /// The event loop calls this before each step that may resend the batch. It withdraws the
     /// blocking commands of disconnected clients, so that a `BLPOP` doesn't pop an element for
     /// nobody.
-    pub(crate) fn revise_batch(&mut self, withdraw: impl FnOnce(&mut Batch) -> bool) {
+    pub(crate) fn withdraw_commands(&mut self, withdraw: impl FnOnce(&mut Batch) -> bool) {
         let Some(WorkItem::Batch(batch)) = &mut self.work else { return };
         let never_blocks = self.traffic == TrafficClass::Reads || batch.session_seq.is_some();
         let is_submitted = self.phase == WorkPhase::Submitted;
@@ -240,8 +240,9 @@ impl<T: Transport> Upstream<T> {
         // The dispatcher has an encoded copy of a submitted batch, which must be replaced.
         if has_shrunk && is_submitted {
             // The length needs no second check: the batch passed it when it was longer.
-            let may_exceed_entry = true;
-            let request = build_write_request(batch, &mut self.session.sequencer, may_exceed_entry);
+            let allows_large_batch = true;
+            let request =
+                build_write_request(batch, &mut self.session.sequencer, allows_large_batch);
             self.dispatcher.replace_request(request.expect("the batch was valid before it shrank"));
         }
     }
@@ -341,7 +342,7 @@ impl<T: Transport> Upstream<T> {
                 self.submit(Ok(ClientRequest::status()), RequestPurpose::ReadLevel, io)
             }
             (RequestPurpose::ReadLevel, Ok(ReplyBody::Status(status))) => {
-                io.cluster.update_level(&status);
+                io.cluster.update_id_and_level(&status);
                 if io.cluster.is_level_known() {
                     return self.ensure_session(io);
                 }
@@ -378,16 +379,16 @@ impl<T: Transport> Upstream<T> {
     /// Submits the work itself, which must not be a `RAFT.ONCE` command. For writes, the
     /// connection's session must be open.
     fn submit_work(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
-        let may_exceed_entry = io.cluster.has_level(LARGE_REDIS_BATCH_LEVEL);
+        let allows_large_batch = io.cluster.has_level(LARGE_REDIS_BATCH_LEVEL);
         let request = match self.work.as_ref().expect("the connection has work in progress") {
             WorkItem::Batch(batch) if self.traffic == TrafficClass::Reads => {
-                let encoded = encode_calls(batch, may_exceed_entry);
+                let encoded = encode_calls(batch, allows_large_batch);
                 encoded
                     .and_then(|encoded| ClientRequest::execute_read(&encoded, Consistency::Lease))
             }
             WorkItem::Batch(batch) => {
                 self.session.last_used = Some(io.now);
-                build_write_request(batch, &mut self.session.sequencer, may_exceed_entry)
+                build_write_request(batch, &mut self.session.sequencer, allows_large_batch)
             }
             WorkItem::Logins(logins) => {
                 Ok(ClientRequest::known_users(&logins.query, Consistency::Lease))
@@ -469,8 +470,8 @@ impl<T: Transport> Upstream<T> {
             ReadResponse { read_index: Index::ZERO, log_time, heard_ago: None, answer: state };
         let mut sequencer = Sequencer::default();
         sequencer.set_next_seq(session_name, *seq, &session_read)?;
-        let may_exceed_entry = io.cluster.has_level(LARGE_REDIS_BATCH_LEVEL);
-        build_write_request(batch, &mut sequencer, may_exceed_entry)
+        let allows_large_batch = io.cluster.has_level(LARGE_REDIS_BATCH_LEVEL);
+        build_write_request(batch, &mut sequencer, allows_large_batch)
     }
 
     /// Converts the error of a preparatory request into the error of the work. Even if that
@@ -493,22 +494,22 @@ impl<T: Transport> Upstream<T> {
 fn build_write_request(
     batch: &Batch,
     sequencer: &mut Sequencer,
-    may_exceed_entry: bool,
+    allows_large_batch: bool,
 ) -> Result<ClientRequest, ClientError> {
     if batch.kind == BatchKind::Direct {
         let transaction =
             batch.transaction.transaction().map_err(|error| too_large_error(&error))?;
         sequencer.transact(&transaction)
     } else {
-        sequencer.execute(&encode_calls(batch, may_exceed_entry)?)
+        sequencer.execute(&encode_calls(batch, allows_large_batch)?)
     }
 }
 
-/// Encodes the calls of a batch. `may_exceed_entry` says that all nodes have [`LARGE_REDIS_BATCH_LEVEL`], and so
+/// Encodes the calls of a batch. `allows_large_batch` says that all nodes have [`LARGE_REDIS_BATCH_LEVEL`], and so
 /// accept calls that are longer than the command of a log entry. An older node would close the connection.
-fn encode_calls(batch: &Batch, may_exceed_entry: bool) -> Result<Vec<u8>, ClientError> {
+fn encode_calls(batch: &Batch, allows_large_batch: bool) -> Result<Vec<u8>, ClientError> {
     let encoded = batch.calls.encode();
-    if may_exceed_entry || encoded.len() <= MAX_COMMAND_BYTES {
+    if allows_large_batch || encoded.len() <= MAX_COMMAND_BYTES {
         return Ok(encoded);
     }
     let reason = RejectionReason::TooLarge { bytes: encoded.len() };

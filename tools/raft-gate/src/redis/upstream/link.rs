@@ -183,7 +183,7 @@ impl<T: Transport> LinkManager<T> {
             if should_keep {
                 link.read(gate, now);
             } else {
-                gate.on_link_closed(link.user);
+                gate.on_idle_link_removed(link.user);
             }
             should_keep
         });
@@ -296,7 +296,7 @@ impl<T: Transport> Link<T> {
             }
             // The connection closed right after the response. Another search follows.
             (Ok(_), _) => {}
-            (Err(error), _) => gate.on_link_failed(self.user, &error),
+            (Err(error), _) => gate.on_link_open_failed(self.user, &error),
         }
     }
 

@@ -137,7 +137,7 @@ impl PlacementSearch<'_> {
         }
         match event.required_increments(cursor.state) {
             Some((count, sum)) if timeline.has_only_unknown_increments => {
-                is_sum_in_reach(&available, count, sum)
+                is_sum_reachable(&available, count, sum)
             }
             _ => true,
         }
@@ -214,7 +214,7 @@ const fn written_text(op: WriteOp) -> Option<InternedValue> {
 /// Whether `count` of the increments in `classes`, which are sorted by amount, may add up to `sum`.
 /// That requires `sum` to lie between the sum of the smallest and the sum of the largest
 /// increments.
-fn is_sum_in_reach(classes: &[(WriteOp, u64)], count: u64, sum: i128) -> bool {
+fn is_sum_reachable(classes: &[(WriteOp, u64)], count: u64, sum: i128) -> bool {
     let sum_of_first = |increments: &mut dyn Iterator<Item = &(WriteOp, u64)>| {
         let (mut missing_count, mut sum) = (count, 0);
         for (op, available) in increments {

@@ -138,8 +138,8 @@ fn check_recovery(main: &SimProcess, checker: &mut RestoreChecker) {
 impl ArchiveSimulation {
     fn new(seed: u64, retention_period: Duration, is_verbose: bool) -> ArchiveSimulation {
         let mut rng = Random::stream(seed, "world");
-        let max_age = Duration::from_secs(rng.between(10, 60));
-        let mut cluster = ClusterModel::new(max_age, rng.log_uniform(20, 1000));
+        let max_archive_age = Duration::from_secs(rng.between(10, 60));
+        let mut cluster = ClusterModel::new(max_archive_age, rng.log_uniform(20, 1000));
         cluster.start(Time::ZERO);
         ArchiveSimulation {
             scheduler: Scheduler::default(),

@@ -292,16 +292,16 @@ fn txn_request(builder: &TransactionBuilder) -> Result<ClientRequest, ClientErro
 impl SimClient {
     pub(super) fn handle_election_result(
         &mut self,
-        now: u64,
+        now_nanos: u64,
         result: &Result<ReplyBody, ClientError>,
         history: &mut LeaderKeyHistory,
     ) {
         if result.is_ok() {
-            self.count_response(now / 1000);
+            self.count_response(now_nanos / 1000);
         }
         let stall = self.election.handle_result(result, history);
         if !stall.is_zero() {
-            self.timer.set(now + stall.as_nanos() as u64);
+            self.timer.set(now_nanos + stall.as_nanos() as u64);
         }
     }
 }

@@ -416,8 +416,8 @@ impl SimClient {
             }
             RequestKind::SequencedWrite => {
                 let request = etcd.random_write(latest);
-                let client_request = self.sequencer.build_request(|session_name| {
-                    ClientRequest::etcd_write(session_name, &request)
+                let client_request = self.sequencer.build_request(|session_header| {
+                    ClientRequest::etcd_write(session_header, &request)
                 });
                 let client_request = client_request.expect("the request is small");
                 let id = self.next_write_id(session_name);

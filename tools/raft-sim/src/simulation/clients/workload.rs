@@ -12,7 +12,7 @@ use crate::simulation::operator::Operator;
 impl SimClient {
     pub(super) fn next_request(
         &mut self,
-        now: u64,
+        now_nanos: u64,
         history: &mut History,
     ) -> (ClientRequest, CallPurpose) {
         if let Some(workload) = self.custom_workload.clone() {
@@ -44,7 +44,7 @@ impl SimClient {
         if self.uses_sessions && self.session.is_none() {
             return self.open_session_request();
         }
-        let time_us = now / 1000;
+        let time_us = now_nanos / 1000;
         if self.payment_rng.permille(self.payment_permille) {
             history.payments.record_call();
             if let Some((name, _)) = &self.session {

@@ -12,7 +12,7 @@ use crate::simulation::random::Random;
 pub(super) fn choose_faults(
     seed: u64,
     overrides: &ScenarioOverrides,
-    lag_rng: &mut Random,
+    short_log_rng: &mut Random,
 ) -> (Vec<Fault>, bool) {
     // Each fault has its own random stream, so that a new kind doesn't affect the others.
     let is_selected =
@@ -42,8 +42,8 @@ pub(super) fn choose_faults(
     let mut faults: Vec<Fault> = Fault::all().iter().copied().filter(is_selected).collect();
     // Some interruptions need short logs, the others long ones.
     let has_interruptions = is_selected(&Fault::Interruptions) && is_allowed(&Fault::Interruptions);
-    let has_short_logs =
-        lag_rng.permille(300) || has_interruptions && Random::stream(seed, "short").permille(300);
+    let has_short_logs = short_log_rng.permille(300)
+        || has_interruptions && Random::stream(seed, "short").permille(300);
     if has_short_logs {
         let always_kept = [
             Fault::Upgrades,
@@ -56,7 +56,7 @@ pub(super) fn choose_faults(
             Fault::SlowReplays,
             Fault::AutoJoins,
         ];
-        faults.retain(|fault| always_kept.contains(fault) || lag_rng.permille(500));
+        faults.retain(|fault| always_kept.contains(fault) || short_log_rng.permille(500));
     }
     faults.retain(is_allowed);
     if faults.contains(&Fault::AutoJoins) {
@@ -123,8 +123,8 @@ pub(super) fn generate_network_conditions(
     election_ms: u64,
     has_delays: bool,
 ) -> NetworkConditions {
-    let min_delay = rng.log_uniform(20_000, 200_000);
-    let max_delay = min_delay + rng.log_uniform(20_000, election_ms * 50_000);
+    let min_delay_nanos = rng.log_uniform(20_000, 200_000);
+    let max_delay_nanos = min_delay_nanos + rng.log_uniform(20_000, election_ms * 50_000);
     let spike_permille = rng.log_uniform(1, 200);
     let max_spike_nanos = rng.log_uniform(1_000_000, election_ms * 4_000_000);
     let nanos_per_byte = rng.log_uniform(1, 2000);
@@ -132,7 +132,7 @@ pub(super) fn generate_network_conditions(
     let split_permille = rng.log_uniform(1, 500);
     if has_delays {
         NetworkConditions {
-            delay_nanos: (min_delay, max_delay),
+            delay_nanos: (min_delay_nanos, max_delay_nanos),
             spike_permille,
             max_spike_nanos,
             nanos_per_byte,

@@ -14,7 +14,7 @@ use crate::codes::ErrorCode;
 use crate::commands::snapshot::file::{SaveTarget, TempSnapshotFile};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{Blob, GOOD, JSON_VERSION, Output, styled};
+use crate::output::{Blob, JSON_VERSION, Output, SUCCESS_STYLE, styled};
 use crate::progress::Progress;
 
 #[derive(Serialize)]
@@ -64,7 +64,7 @@ pub(super) fn run(
         return out.print_json(&report).map(|()| Exit::Success);
     }
     let RestoreJson { index, time, state_hash, proved_index, .. } = report;
-    let verb = styled(GOOD, if global.dry_run { "would restore" } else { "restored" });
+    let verb = styled(SUCCESS_STYLE, if global.dry_run { "would restore" } else { "restored" });
     out.print_wrapped(&format!("{verb} the state after entry {index} of {time}"), 2)?;
     out.print_wrapped(
         &format!("state hash {state_hash}; equal to the cluster's at entry {proved_index}"),

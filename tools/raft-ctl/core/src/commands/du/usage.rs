@@ -44,7 +44,7 @@ pub struct UsageAggregator<'a> {
     common_prefix_len: usize,
     depth: u32,
     delimiters: &'a [u8],
-    limit: usize,
+    max_prefixes: usize,
     /// The prefixes of the latest key, shortest first. Only these can still gain keys.
     open_prefixes: Vec<(Vec<u8>, SpaceUsage)>,
     /// The largest closed prefixes, as a min-heap.
@@ -58,13 +58,13 @@ impl UsageAggregator<'_> {
         common_prefix_len: usize,
         depth: u32,
         delimiters: &[u8],
-        limit: u32,
+        max_prefixes: u32,
     ) -> UsageAggregator<'_> {
         UsageAggregator {
             common_prefix_len,
             depth,
             delimiters,
-            limit: limit as usize,
+            max_prefixes: max_prefixes as usize,
             open_prefixes: Vec::new(),
             top_prefixes: BinaryHeap::new(),
             omitted_prefix_count: 0,
@@ -91,7 +91,7 @@ impl UsageAggregator<'_> {
 
     fn close_prefix(&mut self, prefix: Vec<u8>, usage: SpaceUsage) {
         self.top_prefixes.push(Reverse((usage, prefix)));
-        if self.top_prefixes.len() > self.limit
+        if self.top_prefixes.len() > self.max_prefixes
             && let Some(Reverse((usage, _))) = self.top_prefixes.pop()
         {
             self.omitted_prefix_count += 1;

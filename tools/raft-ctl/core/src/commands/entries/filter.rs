@@ -112,7 +112,7 @@ impl EntryFilter {
         Ok(self)
     }
 
-    pub(in crate::commands) fn matches_all(&self) -> bool {
+    pub(in crate::commands) fn filters_only_by_index(&self) -> bool {
         !self.filters_by_key()
             && !self.filters_by_time()
             && !self.filters_by_user()

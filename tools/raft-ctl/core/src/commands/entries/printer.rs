@@ -11,7 +11,7 @@ use super::layout::ColumnLayout;
 use super::selected::SelectedEntry;
 use super::style::LineStyle;
 use crate::error::CliError;
-use crate::output::{self, Output, WARN, styled};
+use crate::output::{self, Output, WARNING_STYLE, styled};
 
 pub(in crate::commands) const UNDATED_NOTE: &str =
     "note: ~ marks log time, which may be far too early: the log has no date there";
@@ -42,7 +42,7 @@ struct PendingFlush {
     summary: FlushSummary,
     /// The index of the last entry, if the flush spans several.
     last_index: Option<Index>,
-    date_ms: u64,
+    last_page_ms: u64,
     /// The lines of checkpoint entries between the pages of the flush.
     deferred_lines: Vec<String>,
 }
@@ -98,11 +98,11 @@ impl EntryPrinter {
             format!("entries {first}..{last}: {reason}")
         };
         if out.is_json() {
-            output::print_note(&format!("{} {text}", styled(WARN, "warning:")));
+            output::print_note(&format!("{} {text}", styled(WARNING_STYLE, "warning:")));
             return Ok(());
         }
         self.print_pending_flush(out)?;
-        out.print_line(styled(WARN, format!("# {text}")))
+        out.print_line(styled(WARNING_STYLE, format!("# {text}")))
     }
 
     /// Prints all deferred output. More entries may follow.
@@ -121,7 +121,7 @@ impl EntryPrinter {
         out: &mut Output,
     ) -> Result<(), CliError> {
         let mut type_name = selected.decoded.type_name();
-        if selected.is_uncertain() {
+        if selected.is_outcome_uncertain() {
             type_name += "?";
             self.add_note(UNCERTAIN_NOTE);
         }
@@ -171,15 +171,15 @@ impl EntryPrinter {
         out: &mut Output,
     ) -> Result<(), CliError> {
         let user_prefix = selected.user_prefix();
-        let date_ms = selected.date.estimate().0;
+        let last_page_ms = selected.date.estimate().0;
         if let Some(flush) = &mut self.pending_flush
             && flush.user_prefix == user_prefix
-            && flush.date_ms.abs_diff(date_ms) <= MAX_FLUSH_PAGE_GAP_MS
+            && flush.last_page_ms.abs_diff(last_page_ms) <= MAX_FLUSH_PAGE_GAP_MS
             && flush.summary.is_continued_by(&page)
         {
             flush.summary.extend(page);
             flush.last_index = Some(selected.decoded.entry.id().index);
-            flush.date_ms = date_ms;
+            flush.last_page_ms = last_page_ms;
             return Ok(());
         }
         self.print_pending_flush(out)?;
@@ -188,7 +188,7 @@ impl EntryPrinter {
             user_prefix,
             summary: page,
             last_index: None,
-            date_ms,
+            last_page_ms,
             deferred_lines: Vec::new(),
         });
         Ok(())

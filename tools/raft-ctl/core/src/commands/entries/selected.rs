@@ -73,7 +73,7 @@ impl<'a> SelectedEntry<'a> {
     }
 
     /// Whether only a replay can determine if the entry's writes took effect.
-    pub(super) fn is_uncertain(&self) -> bool {
+    pub(super) fn is_outcome_uncertain(&self) -> bool {
         self.replay_result.is_none()
             && self.duplicate_of.is_none()
             && (self.is_session_closed || self.decoded.is_conditional())

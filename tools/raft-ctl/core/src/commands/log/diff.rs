@@ -13,7 +13,9 @@ use super::source::{LogSource, print_json_result};
 use crate::commands::entries::{ColumnLayout, EntryFilter, EntryPrinter, SelectedEntry};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, JSON_VERSION, Output, WARN, styled};
+use crate::output::{
+    self, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled,
+};
 
 /// The logs are compared in batches of this many entries, to bound memory use.
 const ENTRIES_PER_BATCH: usize = 1 << 17;
@@ -91,7 +93,7 @@ pub(super) fn run(
         out.print_line(format!("{}  {}", format_range(log_range), source.path.display()))?;
         source.warn_if_live(out)?;
     }
-    let label = styled(BAD, "different clusters");
+    let label = styled(ERROR_STYLE, "different clusters");
     match (different_clusters, divergence) {
         (Some([left, right]), _) if left == right => {
             out.print_wrapped(
@@ -107,13 +109,13 @@ pub(super) fn run(
         _ if outcome.is_err() => {
             out.print_line(format!(
                 "{}: the intact ones of {} agree",
-                styled(BAD, "damaged"),
+                styled(ERROR_STYLE, "damaged"),
                 format_range(common_range)
             ))?;
         }
         _ => out.print_line(format!(
             "{}: both hold {}",
-            styled(GOOD, "equal"),
+            styled(SUCCESS_STYLE, "equal"),
             format_range(common_range)
         ))?,
     }
@@ -225,7 +227,7 @@ fn print_divergence(
 ) -> Result<(), CliError> {
     out.print_line(format!(
         "{} from entry {} on",
-        styled(BAD, "different"),
+        styled(ERROR_STYLE, "different"),
         output::format_count(index)
     ))?;
     let layout = ColumnLayout::new(out, false);
@@ -249,5 +251,5 @@ fn print_divergence(
         "two leaders wrote an entry here, and at most one of them was committed: the node with \
          the other one replaces it as soon as it hears from its leader"
     };
-    out.print_wrapped(&format!("{} {explanation}", styled(WARN, "!")), 2)
+    out.print_wrapped(&format!("{} {explanation}", styled(WARNING_STYLE, "!")), 2)
 }

@@ -16,7 +16,7 @@ use crate::commands::entries::{EntryDate, EntryFilter};
 use crate::context::data_directory;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, DIM, Output, WARN, styled};
+use crate::output::{self, DIM, Output, WARNING_STYLE, styled};
 
 /// The maximum number of corrupt locations that an error lists.
 const MAX_LISTED_CORRUPTIONS: usize = 10;
@@ -134,7 +134,8 @@ impl LogSource {
     /// happened".
     pub(super) fn print_compaction_note(&self, filter: &EntryFilter) {
         let base = self.view.base().index;
-        let is_search = !filter.matches_all() || filter.indexes != EntryFilter::ALL.indexes;
+        let is_search =
+            !filter.filters_only_by_index() || filter.indexes != EntryFilter::ALL.indexes;
         if is_search && base > Index::ZERO && *filter.indexes.start() <= base {
             output::print_note(&format!(
                 "note: this log begins with entry {}; only an archive has earlier ones",
@@ -154,7 +155,7 @@ impl LogSource {
             return Ok(());
         }
         let text = "a node uses this directory; the last entries may not be committed yet";
-        out.print_wrapped(&format!("{} {}", styled(WARN, "live"), styled(DIM, text)), 2)
+        out.print_wrapped(&format!("{} {}", styled(WARNING_STYLE, "live"), styled(DIM, text)), 2)
     }
 }
 

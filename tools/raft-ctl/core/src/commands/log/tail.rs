@@ -77,7 +77,7 @@ fn tail_start_index(
     filter: &EntryFilter,
     args: &TailArgs,
 ) -> Result<Index, CliError> {
-    if filter.matches_all() || args.lines == 0 {
+    if filter.filters_only_by_index() || args.lines == 0 {
         return Ok(Index(source.last_index().0.saturating_sub(args.lines)).next());
     }
     let mut selector = build_selector(source, filter, &args.listing)?;

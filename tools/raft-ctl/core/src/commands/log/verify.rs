@@ -10,7 +10,9 @@ use super::ls::SegmentJson;
 use super::source::LogSource;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, JSON_VERSION, Output, WARN, styled};
+use crate::output::{
+    self, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled,
+};
 
 #[derive(Serialize)]
 struct VerifyJson<'a> {
@@ -117,7 +119,7 @@ fn print_details(report: &VerifyReport, out: &mut Output) -> Result<(), CliError
                 let location = format!("{}  offset {:#x}", torn.segment, torn.offset);
                 let description = "incomplete block, with no durable data after it";
                 out.print_wrapped(
-                    &format!("{} {location}  {description}", styled(WARN, "TORN")),
+                    &format!("{} {location}  {description}", styled(WARNING_STYLE, "TORN")),
                     2,
                 )?;
             }
@@ -125,7 +127,7 @@ fn print_details(report: &VerifyReport, out: &mut Output) -> Result<(), CliError
                 let location =
                     format!("{}  offset {:#x}", corruption.file.display(), corruption.offset);
                 out.print_wrapped(
-                    &format!("{}  {location}  {}", styled(BAD, "BAD"), corruption.what),
+                    &format!("{}  {location}  {}", styled(ERROR_STYLE, "BAD"), corruption.what),
                     2,
                 )?;
             }
@@ -138,7 +140,8 @@ fn print_details(report: &VerifyReport, out: &mut Output) -> Result<(), CliError
 fn format_segment(segment: &SegmentSummary, is_corrupt: bool) -> String {
     let entries =
         segment.entries.map_or(String::new(), |(first, last)| format!("  {first}..{last}"));
-    let verdict = if is_corrupt { styled(BAD, "damaged") } else { styled(GOOD, "ok") };
+    let verdict =
+        if is_corrupt { styled(ERROR_STYLE, "damaged") } else { styled(SUCCESS_STYLE, "ok") };
     format!(
         "segment {:016x}  {}{entries}  {}  {verdict}",
         segment.ordinal,
@@ -168,13 +171,13 @@ fn print_summary(
             || "the log holds no entry".to_owned(),
             |(first, last)| format!("entries {first}..{last} are intact"),
         );
-        out.print_line(format!("{}: {entries}", styled(GOOD, "ok")))?;
+        out.print_line(format!("{}: {entries}", styled(SUCCESS_STYLE, "ok")))?;
     }
     Ok(())
 }
 
 fn describe_corruption(corruption: &Corruption, source: &LogSource) -> String {
-    let label = styled(BAD, "damaged");
+    let label = styled(ERROR_STYLE, "damaged");
     if corruption.file.starts_with("snapshots") {
         return format!(
             "{label}: a snapshot; start the node while the others are up, and run `raft-ctl \

@@ -16,7 +16,7 @@ use crate::codes::ErrorCode;
 use crate::commands::log::storage_error;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{Blob, GOOD, JSON_VERSION, Output, styled};
+use crate::output::{Blob, JSON_VERSION, Output, SUCCESS_STYLE, styled};
 
 #[derive(Serialize)]
 struct ApplyJson<'a> {
@@ -206,7 +206,7 @@ fn print_result(
             (EpochStart::Now, false) => "has started",
             (EpochStart::Now, true) => "would start",
         };
-        let description = styled(GOOD, format!("epoch {} {description}", plan.epoch));
+        let description = styled(SUCCESS_STYLE, format!("epoch {} {description}", plan.epoch));
         out.print_wrapped(
             &format!("node {}  {}  {description}", task.survivor.node, task.directory.display()),
             2,

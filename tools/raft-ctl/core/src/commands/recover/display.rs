@@ -7,7 +7,7 @@ use super::plan::{RecoveryPlan, RetainedNode};
 use super::survivor::{MemberRecord, Survivor};
 use crate::error::CliError;
 use crate::log_time;
-use crate::output::{self, BAD, BOLD, GOOD, Output, Table, WARN, styled};
+use crate::output::{self, BOLD, ERROR_STYLE, Output, SUCCESS_STYLE, Table, WARNING_STYLE, styled};
 
 const COLUMNS: &[&str] =
     &["NODE", "ADDRESS", ">LAST ENTRY", "LOG TIME", ">SNAPSHOT", ">TERM", ">VOTE", ">STARTS", ""];
@@ -115,13 +115,13 @@ fn node_row(plan: &RecoveryPlan, retained: &RetainedNode) -> Vec<String> {
 fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
     let base = plan.base;
     let last = output::format_count(plan.last.index);
-    let kept_label = styled(GOOD, "kept  ");
-    let gone_label = styled(WARN, "gone  ");
+    let kept_label = styled(SUCCESS_STYLE, "kept  ");
+    let gone_label = styled(WARNING_STYLE, "gone  ");
     let mut lines = vec![format!(
         "{kept_label}  all entries of node {base}, up to {last}, count as committed from now on"
     )];
     if plan.committed < plan.last.index {
-        let unsure_label = styled(WARN, "unsure");
+        let unsure_label = styled(WARNING_STYLE, "unsure");
         let first = output::format_count(plan.committed + 1);
         lines.push(format!(
             "{unsure_label}  entries {first}..{last} may or may not have been committed: the disk \
@@ -151,12 +151,12 @@ fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
         format!(
             "{}  everything that was acknowledged after entry {last} (log time {time}): the lost \
              nodes could commit it without the others, and no directory here shows it",
-            styled(BAD, "lost  ")
+            styled(ERROR_STYLE, "lost  ")
         )
     } else {
         format!(
             "{}  nothing that was acknowledged: every majority included a surviving node",
-            styled(GOOD, "lost  ")
+            styled(SUCCESS_STYLE, "lost  ")
         )
     });
     let voter_count = plan.seats.len();

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, GOOD, JSON_VERSION, Output, styled};
+use crate::output::{self, JSON_VERSION, Output, SUCCESS_STYLE, styled};
 
 /// The maximum number of segments that one invocation rebuilds.
 const MAX_REPAIRS: usize = 64;
@@ -142,7 +142,10 @@ fn print_result(
         let fetched_entries = output::pluralize(repair.fetched, "entry", "entries");
         let summary =
             format!("log/{} was rebuilt, with {fetched_entries} from other nodes", repair.segment);
-        out.print_wrapped(&format!("{} {summary}{retained_file}", styled(GOOD, "repaired")), 2)?;
+        out.print_wrapped(
+            &format!("{} {summary}{retained_file}", styled(SUCCESS_STYLE, "repaired")),
+            2,
+        )?;
     }
     if repairs.is_empty() {
         let message = if dry_run { "nothing was changed" } else { "there is nothing to repair" };

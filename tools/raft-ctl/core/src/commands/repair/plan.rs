@@ -13,7 +13,9 @@ use super::{find_sources, repair_error};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, JSON_VERSION, Output, WARN, styled};
+use crate::output::{
+    self, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled,
+};
 
 /// The corruption in a data directory, and the first step of its repair.
 pub(super) struct RepairPlan {
@@ -80,12 +82,12 @@ pub(super) fn build_plan(
     }
     let need = repair.as_mut().map(LogRepair::next_need);
     let mut hasher = Hash128::new().bytes(&options.incarnation.0.to_le_bytes());
-    for corruptions in &corruptions {
-        let file = corruptions.file.as_os_str().as_encoded_bytes();
+    for corruption in &corruptions {
+        let file = corruption.file.as_os_str().as_encoded_bytes();
         hasher = hasher
             .bytes(file)
-            .bytes(&corruptions.offset.to_le_bytes())
-            .bytes(corruptions.what.as_bytes());
+            .bytes(&corruption.offset.to_le_bytes())
+            .bytes(corruption.what.as_bytes());
     }
     let hash = format!("{:016x}", hasher.finish() as u64);
     Ok((RepairPlan { node: options.node.number(), corruptions, need, hash }, repair))
@@ -196,7 +198,7 @@ fn print_text(
     out: &mut Output,
 ) -> Result<(), CliError> {
     if plan.corruptions.is_empty() {
-        return out.print_line(format!("{}: nothing is damaged", styled(GOOD, "ok")));
+        return out.print_line(format!("{}: nothing is damaged", styled(SUCCESS_STYLE, "ok")));
     }
     for corruption in &plan.corruptions {
         let entries = match corruption.entries {
@@ -212,7 +214,7 @@ fn print_text(
         };
         let location = format!("{}  offset {:#x}", corruption.file.display(), corruption.offset);
         out.print_wrapped(
-            &format!("{}  {location}{entries}  {}", styled(BAD, "BAD"), corruption.what),
+            &format!("{}  {location}{entries}  {}", styled(ERROR_STYLE, "BAD"), corruption.what),
             2,
         )?;
     }
@@ -237,7 +239,7 @@ fn print_text(
         let directory = directory.display();
         out.print_line(format!("next: raft-ctl repair apply --plan {} {directory}", plan.hash))?;
     } else if plan.need.is_some() {
-        let not_now = styled(WARN, "not possible now");
+        let not_now = styled(WARNING_STYLE, "not possible now");
         out.print_wrapped(&format!("{not_now}: no node that is up has it"), 2)?;
     }
     Ok(())

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::log_time;
-use crate::output::{self, BAD, JSON_VERSION, Output, Seconds, Table, styled};
+use crate::output::{self, ERROR_STYLE, JSON_VERSION, Output, Seconds, Table, styled};
 
 /// How many digits of a hash are shown.
 const HASH_DIGITS: usize = 12;
@@ -93,13 +93,13 @@ fn print_text(
             format_hash(snapshot.id)[..HASH_DIGITS].to_owned(),
             if differs { "DIFFERENT".to_owned() } else { String::new() },
         ];
-        table.add_row(cells, differs.then_some(BAD));
+        table.add_row(cells, differs.then_some(ERROR_STYLE));
     }
     for (node, response) in inventory.by_node() {
         let (note, style) = match response {
             Ok([]) => ("keeps none", None),
             Ok(_) => continue,
-            Err(reason) => (reason, Some(BAD)),
+            Err(reason) => (reason, Some(ERROR_STYLE)),
         };
         let mut cells = vec![node_cell(node)];
         cells.extend(["-"; 5].map(str::to_owned));
@@ -115,7 +115,7 @@ fn print_text(
         let text = format!(
             "{} snapshots of entry {}: keep all data directories as they are; `raft-ctl hash` \
              compares the nodes' states",
-            styled(BAD, "DIFFERENT"),
+            styled(ERROR_STYLE, "DIFFERENT"),
             output::format_count(index.0)
         );
         out.print_wrapped(&text, 2)?;

@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, Blob, GOOD, JSON_VERSION, Output, Seconds, styled};
+use crate::output::{self, Blob, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, styled};
 use crate::progress::Progress;
 
 #[derive(Serialize)]
@@ -84,7 +84,7 @@ pub(super) fn run(
         return Ok(Exit::Success);
     }
     let rate = output::format_bytes((id.bytes as f64 / elapsed.as_secs_f64().max(1e-9)) as u64);
-    let label = styled(GOOD, "saved");
+    let label = styled(SUCCESS_STYLE, "saved");
     let size = output::format_bytes(id.bytes);
     let elapsed = output::format_duration(elapsed);
     out.print_wrapped(
@@ -177,6 +177,6 @@ fn dry_run(args: &SnapshotSaveArgs, context: &Context, out: &mut Output) -> Resu
     if out.is_json() {
         out.print_json(&json)
     } else {
-        out.print_wrapped(&format!("{} {description}", styled(GOOD, "would save")), 2)
+        out.print_wrapped(&format!("{} {description}", styled(SUCCESS_STYLE, "would save")), 2)
     }
 }

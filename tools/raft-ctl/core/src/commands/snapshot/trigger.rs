@@ -14,7 +14,7 @@ use crate::diagnose;
 use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, GOOD, JSON_VERSION, Output, Seconds, styled};
+use crate::output::{self, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, styled};
 use crate::progress::Progress;
 
 /// How long to wait for the leader, unless `--timeout` is given: it may write many GiB while it
@@ -59,7 +59,7 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
         let elapsed = output::format_duration(elapsed);
         out.print_line(format!(
             "{} {}  {size}  in {elapsed}",
-            styled(GOOD, "taken"),
+            styled(SUCCESS_STYLE, "taken"),
             format_id(snapshot.id)
         ))?;
         out.print_line(format!("hash {}", format_hash(snapshot.id)))?;
@@ -106,6 +106,6 @@ fn dry_run(context: &Context, out: &mut Output) -> Result<(), CliError> {
     }
     out.print_line(format!(
         "{} node {leader_id} for a snapshot on every node",
-        styled(GOOD, "would ask")
+        styled(SUCCESS_STYLE, "would ask")
     ))
 }

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::display::{SnapshotJson, format_id};
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, Blob, GOOD, JSON_VERSION, Output, styled};
+use crate::output::{self, Blob, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, styled};
 use crate::progress::Progress;
 
 #[derive(Serialize)]
@@ -165,7 +165,8 @@ fn report_json<'a>(path: &'a Path, report: &'a VerificationReport) -> VerifyJson
 fn print_text(path: &Path, report: &VerificationReport, out: &mut Output) -> Result<(), CliError> {
     let is_intact = report.issues.is_empty();
     if let Some((id, _)) = report.header {
-        let verdict = if is_intact { styled(GOOD, "ok") } else { styled(BAD, "damaged") };
+        let verdict =
+            if is_intact { styled(SUCCESS_STYLE, "ok") } else { styled(ERROR_STYLE, "damaged") };
         out.print_line(format!(
             "snapshot {}  {}  {verdict}",
             format_id(id),
@@ -175,19 +176,19 @@ fn print_text(path: &Path, report: &VerificationReport, out: &mut Output) -> Res
     for (offset, message) in &report.issues {
         let offset = offset.map_or_else(String::new, |offset| format!("  offset {offset:#x}"));
         out.print_wrapped(
-            &format!("{}  {}{offset}  {message}", styled(BAD, "BAD"), path.display()),
+            &format!("{}  {}{offset}  {message}", styled(ERROR_STYLE, "BAD"), path.display()),
             2,
         )?;
     }
     if !is_intact {
         let advice =
             "don't restore from this file; use the snapshot of the same entry from another node";
-        return out.print_wrapped(&format!("{}: {advice}", styled(BAD, "damaged")), 2);
+        return out.print_wrapped(&format!("{}: {advice}", styled(ERROR_STYLE, "damaged")), 2);
     }
     let Some(machine) = &report.machine else { return Ok(()) };
     let text = format!(
         "{}: {} keys and {} sessions are intact, state hash {:032x}",
-        styled(GOOD, "ok"),
+        styled(SUCCESS_STYLE, "ok"),
         output::format_count(machine.key_count()),
         output::format_count(machine.session_count()),
         machine.state_hash()

@@ -57,9 +57,9 @@ impl Gate {
     }
 
     fn publish_event(&mut self, event: &SentinelEvent<'_>, master: &GateInfo) {
-        let listeners = self.clients_on_sentinel_port();
+        let sentinel_clients = self.clients_on_sentinel_port();
         for name in self.settings.sentinel.master_names.clone() {
-            for id in &listeners {
+            for id in &sentinel_clients {
                 let client = &self.clients[id.slot];
                 let (channel, payload) = event.to_message(&name, master, client);
                 for message in subscription_messages(client, channel, &payload) {

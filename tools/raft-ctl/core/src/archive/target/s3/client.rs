@@ -95,7 +95,7 @@ impl S3Client {
         let mut backoff = Backoff::new(request.retry_budget);
         let mut mode = AttemptMode::Normal;
         loop {
-            let result = self.send(request, mode).and_then(&mut receive);
+            let result = self.send_once(request, mode).and_then(&mut receive);
             match &result {
                 Err(S3Error { class: ErrorClass::NoResponse, .. }) => mode = AttemptMode::Cautious,
                 _ => self.has_responded.store(true, Ordering::Relaxed),
@@ -112,12 +112,12 @@ impl S3Client {
         }
     }
 
-    fn send(&self, request: &S3Request<'_>, mode: AttemptMode) -> Result<Response, S3Error> {
+    fn send_once(&self, request: &S3Request<'_>, mode: AttemptMode) -> Result<Response, S3Error> {
         let builder = request.signed_builder(&self.bucket, &self.credentials, mode);
         let idle_timeout = request.idle_timeout(mode);
         let mut response = match request.body {
-            Some(body) => self.transmit(builder, body, idle_timeout)?,
-            None => self.transmit(builder, (), idle_timeout)?,
+            Some(body) => self.run_with_timeouts(builder, body, idle_timeout)?,
+            None => self.run_with_timeouts(builder, (), idle_timeout)?,
         };
         if response.status().is_success() {
             return Ok(response);
@@ -126,7 +126,7 @@ impl S3Client {
         Err(self.response_error(response.status(), Document::parse(&text)))
     }
 
-    fn transmit(
+    fn run_with_timeouts(
         &self,
         builder: http::request::Builder,
         body: impl AsSendBody,

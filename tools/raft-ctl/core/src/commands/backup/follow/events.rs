@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::archive::wall_time;
 use crate::error::CliError;
-use crate::output::{self, BAD, JSON_VERSION, Output, Seconds, styled};
+use crate::output::{self, ERROR_STYLE, JSON_VERSION, Output, Seconds, styled};
 
 pub(super) struct EventPrinter<'a>(pub(super) &'a ArchiverConfig);
 
@@ -100,7 +100,7 @@ impl EventPrinter<'_> {
     }
 
     fn format_event(&self, event: ArchiverEvent) -> String {
-        let highlight = |label| styled(BAD, label);
+        let highlight = |label| styled(ERROR_STYLE, label);
         match event {
             ArchiverEvent::Started { after } => {
                 let start = match after {

@@ -20,7 +20,7 @@ use super::replay_machine::ReplayMachine;
 use crate::archive::MISSING_KEY_HINT;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, BAD, GOOD, JSON_VERSION, Output, styled};
+use crate::output::{self, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, styled};
 
 /// Limits the output, since every file fails if the decryption key is wrong.
 const MAX_PRINTED_ERRORS: usize = 100;
@@ -163,13 +163,13 @@ fn print_warnings(timeline: &Timeline) {
 fn print_report(report: &VerifyJson, out: &mut Output) -> Result<(), CliError> {
     for FileErrorJson { file, message, .. } in report.findings.iter().take(MAX_PRINTED_ERRORS) {
         out.print_wrapped(
-            &format!("{}  {}: {message}", styled(BAD, "BAD"), file.escape_debug()),
+            &format!("{}  {}: {message}", styled(ERROR_STYLE, "BAD"), file.escape_debug()),
             2,
         )?;
     }
     let verdict = match report.findings.len() {
-        0 => styled(GOOD, "ok"),
-        count => styled(BAD, output::pluralize(count as u64, "problem", "problems")),
+        0 => styled(SUCCESS_STYLE, "ok"),
+        count => styled(ERROR_STYLE, output::pluralize(count as u64, "problem", "problems")),
     };
     let files = output::pluralize(report.files as u64, "file", "files");
     let hashes = output::format_count(report.matched_hashes);

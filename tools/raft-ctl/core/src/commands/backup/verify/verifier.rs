@@ -36,7 +36,7 @@ struct TimelineVerifier<'a> {
 
 pub(super) fn verify_timeline(
     timeline: &Timeline,
-    identities: &Identities,
+    decryption_keys: &Identities,
     machine: ReplayMachine<'_>,
 ) -> Result<TimelineReport, ArchiveError> {
     let Timeline { target, catalog, .. } = timeline;
@@ -48,15 +48,15 @@ pub(super) fn verify_timeline(
         holes: catalog.holes(),
         file_errors: BTreeMap::new(),
     };
-    verifier.check_all_files(identities)?;
+    verifier.check_all_files(decryption_keys)?;
     verifier.finish()
 }
 
 impl TimelineVerifier<'_> {
-    fn check_all_files(&mut self, identities: &Identities) -> Result<(), ArchiveError> {
+    fn check_all_files(&mut self, decryption_keys: &Identities) -> Result<(), ArchiveError> {
         let logs = &self.catalog.logs;
         let mut progress = Progress::percent("verifying");
-        let mut reader = LogFileReader::new(self.target, identities, logs);
+        let mut reader = LogFileReader::new(self.target, decryption_keys, logs);
         while let Some(result) = reader.next_from(Index::ZERO)? {
             progress.set_position_and_total(
                 (logs.len() - reader.unread_file_count()) as u64,

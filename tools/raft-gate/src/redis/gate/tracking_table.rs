@@ -12,14 +12,14 @@ use raft_model::Index;
 
 use super::clients::ClientId;
 
-/// The length of [`ReadTable::last_changes`].
+/// The length of [`TrackingTable::last_changes`].
 const HASH_BUCKET_COUNT: usize = 4096;
 
 /// The memory overhead per key, excluding the key bytes and the readers.
 const KEY_OVERHEAD_BYTES: usize = 112;
 
 #[derive(Debug, Default)]
-pub(super) struct ReadTable {
+pub(super) struct TrackingTable {
     /// The readers of each key, sorted by client serial number. As in Redis, a disconnected reader
     /// stays until the key changes or is evicted.
     readers: BTreeMap<Bytes, Vec<KeyReader>>,
@@ -42,11 +42,11 @@ struct KeyReader {
     read_at: Index,
 }
 
-impl ReadTable {
+impl TrackingTable {
     /// Records that all caches were flushed, which covers all changes up to log index `through`.
     pub(super) fn flush(&mut self, through: Index) {
         let flushed_through = self.flushed_through.max(through);
-        *self = ReadTable { flushed_through, ..ReadTable::default() };
+        *self = TrackingTable { flushed_through, ..TrackingTable::default() };
     }
 
     pub(super) fn key_count(&self) -> usize {
