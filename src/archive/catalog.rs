@@ -1,4 +1,6 @@
-//! The catalog of an archive's files, and the recovery windows that follow from their names.
+//! The catalog of the files in an archive (a continuous backup), and the recovery windows that
+//! follow from their names. A log file holds the entries in `(after, last]`. Small log files, the
+//! *originals*, are later merged into one.
 //!
 //! Log files may overlap, because two archivers may run at once, and an archiver retries a write
 //! whose outcome is unknown. Committed entries are identical in all of them.
@@ -81,7 +83,8 @@ impl Catalog {
         names.dedup();
         let with_kind = |kind| names.iter().copied().filter(move |name| name.kind == kind);
         let full_backups: Vec<FileName> = with_kind(FileKind::FullBackup).collect();
-        // A mirror may still have expired files.
+        // A copy of the archive may still have expired files. If it has a full backup from before
+        // the horizon, the log files after that backup are usable too.
         let first_needed_index =
             full_backups.first().map_or(horizon, |oldest| oldest.last.index.min(horizon));
         let is_needed = |name: &FileName| name.last.index >= first_needed_index;
@@ -122,8 +125,7 @@ impl Catalog {
         windows
     }
 
-    /// Returns the recovery window that starts at `backup`. Each log file holds the entries in
-    /// `(after, last]`.
+    /// Returns the recovery window that starts at `backup`.
     pub fn window_from(&self, backup: &FileName) -> RecoveryWindow {
         let start_time = backup.timestamp.wall;
         let mut window = RecoveryWindow {

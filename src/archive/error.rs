@@ -1,5 +1,5 @@
-//! The archive's error types. A problem with a single file is a [`FileError`], which other files
-//! may compensate for. Any other failure is an [`ArchiveError`].
+//! The error types of the archive (the continuous backup). A problem with a single file is a
+//! [`FileError`], which other files may compensate for. Any other failure is an [`ArchiveError`].
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -39,6 +39,7 @@ pub enum ArchiveError {
     Empty(String),
     #[error("the archive doesn't have {point}")]
     NotArchived { point: RestorePoint, windows: Vec<RecoveryWindow> },
+    /// Each rollback of all nodes starts a new *timeline*, a separate set of files.
     #[error("the nodes were rolled back, so timelines {} and {} both have {point}", .timelines[0], .timelines[1])]
     AmbiguousTimeline { point: RestorePoint, timelines: [u32; 2] },
     #[error(

@@ -1,5 +1,5 @@
-//! The names of archive files. A name encodes all the metadata that an archiver needs, since the
-//! archiver can't read encrypted files.
+//! The names of the files in an archive (a continuous backup). A name encodes all the metadata that
+//! the *archiver*, the process that writes them, needs, since it can't read encrypted files.
 
 use raft_model::{EntryRef, Hash128, Index, LogId, Term};
 use raft_wire::MAX_COUNTER;
@@ -42,7 +42,8 @@ pub struct FileName {
     /// The index before the file's first entry: the file covers the entries in `(after, last]`.
     pub after: Index,
     pub last: LogId,
-    /// A time at which `last` was the cluster's latest entry.
+    /// A time at which `last` was the cluster's latest entry, as both wall-clock time and log time
+    /// (the clock that timestamps entries).
     pub timestamp: DualTimestamp,
     pub cluster_hash: ClusterHash,
     pub tag: FileTag,
@@ -162,7 +163,9 @@ impl FileKind {
 }
 
 impl FileName {
-    /// The file's path within the archive.
+    /// The file's path within the archive. Its name has the form
+    /// `AFTER-INDEX-TERM-WALL-LOGTIME-CLUSTER-TAG[-KEYSET].EXTENSION[.age]`. `AFTER` is
+    /// zero-padded, so that names sort by log index.
     pub fn path(&self) -> String {
         let directory = match self.kind.directory() {
             LOG_DIR => hour_directory(self.timestamp.wall),

@@ -1,5 +1,6 @@
-//! The encoding of archive log files. A file contains either entries, or other log files that were
-//! merged into it.
+//! The encoding of the log files in an archive (a continuous backup). A file contains either
+//! entries, or other log files that were merged into it. Its name says that it covers the entries
+//! in `(after, last]`.
 
 use bytes::{BufMut, Bytes};
 use raft_model::{Batch, ByteReader, DecodeError, EntryRef, Index, MAX_ENTRY_BYTES, PutBytes};
@@ -87,8 +88,8 @@ impl LogFile {
     /// Returns the fingerprint (part of the checksum) of the entry that precedes this file, from
     /// the tag in the previous file's name.
     pub(super) fn previous_fingerprint(&self) -> Option<EntryFingerprint> {
-        // A random tag from version 0.9 may look like a fingerprint, but then this file's own tag
-        // doesn't match its last entry.
+        // A random tag from version 0.9 may look like a fingerprint. If that version wrote this
+        // file, its own tag is random too, and doesn't match its last entry.
         let is_genuine =
             self.name.tag.fingerprint()? == self.fingerprint_at(self.name.last.index)?;
         self.previous_file?.tag.fingerprint().filter(|_| is_genuine)

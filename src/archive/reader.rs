@@ -1,4 +1,5 @@
-//! Reads and verifies log files. Merged files are unpacked, so callers see only the original files.
+//! Reads and verifies the archive's log files. The archiver packs small files (*originals*) into
+//! *merged* files. These are unpacked here, so callers see only the originals.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;

@@ -1,4 +1,8 @@
-//! Applies log files to a state machine, and compares its state with the cluster's.
+//! Applies an archive's log files to a state machine, and compares its state with the hashes that
+//! the cluster recorded.
+//!
+//! A file holds the entries in `(after, last]`. In a `FileReadResult`, the outer error aborts the
+//! operation, and the inner error affects only that file.
 
 use raft_model::{Batch, Index};
 
@@ -115,6 +119,7 @@ impl<M: Replayable> Replayer<M> {
         recorded.is_some_and(|recorded| recorded != applied)
     }
 
+    /// Applies the file's unapplied entries up to `last_index`, without the checks of `advance`.
     fn apply_entries(&mut self, file: &LogFile, last_index: Index) -> Result<(), ArchiveError> {
         let first_index = self.applied_index.expect("the caller has checked `can_apply`").next();
         let Some(entries) =

@@ -3,6 +3,10 @@
 //! A *recovery window* is a full backup with the contiguous entries after it. It ends at a *gap*
 //! (entries that the archiver skipped) or a *hole* (entries that the archive lost). A new
 //! *timeline* starts whenever all nodes are rolled back.
+//!
+//! A log file's name says that it covers the entries in `(after, last]`. A *restore point* is an
+//! index or a wall-clock time, and `point.cmp_entry(..)` is `Less` if the point is before the
+//! entry.
 
 use std::ops::ControlFlow;
 
@@ -179,6 +183,8 @@ impl<M: Replayable> LogReplay<'_, M> {
         let mut next_outcome = self.outcome;
         for entry in file.iter().filter(|entry| entry.id().index > self.outcome.index) {
             let index = entry.id().index;
+            // An entry's wall-clock time is only known within bounds. Restore the entry only if it
+            // certainly isn't after the point.
             let bounds = self.time_resolver.resolve(entry, file);
             if self.point.cmp_entry(index, bounds.latest).is_lt() {
                 next_outcome.may_lack_entries =

@@ -73,8 +73,9 @@ impl DualTimestamp {
         LogTime(self.log_ms.saturating_mul(NANOS_PER_MILLISECOND))
     }
 
-    /// Extrapolates this timestamp to another log time. If log time has stopped since `log_time`,
-    /// the resulting wall time is too late.
+    /// Extrapolates this timestamp to another log time, assuming that both clocks advanced equally.
+    /// If the cluster was down between `log_time` and this timestamp, the resulting wall time is
+    /// too late.
     pub const fn at_log_time(self, log_time: LogTime) -> DualTimestamp {
         let log_ms = log_time_ms(log_time);
         let wall = WallTime(self.wall.0.saturating_add(log_ms).saturating_sub(self.log_ms));

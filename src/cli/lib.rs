@@ -154,6 +154,7 @@ fn load_config(args: &CliArgs, output: &LineQueue) -> Result<LoadedConfig, u8> {
     let path = args.config_path();
     let loaded = config::load(&path, &args.overrides(), env::vars_os().chain(args.extra_env()));
     let loaded = loaded.and_then(|loaded| {
+        // For a child process, the supervisor has already run the startup checks.
         if daemon::is_supervised() {
             Ok(loaded)
         } else {
@@ -263,6 +264,8 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
     let machine = open_machine(open, &directory).map_err(report_error)?;
     let source = EventSource::Node { id: node.id, label: node.label.clone() };
     let log = LogHandle::start(output, args.log_options(config, source));
+    // `one_of_all` marks a child process of `--all`. Any other node checks its own address, in the
+    // background.
     if !args.one_of_all {
         let (path, config, node) = (args.config_path(), config.clone(), node.clone());
         let output = output.clone();

@@ -27,8 +27,8 @@ pub(crate) fn is_same_host(a: &NodeConfig, b: &NodeConfig) -> bool {
 }
 
 /// Returns a warning if other hosts can't reach `node`: its host name resolves to a loopback
-/// address here, although other nodes are on other hosts. IP addresses were already checked when
-/// the file was loaded.
+/// address here, although other nodes are on other hosts. Literal IP addresses were already checked
+/// when raft.ini was loaded.
 pub(crate) fn unreachable_warning(config: &Config, node: &NodeConfig) -> Option<String> {
     // An explicit `Listen` is assumed to be deliberate, for example behind a tunnel.
     let binds_host_name = node.listen.is_none() && node.host.parse::<IpAddr>().is_err();

@@ -82,15 +82,16 @@ struct Supervisor<'a> {
     log: &'a LogHandle,
     event_tx: Sender<SupervisorEvent>,
     service_manager: ServiceManager,
-    /// The timeout of systemd's watchdog, if the only node feeds it. The gate has the same timeout.
+    /// The timeout of systemd's watchdog, if there is only one node (`plan.node`), which then feeds
+    /// the watchdog. The gate has the same timeout.
     watchdog_timeout: Option<Duration>,
     /// True until the nodes of this host are known.
     is_resolving_nodes: bool,
     /// The nodes that haven't exited.
     nodes: Vec<(NodeConfig, ChildProcess)>,
     gate: GateState,
-    /// Detects when the cluster is ready. `None` when running one member of a cluster, which
-    /// reports that itself.
+    /// Detects when the cluster is ready. `None` when running one member of a cluster, since that
+    /// node reports its own readiness.
     readiness_probe: Option<ReadinessProbe>,
     /// A probe result that is held back while the gate is starting.
     pending_announcement: Option<Readiness>,
@@ -231,6 +232,7 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Handles an `sd_notify` message from a child.
     fn handle_notification(&mut self, pid: Pid, notification: &str) {
         let Some(child) = self.child_mut(pid) else { return };
         let became_ready = child.handle_notification(notification);

@@ -51,8 +51,8 @@ pub struct ClientAuth {
     names: Arc<Mutex<CertificateNames>>,
     token: Option<TokenSource>,
     on_behalf_of: Option<Arc<str>>,
-    /// The cluster that the clients are bound to. If `None`, each client binds separately, so one
-    /// `ClientAuth` can serve several clusters.
+    /// The cluster that the clients are *bound* to: they reject the nodes of any other cluster. If
+    /// `None`, each client binds separately, so one `ClientAuth` can serve several clusters.
     pub(super) binding: Option<ClusterBinding>,
 }
 

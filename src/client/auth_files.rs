@@ -28,9 +28,9 @@ pub struct ClientAuthFiles {
 }
 
 impl ClientAuthFiles {
-    /// Loads the files. `tls_config` is the `[Tls]` section of raft.ini, if the application has read
-    /// one. The settings alone enable TLS as soon as the nodes use it among themselves, that is,
-    /// from `Mode = prefer` on.
+    /// Loads the files. `tls_config` is the `[Tls]` section of raft.ini, if the application has
+    /// read one. That section alone enables TLS as soon as the nodes use it among themselves, that
+    /// is, from `Mode = prefer` on.
     ///
     /// If any file changes later, including the token file, clients reconnect with the new
     /// contents.

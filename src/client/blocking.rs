@@ -1,4 +1,8 @@
 //! The blocking client: one request at a time, each with a deadline.
+//!
+//! The `Dispatcher` selects nodes and retries. This file drives it with blocking I/O: `execute`
+//! calls `run_to_completion`, which alternates between `send` and `wait` until the request has an
+//! outcome.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -280,6 +284,7 @@ impl Client {
         make_request: impl Fn(&mut Sequencer) -> Result<ClientRequest, ClientError>,
         decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<WriteResponse<T>, ClientError> {
+        // Without a session, or if the caller supplies the sequence number, no session is reopened.
         if !self.sequencer.owns_next_seq() {
             let request = make_request(&mut self.sequencer)?;
             return self.write(request, decode);
@@ -376,6 +381,7 @@ impl Client {
         let should_log_slow = self.options().patient && !tracker.request.is_take_snapshot();
         let mut log_slow_at = should_log_slow.then(|| self.clock.now() + SLOW_CALL_THRESHOLD);
         let deadline = tracker.deadline;
+        // A single request needs no tag, so it is 0.
         self.dispatcher.enqueue(tracker, 0);
         loop {
             if log_slow_at.is_some_and(|log_at| self.clock.now() >= log_at) {

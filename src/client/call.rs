@@ -38,6 +38,7 @@ use super::{Channel, ClientError, Endpoint, Options};
 /// ```
 #[derive(Debug)]
 pub struct Call {
+    /// Holds the request and the results of its attempts, and decides whether to retry.
     tracker: RequestTracker,
     state: CallState,
 }
@@ -104,6 +105,7 @@ impl Call {
         now: Time,
     ) -> (Call, CallAction) {
         let tracker = RequestTracker::new(request, options, now + options.timeout, options.timeout);
+        // `Finished` is a placeholder, which `next_action` replaces unless it gives up.
         let mut call = Call { tracker, state: CallState::Finished };
         let action = call.next_action(None, finder, now);
         (call, action)

@@ -32,6 +32,8 @@ impl HandshakeOptions {
     #[must_use]
     pub fn new(cluster: Option<&str>, start_number: StartNumber) -> HandshakeOptions {
         let cluster = cluster.unwrap_or_default().to_owned();
+        // This creates an empty cluster binding, which will record the first cluster that serves
+        // the client.
         let auth = ClientAuth::new().cluster_id(None);
         HandshakeOptions { cluster, start_number, feature_level: FEATURE_LEVEL, auth }
     }
@@ -79,6 +81,8 @@ impl HandshakeOptions {
         self.cluster == other.cluster && self.auth == other.auth
     }
 
+    /// Builds the hello. Nodes use the same message among themselves, so a client leaves the fields
+    /// that describe a member zero or empty.
     fn build_hello(&self, to: Recipient, authentication: Authentication) -> Hello {
         Hello {
             party: PeerInfo {

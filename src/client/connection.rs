@@ -110,7 +110,8 @@ impl<S: Read + Write> Connection<S> {
 
     fn may_be_wrong_cluster(&self) -> bool {
         match self.node.as_ref().and_then(|node| node.cluster) {
-            // Another connection may have bound the client to a cluster since this one was opened.
+            // A client is *bound* to the first cluster that serves it. That may have happened on
+            // another connection since this one was opened.
             Some(cluster) => {
                 let history_hashes = self.auth.known_history_hash().zip(self.history_hash());
                 self.auth.known_cluster().is_some_and(|expected| expected != cluster)
@@ -250,8 +251,8 @@ impl<S: Read + Write> Connection<S> {
 #[derive(Debug)]
 pub struct ReplyReader {
     is_polled: bool,
-    /// The result of the last read. Replies received before an EOF or error are still returned
-    /// first.
+    /// The result of the last read. `Budget`, which is also the initial value, means that more data
+    /// may be available. Replies received before an EOF or error are still returned first.
     last_read: io::Result<FillStopReason>,
 }
 

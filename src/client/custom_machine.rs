@@ -3,6 +3,10 @@
 //! Each call has two forms. The typed form encodes with CBOR and requires the `serde` feature. The
 //! `_bytes` form leaves the encoding to the caller. The node wraps the state machine's reply to
 //! distinguish it from the node's own responses, and `custom::decode_reply` unwraps it.
+//!
+//! A `SessionDependency` describes the state that a command ties to its session's lifetime. It is
+//! `None` for the typed form, because a `SerdeMachine` is never notified when a session ends. For
+//! the `_bytes` form it is `Opaque`: only the state machine knows.
 
 #[cfg(feature = "serde")]
 use raft_model::log_target;

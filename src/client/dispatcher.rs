@@ -360,6 +360,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             if !matches!(body, ReplyBody::Refused { .. } | ReplyBody::Unknown { .. }) {
                 self.stall_detector.clear();
             }
+            // A large response arrives in parts, which are normally joined here. Beyond a limit,
+            // the event loop gets the connection and reads the rest itself.
             if self.requests[index].exceeds_join_limit(&body) {
                 return self.detach_connection(index, body);
             }

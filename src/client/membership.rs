@@ -120,6 +120,7 @@ impl Client {
             if status.role == StatusRole::Leader {
                 return Ok(status);
             }
+            // Move on to another node, preferably the leader that this one reports.
             self.dispatcher.finder.on_failure();
             let hint = self.leader_endpoint(&status).map(|endpoint| (status.term, endpoint));
             self.dispatcher.finder.on_redirect(hint);

@@ -52,7 +52,8 @@ impl Client {
     /// version 0.8.
     #[doc(hidden)]
     pub fn check_permissions(&mut self, intents: Vec<IntendedAction>) -> Result<(), ClientError> {
-        // After this read, the node has applied all user and role changes.
+        // This read shows whether permissions are enabled. It also ensures that the node has
+        // applied all user and role changes.
         if !self.known_users(&[])?.answer.is_enabled {
             return Ok(());
         }

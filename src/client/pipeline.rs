@@ -56,7 +56,8 @@ const MAX_IN_FLIGHT_BYTES: usize = 1 << 20;
 /// ```
 #[derive(Debug)]
 pub struct Pipeline {
-    /// Its dispatcher tags each write with the write's sequence number.
+    /// The client's dispatcher queues, sends and retries the requests, and identifies each by a
+    /// *tag*. Here the tag is the write's sequence number.
     client: Client,
     session: Session,
 }
@@ -136,6 +137,8 @@ impl Pipeline {
         })
     }
 
+    /// Queues a request with the next sequence number. `dependency` is the state that the write
+    /// ties to the lifetime of its session.
     fn submit_with(
         &mut self,
         dependency: SessionDependency,
@@ -229,7 +232,8 @@ impl Pipeline {
         let clock = self.client.clock;
         let timeout = self.client.options().timeout;
         let deadline = clock.now() + timeout;
-        // A flush may already have read the last rejections.
+        // `flush` also reads replies, so all remaining writes may already have been rejected
+        // because their session ended. No further reply would then arrive.
         self.resend_orphaned_writes(timeout);
         if let Some(response) = self.try_receive_with(decode) {
             return Ok(Some(response));

@@ -168,9 +168,10 @@ impl ClientRequest {
         Ok(ClientRequest(RequestKind::Read { query, consistency }))
     }
 
-    /// Creates a request that polls for changes. The reply is a single [`ReplyBody::Answer`] with
-    /// an encoded `PollResponse`. The request goes to the leader, which sees changes first, and
-    /// whose change journal can't just have been cleared by a snapshot installation.
+    /// Creates a request that polls for the changes that etcd watches need. The reply is a single
+    /// [`ReplyBody::Answer`] with an encoded `PollResponse`. `Consistency::Lease` routes the
+    /// request to the leader, which sees changes first. Unlike a follower, the leader also never
+    /// installs a snapshot, which would clear its record of recent changes.
     #[cfg(feature = "etcd")]
     #[doc(hidden)]
     #[must_use]
@@ -450,8 +451,9 @@ impl ClientRequest {
         }
     }
 
-    /// Whether nodes of this version can decode the command or query. A node that still reports it
-    /// as malformed must run an earlier version.
+    /// Whether nodes of this version are known to decode the request. A node that still reports it
+    /// as malformed must run an earlier version. Returns `false` for the kinds of request that
+    /// aren't checked here.
     pub(super) fn is_known_well_formed(&self) -> bool {
         match &self.0 {
             _ if self.is_redis_or_etcd() => true,

@@ -37,6 +37,7 @@ pub(super) struct RequestTracker {
     pub(super) deadline: Time,
     /// The client's call timeout.
     timeout: Duration,
+    /// Whether to back off and retry, instead of giving up once every node was tried.
     retries_until_deadline: bool,
     /// Whether the client ignores leader hints, and uses only its configured endpoints.
     has_fixed_endpoints: bool,
@@ -353,7 +354,7 @@ impl RequestTracker {
             .ok_or_else(|| self.take_error(unknown_reason))
     }
 
-    /// Summarizes the attempts since the last call as an error, and clears them.
+    /// Summarizes the recorded attempts as an error, and clears them.
     pub(super) fn take_error(
         &mut self,
         unknown_reason: Option<UnknownOutcomeReason>,
@@ -373,8 +374,9 @@ impl RequestTracker {
         build_error(reason, unknown_reason, take(&mut self.attempts))
     }
 
-    /// Chooses the reason to report when the last rejection came from a non-leader. A request that
-    /// the leader is too busy for also ends that way, because it is then tried at the other nodes.
+    /// Chooses the reason to report when the last rejection came from a non-leader. There may be a
+    /// leader nevertheless: if it is too busy for a request, the request is tried at the other
+    /// nodes, which reject it last.
     fn no_leader_reason(&mut self) -> RejectionReason {
         let is_redirect = |attempt: &Attempt| {
             matches!(attempt.result, AttemptResult::Refused { code, .. }
@@ -405,6 +407,8 @@ impl RequestTracker {
         text: String,
     ) -> AttemptDecision {
         let (code, text) = match code {
+            // A node can only fail to parse a well-formed request if it predates that kind of
+            // request.
             RejectionCode::BadRequest if self.request.is_known_well_formed() => {
                 (RejectionCode::Unsupported, format!("the node runs an earlier version: {text}"))
             }
@@ -502,6 +506,8 @@ impl RequestTracker {
         self.attempts.push(Attempt { endpoint: endpoint.clone(), result });
     }
 
+    /// Builds the request's final error for a known `reason`. In contrast, `take_error` derives the
+    /// reason from the attempts.
     fn fail(&mut self, reason: RejectionReason) -> ClientError {
         build_error(reason, self.unknown_reason.take(), take(&mut self.attempts))
     }

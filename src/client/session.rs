@@ -32,6 +32,7 @@ use super::{ClientError, ReadResponse, RejectionReason, UnknownOutcomeReason};
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Sequencer {
     session: Option<Session>,
+    /// Set by `set_next_seq`. It takes precedence over `session` for one write.
     next_override: Option<SeqOverride>,
 }
 
@@ -246,7 +247,8 @@ impl Session {
         seq
     }
 
-    /// Whether the next sequence number fits into the window that starts at `lowest_seq`.
+    /// Whether the cluster would accept the next sequence number, while `lowest_seq` is the oldest
+    /// pending write.
     pub(super) fn has_capacity(&self, lowest_seq: u64) -> bool {
         self.next_seq < lowest_seq.saturating_add(SESSION_WINDOW)
     }

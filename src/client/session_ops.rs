@@ -1,6 +1,13 @@
 //! The blocking client's session operations. A session deduplicates retried writes, and can own
 //! keys that expire with it. Sessions expire by *log time*, the timestamp that the leader puts into
 //! each entry.
+//!
+//! `open_session`, `keep_session_alive` and `close_session` manage the client's own session, in
+//! which `sequencer` numbers its writes. `create_session`, `ensure_session`, `renew_session` and
+//! `end_session` act on any session by name.
+//!
+//! A session is identified by its name and its `opened_at` time. Opening it again with the same
+//! pair renews it.
 
 use std::time::Duration;
 
@@ -260,6 +267,7 @@ impl Client {
         Ok(ReadResponse { answer: response.answer.filter(|state| !state.is_closed()), ..response })
     }
 
+    /// Reads the current log time, and opens a session with that time as its `opened_at`.
     pub(super) fn open_new_session(
         &mut self,
         name: &[u8],
@@ -292,6 +300,8 @@ impl Client {
         Some(successor)
     }
 
+    /// Opens or renews a session. Unlike `open_or_renew_session`, this doesn't look up the
+    /// cluster's session timeout.
     fn open_session_at(
         &mut self,
         name: &[u8],

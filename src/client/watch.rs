@@ -289,7 +289,8 @@ impl Watch {
                 self.call.on_connected(&mut self.finder, self.clock.now(), cluster)
             }
             Err(error) => {
-                // The next round uses the other route.
+                // A route is an address at which the node may be reached. The next attempt at this
+                // node uses its other route.
                 self.handshake.routes().on_failure(endpoint, &route);
                 self.handle_event(CallEvent::Unopened(error))
             }
@@ -306,6 +307,8 @@ impl Watch {
             Connection::with_recipient(&self.handshake, route.recipient, socket, peer_ip)?;
         connection.flush(deadline).map_err(ConnectionError::from)?;
         let accepted = connection.receive(deadline, |connection| {
+            // This processes the handshake reply. No request was sent yet, so there is no other
+            // reply.
             connection.next_reply()?;
             Ok(connection.is_accepted().then_some(()))
         })?;
@@ -337,7 +340,9 @@ impl Watch {
             let cause =
                 match connection.receive(self.clock.instant_at(until), Connection::next_reply) {
                     Ok(None) => return None,
-                    // Reconnect, because the node would end the watch once the old token is removed.
+                    // The handshake is outdated, for example because the client's token has
+                    // changed. Reconnect, because the node would end the watch once the old token
+                    // is removed.
                     Ok(Some(_)) if connection.is_outdated() => ConnectionLostError::Cut,
                     Ok(Some(reply))
                         if [self.watch_request_id, self.last_request_id].contains(&reply.id) =>

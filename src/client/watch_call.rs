@@ -41,9 +41,8 @@ enum WatchState {
     Searching(Box<Call>),
     /// A node is serving the watch. `is_ping_pending` is set once it has been idle for a while and
     /// was pinged.
-    Listening {
-        is_ping_pending: bool,
-    },
+    Listening { is_ping_pending: bool },
+    /// The watch hasn't started yet, or has stopped with an error.
     Inactive,
 }
 
@@ -208,6 +207,7 @@ impl WatchCall {
                 *is_ping_pending = true;
                 WatchAction::Send { until: now + attempt_timeout(self.options.timeout) }
             }
+            // The connection was lost, the ping timed out, or the node ended the watch.
             (WatchState::Listening { .. }, _) => {
                 finder.on_failure();
                 self.begin(finder, now)

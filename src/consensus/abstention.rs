@@ -58,12 +58,13 @@ impl Raft {
     pub fn fence_term(&mut self, term: Term) {
         self.maybe_adopt_term(term);
         if self.durability.voted_for().is_none() {
+            // Voting for itself uses up the node's only vote in this term.
             self.durability.vote_for(self.config.local_member);
             self.needs_flush = true;
         }
     }
 
-    /// Becomes a follower in `term` if it exceeds the current term, by at most `MAX_TERM_JUMP`.
+    /// Becomes a follower in `term` if `current term < term <= current term + MAX_TERM_JUMP`.
     fn maybe_adopt_term(&mut self, term: Term) {
         if (1..=MAX_TERM_JUMP).contains(&term.0.saturating_sub(self.durability.current_term().0)) {
             self.become_follower(term, None, "heard of a higher term");
@@ -82,11 +83,14 @@ impl Raft {
         let last_voting_contact = progress.last_voting_contact();
         *progress = Progress::new(peer, self.log.last_index().next(), self.now);
         progress.abstaining_since = Some(last_voting_contact);
+        // Without this peer, the match indexes may no longer show a quorum for the commit index.
         leader_state.commit_at_reset = self.commit_index;
         self.needs_flush = true;
     }
 
-    /// On the leader, appends a no-op entry unless the log already has an uncommitted entry.
+    /// On the leader, appends a no-op entry unless the log already has an uncommitted entry. The
+    /// rollback protocol uses the next commit to settle a peer's claim that this node has lost
+    /// state.
     pub fn append_noop_if_idle(&mut self) {
         let bytes = ENTRY_HEADER_BYTES as u64;
         if self.commit_index == self.log.last_index() && self.proposal_error(bytes).is_none() {

@@ -103,6 +103,7 @@ impl Replicator<'_> {
                     self.send_probe(progress);
                 }
             }
+            // The peer is dropping entries because its disk is slow, so throttle the messages.
             ProgressState::Busy { last_sent_at } => {
                 if self.has_heartbeat_interval_elapsed(last_sent_at) {
                     progress.state = ProgressState::Busy { last_sent_at: self.now };
@@ -200,6 +201,7 @@ impl Replicator<'_> {
             remaining_sizes = &remaining_sizes[entry_count..];
             let first = progress.next_index;
             let last = Index(first.0 + entry_count as u64 - 1).min(self.log.last_index());
+            // Only `Replicate` pipelines messages. In any other state, stop after the first one.
             let is_replicating = progress.state == ProgressState::Replicate;
             if first > last
                 || !self.send_append_entries(progress, IndexRange { first, last }, batch_bytes)

@@ -67,7 +67,8 @@ impl Raft {
         }
     }
 
-    /// Notifies the leader that this node can't take over, if it has a backlog or is abstaining.
+    /// Notifies the leader that this node can't take over, if it has a backlog or is abstaining
+    /// (staying out of quorums because it may have lost state).
     pub(super) fn maybe_decline_leadership(&mut self, leader: Member) {
         if self.has_apply_backlog || self.is_abstaining() {
             self.send(leader, MessageBody::VoteReply { granted: false });
@@ -84,9 +85,10 @@ impl Raft {
         if let Role::Follower(follower_state) = &mut self.role {
             follower_state.deferred_failover_from = lost_leader;
         }
-        // In a failover round (the first pre-vote round after losing a leader; see failover.rs),
-        // this node's own PreVote would prompt an earlier candidate to retry. Since this node sends
-        // none, it responds to that candidate a second time.
+        // This node rejected the early PreVote because it still had a leader. In a failover round
+        // (the first pre-vote round after losing a leader; see failover.rs), its own PreVote would
+        // prompt that candidate to retry. Since this node sends none, it responds to the candidate
+        // a second time.
         if let Some(EarlyPreVote { from, candidate_term, last_log_id, received_at }) =
             early_pre_vote
             && self.now < received_at + self.config.election_timeout
@@ -101,6 +103,7 @@ impl Raft {
     fn resume_deferred_campaign(&mut self) {
         let Role::Follower(follower_state) = &mut self.role else { return };
         let Some(lost_leader) = follower_state.deferred_failover_from.take() else { return };
+        // This makes the next pre-vote round a failover round.
         self.last_followed_leader = self.config.pre_vote.then_some(lost_leader);
         self.timers.set(Timer::Election, self.now);
     }

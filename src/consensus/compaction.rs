@@ -26,7 +26,10 @@ pub(super) struct SnapshotRetention {
 /// The arguments and time of an `Output::Compact`.
 #[derive(Clone, Copy, Debug)]
 struct CompactionRequest {
+    /// Entries after this index must never be removed.
     max_index: Index,
+    /// Peers still need the entries after this index, so they are removed only if the log is too
+    /// large.
     preferred_index: Index,
     requested_at: Time,
 }
@@ -135,8 +138,8 @@ impl Raft {
         self.maybe_compact();
     }
 
-    /// Repeats the last compaction request, because the caller would now retain fewer entries for
-    /// lagging peers.
+    /// Makes the core repeat its last compaction request. Call this when the caller would now
+    /// retain fewer entries for lagging peers.
     pub const fn retry_compaction(&mut self) {
         self.snapshots.last_compaction = None;
     }

@@ -165,6 +165,8 @@ impl Raft {
             role: Role::Follower(FollowerState::new(None)),
             follower_reads: FollowerReads::default(),
             node_started_at: now,
+            // `pledge` is the duration of the lease that this node may have granted before it
+            // restarted.
             lease_granted_until: now + initial.hard_state.pledge,
             last_leader_contact: None,
             last_quorum_contact: None,
@@ -299,6 +301,8 @@ impl Raft {
         if self.timers.take_expired(Timer::Election, self.now) {
             self.on_election_timeout();
         }
+        // During the grace period of a fast failover (see `failover.rs`), a majority of pre-votes
+        // is not enough.
         if self.grace_deadline().is_some_and(|deadline| deadline <= self.now) {
             self.end_grace_period();
         }
@@ -333,9 +337,12 @@ impl Raft {
         let Role::Leader(leader_state) = &self.role else {
             return Some(RaftError::NotLeader(self.leader()));
         };
+        // `needs_handoff` means that this leader has too much to apply, while another voter could
+        // serve.
         if leader_state.transfer.is_some() || self.needs_handoff() {
             return Some(RaftError::TransferInProgress);
         }
+        // A new cluster accepts proposals only once a leader's no-op is committed.
         if self.is_bootstrap_tentative() {
             return Some(RaftError::NotReady);
         }
@@ -426,6 +433,7 @@ impl Raft {
         }
         self.reset_election_timer();
         self.report_role_change(old_role, old_term, old_leader, reason);
+        // A leadership transfer counts as successful if a higher term ended this leadership.
         self.resolve_leader_requests(*leader_state, term > old_term);
     }
 

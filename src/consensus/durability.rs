@@ -102,6 +102,8 @@ impl DurabilityTracker {
         self.current
     }
 
+    /// The maximum length of a lease grant, which is a promise not to vote for another node. It may
+    /// not be durable yet.
     pub(super) const fn lease_grant(&self) -> Duration {
         self.current.pledge
     }
@@ -203,6 +205,7 @@ impl DurabilityTracker {
         if hard_state.is_some() {
             let last_kept =
                 self.inflight_writes.back().map_or(self.last_on_disk, |write| write.last_on_disk);
+            // `Index::ZERO`, because this write makes no entries durable.
             let seq = self.issue_write(hard_state, Index::ZERO, last_kept, false);
             return WriteRequest { seq, hard_state, last_kept, range: None, reset: None };
         }

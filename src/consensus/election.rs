@@ -1,5 +1,11 @@
 //! Leader election: the RequestVote RPC (dissertation, section 3.4) and PreVote (9.6). A node
 //! rejects vote requests within an election timeout of the last message from a leader (4.2.3).
+//!
+//! Three conditions beyond the paper hold a node back:
+//!
+//! - It has granted a *lease*: a promise to the leader not to vote for another node for a while.
+//! - It has an *apply backlog*: so much to apply that it couldn't serve clients as a leader.
+//! - It *abstains*: it may have lost durable state, and counts towards no quorum.
 
 use raft_model::{ENTRY_HEADER_BYTES, EntryKind, LogId, Member, MessageBody, Term, WriteSeq};
 
@@ -145,6 +151,7 @@ impl Raft {
         for peer in self.peers() {
             self.send_request_vote(peer);
         }
+        // A sole voter wins without any response.
         self.tally_votes();
     }
 
@@ -190,7 +197,8 @@ impl Raft {
             (VoteResult::Pending, _) => {}
             // Voters that rejected the pre-vote may detect the leader's failure a moment later.
             (VoteResult::Lost, _) if candidate_state.failover.is_some() => {}
-            // This node's own log hasn't reached the election floor; see abstention.rs.
+            // A node that may have lost entries votes only for a log that reaches its *election
+            // floor*, and its own log doesn't yet; see abstention.rs.
             (VoteResult::Won, _) if !self.is_up_to_date(self.log.last_log_id()) => {}
             (VoteResult::Won, _) if self.should_wait_for_better_candidate(candidate_state) => {}
             (VoteResult::Lost, _) => {
@@ -359,6 +367,8 @@ impl Raft {
         self.tally_votes();
     }
 
+    /// Handles a write that is fully durable. It may hold this node's own vote, or complete the
+    /// quorum for an entry.
     pub(super) fn on_persisted(&mut self, seq: WriteSeq) {
         self.durability.on_persisted(seq);
         self.disk_wait = None;

@@ -278,6 +278,7 @@ impl Raft {
         }
         if let Some(round) = pending.round {
             self.maybe_decline_leadership(leader);
+            // Round zero, directly after declining leadership, signals that this node abstains.
             let (round, lease_grant) = if self.is_abstaining() {
                 (Round::ZERO, Duration::ZERO)
             } else {

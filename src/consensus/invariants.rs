@@ -11,12 +11,15 @@ use super::replication::LeaderState;
 #[derive(Clone, Debug)]
 pub struct InvariantBaseline {
     hard_state: HardState,
+    /// The index before the first entry that the log still holds.
     base_index: Index,
     last_log_id: LogId,
     durable_index: Index,
     last_committed: LogId,
+    /// The highest index that was handed to the caller to apply.
     last_apply_issued: Index,
     last_applied: Index,
+    /// The sequence number of the latest disk write.
     last_seq: WriteSeq,
     is_leader: bool,
     /// The match index of each peer. Only captured in debug builds.
@@ -75,6 +78,7 @@ impl Raft {
             "the current configuration isn't in the log"
         );
         assert!(self.log.first_in_memory() <= last_index.next());
+        // A run is the range of entries with the same term.
         let mut run_pairs = self.log.runs().iter().zip(self.log.runs().iter().skip(1));
         assert!(run_pairs.all(|(prev, next)| prev.term < next.term && prev.first < next.first));
         self.durability.check_invariants(&self.log);
@@ -133,8 +137,8 @@ impl Raft {
         assert!(first_term.is_none_or(|term| term == self.durability.current_term()));
         let prev_term = self.log.term(leader_state.term_start_index.previous());
         assert!(prev_term.is_none_or(|term| term < self.durability.current_term()));
-        // Match indexes only have to back a commit that this leader made under the current
-        // configuration, after it last reset a peer's progress.
+        // The match indexes must show a quorum only for a commit that this leader made under the
+        // current configuration, and after it last reset a peer's progress (`commit_at_reset`).
         let is_committed_by_quorum = self.commit_index >= leader_state.term_start_index
             && self.commit_index > leader_state.commit_at_reset;
         if is_committed_by_quorum && self.commit_index >= self.configurations.current_index() {

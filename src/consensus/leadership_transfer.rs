@@ -29,6 +29,8 @@ pub(super) struct LeadershipTransfer {
 }
 
 impl Raft {
+    /// Handles a request to transfer leadership to the node `to`, or to the best peer if that is
+    /// `None`.
     pub(super) fn transfer_leadership(
         &mut self,
         token: RequestToken,
@@ -235,6 +237,7 @@ impl Raft {
         }
     }
 
+    /// Fails the transfer in progress, and steps down if that is still necessary.
     pub(super) fn abort_transfer(&mut self) {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let Some(transfer) = leader_state.transfer.take() else { return };
@@ -254,6 +257,7 @@ impl Raft {
         self.become_follower(self.durability.current_term(), None, reason);
     }
 
+    /// Reports the outcome of a transfer as an event, and to its requester, if any.
     pub(super) fn report_transfer_outcome(
         &mut self,
         transfer: &LeadershipTransfer,

@@ -156,6 +156,7 @@ impl Raft {
     /// node is a voter. The candidate then can't win without this node, and no other node can win
     /// without the candidate.
     pub(super) fn is_promotable(&self) -> bool {
+        // A node abstains from elections while it may have lost durable state.
         if self.is_abstaining() {
             return false;
         }

@@ -194,6 +194,7 @@ impl Raft {
                     unknown += 1
                 }
                 Some(_) => {}
+                // The leader tracks no progress for itself or for a new member.
                 None => live += 1,
             }
         }
@@ -304,7 +305,8 @@ fn validate_target(
 }
 
 /// The members of the prepared configuration, the first step of a change to `target`. The voters
-/// are unchanged.
+/// are unchanged, but the roles record what follows: `Joining` members will be promoted, `Retiring`
+/// ones demoted, and `Leaving` ones removed.
 fn prepared_members(current: &Configuration, target: &[MemberInfo]) -> Vec<MemberInfo> {
     let mut members: Vec<MemberInfo> = Vec::with_capacity(target.len());
     for member in current.members() {

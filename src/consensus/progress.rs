@@ -33,6 +33,7 @@ pub(super) struct Progress {
     pub(super) has_responded_in_term: bool,
     /// Whether the peer has disconnected since its last response.
     pub(super) is_disconnected: bool,
+    /// Whether an event has reported that the peer hasn't responded for an election timeout.
     pub(super) is_silence_reported: bool,
     /// The latest heartbeat round that the peer acknowledged.
     pub(super) round: Round,

@@ -9,8 +9,9 @@ use raft_model::{Configuration, MAX_MEMBERS, Member};
 /// but never towards a majority. An empty set has no majority.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct VoterSets {
+    /// The only voter set, or the old one (C_old) while the configuration is joint.
     outgoing: Vec<Option<Member>>,
-    /// Present only while the configuration is joint.
+    /// The new voter set (C_new). Present only while the configuration is joint.
     incoming: Option<Vec<Option<Member>>>,
 }
 
@@ -65,6 +66,7 @@ impl VoterSets {
 
     /// Whether `predicate` is true for a majority of each set.
     pub(super) fn has_quorum(&self, predicate: impl Fn(Member) -> bool) -> bool {
+        // Since `false < true`, a majority reaches `true` exactly if the predicate holds for it.
         self.quorum_value(false, predicate)
     }
 

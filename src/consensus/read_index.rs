@@ -95,6 +95,8 @@ impl FollowerReads {
 }
 
 impl Raft {
+    /// Handles a read by a local client. A follower with a connected leader requests the read index
+    /// from it, unless this is a lease read.
     pub(super) fn on_read(&mut self, token: RequestToken, allow_lease: bool) {
         // A leader with a backlog of entries to apply is about to transfer leadership.
         if self.needs_handoff() {
@@ -137,6 +139,8 @@ impl Raft {
         self.queue_leader_read(ReadOrigin::Follower(from, request_id));
     }
 
+    /// Queues a read for the next heartbeat round. Rejects it if this node isn't the leader, or has
+    /// too many pending reads.
     fn queue_leader_read(&mut self, origin: ReadOrigin) {
         let error = match &mut self.role {
             Role::Leader(leader_state)

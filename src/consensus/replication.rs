@@ -1,5 +1,10 @@
 //! The leader's side of log replication (dissertation, sections 3.5 and 3.6): AppendEntries
 //! responses, heartbeats and the commit index.
+//!
+//! Heartbeats are separate messages, broadcast in *rounds* that are numbered from 1. A follower
+//! reports how far its log matches the leader's (`matched`), and how much of that is on disk
+//! (`durable`). A follower that may have lost state *abstains*: its heartbeat responses don't count
+//! towards a quorum.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -85,8 +90,8 @@ impl LeaderState {
 impl Raft {
     pub(super) fn on_heartbeat_timeout(&mut self) {
         self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat_interval);
-        // Log time only advances while clients can renew their TTLs. They can't while a new leader
-        // is applying earlier entries.
+        // Log time, the clock by which TTLs expire, only advances while clients can renew their
+        // TTLs. They can't while a new leader is applying earlier entries.
         if let Role::Leader(leader_state) = &self.role
             && self.last_applied >= leader_state.term_start_index
             && !self.are_writes_blocked
@@ -100,8 +105,8 @@ impl Raft {
             leader_state.is_heartbeat_due = true;
         }
         self.report_silent_peers();
-        // A handoff waits for the first heartbeat timeout, so that a short backlog doesn't cause a
-        // second election.
+        // A new leader with an apply backlog hands off leadership no earlier than its first
+        // heartbeat timeout, so that a short backlog doesn't cause a second election.
         self.maybe_hand_off_leadership();
     }
 
@@ -190,7 +195,8 @@ impl Raft {
             && self.configurations.voters().has_quorum(counts_towards_quorum)
     }
 
-    /// The match index of each member. Empty unless this node is the leader.
+    /// The match index and boot count of each member. Heartbeats carry them, so that members can
+    /// detect a node that has lost acknowledged data. Empty unless this node is the leader.
     #[must_use]
     pub fn peer_matches(&self) -> Vec<PeerMatch> {
         let Role::Leader(leader_state) = &self.role else { return Vec::new() };
@@ -240,6 +246,8 @@ impl Raft {
         progress.on_conflict(rejected, possible_match.map_or(base_index, |id| id.index.next()));
     }
 
+    /// Handles a heartbeat response, which acknowledges `round` and grants a lease for
+    /// `lease_grant`.
     pub(super) fn on_heartbeat_reply(
         &mut self,
         from: Member,
@@ -254,9 +262,14 @@ impl Raft {
                 leader_state.peers.iter().position(|progress| progress.member == from)
         {
             let progress = &mut leader_state.peers[position];
-            // An abstaining peer (one that may have lost state) declines leadership and responds
-            // with round zero. Otherwise round zero is the response to a heartbeat from an earlier
-            // term, and implies nothing about an apply backlog.
+            // A peer that abstains or has an apply backlog declines leadership just before each
+            // heartbeat response, which sets `JustDeclined`; see apply_backlog.rs. This
+            // distinguishes the two meanings of `Round::ZERO`, which acknowledges no round:
+            //
+            // - After a decline, the peer is abstaining. With only a backlog, it would echo the
+            //   round.
+            // - Otherwise, the peer is responding to a heartbeat from an earlier term. That says
+            //   nothing about its readiness, which stays unchanged.
             let is_abstaining = round == Round::ZERO
                 && progress.leadership_readiness == LeadershipReadiness::JustDeclined;
             if round > Round::ZERO || is_abstaining {

@@ -1,5 +1,10 @@
 //! The follower's side of the InstallSnapshot RPC (paper, section 7): receives a snapshot in chunks
 //! and installs it.
+//!
+//! The core does no I/O. It outputs `StoreChunk` for each chunk that it accepts, and `LoadSnapshot`
+//! once the caller has stored them all. When the caller has verified and loaded the file,
+//! `RestoreSnapshot` installs it. A leader *offers* a snapshot by sending any chunk of it, even an
+//! empty one.
 
 use raft_model::{
     Configuration, Index, InstallSnapshot, InstallSnapshotReply, LogId, LogTime, Member,
@@ -16,6 +21,7 @@ use super::snapshot_sender::MAX_WINDOW_BYTES;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IncomingSnapshot {
     snapshot: SnapshotId,
+    /// The number of bytes that the caller has reported as stored.
     stored_bytes: u64,
     /// The number of bytes handed to the caller to store.
     accepted_bytes: u64,
@@ -211,8 +217,8 @@ impl Raft {
     }
 
     /// Discards an incoming snapshot that is no longer needed, or requests that a complete one be
-    /// loaded. Loading waits until the term is durable, because renaming the file to its final name
-    /// can make an entry of that term durable.
+    /// loaded. Loading waits until the current term is durable: it renames the file to its final
+    /// name, which could otherwise put an entry on disk before that entry's term.
     pub(super) fn load_or_discard_snapshot(&mut self) {
         let Some(incoming) = self.incoming_snapshot.filter(|incoming| !incoming.is_loading) else {
             return;

@@ -40,7 +40,8 @@ pub(super) struct OutgoingSnapshot {
     pub(super) acked_bytes: u64,
     pub(super) sent_bytes: u64,
     state: TransferState,
-    /// When the peer last stored more bytes. `None` before its first response.
+    /// When the peer last stored more bytes. `None` before its first response. This decides when to
+    /// switch snapshots, whereas `last_advanced_at` decides when to probe again.
     last_progress_at: Option<Time>,
 }
 
@@ -162,6 +163,7 @@ impl Raft {
         let Some(progress) = leader_state.peer_mut(from) else { return };
         let was_probing = matches!(transfer.state, TransferState::Probing { .. });
         if transfer.on_ack(stored_bytes, now) {
+            // Any pending disk read is for the old offset, so ignore its result.
             progress.pending_read_ticket = None;
         }
         progress.state = ProgressState::Snapshot(transfer);
@@ -209,6 +211,8 @@ impl Raft {
     }
 }
 
+/// The sending side. `Replicator` borrows the parts of `Raft` that sending needs, separately from
+/// the peers' progress.
 impl Replicator<'_> {
     /// Starts sending the newest snapshot. If all snapshots are corrupt, reports that once.
     pub(super) fn start_snapshot_transfer(&mut self, progress: &mut Progress) {

@@ -34,6 +34,7 @@ impl Raft {
                 deferred_requests.insert(from.id, message);
                 return;
             }
+            // Such a candidate may force even a learner to campaign; see `is_promotable`.
             self.has_seen_stale_candidate |= last < self.log.last_log_id();
         }
         match *body {
@@ -84,8 +85,8 @@ impl Raft {
         match body {
             MessageBody::Vote { .. } => self.send(from, MessageBody::VoteReply { granted: false }),
             // The sender may be the leader of the current term by the time this response arrives.
-            // The heartbeat's round belongs to the earlier term, so respond with round zero to
-            // avoid confirming a round of the current term.
+            // The heartbeat's round (its sequence number) belongs to the earlier term, so respond
+            // with round zero to avoid confirming a round of the current term.
             MessageBody::Heartbeat { .. } => {
                 let (round, matched, durable) = (Round::ZERO, Index::ZERO, Index::ZERO);
                 let lease_grant = Duration::ZERO;
@@ -123,6 +124,7 @@ impl Raft {
             MessageBody::ReadIndexReply { question: request_id, confirmed } => {
                 self.on_read_index_reply(from, request_id, confirmed);
             }
+            // `step` has handled these.
             MessageBody::PreVote { .. } | MessageBody::PreVoteReply { .. } => {}
         }
     }

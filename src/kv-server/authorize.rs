@@ -245,7 +245,7 @@ fn etcd_reads_all_keys(encoded: &[u8]) -> bool {
 }
 
 /// Whether a range covers the whole keyspace. Keys are never empty, so etcd clients start such a
-/// range at the byte 0.
+/// range at the byte 0. An empty end means unbounded.
 pub(super) fn covers_all_keys(keys: &KeyRange) -> bool {
     keys.covers(&KeyRange::between(&[0], b""))
 }

@@ -110,6 +110,7 @@ impl Executor for StoreService {
         } else {
             MAX_INLINE_QUERY_BYTES
         };
+        // A query that needs no execution gets here only if `is_slow` holds for it.
         if read.request.bytes.len() > max_inline_bytes || !needs_execution(&read.request.bytes) {
             return Err(TryReadError::TooSlow);
         }
@@ -489,8 +490,9 @@ fn execute_writes(
                 ExecutedWrite { result: ExecutionResult::Rejected(error), ends_job: false }
             }
         };
-        // The node keeps only a few prepared stores (see prepared.rs). For further entries, it
-        // reapplies the effects instead.
+        // A *prepared store* is the clone with the write applied, which the leader adopts instead
+        // of applying the effects again. The node keeps only a few of them (see prepared.rs), so
+        // further entries get none.
         if results.len() >= max_prepared_stores
             && let ExecutionResult::Entry { prepared, .. } = &mut result
         {

@@ -66,8 +66,10 @@ impl GateRegistry {
         let group = GroupKey { owner, id: announcement.group };
         let group_active_since =
             self.group_members(&group).next().map_or(now, |entry| entry.group_active_since);
+        // The roster is complete once every live gate has had time to announce itself.
         let is_complete = now.since(group_active_since) >= GATE_TIMEOUT;
-        // A former master that reconnects must not take the clients back.
+        // After that, a new gate goes last: a former master that reconnects must not take the
+        // clients back.
         let rank = if is_complete { GateAnnouncement::UNRANKED } else { announcement.rank };
         let gate = announcement.gate;
         self.upsert(Registration {

@@ -82,6 +82,7 @@ impl PollQueue {
 
     pub(super) fn enqueue(&mut self, context: &mut StreamContext<'_>, read: &ClientRead) {
         let ClientRead { client, request_id, .. } = *read;
+        // The request follows the query's tag byte.
         let Some(PollRequest { from, spans, prev_kv, is_synced }) =
             PollRequest::parse(read.query.slice(1..))
         else {

@@ -37,7 +37,8 @@ const MAX_STATE_AGE: Duration = Duration::from_secs(60);
 /// memory.
 const EXTRA_STATE_BYTES: u64 = 256 << 20;
 
-/// The cost of counting one key, expressed in bytes copied into a page.
+/// The cost of visiting a key that doesn't appear in the page (`InspectionProgress::counted`),
+/// expressed in reply bytes.
 const WORK_PER_COUNTED_KEY: usize = 16;
 
 /// The memory overhead per key, beyond the bytes of the key and its value.
@@ -64,7 +65,8 @@ struct ActiveScan {
     log_time: LogTime,
     since_leader_contact: Option<Duration>,
     started_at: Time,
-    /// The value of [`StreamContext::copied_bytes`] when the scan started.
+    /// The value of [`StreamContext::copied_bytes`], a running estimate of the bytes that
+    /// copy-on-write has duplicated, when the scan started.
     copied_bytes_at_start: u64,
 }
 

@@ -2,9 +2,13 @@
 //! arrive. These are scans, watches, etcd polls, and the links over which gates (`raft-gate`
 //! proxies) receive Redis notifications.
 //!
-//! Each kind of stream has its own module. This module forwards the calls of the driver (the node's
-//! request-handling layer) to them, and divides each iteration's work among them: every tick
-//! refills a [`StreamBudget`], which is then spent on newly applied entries and on pending replies.
+//! Each kind of stream has its own module, and its own field in `StoreService`: `scans`, `watches`,
+//! `polls`, and `hub` for the links. The last three read changes from `history`, which holds the
+//! recently applied entries.
+//!
+//! This module forwards the calls of the driver (the node's request-handling layer) to them, and
+//! divides each iteration's work among them: every tick refills a [`StreamBudget`], which is then
+//! spent on newly applied entries and on pending replies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -118,6 +122,7 @@ impl StreamService for StoreService {
     }
 
     fn on_applied(&mut self, context: &mut StreamContext<'_>, entries: &Batch) {
+        // Large values that these entries removed are slow to free, so another thread drops them.
         if !self.garbage.is_empty() {
             context.defer_drop(std::mem::take(&mut self.garbage));
         }
@@ -173,8 +178,8 @@ impl StreamService for StoreService {
             return;
         }
         if is_isolated {
-            // A client can't distinguish a node that has lost its leader from one on which nothing
-            // changes.
+            // The node has had no leader contact for so long that it may be missing writes. To a
+            // watching client, that would look as if nothing changed.
             self.cancel_all_watches(context, &RequestError::Isolated)
         } else {
             self.watches.send_progress(context.now, self.history.last_index(), context.clients)

@@ -216,6 +216,8 @@ impl WatchRegistry {
             let (client, _) = id;
             let outcome =
                 watch.send_events(client, events, batch.last_index(), clients, byte_budget);
+            // Even a watch that got the whole batch is queued again. It becomes synced only in
+            // `handle_missing_entry`, once it has passed the end of the history.
             self.enqueue_unsynced(id, outcome);
             // Checked last, so that each call makes progress with at least one watch.
             if comparisons >= max_comparisons {
@@ -321,7 +323,8 @@ impl WatchRegistry {
         watches.map(|(id, watch)| (*id, watch.request_id, Arc::clone(&watch.keys))).collect()
     }
 
-    /// Removes the given watches. Removing one costs as much as removing many.
+    /// Removes the given watches. Removing one costs as much as removing many. Their ids may remain
+    /// in `lagging`, where `catch_up` skips them.
     pub(crate) fn remove(&mut self, ids: &BTreeSet<WatchId>) {
         if !ids.is_empty() {
             self.active.retain(|id, _| !ids.contains(id));

@@ -73,7 +73,8 @@ pub struct EntryHeader {
     pub kind: EntryKind,
     /// The entry's term and index.
     pub id: LogId,
-    /// The log time at which the leader created the entry.
+    /// The log time at which the leader created the entry. Log time is the leader-assigned clock by
+    /// which keys and sessions expire.
     pub time: LogTime,
 }
 
@@ -168,6 +169,7 @@ impl<'a> EntryRef<'a> {
         if found != computed {
             return Err(EntryError::Checksum { found, computed });
         }
+        // The offsets are those in the table at `EntryHeader::encode`.
         let format_version = entry.bytes[8];
         if format_version > ENTRY_FORMAT {
             return Err(EntryError::Format(format_version));

@@ -54,8 +54,8 @@ impl Lineage {
         self.committed
     }
 
-    /// Builds the lineage of a log. `term_starts` yields the log's base, then the first entry of
-    /// each term after it.
+    /// Builds the lineage of a log. `term_starts` yields the log's base (the entry before its
+    /// first), then the first entry of each term after it.
     pub fn from_log(term_starts: impl Iterator<Item = LogId>, last: Index) -> Lineage {
         let mut spans: Vec<TermSpan> = term_starts.map(TermSpan::from_log_id).collect();
         spans.dedup_by_key(|span| span.term);
@@ -136,7 +136,8 @@ impl Lineage {
         self.spans.iter().copied().find(|span| span.term == term)
     }
 
-    /// Appends the encoding that docs/file-formats.md describes.
+    /// Appends the encoding that docs/file-formats.md describes. It omits the commit term, unlike
+    /// `to_bytes`.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u64_le(self.committed.term.0);
         out.put_u64_le(self.committed.index.0);

@@ -52,6 +52,7 @@ struct TermStart {
     first: Index,
     /// The term of the entry before `first`. If it is unknown, this term may have started earlier.
     prev_term: Option<Term>,
+    /// The random number that the leader's process picked at startup, if known.
     leader: Option<StartNumber>,
 }
 

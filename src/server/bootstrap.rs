@@ -275,7 +275,9 @@ impl Bootstrapper {
     /// node is in a later configuration.
     pub(crate) fn check_offer(&self, bootstrap: &Bootstrap) -> Result<(), String> {
         check_cluster_identity(&self.plan, bootstrap)?;
-        // A node that is added later gets the state from the leader.
+        // Only an initial member needs the snapshot that the cluster was restored from; a node that
+        // is added later gets the state from the leader. But if this node was given a snapshot, it
+        // must match in any case.
         let snapshot_must_match = bootstrap.configuration.has_slot_for(self.local_member)
             || self.plan.restore_snapshot.is_some();
         if snapshot_must_match && bootstrap.restored != self.plan.restore_snapshot {
@@ -456,7 +458,8 @@ impl BootstrapCandidate<'_> {
         if is_restored(self) || is_restored(other) {
             return false;
         }
-        // Majorities of different sets of voters may have no node in common.
+        // Yield only if both clusters have the same voters, because majorities of different sets of
+        // voters may have no node in common.
         self.bootstrap.cluster != other.bootstrap.cluster
             && voters(self) == voters(other)
             && rank(other) < rank(self)

@@ -147,9 +147,16 @@ impl<D: Disk> EmptyDirectory<D> {
         parts.assemble()
     }
 
-    /// Publishes the first segment, which starts after `prev`. If `prev` is `LogId::ORIGIN`, the
-    /// segment contains the bootstrap entry. Its header records the cluster, so the next startup
-    /// can complete the remaining steps after a crash.
+    /// Creates the log in three steps:
+    ///
+    /// - Publish the first segment, which starts after `prev`. If `prev` is `LogId::ORIGIN`, the
+    ///   segment contains the bootstrap entry.
+    /// - Update the hard state file, including its `floor`: the position up to which the log is
+    ///   known to be durable.
+    /// - Write the identity file.
+    ///
+    /// The segment's header records the cluster, so the next startup can complete the other two
+    /// steps after a crash.
     fn create_log(
         &mut self,
         prev: LogId,

@@ -143,6 +143,7 @@ impl<D: Disk> LockedDirectory<D> {
                 mismatch(format!("epoch {} was started here by another plan", plan.to))
             };
         }
+        // The log, the identity file and the hard state file must all be in the old epoch.
         if [current, identity.cluster, self.hard_state.record.identity.cluster] != [from; 3] {
             return mismatch(format!(
                 "it isn't in epoch {} of cluster {}",
@@ -172,6 +173,8 @@ impl<D: Disk> LockedDirectory<D> {
         }
     }
 
+    /// Moves the directory from the old epoch to the new one. It raises the term, publishes the new
+    /// segment, and then updates the hard state and identity files.
     fn start(self, plan: &EpochPlan) -> Result<(), StorageError> {
         self.back_up_files(plan)?;
         let LockedDirectory { disk, layout, lock, hard_state: loaded, log, .. } = self;
@@ -196,6 +199,7 @@ impl<D: Disk> LockedDirectory<D> {
         let segment = publish_segment(&shared, &prev_header, plan, loaded.record.boot)?;
         let (identity, ordinal, offset) =
             (segment.header.identity, segment.header.ordinal, segment.end());
+        // The floor is the position up to which the log is known to be durable.
         let floor = DurableFloor { ordinal, offset };
         hard_state_file.update(|record| (record.identity, record.floor) = (identity, floor))?;
         identity::write(&shared.disk, &shared.layout, &identity)

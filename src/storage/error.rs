@@ -105,7 +105,8 @@ pub enum StorageError {
         /// How the directory differs from the plan.
         reason: String,
     },
-    /// Data must be quarantined, but the limit on quarantine directories has been reached.
+    /// Data must be quarantined (moved aside for an operator), but the limit on quarantine
+    /// directories has been reached.
     #[error(
         "{}: the node must quarantine data again, but already has {directories} quarantine \
          directories; nothing was changed: move them off this volume, and start the node again. \

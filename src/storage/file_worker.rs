@@ -165,6 +165,9 @@ impl<D: Disk> FileWorker<D> {
 
     /// Removes segments that are no longer needed, oldest first. Each removal is durable before the
     /// next one, so the remaining log never has a gap.
+    ///
+    /// The entries up to `through` may be removed, but those above `retain_after` are kept as long
+    /// as the log fits in `max_bytes`.
     fn compact(
         &mut self,
         through: Index,

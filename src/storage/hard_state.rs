@@ -44,7 +44,8 @@ pub struct DurableFloor {
     pub offset: u64,
 }
 
-/// Why the next startup must quarantine data, unless the epoch changes first.
+/// Why the next startup must quarantine data (move it to `set-aside/`), unless the epoch changes
+/// first. The epoch is the cluster generation, which `raft-ctl recover` increments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QuarantineReason {
     /// The cluster has moved on without this directory, so all of it is quarantined.
@@ -54,7 +55,8 @@ pub enum QuarantineReason {
 }
 
 impl QuarantineReason {
-    /// A log can't fork before index 2, so codes above 2 encode the fork index plus one.
+    /// The value of the quarantine field, in which 0 means none and 1 is `IN_DOUBT_CODE`. A log
+    /// can't fork before index 2, so codes above 2 encode the fork index plus one.
     fn to_code(self) -> u64 {
         match self {
             QuarantineReason::Superseded => 2,
@@ -109,6 +111,7 @@ impl HardStateRecord {
         let vote = self.hard_state.vote;
         body.put_u128_le(vote.map_or(0, |vote| vote.incarnation.0));
         body.put_u16_le(vote.map_or(0, |vote| vote.id.number()));
+        // `pledge` is the duration of the lease granted to the leader. Two reserved bytes follow.
         body.put_u32_le(millis_rounded_up(self.hard_state.pledge));
         body.put_slice(&[0; 2]);
         body.put_u64_le(self.floor.ordinal);

@@ -46,6 +46,7 @@ impl DirectoryIdentity {
         out.put_u64_le(epoch.0);
         out.put_u128_le(self.incarnation.0);
         out.put_u16_le(self.node.number());
+        // Reserved bytes.
         out.put_slice(&[0; 6]);
     }
 
@@ -58,6 +59,7 @@ impl DirectoryIdentity {
         let epoch = Epoch(reader.u64("epoch")?);
         let incarnation = Incarnation(reader.u128("incarnation")?);
         let raw_id = reader.u16("node")?;
+        // 0 is the only invalid value of this 2-byte field.
         let node = NodeId::new(raw_id).ok_or_else(|| reader.invalid("node", 2, 0))?;
         reader.take("reserved", 6)?;
         let cluster = (flags & FLAG_BOOTSTRAPPED != 0).then_some((cluster, epoch));

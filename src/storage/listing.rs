@@ -63,7 +63,8 @@ impl LogListing {
         Ok(listing)
     }
 
-    /// Removes the segments before the last log reset from the listing, and returns their names.
+    /// Removes the segments before the last log reset from the listing, and returns their names. A
+    /// segment with the `reset` flag starts a new log, for example after a snapshot was installed.
     pub(super) fn take_obsolete(&mut self) -> Vec<String> {
         let is_reset = |segment: &SegmentFile| segment.header.is_ok_and(|header| header.reset);
         let first_live = self.segments.iter().rposition(is_reset).unwrap_or(0);
@@ -93,7 +94,7 @@ impl SegmentFile {
 }
 
 /// Returns whether a segment has the same cluster as the previous segment, and the same or a later
-/// epoch.
+/// epoch (cluster generation).
 fn is_same_cluster(previous: &SegmentHeader, header: &SegmentHeader) -> bool {
     match (previous.identity.cluster, header.identity.cluster) {
         (Some((prev_cluster, prev_epoch)), Some((cluster, epoch))) => {
@@ -103,6 +104,8 @@ fn is_same_cluster(previous: &SegmentHeader, header: &SegmentHeader) -> bool {
     }
 }
 
+/// Reads a segment's header. The inner error means that the header is invalid. The outer error is
+/// an I/O error or an unsupported format.
 pub(super) fn read_header(
     disk: &impl Disk,
     path: &Path,

@@ -97,6 +97,7 @@ pub(super) struct LogMap {
     /// The entry that precedes the first entry of the log.
     base: LogId,
     last: LogId,
+    /// The terms of the log's entries, each with its first index.
     runs: Vec<TermRun>,
     extents: VecDeque<Extent>,
     segments: VecDeque<SegmentInfo>,
@@ -284,6 +285,7 @@ impl LogMap {
             }
         }
         candidates.reverse();
+        // Remove all that `retain_after` allows, and more only while the log exceeds `max_bytes`.
         let unretained_count = candidates.partition_point(|(_, prev, _)| *prev <= retain_after);
         let remaining_bytes =
             unretained_count.checked_sub(1).map_or(self.total_bytes(), |last| candidates[last].2);
@@ -332,6 +334,7 @@ pub(super) struct ExtentBuilder {
     ordinal: u64,
     extents: Vec<Extent>,
     current: Option<Extent>,
+    /// The offset of the block header, until the first extent takes it as its start.
     header_offset: Option<u64>,
 }
 

@@ -22,7 +22,7 @@ pub struct LogWriter<D: Disk> {
     shared: Arc<SharedStorage<D>>,
     hard_state: HardStateFile<D>,
     segment: OpenSegment<D>,
-    /// Opened on first use; see lineage.rs.
+    /// The file with the log's recent terms and commit index. Opened on first use; see lineage.rs.
     lineage_file: Option<D::File>,
     /// Set after a fatal error or a clean shutdown. No further writes are accepted.
     is_closed: bool,
@@ -100,6 +100,8 @@ impl<D: Disk> LogWriter<D> {
         }
     }
 
+    /// Saves the hard state, and appends `batches` after the entry `prev`, replacing any later
+    /// entries.
     fn write(
         &mut self,
         seq: WriteSeq,
@@ -240,6 +242,8 @@ impl<D: Disk> LogWriter<D> {
         Ok(())
     }
 
+    /// Replaces the log with an empty one that starts after `base`. The new segment makes all
+    /// earlier segments obsolete.
     fn reset(
         &mut self,
         seq: WriteSeq,
@@ -254,6 +258,8 @@ impl<D: Disk> LogWriter<D> {
         Ok(LogOutcome::Written { seq, bytes: 0, rotation })
     }
 
+    /// Replaces the bootstrap entry (the log's first entry), and removes all later entries, of
+    /// which there may be at most one per term.
     fn rebootstrap(&mut self, bootstrap: &BootstrapEntry) -> Result<LogOutcome, StorageError> {
         {
             let map = self.shared.log_map();

@@ -1,5 +1,5 @@
-//! The segment that is currently being appended to. It is created from a spare (a preallocated
-//! file) and filled with blocks.
+//! The log segment that is currently being appended to. It is created from a spare (a preallocated
+//! file) and filled with *blocks*, each of which holds the entries of one write.
 
 use std::mem;
 
@@ -16,6 +16,7 @@ use super::{AccessMode, Disk, DiskFile, MappedRegion, StorageError};
 pub(super) struct OpenSegment<D: Disk> {
     pub(super) header: SegmentHeader,
     name: String,
+    /// The memory mapping through which the file is written.
     region: <D::File as DiskFile>::Region,
     /// The offset that no block may extend beyond.
     capacity: u64,
@@ -43,6 +44,8 @@ impl<D: Disk> OpenSegment<D> {
         let header = spec.into_header(shared.seed, spare.capacity);
         let (segment, block) = OpenSegment::publish(shared, spare, header, first_batch)?;
         let mut map = shared.log_map();
+        // A reset segment starts the log again after `prev`, which makes all earlier segments
+        // obsolete.
         if header.reset {
             let old_map = mem::replace(&mut *map, LogMap::new(header.prev));
             // A segment with the same ordinal was replaced by the rename.
@@ -222,7 +225,8 @@ impl<D: Disk> OpenSegment<D> {
     }
 }
 
-/// Computes the term runs and extents of a block, reusing the given vectors.
+/// Computes a block's term runs (where each term starts) and extents (where ranges of entries are
+/// stored), reusing the given vectors.
 fn locate_block(
     ordinal: u64,
     header: BlockHeader,

@@ -42,6 +42,7 @@ impl OutlineWriter {
     /// Returns `false` if there was nothing to do.
     pub(super) fn step<D: Disk>(&mut self, shared: &SharedStorage<D>) -> bool {
         let mut sealed = shared.log_map().segments().clone();
+        // The last segment is still being written. All earlier ones are sealed.
         sealed.pop_back();
         let next = sealed.iter().find(|segment| segment.header.ordinal >= self.next_ordinal);
         let Some(segment) = next else { return false };

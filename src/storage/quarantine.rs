@@ -152,7 +152,8 @@ impl<D: Disk> PendingQuarantine<D> {
         Ok(read_log(&self.disk, target, AccessMode::Read, &self.hard_state.record)?.bootstrap)
     }
 
-    /// Removes the lineage file and any data files left by an interrupted startup.
+    /// Removes the lineage file (the log's recent terms) and any data files left by an interrupted
+    /// startup.
     fn remove_log(&self) -> Result<(), StorageError> {
         let PendingQuarantine { disk, layout, .. } = self;
         for directory in [&layout.log, &layout.snapshots, &layout.outlines] {
@@ -199,6 +200,7 @@ impl<D: Disk> PendingQuarantine<D> {
         DirectoryLayout::new(&self.layout.quarantine.join(name))
     }
 
+    /// Whether `target` has its hard state, the last file to be transferred.
     fn is_complete(&self, target: &DirectoryLayout) -> Result<bool, StorageError> {
         let names = list_if_exists(&self.disk, &target.root)?;
         Ok(names.iter().any(|name| target.root.join(name) == target.hard_state))

@@ -1,4 +1,8 @@
-//! Reads and verifies entries at the locations recorded in the log map.
+//! Reads and verifies entries at the locations recorded in the log map, the in-memory index of the
+//! log files.
+//!
+//! Each file (*segment*) consists of aligned *blocks*, and each block is a header followed by
+//! entries.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -17,8 +21,8 @@ const MAX_OPEN_FILES: usize = 8;
 /// Reads entries, keeping a few files open.
 #[derive(Debug)]
 pub(super) struct EntryReader<D: Disk> {
-    /// Open files by segment ordinal, each with the segment's salt. After a restart, a different
-    /// file may have the same ordinal.
+    /// Open files by segment ordinal (sequence number), each with the segment's random salt. After
+    /// a restart, a different file may have the same ordinal, and the salt distinguishes the two.
     files: BTreeMap<u64, (u64, D::File)>,
     buffer: Vec<u8>,
 }
@@ -78,7 +82,9 @@ impl<D: Disk> EntryReader<D> {
 struct EntryReadError {
     offset: u64,
     reason: String,
+    /// The first and last index of the entries that couldn't be read.
     entries: (Index, Index),
+    /// The entry's format version, if it is too new for this program. `reason` is then unused.
     newer_format: Option<u8>,
 }
 
@@ -103,6 +109,8 @@ fn read_entries(
     visit: &mut dyn FnMut(&EntryRef<'_>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, EntryReadError> {
     let mut offset = extent.offset;
+    // At `block_end`, the loop expects a block header. An extent that starts inside a block also
+    // ends inside it, and so contains no header.
     let mut block_end = if extent.starts_block { offset } else { extent.end };
     let mut index = extent.first;
     let bytes_at = |offset: u64| bytes.get((offset - extent.offset) as usize..).unwrap_or_default();

@@ -1,6 +1,11 @@
 //! The read-only part of log recovery: scans all segments and determines which blocks make up the
 //! log.
 //!
+//! A *segment* is a log file, numbered by its *ordinal*. It holds *blocks*, one per group commit; a
+//! block replaces any earlier entries after its `prev`. The hard state's *floor* is the position up
+//! to which the log is known to be durable, so data that is missing before it was lost, not torn by
+//! a crash.
+//!
 //! The recovery rules are in `docs/file-formats.md`, under "What a start finds".
 
 use std::ops::Range;
@@ -225,6 +230,8 @@ impl<'a, D: Disk> LogReader<'a, D> {
             return Ok(self.add_blocks(segment, header, window.length(), vec![outline]));
         }
         let mut scan = scan_segment(&mut window, &header)?;
+        // The *live* blocks are those that belong to the log. The count is `None` if the segment
+        // doesn't reach `expected_last`.
         let live_block_count = match expected_last {
             None => Some(scan.blocks.len()),
             Some(id) => self.count_blocks_through(id, &scan.blocks),
@@ -236,6 +243,8 @@ impl<'a, D: Disk> LogReader<'a, D> {
         let blocks: Vec<ScannedBlock> =
             scan.blocks.drain(..live_block_count.unwrap_or(scan.blocks.len())).collect();
         let file_bytes = window.length();
+        // `lost_segment` is set ahead of each check, and `read` clears it if all pass. Intact
+        // blocks that contradict each other aren't a disk fault, but a bad tail may be.
         self.log.lost_segment = None;
         if let Err(corruption) = self.add_blocks(segment, header, file_bytes, blocks) {
             return Ok(Err(corruption));
@@ -350,6 +359,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         Corruption { entries, ..self.layout.corruption(&self.layout.log, 0, reason) }
     }
 
+    /// `entries` holds the first affected index, and the last one if it is known.
     fn corruption(
         &self,
         name: &str,

@@ -23,12 +23,15 @@ pub struct RecoveredStorage<D: Disk> {
     /// The node and the cluster that the directory belongs to.
     pub identity: DirectoryIdentity,
     pub cluster: ClusterId,
+    /// The cluster's generation, which increases when it is recovered from a lost majority.
     pub epoch: Epoch,
+    /// The first entry of the cluster's log.
     pub bootstrap: BootstrapEntry,
     /// The initial state of the Raft core.
     pub initial_state: InitialState,
     /// The state that is needed to detect a rolled-back directory; see docs/rollback-protocol.md.
     pub provenance: Provenance,
+    /// Set if an earlier run has requested that data be moved to `set-aside/`.
     pub pending_quarantine: Option<QuarantineReason>,
     /// The snapshot that was loaded. The log continues after it.
     pub snapshot: Option<LoadedSnapshot>,

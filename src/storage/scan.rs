@@ -1,5 +1,9 @@
 //! Scans the blocks of one segment. The bytes after the last intact block distinguish corruption
 //! from a torn write.
+//!
+//! A *block* is a header and the entries of one group commit. The header's *watermark* is the
+//! offset up to which the file was durable when the block was written. So an invalid block below a
+//! later block's watermark can't be a torn write.
 
 use std::path::PathBuf;
 

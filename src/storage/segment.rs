@@ -1,4 +1,5 @@
-//! The segment header format. A segment is one file of the log, and the header is its first page.
+//! The segment header format. A segment is one file of the log. The header is its first page, and
+//! is followed by *blocks* of entries.
 
 use bytes::BufMut;
 use raft_model::{Boot, ByteReader, Index, LogId, SplitMix64, Term};

@@ -16,9 +16,9 @@ use super::{AccessMode, Disk, DiskFile, MappedRegion, StorageError, SyncMode};
 
 const SPARE_COUNT: usize = 2;
 
-/// Spares are zero-filled while the mean block size is below this. Larger blocks sync barely faster
-/// in a zero-filled segment, and filling writes everything twice. See docs/performance.md for
-/// measurements.
+/// Spares are zero-filled, which speeds up later syncs, while the mean size of a block (one log
+/// write) is below this. Larger blocks sync barely faster in a zero-filled segment, and filling
+/// writes everything twice. See docs/performance.md for measurements.
 const LARGE_BLOCK_BYTES: u64 = 32 << 10;
 
 /// Each step zero-fills a quarter of a spare, up to this many bytes.
@@ -36,7 +36,9 @@ pub(super) struct SharedStorage<D: Disk> {
     max_segment_bytes: AtomicU64,
     pub(super) min_free_bytes: u64,
     pub(super) sync: SyncMode,
+    /// The random seed for the salts of new segments.
     pub(super) seed: u64,
+    /// The in-memory index of the log's segments and entries.
     log_map: Mutex<LogMap>,
     spares: Mutex<Vec<SpareSegment<D>>>,
     obsolete_segments: Mutex<Vec<PathBuf>>,

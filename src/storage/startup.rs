@@ -3,6 +3,11 @@
 //!
 //! Everything is read and verified before anything is modified. If a crash interrupts a
 //! modification, the next startup repeats it.
+//!
+//! The identity file and the hard state file each hold two copies of their record. Besides the term
+//! and vote, the hard state has the *boot* count (the number of starts) and the *floor* up to which
+//! the log is known to be durable. A log that lacks its snapshot's last entry is *reset*: it starts
+//! again after that entry.
 
 mod consistency;
 
@@ -49,6 +54,7 @@ pub(super) fn open<D: Disk>(
     let hard_state_file = hard_state::read(&disk, &layout, AccessMode::ReadDirect)?;
     check_owner(&layout, &identity_file.identity, &hard_state_file.record.identity)?;
     let snapshots = snapshot::list(&disk, &layout, AccessMode::ReadDirect)?;
+    // The newest snapshot is loaded in steps between the reads of the log.
     let preload = RefCell::new(SnapshotPreload::start(&disk, &layout, &snapshots, make_sink)?);
     let load_step = || preload.borrow_mut().step();
     let log = read_log_at_startup(
@@ -526,7 +532,8 @@ fn trim_segment<D: Disk>(
     file.sync().map_err(StorageError::disk("sync", &path))
 }
 
-/// Removes the segments that a log reset has made obsolete, oldest first.
+/// Removes the segments that a log reset has made obsolete, oldest first: those named in
+/// `obsolete`, and then those that `shared` has recorded.
 fn remove_obsolete_segments<D: Disk>(
     shared: &SharedStorage<D>,
     obsolete: Vec<String>,

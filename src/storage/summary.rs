@@ -12,7 +12,8 @@ use super::{Disk, SnapshotFileError, SnapshotHeader, StorageError, TornTail};
 pub struct DirectorySummary {
     /// The directory's metadata: identity, term and vote.
     pub meta: DirectoryMetadata,
-    /// The rollback protocol's state: whether the node can vote, and for which logs.
+    /// The state with which the node detects that its data was rolled back to an older copy. It
+    /// determines whether the node can vote, and for which logs.
     pub provenance: Provenance,
     /// The log's recent terms.
     pub lineage: Lineage,
@@ -22,6 +23,7 @@ pub struct DirectorySummary {
     pub runs: Vec<TermRun>,
     /// The last entry; `base` if there are none.
     pub last: LogId,
+    /// The timestamp of the last entry.
     pub last_time: LogTime,
     /// The effective configuration and the index of its entry, or `None` if the node isn't part of
     /// a cluster.
@@ -89,6 +91,7 @@ impl<D: Disk> Inspector<D> {
             }
             let file =
                 super::snapshot::open(&self.disk, &self.layout, id.last, self.access_mode())?;
+            // Read the whole file only to verify it.
             file.map_err(to_error)?.read(&mut |_| Ok(()))?.map_err(to_error)?;
             verified.push((id, header));
         }

@@ -1,4 +1,6 @@
-//! Requests to the log thread and the file thread, and the reports that they return.
+//! Requests to the two storage threads, and the reports that they return. The *log thread* writes
+//! entries and the hard state. The *file thread* does the other file work, such as reads, snapshots
+//! and compaction.
 
 use std::any::Any;
 
@@ -40,8 +42,8 @@ pub enum LogWork {
         /// The last entry of the snapshot.
         base: LogId,
     },
-    /// Replace the bootstrap entry and remove all later entries, of which there may be at most one
-    /// per term. Term and vote are preserved.
+    /// Replace the bootstrap entry (the cluster's first) and remove all later entries, of which
+    /// there may be at most one per term. Term and vote are preserved.
     Rebootstrap { bootstrap: BootstrapEntry },
     /// Sync everything and record a clean shutdown.
     Stop,
@@ -49,7 +51,8 @@ pub enum LogWork {
     SaveMetadata(MetadataUpdate),
 }
 
-/// An update to the metadata of the rollback protocol (see docs/rollback-protocol.md).
+/// An update to the metadata of the rollback protocol, which detects stale copies of a data
+/// directory (see docs/rollback-protocol.md).
 #[derive(Clone, Debug)]
 pub enum MetadataUpdate {
     /// The log's recent terms and commit index. Written without a sync.

@@ -1,6 +1,8 @@
 //! Encoding and decoding of fields that several messages share.
 //!
 //! Each `read_*` function takes the names of the fields that it reads, for use in error messages.
+//! `reader.invalid(field, width, value)` builds the error for the field of `width` bytes that was
+//! just read.
 
 use std::time::Duration;
 

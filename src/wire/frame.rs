@@ -339,7 +339,8 @@ impl Frame {
         })
     }
 
-    /// Returns the sender's state, if this frame carries one.
+    /// Returns the sender's state, if this frame carries one. It travels in a checkpoint report
+    /// whose index and hash are 0.
     #[must_use]
     pub fn peer_state(&self) -> Option<PeerState> {
         (self.kind == FrameKind::PointReport).then(|| self.decode_checkpoint_report().ok()?.2)?

@@ -1,5 +1,9 @@
-//! The framing shared by both handshake messages, the hello and its reply: magic bytes, length and
-//! checksum.
+//! The framing shared by both handshake messages, the hello and its reply. Each starts with this
+//! header, whose integers are little-endian:
+//!
+//! - bytes 0..8: the magic bytes;
+//! - bytes 8..12: the length of the message, including the header;
+//! - bytes 12..16: the CRC-32 of all other bytes of the message.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::ByteReader;

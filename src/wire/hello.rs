@@ -57,7 +57,8 @@ pub struct HelloTags {
     pub leader: Option<(NodeId, String)>,
     /// The addresses at which the sender has observed other members.
     pub observed_addresses: Vec<ObservedAddress>,
-    /// The fields used by the rollback protocol; see docs/rollback-protocol.md.
+    /// The fields with which nodes detect copied or rolled-back data directories; see
+    /// docs/rollback-protocol.md.
     pub identity: IdentityTags,
 }
 
@@ -478,6 +479,7 @@ fn read_peer_info(
         nodes_hash,
         cluster_name,
         address,
+        // `read_tagged_fields` fills this in.
         restores: None,
     };
     Ok((peer_info, recipient, kind))
@@ -495,8 +497,8 @@ fn read_version_range(
     Ok(VersionRange { lowest, highest })
 }
 
-/// Reads a node id and an incarnation, each 0 if unknown. An incarnation without a node id is an
-/// error.
+/// Reads the node id and incarnation of the sender or the recipient, each 0 if unknown. An
+/// incarnation without a node id is an error.
 fn read_optional_member(
     reader: &mut ByteReader<'_>,
     [node_field, incarnation_field]: [&'static str; 2],

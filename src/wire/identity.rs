@@ -31,8 +31,9 @@ pub struct IdentityTags {
     pub lineage: Option<Lineage>,
     /// The replication progress that the sender has recorded for this incarnation of the recipient.
     pub known_progress: Option<(Incarnation, KnownProgress)>,
-    /// The state of the member with the recipient's node id, if there is such a member. Sent with a
-    /// safety-guard rejection; `MemberState::Replaceable` may also be sent without a rejection.
+    /// The state of the member with the recipient's node id, if there is such a member. Sent when
+    /// the recipient is rejected because it could break an earlier promise, such as a vote.
+    /// `MemberState::Replaceable` may also be sent without a rejection.
     pub member_state: Option<MemberState>,
     /// Whether the sender runs release 0.10, and has withdrawn because it has lost durable state.
     pub is_regressed: bool,
@@ -160,6 +161,7 @@ impl IdentityTags {
                 }
             }
             TAG_PEER_STATE => {
+                // The state's lineage is sent in its own field, which precedes this one.
                 let lineage = self.lineage.clone().unwrap_or_default();
                 self.state = Some(PeerState::decode_after_lineage(lineage, &mut reader)?);
             }

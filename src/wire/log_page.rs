@@ -50,6 +50,7 @@ pub(super) fn put_request(request: &LogRequest, out: &mut BytesMut) {
 }
 
 pub(super) fn read_request(reader: &mut ByteReader<'_>) -> Result<LogRequest, DecodeError> {
+    // Each anchor takes 16 bytes: a term and an index.
     let count = reader.count("anchors", MAX_LOG_ANCHORS as u32, 16)?;
     let mut anchors = Vec::with_capacity(count);
     for _ in 0..count {

@@ -49,6 +49,7 @@ impl PeerState {
     /// so the state is sent as a checkpoint report for index 0, which is never a checkpoint.
     pub fn encode_frame(&self, out: &mut BytesMut) {
         let frame = FrameBuilder::start(FrameKind::PointReport, out);
+        // The report's index and hash.
         out.put_u64_le(0);
         out.put_u128_le(0);
         self.encode(out);

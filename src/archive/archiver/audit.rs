@@ -2,7 +2,9 @@
 //! after it, and re-fetches lost entries.
 //!
 //! A *gap* is a range of entries that an archiver skipped and marked as such. A *hole* is a range
-//! that is missing without a marker.
+//! that is missing without a marker. A file covers the entries in `(after, last]`. A new *timeline*
+//! starts whenever all nodes are rolled back. Setting `needs_tail_refresh` makes the archiver look
+//! for the end of the archive again.
 
 use std::time::Duration;
 
@@ -107,6 +109,7 @@ fn list_once(
     last_file: &FileName,
 ) -> Result<AuditListing, ArchiveError> {
     let started_at = archiver.io.now();
+    // Files that are encrypted with other keys than this archiver's don't count.
     let is_readable =
         |name: &FileName| name.key_set.is_none() || name.key_set == archiver.config.key_set;
     let Catalog { full_backups, overdue_marker, .. } = archiver.list_full_backups(target)?;
@@ -142,6 +145,8 @@ impl AuditListing {
         };
         let has_gap =
             self.catalog.gaps.iter().any(|gap| gap.last.index > last_contiguous.last.index);
+        // Full backups before `min_backup_index` are already known to be followed by a gap, a
+        // corrupt file or an unverified entry.
         let was_complete = state_before.usable_backup().is_some()
             && state_before.min_backup_index == state_after.min_backup_index;
         let should_be_complete = was_complete || backup.last.index >= state_after.min_backup_index;

@@ -13,7 +13,8 @@ use super::source::LogSource;
 use crate::file_name::{EntryFingerprint, FileTag};
 use crate::{ArchiveError, ArchiveTarget, DualTimestamp, FileKind, FileName, LogFile};
 
-/// Copies entries from one leader to one timeline (see `timeline.rs`).
+/// Copies entries from one leader to one timeline: the set of files since a rollback of all nodes
+/// (see `timeline.rs`).
 pub(super) struct LogCopier<'a> {
     pub(super) archiver: &'a Archiver,
     pub(super) target: ArchiveTarget,
@@ -101,9 +102,12 @@ impl LogCopier<'_> {
         let after = previous.last.index;
         let last = entries.as_ref().map_or(previous.last, Batch::last);
         let is_small = entries.as_ref().map_or(0, Batch::bytes_len) < SMALL_FILE_BYTES;
+        // The tag marks whether the file may be merged later. A standalone file never is.
         let tag =
             if is_small { FileTag::small(fingerprint) } else { FileTag::standalone(fingerprint) };
         let name = self.archiver.file_name(FileKind::Log, after, last, timestamp, tag);
+        // If the leader's state hash is for an entry in this file, store it for verifying a
+        // restore.
         let checkpoint = self.source.head.checkpoint;
         let checkpoint =
             (after.next()..=last.index).contains(&checkpoint.index).then_some(checkpoint);

@@ -26,8 +26,10 @@ pub trait ArchiverIo: Send + Sync {
 
     fn find_leader(&self) -> Result<Box<dyn LeaderConnection>, ArchiveError>;
 
+    /// Makes the cluster take a snapshot, for a full backup.
     fn take_snapshot(&self) -> Result<RetainedSnapshot, ArchiveError>;
 
+    /// Downloads a snapshot file, and passes its bytes to `write`.
     fn copy_snapshot(&self, id: SnapshotId, write: ByteSink<'_>) -> Result<(), ArchiveError>;
 
     /// Sends the status to all nodes. `status` is evaluated at the time of sending.

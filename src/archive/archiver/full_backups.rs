@@ -2,7 +2,9 @@
 //! backup storage) in chunks.
 //!
 //! The schedule relies on the latest *audit*, a periodic check of the files that the target has;
-//! see `audit.rs`.
+//! see `audit.rs`. A separate *log shipping* task stores new entries. The state's `complete_at` is
+//! when the archive last had all committed entries. A *timeline* is a separate set of files, and a
+//! new one starts whenever all nodes are rolled back.
 
 use std::time::Duration;
 
@@ -22,8 +24,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// is then failing.
 const MAX_SHIPPING_LAG: Duration = Duration::from_secs(30);
 
-/// A full backup is taken early when the entries since the last one exceed both of these limits.
-/// That bounds the replay time of a restore.
+/// A full backup is taken early when the size of the entries since the last one exceeds
+/// `max(EARLY_BACKUP_LOG_BYTES, LOG_TO_BACKUP_RATIO * last backup size)`. That bounds the replay
+/// time of a restore.
 const EARLY_BACKUP_LOG_BYTES: u64 = 1 << 30;
 const LOG_TO_BACKUP_RATIO: u64 = 4;
 
@@ -129,8 +132,8 @@ pub(super) fn store(
     archiver.store_file(&target, &name, |write| {
         archiver.io.copy_snapshot(id, write)?;
         // A restarted archiver resumes after the newest file, so the entries up to a full backup
-        // must be stored first. That log shipping round also shows whether the snapshot belongs to
-        // this timeline.
+        // must be stored first. Wait for log shipping to catch up, which also shows whether the
+        // snapshot belongs to this timeline.
         wait_until(archiver, |state| {
             state.complete_at.is_some_and(|(complete_at, _)| complete_at >= taken_at)
         })?;

@@ -1,5 +1,7 @@
-//! Ships the leader's log to the archive in *rounds*. Each round stores the entries committed since
-//! the previous one.
+//! Ships the leader's log to the archive (the continuous backup) in *rounds*. Each round stores the
+//! entries committed since the previous one. The *head* is the newest end of the leader's applied
+//! log, the *tail* is the end of the archive, and the *target* is the storage that holds the
+//! archive.
 //!
 //! A round first checks that the cluster still has the last archived entry, by its *fingerprint*
 //! (part of its checksum). If not, the nodes were rolled back, and a new *timeline* (a separate set
@@ -74,7 +76,9 @@ impl LogShipper {
         let started_at = archiver.io.now();
         let (mut source, resume_point) = self.start_round(archiver, started_at)?;
         let head = source.head;
-        // Log time stops on a leader without a quorum, and another node may be the leader by now.
+        // Log time stops on a leader without a quorum, which may have been deposed. So the leader
+        // is known to have a quorum only if its log time has advanced since the previous round. The
+        // first round has nothing to compare with.
         let previous_log_ms = self.last_log_ms.replace(head.timestamp.log_ms);
         let has_quorum =
             previous_log_ms.is_some_and(|previous_log_ms| previous_log_ms < head.timestamp.log_ms);
@@ -99,6 +103,8 @@ impl LogShipper {
             LogContinuity::Detached(last_file) => {
                 write_or_reclaim(&mut copier, |copier| copier.skip_to_head(last_file).map(|()| 0))?
             }
+            // A rollback is certain only if it is seen in two consecutive rounds, and the leader
+            // has a quorum.
             LogContinuity::Diverged(lost_index) if was_suspected && has_quorum => {
                 return Ok(start_timeline(archiver, lost_index));
             }
@@ -162,7 +168,8 @@ fn check_continuity(
     {
         return Ok(LogContinuity::Contiguous(last_file, Some(fingerprint)));
     }
-    // After an interruption, the next entries may follow a different entry that has replaced the
+    // A compacted entry has no fingerprint to compare, only its id. That isn't enough after an
+    // interruption if newer entries exist: they may follow a different entry that has replaced the
     // last archived one.
     let is_id_sufficient =
         matches!(resume_point, ResumePoint::PreviousHead(_)) || last_file.last == last;

@@ -70,6 +70,8 @@ pub struct ArchiverConfig {
 /// A task that runs until it hits a fatal error.
 pub type ArchiverTask = fn(&Archiver) -> ArchiveError;
 
+/// The context that all tasks share. After `Archiver::start`, the caller runs each of
+/// `Archiver::TASKS` on its own thread.
 pub struct Archiver {
     io: Box<dyn ArchiverIo>,
     archive: ArchiveTarget,
@@ -119,6 +121,7 @@ impl Archiver {
     /// Stores one full backup now, regardless of the schedule. [`Archiver::ship_log`] must be
     /// running concurrently.
     pub fn store_full_backup(&self) -> Result<(), ArchiveError> {
+        // Wait until the log shipper has caught up with the committed entries.
         full_backups::wait_until(self, |state| state.complete_at.is_some())?;
         full_backups::store(self, || audit::refresh(self)).map(drop)
     }
@@ -188,6 +191,7 @@ impl Archiver {
         }
     }
 
+    /// Builds the name of a file that covers the entries in `(after, last]`.
     fn file_name(
         &self,
         kind: FileKind,

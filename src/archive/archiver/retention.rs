@@ -35,7 +35,7 @@ pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
 /// Raises the alarm for a full target, and tries to free space. Entries normally expire only
 /// through a later full backup, which a full target can't accept. So once all entries after the
 /// newest full backup are older than the retention period, they are deleted to make space for the
-/// next one.
+/// next full backup.
 pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveError> {
     let (archiver, target) = (copier.archiver, &copier.target.clone());
     let retention_period = archiver.config.retention_period;

@@ -50,6 +50,7 @@ pub(super) struct AuditResult {
     /// backup.
     pub(super) first_write_at: Option<WallTime>,
     pub(super) log_file_count: usize,
+    /// Whether the archive has a marker file that reports failing full backups.
     pub(super) is_marked_overdue: bool,
 }
 
@@ -107,6 +108,7 @@ impl ArchiverState {
         if status.is_broken || status.is_base_overdue {
             self.last_failure_at = Some(now);
         }
+        // Recovered means that the archive was complete at some time after the failure.
         let has_recovered =
             |failed_at: &mut Time| status.age.is_some_and(|age| age < now.since(*failed_at));
         self.last_failure_at.take_if(has_recovered).is_some()
@@ -117,7 +119,8 @@ impl ArchiverState {
         let complete_at = self.complete_at.filter(|_| is_restorable);
         ArchiverStatus {
             archiver: config.id,
-            // The last archived entry is compared with the cluster's before the next ones are stored.
+            // Report one entry less, so that the nodes keep the last archived entry: it is compared
+            // with the cluster's before the next ones are stored.
             last: self
                 .last_file
                 .map_or(Index::ZERO, |file| Index(file.last.index.0.saturating_sub(1))),

@@ -1,4 +1,5 @@
-//! Finds the end of the archive, and checks that the cluster's log still continues it.
+//! Finds the end of the archive (the continuous backup), and checks that the cluster's log still
+//! continues it.
 //!
 //! This is needed after each interruption. The nodes may have been rolled back in the meantime, and
 //! the archive may extend further than this process knows, because of another archiver or a write
@@ -26,7 +27,9 @@ pub(super) struct ArchiveTail {
     last_fingerprinted: Option<FileName>,
 }
 
-/// Checks that this archiver may continue the archive. Returns its last entry.
+/// Checks that this archiver may continue the archive: an encrypted one needs keys, unless
+/// plaintext is allowed. Moves the archiver to the newest timeline, and returns the archive's last
+/// index.
 pub(super) fn check_archive(archiver: &Archiver) -> Result<Option<Index>, ArchiveError> {
     let mut last_index = None;
     let mut is_encrypted = false;
@@ -74,8 +77,8 @@ impl ArchiveTail {
         }))
     }
 
-    /// Returns an archived entry that the cluster doesn't have. `source` must be newer than the
-    /// listing.
+    /// Returns an archived entry that the cluster doesn't have, which indicates a rollback.
+    /// `source`, the view of the cluster's log, must be newer than the listing.
     pub(super) fn find_lost_entry(
         &self,
         source: &mut LogSource,
@@ -95,8 +98,9 @@ impl ArchiveTail {
         Ok((source.find_last_entry(&file)? == EntryLookup::Absent).then_some(file.last.index))
     }
 
-    /// Resumes the archive from this tail, unless this process already knows a last file that is at
-    /// least as good.
+    /// Resumes the archive from this tail. If this process already knows a last file, the tail
+    /// replaces it only if it reaches further, has a fingerprint, and uses this archiver's
+    /// encryption keys.
     pub(super) fn adopt(&self, archiver: &Archiver) {
         let is_trusted =
             self.fingerprint.is_some() && self.last_file.key_set == archiver.config.key_set;
@@ -108,7 +112,8 @@ impl ArchiveTail {
             return;
         }
         state.last_file = Some(self.last_file);
-        // Only the next audit can determine whether the files up to the tail are complete.
+        // Only the next audit (the periodic check for missing files) can determine whether the
+        // files up to the tail are complete.
         state.audit = None;
         if self.fingerprint.is_none() {
             state.require_backup_from(self.last_file.last.index);

@@ -55,6 +55,7 @@ impl ChildProcess {
         // systemd tracks the supervisor, not its children.
         command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_PID");
         daemon::inherit_journal_stream(&mut command, &pipe_writer);
+        // The child receives its notification socket as standard input.
         command
             .stdin(OwnedFd::from(notify_tx))
             .stdout(pipe_writer.try_clone()?)

@@ -36,7 +36,9 @@ impl Supervisor<'_> {
         self.plan.gate_executable.is_some() && !self.gate.has_served
     }
 
-    /// Starts the gate, if one was requested and none is running.
+    /// Starts the gate, if one was requested and none is running. If a single node with a data
+    /// directory is supervised, its cluster identity is read first, and the resulting event leads
+    /// to `spawn_gate`.
     pub(super) fn start_gate(&mut self) {
         let Some(directory) = self.plan.node_directory() else { return self.spawn_gate(None) };
         // A thread reads the directory, so that a stalled disk doesn't keep signals from being handled.
@@ -62,6 +64,7 @@ impl Supervisor<'_> {
             return;
         }
         self.gate.deadline = None;
+        // The index selects the label's color: the first one after those of the nodes.
         let log_writer = self.log.child_writer(self.plan.loaded.config.nodes.len(), LOG_LABEL);
         match ChildProcess::spawn(
             self.plan.gate_command(program, cluster),

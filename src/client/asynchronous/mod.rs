@@ -54,7 +54,7 @@ use super::{
     WriteResponse,
 };
 
-/// The `max_joined_bytes` value that buffers the whole response, regardless of its size.
+/// The `max_buffered_bytes` value that buffers the whole response, regardless of its size.
 const NO_BUFFER_LIMIT: usize = usize::MAX;
 
 /// An async client for tokio, with the same calls and outcomes as [`Client`](super::Client).
@@ -425,8 +425,8 @@ impl AsyncClient {
         WriteResponse::decode(reply, response_decoder(extract))
     }
 
-    /// Executes the write that `make_request` builds. If a session is open, the write gets its next
-    /// sequence number.
+    /// Executes the write that `make_request` builds, with a sequence number if a session is open.
+    /// An *orphaned* write, rejected because its session ended, is retried in a successor session.
     async fn write(
         &self,
         dependency: SessionDependency,
@@ -524,7 +524,7 @@ impl AsyncClient {
         self.execute_with_deadline(request, self.deadline()).await
     }
 
-    /// Like `execute`, for a Redis or etcd read. Once more than `max_buffered_bytes` of an incomplete
+    /// Like `execute`, for a Redis or etcd read. Once over `max_buffered_bytes` of an incomplete
     /// response have arrived, they are returned as a [`ReplyBody::Part`]. The other in-flight
     /// requests are then resent, so this client should be used only for reads.
     #[doc(hidden)]

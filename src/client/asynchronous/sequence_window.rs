@@ -20,6 +20,7 @@ pub(super) struct SequenceWindow {
     /// One permit for each additional sequence number that fits into the window.
     permits: Semaphore,
     state: Mutex<WindowState>,
+    /// What depends on the session, which decides whether it may be replaced automatically.
     reopen_state: Mutex<ReopenState>,
     /// The session that the client opened automatically after this one ended.
     pub(super) successor: OnceLock<Arc<SequenceWindow>>,

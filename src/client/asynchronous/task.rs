@@ -108,8 +108,9 @@ pub(super) async fn serve(
 
 fn deliver_outcomes(dispatcher: &mut Dispatcher<AsyncSocket, Responder>) {
     while let Some((responder, result)) = dispatcher.take_completed() {
-        // Reading stops at the first request that completes with a part, so the detached connection
-        // belongs to this request.
+        // A large response completes with its first part. The dispatcher then detaches the
+        // connection, on which the caller reads the remaining parts. Reading stops at the first
+        // such response, so the detached connection belongs to this request.
         let is_part = matches!(result, Ok(ReplyBody::Part { .. }));
         let detached = dispatcher.detached_connection.take_if(|_| is_part);
         let remaining_parts = RemainingParts { detached, idle_timeout: dispatcher.options.timeout };

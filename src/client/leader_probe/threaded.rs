@@ -154,6 +154,7 @@ impl ThreadedLeaderProbe {
     /// Polls one node until no client needs it any more.
     fn poll_node(&self, index: usize) {
         let options = Options::new(vec![self.endpoints[index].clone()]);
+        // Stay with this node (`fixed`), and fail fast if it can't respond (`patient: false`).
         let mut client =
             Client::new(Options { fixed: true, patient: false, timeout: IDLE_TIMEOUT, ..options });
         let mut failed_at: Option<Instant> = None;

@@ -85,6 +85,7 @@ impl Credentials {
                 .build()
                 .map_err(|error| files.verifier_error(&error))?;
         let algorithms = provider.signature_verification_algorithms;
+        // Outbound connections use a custom verifier for the node that they dial.
         let name_rules = Arc::new(name_rules.clone());
         let node_verifier = NodeVerifier {
             roots,

@@ -112,9 +112,10 @@ pub(super) struct NodeVerifier {
 }
 
 impl NodeVerifier {
-    /// Verifies everything about a node's certificate except its subject. The rustls server
-    /// verifier would require a DNS name. A node is also a TLS client, so this uses the client
-    /// verifier, which checks the revocation lists.
+    /// Verifies everything about a node's certificate except its subject. The standard rustls
+    /// server verifier can't be used, because it requires a DNS name. A node is also a TLS client,
+    /// so the chain is verified twice: as a client's, which checks the revocation lists, and then
+    /// as a server's.
     pub(super) fn verify_chain(
         &self,
         leaf: &CertificateDer<'_>,

@@ -88,6 +88,7 @@ pub fn execute(
     limits: &WriteLimits,
 ) -> ExecutionResult {
     let mut ran_out_of_memory = false;
+    // An estimate of the memory that the new store doesn't share with its predecessor.
     let mut copied_bytes = 0;
     let mut execution =
         state.execute(id_and_time, sender, |store, context, effect_log, _session_capacity| {
@@ -128,6 +129,7 @@ pub fn read(state: &State, request: &Request, limits: ReadLimits) -> ReadOutcome
     if limits.is_on_event_loop || !request.is_standalone_range() {
         return finish_read(run_request(access, state, request, limits.budget()), state, limits);
     }
+    // The executor thread serves a `Range` request outside a transaction in chunks.
     match run_request(
         access,
         state,

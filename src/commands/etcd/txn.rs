@@ -59,6 +59,8 @@ pub(super) struct TxnExecutor<'a> {
     /// The sessions and settings. For a write, `common.applied()` already refers to the entry being
     /// built.
     pub(super) common: &'a CommonState,
+    /// The work, response bytes and memory that the request may still use. Work is counted in
+    /// *steps*, each the cost of visiting one key.
     pub(super) budget: Budget,
     /// Whether the client sent a single operation rather than a transaction.
     pub(super) is_standalone: bool,
@@ -261,6 +263,8 @@ impl TxnExecutor<'_> {
             }
             _ => None,
         };
+        // The request runs on a clone of the store, so the write may copy the page that holds the
+        // key.
         self.budget.reserve(PAGE_BYTES)?;
         // Nothing can fail from here on.
         if is_hidden {

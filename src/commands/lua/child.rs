@@ -46,8 +46,9 @@ pub fn serve_if_child() -> Option<ExitCode> {
 }
 
 fn serve_parent() -> io::Result<()> {
-    // Duplicate the descriptors, to bypass the buffering of Rust's standard streams. This must come first,
-    // because a confined process can't create descriptors.
+    // The *mailbox* is the channel to the node: two pipes, and shared memory that is passed as
+    // stderr. Duplicate the descriptors, to bypass the buffering of Rust's standard streams. This
+    // must come first, because a confined process can't create descriptors.
     let mailbox = Mailbox::open(MailboxFds {
         input: io::stdin().as_fd().try_clone_to_owned()?.into(),
         output: io::stdout().as_fd().try_clone_to_owned()?.into(),

@@ -9,6 +9,7 @@ use crate::redis::{Reply, RespVersion, format_double};
 /// The bytes that a message between the interpreter process and the node may still use. A small
 /// table can expand to a huge reply if it contains the same string many times.
 pub(super) struct MessageBudget {
+    /// The remaining encoded size of the message.
     message_bytes: usize,
     /// The memory that the message may still use in transit, in the interpreter and the node
     /// combined.

@@ -30,7 +30,8 @@ pub(super) fn create_table(lua: &Lua, state: &Rc<ScriptState>) -> Result<Table> 
     native.set("redis", create_redis_library(lua, state)?)?;
     add_error_handlers(&native, lua, state)?;
     add_limits(&native, lua)?;
-    // The prelude calls this when a script first uses `coroutine`. The memory limit is then never lifted for it.
+    // The prelude calls this when a script first uses `coroutine`. From then on,
+    // `without_limit_if_safe` in memory.rs never lifts that script's memory limit.
     let record_coroutine_use = |lua: &Lua, ()| {
         lua.set_app_data(UsesCoroutines);
         Ok(())

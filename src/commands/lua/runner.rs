@@ -219,6 +219,7 @@ struct InterpreterHandle {
     /// The guard is dropped with the handle, so the next interpreter's watchdog thread doesn't
     /// inherit the affinity.
     affinity: Option<AffinityGuard>,
+    /// Chooses whether this thread and the child run on the same CPU or on separate ones.
     tuner: PlacementTuner,
     /// Whether at least two CPUs are available. Spinning would exhaust a smaller CPU quota, and
     /// Linux would then throttle the whole node.
@@ -278,6 +279,7 @@ impl InterpreterHandle {
         self.affinity = self.child.as_ref().and_then(|child| AffinityGuard::pin(child, requested));
         let placement = self.affinity.as_ref().map(|guard| guard.placement);
         self.channel.mailbox().allow_spinning(placement == Some(Placement::SeparateCpus));
+        // This makes the next send fail if the interpreter has died since the last slice.
         self.channel.mailbox().assume_peer_asleep();
     }
 

@@ -69,11 +69,13 @@ impl DecodeBudget {
         read_item: impl FnMut(&mut ByteReader<'a>) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
         let DecodeBudget(remaining) = self;
+        // Peek at the count. Each item takes at least 1 byte of input.
         let count = reader.clone().count("items", u32::MAX, 1)?;
         // A vector that has grown may be half empty.
         let bytes = 2 * count * size_of::<T>();
         remaining.set(remaining.get().and_then(|remaining| remaining.checked_sub(bytes)));
         if remaining.get().is_none() {
+            // This error only stops the decoder. `decode_with_limit` reports `OutOfMemory` instead.
             return Err(reader.invalid("items", 0, count as u64));
         }
         read_list(reader, read_item)
@@ -94,7 +96,8 @@ pub struct Batch {
     pub calls: Vec<Call>,
     /// Whether the response should include the lines that scripts write with `redis.log`.
     pub wants_log: bool,
-    /// If set, the response should include a [`BatchReport`].
+    /// If set, the response should include a [`BatchReport`] with execution statistics and the keys
+    /// that tracked calls have read.
     pub report: Option<ReportRequest>,
 }
 

@@ -43,7 +43,7 @@ pub(super) enum ItemSource {
     Encoded(vec::IntoIter<Vec<u8>>),
 }
 
-/// The unsent part of a response whose last outcome is a long reply.
+/// The unsent part of the response to a batch whose last command has a long reply.
 #[derive(Debug)]
 pub struct ChunkedReply {
     /// The bytes before the first item. Empty once the first chunk has been written.

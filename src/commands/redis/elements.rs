@@ -149,7 +149,8 @@ impl RestoreTarget {
             }
             MapKind::Stream => {
                 if is_first_part {
-                    // This creates the stream without an entry.
+                    // Creating and destroying a consumer group (with an empty name) leaves an empty
+                    // stream.
                     builder.add_command("XGROUP CREATE", &[b"", b"0", b"MKSTREAM"]);
                     builder.add_command("XGROUP DESTROY", &[b""]);
                 }

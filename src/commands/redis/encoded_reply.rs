@@ -27,7 +27,7 @@ pub struct EncodedReply {
 
 impl Reply {
     /// Like [`Reply::read`], but only validates a collection and returns it as a
-    /// [`Reply::Encoded`].
+    /// [`Reply::Encoded`]. `source` is the buffer that `reader` reads, which the result shares.
     pub(crate) fn read_lazily(
         reader: &mut ByteReader<'_>,
         source: &Bytes,

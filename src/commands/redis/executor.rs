@@ -50,7 +50,8 @@ use super::{
 };
 
 /// The budget of a batch on the executor thread, and thus the maximum for one call: about a second
-/// of work. `Budget` explains the units.
+/// of work. A *step* is about the work of visiting one element, and a *change* that of applying one
+/// small effect.
 const FULL_BUDGET: Budget =
     Budget { steps: 20_000_000, reply_bytes: 64 << 20, changes: MAX_CHANGES };
 
@@ -244,6 +245,9 @@ enum ExecutionMode<'a> {
     ReadOnEventLoop,
 }
 
+/// A `Keyspace` is the store plus the context of one batch. From the outside in, the layers are
+/// `run_batch`, `run_within_limits`, `run_call`, `run_transaction` (only for `EXEC`) and
+/// `run_command`.
 impl<'a> Keyspace<'a> {
     fn new(
         access: StoreAccess<'a>,
@@ -375,7 +379,8 @@ impl<'a> Keyspace<'a> {
         Ok(completed)
     }
 
-    /// Appends the report and the script log, if the gate requested them.
+    /// Appends the response's *trailer*: the statistics report and the script log, if the gate
+    /// requested them.
     fn put_trailer(&mut self, term: Term, response: &mut Vec<u8>) {
         if self.batch.report.is_some() {
             self.reporter.report.expired_keys = self.store().expired_key_count;
@@ -441,7 +446,8 @@ impl<'a> Keyspace<'a> {
             NotificationOverflow::new(self.effect_bytes() == 0 && !self.notifications.is_off());
         self.reporter.start_call(call);
         if self.feature_level >= PATCH_FEATURE_LEVEL {
-            // A few randomly chosen calls use no patches; see `CALLS_PER_UNPATCHED_CALL`.
+            // A *patch* logs only the changed bytes of a value. A few randomly chosen calls use no
+            // patches; see `CALLS_PER_UNPATCHED_CALL`.
             let logs_whole_values = self.random_below(CALLS_PER_UNPATCHED_CALL) == 0;
             self.patch_budget = if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES };
         }

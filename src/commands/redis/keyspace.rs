@@ -128,6 +128,8 @@ pub(super) struct Keyspace<'a> {
     pub(super) feature_level: u32,
     /// The keyspace notifications that commands publish. For a read they are off.
     pub(super) notifications: NotificationFlags,
+    /// Collects the statistics that the gate receives with the replies, for `INFO`, `SLOWLOG` and
+    /// `CLIENT TRACKING`.
     pub(super) reporter: ReportBuilder,
     /// The number of effects that have modified a key. Published messages don't count.
     pub(super) key_effect_count: usize,
@@ -145,8 +147,8 @@ pub(super) struct Keyspace<'a> {
     pub(super) may_block: bool,
     /// Whether this is the first attempt of a blocking command; see [`Keyspace::has_unclaimed_element`].
     pub(super) is_first_attempt: bool,
-    /// A summary of the call's writes. It decides whether the call may grow a full store; see the
-    /// `reserves` module.
+    /// A summary of the call's writes, such as whether it is a *producer* that adds bulk data. It
+    /// decides whether the call may grow a full store; see the `reserves` module.
     pub(super) footprint: WriteFootprint,
     /// How many bytes of values the call may still patch; see [`PATCH_BUDGET_BYTES`].
     pub(super) patch_budget: usize,
@@ -204,8 +206,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Aborts the call unless the user has `right` on the key. If `roles` is `None`, permissions
-    /// are disabled.
+    /// Aborts the call unless the user has `right` on the key. If `env.roles` is `None`,
+    /// permissions are disabled.
     pub(super) fn check_permission(&self, right: AccessRight, key: &[u8]) -> Result<()> {
         let Some(roles) = &self.env.roles else { return Ok(()) };
         let is_permitted = roles.iter().any(|role| role.permits_key(right, key));

@@ -31,7 +31,8 @@ const LINK_UPDATE_TAG: u8 = 13;
 /// The maximum total [weight](InterestChange::weight) of the changes in one update.
 pub const MAX_UPDATE_WEIGHT: usize = 512 << 10;
 
-/// The leader's memory overhead per channel, pattern or key.
+/// The leader's memory overhead per channel, pattern or key. The *weight* of such a name is its
+/// length plus this overhead.
 const NAME_OVERHEAD_BYTES: usize = 192;
 
 /// The maximum length of a pattern after its first star.

@@ -154,6 +154,7 @@ impl Keyspace<'_> {
     /// Whether the reply may be chunked. Transactions, scripts and writes (whose session caches the
     /// reply) all need the complete reply. Replies built on the event loop are short anyway.
     pub(super) const fn can_chunk_reply(&self) -> bool {
+        // `may_block` is false in a transaction or script.
         let is_plain_command = self.may_block;
         let is_on_executor_thread = self.script_engine.is_some();
         matches!(self.access, StoreAccess::Read(_)) && is_plain_command && is_on_executor_thread

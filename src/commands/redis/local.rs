@@ -1,4 +1,8 @@
-//! A standalone store and executor without a cluster, for tests.
+//! A standalone store and Redis command executor without a cluster, for tests.
+//!
+//! A leader executes a batch of commands on a view of its state, and logs the resulting *effects*
+//! (primitive writes), which every node applies. `execute` does both steps. `run_command` and
+//! `call` wrap `execute` and `read` for a single command.
 
 use std::time::Duration;
 
@@ -20,6 +24,7 @@ pub struct LocalExecutor {
     pub machine: Machine,
     pub env: ExecutionEnv,
     pub script_engine: Box<dyn ScriptEngine>,
+    /// The timestamp of the next log entry. Keys expire by this clock.
     pub log_time: LogTime,
     /// The wall-clock time for [`LocalExecutor::call`], in milliseconds since the Unix epoch.
     pub wall_clock_ms: i64,
@@ -108,7 +113,8 @@ impl LocalExecutor {
             match super::read(&self.machine, self.log_time, batch, &self.env, script_engine) {
                 Ok(response) => return response.into(),
                 Err(ReadDeferredError::NeedsExecutor) => is_on_executor_thread = true,
-                // An entry with the current log time deletes the key.
+                // The read found a key that has expired, but still exists. An entry with the
+                // current log time deletes it.
                 Err(ReadDeferredError::PendingExpiry) => drop(self.apply(EntryKind::NOOP, &[])),
             }
         }

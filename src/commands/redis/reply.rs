@@ -162,7 +162,8 @@ impl Reply {
         }
     }
 
-    /// Returns the approximate memory used by this reply and by the output of [`Reply::write`].
+    /// Returns the approximate memory used by this reply and by the output of [`Reply::write`], the
+    /// binary (not RESP) encoding that a node sends to a gate.
     pub(super) fn memory_bytes(&self) -> usize {
         // The values in the tree are no longer than their encodings.
         self.vector_bytes() + COPIES_PER_VALUE * self.encoded_len()

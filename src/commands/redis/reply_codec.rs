@@ -1,5 +1,5 @@
-//! The internal encoding of replies, used between this project's own programs. Unlike RESP, it
-//! doesn't depend on the client's protocol version, so a cached reply can serve any client.
+//! The internal encoding of Redis replies, used between this project's own programs. Unlike RESP,
+//! it doesn't depend on the client's protocol version, so a cached reply can serve any client.
 
 use bytes::{BufMut, Bytes};
 use raft_model::{ByteReader, DecodeError, PutBytes};

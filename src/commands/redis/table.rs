@@ -81,6 +81,7 @@ pub(super) const fn read(
     handler: CommandHandler,
     docs: CommandDocs,
 ) -> CommandSpec {
+    // `gate_command` supplies the remaining fields, including `CommandMode::Read`.
     CommandSpec { handler: Some(handler), ..CommandSpec::gate_command(name, arity, keys, docs) }
 }
 

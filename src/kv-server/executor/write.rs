@@ -61,6 +61,7 @@ pub(super) fn execute_write(
         redis::execute(state, id_and_time, &request, env, Some(script_engine))
     };
     let response_bytes = execution.response.as_ref().map_or(0, Vec::len);
+    // Memory is only short for now: the budget may grow, or earlier replies must be read first.
     if (execution.ran_out_of_memory && budget.can_grow) || budget.must_defer_reply(response_bytes) {
         // The write isn't logged, so the client can retry it. The job must stop, because its clone
         // of the state already includes the write.
@@ -70,6 +71,7 @@ pub(super) fn execute_write(
     let (entry_id, log_time) = id_and_time;
     let reply = execution.response.map(|response| {
         let mut frames = BytesMut::new();
+        // A long response is split into parts, of which the write reply carries the last.
         let last_part =
             encode_leading_parts(write.id, (entry_id.index, log_time), &response, &mut frames);
         encode_write_reply(write.id, entry_id, last_part, &mut frames);
@@ -83,6 +85,8 @@ pub(super) fn execute_write(
         None => (EntryKind::COMMAND, execution.command),
     };
     let denial = take_denial(env);
+    // The leader can adopt this store instead of applying the entry. `copied_bytes` is the memory
+    // that it doesn't share with the previous state.
     let prepared = execution.prepared.map(|store| Box::new(store) as _);
     let result = ExecutionResult::Entry {
         kind,

@@ -50,7 +50,7 @@ pub(super) struct GateLink {
     /// since it would skip their messages.
     is_restoring: bool,
     pending_update: Option<PendingUpdate>,
-    /// Whether the link is in the hub's queue.
+    /// Whether the link is in the work queue of the *hub*, which serves all links.
     is_scheduled: bool,
     /// Whether a claim has expired since the gate's last update.
     is_unresponsive: bool,

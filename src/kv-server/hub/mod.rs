@@ -7,8 +7,8 @@
 //! ([`notifications`]).
 //!
 //! None of this state is in the log, and messages are never queued. A link is a position in the
-//! [`ChangeHistory`], which every node has, so after a leader change a gate resumes where it left
-//! off.
+//! [`ChangeHistory`] of recently applied entries, which every node has, so after a leader change a
+//! gate resumes where it left off.
 //!
 //! The lifecycle of a link:
 //!
@@ -60,7 +60,8 @@ const MAX_WAITER_WEIGHT: usize = 64 << 20;
 /// unit of work may overshoot the budget.
 const STEPS_PER_ITERATION: usize = 8192;
 
-/// Applying a change costs `weight / WEIGHT_PER_STEP` steps.
+/// Applying one change of a gate's update (a waiter or a subscription) costs
+/// `weight / WEIGHT_PER_STEP` steps.
 const WEIGHT_PER_STEP: usize = 64;
 
 /// The cost of removing one subscription.
@@ -406,7 +407,8 @@ impl NotificationHub {
         UNSUBSCRIBE_STEPS
     }
 
-    /// Releases an expired claim, or wakes a waiter whose key is ready.
+    /// Releases an expired *claim* (an element reserved for a woken client), or wakes a waiter
+    /// whose key is ready.
     fn wake_next(&mut self, context: &mut HubContext<'_>) -> usize {
         if let Some(waiter_id) = self.waiters.expired_claim_holder(context.now) {
             if let Some(link) = self.links.get_mut(&waiter_id.link) {

@@ -4,6 +4,9 @@
 //!
 //! The notifications depend only on the entry and its recorded changes, which are the same on every
 //! node. A new leader therefore sends exactly the notifications that a gate has missed.
+//!
+//! The entry of a Redis command holds its *effects*: the primitive writes and published messages
+//! that resulted when the leader executed it.
 
 use raft_commands::redis::Database;
 use raft_commands::redis::link::{ChangeCause, FLUSH_CHANNEL, LinkNotification};
@@ -171,8 +174,9 @@ impl NotificationEncoder<'_> {
         self.put_keyspace_events(changes.filter(|change| change.kind == ChangeKind::ExpiredAfter))
     }
 
-    /// Returns the number of leading effects whose deletion events the entry has
-    /// [omitted](OmittedEvents).
+    /// Returns the number of leading effects whose deletion events were [omitted](OmittedEvents)
+    /// because they didn't fit into the entry. Fails if other events were omitted, since those
+    /// can't be derived.
     fn count_effects_without_events(
         &mut self,
         executed: ExecutedCommand<'_>,

@@ -253,6 +253,7 @@ impl WaiterRegistry {
     }
 
     fn increment_demand(&mut self, key: &[u8]) {
+        // The arguments are one client's old and new share of the count.
         self.demand_by_key.update(key, 0, 1);
     }
 

@@ -254,6 +254,7 @@ impl GateConfig {
 
 impl Default for GateConfig {
     fn default() -> GateConfig {
+        // These are placeholders. The actual defaults come from `GATE_KEYS`.
         let blank = GateConfig {
             redis: None,
             redis_socket: None,

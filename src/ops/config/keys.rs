@@ -43,7 +43,8 @@ pub(super) enum ValueKind<T> {
     PageAlignedSize(fn(&mut T) -> &mut u64, RangeInclusive<u64>),
     Directory(fn(&mut T) -> &mut PathBuf),
     File(fn(&mut T) -> &mut Option<PathBuf>),
-    /// One of a fixed list of choices. `store` and `format` use the index into that list.
+    /// One of a fixed list of choices. `store` takes an index into that list, and `selected_index`
+    /// returns it.
     Choice {
         choices: &'static [&'static str],
         store: fn(&mut T, usize),

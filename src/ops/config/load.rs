@@ -241,6 +241,7 @@ impl Loader<'_> {
         self.load_section("Tls", TLS_KEYS, &mut tls);
         let mut gate = GateConfig::default();
         self.load_section("Gate", GATE_KEYS, &mut gate);
+        // A label is a node's name in the node list.
         let labels = match self.environment.node_list.take() {
             Some(list) => self.load_nodes_from_env(&list, overrides, &mut config.nodes),
             None => self.load_nodes_from_file(overrides, &mut config.nodes),

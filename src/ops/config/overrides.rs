@@ -1,4 +1,4 @@
-//! Flags and environment variables, which override the file.
+//! Flags and environment variables, which override the configuration file, raft.ini.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};

@@ -154,6 +154,7 @@ impl TlsConfig {
 
 impl Default for TlsConfig {
     fn default() -> TlsConfig {
+        // These are placeholders. The actual defaults come from `TLS_KEYS`.
         let blank = TlsConfig {
             mode: TlsMode::Off,
             directory: PathBuf::new(),

@@ -1,4 +1,5 @@
-//! Reports unknown sections, keys and variables, with a suggestion or a list of the known names.
+//! Reports unknown raft.ini sections and keys, and unknown environment variables, with a suggestion
+//! or a list of the known names.
 //!
 //! Throughout, `labels` are the labels of the configured nodes: the X of each `[Node.X]`.
 

@@ -1,4 +1,6 @@
 //! Validation of constraints that involve several configuration keys.
+//!
+//! A key's *origin* is where its value was set, and where a diagnostic points.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

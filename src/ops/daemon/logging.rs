@@ -71,6 +71,7 @@ impl LogHandle {
                 return Ok(());
             }
             let time = log_format::timestamp();
+            // Under systemd, the prefix gives journald the line's level. Otherwise it is empty.
             out.write_all(formatter_queue.priority_prefix(record.level()).as_bytes())?;
             match (format, &source) {
                 _ if record.target() == TERMINAL_TARGET => writeln!(out, "{}", record.args()),
@@ -115,7 +116,7 @@ impl LogHandle {
         self.queue.print(text);
     }
 
-    /// Logs the exit code and the reason why the process exits.
+    /// Logs the exit code and the reason why the process exits, and finishes the event recorder.
     pub fn log_exit(&self, code: u8, cause: &impl Display) {
         // Codes from 128 upwards stand for signals.
         let was_requested = code == exit::CLEAN || code >= exit::from_signal(0);
@@ -127,6 +128,8 @@ impl LogHandle {
                 log::error!(target: log_target::DAEMON, code, reason:% = cause; "stopped")
             }
             LogFormat::Text => {
+                // The operator gets a plain line, so the structured event only goes to the
+                // recorder.
                 self.queue.print_with_level(Level::Error, &format!("error: {cause}\n"));
                 log::error!(target: RECORDER_TARGET, code, reason:% = cause; "stopped");
             }
@@ -173,7 +176,8 @@ impl LogHandle {
     }
 }
 
-/// Prepends a prefix to each line. Every `write` must be one complete line.
+/// Prepends a prefix to each line, after its journald priority if it has one. Every `write` must be
+/// one complete line.
 struct PrefixWriter {
     prefix: String,
     queue: LineQueue,

@@ -56,7 +56,7 @@ pub(crate) enum ConnectionStage {
         epoch: Epoch,
         /// The peer's last log entry, from its hello.
         last_log_id: LogId,
-        /// Identifies the peer's process.
+        /// A random number that identifies the peer's process.
         start: StartNumber,
     },
     /// The handshake with a client is complete.

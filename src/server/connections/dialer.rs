@@ -125,6 +125,7 @@ enum DialPhase {
 
 impl Dialer {
     pub(crate) fn new(seed: u64) -> Dialer {
+        // The state of xorshift must not be zero.
         Dialer { jitter_state: seed | 1, ..Dialer::default() }
     }
 

@@ -167,6 +167,7 @@ impl Handshaker {
                     .highest_common(hello.party.protocol)
                     .unwrap_or(PROTOCOL_VERSIONS.highest),
                 feature_level: match local.feature_level {
+                    // The cluster's level isn't known yet.
                     0 => {
                         let supported = self.supported_feature_levels();
                         supported.highest_common(hello.party.features).unwrap_or(supported.highest)
@@ -292,6 +293,7 @@ impl Handshaker {
         }
         let is_auth_supported = match hello.purpose {
             ConnectionKind::Client => hello.authentication.claim().is_some(),
+            // Method 0 means no authentication in the hello.
             ConnectionKind::Peer | ConnectionKind::Unknown(_) => hello.authentication.method == 0,
         };
         if !is_auth_supported {
@@ -375,6 +377,8 @@ impl Handshaker {
             return Ok(PeerRelation::Bootstrapping);
         };
         if cluster != peer_cluster {
+            // A cluster whose log may hold only the bootstrap entry and election no-ops can still
+            // be abandoned for the other one.
             if may_be_undecided(local.last_log_id) || may_be_undecided(peer.last) {
                 return Ok(PeerRelation::Bootstrapping);
             }

@@ -60,6 +60,8 @@ impl Transport {
             if end != FillStopReason::Budget {
                 return Ok(FillResult { bytes: 0, end });
             }
+            // The byte reveals whether this is a TLS handshake. It has been consumed from the
+            // stream, so it is prepended again below.
             prefix = &first_byte;
             *self = match credentials.filter(|_| first_byte[0] == FIRST_BYTE) {
                 Some(credentials) => Transport::Tls(Box::new(credentials.accept())),

@@ -79,9 +79,11 @@ fn can_resume_after(log: &InitialState, entry: LogId) -> bool {
     (log.applied..=log.last).contains(&entry.index) && term == entry.term
 }
 
-/// Prepares the state machine once the directory is open. Unless it has resumed or loaded a
-/// snapshot, clears it, and checks that its hash equals the hash of the empty state that the
+/// Prepares the state machine once the directory is open. Unless the state machine has resumed or
+/// loaded a snapshot, it is cleared, and its hash must equal the empty state's hash that the
 /// directory has stored.
+///
+/// `can_resume` is false with an in-memory log, where the node is a new member after every restart.
 pub(super) fn prepare<D: Disk>(
     machine: Arc<dyn MachineInstance>,
     outcome: &OpenOutcome<D>,

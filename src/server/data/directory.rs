@@ -1,4 +1,12 @@
-//! Opening a data directory, on a real, an in-memory or a simulated disk.
+//! Opens a data directory, on a real, an in-memory or a simulated disk.
+//!
+//! The entry points are `open`, which chooses the disk from the configuration, and `open_on_disk`.
+//! Both call `open_and_recover`, which runs all startup steps and uses `open_storage` to read the
+//! log and the state.
+//!
+//! A custom state machine that has its own files stores a *bookmark*, its position in the log, and
+//! can *resume* there instead of loading a snapshot. The *epoch* is the cluster's generation, which
+//! increases when the cluster is recovered from a lost majority.
 
 use std::fs;
 use std::io;
@@ -188,6 +196,8 @@ pub(crate) fn absolute_data_path(config: &Config, node: &NodeConfig) -> PathBuf 
 /// Creates the sink into which a snapshot is loaded.
 type SinkFactory = fn(&MachineType) -> Box<dyn SnapshotSink>;
 
+/// Completes any pending quarantine, opens the storage, handles `--restore`, and validates the
+/// result.
 fn open_and_recover<D: Disk>(
     disk: D,
     config: &Config,
@@ -313,6 +323,7 @@ fn open_storage<D: Disk>(
         }
         _ => return Ok((open(make_sink)?, None)),
     };
+    // Recover only the log at first, since resuming needs no snapshot.
     let outcome = open(|_| Box::new(SnapshotLoader::Skipped))?;
     let decision = custom_machine::evaluate_bookmark(custom_instance, &outcome, directory)?;
     let OpenOutcome::Recovered(mut recovered) = outcome else { return Ok((outcome, None)) };

@@ -1,6 +1,7 @@
 //! Handles the first start after `raft-ctl recover`, which begins a new *epoch* (cluster
 //! generation). The node whose log the other survivors adopt skips the indexes that the lost
-//! majority may have used.
+//! majority may have used: indexes serve as revisions and fencing tokens, so they must never be
+//! reused.
 //!
 //! A log has no gaps, so the node applies all of it and writes the state as a snapshot at a
 //! [later index](super::continuation). The next start resets the log to that snapshot, and the other
@@ -33,8 +34,8 @@ pub(crate) fn is_at_epoch_start(initial_state: &InitialState) -> bool {
     last_entry_starts_term && is_configuration && has_seen_no_election
 }
 
-/// Writes the state as a snapshot at the continuation index, and closes the directory. Returns a
-/// message for the operator.
+/// Writes the state as a snapshot at the index where the log continues, which is derived from
+/// `wall_time`, and closes the directory. Returns a message for the operator.
 pub(crate) fn skip_lost_indexes(
     directory: BootstrappedDirectory,
     wall_time: LogTime,

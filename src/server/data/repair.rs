@@ -52,6 +52,7 @@ impl StartupRepair<'_> {
     pub(crate) fn run(self, open_error: &str) -> Result<String, ExitReason> {
         let mut logger = EventLogger::new();
         let mut pending_repair = None;
+        // `logged_reason` is why the repair last had to wait. It is empty during the first attempt.
         let (mut last_response_at, mut logged_reason) = (Instant::now(), String::new());
         loop {
             let mut repair = match pending_repair.take() {
@@ -90,6 +91,8 @@ impl StartupRepair<'_> {
                     logger.info("log_repaired", &message);
                     return Ok(message);
                 }
+                // No peer can help yet. With `None`, the next attempt diagnoses the directory
+                // again.
                 RepairOutcome::Waits(remaining) => pending_repair = remaining,
             }
             if let Some(repair) = &pending_repair
@@ -165,7 +168,8 @@ fn connect_to_peers(
     connections
 }
 
-/// Connects to the node at `address`, which must be in the same cluster and epoch.
+/// Connects to the node at `address`, which must be in the same cluster and epoch (the cluster's
+/// generation).
 ///
 /// # Errors
 ///
@@ -179,6 +183,7 @@ fn connect(
     let endpoint = Endpoint::parse(address).map_err(|error| error.to_string())?;
     let new_client = |timeout| {
         let options = Options::new(vec![endpoint.clone()]);
+        // Contact only this node, and leave retries to the repair loop.
         let options = Options { fixed: true, patient: false, timeout, ..options };
         Client::from_setup(options.with_auth(auth))
     };

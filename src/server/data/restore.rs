@@ -15,8 +15,8 @@ use crate::driver::{MachineState, MachineType, SnapshotLoader, check_last_applie
 use crate::exit::ExitReason;
 
 /// The feature level from which a restored cluster skips the indexes that the lost cluster may have
-/// used. An older node would continue right after the backup's index, so below this level all nodes
-/// must do the same.
+/// used, since clients use indexes as revisions and fencing tokens. An older node would continue
+/// right after the backup's index, so below this level all nodes must continue there.
 const INDEX_SKIP_FEATURE_LEVEL: u32 = 10;
 
 /// A snapshot file outside of a data directory. Its header and footer are valid.

@@ -1,6 +1,9 @@
 //! Applies committed entries and installs snapshots, and notifies the affected clients and
 //! components. The event loop applies most entries itself. The rest are applied by a *job*, a unit
 //! of work on the executor thread.
+//!
+//! `Driver::replica` holds the state machine. `Driver::budget` limits each event loop iteration, in
+//! bytes and in *steps* (units of state machine work).
 
 use raft_model::{Batch, EntryKind, EntryRef, LogId, SnapshotId};
 use raft_state::machine::apply::ApplyResult;
@@ -124,6 +127,7 @@ impl Driver {
     }
 
     fn respond_to_write(&mut self, waiter: Waiter, entry_id: LogId, job_response: Option<&[u8]>) {
+        // If a job executed this write, it may already have encoded the reply.
         if let Some(frames) = self.execution.take_reply(self.replica.common_state().applied()) {
             return self.clients.complete_executed_write(self.consensus.now(), waiter, frames);
         }
@@ -131,6 +135,8 @@ impl Driver {
         self.clients.complete_write(self.consensus.now(), waiter, entry_id, response);
     }
 
+    /// Handles a *checkpoint*: an entry at which members compare their state hashes, and may take a
+    /// snapshot.
     fn on_checkpoint_applied(&mut self, id: LogId, report: CheckpointReport, wants_snapshot: bool) {
         let Driver { consensus, replica, snapshots, capacity, .. } = self;
         replica.on_checkpoint_applied(consensus, report);
@@ -152,6 +158,8 @@ impl Driver {
 
 /// Installing snapshots from the leader.
 impl Driver {
+    /// Starts loading a fully received snapshot. `install_snapshot` follows if the Raft core adopts
+    /// it, and `activate_snapshot` once its state is loaded.
     pub(super) fn load_received_snapshot(&mut self, snapshot: SnapshotId) {
         let fits_in_memory =
             self.capacity.has_memory_to_load(&self.consensus, &self.replica, snapshot.bytes);
@@ -170,8 +178,8 @@ impl Driver {
         if let Some(state) = loaded_state {
             return self.activate_snapshot(state);
         }
-        // The snapshot is loaded in place, so the current data must be dropped first.
-        // Streamed responses and scans would keep the old data in memory.
+        // The snapshot is loaded *in place* of the current data instead of next to it, so that data
+        // must be dropped first. Streamed responses and scans would keep it in memory.
         execution.abort_streaming_responses(
             consensus.outbox(),
             clients,

@@ -1,4 +1,9 @@
-//! Dispatches the outputs of the consensus core, in order, to the components that execute them.
+//! Dispatches the outputs of the consensus core (the Raft state machine), in order, to the
+//! components that execute them.
+//!
+//! The components are fields of `Driver`. Among them, `consensus` wraps the core, `replica` holds
+//! the state machine with the pending reads and writes, and `access` does access control. An
+//! output's `token` identifies the request that caused it.
 
 use raft_consensus::{Event, Output, RaftError, RequestToken};
 use raft_wire::ReplyBody;
@@ -12,7 +17,8 @@ impl Driver {
     /// Processes all pending outputs of the core, and then handles any leadership change.
     pub(super) fn process_consensus_outputs(&mut self) {
         while let Some(output) = self.consensus.poll_raft() {
-            // Consecutive proposals form one batch.
+            // Consecutive proposals form one batch. Sealing closes that batch, and makes its
+            // entries visible to the handlers of other outputs.
             if !matches!(output, Output::Proposed { .. }) {
                 self.log.seal();
             }
@@ -127,6 +133,8 @@ impl Driver {
             }
             Event::SnapshotLost(_) => self.snapshots.on_snapshot_lost(),
             Event::ConfigurationChanged { .. } => {
+                // A dispute is a mismatch between the members' state hashes. Removing a member may
+                // end it.
                 self.replica.recheck_dispute(&mut self.consensus);
             }
             _ => {}
@@ -137,6 +145,7 @@ impl Driver {
     /// Completes the pending requests that depend on which node is the leader.
     fn handle_leadership_change(&mut self) {
         let Driver { consensus, clients, replica, members, snapshots, .. } = self;
+        // This node has gained or lost leadership.
         if consensus.update_leader_term() {
             replica.abandon_checkpoint(consensus.now());
             replica.reject_deferred_reads(consensus, clients);
@@ -144,6 +153,7 @@ impl Driver {
             replica.abandon_writes(consensus, clients);
             members.schedule_reconcile();
         }
+        // The known leader has changed, which also affects a follower.
         if members.update_leader(consensus) {
             replica.reject_deferred_reads(consensus, clients);
         }

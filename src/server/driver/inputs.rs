@@ -1,4 +1,6 @@
-//! The driver's inputs, and their dispatch to its components.
+//! The inputs of the driver, the sans-I/O layer around the Raft core, and their dispatch to its
+//! components. Among these, `replica` holds the state machine, `execution` schedules the jobs of
+//! the executor thread, and `capacity` does admission control.
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use super::consensus::{ClientId, JobReport};
 /// An event that the shell (the node's I/O layer) passes to the driver.
 #[derive(Debug)]
 pub enum DriverInput {
-    /// Time has passed. This is the last input of each iteration, except for
+    /// Time has passed. This is the last input of each event loop iteration, except for
     /// [`DriverInput::Clock`].
     Tick,
     /// The clock was read again after all other inputs of this iteration. Leases are measured from
@@ -23,12 +25,14 @@ pub enum DriverInput {
     Clock,
     /// A message from a member that has passed the handshake.
     Message(Message),
-    /// A member reports its state hash at a checkpoint.
+    /// A member reports its state hash at a checkpoint, a log entry at which the members compare
+    /// their states.
     CheckpointReport { from: Member, report: CheckpointReport },
     /// A new connection to a member was established. The fields come from the member's hello, its
     /// handshake message.
     PeerConnected {
         peer: Member,
+        /// How many times the peer has started on its data directory.
         boot: Boot,
         address: String,
         max_feature_level: u32,
@@ -109,6 +113,7 @@ impl Driver {
                 consensus.on_peer_connected(peer, address, max_feature_level);
                 log.on_peer_connected(peer);
                 members.on_peer_connected(consensus, peer);
+                // A snapshot chunk may still be buffered for the connection that this one replaces.
                 snapshots.discard_chunk(peer);
                 consensus.handle(Input::Connected { peer, boot });
             }

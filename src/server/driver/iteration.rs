@@ -1,4 +1,7 @@
 //! The driver's work in each event loop iteration, and the budgets that keep an iteration short.
+//!
+//! The *driver* handles requests without doing I/O. In each iteration the *shell*, the I/O layer,
+//! passes it the inputs and a tick, and then calls `poll` until no output remains.
 
 use raft_consensus::Input;
 use raft_model::Time;
@@ -118,6 +121,8 @@ impl Driver {
 
 /// Stages that involve several components.
 impl Driver {
+    /// Proposes an entry that records the offset between log time and the wall clock, if one is
+    /// pending.
     fn propose_clock_offset(&mut self) -> bool {
         self.can_propose()
             && self.log.propose_clock_offset(&mut self.consensus, self.replica.machine())
@@ -128,6 +133,7 @@ impl Driver {
         self.log.start_write(&mut self.consensus, pacing)
     }
 
+    /// Proposes the etcd lease renewals that are due after a cluster restart.
     fn renew_leases(&mut self) -> bool {
         let follows_leader = self.members.followed_leader().is_some();
         let can_propose = self.can_propose();
@@ -166,6 +172,7 @@ impl Driver {
         self.log.start_file_work(self.consensus.outbox())
     }
 
+    /// Sends the next replies of scans and watches.
     fn advance_streams(&mut self) -> bool {
         let (streams, mut context) = self.streams_and_context();
         streams.produce_replies(&mut context)
@@ -203,6 +210,7 @@ impl Driver {
         replica.reject_timed_out_reads(consensus, clients, execution.blocks_proposals());
         snapshots.expire_requests(consensus, clients);
         execution.expire_requests(consensus, clients, replica);
+        // A request becomes a *suspect* if its job has run for too long.
         execution.check_suspect(consensus, clients, replica);
         let reserve_bytes = reply_reserve_bytes(consensus);
         execution.abort_responses_pinning_memory(consensus, clients, replica, reserve_bytes);

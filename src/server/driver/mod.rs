@@ -114,6 +114,7 @@ impl Driver {
         let mut consensus =
             RaftHandle::new(setup.raft, setup.metadata, setup.limits, setup.bootstrap, now);
         let mut replica = Replica::new(&consensus, setup.machine);
+        // Notify the core if this node starts with too many unapplied entries to serve clients.
         replica.check_backlog(&mut consensus);
         let mut log = Log::new(consensus.metadata(), setup.max_batch_bytes);
         if replica.is_machine_on_disk() {
@@ -142,6 +143,7 @@ impl Driver {
 
     /// Borrows the state machine's scans and watches, together with the context in which they run.
     fn streams_and_context(&mut self) -> (&mut dyn StreamService, StreamContext<'_>) {
+        // An estimate of what copy-on-write costs while a scan retains an earlier state.
         let copied_bytes = self.replica.copied_bytes();
         let context = StreamContext::new(
             &mut self.consensus,

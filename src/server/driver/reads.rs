@@ -22,6 +22,7 @@ impl Driver {
         if !read.is_scan && replica.is_executed_read(&read.query) {
             return self.execute_read(read);
         }
+        // Wait if the read might observe a key that has expired but isn't deleted yet.
         if replica.must_defer_read(&read, log_time) {
             replica.defer_read(consensus, clients, read);
             return 0;
@@ -32,6 +33,8 @@ impl Driver {
             let (streams, mut context) = self.streams_and_context();
             return streams.start_scan(&mut context, &read, staleness);
         }
+        // A custom state machine runs its queries as jobs. Queries of the state that all state
+        // machines have in common are served here.
         if replica.has_custom_machine() && !CommonState::is_common_query(&read.query) {
             execution.queue_read(consensus, clients, read);
             return 0;
@@ -56,6 +59,8 @@ impl Driver {
         )
     }
 
+    /// Passes a read that needs execution, or is slow, to the executor. Returns the cost, like
+    /// `serve_read`.
     fn execute_read(&mut self, read: ClientRead) -> usize {
         let memory_budget = self.memory_budget_for(&read);
         let Driver { consensus, clients, replica, access, snapshots, execution, capacity, .. } =
@@ -81,9 +86,11 @@ impl Driver {
 
     pub(super) fn start_watch(&mut self, watch: ClientWatch) -> Result<(), RequestError> {
         let Driver { consensus, clients, replica, .. } = self;
+        // The node has dropped its data in order to load a snapshot.
         if replica.is_loading_in_place() {
             return Err(RequestError::LoadingSnapshot);
         }
+        // An isolated node has had no leader contact for so long that it may be missing writes.
         let is_isolated = consensus.is_isolated();
         if !is_isolated && replica.machine().watches_all_keys(&watch.keys) {
             audit_download(

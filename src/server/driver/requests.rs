@@ -42,6 +42,8 @@ impl Driver {
         }
     }
 
+    /// Rejects a request that targets a different state machine, lacks permission, or can't be
+    /// served during shutdown.
     fn check_request(&mut self, client: ClientId, body: &RequestBody) -> Result<(), RequestError> {
         self.replica.check_request_target(body)?;
         // Reads are checked when they are served, and writes when they are admitted.
@@ -146,7 +148,8 @@ impl Driver {
         consensus.handle(Input::ChangeMembership { token, expected_index, members: new_members });
     }
 
-    /// Responds to an admin request, which concerns the node itself, or forwards it to the shell.
+    /// Responds to an admin request, which concerns the node itself, or forwards it to the shell
+    /// (the I/O layer around the driver).
     fn handle_admin_request(
         &mut self,
         client: ClientId,
@@ -155,6 +158,7 @@ impl Driver {
     ) -> Result<(), RequestError> {
         let Driver { consensus, clients, log, replica, access, .. } = self;
         let admin_request = AdminRequest::decode(&query);
+        // An admin request arrives as a read, so `check_request` hasn't authorized it.
         let body = RequestBody::Read { consistency: Consistency::Stale, query };
         access.authorize_request(consensus, clients, replica, client, &body)?;
         if consensus.outbox().admin_request_count() >= MAX_ADMIN_REQUESTS_PER_ITERATION {

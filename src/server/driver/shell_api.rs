@@ -29,10 +29,12 @@ impl Driver {
         self.access.ignore_permissions();
     }
 
+    /// Records the permission changes that were found in the log at startup.
     pub fn set_permission_entries(&mut self, entries: PermissionEntries) {
         self.access.init_from_log(&self.consensus, entries);
     }
 
+    /// Makes the node handle small snapshots and entries as it does large ones, for the simulator.
     pub const fn treat_data_as_large(&mut self) {
         self.replica.treat_data_as_large();
     }
@@ -45,6 +47,8 @@ impl Driver {
         self.log.set_wall_clock(now, wall_time);
     }
 
+    /// Records that the following requests may have been sent as late as `now`, so that an earlier
+    /// process pause doesn't count against their TTLs.
     pub(crate) fn record_arrival_time(&mut self, now: Time) {
         self.consensus.record_arrival_time(now);
     }
@@ -105,6 +109,7 @@ impl Driver {
         requester.user().map(str::to_owned)
     }
 
+    /// Whether the node has dropped its data to load a snapshot.
     #[must_use]
     pub const fn is_loading_in_place(&self) -> bool {
         self.replica.is_loading_in_place()
@@ -114,6 +119,7 @@ impl Driver {
         self.replica.replay_progress()
     }
 
+    /// The number of unapplied committed entries, and the log time since the last applied entry.
     #[must_use]
     pub fn apply_lag(&self) -> (u64, Duration) {
         self.replica.apply_lag(&self.consensus)
@@ -134,12 +140,14 @@ impl Driver {
         self.capacity.is_defragmenting(&self.replica, &self.snapshots, &self.execution)
     }
 
+    /// A lower bound on the age of the archive (the continuous backup), if there is one.
     pub(crate) fn archive_age(&self) -> Option<Duration> {
         self.log.archive_age(&self.consensus)
     }
 }
 
-/// Support for the handshake and the rollback protocol (docs/rollback-protocol.md).
+/// Support for the handshake, and for the rollback protocol, which detects nodes that have lost
+/// durable state (docs/rollback-protocol.md).
 impl Driver {
     pub(crate) fn required_feature_level(&self) -> u32 {
         self.members.required_level(&self.replica)
@@ -149,7 +157,7 @@ impl Driver {
         self.members.record_initial_level(level);
     }
 
-    /// The leader that this node follows, with the address from its hello.
+    /// The leader that this node follows, with the address from its hello (handshake message).
     pub(crate) fn followed_leader(&self) -> Option<(NodeId, String)> {
         let leader = self.members.followed_leader()?.id;
         Some((leader, self.consensus.peers().address(leader)?.to_owned()))
@@ -164,6 +172,8 @@ impl Driver {
         self.members.start_auto_join(&mut self.consensus, joiner)
     }
 
+    /// Whether this node is the leader, has had no recent contact with `node`, and can commit
+    /// without that member.
     pub(crate) fn is_member_expendable(&mut self, now: Time, node: NodeId) -> bool {
         self.consensus.advance_clock(now);
         self.members.is_member_expendable(&mut self.consensus, node)
@@ -187,6 +197,7 @@ impl Driver {
         self.members.set_quarantines(quarantines);
     }
 
+    /// The data that this node has moved to `set-aside/`.
     pub(crate) fn quarantines(&self) -> &[Quarantine] {
         self.members.quarantines()
     }

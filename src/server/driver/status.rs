@@ -1,4 +1,5 @@
-//! Collects status, health and metrics from all components, without modifying them.
+//! Collects status, health and metrics from all components of the `Driver` (the node's logic around
+//! the Raft core), without modifying them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use super::log::sync_problem;
 use super::members::is_still_joining;
 use crate::bootstrap::describe_missing_votes;
 
-/// The health codes that make a node unready for new clients.
+/// The health codes that make a node unready for new clients. `disk_still` means that a disk write
+/// is stalled, and `votes_missing` comes from `missing_votes_reason`.
 const UNREADY_CODES: &[&str] = &[
     "votes_missing",
     "no_leader",
@@ -75,6 +77,7 @@ impl Driver {
         let raft_status = self.consensus.raft().status();
         let metadata = self.consensus.metadata();
         let (snapshot, snapshot_time) = self.snapshots.newest();
+        // A checkpoint is a log entry at which the replicas compare their state hashes.
         let checkpoint = self.replica.latest_checkpoint();
         let state_hash_index = checkpoint.map_or(Index::ZERO, |report| report.index);
         let state_hash = checkpoint.map_or(0, |report| report.hash);
@@ -134,6 +137,7 @@ impl Driver {
             configuration_index: raft_status.configuration.0,
             configuration: raft_status.configuration.1,
             peers: peers.collect(),
+            // Only a node that is still bootstrapping waits for other nodes.
             waits_for: Vec::new(),
             reasons: self.health_reasons(),
         }
@@ -184,6 +188,7 @@ impl Driver {
     }
 
     /// Why no leader can be elected, if the cause is that some members were absent at bootstrap.
+    /// Such a member can't vote until a leader has recorded its identity.
     pub(crate) fn missing_votes_reason(&self) -> Option<String> {
         let (_, leader) = self.consensus.raft().term_and_leader();
         let (_, members) = self.consensus.raft().configuration();
@@ -211,9 +216,10 @@ impl Driver {
         self.replica.lag_reason(&self.consensus)
     }
 
-    /// Whether this node is healthy enough to lead. If it isn't, it advertises no priority, since a
-    /// leader can only see whether this node's log keeps up. A short replay is ignored, because
-    /// every priority change requires new handshakes.
+    /// Whether this node is healthy enough to lead. If it isn't, it advertises no leadership
+    /// priority. The node must decide that itself, since a leader can only see whether this node's
+    /// log keeps up. A short replay is ignored, because every priority change requires new
+    /// handshakes.
     #[must_use]
     pub fn is_eligible_leader(&self) -> bool {
         !self.log.is_full_or_corrupt()

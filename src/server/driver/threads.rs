@@ -62,7 +62,9 @@ impl Driver {
     }
 }
 
-/// The executor.
+/// The executor thread. For the key-value store, it runs Redis and etcd requests. For a custom
+/// state machine, it runs *machine jobs*, which apply entries, serve queries, or capture an *image*
+/// (the content of a snapshot).
 impl Driver {
     /// Starts the next executor job, if possible. Returns whether it made progress, which includes
     /// rejecting a request.
@@ -99,6 +101,7 @@ impl Driver {
             &mut self.replica,
             report,
         );
+        // Resume the writes that were deferred because the job depended on the end of the log.
         while let Some((waiter, command)) = self.execution.pop_deferred_write() {
             if let Err(error) = self.handle_write(waiter, command) {
                 self.clients.reject(waiter.client, waiter.request_id, &error);

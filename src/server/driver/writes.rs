@@ -1,4 +1,8 @@
 //! The write path from admission to the log append. It continues in `apply.rs`.
+//!
+//! `handle_write` checks a command and proposes it to the Raft core. The core's decision then leads
+//! to `append_proposal` or `on_proposal_rejected`. A `Waiter` identifies the client request that
+//! awaits the result.
 
 use bytes::Bytes;
 use raft_consensus::RaftError;
@@ -21,6 +25,7 @@ impl Driver {
         command: Bytes,
     ) -> Result<(), RequestError> {
         let Driver { consensus, clients, replica, access, execution, .. } = self;
+        // A running executor job may depend on the current end of the log.
         if execution.blocks_proposals() {
             return execution.defer_write(consensus, waiter, command);
         }
@@ -92,8 +97,8 @@ impl Driver {
         self.append_entry(header, executed_at, &payload);
         let Some(mut waiter) = waiter else { return };
         if executed_at.is_some() {
-            // A slow execution may have used up the request's timeout, so restart the timeout for
-            // the commit.
+            // The executor ran this write. That may have used up the request's timeout, so restart
+            // the timeout for the commit.
             waiter.deadline = self.consensus.now() + waiter.deadline.since(waiter.received_at);
         }
         self.replica.register_waiter(header.id, waiter);

@@ -30,10 +30,12 @@ impl RollbackProtection {
         self.awaited_members.remove(&member);
     }
 
+    /// When the wait for objections ends, which is when the last awaited member times out.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.awaited_members.values().copied().max()
     }
 
+    /// Puts the node in doubt, unless it is already collecting reports for an earlier objection.
     pub(super) fn enter_doubt(
         &mut self,
         raft: &mut Raft,
@@ -46,7 +48,8 @@ impl RollbackProtection {
         self.provenance.doubt = Some(doubt);
         (self.needs_persist, self.is_fenced) = (true, false);
         self.extend_quorum_grace(raft);
-        // The existing reports may predate the promises that were lost.
+        // `peers` holds each connected peer's state report. These reports may predate the promises
+        // that were lost.
         self.peers.clear();
         raft.handle(self.now, Input::Abstain(true));
         PeerVerdict::Doubt(doubt, detail)
@@ -89,6 +92,7 @@ impl RollbackProtection {
         if must_abstain != raft.is_abstaining() {
             raft.handle(self.now, Input::Abstain(must_abstain));
         }
+        // `LogId::ORIGIN` means that there is no election floor.
         let has_caught_up = self.provenance.election_floor == LogId::ORIGIN;
         let has_recovered = self.is_fenced && has_caught_up && raft.is_vote_durable();
         if has_recovered {
@@ -114,8 +118,9 @@ impl RollbackProtection {
         raft.set_election_floor(floor);
     }
 
-    /// Returns the last entry and the configuration of the most up-to-date known log. An old disk
-    /// image may list only former members.
+    /// Returns the last entry and the configuration of the most up-to-date known log. The local
+    /// configuration isn't enough: after a rollback to an old disk image, it may list only former
+    /// members.
     fn most_up_to_date_log<'a>(&'a self, raft: &'a Raft) -> (LogId, &'a Configuration) {
         let (_, local_configuration) = raft.configuration();
         match self
@@ -142,7 +147,9 @@ impl RollbackProtection {
     }
 
     fn has_reports_from_all_voters(&self, raft: &Raft) -> bool {
-        // The disk image may date from when this node was the only voter.
+        // At least one report is required, since a restored disk image may date from when this node
+        // was the only voter. A log that ends before a known fork may not list the current voters
+        // either.
         !self.peers.is_empty()
             && self.most_up_to_date_log(raft).0.index >= self.provenance.fork_index
             && self.voters_without_report(raft).is_empty()

@@ -1,6 +1,10 @@
-//! Fork detection: keeps the log's [`Lineage`] (its recent terms) up to date, and stops messages
-//! from peers with a forked log before they reach the Raft core. The lineage is stored in the
-//! *provenance*, the durable state of the rollback protocol. See docs/rollback-protocol.md.
+//! Fork detection. Two logs have *forked* if Raft cannot have produced both, as can happen after a
+//! data directory was rolled back or cloned.
+//!
+//! This module keeps the log's [`Lineage`] (its recent terms) up to date, and stops messages from
+//! peers with a forked log before they reach the Raft core. The lineage is stored in the
+//! *provenance*, the durable state of the rollback protocol. See docs/rollback-protocol.md, and
+//! protection.rs for the fields.
 
 use raft_consensus::Raft;
 use raft_model::{Index, Lineage, LogId, MAX_MEMBERS, Member, Message, MessageBody, StartNumber};
@@ -27,12 +31,15 @@ impl RollbackProtection {
         ) && (message.term > term
             || message.term == term
                 && leader.is_none_or(|known_leader| known_leader == message.from));
+        // `self.leader` is the term and process of the last leader that this node followed. That
+        // leader is checked again whenever the log's terms have changed.
         let is_unchecked_leader =
             would_follow && (self.leader != sender || !self.is_leader_checked);
         let is_vote_request =
             matches!(message.body, MessageBody::PreVote { .. } | MessageBody::Vote { .. });
-        // A leader running an earlier release has reported no state since its hello. The core
-        // protects the entries that it has committed.
+        // A leader running an earlier release reports its state only in the handshake, so its
+        // messages are checked instead. That can stop once an entry of its term is committed, since
+        // the core protects committed entries.
         let is_state_stale = would_follow
             && state.is_legacy
             && (is_unchecked_leader || !raft.has_committed_in_term());
@@ -49,6 +56,8 @@ impl RollbackProtection {
             return PeerVerdict::Fork(fork_index);
         }
         if is_unchecked_leader {
+            // One of these terms was recorded with another leader. A restart discards whatever is
+            // still in flight from that leader.
             if self.provenance.has_conflicting_leader(&state.lineage) {
                 return PeerVerdict::Restart;
             }
@@ -58,6 +67,7 @@ impl RollbackProtection {
         PeerVerdict::Accept
     }
 
+    /// Brings the provenance up to date, and returns the local log's lineage.
     pub(crate) fn lineage(&mut self, raft: &Raft) -> Lineage {
         self.update_provenance(raft);
         self.provenance.lineage(raft.last_log_id())
@@ -75,6 +85,7 @@ impl RollbackProtection {
         }
     }
 
+    /// Records the log's terms, and the last entry that is both committed and durable.
     pub(super) fn update_provenance(&mut self, raft: &Raft) {
         self.record_terms(raft);
         let commit = raft.commit_index().min(raft.durable_index());
@@ -88,6 +99,8 @@ impl RollbackProtection {
         }
     }
 
+    /// Records the log's terms in the provenance, unless the last term is the same as at the
+    /// previous call.
     fn record_terms(&mut self, raft: &Raft) {
         let last = raft.last_log_id();
         if self.recorded_term.replace(last.term) == Some(last.term) {

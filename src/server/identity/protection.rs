@@ -1,11 +1,16 @@
 //! Protects a node against rolled-back data directories and clones: the protection state, and the
 //! checks on a peer's handshake.
 //!
-//! A node is *in doubt* from the first evidence that it has lost acknowledged state until it has
-//! caught up. It is *serving* if it isn't in doubt and belongs to a quorum that has a leader and
-//! has committed an entry in this term. Its *provenance* is the durable record of where its log
-//! comes from and what the log may lack, and its *lineage* is the log's recent terms. See
-//! docs/rollback-protocol.md.
+//! - A node is *in doubt* from the first evidence that it has lost acknowledged state until it has
+//!   caught up.
+//! - It is *serving* if it isn't in doubt and belongs to a quorum that has a leader and has
+//!   committed an entry in this term.
+//! - Its *provenance* is the durable record of where its log comes from and what the log may lack.
+//! - Its *lineage* is the log's recent terms. Two logs have *forked* if their lineages differ in a
+//!   way that Raft can't produce.
+//! - It votes for no log that ends before its *election floor*.
+//!
+//! See docs/rollback-protocol.md.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -30,6 +35,7 @@ pub(super) const RECONNECT_WINDOW: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub struct RollbackProtection {
     pub(super) local_member: Member,
+    /// A random nonce that distinguishes this process from others with the same identity.
     pub(super) start_number: StartNumber,
     /// The time of the latest handshake or update.
     pub(super) now: Time,
@@ -51,7 +57,9 @@ pub struct RollbackProtection {
     pub(super) forks: BTreeMap<Member, ForkedPeer>,
     /// The members that haven't responded since startup, each with the deadline for its response.
     pub(super) awaited_members: BTreeMap<NodeId, Time>,
-    /// Whether enough peers have reported their state since this node entered doubt.
+    /// Whether this node has *fenced* itself since it entered doubt: enough peers have reported
+    /// their state, so it has adopted their highest term, casts no new vote in that term, and has
+    /// raised its election floor.
     pub(super) is_fenced: bool,
     last_reported: Option<ReportedState>,
 }
@@ -99,7 +107,8 @@ pub enum PeerVerdict {
     Dispute,
     /// Reject the peer, whose log differs from this index on.
     Fork(Index),
-    /// Reject the peer as for `Fork`, and quarantine the local log.
+    /// Reject the peer as for `Fork`, and quarantine the local log, because the peer's side has the
+    /// quorum.
     Yield(Index),
     /// Restart, to discard what is still in flight from another leader of the same term.
     Restart,
@@ -168,7 +177,8 @@ impl RollbackProtection {
         }
     }
 
-    /// Checks a hello or a hello reply, whether or not its sender accepts this node.
+    /// Checks a hello (handshake message) or a hello reply, whether or not its sender accepts this
+    /// node.
     pub fn on_handshake(
         &mut self,
         now: Time,

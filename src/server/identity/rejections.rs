@@ -1,5 +1,12 @@
 //! Decides what a node does when peers reject it as removed, as replaced, or as a clone of a
 //! running process.
+//!
+//! A rejection may include a `MemberState`, which describes the member with this node's id:
+//!
+//! - `InUse`: another process is responding under the id.
+//! - `Reserved`: no such process is known, but the cluster may still need this node's directory.
+//! - `Replaceable`: the leader hasn't had contact with such a process for a long time, and has a
+//!   majority without it.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +33,7 @@ pub(crate) struct RejectionContext<'a> {
     pub(crate) member_state: Option<MemberState>,
     /// Whether this rejection alone counts as much as rejections from a majority.
     pub(crate) is_decisive: bool,
+    /// Whether `AutoJoin` is on, so that the node may rejoin with an empty directory.
     pub(crate) auto_join: bool,
     pub(crate) voters: &'a [NodeId],
 }
@@ -57,9 +65,11 @@ impl RejectionTracker {
         let is_id_taken = self.by_peer.values().any(|expires_at| Some(now) < *expires_at);
         let rejection_count =
             voters.iter().filter(|voter| self.by_peer.contains_key(voter)).count();
+        // While any peer's `InUse` report is unexpired, only the last two arms apply.
         match member_state.filter(|_| !is_id_taken) {
             Some(MemberState::Replaceable) if auto_join => RejectionAction::Quarantine,
             Some(MemberState::Replaceable) => RejectionAction::Exit,
+            // The state is `Reserved`, which doesn't count toward the majority for an exit.
             Some(_) if auto_join => {
                 self.by_peer.remove(&rejected_by);
                 RejectionAction::Wait

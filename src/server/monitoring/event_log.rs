@@ -2,7 +2,8 @@
 //! lists the events.
 //!
 //! Repeated events are [rate-limited](rate_limit), and their `repeated` field counts the suppressed
-//! occurrences. The limiter has two methods:
+//! occurrences. Each pair of event name and key is limited separately, so the key `""` limits an
+//! event as a whole. The limiter has two methods:
 //!
 //! - `allow` returns that count if the event may be logged now.
 //! - `route` also returns the log *target* to use. A suppressed event may get the target
@@ -80,6 +81,7 @@ pub(crate) struct EventLogger {
 }
 
 impl EventLogger {
+    /// Creates the logger of a node that has no cluster yet, whose role is logged as `forming`.
     pub(crate) fn new() -> EventLogger {
         EventLogger { role: "forming", ..EventLogger::default() }
     }

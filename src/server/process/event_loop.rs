@@ -71,10 +71,13 @@ pub(super) struct EventLoop {
 pub(super) struct LoopResources {
     poll: Poll,
     http: HttpServer,
+    /// The source of signals. In a node that is embedded in an application, it also holds the
+    /// application's callbacks.
     signals: Signals,
     reports: Receiver<WorkerReport>,
     reload: ReloadState,
     memory_sampler: MemorySampler,
+    /// Sends readiness, status and watchdog notifications to systemd.
     service_manager: ServiceManager,
     /// The role and term last reported to the service manager.
     notified_role: Option<(&'static str, Term)>,
@@ -304,6 +307,7 @@ impl EventLoop {
                         self.server.start_shutdown()?;
                     }
                     Some(elapsed) if elapsed < SIGNAL_DEBOUNCE => {}
+                    // A second signal forces the exit, unless it closely follows the first.
                     Some(_) => return Err(ExitReason::Forced { signal }),
                 },
                 SIGHUP => {
@@ -447,6 +451,7 @@ impl Io for SystemIo {
             AdminRequest::LogLevels { set } => {
                 get_or_set_log_levels(set.as_deref()).map(String::into_bytes)
             }
+            // The server appends the client statistics to this.
             AdminRequest::Clients => Ok(format_process_metrics().into_bytes()),
             _ => unreachable!("the shell or the driver handles all other requests"),
         }

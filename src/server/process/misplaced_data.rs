@@ -67,6 +67,7 @@ impl MisplacedDataSearch {
 
     fn find(&self, predicate: impl Fn(&CandidateDirectory) -> bool) -> Option<CandidateDirectory> {
         let data_directory = self.config.data_directory(&self.node);
+        // The node's own directory has data, so nothing is misplaced.
         if unused_directory_owner(&data_directory).is_some() {
             return None;
         }

@@ -1,5 +1,7 @@
-//! Buffers signals from process start until the event loop handles them. An embedded node has a
-//! stop socket and callbacks instead of signals.
+//! Buffers signals from process start until the event loop handles them.
+//!
+//! An *embedded* node runs inside another application and receives no signals. `Signals` is then
+//! its whole link to that application: a stop socket, callbacks and metrics requests.
 
 use std::io;
 use std::mem;

@@ -129,8 +129,8 @@ pub fn find_node<'a>(config: &'a Config, name: &str) -> Result<&'a NodeConfig, S
     })
 }
 
-/// `--form` needs a random cluster id: two quorums may bootstrap concurrently, and only their
-/// cluster ids distinguish them.
+/// `--form` (`BootstrapMode::Quorum`) needs a random cluster id: two quorums may bootstrap
+/// concurrently, and only their cluster ids distinguish them.
 const FORM_WITH_CLUSTER_ID_ERROR: &str = "--form doesn't work with a fixed ClusterId: nothing was \
                                           started. Remove ClusterId from raft.ini, or start \
                                           without --form and let the cluster form when all nodes \
@@ -215,6 +215,8 @@ fn quarantine_diverged_state(
     directory: &Path,
     machine_type: &MachineType,
 ) -> ExitReason {
+    // Without its bookmark (its record of the last applied entry), a custom state machine is
+    // rebuilt at the next start.
     if let Some(custom_machine) = machine_type.custom_machine()
         && let Err(revoke_error) = custom_machine.revoke_bookmark()
     {
@@ -354,7 +356,7 @@ fn build_banner(
     }
 }
 
-/// Opens the data directory while already serving HTTP.
+/// Runs `open_or_repair` while already serving the HTTP monitoring endpoints.
 fn open_with_http(
     options: &StartOptions,
     node: &NodeConfig,
@@ -477,6 +479,7 @@ fn open_or_repair(
             node,
             machine_type: options.machine_type.clone(),
             directory: absolute_data_path(&options.config, node),
+            // The random values are an incarnation (a data directory id) and a seed.
             options: open_options(&options.config, node, (rand::random(), rand::random())),
             is_stop_requested: &mut || {
                 // Retry notifications that the service manager had no buffer space for.
@@ -489,6 +492,7 @@ fn open_or_repair(
     }
 }
 
+/// Makes one attempt to open the data directory, without repairing it.
 fn open_directory(
     options: &StartOptions,
     node: &NodeConfig,
@@ -516,6 +520,9 @@ fn open_directory(
         DataDirectory::Bootstrapped(bootstrapped)
             if new_epoch::is_at_epoch_start(&bootstrapped.initial_state) =>
         {
+            // This is the first start after `raft-ctl recover`. Skipping the indexes that the lost
+            // majority may have used writes a snapshot and closes the directory, so it must be
+            // reopened.
             let skip_note = new_epoch::skip_lost_indexes(*bootstrapped, event_loop::wall_time())?;
             let mut reopened = open_directory(options, node)?;
             reopened.recovery_notes =

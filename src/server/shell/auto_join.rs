@@ -65,7 +65,9 @@ impl<I: Io> Server<I> {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let Some(member) = peer_info.member.filter(|_| peer_info.cluster.is_none()) else { return };
         let (_, configuration) = serving.driver.raft().configuration();
-        // The handshake uses these two codes only for a node that has passed all other checks.
+        // The handshake uses `WIPED` and `REMOVED` only for a node that has passed all other
+        // checks. `WIPED` is recorded as a member's data loss, unless the node has requested a
+        // different cluster.
         match rejection.code {
             _ if configuration.was_removed(member) => return,
             HelloRejection::WIPED
@@ -79,6 +81,7 @@ impl<I: Io> Server<I> {
             HelloRejection::REMOVED => {}
             _ => return,
         }
+        // The node was started with a `--restore` file from which this cluster wasn't restored.
         let has_other_backup =
             peer_info.restores.is_some() && peer_info.restores != serving.history.restored;
         let Some(join_request) = self.connections.join_request(id) else { return };

@@ -1,5 +1,10 @@
 //! Cluster bootstrap: creates the bootstrap entry (the first log entry), offers it to other nodes,
 //! and abandons it if a competing entry takes precedence.
+//!
+//! A node's `phase` is `Bootstrapping` until it has stored an entry, then `Serving`, and
+//! `Rebootstrapping` while it replaces that entry with a competing one. `Transitioning` is only a
+//! placeholder while the old phase is moved out. Frames and event names call bootstrapping
+//! "founding". A *hello* is the handshake message.
 
 use std::mem;
 
@@ -53,7 +58,8 @@ impl<I: Io> Server<I> {
         self.logger.log_missing_votes(self.now, reason.as_deref());
     }
 
-    /// Stores the bootstrap entry and starts serving. `epoch` is the cluster's current generation.
+    /// Stores the bootstrap entry and starts serving. `epoch` is the cluster's current generation,
+    /// and `is_bootstrapper` is whether this node created the entry.
     fn store_bootstrap(
         &mut self,
         offer: &BootstrapEntry,
@@ -77,7 +83,8 @@ impl<I: Io> Server<I> {
         if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.record_initial_feature_level(feature_level);
         }
-        // A previously used directory may be a copy from before the cluster was bootstrapped.
+        // A previously used directory may be a copy from before the cluster was bootstrapped. So
+        // the node stays out of quorums until its peers have had the chance to object.
         if !is_bootstrapper && self.handshaker.local_node().boot > Boot(1) {
             self.await_objections();
         }
@@ -164,6 +171,8 @@ impl<I: Io> Server<I> {
                 Ok(BootstrapReply::Stored { cluster })
             }
             NodePhase::Serving(serving) => {
+                // The peer's entry counts as decided once its log is too long to hold only election
+                // no-ops.
                 let (local_member, is_decided) =
                     (self.handshaker.local_node().member, !may_be_undecided(last_log_id));
                 let switch_check = check_cluster_switch(
@@ -242,6 +251,7 @@ impl<I: Io> Server<I> {
         }
     }
 
+    /// Starts serving in the other cluster, once the log on disk holds only its bootstrap entry.
     pub(super) fn finish_rebootstrap(&mut self) {
         let NodePhase::Rebootstrapping(rebootstrap) =
             mem::replace(&mut self.phase, NodePhase::Transitioning)

@@ -64,7 +64,8 @@ impl<I: Io> Server<I> {
                 .member(local_node.member)
                 .is_some_and(|listed| listed.address == local_node.address);
         let mut members = configuration.members().to_vec();
-        // A replaced member is listed twice during the change. The address of the new one is used.
+        // A replaced member is listed twice during the change. The new one is sorted last, so its
+        // address overwrites the old one below.
         members.sort_by_key(|member| member.standing.target_role().is_some());
         self.dial_configured_nodes();
         for member in members.iter().filter(|member| member.id != self.local_id) {
@@ -107,6 +108,8 @@ impl<I: Io> Server<I> {
         }
     }
 
+    /// Starts connecting to `target`, at an IP address where it was observed or else at one that
+    /// its name resolves to. If name resolution would block, this only starts the resolution.
     pub(super) fn dial(&mut self, target: DialTarget) {
         let Some(address) = self.dialer.address(target).cloned() else { return };
         let observed = self.dialer.take_observed_address(target, self.now);
@@ -150,7 +153,8 @@ impl<I: Io> Server<I> {
     ) {
         let is_closed = error.kind() == io::ErrorKind::ConnectionRefused;
         let Some(node) = target.node_id().filter(|_| is_closed) else { return };
-        // A host name may still resolve to the node's previous address.
+        // Rollback protection stops waiting for a member whose port is closed. That requires a
+        // literal IP address, since a host name may still resolve to the node's previous address.
         if self
             .dialer
             .address(target)

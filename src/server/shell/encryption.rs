@@ -1,4 +1,7 @@
 //! Applies TLS settings to open connections, and handles TLS errors.
+//!
+//! In `TlsMode::Prefer`, the node falls back to plaintext for a peer without TLS, and periodically
+//! redials that peer with TLS.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -77,6 +80,7 @@ impl<I: Io> Server<I> {
         for (id, connection) in self.connections.iter() {
             let is_plaintext = matches!(connection.transport, Transport::Plain);
             match connection.stage {
+                // The connection uses the wrong transport for the new mode.
                 ConnectionStage::Peer { member, is_outbound: true, .. }
                     if is_plaintext == wants_tls =>
                 {
@@ -148,6 +152,7 @@ impl<I: Io> Server<I> {
     pub(super) fn on_tls_error(&mut self, id: ConnectionId, error: &TlsError) {
         let reason = error.to_string();
         let can_fall_back = *error == TlsError::NoTls && self.tls.mode() == TlsMode::Prefer;
+        // If a TLS retry has failed, keep the previous connection, and retry again later.
         if can_fall_back && let Some((target, previous)) = self.previous_outbound_connection(id) {
             self.dialer.on_dialed(target, previous);
             self.schedule_tls_upgrade(previous);

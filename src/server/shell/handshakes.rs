@@ -1,7 +1,14 @@
 //! Inbound and outbound handshakes. The dialing side sends a *hello*, and the accepting side
-//! replies by admitting or rejecting it. *Tags* are the optional fields of both messages. Two nodes
-//! share a *history* if they have the same bootstrap entry, and a *link* is an established
-//! connection between members.
+//! replies by admitting or rejecting it. In both messages, `party` describes the sender, and *tags*
+//! are the optional fields. Two nodes share a *history* if they have the same bootstrap entry, and
+//! a *link* is an established connection between members.
+//!
+//! An inbound handshake runs in `handle_hello`, and an outbound one in `finish_connect` and
+//! `handle_hello_reply`. Between nodes, both end in `on_peer_connected`.
+//!
+//! Handshakes also detect a rolled-back or cloned data directory (docs/rollback-protocol.md). A
+//! *safety rejection* (`is_guard`) means that the rejected node could break an earlier promise,
+//! such as a vote. A node is *in doubt* while it suspects that it has lost state.
 
 use std::net::SocketAddr;
 
@@ -89,6 +96,7 @@ impl<I: Io> Server<I> {
         }
     }
 
+    /// Decides whether to admit the sender of an inbound hello.
     fn check_hello(
         &mut self,
         id: ConnectionId,
@@ -231,6 +239,7 @@ impl<I: Io> Server<I> {
         if let Some(member) = hello.party.member.filter(|_| hello.purpose == ConnectionKind::Peer) {
             return self.on_peer_connected(id, member, false, relation, &hello.party);
         }
+        // A few clients are admitted beyond `MaxConnections`, and marked as over the limit.
         let is_over_limit = self.is_at_client_limit();
         let Some(connection) = self.connections.get_mut(id) else { return };
         connection.stage = ConnectionStage::Client(client_id(id));
@@ -372,6 +381,7 @@ impl<I: Io> Server<I> {
         self.handshaker.check_reply(target.node_id(), reply, &local_state)
     }
 
+    /// Handles a peer's rejection of this node's hello.
     fn on_hello_rejected(
         &mut self,
         id: ConnectionId,
@@ -383,10 +393,9 @@ impl<I: Io> Server<I> {
         let is_authenticated =
             self.authenticator(id).authenticate_outbound(reply.party.member).is_ok();
         let shares_history = self.shares_history(id, &reply.party);
-        // A member's objection counts even if it responded at another member's former address.
+        // A member's rejection counts even if it responded at another member's former address.
         let expected =
             target.node_id().filter(|_| self.same_cluster_member(id, &reply.party).is_none());
-        // A safety rejection requires this node to stop, because it could break an earlier promise.
         let mut is_safety_rejection = self.handshaker.is_safety_rejection(expected, reply);
         let tags = self
             .connections

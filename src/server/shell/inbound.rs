@@ -1,4 +1,12 @@
 //! Reads from the connections within per-iteration budgets, and dispatches the received frames.
+//!
+//! A connection starts with a *hello*, the handshake message. Its later frames go to the *driver*,
+//! which runs the Raft core and handles requests. There is no driver until the node has a cluster
+//! (`NodePhase::Serving`).
+//!
+//! A connection `is_readable` while its socket may have data, and `is_ready` while it is queued to
+//! be read. The constants below limit the bytes per iteration, and `self.budget` limits the
+//! requests.
 
 use std::io;
 
@@ -74,6 +82,7 @@ impl<I: Io> Server<I> {
         let is_deferred =
             connection.transport.is_handshaking() && self.tls.is_handshake_budget_exhausted();
         if is_deferred {
+            // `mark_ready` skips a connection that is still flagged as queued.
             connection.is_ready = false;
             self.connections.mark_ready(id);
         }
@@ -82,6 +91,7 @@ impl<I: Io> Server<I> {
 
     /// Resumes reading from paused clients that have consumed their replies.
     pub(super) fn resume_paused_clients(&mut self) {
+        // The closure returns whether the client must stay paused.
         self.connections.resume(|id, connection| match &self.phase {
             NodePhase::Serving(serving) => !serving.driver.can_accept_requests(client_id(id)),
             _ => connection.send_queue.urgent_bytes() >= MAX_PRE_BOOTSTRAP_REPLY_BYTES,
@@ -252,7 +262,7 @@ impl<I: Io> Server<I> {
                 (DecodedFrame::Message { term, body }, Some(serving)) => {
                     let message = Message { from, to, term, body };
                     let raft = serving.driver.raft();
-                    // A member reports its state first.
+                    // A member sends its `PeerState` first. Drop any message that precedes it.
                     let Some(state) = &connection.peer_state else { continue };
                     let verdict =
                         serving.protection.on_message(raft, &message, start_number, state);
@@ -270,8 +280,8 @@ impl<I: Io> Server<I> {
                     }
                     serving.driver.handle(self.now, DriverInput::Message(message));
                 }
-                // A checkpoint report with index 0 carries the peer's state for the rollback
-                // protocol.
+                // A checkpoint report with index 0 carries the peer's log state, by which diverged
+                // logs and rolled-back disks are detected.
                 (DecodedFrame::PointReport { index: Index::ZERO, .. }, Some(_)) => {
                     if let Some(state) = frame.peer_state() {
                         self.handle_peer_state(id, from, state);

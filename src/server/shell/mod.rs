@@ -102,7 +102,7 @@ pub struct Server<I: Io> {
 
 impl<I: Io> Server<I> {
     /// Creates the server for node `local_id` with an opened data directory. `mode` determines what
-    /// the node does if the directory is empty.
+    /// the node does if the directory is empty. Call `start` next, which sets the initial phase.
     pub fn new(
         mut io: I,
         config: Config,
@@ -162,10 +162,13 @@ impl<I: Io> Server<I> {
             DataDirectory::Bootstrapped(bootstrapped)
                 if bootstrapped.pending_quarantine.is_some() =>
             {
+                // The next startup quarantines the data: it moves the data to `set-aside/`.
                 Err(ExitReason::Restart("data has yet to be quarantined".to_owned()))
             }
             DataDirectory::Bootstrapped(bootstrapped) => {
                 self.start_serving(*bootstrapped, false)?;
+                // The directory may be an old copy, so count towards no quorum until the peers have
+                // had the chance to detect that.
                 self.await_objections();
                 Ok(())
             }
@@ -246,6 +249,7 @@ impl<I: Io> Server<I> {
         if !self.clock_monitor.was_paused() {
             self.handle_timeouts()?;
         }
+        // Leases are measured from a clock reading that follows all inputs of this iteration.
         if self.settings.config().cluster.lease_reads
             && let NodePhase::Serving(serving) = &mut self.phase
         {
@@ -341,6 +345,8 @@ impl<I: Io> Server<I> {
             }
         }
         self.update_advertised_priority();
+        // A node doesn't dial while it is *rebootstrapping*: replacing its bootstrap entry with a
+        // competing one.
         while !self.phase.is_rebootstrapping()
             && let Some(target) = self.dialer.ready_target(self.now)
         {

@@ -69,6 +69,7 @@ impl<I: Io> Server<I> {
             AdminRequest::PeerState => Ok(self.encode_peer_state()),
             _ => self.io.handle_admin_request(admin_request),
         };
+        // Add the statistics that only the shell has, and log a change of log levels.
         match (admin_request, &mut response) {
             (AdminRequest::Clients, Ok(lines)) => {
                 lines.extend(self.format_benchmark_settings().into_bytes());
@@ -82,6 +83,8 @@ impl<I: Io> Server<I> {
         self.notify_driver(DriverInput::AdminResponse { client, request_id, response });
     }
 
+    /// Encodes this member's `PeerState`, which another node requests for its repair. Empty before
+    /// bootstrap.
     fn encode_peer_state(&mut self) -> Vec<u8> {
         let mut bytes = BytesMut::new();
         if let NodePhase::Serving(serving) = &mut self.phase {

@@ -1,9 +1,11 @@
 //! Verifies the identity that a peer claims: whether it shares this cluster's history (the same
 //! bootstrap entry), and whether another process is already connected as that member.
 //!
-//! A restarted member and a clone send the same hello, so the already connected process (the
-//! *incumbent*) is sent a *probe*. It stays if it responds, and is disconnected if it is silent for
-//! an election timeout. The probe is an offer of the bootstrap entry, which a member already has.
+//! A restarted member and a *clone* (a second process on a copy of its directory) send the same
+//! hello, the handshake message. So the already connected process (the *incumbent*) is sent a
+//! *probe* on behalf of the new one (its *rival*). The incumbent stays if it responds, and is
+//! disconnected if it is silent for an election timeout. The probe is an offer of the bootstrap
+//! entry, which a member already has.
 
 use raft_model::{Member, NodeId, StartNumber};
 use raft_wire::{HelloRejection, MemberState, PeerInfo};
@@ -38,7 +40,8 @@ impl<I: Io> Server<I> {
             && peer_history.is_none_or(|peer_history| peer_history.hash == serving.history.hash)
     }
 
-    /// Returns the remote member if it is another node with the same history and epoch.
+    /// Returns the remote member if it is another node with the same history and epoch (the cluster
+    /// generation, which `raft-ctl recover` increments).
     pub(super) fn same_cluster_member(
         &self,
         id: ConnectionId,
@@ -77,7 +80,8 @@ impl<I: Io> Server<I> {
     ) -> Result<(), HandshakeError> {
         self.check_history(id, peer_info)?;
         if let Some(member) = self.same_cluster_member(id, peer_info) {
-            // A clone's evidence must not count, so this check comes first.
+            // A hello may carry evidence that this node has lost durable state. A clone's evidence
+            // must not count, so the incumbent is checked first.
             self.check_incumbent(id, member, peer_info.start)?;
             self.check_evidence(id, (member, peer_info), None)?;
             if self.connections.identity_tags(id).is_some_and(|tags| tags.is_regressed) {
@@ -97,6 +101,7 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
+    /// Rejects the process `start` while another process is connected as `member`.
     pub(super) fn check_incumbent(
         &mut self,
         id: ConnectionId,
@@ -171,7 +176,7 @@ impl<I: Io> Server<I> {
         connection.refuted_rival.is_some()
     }
 
-    /// Rejects an empty node that was meant for another cluster.
+    /// Rejects an empty node (one that has no cluster yet) that was meant for another cluster.
     fn check_not_foreign(
         &self,
         id: ConnectionId,
@@ -224,6 +229,7 @@ impl<I: Io> Server<I> {
         if code == HelloRejection::WRONG_CLUSTER && !is_empty {
             self.report_id_conflict(id, node, peer_info, IdConflictKind::OtherCluster);
         }
+        // The rest concerns only safety rejections, which demand that the peer stop.
         if !code.is_guard() {
             return None;
         }

@@ -13,8 +13,9 @@ use crate::identity::rejections::{RejectionAction, RejectionContext};
 use crate::io_trait::Io;
 
 impl<I: Io> Server<I> {
-    /// Handles a *safety* rejection, with which a member demands that this node stop because it
-    /// could break an earlier promise.
+    /// Handles a *safety* rejection in the reply to this node's hello (handshake message). With it,
+    /// a member demands that this node stop because it could break an earlier promise, such as a
+    /// vote. The node then waits, exits, or restarts to quarantine its data directory.
     pub(super) fn on_safety_rejection(
         &mut self,
         reply: &HelloReply,
@@ -35,13 +36,18 @@ impl<I: Io> Server<I> {
         let is_peer_lagging = !is_listed || self.is_in_newer_configuration(*index);
         let NodePhase::Serving(serving) = &mut self.phase else { return Ok(()) };
         let raft = serving.driver.raft();
+        // The peer's view of the member with this node's id counts only if both logs start with the
+        // same bootstrap entry.
         let member_state = tags.member_state.filter(|_| tags.history == Some(serving.history));
         let (is_removed, is_id_taken) =
             (*code == HelloRejection::REMOVED, member_state == Some(MemberState::InUse));
         let is_temporary = match *code {
             HelloRejection::REMOVED => false,
+            // The peer lists this node id with another incarnation (data directory id).
             HelloRejection::WIPED => is_peer_lagging,
-            // The peer admits this node once this node is in doubt; see docs/rollback-protocol.md.
+            // The peer has sent the progress that it recorded for this node. It admits this node
+            // once this node is *in doubt*, that is, aware that it may have lost state; see
+            // docs/rollback-protocol.md.
             _ => !is_id_taken && tags.known_progress.is_some(),
         };
         if is_temporary
@@ -51,6 +57,7 @@ impl<I: Io> Server<I> {
             return Ok(());
         }
         let is_peer_serving = tags.state.as_ref().is_some_and(|state| state.is_serving);
+        // A decisive rejection alone counts as much as rejections from a majority.
         let is_decisive = is_removed
             || is_id_taken && is_peer_serving && !serving.protection.can_reach_quorum(raft);
         let members = raft.configuration().1.members().iter();

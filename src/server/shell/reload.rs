@@ -1,5 +1,6 @@
-//! Runtime changes to settings and advertised values. Each change is propagated to the shell's
-//! state, the driver and the peers.
+//! Runtime changes to settings and advertised values. Each change is propagated to the shell (the
+//! node's I/O layer), the driver (its request-handling layer) and the peers. Peers learn advertised
+//! values from the handshake, so announcing a change means redialing them (`redo_handshakes`).
 
 use std::time::Duration;
 
@@ -44,6 +45,7 @@ impl<I: Io> Server<I> {
             return false;
         };
         let needs_restart = self.settings.reload(new_config, &node);
+        // Make `dial_members` update the addresses, although the membership hasn't changed.
         self.dialer.clear_configuration();
         if self.phase.is_serving() {
             self.dial_members()

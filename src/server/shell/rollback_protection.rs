@@ -2,8 +2,10 @@
 //! connections and the disk.
 //!
 //! A node is *in doubt* after evidence that it may have lost acknowledged state, and *abstains*
-//! while it counts towards no quorum. The *boot* count is the number of starts on a data directory,
-//! and the *start* number is a random id of one process. See docs/rollback-protocol.md.
+//! while it counts towards no quorum. An *incarnation* is the random id of a data directory, the
+//! *boot* count is the number of starts on it, and the *start* number is a random id of one
+//! process. The *lineage* is the log's recent terms and commit index, and the *provenance* is the
+//! protocol's durable state. See docs/rollback-protocol.md.
 
 use std::time::Duration;
 
@@ -82,6 +84,8 @@ impl<I: Io> Server<I> {
     /// is closed.
     pub(super) fn on_member_response(&mut self, member: NodeId, rejection: Option<HelloRejection>) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
+        // `CONTESTED` isn't final: the member is still probing another process that claims this
+        // node's identity.
         if rejection != Some(HelloRejection::CONTESTED) {
             serving.protection.stop_awaiting(member);
         } else if serving.protection.trusts_peer(serving.driver.raft(), member) {
@@ -89,8 +93,8 @@ impl<I: Io> Server<I> {
         }
     }
 
-    /// Evaluates the hello or hello reply of `peer`, which is authenticated and not a clone.
-    /// `rejection` is set if the peer has rejected this node.
+    /// Evaluates the hello (handshake message) or hello reply of `peer`, which is authenticated and
+    /// not a clone. `rejection` is set if the peer has rejected this node.
     pub(super) fn check_evidence(
         &mut self,
         id: ConnectionId,
@@ -123,6 +127,7 @@ impl<I: Io> Server<I> {
             {
                 true
             }
+            // The peer has seen another process with the same boot count, or a higher boot count.
             _ if progress.boot == local_node.boot => {
                 tags.admitted_start.is_some_and(|start| start != local_node.start)
             }
@@ -267,6 +272,7 @@ impl<I: Io> Server<I> {
         }
     }
 
+    /// Writes the commit index as part of the lineage, without a sync.
     pub(super) fn write_commit_index(&mut self) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let lineage = serving.protection.lineage(serving.driver.raft());
@@ -279,6 +285,7 @@ impl<I: Io> Server<I> {
         }
     }
 
+    /// Makes the commit index durable as part of the provenance.
     pub(super) fn sync_commit_index(&mut self) {
         if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.persist_metadata(MetadataUpdate::Provenance(

@@ -1,5 +1,6 @@
-//! The serving phase of a cluster member: starts the driver, processes its outputs, and forwards
-//! the worker threads' reports to it.
+//! The serving phase of a cluster member: starts the *driver* (the request-handling layer around
+//! the Raft core), performs the I/O that it outputs, and forwards the worker threads' reports to
+//! it.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ use crate::io_trait::Io;
 const MAX_URGENT_BYTES: usize = 1 << 20;
 
 impl<I: Io> Server<I> {
-    /// Starts serving with the log and state from the data directory.
+    /// Starts the disk threads, and then the driver with the log and state from the data directory.
+    /// `is_bootstrapper` is set if this node bootstrapped the cluster.
     pub(crate) fn start_serving(
         &mut self,
         directory: BootstrappedDirectory,
@@ -66,6 +68,8 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
+    /// Creates the Raft core and the driver, enters the serving phase, and dials the members.
+    /// `provenance` is the stored state with which a rolled-back directory is detected.
     pub(super) fn start_driver(
         &mut self,
         (initial_state, provenance): (InitialState, Provenance),
@@ -178,6 +182,8 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
+    /// Executes all pending outputs of the driver. Returns an error if the node must exit, even
+    /// after a clean shutdown.
     pub(super) fn process_driver_outputs(&mut self) -> Result<(), ExitReason> {
         self.update_protection();
         let mut slow_peers = Vec::new();

@@ -1,5 +1,9 @@
 //! Closes connections, either immediately or after flushing their final frames, and chooses the log
 //! level for each close.
+//!
+//! A graceful close has three steps: `start_closing` sets a deadline, `finish_sending` shuts down
+//! the write half once the output is flushed, and `discard_input` reads until the remote side
+//! closes too.
 
 use std::io::Read;
 use std::time::Duration;
@@ -42,7 +46,8 @@ impl<I: Io> Server<I> {
     fn is_close_expected(&self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get(id) else { return true };
         let is_during_startup = match connection.stage {
-            // No other event reports whether the `--join` address reaches the cluster.
+            // The seed is the node at the `--join` address. No other event reports whether that
+            // address reaches the cluster.
             ConnectionStage::Connecting(DialTarget::Seed)
             | ConnectionStage::HelloSent(DialTarget::Seed) => false,
             ConnectionStage::Connecting(_) | ConnectionStage::HelloSent(_) => self.is_starting(),
@@ -106,6 +111,8 @@ impl<I: Io> Server<I> {
         }
     }
 
+    /// `is_over_limit` means that the client was admitted beyond the connection limit, and so held
+    /// no slot.
     fn on_client_disconnected(&mut self, client: ClientId, is_over_limit: bool) {
         self.notify_driver(DriverInput::ClientDisconnected(client));
         if !is_over_limit {
@@ -181,7 +188,7 @@ impl<I: Io> Server<I> {
         if self.io.shutdown_write(&mut connection.stream).is_err() {
             return self.close(id, "the last frames are sent");
         }
-        // The other side may have closed the connection already.
+        // Schedule a read, since the other side may have closed the connection already.
         self.connections.mark_ready(id);
     }
 

@@ -1,8 +1,9 @@
 //! Leader-side execution: turns a batch of Redis commands or an etcd request into a log entry.
 //!
 //! The executor thread calls [`State::execute`] on its clone of the state. The request runs there
-//! as if its entry were being applied, and its effects are recorded. The result is the command for
-//! that entry, which brings all nodes to the same state without running the request.
+//! as if its entry were being applied, and its *effects* (primitive writes) are recorded. The
+//! result is the command for that entry, which brings all nodes to the same state without running
+//! the request.
 
 use bytes::BytesMut;
 use raft_model::{LogId, LogTime};
@@ -82,7 +83,8 @@ impl State {
         let mut is_cached = false;
         let mut should_yield = false;
 
-        // Start the entry exactly as a node does when applying it. The entry has no payload yet.
+        // Start the entry exactly as a node does when applying it: first in the store, then in the
+        // state that wraps the store. The entry has no payload yet.
         let State(replicated) = self;
         replicated.machine.start_entry(id.index, &[]);
         replicated.start_entry(id, time);

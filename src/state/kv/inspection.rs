@@ -167,6 +167,7 @@ impl<'a> RangeQuery<'a> {
         let flags = read_bounded_u8(KEYS_ONLY_FLAG | COUNT_ALL_FLAG, "flags", reader)?;
         Ok(RangeQuery {
             from: reader.long_bytes("from", MAX_KEY_BYTES)?,
+            // A single-key range ends at that key plus one byte.
             to: reader.long_bytes("to", MAX_KEY_BYTES + 1)?,
             limit: reader.u32("limit")?,
             max_bytes: reader.u32("bytes")?,

@@ -1,5 +1,9 @@
 //! Evaluates an [`Inspection`], a query over several key ranges and sessions, one response page at
 //! a time.
+//!
+//! A page is a header followed by *parts*: keys, sessions, and a marker at the end of each range.
+//! If a range query has `is_counted`, the keys beyond its limits are still counted, but not
+//! returned.
 
 use bytes::BytesMut;
 

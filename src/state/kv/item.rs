@@ -106,7 +106,8 @@ const PAGE_KEY_AND_VALUE: u8 = 2;
 const PAGE_CURSOR: u8 = 3;
 const PAGE_LAST: u8 = 0;
 
-/// The number of bytes that `put_page_item` appends.
+/// The number of bytes that `put_page_item` appends: the tag, the length-prefixed key, the version,
+/// the modification index, and the length-prefixed value, if any.
 pub(super) fn encoded_page_item_len(item: PageItem<'_>) -> usize {
     1 + 4 + item.key.len() + 8 + 8 + item.value.map_or(0, |value| 4 + value.len())
 }

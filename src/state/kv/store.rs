@@ -1,6 +1,10 @@
 //! The in-memory store: an ordered copy-on-write map from keys to values. Every write also
 //! maintains the expiry index, the change records, and the store's contribution to the *state
 //! hash*, which nodes compare to detect divergence.
+//!
+//! An `Item` is a key's value bytes, version and modification index, and a `StoredItem` adds its
+//! creation index. A `Record` has the same metadata, but its value may also be a *map* (a Redis
+//! collection). The *current entry* is the log entry that is being applied.
 
 mod effects;
 pub(super) mod journal;
@@ -44,7 +48,8 @@ pub struct Store {
     pub(super) expiry_index: ExpiryIndex,
     /// The undo log for reads at earlier revisions.
     pub journal: ChangeJournal,
-    /// Whether a key's creation index is preserved when the key is overwritten.
+    /// Whether a key's creation index is preserved when the key is overwritten. This depends on the
+    /// cluster's feature level.
     pub(super) keeps_create_index: bool,
     /// The changes made by the current entry.
     pub changes: EntryChanges,

@@ -102,7 +102,8 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Decodes and validates a transaction, and updates `requirements`.
+    /// Decodes and validates a transaction. `requirements` accumulates what the whole command
+    /// needs, such as its feature level and its counts of conditions and actions.
     pub(super) fn decode(
         reader: &mut ByteReader<'a>,
         requirements: &mut CommandRequirements,
@@ -134,6 +135,7 @@ impl<'a> Transaction<'a> {
         let conditions_offset = LENGTH_PREFIX_BYTES;
         let then_offset = conditions_offset + self.conditions.len() + LENGTH_PREFIX_BYTES;
         let otherwise_offset = then_offset + self.then.len() + LENGTH_PREFIX_BYTES;
+        // Counted in a copy, because the closure borrows `requirements`.
         let mut condition_count = requirements.condition_count;
         validate_list(self.conditions, "comparisons", &mut condition_count, |reader| {
             let offset = reader.offset();
@@ -175,6 +177,7 @@ fn validate_action(
     requirements.add_action(&action);
     check_count("keys of ranges", start, requirements.deleted_range_keys, MAX_RANGE_KEYS)?;
     match action {
+        // Transactions can be nested only one level deep.
         Action::Nested(_) if is_nested => {
             let (field, tag) = ("step of a nested transaction", u64::from(tag));
             Err(DecodeError::Invalid { field, offset: start, found: tag })

@@ -30,6 +30,7 @@ pub enum Value {
 pub enum ValueRef<'a> {
     Plain(&'a [u8]),
     SmallMap(MapKind, &'a [u8]),
+    /// A reference to an owned value, rather than to bytes in a page.
     Owned(&'a Value),
 }
 

@@ -1,8 +1,12 @@
 //! The write path: applies single-key operations and transactions to the store, and encodes their
 //! responses.
 //!
+//! The `apply_*` methods are the entry points for a whole command. They call the `execute_*`
+//! methods, which also run the parts of a transaction.
+//!
 //! Throughout, `value_budget` is the number of value bytes that the command's response may still
-//! include.
+//! include. An empty `to` means a range without an upper bound, and a put with the expiry `None`
+//! keeps the key's current expiry.
 
 use std::io::Write;
 
@@ -176,8 +180,8 @@ impl Store {
         value_budget: &mut usize,
         out: &mut BytesMut,
     ) -> Result<u8, CommandRejection> {
-        // Cloning is O(1), but while the clone exists, each write has to copy the nodes that it
-        // shares. So clone only if the branch may have to be rolled back.
+        // Cloning is O(1), but while the clone exists, each write has to copy the tree nodes that
+        // the two stores share. So clone only if the branch may have to be rolled back.
         let savepoint = (requirements.may_roll_back && may_need_rollback(actions.clone()))
             .then(|| self.clone());
         let mut action_count = 0;
@@ -205,6 +209,7 @@ impl Store {
                     Response::Deleted { existed }.encode(out);
                     Ok(())
                 }
+                // Unlike with `Change`, a rejection doesn't abort the transaction.
                 Action::Attempt(operation) => {
                     if let Err(rejection) =
                         self.execute_operation(&operation, context, value_budget, out)

@@ -14,8 +14,11 @@
 //! 4. After a command or a settings change, notify the state machine of ended sessions, and evict
 //!    sessions if there are too many.
 //!
-//! Throughout, `self.steps` counts the work done for the current entry. The node uses it to bound
+//! Throughout, `self.last_apply_steps` counts the work done for the current entry. The node uses it to bound
 //! an event loop iteration, and this module uses it to bound how many sessions one entry removes.
+//!
+//! `ReplicatedState` dereferences to its `common` field, so `self.sessions` reads what
+//! `self.common.sessions` modifies.
 
 use std::sync::Arc;
 
@@ -470,7 +473,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
 
     /// Notifies the state machine of the sessions that ended since the last call, so that it
     /// deletes their keys. Adds that work, and the number of removed sessions and responses, to
-    /// `self.steps`.
+    /// `self.last_apply_steps`.
     fn notify_ended_sessions(&mut self) {
         self.last_apply_steps += self.common.sessions.take_removed_count();
         while let Some(name) = self.common.sessions.pop_ended() {

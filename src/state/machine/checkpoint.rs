@@ -65,7 +65,8 @@ impl Checkpoint {
         out.put_u8(if self.snapshot { TAKE_SNAPSHOT_FLAG } else { 0 });
     }
 
-    /// Decodes the output of [`Checkpoint::encode`]. Only the leader's clock offset may follow it.
+    /// Decodes the output of [`Checkpoint::encode`]. Only the leader's clock offset may follow it;
+    /// the offset is validated, but not returned.
     pub fn decode(payload: &[u8]) -> Result<Checkpoint, DecodeError> {
         let mut reader = ByteReader::new(payload);
         let flags = read_bounded_u8(TAKE_SNAPSHOT_FLAG, "flags", &mut reader)?;

@@ -96,8 +96,9 @@ pub trait Machine: Send + 'static {
         reply: &mut BytesMut,
     ) -> Result<(), Error>;
 
-    /// Finishes a batch of entries, or a restore. Clients get their replies after this returns.
-    /// Batch boundaries differ between nodes, so this must not change the state.
+    /// Finishes a batch of entries, or a restore. A batch is *open* from its first entry until this
+    /// call. Clients get their replies after this returns. Batch boundaries differ between nodes,
+    /// so this must not change the state.
     ///
     /// A persistent state machine commits its transaction here, together with the [bookmark
     /// changes](Commit::bookmark_changes). It needn't sync: anything lost in a crash is still in

@@ -15,14 +15,15 @@ const FORMAT_VERSION: u8 = 1;
 
 const ENCODED_LEN: usize = 21;
 
-/// The lowest feature level that a bootstrap entry can record. Older versions can't decode that
-/// field.
+/// The lowest feature level that a bootstrap entry can record. Older versions can't decode a
+/// bootstrap entry that has a feature level.
 const MIN_BOOTSTRAP_FEATURE_LEVEL: u32 = 6;
 
 pub(crate) const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
 const MAX_SESSIONS: u32 = 1 << 20;
-/// A single session's cached responses never exceed this: see the assertion in `sessions/table.rs`.
+/// The lowest allowed response cache limit. A single session's cached responses never exceed it:
+/// see the assertion in `sessions/table.rs`.
 pub(crate) const MIN_RESPONSE_CACHE_BYTES: u64 = 8 << 20;
 const MAX_RESPONSE_CACHE_BYTES: u64 = 16 << 30;
 

@@ -84,8 +84,8 @@ impl<M: NativeMachine> ReplicatedState<M> {
         Ok(self.machine.try_hash()?.wrapping_add(self.common_hash_sum()))
     }
 
-    /// The earliest log time at which something expires. A checkpoint is worth proposing then,
-    /// since expired items are removed only when an entry is applied.
+    /// The earliest log time at which something expires. Expired items are removed only when an
+    /// entry is applied, so the leader should propose a checkpoint entry at that time.
     #[must_use]
     pub fn next_deadline(&self) -> Option<LogTime> {
         let session_deadline = self.sessions.next_deadline(&self.settings, self.has_lease_limits());

@@ -410,7 +410,8 @@ impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
                 child.prefetch();
                 let removed = child.remove(key)?;
                 let child_len = child.len();
-                // Floor searches rely on each child's key being exactly the minimum of its subtree.
+                // Floor searches (for the greatest key at or below a given one) rely on each
+                // child's key being exactly the minimum of its subtree.
                 if child_len > 0 && key.compare_key(min_key).is_eq() {
                     *min_key = child.first().0.clone();
                 }

@@ -3,9 +3,14 @@
 //! A repair writes a new segment and atomically renames it over the corrupt one. A crash at any
 //! point therefore leaves the directory either unchanged or repaired.
 //!
-//! The block after a gap records the id of the entry that precedes it. By the Log Matching
-//! property, any node that has this entry also has the lost ones. If the last lost entry is
-//! unknown, or no node has it, the entire log is copied from a leader: see [`Resync`].
+//! A segment is a sequence of *blocks*. Each block holds entries and the id of the entry before
+//! them, and replaces any existing entries after that id. So the block after a corrupt region (a
+//! *gap*) identifies the last lost entry. By the Log Matching property, any node that has this
+//! entry also has the other lost ones. If the last lost entry is unknown, or no node has it, the
+//! entire log is copied from a leader: see [`Resync`].
+//!
+//! Call `diagnose`, then alternate `next_need` and `append_fetched` until nothing is missing, and
+//! then call `finish`.
 
 mod backup;
 mod fork;
@@ -45,6 +50,7 @@ pub struct LogRepair<D: Disk> {
     disk: D,
     layout: DirectoryLayout,
     _lock: D::Lock,
+    /// The random seed for the salt of new segments.
     seed: u64,
     hard_state: LoadedHardState,
     corruption: Corruption,
@@ -52,6 +58,8 @@ pub struct LogRepair<D: Disk> {
     configurations: Vec<(Index, Configuration)>,
     /// The repaired log, as far as it has been reconstructed.
     map: LogMap,
+    /// The intact blocks and the gaps of the corrupt segment. `None` if the entire log must be
+    /// copied.
     salvaged: Option<SalvagedSegment>,
     /// Blocks of the new segment that aren't written yet.
     pending_blocks: Vec<PendingBlock>,
@@ -148,6 +156,7 @@ impl<D: Disk> LogRepair<D> {
         }
         let lock = lock_directory(&disk, &layout)?;
         sync_all_files(&disk, &layout)?;
+        // Read again, now under the lock and bypassing the page cache.
         let Some(identity_file) = identity::read(&disk, &layout, AccessMode::ReadDirect)? else {
             return Ok(Diagnosis::BeyondRepair);
         };
@@ -230,6 +239,7 @@ impl<D: Disk> LogRepair<D> {
         while let Some(part) = salvaged.parts.front() {
             match part {
                 SegmentPart::Block(location) => {
+                    // Blocks before `indexed_end` are already in the map.
                     if location.header.offset >= salvaged.indexed_end
                         && !self.map.add_block(location)
                     {
@@ -361,6 +371,8 @@ impl<D: Disk> LogRepair<D> {
             self;
         let salvaged = salvaged.expect("a partial repair has a salvaged segment");
         let mut writer = writer.expect("flushing creates the writer");
+        // The hard state records that the log is durable up to `floor`, so the new segment must
+        // reach that offset.
         let (header, floor) = (salvaged.header, hard_state.record.floor);
         let floor_offset = if floor.ordinal == header.ordinal { floor.offset } else { 0 };
         writer.pad_to(map.last(), floor_offset)?;

@@ -1,5 +1,9 @@
-//! Drives a repair: fetches the missing entries from other nodes, or falls back to a full resync
-//! from the leader.
+//! Drives the repair of a corrupt log: fetches the missing entries from other nodes, or falls back
+//! to a full resync from the leader.
+//!
+//! In `LogRepair`, `map` describes the log as repaired so far, and `writer` writes the replacement
+//! segment once entries have been fetched. In a nested `Result`, the outer error is a local storage
+//! failure, and the inner one is the reason why the other node can't help.
 
 use bytes::Bytes;
 use raft_model::{Batch, Index, LogId, SnapshotId, Term};
@@ -24,8 +28,8 @@ pub trait LogProvider {
     fn log(&mut self, prev_candidates: &[LogId], until: Option<LogId>)
     -> Result<RemoteLog, String>;
 
-    /// Fetches the lineage (recent terms) of the node's log. It is empty if the node can't provide
-    /// one.
+    /// Fetches the lineage (recent terms) of the node's log, which shows whether that log has
+    /// forked from the local one. It is empty if the node can't provide one.
     fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
         Ok(PeerLineage::default())
     }
@@ -130,6 +134,7 @@ impl<D: Disk> LogRepair<D> {
         while self.map.last() != missing.until {
             let result = match fetch_batch(source, &missing) {
                 Ok((prev, batch)) => {
+                    // `behind` lists the candidate predecessors of the missing range.
                     missing.behind = vec![batch.last()];
                     self.append_fetched(prev, &batch)?
                 }
@@ -169,6 +174,7 @@ impl<D: Disk> LogRepair<D> {
         failures: &mut Vec<String>,
     ) -> Option<&'a mut P> {
         for source in sources {
+            // Without candidates, the request returns only the node's state.
             let remote = self.check_lineage(source).and_then(|_| source.log(&[], None));
             match remote.and_then(|remote| self.check_leader(&remote)) {
                 Ok(()) => return Some(source),
@@ -238,8 +244,8 @@ fn fetch_batch<P: LogProvider>(
     Ok((prev, batch))
 }
 
-/// Copies the leader's log at least up to `until`, its last index when it was first queried. It
-/// must remain leader in the same term until the copy is complete.
+/// Copies the leader's log at least up to `until`, its last index when it was first queried. That
+/// node must remain leader in the same term until the copy is complete.
 fn copy_log<D: Disk, P: LogProvider>(
     resync: &mut Resync<D>,
     leader: &mut P,

@@ -1,4 +1,7 @@
 //! Full resync: replaces the entire log with a copy of the leader's.
+//!
+//! The caller chooses a starting point (`valid_snapshots` or `store_snapshot`), calls
+//! `start_resync`, adds the entries with `Resync::push`, and calls `Resync::finish`.
 
 use bytes::Bytes;
 use raft_model::{Batch, HardState, LogId, SnapshotId, Term};
@@ -111,6 +114,8 @@ impl<D: Disk> LogRepair<D> {
         let names = self.disk.list(log_dir).map_err(StorageError::disk("list", log_dir))?;
         let ordinals = names.iter().filter_map(|name| parse_segment_name(name));
         let max_ordinal = ordinals.map(|(ordinal, _)| ordinal).max().unwrap_or(0);
+        // The new log is a single *reset* segment, which makes all segments with a lower ordinal
+        // (sequence number) obsolete. `floor` is the durable position in the hard state.
         let ordinal = max_ordinal.max(record.floor.ordinal) + 1;
         let log_cluster = self.map.segments().back().and_then(|last| last.header.identity.cluster);
         let identity = DirectoryIdentity {
@@ -161,6 +166,7 @@ impl<D: Disk> Resync<D> {
     /// kept.
     pub fn finish(self) -> Result<RepairReport, StorageError> {
         let Resync { repair, mut writer, header, term, last, fetched_entries } = self;
+        // With a minimum offset of 0, this appends exactly one mark (an empty block).
         writer.pad_to(last, 0)?;
         let verified = writer.finish(last)?;
         let LogRepair { disk, layout, hard_state: loaded, .. } = &repair;

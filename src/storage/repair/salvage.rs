@@ -1,4 +1,8 @@
-//! Finds the intact parts of a corrupt segment, and the gaps between them.
+//! Finds the intact parts of a corrupt log segment, and the gaps between them.
+//!
+//! A segment consists of a header and *blocks* of entries. Its `ordinal` is its sequence number.
+//! The `prev` of a segment or block is the entry that it follows, which reveals where a gap before
+//! it ends.
 
 use std::collections::VecDeque;
 
@@ -20,7 +24,7 @@ pub(super) struct SalvagedSegment {
     pub(super) header: SegmentHeader,
     /// The name of the old file, if it exists.
     pub(super) name: Option<String>,
-    /// Blocks before this offset are already in the map of the corrupt log.
+    /// Blocks before this offset precede the corruption, so they are already in the `LogMap`.
     pub(super) indexed_end: u64,
     pub(super) parts: VecDeque<SegmentPart>,
     /// Whether an unknown amount of data is lost after the last part.
@@ -39,8 +43,8 @@ pub(super) enum SegmentPart {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnrepairableError;
 
-/// Finds the intact parts of the corrupt segment. `map` is the log up to the corruption. Returns
-/// `None` if the segment can't be rebuilt from parts.
+/// Finds the intact parts of the corrupt segment `lost`. `map` indexes the log up to the
+/// corruption. Returns `None` if the segment can't be rebuilt from parts.
 pub(super) fn salvage_segment<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,
@@ -123,10 +127,13 @@ impl<D: Disk> SegmentSalvager<'_, D> {
         let file = self.disk.open(&path, AccessMode::ReadDirect);
         let file = file.map_err(StorageError::disk("open", &path))?;
         let mut window = ReadWindow::new(&file, path)?;
+        // There is one scan for each run of intact blocks.
         let mut scans = scan_past_corruption(&mut window, &self.header)?;
         let mut parts = VecDeque::new();
         for scan in &mut scans {
             for block in scan.blocks.drain(..) {
+                // A node persists a term before it writes entries of that term, so an intact block
+                // can't be ahead of the hard state.
                 if block.location.check_term(self.record.hard_state.term).is_err() {
                     return Ok(Err(UnrepairableError));
                 }
@@ -160,8 +167,8 @@ fn push_gap(parts: &mut VecDeque<SegmentPart>, id: LogId) {
     parts.push_back(SegmentPart::GapUntil(id));
 }
 
-/// Removes the parts after the last block that ends with `id`, where the segment ended according to
-/// the next header.
+/// Makes the parts end with `id`, the segment's last entry according to the next header. Removes
+/// the parts after the last block that ends with `id`, or adds a gap if that entry is missing.
 fn end_parts_at(parts: &mut VecDeque<SegmentPart>, id: LogId, map: &LogMap) {
     let ends_at_id =
         |part: &SegmentPart| matches!(part, SegmentPart::Block(location) if location.last == id);

@@ -19,6 +19,7 @@ pub(super) struct SegmentWriter<D: Disk> {
     path: PathBuf,
     /// The header to write at the end, once the file length is known.
     header: SegmentHeader,
+    /// The end offset of the last block.
     end: u64,
     block_count: usize,
 }
@@ -62,7 +63,8 @@ impl<D: Disk> SegmentWriter<D> {
         Ok(())
     }
 
-    /// Appends marks (empty blocks) until the segment reaches `min_offset`, and at least one.
+    /// Appends empty blocks until the segment reaches `min_offset`, and at least one. `last` is the
+    /// last entry of the log.
     pub(super) fn pad_to(&mut self, last: LogId, min_offset: u64) -> Result<(), StorageError> {
         self.append_block(last, 0, &[])?;
         while self.header.align_up(self.end) < min_offset {
@@ -75,9 +77,9 @@ impl<D: Disk> SegmentWriter<D> {
     /// `last`.
     pub(super) fn finish(mut self, last: LogId) -> Result<VerifiedSegment<D>, StorageError> {
         self.header.file_bytes = self.end.next_multiple_of(FIRST_BLOCK_OFFSET);
-        // Writing the last byte extends the file to its full length.
         let (header, length) = (self.header.encode(), self.header.file_bytes);
         self.write(0, &header)?;
+        // Writing the last byte extends the file to its full length.
         if length > self.end {
             self.write(length - 1, &[0])?;
         }

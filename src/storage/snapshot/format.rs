@@ -33,6 +33,7 @@ const FOOTER_MAGIC: &[u8; 8] = b"RAFTFOOT";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotHeader {
     pub cluster: ClusterId,
+    /// The cluster's generation, which increases when an operator abandons a lost quorum.
     pub epoch: Epoch,
     /// The last entry whose effects the snapshot contains.
     pub last: LogId,
@@ -75,6 +76,7 @@ impl SnapshotHeader {
         body.put_slice(&self.founding.batch().bytes());
         let length = (PAGE_BODY_OFFSET + body.len()).next_multiple_of(PAGE_BYTES);
         LittleEndian::write_u32(&mut body[..4], length as u32);
+        // The header has no flags.
         PAGE_KIND.encode(0, &body)
     }
 
@@ -198,6 +200,8 @@ pub(crate) struct SnapshotFooter {
 }
 
 impl SnapshotFooter {
+    /// Encodes the footer. By offset: magic (0), checksum (8), chunk count (16), payload length
+    /// (24) and hash (32). All other bytes are zero.
     pub(crate) fn encode(&self) -> [u8; FOOTER_BYTES] {
         let mut footer = [0; FOOTER_BYTES];
         footer[..8].copy_from_slice(FOOTER_MAGIC);

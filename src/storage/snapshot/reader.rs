@@ -1,4 +1,7 @@
 //! Reads a snapshot file sequentially and verifies it.
+//!
+//! The file consists of *sections*, each of which can be verified alone: a header, the payload
+//! chunks, and a footer with the hash of all preceding bytes.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -54,8 +54,8 @@ impl ProgressRecord {
         Ok(ProgressRecord { sequence, id, synced_bytes: reader.u64("durable")? })
     }
 
-    /// The offset at which to write this record. The two copies alternate, so the previous record
-    /// is never overwritten.
+    /// The offset at which to write this record. The progress file has two pages, which are written
+    /// alternately, so the previous record is never overwritten.
     fn file_offset(&self) -> u64 {
         self.sequence % 2 * PAGE_BYTES as u64
     }
@@ -67,6 +67,7 @@ pub(crate) struct PartialSnapshot {
     pub(crate) id: SnapshotId,
     /// The length of the valid prefix of the file. Always at a section boundary.
     pub(crate) verified_bytes: u64,
+    /// The sequence number of the newest progress record.
     sequence: u64,
 }
 
@@ -167,6 +168,7 @@ pub(super) struct SnapshotReceiver<D: Disk> {
     data_file: D::File,
     progress_file: D::File,
     progress_path: PathBuf,
+    /// The sequence number of the newest progress record.
     sequence: u64,
     /// Known once the header has arrived.
     layout: Option<SnapshotLayout>,

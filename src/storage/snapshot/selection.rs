@@ -1,5 +1,8 @@
 //! Selects the snapshot to load at startup, and the snapshots to retain or remove. Everything is
 //! checked before anything is modified.
+//!
+//! A snapshot is identified by its `last` entry, and its payload is loaded into a *sink*. In a
+//! `SnapshotResult`, the outer error is an I/O failure, and the inner error is an invalid file.
 
 use raft_model::{ClusterId, Epoch, LogId, LogTime, SnapshotId};
 
@@ -132,6 +135,7 @@ pub(crate) fn select<D: Disk>(
             return Err(no_fallback_error(layout, *newest, error, log).into());
         }
     }
+    // Of the older snapshots, retain the first valid one that the log continues, as a fallback.
     if let Some(loaded) = selection.retained.first().map(|id| id.last) {
         for last in candidates {
             let is_fallback =
@@ -235,6 +239,7 @@ impl<D: Disk> SnapshotLoader<D> {
         if self.outcome.is_none() {
             let sink = &mut self.sink;
             let result = self.reader.step(READ_STEP_BYTES, &mut |payload| sink.take(payload))?;
+            // `true` means that the whole file has been read and verified.
             self.outcome = match result {
                 Ok(false) => None,
                 Ok(true) => Some(Ok(())),

@@ -69,7 +69,8 @@ impl<D: Disk> SnapshotWorker<D> {
     }
 
     /// The highest index up to which the log may be compacted. The second newest snapshot covers
-    /// it, so there is always a fallback. With fewer than two snapshots, this is `base`.
+    /// it, so there is always a fallback. With fewer than two snapshots, this is `base`, the index
+    /// after which the log currently starts.
     pub(crate) fn compaction_limit(&self, base: Index) -> Index {
         self.retained.get(1).map_or(base, |older| older.last.index.max(base))
     }
@@ -92,6 +93,8 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
+    /// Performs the next step of the build, whose work is limited by `budget`.
+    ///
     /// # Panics
     ///
     /// Panics if no snapshot was started.
@@ -227,6 +230,7 @@ impl<D: Disk> SnapshotWorker<D> {
             return Ok(report_incomplete(id, receiver.next_offset()));
         }
         let (path, file) = receiver.file();
+        // Evict the cached pages, so that the load verifies what is on the device.
         file.drop_cache().map_err(StorageError::disk("drop the cache of", path))?;
         match self.open_to_load(path, id)? {
             Ok(file) => {
@@ -254,6 +258,7 @@ impl<D: Disk> SnapshotWorker<D> {
         Ok(FileReport::Loading { bytes: 0 })
     }
 
+    /// Opens the file of snapshot `id`. The inner error means that its contents can't be used.
     fn open_to_load(
         &self,
         path: &Path,
@@ -281,6 +286,9 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
+    /// Passes the next part of the snapshot, limited by `budget`, to the sink. At the end of the
+    /// file, completes the load.
+    ///
     /// # Panics
     ///
     /// Panics if no snapshot is being loaded.

@@ -1,4 +1,7 @@
 //! Checks that the identity, hard state, log and snapshots of a data directory are consistent.
+//!
+//! The identity file, the hard state and each segment header all record the cluster id and its
+//! *epoch*, a generation number that increases when an operator recovers from a lost quorum.
 
 use raft_model::{BootstrapEntry, ClusterId, Epoch, Index, LogId};
 

@@ -1,5 +1,9 @@
 //! Adds a segment's blocks to a view, and distinguishes corruption from the end of the log.
 //!
+//! A *block* holds entries that follow the entry `prev`, and may overwrite earlier ones. The *tail*
+//! is the part of the segment after the last intact block. The view's `runs` locate the entries
+//! read so far. A *standalone* segment is read without its directory, and so without a hard state.
+//!
 //! The rules are the same as for startup recovery (see `docs/file-formats.md`). Tests and fuzzing
 //! compare the two implementations.
 
@@ -208,6 +212,7 @@ impl<D: Disk> BlockReader<'_, D> {
         Ok(bytes.iter().all(|byte| *byte == 0))
     }
 
+    /// Whether the unreadable block at `scan.end` is corrupt, as opposed to torn or never written.
     fn is_corruption(&mut self, scan: &SegmentScan) -> Result<bool, StorageError> {
         let durable_floor =
             self.view.hard_state_record.as_ref().map(|record| record.floor).unwrap_or_default();
@@ -238,8 +243,8 @@ impl<D: Disk> BlockReader<'_, D> {
         if self.expected_end != SegmentEnd::Open {
             return;
         }
-        // Startup may trim any segment but the last, so the length of a standalone segment can't be
-        // checked.
+        // Startup may trim any segment but the last. A standalone segment needn't be the last, so
+        // its length can't be checked.
         if self.view.hard_state_record.is_some()
             && let Err(reason) = self.header.check_length(self.window.length())
         {

@@ -1,5 +1,9 @@
 //! Streams the entries of a `LogView`, reading them from the locations that its first pass
 //! recorded.
+//!
+//! That pass divided the readable entries into *runs*: consecutive entries of one term that are
+//! contiguous in one segment. A gap between runs is corruption. A node may be running on the
+//! directory, and may remove segments at any time.
 
 use std::ops::{ControlFlow, RangeInclusive};
 

@@ -1,9 +1,10 @@
 //! A log reader for tools. Unlike startup recovery, it continues past corruption and works while
 //! the node is running.
 //!
-//! A later block can overwrite earlier entries, so reading takes two passes. The first verifies all
-//! segments (`segments`, `blocks`, `salvage`), and records the entries' locations (`runs`) and
-//! wall-clock times (`clock_offsets`). The second (`entries`) streams the requested entries.
+//! The log consists of segment files, which hold *blocks* of entries. A later block can overwrite
+//! earlier entries, so reading takes two passes. The first verifies all segments (`segments`,
+//! `blocks`, `salvage`), and records the entries' locations (`runs`) and wall-clock times
+//! (`clock_offsets`). The second (`entries`) streams the requested entries.
 
 mod blocks;
 mod clock_offsets;

@@ -1,5 +1,10 @@
 //! Salvages the intact entries between a corrupt position and the next valid block. Each entry has
 //! its own checksum, so one bad byte loses only one entry, even in a block of thousands.
+//!
+//! A segment is a sequence of aligned *blocks*. A block's header names the entry before it
+//! (`prev`), and the block replaces any existing entries after that one. `BlockReader` reads one
+//! segment through the buffer `window`, and records the entries' locations in `view.runs`. A *run*
+//! is a range of contiguously stored entries of one term.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -30,8 +35,8 @@ enum ProbeResult {
 }
 
 impl<D: Disk> BlockReader<'_, D> {
-    /// Reports the corruption at the end of `scan`, and moves past it. Returns whether a block
-    /// follows.
+    /// Reports the corruption after the intact blocks of `scan`, and moves past it. Returns whether
+    /// a block follows.
     pub(super) fn salvage(&mut self, scan: &SegmentScan) -> Result<bool, StorageError> {
         let start = self.header.align_up(scan.end);
         let corrupt_block = self.block_header_at(start)?;
@@ -40,6 +45,7 @@ impl<D: Disk> BlockReader<'_, D> {
             SegmentEnd::At(last) => Some(last),
             SegmentEnd::Unknown | SegmentEnd::Open => None,
         };
+        // The log's last entry at the end of the corrupt region, if known.
         let gap_end = next_block.map(|next_block| next_block.prev).or(expected_last);
         if let Some(corrupt_block) = corrupt_block {
             self.view.runs.set_last(corrupt_block.prev.index);
@@ -99,6 +105,7 @@ impl<D: Disk> BlockReader<'_, D> {
             // Only the first entry of a block can replace others.
             let min_index =
                 if offset == range.start { self.view.base().index.next() } else { expected_index };
+            // Each entry in the skipped bytes has at least a header, which bounds the next index.
             let max_skipped_entries = (offset - intact_end) / ENTRY_HEADER_BYTES as u64;
             match self
                 .try_add_entry(offset..limit, min_index..=expected_index + max_skipped_entries)?

@@ -1,4 +1,9 @@
-//! Adds segments to a view, and detects segments that are missing or belong to another log.
+//! Adds segments to a `LogView`, and detects segments that are missing or belong to another log.
+//!
+//! A view is a read-only index of a log that may be corrupt, or in use by a running node. A
+//! *segment* is a log file, which holds *blocks* of entries. Its *ordinal* is its sequence number,
+//! and its header's `prev` is the entry before it. The view's `runs` index the intact entries read
+//! so far.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,7 +30,8 @@ const MAX_PINNED_FILES: usize = 400;
 const FREE_BYTES_PER_PINNED_BYTE: u64 = 10;
 
 impl<D: Disk> LogView<D> {
-    /// Reads `files`, which follow the segments already in the view.
+    /// Reads `files`, which follow the segments already in the view. If `is_live`, a running node
+    /// may remove files, so the oldest are *pinned*: kept open, so that they stay readable.
     pub(super) fn add_segments(
         &mut self,
         files: &[SegmentFile],
@@ -69,7 +75,8 @@ impl<D: Disk> LogView<D> {
         Ok(true)
     }
 
-    /// Checks that the hard state doesn't refer to a segment after `last`.
+    /// Reports missing segments if the hard state's *floor*, the position up to which the log is
+    /// known to be durable, lies in a segment after `last`.
     pub(super) fn check_last_segment(&mut self, last: Option<&SegmentFile>) {
         let Some(record) = &self.hard_state_record else { return };
         let floor_ordinal = record.floor.ordinal;
@@ -159,6 +166,8 @@ impl<D: Disk> LogView<D> {
         self.segments.push(ViewSegment { summary, header, pinned_file });
     }
 
+    /// Records missing segments as corruption of the log directory. `gap_end` is their last entry,
+    /// if known.
     fn add_missing_segments(&mut self, ordinals: Range<u64>, gap_end: Option<LogId>) {
         self.record_lost_blocks(gap_end);
         let first = self.runs.last.next();
@@ -166,15 +175,16 @@ impl<D: Disk> LogView<D> {
         self.add_corruption("", 0, describe_missing(&ordinals), entries);
     }
 
-    /// Records the loss of blocks after which the log ended at `gap_end`. They can have overwritten
-    /// entries only if the term changed.
+    /// Records that blocks are lost. `gap_end` is their last entry, if known. If the term changed
+    /// within the gap, they may have overwritten entries that the view still has.
     pub(super) fn record_lost_blocks(&mut self, gap_end: Option<LogId>) {
         let latest_term = self.hard_state_record.as_ref().map(|record| record.hard_state.term);
         let term_after = gap_end.map(|last| last.term).or(latest_term);
         self.may_have_stale_entries |= term_after != self.runs.term_at(self.runs.last);
     }
 
-    /// Records corruption in the file `name`. An empty name stands for the log directory.
+    /// Records corruption in the file `name`. An empty name stands for the log directory. `entries`
+    /// is the first affected index and, if known, the last.
     pub(super) fn add_corruption(
         &mut self,
         name: &str,

@@ -129,7 +129,7 @@ fn is_stuck_at_level_zero(status: &StatusReply) -> bool {
     has_timed_out && status.applied == status.last
 }
 
-/// The first 63 of the 128 bits of the cluster's id.
+/// The first 63 of the 128 bits of the cluster's id, which also fit into an `i64`.
 fn truncated_cluster_id(status: &StatusReply) -> u64 {
     status.cluster.map_or(UNKNOWN_ID, |cluster| (cluster.0 >> 65) as u64)
 }

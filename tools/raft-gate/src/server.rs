@@ -46,7 +46,7 @@ const SIGNAL_TOKEN: Token = Token(0);
 const WAKER_TOKEN: Token = Token(1);
 const LISTENER_TOKEN: Token = Token(2);
 /// The upstream connections have consecutive tokens starting here, followed by the tokens of the
-/// clients.
+/// clients. The tokens of links start far above both, at `FIRST_LINK_TOKEN`.
 const FIRST_UPSTREAM_TOKEN: usize = 8;
 const FIRST_CLIENT_TOKEN: usize = FIRST_UPSTREAM_TOKEN + UPSTREAM_COUNT;
 
@@ -176,6 +176,7 @@ impl Server {
     /// Serves clients until a signal requests a shutdown or a restart, and then finishes the
     /// requests that they have already sent.
     pub(crate) fn run(mut self) -> Result<Option<RestartHandle>, ExitReason> {
+        // One buffer per poll instance: client sockets are polled separately.
         let mut events = [Events::with_capacity(1024), Events::with_capacity(1024)];
         self.service_manager.notify_ready();
         while !self.has_stopped() {
@@ -234,6 +235,7 @@ impl Server {
             LISTENER_TOKEN => self.has_pending_accepts = true,
             WAKER_TOKEN => {
                 while let Some(dial_result) = self.dialer.poll_result() {
+                    // A link is identified by its token, and an upstream connection by its index.
                     let index = dial_result.upstream;
                     if index >= FIRST_LINK_TOKEN {
                         self.links.on_dial_result(dial_result, self.poller.main.registry());
@@ -452,8 +454,8 @@ impl Server {
                 || socket.is_readable
                 || self.stopping_since.is_some()
             {
-                // The client may have been waiting for memory that is now free, or may have been
-                // silent for long enough.
+                // The client may have been waiting for memory that is now free. During shutdown,
+                // its silence may show by now that its pipeline has ended; see `write_clients`.
                 self.schedule_client(slot);
             }
         }

@@ -2,7 +2,8 @@
 //! entries.
 //!
 //! The log stores *effects* (primitive writes) rather than commands, so an `HINCRBY` appears as the
-//! equivalent `HSET`.
+//! equivalent `HSET`. Every collection type is stored as an ordered map, whose keys are called
+//! *fields*. A field encodes, for example, a member's name or a list element's position.
 
 use bytes::Bytes;
 use raft_state::kv::{Effect, MapKind};
@@ -56,6 +57,8 @@ fn describe_set_field(kind: MapKind, field: &[u8], value: &[u8]) -> Option<Field
         MapKind::Hash => command("HSET", &[try_field_to_name(NO_PREFIX, field)?, value]),
         MapKind::Set => command("SADD", &[try_field_to_name(NO_PREFIX, field)?]),
         MapKind::List => command("list put", &[value, b"at", format_position(field)?.as_bytes()]),
+        // Each member has two fields: one ordered by score, and one that maps its name to its
+        // score.
         MapKind::SortedSet if is_score_field(field) => FieldChange::Bookkeeping,
         MapKind::SortedSet => {
             let score = format_double(decode_score(value));

@@ -7,8 +7,8 @@
 //! prefix (empty, except in sorted sets) | 3 bytes of the name's hash | name
 //! ```
 //!
-//! Fields are therefore ordered by hash, and a hash can serve as a scan cursor. Such a cursor is
-//! stateless, so it works in scripts and through any gate (proxy). The *rank* of a field is its
+//! Fields are therefore ordered by the name's hash, which can serve as a scan cursor. Such a cursor
+//! is stateless, so it works in scripts and through any gate (proxy). The *rank* of a field is its
 //! position in this order.
 
 use raft_model::Hash128;
@@ -30,7 +30,8 @@ pub(super) const NO_PREFIX: &[u8] = b"";
 /// come to rely on it.
 pub(super) const MAX_SMALL_COLLECTION_LEN: usize = 128;
 
-/// The work budget cost of a field lookup, excluding the byte comparisons.
+/// The cost of a field lookup, excluding the byte comparisons, in *steps*, the unit of a command's
+/// work budget.
 const LOOKUP_STEPS: usize = 3;
 
 /// Encodes `name` as the field that stores it.

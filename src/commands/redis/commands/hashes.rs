@@ -1,7 +1,8 @@
 //! The hash commands.
 //!
 //! What Redis calls a hash field is a *name* here. It is stored in a *field* of the key's [`Map`],
-//! as described in [`hashed_names`](super::hashed_names).
+//! whose bytes are a short hash of the name followed by the name; see
+//! [`hashed_names`](super::hashed_names). A *rank* is a field's position in the map.
 
 use raft_state::kv::MapKind::Hash;
 use raft_state::kv::{AccessRight, Map};

@@ -56,7 +56,8 @@ pub(super) fn random_ranks(
     Ok(RankSelection::Explicit(ranks.into_iter()))
 }
 
-/// Returns the ranks of `count` random fields of a hash or set.
+/// Returns the ranks of `count` random fields of a hash or set. Unlike `random_ranks`, it uses the
+/// usual reply order if `count` covers all fields.
 pub(super) fn sample_ranks(
     keyspace: &Keyspace<'_>,
     map: Map<'_>,

@@ -3,9 +3,9 @@
 //! Nodes don't store scripts. The gate (the `raft-gate` proxy) does, and sends a script's source
 //! with each batch of commands that calls it.
 //!
-//! `EVALSHA` finds the source by its digest, reads the flags in its header, and passes it to
-//! [`ScriptEngine::run`]. Each `redis.call` in the script calls back into `run_script_command`, and
-//! runs on the same keyspace as any other command.
+//! `EVALSHA` finds the source by its digest, reads the flags in its header (the optional `#!lua`
+//! line), and passes it to [`ScriptEngine::run`]. Each `redis.call` in the script calls back into
+//! `run_script_command`, and runs on the same keyspace as any other command.
 
 use std::time::Duration;
 
@@ -232,8 +232,9 @@ fn run_script(
     invocation: &ScriptInvocation<'_>,
     access: ScriptAccess,
 ) -> Result {
-    // The raised limit stays in effect until the end of the call, because the call's reply must fit
-    // within it too.
+    // Raise the memory limit to the minimum that a script gets even on a full node. The raised
+    // limit stays in effect until the end of the call, because the call's reply must fit within it
+    // too.
     keyspace.memory.limit = keyspace.memory.limit.max(keyspace.env.min_script_bytes);
     keyspace.charge_visit(invocation.source.len())?;
     // The interpreter gets its own copy of the keys and arguments.

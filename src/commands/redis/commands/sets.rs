@@ -3,6 +3,9 @@
 //! Each member is stored as a field of the key's [`Map`] with an empty value, as described in
 //! [`hashed_names`](super::hashed_names). A member is encoded as the same field in every set, so
 //! unions and intersections operate directly on fields.
+//!
+//! Helpers that are shared with hashes call a member a *name*. The `charge_*` and `reserve_*` calls
+//! count toward the work and memory budgets.
 
 use std::collections::BTreeSet;
 

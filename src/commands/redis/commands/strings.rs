@@ -1,4 +1,7 @@
-//! The string commands.
+//! The Redis string commands.
+//!
+//! `Keyspace` gives a command access to the store. Its `charge_visit` and `reserve_memory` count
+//! against the work and memory budgets, and its `notify` methods emit keyspace notifications.
 
 use std::ops::Range;
 
@@ -18,7 +21,7 @@ use crate::redis::set_options::{
 use crate::redis::table::{ALL_KEYS, CommandSpec, KeySpec, ONE_KEY, TWO_KEYS, read, write};
 use crate::redis::{ArgError, Args, Reply, parse_integer};
 
-/// The key positions of `MSET`: every second argument.
+/// The key positions of `MSET`: from argument 1 to the last (-1), in steps of 2.
 const KEY_VALUE_PAIRS: KeySpec = KeySpec::Range(1, -1, 2);
 
 /// The maximum value size that a cluster can be configured to accept.

@@ -33,7 +33,8 @@ struct CallStats {
     misses: Cell<u32>,
     /// How many more lookups by the current command count as hits or misses.
     lookups_to_count: Cell<usize>,
-    /// See [`CallReport::read_keys`].
+    /// The keys that the call has read, for [`CallReport::read_keys`]. `None` if the call isn't
+    /// tracked, or if there are too many.
     read_keys: Option<Vec<Bytes>>,
 }
 

@@ -54,8 +54,9 @@ impl Keyspace<'_> {
     pub(in crate::redis) fn delete_and_notify(&mut self, key: &[u8]) -> Result<bool> {
         let existed = self.delete(key)?;
         if existed {
-            // If the entry overflows, this `del` event can be dropped, since the leader can derive
-            // it.
+            // If the notifications don't fit in the log entry, this `del` event can be omitted,
+            // since the leader can derive it from the deletion. So count it as part of a *plain*
+            // deletion, and not among the other notifications.
             let notifications_before = self.notification_overflow.other_notification_count;
             self.notify(EventClass::Generic, "del", key)?;
             self.notification_overflow.record_plain_deletion(notifications_before);

@@ -1,4 +1,8 @@
 //! Loads the node list, from `[Nodes]` or `RAFT_NODES`, and each node's settings.
+//!
+//! The line `Node1 = A` declares the node with id 1 and *label* `A`, whose settings are in
+//! `[Node.A]`. Errors accumulate in `Loader::report` while loading continues, so that all are
+//! reported at once.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -144,7 +148,8 @@ impl Loader<'_> {
         else {
             let message = format!("Node{id} = {label}, but there is no section [{section_name}]");
             self.report.error_at(*position, message);
-            // Flags and variables for this node aren't unknown names, so they are marked as used.
+            // Load the section anyway and discard the result, so that this node's flags and
+            // variables aren't also reported as unknown.
             self.load_section(&section_name, schema::NODE_KEYS, &mut NodeSection::new(label));
             return None;
         };

@@ -254,6 +254,8 @@ impl Default for ClusterConfig {
 
 impl Default for ClusterSection {
     fn default() -> ClusterSection {
+        // These values are placeholders, which `with_defaults` replaces with the defaults in
+        // `CLUSTER_KEYS`.
         let cluster = ClusterConfig {
             debug: false,
             name: String::new(),

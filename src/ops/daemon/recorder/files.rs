@@ -46,7 +46,8 @@ impl EventFiles {
     /// Appends complete lines. On failure, none of them counts as written.
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         if self.newer_len > 0 && self.newer_len + lines.len() as u64 > MAX_FILE_BYTES {
-            // Rotating during a flood would discard the older file's events, so try trimming first.
+            // During a flood of client-caused events, rotation would quickly discard all other
+            // events, so try trimming first.
             let combined = [&read_or_empty(&self.newer_path)?, lines].concat();
             let trimmed = trim_to_quota(&combined, TRIMMED_CLASS_BYTES);
             let is_flood = trimmed.len() + TRIMMED_CLASS_BYTES <= combined.len();

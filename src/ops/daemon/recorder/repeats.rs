@@ -34,6 +34,7 @@ impl RepeatFilter {
         }
         let field = |key: &str| record.key_values().get(key.into());
         let peer = field("peer").or_else(|| field("candidate")).and_then(|peer| peer.to_u64());
+        // Events without a peer use 0, which isn't a valid node id.
         let peer = peer.unwrap_or_default();
         let RepeatFilter(series) = self;
         let mut series = series.lock().unwrap_or_else(PoisonError::into_inner);

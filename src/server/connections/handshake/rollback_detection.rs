@@ -1,6 +1,11 @@
-//! Detects peers whose data directory was rolled back or cloned, by comparing each hello with the
-//! peer's known starts and acknowledged progress. The *boot* count is the number of starts on a
-//! data directory, and a *start number* identifies one process. See docs/rollback-protocol.md.
+//! Detects peers whose data directory was rolled back or cloned, by comparing each hello (handshake
+//! message) with the peer's latest known start (`starts`) and acknowledged progress
+//! (`peer_progress`). The *boot* count is the number of starts on a data directory, and a *start
+//! number* identifies one process. See docs/rollback-protocol.md.
+//!
+//! A hello that is behind the known progress is rejected as `regressed`. If it may only have been
+//! delayed, it is first rejected as `outdated`, which makes the peer retry. `outdated_starts`
+//! tracks these peers.
 
 use std::time::Duration;
 
@@ -125,7 +130,8 @@ impl Handshaker {
         })
     }
 
-    /// Checks that this is the latest start of the member, and the only one.
+    /// Checks that this is the latest start of the member, and that no other process has the same
+    /// boot count. If so, records the start.
     pub(super) fn check_start(
         &mut self,
         member: Member,

@@ -155,7 +155,8 @@ impl AccessControl {
     ) {
         let Ok(change) = PermissionChange::decode(command) else { return };
         // Don't log a change that the state machine will reject. The leader can predict that,
-        // because it has applied all earlier changes, unless it bypasses permission checks.
+        // because it has applied all earlier changes. That doesn't hold if it bypasses permission
+        // checks, so it then logs every change.
         let may_take_effect =
             self.is_bypassed || replica.common_state().permissions().with_change(&change).is_ok();
         if may_take_effect {
@@ -249,6 +250,8 @@ pub(crate) fn audit_read(
     }
 }
 
+/// Logs a *download*: a client's read of the entire data set, as keys, changes, a snapshot or the
+/// log.
 pub(crate) fn audit_download(
     outbox: &mut Outbox,
     clients: &Clients,

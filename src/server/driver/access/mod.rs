@@ -111,9 +111,11 @@ impl AccessControl {
             return Ok(());
         }
         let state = replica.common_state();
+        // The core's role, or the driver's copy of it, which lags until the core's outputs are
+        // processed.
         let is_leader = consensus.raft().leadership_term().or(consensus.leader_term()).is_some();
-        // While a snapshot is loading, the permissions predate it, and can't authorize access to
-        // newer state.
+        // A node that loads a snapshot *in place* has dropped its data, but keeps its old
+        // permissions until the load completes. They can't authorize access to newer state.
         let needs_newer_state = reads_files(request) || (is_leader && is_leader_only(request));
         if needs_newer_state && replica.is_loading_in_place() {
             return Err(RequestError::LoadingSnapshot);

@@ -66,7 +66,9 @@ pub(super) fn authorize_intent(
     match intent {
         IntendedAction::Write(command) => {
             authorize(requester, &RequestBody::Write(command.clone()), machine)?;
-            // For an actual write, the state machine makes this check.
+            // Deny a write to another user's session. For an actual write, the state machine makes
+            // this check. `attach_user` returns `None` for an admin who closes a session, which is
+            // always allowed.
             let session = requester
                 .attach_user(command)
                 .and_then(|_| Envelope::decode(command).ok()?.session_name());

@@ -4,6 +4,10 @@
 //! freed memory that the allocator keeps for reuse. The estimate is the same after a restart with
 //! the same data, and on every other member. So the leader can determine when the member with the
 //! least memory reaches its limit.
+//!
+//! A full store can only be drained if an application's workers can still record their jobs, take
+//! locks and consume queues. Each of these three kinds of write therefore has a *reserve* above the
+//! limit. *Copies* are the data that copy-on-write duplicates while a snapshot is being written.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -279,6 +283,7 @@ impl CapacityTracker {
     ) -> bool {
         // The file doesn't record its key count, so assume the current one.
         let loaded_bytes = bytes + replica.machine().usage().overhead_bytes;
+        // The extra quarter is the allocator's overhead.
         let peak = self.estimated_memory(consensus, replica) + loaded_bytes + loaded_bytes / 4;
         !replica.treats_data_as_large()
             && consensus
@@ -288,6 +293,7 @@ impl CapacityTracker {
     }
 
     /// Returns an error if some member has no memory for the data that `command` may add.
+    /// `reply_bytes` is the memory that pending replies use.
     pub(super) fn memory_rejection(
         &self,
         consensus: &RaftHandle,
@@ -335,8 +341,9 @@ impl CapacityTracker {
         Some(RequestError::MemoryFull { shortage })
     }
 
-    /// How much data each kind of write may still add. A reserve is measured from the baseline (see
-    /// `ReserveBaseline`), and capped by a *ceiling* of `limit + reserve`.
+    /// How much data each kind of write may still add. A reserve is measured from the *baseline*,
+    /// the data size at which this leader began to reject data. It is capped by a *ceiling* of
+    /// `limit + reserve`.
     pub(super) fn memory_headroom(
         &self,
         consensus: &RaftHandle,
@@ -434,13 +441,15 @@ impl CapacityTracker {
             }
             None => 0,
         };
-        // The log may have been truncated since startup. A leader that has applied an entry from
-        // its own term has applied all earlier entries.
+        // `is_replaying` alone isn't conclusive, since the log may have been truncated since
+        // startup. A leader that has applied an entry from its own term has applied all earlier
+        // entries.
         let applied_term = replica.common_state().applied().term;
         let is_behind = consensus.leader_term().is_some_and(|term| applied_term < term);
         if is_behind && replica.is_replaying() { copied + log.disk_bytes() } else { copied }
     }
 
+    /// Updates the baseline of the reserves, and reports when memory becomes full or available.
     pub(crate) fn check_memory(&mut self, consensus: &mut RaftHandle, replica: &Replica) {
         let is_rejecting_data = consensus.is_leader() && self.free_memory(consensus, replica) <= 0;
         self.memory.baseline = if is_rejecting_data {

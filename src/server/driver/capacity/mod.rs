@@ -1,8 +1,11 @@
 //! Admission control: tracks the remaining capacity in memory, on the data volume, and for replies.
 //!
 //! A full node must be able to recover, so new data is rejected while there is still space for
-//! deletions, locks, reads and snapshots. This component measures the other components and sets
-//! their limits. A full node also defragments its memory, or transfers leadership.
+//! deletions, locks, reads and snapshots. This component measures the driver's other components and
+//! sets their limits. A full node also defragments its memory, or transfers leadership.
+//!
+//! The *executor* is the thread on which the leader runs Redis and etcd commands before it logs
+//! their effects. It checks its writes itself, against a `JobBudget`.
 
 mod memory;
 mod reply_memory;
@@ -87,7 +90,9 @@ impl CapacityTracker {
         self.memory.has_reported_full || self.volume.has_reported_full
     }
 
-    /// How much writes may still add within both the memory limit and the volume limit.
+    /// How many bytes writes may still add within both the memory limit and the volume limit.
+    /// `for_all` applies to any write. The other fields include the reserves for queue workers'
+    /// records, locks and queue consumers.
     fn write_headroom(
         &self,
         consensus: &RaftHandle,

@@ -43,6 +43,7 @@ const UNCOMMITTED_DIVISOR: usize = 8;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplyBudget {
     total: usize,
+    /// The minimum of `total`, which is available even on a full node.
     reserve: usize,
     /// The memory in use, excluding the running job's allowance.
     held_bytes: usize,
@@ -102,6 +103,8 @@ impl ReplyBudget {
         uncommitted_bytes > self.total / UNCOMMITTED_DIVISOR
     }
 
+    /// The allowance for the next executor job. `bytes` is its working memory, and `free_bytes` is
+    /// the part of it that its reply may retain.
     pub(super) fn allowance_for_job(&self) -> MemoryBudget {
         let ReplyBudget { total, reserve, held_bytes, .. } = *self;
         let free_bytes = job_share(total.saturating_sub(held_bytes)).max(MIN_ALLOWANCE_BYTES);

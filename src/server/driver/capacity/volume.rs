@@ -37,13 +37,14 @@ const INITIAL_TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_TRANSFER_BACKOFF: Duration = Duration::from_secs(1200);
 const TRANSFER_BACKOFF_FACTOR: u32 = 4;
 
-/// The [reserves](super::reserves): one for the job records of an application's workers, and an
-/// additional one that locks and queue consumers share.
+/// The [reserves](super::reserves): how much the writes that help to drain a full store may still
+/// add. One is for the records that an application's queue workers keep of their jobs. Locks and
+/// queue consumers share an additional one.
 const RECORDS_RESERVE_BYTES: i64 = 3 << 20;
 const LOCKS_RESERVE_BYTES: i64 = 1 << 20;
 
-/// A hard cap on how far job records may exceed the limit. It is needed because each node has its
-/// own baseline, and loses it on restart.
+/// A hard cap on how far job records may exceed the limit. It is needed because reserves are
+/// measured from `VolumeState::baseline`, which differs between nodes and is lost on restart.
 const RECORDS_CEILING_BYTES: i64 = 2 * RECORDS_RESERVE_BYTES;
 
 /// Below this much free space, other programs have filled the volume, and rejecting data can't
@@ -60,6 +61,8 @@ pub(super) struct VolumeState {
     next_measurement_at: Time,
     /// Whether this node has reported that its volume is full.
     pub(super) has_reported_full: bool,
+    /// The data size from which the reserves are measured, taken after this node started rejecting
+    /// data.
     baseline: ReserveBaseline,
     /// The earliest time for the next leadership transfer.
     next_transfer_at: Time,

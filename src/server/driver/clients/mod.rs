@@ -1,8 +1,8 @@
 //! The connected clients: their identities and their pending replies.
 //!
 //! This component applies backpressure to clients that don't read their replies: the node stops
-//! reading their requests, and parks their reads. Every reply passes through here, so it also
-//! tracks the memory that replies hold.
+//! reading their requests, and *parks* (queues) the reads that it has already received. Every reply
+//! passes through here, so the component also tracks the memory that replies hold.
 
 mod denial;
 mod outcomes;
@@ -440,7 +440,8 @@ impl Clients {
         self.by_id.get(&client).map_or(0, |state| state.unsent_bytes)
     }
 
-    /// Passes the next client's replies to the shell. Returns whether there were any.
+    /// Passes the next client's replies to the shell (the node's I/O layer). Returns whether there
+    /// were any.
     pub(crate) fn flush(&mut self, outbox: &mut Outbox) -> bool {
         let Some((client, replies)) = self.take_replies() else { return false };
         outbox.push_output(DriverOutput::SendToClient { client, replies });

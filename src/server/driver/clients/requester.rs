@@ -276,6 +276,8 @@ impl Requester {
 /// and snapshot readers can learn.
 fn is_gate_session(name: &[u8]) -> bool {
     const RANDOM_HEX_DIGITS: usize = 16;
+    // `GATE_SESSION_PREFIX` is for the sessions of etcd clients, and "gate-" for those of Redis
+    // clients.
     let rest =
         name.strip_prefix(GATE_SESSION_PREFIX.as_bytes()).or_else(|| name.strip_prefix(b"gate-"));
     let random_part = rest.and_then(|rest| rest.split(|byte| *byte == b'-').next());

@@ -15,8 +15,9 @@ pub enum NodeEvent {
     SlowSync(Duration),
     /// A client's write was slow to commit.
     SlowCommit(Duration),
-    /// Writes were delayed because the executor was busy. `script` is the digest of the script
-    /// responsible, with the duration of its longest run.
+    /// Writes were delayed because the executor (the thread that runs Redis and etcd commands) was
+    /// busy. `script` is the digest of the Lua script responsible, with the duration of its longest
+    /// run.
     SlowExecution { busy_for: Duration, script: Option<(String, Duration)> },
     /// A custom state machine was busy for a long time, most recently in `method`.
     SlowStateMachine { machine: &'static str, busy_for: Duration, method: &'static str },
@@ -26,7 +27,8 @@ pub enum NodeEvent {
     DiskFull(String),
     /// The disk has space again.
     DiskSpaceAvailable,
-    /// The volume has no space for the snapshots that more data would need.
+    /// The disk isn't full yet, but its volume has no space for the snapshots that more data would
+    /// need.
     VolumeFull(String),
     /// The volume has space for more data again.
     VolumeSpaceAvailable,

@@ -53,6 +53,7 @@ pub struct NodeMetadata {
     pub boot: Boot,
     pub cluster_name: String,
     pub cluster: ClusterId,
+    /// The cluster's generation, which increases when an operator recovers from a lost quorum.
     pub epoch: Epoch,
     /// How the log is stored.
     pub storage: StorageKind,
@@ -75,8 +76,8 @@ pub struct NodeLimits {
     pub history_bytes: usize,
     /// The node's memory limit, in bytes.
     pub max_memory: Option<u64>,
-    /// The memory use of the process if it exceeds the limit, regardless of how much the data
-    /// needs.
+    /// The measured memory use of the whole process, while it exceeds `max_memory` by more than a
+    /// tolerance. It is independent of the estimate of what the data needs.
     pub over_limit_usage: Option<u64>,
 }
 
@@ -96,6 +97,7 @@ pub(crate) struct RaftHandle {
     shutdown: ShutdownState,
     proposals: ProposalQueue,
     peers: Peers,
+    /// The queued outputs for the shell. It also holds the time of the current iteration.
     outbox: Outbox,
 }
 
@@ -166,7 +168,8 @@ impl RaftHandle {
         &self.raft
     }
 
-    /// Only for rollback protection, which the shell runs. Driver components use the methods below.
+    /// Only for the rollback protocol (the detection of stale copies of a data directory), which
+    /// the shell runs. Driver components use the methods below.
     pub(crate) const fn raft_mut(&mut self) -> &mut Raft {
         &mut self.raft
     }

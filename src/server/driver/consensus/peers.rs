@@ -109,7 +109,8 @@ impl RaftHandle {
             && !matches.is_empty()
             && self.peers.last_reported_round != Some((message.term, *round))
         {
-            // All members get the same match indexes in a round, so the shell gets them once.
+            // The shell records the members' match indexes, to detect a member that has lost state.
+            // All heartbeats of a round carry the same indexes, so the shell gets them once.
             self.peers.last_reported_round = Some((message.term, *round));
             self.push_output(DriverOutput::MatchIndexes {
                 term: message.term,

@@ -1,7 +1,9 @@
 //! Schedules the [jobs](super::machine_jobs) of a custom state machine, and handles their results.
 //!
-//! The event loop never calls a custom state machine, so a slow one can't delay heartbeats. The
-//! event loop sees only the sessions, users and settings as of the last job.
+//! The event loop never calls a custom (application-defined) state machine, so a slow one can't
+//! delay heartbeats. Instead, `JobScheduler` runs one *job* at a time on the executor thread, and
+//! queues queries in `reads` meanwhile. The event loop sees only the sessions, users and settings
+//! as of the last job.
 
 use std::time::Duration;
 
@@ -81,14 +83,16 @@ impl JobScheduler {
             return false;
         }
         if replica.is_loading_in_place() {
-            // This only rejects the queued queries.
+            // The node has dropped its data to load a snapshot, so this call only rejects the
+            // queued queries.
             return self.start_query_job(consensus, clients, replica, access);
         }
         if needs_image {
             let job = machine_jobs::snapshot_job(custom_machine(replica).clone_handle());
             return self.submit_machine_job(consensus.outbox(), job, MachineJob::TakeImage);
         }
-        // Alternate between queries and entries, but commit an open batch before any query.
+        // Alternate between queries and entries. But if the state machine has applied entries
+        // without a call to its `commit` method, an apply job must make that call before any query.
         if self.last_job_was_read || custom_machine(replica).needs_commit() {
             return self.start_apply_job(consensus, log, replica)
                 || self.start_query_job(consensus, clients, replica, access);
@@ -254,8 +258,8 @@ fn entries_for_job(consensus: &RaftHandle, log: &mut Log, replica: &mut Replica)
     }
     let max_entries = last.0.saturating_sub(applied.0) as usize;
     match replica.next_batch(log, max_entries) {
-        // This batch is only one log write. A state machine commit should cover all pending
-        // batches.
+        // The returned batch is only one log write. Take all pending batches from the cache
+        // instead, so that one state machine commit covers them.
         Some(_) if log.cache().contains(applied.next()) => {
             log.cache().slices(IndexRange { first: applied.next(), last }).collect()
         }

@@ -1,6 +1,9 @@
 //! The jobs that run a custom state machine on the executor thread. Each job receives a
 //! [handle](CustomMachineService::clone_handle) and stops after one [`TIME_SLICE`], so that
 //! commands and queries alternate and replies aren't delayed for long.
+//!
+//! Here, to *commit* means to end the state machine's open batch of changes; Raft has already
+//! committed the entries. A *checkpoint* is an entry at which a snapshot may be taken.
 
 use std::time::Duration;
 

@@ -83,8 +83,9 @@ pub(crate) struct JobScheduler {
     uncommitted_job_ends: VecDeque<Index>,
     /// The replies for entries that aren't applied yet.
     replies: PendingReplies,
+    /// The read responses that aren't fully encoded yet.
     streaming_responses: StreamingResponses,
-    /// Tracks a long-running request, which is suspected if the node crashes.
+    /// Tracks a long-running request, which is suspected as the cause if the node crashes.
     suspects: SuspectTracker,
     slow_jobs: SlowJobDetector,
     /// The earliest time at which a stalled custom state machine is reported again.
@@ -97,6 +98,7 @@ pub(crate) struct JobScheduler {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JobBudget {
     pub(crate) memory_budget: MemoryBudget,
+    /// How many bytes each kind of write may still add to the data.
     pub(crate) headroom: WriteHeadroom,
     /// The estimated memory usage and its limit in bytes, as reported to monitoring.
     pub(crate) memory_gauge: (u64, Option<u64>),
@@ -265,6 +267,7 @@ impl JobScheduler {
         budget: JobBudget,
     ) -> bool {
         self.slow_jobs.start_job(consensus.now());
+        // A heavy entry comes first, because nothing is applied until its job has finished.
         if let Some(entry) = replica.unprepared_entry() {
             let job = executor(replica).heavy_entry_job(entry.clone());
             self.submit_job(

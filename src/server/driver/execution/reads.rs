@@ -20,8 +20,9 @@ const DEFERRED_READ_COST_BYTES: usize = 256 << 10;
 const COMPLETED_READ_COST_BYTES: usize = DEFERRED_READ_COST_BYTES / 4;
 
 impl JobScheduler {
-    /// Executes a read against the current state, or defers it. Returns the cost, expressed in
-    /// reply bytes.
+    /// Executes a read against the current state. A slow read is queued for a job instead, and a
+    /// read that would observe an expired key is deferred until an entry has deleted or hidden the
+    /// key. Returns the cost, expressed in reply bytes.
     pub(crate) fn execute_read(
         &mut self,
         consensus: &mut RaftHandle,
@@ -99,8 +100,8 @@ impl JobScheduler {
         read: &ClientRead,
         results: Vec<ExecutionResult>,
     ) {
-        // The data was dropped during the job. A streaming response would keep it in memory while
-        // the snapshot loads.
+        // During the job, the node dropped its data to load a snapshot. A streaming response would
+        // keep the old data in memory while the snapshot loads.
         if replica.is_loading_in_place() {
             consensus.outbox().defer_drop(Box::new(results));
             return clients.reject_read(read, &RequestError::LoadingSnapshot);

@@ -1,5 +1,5 @@
-//! Detects when the executor delays writes, either with one long job or with a series of shorter
-//! ones.
+//! Detects when the executor (the thread that runs requests such as Redis commands and Lua scripts)
+//! delays writes, either with one long job or with a series of shorter ones.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use raft_model::Time;
 
 use crate::driver::consensus::NodeEvent;
 
-/// Shorter jobs are normal. Under full load, they run back to back.
+/// The duration from which a job counts as long. Shorter jobs are normal: under full load, they run
+/// back to back.
 pub(super) const LONG_JOB_THRESHOLD: Duration = Duration::from_millis(20);
 
 /// Long jobs are reported once they add up to this.

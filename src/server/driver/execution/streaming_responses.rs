@@ -1,10 +1,19 @@
 //! Streams large responses (etcd ranges and Redis listings), encoding them part by part as the
 //! client reads them.
 //!
-//! A job measures the response and returns a [`StreamingResponse`], which shares its values with
-//! the store. The event loop encodes the next part whenever the client has read most of the
-//! previous one. Clients are served round-robin. Each client receives its streaming responses one
-//! after another, so it never has to reassemble several at once.
+//! A job on the executor thread measures the response and returns a [`StreamingResponse`]. The
+//! event loop encodes the next part whenever the client has read most of the previous one. Clients
+//! are served round-robin. Each client receives its streaming responses one after another, so it
+//! never has to reassemble several at once.
+//!
+//! Memory is measured in these quantities:
+//!
+//! - *Owned* bytes: the response's own allocations.
+//! - *Shared* bytes: the store data that the response references.
+//! - *Copied* bytes: a running estimate of how much store data writes have duplicated by
+//!   copy-on-write.
+//! - *Pinned* bytes: shared data that the store has since replaced or deleted, and that the
+//!   response keeps alive. The estimate is `min(shared, copied since the response started)`.
 
 use raft_wire::start_read_part;
 
@@ -88,6 +97,7 @@ impl JobScheduler {
         self.streaming_responses.next_ready(clients).is_some()
     }
 
+    /// Queues the response to `read` for streaming.
     pub(super) fn start_streaming_response(
         &mut self,
         outbox: &mut Outbox,
@@ -165,9 +175,8 @@ impl JobScheduler {
         }
     }
 
-    /// While the process exceeds its memory limit, aborts the responses that may retain more than
-    /// `max_pinned_bytes`, and their clients retry. A response retains the values that were replaced
-    /// or deleted since it started.
+    /// While the process exceeds its memory limit, aborts the responses that may pin more than
+    /// `max_pinned_bytes`. Their clients retry.
     pub(crate) fn abort_responses_pinning_memory(
         &mut self,
         consensus: &mut RaftHandle,

@@ -2,9 +2,10 @@
 //! a request that crashes one node isn't retried on all the others.
 //!
 //! A client that loses its connection resends its requests to the next node, and can't know on its
-//! own whether one of them caused a crash. So once a job has run for a while, the request that it
-//! is executing becomes a *suspect* until the job finishes. A client doesn't retry a request that
-//! was a suspect when its connection was lost. Any other request survives any number of failovers.
+//! own whether one of them caused a crash. So once a job of the executor thread has run for a
+//! while, the request that it is executing becomes a *suspect* until the job finishes. A client
+//! doesn't retry a request that was a suspect when its connection was lost. Any other request
+//! survives any number of failovers.
 //!
 //! Only a *subscriber* is notified: a client that has sent a ping with the id
 //! [`SLOW_REQUESTS_PING_ID`].
@@ -111,7 +112,8 @@ impl JobScheduler {
             if let Some(request_id) = self.suspects.suspect_for(client) {
                 out.put_u64_le(request_id);
             }
-            // The reply stream of this ping never ends.
+            // Each notification is a partial reply to the subscriber's ping, and none is marked as
+            // the last.
             frame.finish(false, out);
         });
     }

@@ -1,5 +1,9 @@
 //! Write jobs: queues writes, runs them in batches (*jobs*) on the executor thread, and proposes
 //! the resulting entries. The parent module describes the life cycle of a write.
+//!
+//! A job runs on a clone of the applied state, with all later entries applied on top. Its own
+//! entries must directly follow those, so any write that arrives during a job is *deferred*,
+//! whether or not it needs execution.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -208,6 +212,8 @@ impl JobScheduler {
                     if let Some(frames) = reply {
                         self.replies.push(PendingReply { entry: last_entry, frames, copied_bytes });
                     }
+                    // `prepared` is the state after the entry, which spares the leader from
+                    // applying it.
                     if let Some(prepared) = prepared {
                         replica.set_prepared(last_entry, prepared);
                     }

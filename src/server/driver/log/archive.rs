@@ -12,8 +12,8 @@ use raft_wire::{ArchiveState, ArchiverStatus, HealthReason};
 use super::Log;
 use crate::driver::consensus::RaftHandle;
 
-/// The maximum archive age if an archiver reports but raft.ini sets no limit. The archiver's last
-/// audit (a listing of the archive's files) may always be this old.
+/// The maximum archive age if an archiver reports but raft.ini sets no limit. It is also the lowest
+/// limit for the audit age, even if raft.ini sets a lower one for the archive.
 const DEFAULT_MAX_AGE: Duration = Duration::from_secs(60);
 
 /// After this long, a report can be superseded by any report from another archiver.
@@ -40,10 +40,13 @@ struct ReceivedReport {
 }
 
 impl ReceivedReport {
+    /// The time since the archive last contained all committed entries.
     fn archive_age(&self, now: Time) -> Duration {
         self.status.age.unwrap_or_default() + now.since(self.received_at)
     }
 
+    /// The time since the last successful *audit*: a listing of the archive that showed all files
+    /// needed for a restore.
     fn audit_age(&self, now: Time) -> Duration {
         self.status.audit_age + now.since(self.received_at)
     }
@@ -51,6 +54,7 @@ impl ReceivedReport {
     /// Whether `later` replaces this report regardless of its content.
     fn is_superseded_by(&self, later: &ReceivedReport) -> bool {
         let archiver_id = self.status.archiver;
+        // The id 0 means that the archiver is unknown.
         let is_same_archiver = archiver_id != 0 && archiver_id == later.status.archiver;
         is_same_archiver || later.received_at.since(self.received_at) > REPORT_TTL
     }
@@ -69,6 +73,7 @@ impl ArchiveMonitor {
         if self.furthest.is_none_or(is_further) {
             self.furthest = Some(incoming);
         }
+        // A report without an age doesn't show that the archive is restorable.
         if status.age.is_some() {
             let validity = |report| self.remaining_validity(report, now);
             let is_fresher = |current: ReceivedReport| {

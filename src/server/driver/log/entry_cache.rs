@@ -55,7 +55,7 @@ impl EntryCache {
         self.bytes
     }
 
-    /// Drops the entries up to `index`.
+    /// Drops the batches that end at or before `index`.
     pub(super) fn release(&mut self, index: Index) {
         while let Some(first_batch) = self.batches.front()
             && first_batch.last().index <= index

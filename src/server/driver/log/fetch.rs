@@ -29,6 +29,8 @@ impl Log {
             return Err(RequestError::busy(consensus));
         }
         let until = log_request.until;
+        // `behind` lists the client's candidates for the entry that precedes the first requested
+        // one. `until`, if set, is the last requested entry.
         let Some(prev) = find_prev_entry(consensus, &log_request.behind, until) else {
             send_log_page(consensus, clients, client, request_id, None, Bytes::new());
             return Ok(false);
@@ -90,6 +92,8 @@ fn find_prev_entry(
     candidates.iter().copied().find(is_in_log)
 }
 
+/// Replies with the entries that follow `prev`. `prev` is `None` if this log can't serve the
+/// request.
 fn send_log_page(
     consensus: &RaftHandle,
     clients: &mut Clients,

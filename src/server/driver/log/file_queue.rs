@@ -1,5 +1,10 @@
 //! The work queue of the file thread, which preallocates *spare* log segments, reads old entries,
-//! and handles snapshot files. The thread runs one task at a time, in priority order.
+//! and handles snapshot files. The thread runs one task at a time, in priority order. A separate
+//! log thread appends to the log.
+//!
+//! The methods here do no I/O. [`FileQueue::next_work`] hands out a task, and a `finish_*` or
+//! `continue_*` method records the thread's report on it. Long operations are split into *steps*,
+//! one per task.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -51,12 +56,16 @@ impl WorkClass {
 /// A request to remove log segments that are no longer needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CompactionRequest {
+    /// The last entry that may be removed.
     pub(crate) through: Index,
+    /// Entries above this index should be retained, for example for a lagging follower.
     pub(crate) retain_after: Index,
+    /// `retain_after` is honoured only while the log fits in this many bytes.
     pub(crate) max_bytes: u64,
 }
 
-/// A snapshot operation whose next step may have to wait for the snapshot thread.
+/// A snapshot operation whose next step may have to wait for the snapshot thread, which dumps and
+/// restores a custom state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SnapshotOperation {
     Writing,
@@ -183,8 +192,8 @@ impl FileQueue {
         self.compaction = Some(compaction);
     }
 
-    /// Removes the old segments of a log that was reset after a snapshot. Any compaction removes
-    /// them.
+    /// Queues the removal of the old segments of a log that was reset after a snapshot. Any
+    /// compaction removes them, so if none is queued, this adds one that removes no entries.
     pub(super) fn remove_obsolete_segments(&mut self) {
         let (through, retain_after) = (Index::ZERO, Index::ZERO);
         self.compaction.get_or_insert(CompactionRequest {
@@ -397,7 +406,7 @@ impl FileQueue {
     }
 
     /// Finishes writing or receiving a snapshot. The snapshot is exempted from a queued deletion,
-    /// because the core didn't know about it when it chose which snapshots to keep.
+    /// because it didn't exist yet when the Raft core chose which snapshots to keep.
     pub(crate) fn finish_snapshot(&mut self, snapshot: SnapshotId) {
         self.take_task();
         if let Some(keep) = &mut self.snapshots_to_keep {

@@ -39,6 +39,7 @@ const EXPECT_IN_FLIGHT: &str = "the log thread reports only on work that it was 
 /// merged.
 #[derive(Debug, Default)]
 pub(crate) struct LogQueue {
+    /// The queued writes.
     group_commit: GroupCommit,
     /// The maximum size of a merged write.
     max_bytes: u64,
@@ -267,9 +268,9 @@ impl LogQueue {
         Some(sorted[last * 99 / 100])
     }
 
-    /// Drops the entries that are waiting for disk space if a queued reset would discard them. A
-    /// reset needs no free space: it uses the reserve, and frees more than it takes. The term and
-    /// vote of the dropped write are already durable.
+    /// Drops the entries that are waiting for disk space if a queued reset (which empties the log
+    /// after a snapshot) would discard them. A reset needs no free space: it uses reserved space,
+    /// and frees more than it takes. The term and vote of the dropped write are already durable.
     fn drop_obsolete_retry(&mut self) {
         if let Some((LogWork::Write { prev, .. }, _)) = &self.pending_retry
             && self.group_commit.has_reset()
@@ -347,8 +348,9 @@ impl LogQueue {
                 return Some(LogWork::Reset { seq, hard_state, base: prev });
             }
             if hard_state.is_some() {
-                // If this write has no hard state, a newer one may already have been written with
-                // earlier work.
+                // Only a write with a hard state updates this field. For any other write, the field
+                // may already name a later one, whose hard state was written early while the disk
+                // was full.
                 self.pending_hard_state_seq = Some(seq);
             }
             return Some(LogWork::Write { seq, hard_state, prev, batches });

@@ -102,8 +102,8 @@ impl Log {
         &self.cache
     }
 
-    /// Appends an entry that this leader proposed. An executed write keeps the log time of its
-    /// execution.
+    /// Appends an entry that this leader proposed. If the leader executed the write before
+    /// proposing its effects, the entry gets the log time of that execution, `executed_at`.
     pub(crate) fn append(
         &mut self,
         now: Time,
@@ -116,7 +116,7 @@ impl Log {
         self.cache.append(EntryHeader { time, ..header }, payload);
     }
 
-    /// See [`EntryCache::seal`].
+    /// Turns the entries appended since the last call into a batch; see [`EntryCache::seal`].
     pub(crate) fn seal(&mut self) {
         self.cache.seal();
     }
@@ -191,6 +191,7 @@ impl Log {
     /// Submits the next task to the file thread if it is idle. Returns whether a task was
     /// submitted.
     pub(crate) fn start_file_work(&mut self, outbox: &mut Outbox) -> bool {
+        // Values that are slow to free are dropped on the file thread.
         while let Some(value) = outbox.pop_garbage() {
             self.files.defer_drop(value);
         }

@@ -1,4 +1,7 @@
 //! Detects a slow, stalled, full or corrupt disk, and stalled commits.
+//!
+//! Two threads use the disk: the log thread appends to the log, and the file thread does the other
+//! file work. The `writes` and `files` fields of `Log` are their work queues.
 
 use std::mem;
 use std::time::Duration;
@@ -119,6 +122,8 @@ impl Log {
         }
         self.monitor.next_check_at = Some(consensus.now() + self.monitor.check_interval);
         consensus.handle(Input::DiskWaiting(elapsed));
+        // Unlike `stalled_for`, this excludes the wait for free space, so a full disk doesn't halt
+        // the node.
         let Some(elapsed) = self.writes.busy_for(consensus.now()) else { return };
         if elapsed >= STALL_TIMEOUT {
             consensus.outbox().halt(FatalError::DiskStalled(elapsed));

@@ -1,4 +1,8 @@
-//! Handles the completion reports of the log thread and the file thread.
+//! Handles the completion reports of the log thread, which appends to the log, and of the file
+//! thread, which does the other file work.
+//!
+//! `self.writes` and `self.files` are the work queues of these two threads, and `self.monitor`
+//! tracks disk problems. A *spare* is a preallocated log segment.
 
 use std::time::Duration;
 
@@ -170,8 +174,8 @@ impl Log {
             (ReadRequester::StateMachine, ReadSource::Entries { first, .. }) => {
                 return Some(FileResult::EntriesMissing(first));
             }
-            // The log was compacted or replaced during the read. The core requests no other entries
-            // for this member until it is notified.
+            // The log was compacted or replaced during the read. Report an empty read, because the
+            // core requests no other entries for this peer until it has a result.
             (ReadRequester::Peer { peer, ticket }, ReadSource::Entries { first, .. }) => {
                 consensus.handle(Input::LogRead { peer, ticket, first, entry_sizes: Vec::new() });
             }

@@ -27,7 +27,8 @@ const MAX_UNRECORDED_OFFSETS: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct ClockOffsetTracker {
-    /// A simultaneous reading of the monotonic clock and the wall clock.
+    /// A simultaneous reading of the monotonic clock and the wall clock. Despite its type, the
+    /// second value isn't log time.
     reading: Option<(Time, LogTime)>,
     /// The last term in which this node appended an entry. The offsets belong to this term.
     term: Term,
@@ -68,8 +69,8 @@ impl Log {
         self.wall_clock.reading = Some((now, wall_time));
     }
 
-    /// Proposes the next unrecorded offset, and returns whether it did. Must not be called while a
-    /// job blocks proposals.
+    /// Proposes the next unrecorded offset, and returns whether it did. Must not be called while an
+    /// executor job blocks proposals, because the job's entries must come next in the log.
     pub(crate) fn propose_clock_offset(
         &mut self,
         consensus: &mut RaftHandle,

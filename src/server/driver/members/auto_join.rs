@@ -71,6 +71,7 @@ impl MembershipManager {
         let members = target_members_with(consensus, joiner)?;
         let token = TokenKind::MembershipChange(INTERNAL_REQUEST_ID).to_token();
         consensus.handle(Input::ChangeMembership { token, expected_index, members });
+        // An accepted change appends a new configuration immediately.
         let (new_index, _) = consensus.raft().configuration();
         if new_index == expected_index {
             return Err(JoinError::ChangeRejected);
@@ -97,8 +98,8 @@ impl MembershipManager {
         status: &Status,
         node: NodeId,
     ) -> Result<(), JoinError> {
-        // There can't have been contact before this node became leader, or before the member was
-        // added.
+        // Without any contact, the downtime counts from when contact became possible: when this
+        // node became leader, or when it last added a node, which may be this member.
         let observed_since = self.role_since().max(self.last_auto_join_at);
         let may_be_running = |member: Member| {
             let downtime =

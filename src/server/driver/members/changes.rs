@@ -142,8 +142,8 @@ fn has_returned(consensus: &RaftHandle, member: Member, address: &str) -> bool {
     if !has_replacement_at(consensus, member, address) {
         return false;
     }
-    // Its connection may predate the data loss, unless it has stored the configuration entry that
-    // replaces it.
+    // The member's connection may predate the loss of its directory. So the member counts as
+    // returned only once it has stored the configuration entry that replaces it.
     let status = consensus.raft().status();
     let (index, _) = status.configuration;
     let has_stored = |peer: &PeerStatus| peer.member == member && peer.match_index >= index;

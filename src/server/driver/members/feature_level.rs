@@ -54,7 +54,8 @@ impl MembershipManager {
         {
             return Err(RequestError::from_raft_error(RaftError::NotReady, consensus));
         }
-        // The members of a new cluster are about to connect.
+        // Level 0 means a new cluster, whose members are about to connect. The level will then be
+        // raised, so the error is temporary unless a peer is already known to be too old.
         let has_older_peer =
             consensus.peers().min_feature_level().is_some_and(|lowest| lowest < required);
         let is_temporary = current == 0 && !has_older_peer;
@@ -89,7 +90,8 @@ impl MembershipManager {
             FeatureLevel { level, version: min_version_for_level(level) }.encode(&mut payload);
             consensus.propose_internal(EntryKind::FEATURE_LEVEL, payload);
         }
-        // The proposal may be lost, so the leader checks until its own level is applied.
+        // The proposal may be lost, so check again later, until the cluster has reached the highest
+        // level that this node supports.
         if current < consensus.metadata().feature_level {
             self.schedule_reconcile_later(consensus.now());
         }

@@ -92,6 +92,7 @@ impl MembershipManager {
     ) -> impl Iterator<Item = (NodeId, DataLoss)> {
         let (_, configuration) = consensus.raft().configuration();
         let is_unreplaced = move |(member, _): &(&Member, &DataLoss)| {
+            // `None` if the member is gone, or the membership change in progress removes it.
             let target = configuration.member(**member).and_then(MemberInfo::after_change);
             target.is_some() && !consensus.peers().is_connected(**member)
         };

@@ -1,4 +1,8 @@
 //! Tracks the current leader, and handles leadership transfers.
+//!
+//! A transfer's `id` is its key in `pending_transfers` if a client requested it. The node's own
+//! transfers have `PREFERRED_TRANSFER_ID` if they go to the preferred leader, and otherwise
+//! `INTERNAL_REQUEST_ID`.
 
 use std::mem;
 
@@ -83,9 +87,11 @@ impl MembershipManager {
         has_changed
     }
 
-    /// Notifies `peer`, or all peers, of the leader that this node follows. This is how a member
-    /// that was offline while others joined finds the leader if the leader can't connect to it,
-    /// because the member has moved or accepts no connections.
+    /// Notifies `peer`, or all peers, of the leader that this node follows.
+    ///
+    /// A member that was offline while the leader joined the cluster doesn't know that node. If the
+    /// member has also moved, or accepts no connections, the leader can't dial it either. The
+    /// announcement lets the member find the leader.
     pub(super) fn announce_leader(&self, consensus: &mut RaftHandle, peer: Option<Member>) {
         if let Some(leader) = self.leadership.followed_leader {
             consensus.announce_leader(leader, peer);

@@ -1,4 +1,9 @@
-//! Applies committed entries, a batch at a time.
+//! Applies committed entries to the state machine, a batch at a time.
+//!
+//! The driver gets entries from `next_batch`, calls `apply` and `on_entry_applied` for each, and
+//! then `finish_batch` and `notify_applied`. Some entries need a *job* on the executor thread: all
+//! entries of a custom state machine, and *heavy* entries, which have too many effects for the
+//! event loop.
 
 use std::mem;
 
@@ -51,7 +56,8 @@ impl Replica {
         self.apply_queue.commit(range);
     }
 
-    /// Whether the event loop can apply the next entry without waiting for another thread.
+    /// Whether the event loop can apply the next entry without waiting for another thread, which
+    /// runs a custom state machine, loads a snapshot, or prepares a heavy entry.
     pub(crate) fn can_apply(&self) -> bool {
         !self.has_custom_machine()
             && !self.is_loading_in_place()
@@ -89,7 +95,7 @@ impl Replica {
         entry: EntryRef<'_>,
     ) -> Result<(ApplyResult, usize), FatalError> {
         let (result, steps) = self.machine.apply(entry)?;
-        // One step is the entry itself.
+        // One step is the entry itself, and each further step counts as a change.
         self.copy_estimate.changes_in_batch +=
             steps.saturating_sub(1).clamp(1, MAX_COUNTED_CHANGES);
         Ok((result, steps))

@@ -23,7 +23,8 @@ pub(super) struct ApplyQueue {
     fetched_batches: VecDeque<Batch>,
     /// Whether entries are being read from disk.
     is_fetching: bool,
-    /// The last log index at startup, or the lowest index that the log has been truncated to since.
+    /// Where the *replay* ends, which applies the entries found in the log at startup: the last log
+    /// index at that time, or the lowest index that the log has been truncated to since.
     replay_end: Index,
 }
 

@@ -198,7 +198,8 @@ impl CheckpointTracker {
             // An agreement at an earlier checkpoint says nothing about a later dispute.
             CheckpointVerdict::Agrees if index < self.last_disputed => dispute_start,
             CheckpointVerdict::Agrees => None,
-            // This checkpoint was disputed, so the member that reported another state was removed.
+            // This checkpoint was disputed and no longer is, so the member that reported another
+            // state must have been removed.
             CheckpointVerdict::Undecided if dispute_start == Some(index) => None,
             CheckpointVerdict::Undecided | CheckpointVerdict::Differs { .. } => dispute_start,
         };
@@ -239,6 +240,7 @@ impl Replica {
         let Some(checkpoint) = proposal else { return };
         let mut payload = BytesMut::new();
         checkpoint.encode(&mut payload);
+        // Repeat the offset between log time and wall-clock time, so that it survives compaction.
         if let Some(offset) = log.offset_for_checkpoint(consensus, self.machine()) {
             offset.encode(&mut payload);
         }

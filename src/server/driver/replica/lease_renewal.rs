@@ -20,8 +20,8 @@ pub(super) enum LeaseRenewal {
     /// leases.
     #[default]
     Pending,
-    /// Another leader may be renewing the leases. If it fails before `until`, its successor must
-    /// renew them.
+    /// Another node is the leader, and may be renewing the leases. If it fails before `until`, its
+    /// successor must renew them.
     AwaitingLeader { until: Time },
     /// This node is renewing the leases in rounds.
     Running(RenewalProgress),
@@ -33,7 +33,8 @@ pub(super) enum LeaseRenewal {
 pub(super) struct RenewalProgress {
     /// A lease that was active after this entry needs no renewal.
     start_index: Index,
-    /// The last session visited. Sessions are visited in order of expiry.
+    /// The expiry time and last active index of the last session visited. Sessions are visited in
+    /// that order.
     cursor: SessionDeadline,
     /// The last renewal of the previous round. The next round starts once it is applied.
     last_proposed: Index,

@@ -52,10 +52,13 @@ pub(crate) struct Replica {
     apply_queue: ApplyQueue,
     /// The next entry, if it has so many effects that a job on the executor thread applies it.
     heavy_entry: Option<HeavyEntry>,
+    /// Estimates the bytes that copy-on-write copies while a snapshot or scan retains an earlier
+    /// state.
     copy_estimate: CopyEstimate,
     writes: PendingWrites,
     reads: PendingReads,
     commit_latency: Histogram,
+    /// Schedules checkpoints, the entries at which members compare their state hashes.
     checkpoints: CheckpointTracker,
     backlog: BacklogTracker,
     lease_renewal: LeaseRenewal,
@@ -143,7 +146,7 @@ impl Replica {
         self.machine.usage().has_scan_views || self.heavy_entry.is_some()
     }
 
-    /// Whether entries or reads remain that exceeded this iteration's budgets.
+    /// Whether entries or reads remain that exceeded the budgets of this event loop iteration.
     pub(crate) fn has_pending_work(&self, log: &Log) -> bool {
         (self.apply_queue.has_pending_work(log.cache()) && self.can_apply())
             || self.reads.has_ready()

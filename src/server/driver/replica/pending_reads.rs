@@ -1,4 +1,8 @@
 //! Tracks client reads from their arrival until they are ready to be served.
+//!
+//! A read normally moves from an open group to `unconfirmed`, `confirmed` and finally `ready`. If
+//! it would then observe a key that has expired but isn't deleted yet, it is *deferred* until an
+//! entry deletes that key.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -188,7 +192,7 @@ impl PendingReads {
         timed_out
     }
 
-    /// When [`PendingReads::take_timed_out`] may return something.
+    /// The earliest time at which a waiting read may time out.
     pub(super) const fn deadline(&self) -> Option<Time> {
         self.earliest_deadline
     }

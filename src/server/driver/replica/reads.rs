@@ -1,9 +1,12 @@
 //! Decides when a read may be served.
 //!
 //! Unless it is a stale read, it waits until the Raft core has confirmed its read index and the
-//! state machine has applied that index. If it then encounters a key that has expired since the
-//! last entry, it is *deferred* until the next entry deletes or hides the key. A node can't hide
-//! the key without an entry: the next leader's log time may be slightly earlier, which would make
+//! state machine has applied that index. The reads of one event loop iteration form a *group*,
+//! which shares one read index.
+//!
+//! If a read then encounters a key that has expired since the last entry, it is *deferred* until
+//! the next entry deletes or hides the key. A node can't hide the key without an entry: the next
+//! leader's log time (the clock that timestamps entries) may be slightly earlier, which would make
 //! the key visible again.
 
 use std::collections::VecDeque;
@@ -31,7 +34,7 @@ impl Replica {
             return Err(RequestError::busy(consensus));
         }
         match read.consistency {
-            // Another node can respond sooner.
+            // This node has dropped its data to load a snapshot. Another node can respond sooner.
             _ if self.is_loading_in_place => Err(RequestError::LoadingSnapshot),
             Consistency::Stale => {
                 self.reads.push_ready(read);
@@ -145,6 +148,8 @@ impl Replica {
         }
     }
 
+    /// Rejects the reads that have timed out. `proposals_blocked` is set while a job on the
+    /// executor thread prevents new entries.
     pub(crate) fn reject_timed_out_reads(
         &mut self,
         consensus: &RaftHandle,

@@ -1,8 +1,8 @@
 //! Adapts an application's custom [`Machine`] to the [`MachineService`] that the driver runs.
 //!
-//! Entries are applied in *batches*, each of which ends with a commit. With each commit, an on-disk
-//! state machine stores a *bookmark*: the node's sessions, users and last applied entry, from which
-//! it resumes after a restart.
+//! Entries are applied in *batches*, each of which ends with a call of the state machine's `commit`
+//! (unrelated to the Raft commit). With each commit, an on-disk state machine stores a *bookmark*:
+//! the node's sessions, users and last applied entry, from which it resumes after a restart.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -35,10 +35,12 @@ pub trait CustomMachineService: MachineService {
     /// Once the copy has applied an entry, it must replace the original.
     fn clone_handle(&self) -> Box<dyn CustomMachineService>;
     fn is_on_disk(&self) -> bool;
+    /// Whether the state machine's `hash` method is running.
     fn is_hashing(&self) -> bool;
     fn needs_commit(&self) -> bool;
     /// Commits the open batch, if there is one.
     fn commit(&mut self) -> Result<(), FatalError>;
+    /// Returns the state machine's first failure, if there was one.
     fn check_failure(&self) -> Result<(), FatalError>;
 }
 
@@ -47,6 +49,7 @@ pub(super) struct MachineAdapter<M> {
     /// The content of the state machine's bookmark: the state at the last commit, or the default
     /// after a `clear`.
     committed: CommonState,
+    /// The state hash at the last checkpoint (an entry at which the nodes compare their hashes).
     last_checkpoint: Option<CheckpointReport>,
     /// The response to the last applied entry.
     last_response: BytesMut,
@@ -103,7 +106,8 @@ impl<M: Machine> CustomMachineService for MachineAdapter<M> {
     }
 
     fn is_on_disk(&self) -> bool {
-        // The data directory's id is set only if the state machine stores a bookmark.
+        // The incarnation (the data directory's id) is set only if the state machine stores a
+        // bookmark.
         self.shared().incarnation.get().is_some()
     }
 
@@ -163,8 +167,8 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
 
     fn snapshot_image(&self, hash: u128) -> SnapshotImage {
         // Before the node starts serving, a restore may be uncommitted, and a snapshot must not
-        // start within a batch. The first job repeats this commit, which is harmless. A failure
-        // surfaces in the image's chunks.
+        // start within a batch. Only the temporary handle records this commit, so the executor's
+        // first job repeats it, which is harmless. A failure surfaces in the image's chunks.
         let _ = self.clone_handle().commit();
         self.state.image_with_hash(hash)
     }
@@ -237,7 +241,7 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
             Err(machine_error) => FatalError::Panic(format!("entry {id}: {machine_error}")),
         };
         // The state machine has already received the earlier entries of this batch. Another job
-        // would apply them again.
+        // would apply them again, so make all later calls fail.
         self.shared().retire();
         Err(fatal_error)
     }

@@ -103,7 +103,7 @@ impl MachineType {
         }
     }
 
-    /// `None` for the key-value store.
+    /// The application's state machine, or `None` for the key-value store.
     pub(crate) fn custom_machine(&self) -> Option<Arc<dyn MachineInstance>> {
         match &self.source {
             MachineSource::Store { .. } => None,
@@ -134,7 +134,8 @@ pub trait MachineInstance: Any + Send + Sync {
     fn clear(self: Arc<Self>) -> Result<u128, Error>;
     /// `None` for an in-memory state machine.
     fn bookmark(&self) -> Result<Option<Bookmark>, MachineError>;
-    /// From now on, each commit updates a bookmark for this data directory.
+    /// From now on, each commit of the state machine updates a bookmark for the data directory with
+    /// the id `incarnation`.
     fn enable_bookmark(&self, incarnation: Incarnation);
     /// Resumes from the state that the state machine has on disk.
     fn resume(
@@ -184,6 +185,7 @@ impl<M: machine::Machine> MachineInstance for SharedMachine<M> {
     }
 
     fn revoke_bookmark(&self) -> Result<(), MachineError> {
+        // Without an incarnation, `enable_bookmark` was never called.
         if self.incarnation.get().is_none() {
             return Ok(());
         }

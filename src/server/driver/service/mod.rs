@@ -1,5 +1,5 @@
-//! The driver's interface to a state machine. This module contains only traits and adapters, and no
-//! driver state.
+//! The interface between the driver (the node's request-handling layer) and a state machine. This
+//! module contains only traits and adapters, and no driver state.
 //!
 //! The key-value store implements the whole interface in `kv_server`. [`custom_machine`] adapts a
 //! custom state machine to it.
@@ -65,7 +65,8 @@ pub trait MachineService: StreamService + Any + Send {
     /// Returns the content for a snapshot. `hash` is the current state hash, which may be slow to
     /// compute.
     fn snapshot_image(&self, hash: u128) -> SnapshotImage;
-    /// The earliest log time at which a key or session expires.
+    /// The earliest log time (the clock that the leader records in each entry) at which a key or
+    /// session expires.
     fn earliest_expiry(&self) -> Option<LogTime>;
     fn usage(&self) -> StateUsage;
 
@@ -97,16 +98,18 @@ pub trait MachineService: StreamService + Any + Send {
         Ok(())
     }
 
-    /// The executor, if this state machine executes requests before they become entries.
+    /// The executor, if the leader runs some requests itself and replicates only their effects, as
+    /// for Redis and etcd requests.
     fn executor(&self) -> Option<&dyn Executor> {
         None
     }
 
-    /// Stores the state that a job prepared for an entry, which is either the last in the log or
-    /// the next to apply.
+    /// Stores the state that the executor thread precomputed for an entry, which is either the last
+    /// in the log or the next to apply.
     fn set_prepared(&mut self, _: LogId, _prepared: Box<dyn Any + Send>) {}
 
-    /// The earliest log time from which reads may have to wait for an entry.
+    /// The log time at which the next key expires. From then on, reads may have to wait for the
+    /// entry that deletes the key.
     fn next_key_expiry(&self) -> Option<LogTime> {
         None
     }

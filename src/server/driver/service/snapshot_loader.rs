@@ -31,7 +31,8 @@ pub enum SnapshotLoader {
     Loaded(MachineState),
     /// The snapshot is verified, but not loaded.
     VerifyOnly,
-    /// The snapshot's payload isn't read.
+    /// The snapshot's payload isn't read, because an on-disk state machine resumes from its own
+    /// data.
     Skipped,
     /// The snapshot can't be loaded.
     Failed,
@@ -46,8 +47,8 @@ impl SnapshotLoader {
     /// Like `sink`, but a dedicated thread loads each chunk while the next ones are read and
     /// verified. This is meant for startup, when nothing else needs the CPU.
     pub(crate) fn background_sink(machine_type: &MachineType) -> Box<dyn SnapshotSink> {
-        // A dropped sink's thread keeps running for a while, and would share a custom state machine
-        // with the next sink.
+        // Load a custom state machine inline. It has only one instance, and the thread of a dropped
+        // sink keeps running for a while, so that thread and the next sink would both write to it.
         if machine_type.custom_machine().is_some() {
             return SnapshotLoader::sink(machine_type);
         }

@@ -13,7 +13,8 @@ use crate::driver::consensus::{ClientId, RaftHandle};
 /// Scans and watches: the requests that produce a stream of replies. The default methods are for a
 /// state machine that supports neither, and so never receives such a request.
 pub trait StreamService {
-    /// Starts a watch. If the node is isolated from its leader, it may miss changes.
+    /// Starts a watch. `_is_isolated` means that the node has had no leader contact for so long
+    /// that it may be missing changes.
     fn start_watch(&mut self, _: &mut StreamContext<'_>, _: ClientWatch, _is_isolated: bool) {}
 
     /// Validates the query of a scan.
@@ -21,7 +22,8 @@ pub trait StreamService {
         Ok(())
     }
 
-    /// Sends the first page of a confirmed scan. Returns the cost, expressed in reply bytes.
+    /// Sends the first page of a scan whose consistency level is already satisfied. Returns the
+    /// cost, expressed in reply bytes.
     fn start_scan(
         &mut self,
         _: &mut StreamContext<'_>,
@@ -97,8 +99,9 @@ pub struct StreamContext<'a> {
     pub clients: &'a mut Clients,
     /// How many bytes of applied entries are kept for watches.
     pub history_bytes: usize,
-    /// The bytes that copy-on-write would have copied so far if an earlier state had always been
-    /// retained.
+    /// A running total of the bytes that copy-on-write would have copied if an earlier state had
+    /// always been retained. Its growth since a scan started estimates the memory that the scan's
+    /// state pins.
     pub copied_bytes: u64,
     /// Whether this node is the leader and isn't shutting down.
     pub is_active_leader: bool,

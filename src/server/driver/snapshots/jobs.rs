@@ -1,9 +1,10 @@
-//! The jobs of the snapshot thread: dumping a custom state machine's snapshot chunks, and restoring
-//! it from a snapshot.
+//! The jobs of the snapshot thread: dumping a custom state machine into a snapshot, and restoring
+//! the state machine from one.
 //!
-//! Either may take arbitrarily long, so the file thread must not wait for it. The payload passes
-//! between the two threads through a channel. The threads [alternate](super::thread), so the
-//! channel holds at most one step.
+//! Either may take arbitrarily long, so neither runs on the file thread, which writes and reads the
+//! snapshot file. The payload passes between the two threads through a channel, in *steps* of about
+//! `SNAPSHOT_STEP_BYTES`. The threads [alternate](super::thread), so the channel holds at most one
+//! step.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -38,6 +39,7 @@ pub(crate) struct SnapshotDump {
 #[derive(Debug)]
 struct DumpStep {
     payload: BytesMut,
+    /// Set in the last step.
     outcome: Option<DumpOutcome>,
 }
 

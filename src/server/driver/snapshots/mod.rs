@@ -1,8 +1,9 @@
 //! Taking, sending and receiving snapshots.
 //!
 //! This module ensures that a snapshot never contradicts the log or the cluster. A snapshot is
-//! written only when the log is durable up to its last entry, sent only while its state hash is
-//! undisputed among the members, and installed only when it is verified and durable.
+//! written only when the log is durable up to its last entry, and installed only when it is
+//! verified and durable. It isn't sent during a *dispute*, in which members report different hashes
+//! for the same state.
 
 mod jobs;
 mod log_budget;
@@ -40,7 +41,8 @@ pub(crate) struct SnapshotManager {
     schedule: SnapshotSchedule,
     /// A snapshot that is waiting for the log to be durable up to its last entry.
     pending: Option<PendingSnapshot>,
-    /// The value of [`Replica::copied_bytes`] when the last snapshot started.
+    /// The value of [`Replica::copied_bytes`] when the last snapshot started. That counter
+    /// estimates the memory that writes copy because a snapshot shares the copy-on-write state.
     copied_bytes_at_start: u64,
     /// A received snapshot that the core may install.
     received: Option<ReceivedSnapshot>,

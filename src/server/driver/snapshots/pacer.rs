@@ -1,8 +1,8 @@
 //! Shares disk bandwidth and memory between the log and the snapshot that is being written.
 //!
 //! The log can't be compacted until the snapshot is complete, so its growth is limited to a budget
-//! in the meantime. It receives part of that budget as initial credit, and earns the rest with each
-//! snapshot step:
+//! in the meantime. The log receives part of that budget as initial credit, and earns the rest with
+//! each snapshot *step*, which writes or reads back `SNAPSHOT_STEP_BYTES` of the file:
 //!
 //! | The log has used | The snapshot | The log |
 //! |---|---|---|
@@ -10,8 +10,9 @@
 //! | more | doesn't pause | is written |
 //! | more than it has earned | doesn't pause | waits for the next steps |
 //!
-//! One large write can put the log in debt for many steps. So the log releases its entries after a
-//! [short delay](crate::driver::log::WritePacing), and the debt slows down later entries.
+//! One large write can put the log in debt for many steps. So entries wait only for a [short
+//! delay](crate::driver::log::WritePacing) before they are written anyway, and the remaining debt
+//! slows down later entries.
 //!
 //! Writes also cost memory: copy-on-write duplicates the pages that the snapshot has yet to write,
 //! and each step frees only the pages that it has written. While these copies increase the size of
@@ -31,8 +32,8 @@ const INITIAL_CREDIT_DIVISOR: u64 = 4;
 const MAX_STEP_WAIT: Duration = Duration::from_millis(250);
 
 /// The initial copy credit and the maximum copy debt, in steps. A follower that the quorum doesn't
-/// wait for can't slow down clients, so without the cap it would have to repay a large debt as soon
-/// as it is needed.
+/// wait for can't slow down clients, so its debt keeps growing. Without the cap, it would have to
+/// repay all of that as soon as the quorum needs it.
 const COPY_BURST_STEPS: u64 = 16;
 
 /// Each step earns a copy credit of at least `step size / MIN_COPY_CREDIT_DIVISOR`, so that a full

@@ -107,9 +107,14 @@ impl SnapshotManager {
         }
     }
 
-    /// Starts the load once the old data and log have been freed, since the file thread won't free
-    /// them during the load. A snapshot that is being written still references the data. So would a
-    /// job, so the executor must be idle. The log is removed once its reset is durable.
+    /// Starts the pending in-place load once the old data and log have been freed, since the file
+    /// thread won't free them during the load:
+    ///
+    /// - No snapshot is being written, because it would still reference the data. So would a job,
+    ///   so the caller must ensure that the executor is idle.
+    /// - Nothing is waiting to be dropped or removed by the file thread.
+    /// - The log reset is durable, which lets the old log be removed. This isn't required if the
+    ///   disk is full.
     pub(crate) fn maybe_start_in_place_load(
         &mut self,
         consensus: &RaftHandle,

@@ -25,6 +25,7 @@ pub(super) struct PinnedSnapshot {
 }
 
 impl SnapshotManager {
+    /// Queues a client's request for a snapshot that covers the whole current log.
     pub(crate) fn request_snapshot(
         &mut self,
         consensus: &RaftHandle,
@@ -54,6 +55,7 @@ impl SnapshotManager {
         consensus: &RaftHandle,
         clients: &mut Clients,
     ) {
+        // No index limit: a snapshot that is already in progress still serves its clients.
         let waiters = self.schedule.take_unserved_waiters(Index(u64::MAX));
         clients.reject_all(waiters, &RequestError::leadership_lost(consensus));
     }
@@ -78,6 +80,8 @@ impl SnapshotManager {
         if !is_pinned && !self.schedule.is_retained(snapshot) {
             return Err(RequestError::SnapshotGone);
         }
+        // The members report different states, and none has a majority, so the snapshot may be
+        // wrong.
         if replica.is_snapshot_state_disputed(snapshot) {
             return Err(RequestError::SnapshotDisputed);
         }
@@ -104,6 +108,7 @@ impl SnapshotManager {
         }
         self.pinned = None;
         if !schedule.is_retained(id) {
+            // Only the pin kept this file. Passing the list without it lets the file be deleted.
             files
                 .retain_snapshots(schedule.retained().iter().map(|retained| retained.id).collect());
         }

@@ -259,6 +259,7 @@ impl SnapshotSchedule {
     /// Whether the intervals leave enough space on the volume for an additional snapshot of this
     /// size.
     pub(super) fn has_space_for_snapshot(&self, bytes: u64) -> bool {
+        // The volume holds one interval per snapshot, and each interval leaves this much unused.
         let slack = self.volume_interval_bytes() - self.interval_bytes();
         slack.saturating_mul(SNAPSHOTS_ON_DISK) >= bytes
     }
@@ -281,10 +282,12 @@ impl SnapshotSchedule {
             || self.volume_interval_bytes() < self.configured_interval_bytes()
     }
 
+    /// The log growth at which a snapshot is due.
     fn interval_bytes(&self) -> u64 {
         self.configured_interval_bytes().min(self.volume_interval_bytes())
     }
 
+    /// The interval that the policy requests, regardless of disk space.
     fn configured_interval_bytes(&self) -> u64 {
         let by_ratio = match self.policy.log_ratio {
             AUTO_LOG_RATIO => self.newest_snapshot_bytes() / AUTO_INTERVAL_DIVISOR,
@@ -293,10 +296,12 @@ impl SnapshotSchedule {
         by_ratio.max(self.policy.min_log_bytes)
     }
 
+    /// The largest interval that the volume has space for. Unlimited until it has been measured.
     fn volume_interval_bytes(&self) -> u64 {
         self.budget.map_or(u64::MAX, |budget| budget.interval_bytes)
     }
 
+    /// The number of apply steps at which a snapshot is due.
     fn interval_steps(&self) -> u64 {
         if self.policy.log_ratio != AUTO_LOG_RATIO {
             return u64::MAX;

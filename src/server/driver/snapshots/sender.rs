@@ -1,4 +1,12 @@
 //! Sends snapshots to other members, and retains the log entries that they need to catch up.
+//!
+//! A chunk takes three steps: `read_chunk_for_peer` queues the disk read, `on_chunk_read` buffers
+//! the result in `peer_chunks` and notifies the Raft core, and `send_chunk` sends it at the core's
+//! request. Each chunk extends `catch_up_until`, the time until which extra log is retained
+//! (`Time::ZERO` if none is).
+//!
+//! Clients download snapshots too. Such a snapshot is *pinned*, so that its file isn't removed
+//! meanwhile.
 
 use std::mem;
 use std::time::Duration;
@@ -147,6 +155,7 @@ impl SnapshotManager {
         }
     }
 
+    /// Removes all snapshots except those in `keep` and the pinned one.
     pub(crate) fn retain_snapshots(&mut self, files: &mut FileQueue, mut keep: Vec<SnapshotId>) {
         self.schedule.keep_only(&keep);
         let pinned = self.pinned.map(|pinned| pinned.id).filter(|id| !keep.contains(id));
@@ -155,6 +164,7 @@ impl SnapshotManager {
     }
 }
 
+/// Notifies the requester of a chunk that its snapshot was removed or is corrupt.
 pub(super) fn on_chunk_unavailable(
     consensus: &mut RaftHandle,
     clients: &mut Clients,

@@ -1,9 +1,11 @@
 //! Schedules the [jobs](super::jobs) of the snapshot thread, and warns of slow ones. The jobs
-//! *dump* a custom state machine to a snapshot, or *restore* it from one.
+//! *dump* a custom state machine (an application's replacement for the key-value store) to a
+//! snapshot, or *restore* it from one.
 //!
-//! The snapshot thread alternates with the file thread: a job follows each of the file thread's
-//! snapshot steps, and the next step waits for that job. The file thread does its other work in the
-//! meantime. A dump and a restore never overlap.
+//! The snapshot thread runs the application's code, and the *file thread* reads or writes the
+//! snapshot file in steps. The two alternate: a job follows each step, and the next step waits for
+//! that job, as recorded in `FileQueue::blocked_operation`. The file thread does its other work in
+//! the meantime. A dump and a restore never overlap.
 
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ use crate::driver::log::{FileQueue, STALL_TIMEOUT, SnapshotOperation};
 use crate::driver::replica::Replica;
 use crate::driver::service::MachineState;
 
-/// A job is reported when it has run this long, and again after each [`STALL_TIMEOUT`].
+/// A warning is logged when a job has run this long, and again after each [`STALL_TIMEOUT`].
 const SLOW_JOB_THRESHOLD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -78,7 +80,8 @@ impl SnapshotManager {
         }
     }
 
-    /// Returns the loaded state, or `None` if a final job still has to complete it.
+    /// Handles the end of the file thread's read of the snapshot on disk. Returns the loaded state,
+    /// or `None` if a final job still has to complete it.
     pub(super) fn on_retained_snapshot_read(
         &mut self,
         outbox: &mut Outbox,
@@ -129,7 +132,8 @@ impl SnapshotManager {
         self.thread.next_warning_at = now + SLOW_JOB_THRESHOLD;
     }
 
-    /// Handles the result of a job. Returns the loaded state if an in-place load has finished.
+    /// Handles the result of a job. Returns the loaded state if this was the final job of a
+    /// restore.
     pub(crate) fn on_job_done(
         &mut self,
         outbox: &mut Outbox,

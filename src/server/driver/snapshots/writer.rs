@@ -1,5 +1,8 @@
 //! Takes snapshots of this node's state. A snapshot starts at a *checkpoint*, an entry that the
 //! leader proposes, and is written from an *image*, a point-in-time view of the state.
+//!
+//! The file thread writes the snapshot in *steps*. Client writes meanwhile copy the pages that they
+//! share with the image, and a *pacer* balances them against the snapshot's progress.
 
 use raft_consensus::Input;
 use raft_model::{LogId, SnapshotId, Time};
@@ -34,7 +37,8 @@ impl SnapshotManager {
         self.schedule.is_retry_due(now) || self.schedule.is_overdue()
     }
 
-    /// Starts a snapshot at a checkpoint that was just applied.
+    /// Starts a snapshot at the checkpoint `last`, which was just applied. `hash` is the state hash
+    /// there.
     pub(crate) fn start_snapshot(
         &mut self,
         consensus: &RaftHandle,
@@ -108,7 +112,8 @@ impl SnapshotManager {
         is_log_active: bool,
     ) {
         // While clients are writing, the log thread gets most of the disk bandwidth, unless the log
-        // is growing too fast or an in-place load is waiting for this snapshot to finish.
+        // is growing too fast or an in-place load (which drops the state to load another snapshot)
+        // is waiting for this snapshot to finish.
         let mut is_throttled = is_log_active && self.in_place_load.is_none();
         if let Some(pacer) = &mut self.schedule.pacer {
             pacer.on_step(outbox.now());
@@ -121,6 +126,7 @@ impl SnapshotManager {
             outbox.defer_drop(Box::new(drained_source));
         }
         files.continue_writing(outbox.now(), is_throttled);
+        // For a custom state machine, the snapshot thread produces the data for the next step.
         self.continue_dump(outbox, files);
     }
 

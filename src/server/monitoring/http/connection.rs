@@ -49,8 +49,8 @@ impl HttpConnection {
         HttpConnection { deadline: now + CONNECTION_TIMEOUT, is_ready: true, ..self }
     }
 
-    /// Reads and writes until the socket would block or the connection is finished. Calls `respond`
-    /// at most once.
+    /// Reads and writes until the socket would block, which is returned as an error. `Ok` means
+    /// that the connection is finished. Calls `respond` at most once.
     pub(super) fn advance(
         &mut self,
         respond: impl FnOnce(HttpEndpoint) -> HttpResponse,

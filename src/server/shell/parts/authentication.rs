@@ -72,6 +72,7 @@ impl Authenticator<'_> {
             return auth_error("the presented certificate has expired: renew it".to_owned());
         }
         let cluster_name = &self.local_node.cluster_name;
+        // A node that is waiting to join has no users or data yet, so any token suffices.
         let is_token_sufficient = |(_, is_known)| is_known || self.phase.is_waiting_to_join();
         let needs_certificate = is_tls_required && !client_token.is_some_and(is_token_sufficient);
         match (
@@ -122,7 +123,7 @@ impl Authenticator<'_> {
 }
 
 /// Checks a hello against its sender's already verified certificate. For a client, returns the
-/// identity in the certificate.
+/// identity in the certificate. A peer has no client identity, so it gets `Anonymous`.
 fn check_certificate(
     cluster_name: &str,
     hello: &Hello,

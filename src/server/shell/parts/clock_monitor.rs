@@ -18,7 +18,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The most recent clock readings.
 #[derive(Debug, Default)]
 pub(crate) struct ClockMonitor {
-    /// The monotonic time and the wall time of the last reading.
+    /// The monotonic time and the wall time of the last reading. Here `LogTime` only serves as a
+    /// nanosecond timestamp.
     last_wall_time: Option<(Time, LogTime)>,
     /// The time and value of the last thread time sample.
     last_thread_time: Option<(Time, ThreadTime)>,
@@ -26,9 +27,9 @@ pub(crate) struct ClockMonitor {
 }
 
 impl ClockMonitor {
-    /// Reads the clocks once per loop iteration, and records whether far more time has elapsed than
-    /// expected. The previous iteration started at `previous_start` and ended with a wait of at
-    /// most `poll_timeout`.
+    /// Reads the clocks once per loop iteration, and returns the monotonic time. The previous
+    /// iteration started at `previous_start` and ended with a wait of at most `poll_timeout`. The
+    /// process counts as paused if more than `poll_timeout + pause_threshold` has elapsed.
     pub(crate) fn read_clocks(
         &mut self,
         io: &mut impl Io,
@@ -71,7 +72,8 @@ impl ClockMonitor {
         now: Time,
     ) {
         let wall_time = io.wall_time();
-        // The thread may have been preempted between the two clock reads.
+        // If the thread was preempted between the two clock reads, the delay would look like a
+        // clock step.
         if io.now().since(now) >= STEP_THRESHOLD / 4 {
             return;
         }

@@ -15,8 +15,9 @@ const FIRST_CONNECTION_ID: usize = 3;
 /// The maximum number of connections in the closing stage.
 pub(crate) const MAX_CLOSING_CONNECTIONS: usize = 64;
 
-/// All open connections. A connection appears at most once in each queue. The queues may contain
-/// ids of closed connections.
+/// All open connections, over streams of type `S`. A connection appears at most once in each queue:
+/// its flags `is_ready`, `is_dirty` and `is_paused` record where it is queued. The queues may
+/// contain ids of closed connections.
 pub(crate) struct ConnectionTable<S> {
     by_id: BTreeMap<ConnectionId, Connection<S>>,
     next_id: usize,
@@ -96,6 +97,7 @@ impl<S> ConnectionTable<S> {
         matching.map(|(id, _)| *id).collect()
     }
 
+    /// Returns whether the connection leads to another node, even if it is still being dialed.
     pub(crate) fn is_peer(&self, id: ConnectionId) -> bool {
         self.by_id.get(&id).is_some_and(|connection| connection.stage.is_peer())
     }
@@ -123,8 +125,8 @@ impl<S> ConnectionTable<S> {
         self.by_id.get(&id)?.reader.join_request()
     }
 
-    /// Returns the handshake tags in which the remote side describes its own identity and this
-    /// node's.
+    /// Returns the rollback protocol's fields in the remote side's handshake. They describe the
+    /// remote node's identity, and what it knows about this node.
     pub(crate) fn identity_tags(&self, id: ConnectionId) -> Option<&IdentityTags> {
         Some(self.by_id.get(&id)?.reader.identity())
     }
@@ -136,6 +138,7 @@ impl<S> ConnectionTable<S> {
     /// Returns whether the remote side is a member that supports liveness probes. Earlier versions
     /// disconnect after replying to one.
     pub(crate) fn supports_probes(&self, id: ConnectionId) -> bool {
+        // Nodes up to version 0.9 send no history id in their handshake.
         self.by_id.get(&id).is_some_and(|connection| {
             matches!(
                 connection.stage,
@@ -197,7 +200,8 @@ impl<S> ConnectionTable<S> {
     }
 
     /// Requeues the clients that weren't read, ahead of the connections that have become ready in
-    /// the meantime.
+    /// the meantime. Peers are dropped from `unread`, because each iteration reads all of them
+    /// first.
     pub(crate) fn requeue_ready(&mut self, mut unread: Vec<ConnectionId>) {
         unread.retain(|id| self.get(*id).is_some_and(|connection| !connection.stage.is_peer()));
         unread.append(&mut self.ready);

@@ -83,6 +83,7 @@ impl JoinPolicy {
         self.apply_auto_join(phase);
     }
 
+    /// Applies the `FormCluster` setting. A node that restores a backup may always bootstrap.
     pub(crate) fn set_can_bootstrap(&mut self, enabled: bool) {
         self.can_bootstrap = enabled || self.plan.restore_snapshot.is_some();
         self.plan.join_only |= !self.can_bootstrap;

@@ -36,12 +36,16 @@ pub(crate) struct BootstrappingState {
 
 /// The state of a cluster member.
 pub(crate) struct ServingState {
+    /// Runs the Raft core and the state machine, and handles client requests.
     pub(crate) driver: Driver,
     pub(crate) cluster: ClusterId,
+    /// The cluster's generation, which increases when an operator abandons a lost quorum.
     pub(crate) epoch: Epoch,
     /// Identifies the cluster by the hash of its bootstrap entry.
     pub(crate) history: HistoryId,
+    /// Detects whether the data directory is an old copy. While it may be, the node is *in doubt*.
     pub(crate) protection: RollbackProtection,
+    /// Tracks the peers that want this node to exit.
     pub(crate) rejections: RejectionTracker,
     /// The committed entry that was last written to disk.
     pub(crate) written_commit: LogId,
@@ -167,8 +171,9 @@ impl NodePhase {
         }
     }
 
-    /// Returns a health reason if this empty node isn't the member that has its id. The node must
-    /// report this itself, because Prometheus queries each node only about its own state.
+    /// Returns a health reason if this node is empty, while the cluster knows its id with another
+    /// data directory. The node must report this itself, because Prometheus queries each node only
+    /// about its own state.
     pub(crate) fn data_loss_reason(&self, id: NodeId) -> Option<HealthReason> {
         let NodePhase::Bootstrapping(state) = self else { return None };
         state.bootstrapper.has_lost_data().then(|| HealthReason {
@@ -179,8 +184,8 @@ impl NodePhase {
     }
 
     /// Returns whether the node is waiting for `raft-ctl members` to add it. That command must
-    /// query the node's incarnation. The node has no users or data yet, so any token suffices to
-    /// read its status.
+    /// query the node's incarnation (the id of its data directory). The node has no users or data
+    /// yet, so any token suffices to read its status.
     pub(crate) fn is_waiting_to_join(&self) -> bool {
         matches!(self, NodePhase::Bootstrapping(state) if state.bootstrapper.is_waiting_to_join())
     }
@@ -207,7 +212,8 @@ impl ServingState {
         };
         // An epoch started by `raft-ctl recover` has no bootstrap entry that could be abandoned.
         let is_original_epoch = bootstrap.epoch == self.epoch;
-        // After a quarantine, the log has only the bootstrap entry, which then merely looks
+        // A bootstrap entry is *tentative* until it is known to be committed. A node in doubt may
+        // have quarantined (moved aside) the rest of its log, and its entry then merely looks
         // tentative.
         let is_log_intact = self.protection.provenance().doubt.is_none();
         is_original_epoch

@@ -54,8 +54,8 @@ impl NodeSettings {
         }
     }
 
-    /// Applies the changes that need no restart, and returns whether any other change does. `node`
-    /// is this node's section of `new_config`.
+    /// Applies the changes that need no restart, and returns whether other changes remain that need
+    /// one. `node` is this node's section of `new_config`.
     pub(crate) fn reload(&mut self, new_config: Config, node: &NodeConfig) -> bool {
         let has_node_changed = self.config.node_by_id(node.id) != Some(node);
         self.config.cluster.shutdown_timeout = new_config.cluster.shutdown_timeout;
@@ -69,7 +69,7 @@ impl NodeSettings {
         mem::replace(&mut self.max_feature_level, level) != level
     }
 
-    /// Returns whether the driver and the peers must be notified.
+    /// Sets `MaxMemory`. Returns whether the driver and the peers must be notified.
     pub(crate) fn set_max_memory(&mut self, limit: Option<u64>) -> bool {
         self.memory.set(limit)
     }

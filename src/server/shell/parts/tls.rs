@@ -69,7 +69,8 @@ impl TlsState {
         self.credentials.as_ref()
     }
 
-    /// Returns the initial transport of an accepted connection.
+    /// Returns the initial transport of an accepted connection. With TLS enabled, the first byte
+    /// from the remote side decides between TLS and plaintext.
     pub(crate) const fn inbound_transport(&self) -> Transport {
         match self.mode {
             TlsMode::Off => Transport::Plain,

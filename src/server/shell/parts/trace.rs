@@ -1,7 +1,8 @@
 //! Wire tracing: logs an event for each message that the node sends or receives.
 //!
 //! Tracing decodes the messages a second time, so it shows what is actually on the wire, and costs
-//! only a log level comparison when disabled.
+//! only a log level comparison when disabled. The `describe` parameters add the fields that only
+//! the state machine can decode, such as a command's name.
 
 use std::io::{Read, Write};
 

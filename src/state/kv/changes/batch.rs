@@ -12,8 +12,9 @@
 //! change:  tag (1) | key (8) | value (8) | version (8) | creation index (8) | expiry (8)
 //! ```
 //!
-//! The key and the value are [`ByteSpan`]s, which point into the entry's payload or into its copied
-//! bytes. Depending on the tag, the expiry is a log time or the span of a session name.
+//! The key and the value are [`ByteSpan`]s, which point into the entry's payload or into its
+//! *copied bytes*: the keys, values and session names that can't be referenced in the payload.
+//! Depending on the tag, the expiry is a log time or the span of a session name.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_model::{EntryRef, Index, LogTime};

@@ -174,6 +174,7 @@ impl Store {
                     self.update_value(key, index, |_| map);
                 }
             }
+            // The next three effects come from etcd requests.
             Effect::JournaledPut { value, expiry } => {
                 self.apply_etcd_put(key, value, expiry, index)
             }
@@ -196,6 +197,7 @@ impl Store {
     /// the same transaction may read an earlier revision, and etcd watches receive changes in
     /// operation order.
     fn apply_etcd_put(&mut self, key: &[u8], value: &[u8], expiry: Expiry<'_>, index: Index) {
+        // From now on, the journal keeps old values for all keys with the same first byte.
         self.journal.cover(key);
         let previous = self.capture_previous(key);
         let (metadata, _) = self.set_value(key, index, |_| Value::new(value));

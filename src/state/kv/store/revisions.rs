@@ -132,7 +132,8 @@ impl<'a> JournaledChange<'a> {
 
     /// Returns the version that this write produced: the old version in the key's next change or,
     /// if there is none, the version in the store. The next change can't be missing, because the
-    /// journal evicts a key's oldest changes first, and a key stays covered.
+    /// journal evicts a key's oldest changes first, and never stops recording a key once it has
+    /// started.
     fn new_version(&self) -> KeyVersion<'a> {
         let next_id = ChangeId { position: self.id.position + 1, ..self.id };
         let new_version = match self.store.journal.iter_key_from(self.key(), next_id).next() {

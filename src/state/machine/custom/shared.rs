@@ -37,8 +37,8 @@ pub struct SharedMachine<M> {
     /// The random id of the data directory that the bookmark (the node's resume state, stored in
     /// the state machine) belongs to. Set only for a persistent state machine.
     pub incarnation: OnceLock<Incarnation>,
-    /// Whether `hash` is running. The event loop can't otherwise distinguish hashing from the rest
-    /// of a batch.
+    /// Whether the state machine's `hash` method is running. The event loop can't otherwise
+    /// distinguish hashing from the rest of a batch.
     pub is_hashing: AtomicBool,
 }
 

@@ -22,8 +22,9 @@ const ENCODE_ACTION: &str = "encode its state";
 /// Wraps a custom state machine, and frames its data to keep it distinct from the node's. Clones
 /// refer to the same state machine.
 ///
-/// Where a [`NativeMachine`] method can't return an error, the failure is recorded in
-/// [`SharedMachine`], so check for one after each entry.
+/// Where a [`NativeMachine`] method can't return an error, it discards the result of `shared.call`.
+/// The failure is still recorded in [`SharedMachine`], and the caller must check for one after each
+/// entry.
 pub struct CustomMachine<M> {
     pub shared: Arc<SharedMachine<M>>,
     /// Reassembles a long chunk that was stored as several parts. `Some` from

@@ -140,8 +140,9 @@ impl CommonState {
         // rejections are reused instead.
         let (id, limit_rejection) = match envelope {
             Envelope::Open { id, .. } => (*id, CommandRejection::TooManyKeys),
-            // A session's first write also opens it. Here "too many keys" would promise that a
-            // retry gets the same response.
+            // A session's first write (sequence number 1) also opens it. For a write, `TooManyKeys`
+            // would promise that a retry gets the same response, but there is no session to cache
+            // that response.
             Envelope::Command(Some(header)) if header.number == 1 => {
                 (header.id, CommandRejection::SessionForgotten)
             }

@@ -144,6 +144,7 @@ impl SessionTable {
         now: EntryStamp,
     ) -> Result<(), CommandRejection> {
         match self.look_up(id, OpenMode::Replace, now)? {
+            // Sequence numbers start at 1.
             SessionLookup::New => self.create(id, 1, timeout, owner, now),
             SessionLookup::Existing => {
                 let lowest_seq =
@@ -182,9 +183,9 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Evicts the next session that has expired, and returns whether there was one. With
-    /// `has_lease_limits`, the cluster-wide timeout doesn't apply to etcd leases that have their
-    /// own.
+    /// Evicts the next session that has expired, and returns whether there was one. An etcd lease
+    /// is stored as a session. With `has_lease_limits`, the cluster-wide timeout doesn't apply to a
+    /// lease that has its own timeout.
     pub(crate) fn expire_next(
         &mut self,
         settings: &Settings,

@@ -37,6 +37,7 @@ use crate::machine::{NativeMachine, SnapshotChunks, users};
 /// # Ok::<(), raft_node::kv::LoadError>(())
 /// ```
 pub struct SnapshotImage {
+    /// The state that every state machine has: settings, users, sessions and the applied index.
     common: CommonState,
     /// The name of the state machine; `None` for the key-value store.
     machine_name: Option<&'static str>,

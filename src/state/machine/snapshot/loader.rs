@@ -37,7 +37,7 @@ pub struct ImageLoader<M> {
     partial: Vec<u8>,
     /// The offset of `partial` in the snapshot.
     offset: u64,
-    /// The name of the last loaded session, to which the following responses belong.
+    /// The name of the last loaded session, to which the following cached responses belong.
     session_name: Vec<u8>,
     /// The valid sequence numbers for that session's next response.
     valid_seqs: Range<u64>,
@@ -170,6 +170,7 @@ impl<M: NativeMachine> ImageLoader<M> {
                 return Ok(length);
             }
         }
+        // The header's first byte is the snapshot format version.
         if self.expected_part == ExpectedPart::Header && bytes[0] != LAYOUT {
             return Err(LoadError::UnknownLayout { layout: bytes[0] }.into());
         }

@@ -19,8 +19,8 @@ use crate::machine::users::read_name;
 /// The snapshot format version that this release writes and reads.
 pub const LAYOUT: u8 = 1;
 
-/// The tag byte of each part. The header comes first, and its tag doubles as the format version.
-/// Parts with any other tag belong to the state machine.
+/// The tag byte of each part. The header's tag doubles as the format version. Parts with any other
+/// tag belong to the state machine.
 const HEADER_TAG: u8 = LAYOUT;
 const SESSION_TAG: u8 = 2;
 const RESPONSE_TAG: u8 = 3;
@@ -41,7 +41,8 @@ pub(crate) enum SnapshotPart<'a> {
     Trailer(ImageTrailer),
 }
 
-/// All state except the sessions, the users and the state machine's data.
+/// The header of an *image*, the content of a snapshot. It holds all state except the sessions, the
+/// users and the state machine's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ImageHeader<'a> {
     pub(crate) feature_level: u32,

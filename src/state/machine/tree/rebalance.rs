@@ -1,4 +1,8 @@
-//! Splits full nodes, and merges underfull nodes with a sibling.
+//! Rebalancing for the copy-on-write B+ tree: splits full nodes, and merges underfull nodes with a
+//! sibling.
+//!
+//! A branch holds `(minimum key, child)` pairs. A node's *weight* is the number of items that its
+//! subtree represents in lengths and ranks.
 
 use arrayvec::ArrayVec;
 use triomphe::Arc;
@@ -66,8 +70,8 @@ impl<K: Ord + Clone, V: TreeValue> Node<K, V> {
             }
             (Node::Branch(weight, left), Node::Branch(_, right)) => {
                 let mut right = Arc::unwrap_or_clone(right);
-                // The sibling's first child may no longer be first afterwards, so it needs a
-                // correct key.
+                // Searches ignore the key of a first child, so that key may be wrong. The sibling's
+                // first child may no longer be first after the merge, so its key is corrected.
                 right[0].0 = right_key;
                 let remainder = merge_or_redistribute(make_mut(left), right);
                 *weight = sum_child_weights(left);

@@ -13,7 +13,7 @@ use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::read_bounded_u8;
 
-/// The tag of the permissions element in the state hash.
+/// The tag of the permissions element in the state hash, which is a sum of per-element hashes.
 const HASH_TAG: u8 = 9;
 
 /// The first bytes of the permissions query and of its response.
@@ -222,8 +222,8 @@ impl Permissions {
         }
     }
 
-    /// Decodes the output of [`Permissions::encode`]. Rejects trailing bytes, and states that no
-    /// sequence of changes can produce.
+    /// Decodes the output of [`Permissions::encode`]. Rejects trailing bytes, unsorted or duplicate
+    /// names, and states that no sequence of changes can produce.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Permissions, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let mut permissions =

@@ -80,6 +80,7 @@ impl UserQueryResponse {
         let mut reader = reader_after_tag(RESPONSE_TAG, "answer", response)?;
         let is_enabled = reader.bool("enabled")?;
         let client = read_user(&mut reader)?;
+        // Each owner takes at least 1 byte.
         let count = reader.count("users", MAX_KEYS, 1)?;
         let mut owners = Vec::with_capacity(count);
         for _ in 0..count {

@@ -186,6 +186,8 @@ impl Role {
         let count = read_bounded_u8(MAX_PREFIXES, "prefixes", reader)?;
         for _ in 0..count {
             let prefix = reader.short_bytes("prefix", MAX_PREFIX_BYTES)?;
+            // Prefixes must be sorted and unique. The error has no numeric value to report, hence
+            // the 0.
             if role.prefixes.last_key_value().is_some_and(|(last, _)| &last[..] >= prefix) {
                 return Err(reader.invalid("prefix", prefix.len(), 0));
             }

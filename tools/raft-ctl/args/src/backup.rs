@@ -196,8 +196,8 @@ pub struct BackupVerifyArgs {
     pub since: Option<SystemTime>,
 }
 
-/// Parses `--keep`. Units are case-insensitive elsewhere, but systemd and rclone read `1M` as a
-/// month.
+/// Parses `--keep`. Units are case-insensitive elsewhere, so `1M` parses as a minute. But systemd
+/// and rclone read it as a month, so it is scaled to that.
 fn parse_retention(text: &str) -> Result<Retention, String> {
     if let Ok(number) = text.parse::<u64>() {
         return Err(format!("give a unit, as in {number}d or {number}h"));

@@ -62,6 +62,7 @@ fn parse_unix_seconds(seconds: &str) -> Option<Timestamp> {
     if !seconds.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         return None;
     }
+    // As an ISO 8601 duration, the number may have a fraction.
     let since_epoch: SignedDuration = format!("PT{seconds}S").parse().ok()?;
     Timestamp::from_duration(since_epoch).ok()
 }

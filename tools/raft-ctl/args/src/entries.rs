@@ -107,7 +107,8 @@ pub fn warn_if_out_of_range(
     last_index: Index,
 ) {
     let warning = |point| match point {
-        // After a restore, all indexes exceed the Unix time in seconds.
+        // An index before the log may be a timestamp too: a restored cluster skips indexes, so that
+        // all of them exceed the Unix time in seconds.
         RestorePoint::Entry(index) if index <= base_index => unix_time_hint(point),
         _ => beyond_end_warning(point, last_index),
     };

@@ -1,8 +1,8 @@
 //! A connection of the load generator, with its requests in flight.
 //!
-//! The handshake, TLS, framing, buffering and reply decoding come from the client library. Its
-//! dispatcher isn't used, because it keeps a copy of each request for retries, whereas the
-//! benchmark can regenerate the request.
+//! The handshake, TLS, framing, buffering and reply decoding come from the client library
+//! (`rules::Connection`). The library's dispatcher (its request loop) isn't used, because it keeps
+//! a copy of each request for retries, whereas the benchmark can regenerate the request.
 
 use std::io;
 use std::net::SocketAddr;
@@ -37,6 +37,7 @@ pub(super) struct BenchConnection {
     free_slots: Vec<usize>,
     /// Requests that have failed. They are sent again before any new one.
     retries: Vec<BenchRequest>,
+    /// The client session that deduplicates retried writes, if the benchmark uses sessions.
     session: Option<BenchSession>,
     /// Whether the node has yet to confirm the session.
     is_opening_session: bool,
@@ -69,6 +70,7 @@ impl BenchConnection {
         self.inner.is_some()
     }
 
+    /// Whether the handshake is complete, and any session is confirmed.
     fn is_ready(&self) -> bool {
         !self.is_opening_session && self.inner.as_ref().is_some_and(rules::Connection::is_accepted)
     }

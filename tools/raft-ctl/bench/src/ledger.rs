@@ -109,6 +109,7 @@ impl WriteLedger {
         let mut remaining = &written_keys[..];
         while !remaining.is_empty() {
             let batch = &remaining[..remaining.len().min(MAX_KEYS as usize)];
+            // Only the key is needed, so the tag doesn't matter.
             let keys: Vec<Vec<u8>> =
                 batch.iter().map(|key| generator.key_value(*key, ValueTag(0)).0.to_vec()).collect();
             let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
@@ -116,6 +117,7 @@ impl WriteLedger {
             for (key, value) in batch.iter().zip(&values) {
                 result.record(self.verify_key(*key, value.as_ref(), &mut generator));
             }
+            // The response may cover only the first keys of the batch.
             remaining = &remaining[values.len()..];
         }
         Ok(result)

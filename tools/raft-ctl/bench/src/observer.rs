@@ -139,7 +139,7 @@ impl ClusterView {
         self.voter_liveness = liveness;
     }
 
-    /// Whether a node responds. `None` if it isn't monitored.
+    /// Whether a node responds at any of its endpoints. `None` if it isn't monitored.
     fn is_reachable(&self, id: NodeId) -> Option<bool> {
         let matching = self.nodes.iter().filter(|node| node.endpoint.node == Some(id));
         matching.map(|node| node.status.is_some()).max()

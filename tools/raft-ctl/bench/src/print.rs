@@ -286,6 +286,8 @@ impl BenchReport {
         )
     }
 
+    /// Prints the measured disk and loopback limits of this host, and compares the result with
+    /// them.
     fn print_limits(&self, out: &mut Output) -> Result<(), CliError> {
         if self.limits.disk.is_none() && self.limits.loopback.is_none() {
             return Ok(());

@@ -80,6 +80,7 @@ pub(super) struct BenchReport {
     pub(super) watch: Option<WatchStats>,
     pub(super) events: Vec<ClusterEvent>,
     pub(super) warnings: Vec<String>,
+    /// With `--max-p99`, the search for the highest rate that stays within the limit.
     pub(super) search: Option<RateSearch>,
     pub(super) per_second: Option<Vec<SecondSummary>>,
 }

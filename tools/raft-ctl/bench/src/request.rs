@@ -98,6 +98,7 @@ impl BenchRequest {
         }
     }
 
+    /// Builds a get or a scan. Only the generated key is used, so the value tag is arbitrary.
     fn build_query<'a>(&self, plan: &BenchPlan, generator: &'a mut DataGenerator) -> Query<'a> {
         if plan.workload != Workload::Scan {
             let (key, _) = generator.key_value(self.key_number, ValueTag(0));

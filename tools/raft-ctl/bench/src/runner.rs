@@ -42,6 +42,7 @@ pub(super) struct Measurement {
     pub(super) watch_event_count: u64,
     pub(super) cluster_events: Vec<ClusterEvent>,
     pub(super) nodes_down: Vec<u16>,
+    /// The average number of entries in each write of the leader's log.
     pub(super) entries_per_write: Option<f64>,
 }
 
@@ -89,7 +90,8 @@ impl BenchRunner<'_> {
         if plan.request_count.is_none() || plan.warm_up.is_zero() {
             return self.run(plan);
         }
-        // The count is only exact if no request of the warm-up is still in flight.
+        // A fixed request count is only exact if no request of the warm-up is still in flight, so
+        // the warm-up is a separate run.
         let measured_plan = BenchPlan { warm_up: Duration::ZERO, ..plan.clone() };
         self.run(&BenchPlan { request_count: None, duration: Duration::ZERO, ..plan.clone() })?;
         Ok(Measurement { plan: plan.clone(), ..self.run(&measured_plan)? })

@@ -65,7 +65,8 @@ impl RateSearch {
         mut on_step: impl FnMut(&SearchStep) -> Result<(), CliError>,
     ) -> Result<Measurement, CliError> {
         let mut best = None;
-        // Without a rate, the first run is a closed loop, which determines the initial rate.
+        // `plan.rate`, if set, is both the first and the highest rate to try. Without it, the first
+        // run is a closed loop, whose throughput becomes the initial rate.
         let mut rate = plan.rate;
         loop {
             let measurement = runner.measure(&BenchPlan { rate, ..plan.clone() })?;
@@ -120,7 +121,8 @@ impl RateSearch {
         self.steps.push(step);
     }
 
-    /// The lowest rate that has failed.
+    /// The lowest rate that has failed. That is the latest failure, since the search only tries
+    /// rates below a failed one.
     pub(super) fn lowest_failed_rate(&self) -> Option<f64> {
         self.steps.iter().rfind(|step| step.verdict != StepVerdict::Ok).map(|step| step.rate)
     }

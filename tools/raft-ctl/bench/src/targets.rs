@@ -40,8 +40,9 @@ impl<'a> TargetSelector<'a> {
         }
     }
 
-    /// Refreshes the endpoints and the leader from the observer. A paused or partitioned node
-    /// neither closes its connections nor redirects, so there is no other way to detect it.
+    /// Refreshes the endpoints and the leader from the observer, which polls every node in the
+    /// background. A paused or partitioned node neither closes its connections nor redirects, so
+    /// there is no other way to detect it.
     pub(super) fn refresh(&mut self) {
         self.endpoints = self.cluster.reachable_endpoints();
         let Some((term, leader)) = self.cluster.observer.view().leader_endpoint() else { return };

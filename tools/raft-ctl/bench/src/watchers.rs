@@ -76,7 +76,8 @@ impl Watcher {
     }
 }
 
-/// Records the delays of the events that this run caused, and returns their number.
+/// Records the delays of the events that this run caused, and returns their number. Each value
+/// carries the time at which its put started.
 fn record_delays(
     events: &[KeyEvent],
     now: Instant,

@@ -158,7 +158,8 @@ impl<'a> Worker<'a> {
         self.stats.duration = end.saturating_duration_since(window.warm_up_end);
         self.recorder.end = end;
         self.recorder.advance(end);
-        // A request that became due since the last iteration isn't late.
+        // A request that became due since the last iteration isn't late, so send it instead of
+        // counting it as unsent.
         self.issue_scheduled(end);
         self.drain(&mut events)?;
         self.record_unsent(end);
@@ -188,6 +189,8 @@ impl<'a> Worker<'a> {
     fn record_unsent(&mut self, end: Instant) {
         let Some(schedule) = &mut self.schedule else { return };
         let mut unsent_count = schedule.backlog(end);
+        // All workers claim requests from one total. `claim_requests` returns how many were claimed
+        // before.
         if let Some(request_count) = self.plan.request_count {
             unsent_count = unsent_count
                 .min(request_count.saturating_sub(self.shared.claim_requests(unsent_count)));
@@ -203,6 +206,8 @@ impl<'a> Worker<'a> {
         }
     }
 
+    /// Records `count` requests that never completed, and the event that each watcher would have
+    /// received for them.
     fn record_unfinished(&mut self, kind: LatencyKind, elapsed: Duration, count: u64) {
         self.recorder.record_latency(kind, elapsed, count);
         if self.plan.watcher_count > 0 {
@@ -251,6 +256,7 @@ impl<'a> Worker<'a> {
         if !self.connections[index].is_open() {
             return;
         }
+        // After a hang-up no further event follows, so the reader can't rely on the poller.
         let mut reader = ReplyReader::new(!is_closed);
         let now = Instant::now();
         self.recorder.advance(now);
@@ -344,7 +350,8 @@ impl<'a> Worker<'a> {
         self.stats.reconnect_count += 1;
     }
 
-    /// Closes a connection, and fails its in-flight requests with `code`.
+    /// Closes a connection, and fails its in-flight requests. The report counts them under the
+    /// error name `code`.
     fn close_connection(&mut self, index: usize, code: &'static str) {
         for request in self.connections[index].close() {
             self.record_error(index, request, &AttemptError::unknown_outcome(code));
@@ -412,6 +419,8 @@ impl<'a> Worker<'a> {
     }
 
     fn start_request(&mut self, index: usize, key_number: u64, started_at: Instant) {
+        // A write's value starts with a tag that identifies it. For watchers, the tag holds the
+        // start time. A read has no tag.
         let value_tag = if self.generator.random_bool(self.plan.read_ratio) {
             None
         } else if self.plan.watcher_count > 0 {

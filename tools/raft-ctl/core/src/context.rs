@@ -206,6 +206,7 @@ fn find_node<'a>(name: &str, config: &'a Config) -> Result<&'a config::NodeConfi
     })
 }
 
+/// Returns the endpoint of the node that `--node` names.
 fn select_endpoint(
     name: &str,
     endpoints: &[Endpoint],

@@ -35,6 +35,7 @@ pub fn parse(text: &str) -> Result<ParsedTransaction, CliError> {
     let mut parser = Parser { text, pos: 0, parsed: ParsedTransaction::default() };
     let Err(expected) = parser.parse_transaction() else { return Ok(parser.parsed) };
     let consumed = &text[..parser.pos];
+    // Lines may end with LF, CR or CRLF. Taking the larger count avoids counting CRLF twice.
     let line_number = LINE_TERMINATORS
         .map(|terminator| consumed.matches(terminator).count())
         .into_iter()

@@ -1,4 +1,5 @@
-//! The first pass over a source: counts its keys, and finds those that can't be imported.
+//! The first pass of an import: counts the keys of the source (a file or a server), and finds those
+//! that can't be imported.
 //!
 //! A source yields a string as one *record*, and a large collection as several consecutive records.
 //! A key that the cluster can't store is *skipped*: [`CheckReport`] remembers it, and hides its
@@ -55,7 +56,7 @@ pub(super) struct CheckReport {
 
 impl CheckReport {
     /// Reads the source, and prints unsupported items as it finds them. `validator` checks the
-    /// cluster's limits and the user's permissions. Without a probe, only key lengths are checked.
+    /// cluster's limits and the user's permissions. Without one, only key lengths are checked.
     pub(super) fn from_source(
         source: &mut dyn ImportSource,
         mut validator: Option<RecordValidator<'_>>,

@@ -115,8 +115,8 @@ impl CollectionTracker {
     /// that line is invalid or the input has ended. Returns an error if this leaves a collection
     /// incomplete.
     ///
-    /// A line with the same key never does: it continues the collection, replaces it, or is itself
-    /// invalid.
+    /// A line with the same key never causes this error: it continues the collection, replaces it,
+    /// or is itself invalid.
     pub(super) fn close_on_key_change(&mut self, next_key: Option<&[u8]>) -> Option<LineError> {
         let incomplete = self.open_collection.take_if(|open| next_key != Some(&open.key))?;
         let kind = incomplete.kind.name();

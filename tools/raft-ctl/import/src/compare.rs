@@ -1,5 +1,5 @@
-//! The last pass over a source: reads each of its keys from the cluster, and compares type, value
-//! and TTL.
+//! The last pass of an import: reads each key of the source (a file or a server) from the cluster,
+//! and compares type, value and TTL.
 //!
 //! The calling thread reads the source, and sends batches of [`ExpectedKey`]s through a channel.
 //! Worker threads look them up in the cluster. Values are compared by [`ValueFingerprint`], so they
@@ -48,7 +48,8 @@ const MAX_COLLECTION_READ_ATTEMPTS: usize = 3;
 
 /// What the cluster should have for one key.
 struct ExpectedKey {
-    /// The number of the key's last record in the source.
+    /// The 1-based position of the key's last record in the source. A large collection spans
+    /// several records.
     record_number: u64,
     key: Vec<u8>,
     expiry: RecordExpiry,
@@ -197,8 +198,8 @@ impl SourceComparator<'_> {
         let keys = batch.iter().map(|expected| &expected.key[..]);
         let lookup = lookup::inspect_keys(client, keys, LookupMode::WithValues)
             .map_err(|error| diagnose::to_cli_error(&error, self.context))?;
-        // Expiry times are in log time, the cluster's own clock. Convert them all while its reading
-        // is fresh, since reading collections is slow.
+        // Expiry times are in log time, the cluster's own clock. Convert them all to Unix time now:
+        // reading collections is slow, so `lookup.log_time` would be outdated afterwards.
         let to_actual = |key| ActualKey::new(key, lookup.log_time);
         let actual_keys: Vec<_> = lookup.keys.into_iter().map(|key| key.map(to_actual)).collect();
 

@@ -78,6 +78,7 @@ impl ExportSource {
         if let Some(flags @ 1..) = entry.flags {
             items.push(unsupported(&format!("its flags ({flags}); the value can be imported")));
         }
+        // A Consul key with a session is locked by that session.
         if entry.session.is_some() {
             let name = output::quote_short(&key);
             items.push(SourceItem::Warning(format!("{name} is imported without its lock")));

@@ -1,4 +1,5 @@
-//! The user interface of `--follow`: prints the replication lag, reports when it is safe to switch
+//! The user interface of `import --follow`, which keeps copying changes from the *source*, the
+//! server that is being migrated. Prints the replication lag, reports when it is safe to switch
 //! clients to the cluster, and stops on Ctrl-C.
 
 use std::process;

@@ -1,4 +1,5 @@
-//! Reads the input of an import: one JSON object per line.
+//! Reads the input of an import: one JSON object per line. A string takes one line, while a
+//! collection (such as a hash or a list) may span consecutive lines with the same key.
 
 use std::io::{self, BufRead};
 
@@ -135,6 +136,8 @@ impl<R: BufRead> LineReader<R> {
         }
     }
 
+    /// Reads and parses the next non-empty line. Unlike `next_line`, this doesn't check collections
+    /// across lines.
     fn parse_next_line(&mut self) -> io::Result<Option<Result<ImportLine, LineError>>> {
         loop {
             let is_after_cr = std::mem::take(&mut self.is_after_cr);

@@ -98,6 +98,7 @@ fn open_file(args: &ImportArgs, context: &Context) -> Result<ImportInput, CliErr
         let message = format!("{name} is empty, as after an export that has failed");
         return Err(CliError::new(ErrorCode::BadInput, message).hint("nothing was written"));
     }
+    // A source is read more than once, so copy a pipe's data to a file.
     if !is_rereadable {
         file = spool(Cursor::new(head).chain(file))?;
     }

@@ -1,4 +1,4 @@
-//! Checks whether the cluster would accept a record, without changing any key.
+//! Checks whether the cluster would accept an imported record, without changing any key.
 //!
 //! The leader checks the permissions and sizes of both branches of a transaction. A transaction without
 //! conditions never takes its second branch. So a write in that branch is checked, and has no effect.
@@ -131,9 +131,9 @@ impl RecordValidator<'_> {
             .then_do(&deletion)
             .transaction()
             .expect("a single action is within the transaction limits");
-        // Try `check_permissions` first: unlike a rejected request, it logs no event on the node.
-        // Nodes before version 0.8 don't support it, so only a denial is conclusive. Any other
-        // result is confirmed by the real requests below.
+        // Try the client's `check_permissions` query first: unlike a rejected request, it logs no
+        // event on the node. Nodes before version 0.8 don't support it, so only a denial is
+        // conclusive. Any other result is confirmed by the real requests below.
         let intent = dry_run::to_write_intent(&Command::Transact { session: None, transaction });
         let result = self.context.client().check_permissions(vec![intent]);
         if result.as_ref().is_err_and(ClientError::is_permission_denied) {

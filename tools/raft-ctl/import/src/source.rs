@@ -8,8 +8,9 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_state::kv::{KeyRange, MAX_TIME_TO_LIVE, MapKind};
 
-/// A snapshot of another store. An import reads it three times: to check it, to write it, and to compare
-/// it. It calls the methods in this order, and the ones in brackets only with `--follow`:
+/// A snapshot of another store. An import reads the snapshot three times: to validate it, to write
+/// it to the cluster, and to compare it with the cluster. The import calls the methods in this
+/// order, and the ones in brackets only with `--follow`:
 ///
 /// ```text
 /// read, prepare, read, read, [follow], finish, [refresh, read, read]

@@ -99,7 +99,8 @@ pub fn check_lines<R: BufRead>(
         }
         if let Some(line) = report.add_line(parsed) {
             report.value_bytes += line.record.value_bytes();
-            // The probe is `None` if the cluster doesn't respond.
+            // Look up the line's lease, only to count the lines that an import would skip. The
+            // validator is `None` if the cluster doesn't respond.
             if let (Some(lease_resolver), Some(context), Some(_)) =
                 (&mut lease_resolver, context, &validator)
             {
@@ -120,7 +121,7 @@ pub fn check_lines<R: BufRead>(
 }
 
 /// Returns why the cluster would reject a line. If the cluster doesn't respond, this drops the
-/// probe, and the dry run continues without it.
+/// validator, and the dry run continues without it.
 fn validate_line(
     validator: &mut Option<RecordValidator<'_>>,
     line: &ImportLine,
@@ -165,6 +166,7 @@ pub fn import_lines<R: BufRead>(
             let line_number = line.number;
             let line = match lease_resolver.resolve(line) {
                 Ok(Some(line)) => line,
+                // The line's lease has expired.
                 Ok(None) => continue,
                 Err(client_error) => {
                     unresolved_line = Some(line_number);

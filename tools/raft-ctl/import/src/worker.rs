@@ -1,5 +1,8 @@
 //! A worker that writes imported lines over one connection. It keeps many writes in flight, but at
 //! most one per key.
+//!
+//! A *line* is one record of the input: a string, a deletion, or one *part* of a Redis collection
+//! that may span several lines.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -196,6 +199,7 @@ impl ImportWorker {
                 self.pending.pop_front();
                 continue;
             }
+            // The cluster may remove an idle session, so open it again.
             if self.in_flight.is_empty() && self.last_used.elapsed() > MAX_IDLE_TIME {
                 self.pipeline =
                     Pipeline::open_with(self.setup.clone(), self.session_name.as_bytes())?

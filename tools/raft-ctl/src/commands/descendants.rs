@@ -65,13 +65,15 @@ pub(super) fn list_running() -> Vec<Pid> {
         descendants.extend(processes.iter().filter(is_child).map(|process| process.pid));
         index += 1;
     }
+    // The first element is this process itself.
     descendants.split_off(1)
 }
 
 /// Sends SIGTERM to each descendant once.
 pub(super) fn terminate_all() {
-    // Stop all descendants first. Otherwise one could spawn another process before it gets its
-    // signal, and the processes that it spawns to clean up would get SIGTERM too.
+    // Suspend all descendants first, so that the set is fixed. Otherwise one could spawn a process
+    // that the scan misses. Rescanning after SIGTERM is no alternative: it would also terminate the
+    // processes that were spawned to clean up.
     let mut stopped_pids: Vec<Pid> = Vec::new();
     let mut is_denied = false;
     loop {

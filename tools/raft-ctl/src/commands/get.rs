@@ -63,7 +63,8 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
         let staleness = Staleness::from_response(&response, context);
         max_staleness = staleness.map(|staleness| staleness.max_with(max_staleness));
         for (key, value) in batch.iter().zip(&response.answer) {
-            // A plain read returns a collection as an empty value.
+            // A plain read returns a Redis collection as an empty value, so read such a key again
+            // with its type.
             let is_empty = value.as_ref().is_some_and(|value| value.value.is_empty());
             let lookup = if is_empty {
                 read_typed(key, context)?

@@ -168,6 +168,7 @@ pub(super) fn cluster_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
                 let code = match node.exclusion {
                     None => "node_down",
                     Some(ExclusionReason::LostData(_)) => "data_lost",
+                    // `check_quorum_and_members` reports this.
                     Some(ExclusionReason::OtherCluster) => continue,
                 };
                 add_issue(code, format!("{name} {}: {reason}", node.endpoint.address));
@@ -263,7 +264,7 @@ fn newest_backup_age(directory: &Path) -> io::Result<Option<Duration>> {
         if entry.path().extension().is_some_and(|extension| extension == "snap") {
             let age = entry.metadata()?.modified()?.elapsed();
             // A backup with a future timestamp was made before the clock was set back, so it may be
-            // old.
+            // old. Its distance from now counts as its age.
             ages.push(age.unwrap_or_else(|ahead| ahead.duration()));
         }
     }

@@ -88,6 +88,8 @@ fn acquire_and_run(
     let name = input::parse_key(name)?;
     if context.global.dry_run {
         context.request(|client| holder(client, name))?;
+        // Nothing is deleted. The operation only serves to check for write permission on the
+        // queue's keys.
         let key = &[name, b"/lock-"].concat();
         dry_run::check_permission(
             dry_run::to_write_intent(&dry_run::sessionless_command(Operation::Delete { key })),

@@ -91,6 +91,8 @@ fn close_session(name: &[u8], context: &Context, out: &mut Output) -> Result<(),
 }
 
 fn list_sessions(context: &Context, out: &mut Output) -> Result<(), CliError> {
+    // LOWEST is the lowest sequence number whose response the client still awaits, and ANSWERS is
+    // the number of cached responses.
     let mut table = Table::new(&["NAME", "OPENED", ">ACTIVE", ">TIMEOUT", ">LOWEST", ">ANSWERS"]);
     // Each request returns a page of the sessions after this name.
     let mut last_name = Vec::new();
@@ -105,6 +107,7 @@ fn list_sessions(context: &Context, out: &mut Output) -> Result<(), CliError> {
                 table.add_row(session_row(name, state, now), None)
             }
         }
+        // Only a full page, of `MAX_KEYS` sessions, can be followed by another.
         let next_page_after = sessions.into_iter().nth(MAX_KEYS as usize - 1);
         match next_page_after {
             Some((name, _)) => last_name = name,

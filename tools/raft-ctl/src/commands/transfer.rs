@@ -80,7 +80,8 @@ fn transfer_leadership(
     let deadline = Instant::now() + context.timeout();
     let cluster = ClusterStatus::query(context);
     let old_leader = cluster.leader().map(|leader| leader.node.id);
-    // Retries give a follower time to catch up. A leader without other members needs none.
+    // `patient` enables retries, which give a follower time to catch up. A leader without other
+    // members needs none.
     let is_single_node = old_leader.is_some() && cluster.members().len() == 1;
     let mut options = Options { patient: !is_single_node, ..context.client_options() };
     if is_single_node {

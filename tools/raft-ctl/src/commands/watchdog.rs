@@ -89,6 +89,7 @@ impl SupervisedCommand {
     /// that all its descendants have exited too.
     pub(super) fn try_wait(&mut self) -> Option<Exit> {
         let status = self.watchdog.try_wait().ok()??;
+        // If the watchdog was killed, the command may still be running.
         if status.signal().is_some() {
             descendants::kill_all();
         }
@@ -104,7 +105,8 @@ impl SupervisedCommand {
     }
 }
 
-/// Runs as a watchdog, if this process was started as one.
+/// Runs as a watchdog, if this process was started as one:
+/// `lock-watchdog PARENT_PID json|text PROGRAM [ARGS]`. Otherwise returns `None`.
 pub(crate) fn run() -> Option<ExitCode> {
     let mut args = env::args_os();
     if args.next()? != WATCHDOG_NAME {

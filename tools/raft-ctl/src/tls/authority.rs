@@ -33,6 +33,7 @@ impl CertificateAuthority {
         let name = format!("raft {cluster_name} CA {:08x}", rand::random::<u32>());
         let mut params =
             base_params(&name, CertificateSerial::generate(), SystemTime::now() + validity);
+        // A path length of 0 forbids intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(generation_error)?;

@@ -100,6 +100,7 @@ impl Listeners {
 fn listen_tcp(address: SocketAddr, option: &'static str) -> Result<TcpListener, ExitReason> {
     let bind = || {
         let listener = TcpListener::bind(address)?;
+        // The socket is already listening. This call only changes its backlog.
         SockRef::from(&listener).listen(LISTEN_BACKLOG)?;
         Ok(listener)
     };

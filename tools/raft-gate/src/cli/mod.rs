@@ -64,12 +64,14 @@ fn report_error(reason: &ExitReason, output: &LineQueue) -> u8 {
     reason.code()
 }
 
-/// Runs the gate. Returns the restart handle if a restart was requested, or else the exit code.
+/// Runs the gate. Returns the restart handle if a restart was requested. Otherwise returns the exit
+/// code as `Err`, even after a clean exit.
 fn run_gate(
     args: &GateArgs,
     inherited: InheritedSockets,
     output: &LineQueue,
 ) -> Result<RestartHandle, u8> {
+    // Only generate the man pages and shell completions.
     if let Some(directory) = &args.pages {
         return Err(daemon::write_man_and_completions(GateArgs::command(), directory, output));
     }

@@ -78,6 +78,8 @@ const fn is_loopback_only(config: &GateConfig, redis_addr: SocketAddr) -> bool {
     redis_addr.ip().is_loopback() && config.sentinel_address.is_none()
 }
 
+/// Returns the configured public address, or else the bound one. For a wildcard address the host is
+/// unknown, and stays empty.
 fn announced_endpoint(public_addr: Option<Address>, bound_addr: SocketAddr) -> GateEndpoint {
     match public_addr {
         Some(Address { host, port }) => GateEndpoint { host, port },

@@ -42,7 +42,7 @@ struct Announcer {
     announcement: GateAnnouncement,
     /// Empty until a leader has responded.
     known_gates: Vec<GateInfo>,
-    /// Whether the leader doesn't list this gate.
+    /// Whether the leader can't list this gate, which then reports itself as the only one.
     is_standalone: bool,
 }
 
@@ -67,7 +67,8 @@ impl Announcer {
     }
 
     fn fetch_roster(&self, client: &mut Client) -> Result<GateRoster, ClientError> {
-        // Any node accepts an admin request, so this read first redirects the client to the leader.
+        // Any node accepts an admin request, but the announcement must reach the leader. This lease
+        // read serves only to redirect the client there.
         client.known_users(&[])?;
         let response =
             client.admin_request(&AdminRequest::AnnounceGate(self.announcement.clone()))?;
@@ -79,11 +80,12 @@ impl Announcer {
             return self.become_standalone(UNAUTHENTICATED_REASON);
         }
         let position = |target: &GateInfo| gates.iter().position(|gate| gate.id == target.id);
-        // A gate that is missing from a new leader's roster may just not have announced itself
-        // there yet.
+        // A roster is incomplete until every gate has had time to announce itself to a new leader.
+        // If a known gate is missing from such a roster, keep the previous one.
         if !is_complete && self.known_gates.iter().any(|gate| position(gate).is_none()) {
             return;
         }
+        // A new leader restores the order of the gates from their ranks.
         self.announcement.rank = position(&self.announcement.gate)
             .map_or(GateAnnouncement::UNRANKED, |index| index as u8);
         self.known_gates = gates;

@@ -118,9 +118,9 @@ impl ClusterHealth {
         self.check_outage(|outage| Some(outage.unhealthy_at))
     }
 
-    /// Succeeds if a load balancer should keep using this gate. A load balancer that dropped all
-    /// gates during a long script would close every connection, and the client would then resend
-    /// the script.
+    /// Succeeds if a load balancer should keep using this gate. A leader stall, for example during
+    /// a long script, is tolerated for `STALL_GRACE_PERIOD`. Otherwise the load balancer would drop
+    /// all gates and close every connection, and the client would then resend the script.
     pub(crate) fn check_ready(&self) -> Result<(), HealthError> {
         self.check_leader_contact()?;
         self.check_outage(|outage| match outage.error {

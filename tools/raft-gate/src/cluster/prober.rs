@@ -1,7 +1,8 @@
 //! The thread that probes the leader, and logs when the cluster becomes available or unavailable.
 //!
-//! A *probe* is a linearizable read followed by a request for the leader's status. Its results go into
-//! [`ClusterInfo`]. The gate's [`audit`] events travel over the same connection.
+//! A *probe* is a linearizable read followed by a request for the leader's status. Its results go
+//! into [`ClusterInfo`]. The [`audit`] events of the gate (this proxy) travel over the same
+//! connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -105,7 +106,8 @@ impl Prober {
         self.cluster.update_quorum_size(&status.configuration);
         self.cluster.update_id_and_level(&status);
         if has_host_names(&status.configuration) {
-            // Older nodes reject this request, and are then reached only by their host names.
+            // Fetch the members' IP addresses, in case DNS is stale. Older nodes reject this
+            // request, and are then reached only by their host names.
             drop(self.client.update_routes());
         }
         let Some(error) = HealthError::from_leader_status(&status) else { return Ok(status) };

@@ -1,4 +1,5 @@
-//! The state and per-call context that the gRPC and JSON forms of the etcd API share.
+//! The state and per-call context that the gRPC and JSON forms of the etcd API share. The *gate* is
+//! this proxy.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

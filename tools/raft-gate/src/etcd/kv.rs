@@ -1,5 +1,6 @@
-//! etcd's KV service. The gate forwards its calls to the nodes, which run them on their *executor*
-//! thread. Calls go through the user's *upstream*: its cluster connections, and a session that
+//! etcd's KV service. The gate (this proxy) forwards the calls to the nodes, which run them on
+//! their *executor* thread. A `CallContext` holds one call's user and, in `api`, the state that all
+//! calls share. Calls go through the user's *upstream*: its cluster connections, and a session that
 //! deduplicates writes by sequence number.
 
 use bytes::Bytes;
@@ -32,7 +33,7 @@ impl CallContext {
     }
 
     /// Executes a write through `upstream`. Stores its sequence number in `seq`, for
-    /// [`CallContext::resolve_write`].
+    /// [`CallContext::resolve_write`]. If `size` is large, the write is retried for longer.
     pub(super) async fn execute_write(
         &self,
         upstream: &Upstream,
@@ -108,6 +109,7 @@ impl CallContext {
 
     async fn response_header(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
         // The header needs the cluster's id, which a gate that has just started may not know yet.
+        // `node_status` records the id as a side effect.
         if self.api.cluster.id() == 0 {
             let _ = Box::pin(self.node_status(&self.api.upstreams.gate_user)).await;
         }
@@ -123,7 +125,7 @@ impl CallContext {
         let PutRequest { ref key, ref value, lease, prev_kv, ignore_value, ignore_lease } = request;
         let needs_state = lease != 0 || prev_kv || ignore_value || ignore_lease;
         // A cluster below the feature level for etcd would execute a plain put, but reject all
-        // other calls.
+        // other calls. So the put takes the regular path there, and is rejected too.
         let is_plain = !needs_state && self.api.cluster.has_level(etcd::MIN_FEATURE_LEVEL);
         // Only the node's executor produces etcd's errors for an invalid key.
         let is_valid_key = (1..=MAX_KEY_BYTES as usize).contains(&key.len());

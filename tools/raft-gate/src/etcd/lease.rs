@@ -107,6 +107,7 @@ impl CallContext {
 
     pub(super) async fn lease_leases(&self, _: Empty) -> Result<LeaseLeasesResponse, EtcdError> {
         let response = self.execute(Request { lists_leases: true, ..Request::default() }).await?;
+        // `LeaseRequest` doubles as the list element, of which only the id is used.
         let leases = response.leases.into_iter().map(|id| LeaseRequest { id, keys: false });
         Ok(LeaseLeasesResponse { header: response.header, leases: leases.collect() })
     }

@@ -277,15 +277,16 @@ impl CallContext {
 
     async fn leader_status(&self) -> Result<StatusReply, EtcdError> {
         let upstream = &self.api.upstreams.gate_user;
-        // Any node would report its own status. But only the leader serves this read, and the
-        // client then stays connected to it. The result of the read doesn't matter.
+        // Any node would report its own status. But only the leader serves a lease read, and the
+        // client then stays connected to the leader. The result of the read doesn't matter.
         let read =
             ClientRequest::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Lease);
         upstream.client.execute(read).await.map_err(to_etcd_error)?;
         self.node_status(upstream).await
     }
 
-    /// The status of the node that this upstream is connected to.
+    /// The status of the node that `upstream` (one user's cluster connections) is connected to.
+    /// Also records the cluster's id, if it is still unknown.
     pub(super) async fn node_status(&self, upstream: &Upstream) -> Result<StatusReply, EtcdError> {
         let reply = upstream.client.execute(ClientRequest::status()).await;
         let ReplyBody::Status(status) = reply.map_err(|error| self.map_error(error))? else {

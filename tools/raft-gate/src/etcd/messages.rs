@@ -1,4 +1,4 @@
-//! The etcd API messages that only the gate needs, limited to the fields that it uses.
+//! The etcd API messages that only the gate (the proxy) needs, limited to the fields that it uses.
 
 use bytes::Bytes;
 pub(super) use raft_commands::etcd::messages::*;
@@ -14,6 +14,7 @@ macro_rules! declare {
     };
 }
 
+// Adds the JSON encoding to the messages that the gate shares with the nodes.
 raft_state::shared_messages!(json_fields);
 
 declare! {

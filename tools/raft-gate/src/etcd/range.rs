@@ -17,8 +17,8 @@ use super::errors::invalid_response_error;
 use super::messages::{HeaderOnlyResponse, RangeRequest, RequestOp};
 use super::retries::RequestSize;
 
-/// A range up to this size is buffered completely. For a longer range, a new connection adds little
-/// overhead.
+/// A range up to this size is buffered completely. A longer one takes over the shared connection,
+/// and the cost of opening a replacement is small compared with such a transfer.
 const MAX_BUFFERED_BYTES: usize = 4 << 20;
 
 /// A range response whose payload is still encoded, and may not have arrived completely.

@@ -185,7 +185,7 @@ impl CallContext {
         loop {
             let result = match seq.as_ref() {
                 // With a new sequence number, a write that may have taken effect could be applied
-                // twice.
+                // twice. So reuse the session header of the earlier attempt.
                 Some(seq) if retry_state.unknown_outcome.is_some() => {
                     let request = build_request(Some(seq.part()))?;
                     Box::pin(upstream.client.execute(request)).await

@@ -61,7 +61,7 @@ const MAX_SMALL_MESSAGE_BYTES: usize = 64 << 10;
 const SMALL_MESSAGE_MEMORY_LIMIT: usize = 256 << 20;
 const LARGE_MESSAGE_MEMORY_LIMIT: usize = 1 << 30;
 
-/// The maximum size of a range that the gate buffers completely.
+/// The maximum size of a `Range` response that the gate buffers completely.
 const MAX_BUFFERED_RANGE_BYTES: usize = 256 << 20;
 
 /// The maximum number of ranges that are streamed concurrently. Each holds a connection to a node
@@ -166,8 +166,8 @@ impl EtcdServer {
         self.shared.is_stopping.send_replace(true);
     }
 
-    /// Whether all calls have completed, and the calls that were waiting for a lock have deleted
-    /// their keys.
+    /// Whether all connections have closed, and the calls that were waiting for a lock
+    /// (`candidates`) have deleted their keys.
     pub(crate) fn has_stopped(&self) -> bool {
         self.shared.metrics.connections.in_use() == 0 && self.shared.api.candidates.in_use() == 0
     }

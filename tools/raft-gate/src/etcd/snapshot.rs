@@ -70,6 +70,8 @@ impl SnapshotDownload {
         })
     }
 
+    /// Returns the next message: first the snapshot's chunks, then the padding, and then the hash
+    /// of both.
     async fn next_message(
         mut self,
     ) -> Result<Option<(SnapshotResponse, SnapshotDownload)>, EtcdError> {

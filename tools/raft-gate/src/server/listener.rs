@@ -28,6 +28,7 @@ pub(crate) struct Listener {
     certificate: Option<ServerCertificate>,
     /// The file of a Unix socket. It is removed with the listener.
     path: Option<PathBuf>,
+    /// Whether this is the port on which the gate acts as a Redis Sentinel.
     pub(super) is_sentinel: bool,
 }
 

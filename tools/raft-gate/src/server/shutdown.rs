@@ -1,4 +1,8 @@
 //! Stops the event loop gracefully, for a shutdown or a [restart](crate::restart).
+//!
+//! A shutdown starts at `signalled_at`, and a restart at `restarting_since`. In both cases the gate
+//! stops accepting connections. From `stopping_since` on, it *drains* the open ones: it completes
+//! their requests and closes them. Finally it closes its sessions in the cluster.
 
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
@@ -97,8 +101,9 @@ impl Server {
         }
     }
 
-    /// When the gate stops even if some requests have no reply. It reads client input during the
-    /// first half of this period, and a command that was read takes no longer than the second half.
+    /// When the gate stops even if some requests have no reply: two timeouts after draining
+    /// started. The gate reads client input during the first timeout, and a command that was read
+    /// completes within the second.
     pub(super) fn stop_deadline(&self) -> Option<Time> {
         self.stopping_since.map(|since| since + self.gate.timeout() * 2)
     }
@@ -117,7 +122,7 @@ impl Server {
     pub(super) fn finish(mut self) -> Result<Option<RestartHandle>, ExitReason> {
         drain::discard_input(std::mem::take(&mut self.draining_sockets));
         self.close_sessions()?;
-        // After a shutdown, no listeners remain.
+        // Keep the socket files for the restarted gate. After a shutdown, no listeners remain.
         self.listeners.iter_mut().for_each(Listener::keep_socket_file);
         Ok(self.restart)
     }

@@ -118,9 +118,20 @@ pub(super) struct RecordedCall {
 /// A request whose keys, values and sequence number have been interned.
 #[derive(Clone, Debug)]
 pub(super) enum RecordedRequest {
-    Write { key: KeyId, op: WriteOp, request_id: Option<u32> },
-    Get { keys: Vec<KeyId>, freshness: Freshness },
-    Scan { page: PageBounds, freshness: Freshness },
+    Write {
+        key: KeyId,
+        op: WriteOp,
+        request_id: Option<u32>,
+    },
+    Get {
+        keys: Vec<KeyId>,
+        freshness: Freshness,
+    },
+    Scan {
+        page: PageBounds,
+        freshness: Freshness,
+    },
+    /// Not a client request: the read of a node's complete state at the end of the run.
     FinalState,
 }
 
@@ -306,6 +317,8 @@ impl History {
         time_us: u64,
         rejection: Option<CommandRejection>,
     ) {
+        // These two rejections reveal something about the key's value, so they are checked like the
+        // results of applied writes.
         let outcome = match rejection {
             Some(CommandRejection::NotANumber) => {
                 CallCompletion::Applied { entry_id: None, result: WriteResult::NotANumber }

@@ -3,8 +3,8 @@
 //!
 //! An acknowledged write has the index of its entry. A read returns the modification index of each
 //! value, so it also locates writes whose responses were lost. Any other write with an unknown
-//! outcome may have no entry, or any free entry after all operations that returned before its call.
-//! [`super::placement`] searches for these entries.
+//! outcome may have no entry, or any *free* entry (one without a known write) after all operations
+//! that returned before its call. [`super::placement`] searches for these entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,7 +77,8 @@ struct KnownEntry {
 enum EntryEffect {
     /// The entry's write was acknowledged. Holds the version and value that it stored, if any.
     Acknowledged(Option<(u64, InternedValue)>),
-    /// The entry's write is known only from reads, which observed its value in these forms.
+    /// The entry's write is known only from reads. `observed` holds what each revealed of the
+    /// value, which may be only a part.
     Inferred { version: u64, observed: Vec<ObservedValue> },
 }
 
@@ -210,7 +211,8 @@ impl EntryEffect {
 }
 
 /// Builds the timeline of each key: its reads and writes with a known index, in log order, and the
-/// writes that still need an index.
+/// writes that still need an index. Real-time order requires that index to be above `floor` and, if
+/// the write has returned, at most `ceiling`.
 fn build_timelines(
     history: &History,
     writes: &[WriteRecord],

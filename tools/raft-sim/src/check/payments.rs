@@ -275,6 +275,7 @@ impl PaymentHistory {
             latest_call_us = latest_call_us.max(payment.called_us);
         }
         let last = applied.last()?;
+        // Opening writes each account once, and every transfer makes two writes.
         let executed_count = (last.total_writes - ACCOUNTS.len() as u64) / 2;
         // One of the requested payments may have opened the accounts.
         let requested_count = applied.iter().filter(|payment| payment.write_count > 0).count()

@@ -1,6 +1,10 @@
 //! A backtracking search that *places* writes: it assigns log indexes to the writes whose responses
 //! name no entry, so that every response about a set of keys is explained.
 //!
+//! A key's *timeline* holds its *events*: the reads and writes whose index is known. Two kinds of
+//! write need placing: those with an unknown outcome, and those that the state machine rejected. An
+//! index is *occupied* if a write is known to have happened there.
+//!
 //! The search walks a key's timeline in index order. As long as each event follows from the
 //! previous state, there is nothing to decide. Otherwise a write must have happened in between, and
 //! the search places as few writes with an unknown outcome there as necessary. The state of a key
@@ -69,7 +73,7 @@ struct SearchCursor {
     state: Option<IndexedValue>,
     /// An exclusive lower bound on the index of the next placement.
     floor: u64,
-    /// Whether nothing was placed since the last event.
+    /// Whether no unknown write was placed since the last event or rejected write.
     is_first_in_gap: bool,
     witness_call: Option<usize>,
 }

@@ -1,5 +1,6 @@
-//! Extracts the write and read records that the checks work on from a history. Retries of a write
-//! are merged by sequence number, and range reads are expanded into one observation per key.
+//! Extracts the write and read records that the checks work on from a history (the recorded client
+//! calls and their responses). Retries of a write are merged by sequence number, and range reads
+//! are expanded into one observation per key.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +44,7 @@ pub(super) struct ReadRecord {
     /// The observed state of each key. Keys that are in the read's range but not in its response
     /// count as absent.
     pub(super) observations: Vec<(KeyId, KeyObservation)>,
+    /// Whether the read must reflect every write that completed before it was called.
     pub(super) is_fresh: bool,
     pub(super) is_final_state: bool,
 }
@@ -121,6 +123,7 @@ fn to_read_record(history: &History, call_id: usize, call: &RecordedCall) -> Opt
     let CallCompletion::Read { index, observations, coverage } = &call.outcome else {
         return None;
     };
+    // A range is a key prefix and a start key.
     let full_range: (&[u8], &[u8]) = (&[], &[]);
     let (freshness, range) = match &call.request {
         RecordedRequest::Get { freshness, .. } => (*freshness, None),

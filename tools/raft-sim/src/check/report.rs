@@ -50,7 +50,7 @@ pub enum CheckKind {
     Sums,
     /// Every acknowledged write is reflected in the final state.
     FinalState,
-    /// Log index order explains all responses.
+    /// Executing the operations in the order of their log indexes explains all responses.
     Indexes,
     /// The operations on each key are linearizable.
     RealTime,

@@ -13,7 +13,7 @@ use super::history::{WriteOp, WriteResult};
 use super::model::{self, KeyState};
 use super::values::KeyObservation;
 
-/// An operation on the key.
+/// An operation on the key. Its *step id* is its index in the list of steps.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
     pub(super) called_us: u64,
@@ -227,6 +227,7 @@ impl<'a> LinearizationSearch<'a> {
         self.prev[next] = prev;
     }
 
+    /// Undoes the latest `unlink`, which left the entry's own links intact.
     fn relink(&mut self, position: usize) {
         let (prev, next) = (self.prev[position], self.next[position]);
         self.next[prev] = position;

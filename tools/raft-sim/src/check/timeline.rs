@@ -140,7 +140,8 @@ pub(super) struct IndexedValue {
     pub(super) mod_index: u64,
 }
 
-/// Returns the state after a write at `index`, or `None` if the write has no effect.
+/// Returns the state after a write at `index`, or `None` if the write has no effect. Here and
+/// below, a state is itself an `Option`, which is `None` if the key is absent.
 pub(super) fn apply_write(
     state: Option<IndexedValue>,
     op: WriteOp,
@@ -175,6 +176,7 @@ impl TimelineEvent {
                     _ => Some(apply_write(state, *op, self.index).unwrap_or(state)),
                 }
             }
+            // This needs a candidate operation; see `apply_inferred_write`.
             TimelineEventKind::InferredWrite { .. } => None,
             TimelineEventKind::Read(observation) => {
                 matches_observation(*observation, state).then_some(state)

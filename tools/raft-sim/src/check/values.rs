@@ -1,4 +1,4 @@
-//! Interned keys and values, and what clients observed of them.
+//! Interned keys and values for the linearizability checker, and what clients observed of them.
 
 use std::collections::BTreeMap;
 use std::fmt;

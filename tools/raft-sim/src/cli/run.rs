@@ -6,6 +6,7 @@ use super::output::{exit_code_after_print, json_string, json_string_array, print
 use super::worker::{self, cpu_time_ms};
 use super::{EXIT_OK, EXIT_VIOLATION, ReplayArgs, RunArgs, SOURCE_HASH, overrides_to_args};
 
+/// Simulates a seed, prints a summary, and returns the exit code.
 pub(super) fn run(args: &RunArgs) -> u8 {
     args.seed.warn_on_version_mismatch();
     let overrides = args.overrides.to_overrides();
@@ -33,6 +34,7 @@ pub(super) fn run(args: &RunArgs) -> u8 {
     exit_code_after_print(print_result, exit_code(&report))
 }
 
+/// Like `run`, but also prints the timeline of the simulation's events.
 pub(super) fn replay(args: &ReplayArgs) -> u8 {
     args.seed.warn_on_version_mismatch();
     let scenario = Scenario::generate(args.seed.number, &args.overrides.to_overrides());

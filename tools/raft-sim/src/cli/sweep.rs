@@ -36,7 +36,8 @@ struct SweepSummary {
     violations: Vec<(u64, String)>,
     /// The seeds in `violations` whose simulation died or timed out.
     unfinished_seeds: Vec<u64>,
-    /// The seeds with undecided checks, each with the number of such checks.
+    /// The seeds with undecided checks (those that reached their step limit), each with the number
+    /// of such checks.
     undecided_seeds: Vec<(u64, usize)>,
 }
 

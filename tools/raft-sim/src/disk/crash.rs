@@ -1,4 +1,12 @@
 //! The effects of process crashes and power losses on a simulated disk.
+//!
+//! An operation takes effect when it is issued, but completes later in simulated time. `undo_log`
+//! lets a crash revert the operations that haven't completed.
+//!
+//! Each page has a cached copy and a copy on the device. Its masks have one bit per sector: a
+//! *dirty* sector awaits writeback, and a *stale* one is marked clean although the two copies
+//! differ. `pending_lengths` are a file's unsynced length changes. `markers` records which rare
+//! states were reached.
 
 use super::directory::linked_files;
 use super::file::{FileState, PAGE_SIZE, Page, TO_END_OF_FILE, sector_ranges};
@@ -52,6 +60,8 @@ impl DiskState {
         self.update_trace_hash(now);
     }
 
+    /// Reverts the operations that complete after `now`. Of an overwrite in progress, a random
+    /// prefix survives.
     fn undo_after(&mut self, now: u64) {
         let mut any_undone = false;
         while let Some(entry) = self.undo_log.pop_back() {

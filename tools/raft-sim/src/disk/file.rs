@@ -72,6 +72,7 @@ impl Page {
     /// Overwrites these sectors on the device, but not in the cache.
     pub(super) fn corrupt_sectors(&mut self, sectors: u8, bytes: &[u8; PAGE_SIZE]) {
         if self.is_resident {
+            // Copy the old bytes into the cache first, so that programs still see them.
             self.cache_mut();
             self.stale_mask |= sectors & !self.dirty_mask;
         }

@@ -1,7 +1,14 @@
 //! Reads, writes and syncs of simulated files, and the faults that are injected into them.
 //!
-//! Each operation runs at once, and records how to undo it in case of a crash before its completion
-//! time. A *stale* sector is marked as clean although the cache and the device differ.
+//! Each operation runs at once, and records how to undo it in case of a crash before the end of its
+//! `span`, the simulated time that it takes. Fault rates (`_ppm`) are in parts per million.
+//!
+//! A page has one copy in the page cache and one on the device, and three masks with a bit per
+//! sector:
+//!
+//! - A *dirty* sector was written, and may not be on the device.
+//! - A *stale* sector is marked as clean although the cache and the device differ.
+//! - A *corrupt* sector was reported as durable, but is wrong on the device.
 
 use std::io;
 
@@ -26,6 +33,7 @@ impl DiskState {
             Ok(span) => (span, bytes, Ok(())),
             Err(error) if self.is_read_only || bytes.is_empty() => return Err(error),
             Err(error) => {
+                // A failed write may still store a prefix of its bytes.
                 let partial_len = self.rng.below(bytes.len() as u64) as usize;
                 (TimeSpan { start: self.now - 1, end: self.now }, &bytes[..partial_len], Err(error))
             }
@@ -130,6 +138,7 @@ impl DiskState {
         self.make_durable(file_id, span, &page_indexes, misdirected_page);
         if self.files[file_id as usize].has_writeback_error {
             self.markers.hit(DiskMarker::LateErrorReported);
+            // No page changes, so this saves only the error flag.
             self.save_pages_for_undo(file_id, span, &[]);
             self.files[file_id as usize].has_writeback_error = false;
             return Err(io_error());
@@ -182,6 +191,8 @@ impl DiskState {
         }
     }
 
+    /// Applies a failed sync, in which only some dirty pages reach the device. The other pages
+    /// become stale if `keeps_cache` is set, and otherwise revert to their contents on the device.
     fn fail_sync(&mut self, file_id: u32, span: TimeSpan, start: u64, end: u64, keeps_cache: bool) {
         let page_indexes = self.files[file_id as usize].dirty_pages_in(start, end);
         self.save_pages_for_undo(file_id, span, &page_indexes);

@@ -1,4 +1,9 @@
 //! Implements the storage crate's disk, file and memory mapping traits for the simulated disk.
+//!
+//! Operations call `simulate_io(kind, ready_at, target_id)`, or its variant for a file or
+//! directory. That call advances the disk's time, may inject an error, and returns the operation's
+//! time *span*. Changes are recorded with their span, so that a crash can undo those that hadn't
+//! completed. `target_id` only feeds the trace hash, so its values are arbitrary.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -263,6 +263,7 @@ impl SimulatedDisk {
         let file = state
             .file_at(state.find_on_device(path, now / NANOS_PER_MICRO)?, now / NANOS_PER_MICRO);
         let mut bytes = vec![0; file.device_len as usize];
+        // `true` reads from the device, bypassing the page cache.
         file.read_at(0, &mut bytes, true);
         Ok(bytes)
     }

@@ -1,5 +1,8 @@
 //! The complete state of one simulated disk, and the timing of its operations. All times are in
-//! microseconds.
+//! microseconds, and `ppm` is a probability in parts per million.
+//!
+//! An operation changes the state immediately, but completes at a later simulated time. Until then
+//! it stays in the *undo log*, so that a crash can revert it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -54,7 +57,7 @@ pub(super) struct DiskState {
     pub(super) has_performed_io: bool,
     pub(super) stalled_until: u64,
     pub(super) is_read_only: bool,
-    /// The file whose next sync misdirects a page.
+    /// The file whose next sync *misdirects* a page: writes it to the location of another page.
     pub(super) misdirect_target: Option<u32>,
     /// The affected file of each misdirected write.
     pub(super) misdirected_files: Vec<u32>,
@@ -107,6 +110,7 @@ impl DiskState {
     /// Returns the state of a file at `now`, without the operations that complete later.
     pub(super) fn file_at(&self, file_id: u32, now: u64) -> FileState {
         let index = file_id as usize;
+        // An undo action indexes the files by id, so pad the list up to this file.
         let mut files = vec![FileState::default(); index + 1];
         files[index] = self.files[index].clone();
         let completes_later =

@@ -1,4 +1,6 @@
-//! The undo log, with which a crash reverts the disk operations that would have completed after it.
+//! The undo log of a simulated disk. Each operation takes effect at once, but has a later
+//! completion time. A crash uses this log to revert the operations that would have completed after
+//! it.
 
 use super::directory::{DirChange, DirEntries, DirState};
 use super::file::{FileState, PAGE_SIZE, Page};

@@ -48,7 +48,7 @@ pub(super) enum ModelEvent {
     Propose,
     /// A client requests the read with this id.
     Read(u8),
-    /// A leadership transfer to this node is requested.
+    /// A leadership transfer to the node with this id is requested.
     TransferLeadership(u8),
     /// A membership change to this bit mask of voters is requested. Bit 0 is node 1.
     ChangeMembership(u8),
@@ -76,7 +76,7 @@ pub(super) enum DeliveryMode {
     Reordered,
 }
 
-/// The kinds of events whose number a scope limits.
+/// The kinds of events whose number is limited by the *scope*, the bounds of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LimitKind {
     Loss,
@@ -183,6 +183,8 @@ impl ModelEvent {
             ModelEvent::TakeSnapshot => {
                 host.take_snapshot();
             }
+            // The `None` and `false` arguments select the default compaction index, and inject no
+            // faults.
             ModelEvent::Compact => host.compact(None),
             ModelEvent::ReadChunk => host.read_chunk(false),
             ModelEvent::StoreChunk => host.store_chunk(),

@@ -45,7 +45,8 @@ const READ_FIELDS: &[&str] = &["round"];
 /// Fields that only matter if time passes while a node is the leader.
 const HEARTBEAT_FIELDS: &[&str] = &["last_advanced_at"];
 
-/// Returns the names of the fields that have no effect in this scope.
+/// Returns the names of the fields that have no effect in this scope (the initial cluster and the
+/// event limits of a model checker run).
 pub(super) fn ignored_fields(scope: &Scope) -> Vec<&'static str> {
     let has_changes = scope.max_membership_changes > 0 || scope.setup.contains("members");
     let has_changes = has_changes || scope.max_transfers > 0 || scope.max_stalls > 0;
@@ -202,6 +203,7 @@ fn skip_value(input: &mut Peekable<Bytes<'_>>) {
 fn parse_timestamp(token: &str) -> Option<u64> {
     let seconds = token.strip_suffix('s')?;
     let (integer, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
+    // Clocks start at 10^9 seconds, so a timestamp has at least ten integer digits.
     if integer.len() < 10 {
         return None;
     }

@@ -1,5 +1,7 @@
-//! Interns *local states*, and caches the transitions between them. A local state is the state of
-//! one node together with its *inbox*, the packets in flight to it.
+//! Interns the model checker's *local states*, and caches the transitions between them. A local
+//! state is the state of one node together with its *inbox*, the packets in flight to it. A
+//! *packet* is a non-empty list of messages with the same sender and recipient that arrive
+//! together.
 //!
 //! The packets of each sender are kept in the order in which they were sent. Packets that can no
 //! longer have any effect are discarded.
@@ -21,12 +23,13 @@ pub(super) type LocalStateId = u32;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Transition {
     pub(super) event: ModelEvent,
+    /// The exploration limit that the event counts against, if any.
     pub(super) limit_kind: Option<LimitKind>,
     pub(super) outcome: Result<TransitionEffect, Rc<str>>,
 }
 
-/// The effect of a transition. `outbox_id` and `reads_id` are ids as in
-/// [`super::node_states::NodeTransition`].
+/// The effect of a transition. `outbox_id` identifies the list of sent packets and `reads_id` the
+/// list of completed reads, as in [`super::node_states::NodeTransition`]. Id 0 is the empty list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TransitionEffect {
     pub(super) next: LocalStateId,

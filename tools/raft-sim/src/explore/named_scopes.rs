@@ -1,6 +1,9 @@
 //! The predefined scopes of the model checker, `raft-sim explore`. A *scope* defines an initial
 //! cluster and limits the events to explore. The setup commands are described in
 //! `script/commands.rs`.
+//!
+//! `recovery_interval: n` checks in every n-th state that the cluster can recover. `voter_sets` are
+//! the targets of membership changes, as bit masks in which bit 0 is node 1.
 
 use super::scope::Scope;
 
@@ -72,8 +75,9 @@ pub fn predefined_scopes() -> Vec<NamedScope> {
     .concat()
 }
 
-/// Scopes in which a node restarts from an old disk image, to test the rollback protocol. The
-/// *witness* is the only other node that holds the write that the image lacks.
+/// Scopes in which a node restarts from an old disk image, to test the rollback protocol. The image
+/// lacks one write and `rollback_terms` terms. The *witness* is the only other node that holds that
+/// write.
 fn rollback_scopes() -> Vec<NamedScope> {
     let base = Scope {
         max_elections: 1,

@@ -1,4 +1,6 @@
-//! Interns the states that individual nodes reach, and caches the transitions between them.
+//! Interns the states that individual nodes reach in the model checker, and caches the transitions
+//! between them. A `ScriptHost` is one node with its disk and pending I/O. A *packet* is a
+//! non-empty list of messages with the same sender and recipient that arrive together.
 //!
 //! A step of the cluster changes one node, and the behaviour of that node's core (its Raft state
 //! machine) depends on no other node. So the core runs once per node state and event, no matter how
@@ -61,10 +63,12 @@ struct NodeState {
 
 /// All node states, packets and transitions that have been reached so far.
 pub(super) struct NodeStateCache {
+    /// The initial cluster, and the maximum number of events of each kind.
     scope: Scope,
     /// The (sender, receiver) pairs of node ids between which all messages are lost.
     cut_links: BTreeSet<(u16, u16)>,
-    /// The fields that fingerprints leave out.
+    /// The fields that are left out of fingerprints, the hashes that key `state_ids` and
+    /// `packet_ids`.
     ignored_fields: Vec<&'static str>,
     states: Vec<NodeState>,
     state_ids: HashMap<u128, NodeStateId>,
@@ -234,6 +238,7 @@ impl NodeStateCache {
     }
 
     /// Returns the events that are possible at a node with the packets in `inbox` in flight to it.
+    /// `inbox` is grouped by sender, oldest packet first.
     pub(super) fn enabled_events(&self, state_id: NodeStateId, inbox: &[u32]) -> Vec<ModelEvent> {
         let host = self.host(state_id);
         let mut events = Vec::new();
@@ -385,8 +390,8 @@ fn check_leader_stickiness(before: &ScriptHost, after: &ScriptHost, packet: &Pac
     }
 }
 
-/// Checks that a closed port, which proves nothing about the leader, ends neither the leader's term
-/// nor a lease grant.
+/// Checks that a follower that finds its leader's port closed ends neither the leader's term nor a
+/// lease grant. A refused connection doesn't prove that the leader has exited.
 fn check_closed_port(before: &ScriptHost, after: &ScriptHost) {
     let (old_term, new_term) = (before.raft().hard_state().term, after.raft().hard_state().term);
     assert!(

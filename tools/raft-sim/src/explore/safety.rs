@@ -1,5 +1,5 @@
-//! Checks Raft's safety properties after each step of an exploration, and tracks the history that
-//! these checks need.
+//! Checks Raft's safety properties after each step of an *exploration* (a run of the model
+//! checker), and tracks the history that these checks need.
 
 use raft_model::Index;
 
@@ -22,8 +22,10 @@ pub(super) struct SafetyHistory {
     commit_index_by_term: [u8; MAX_TERM + 1],
     /// The id of each term's leader, or 0 if the term had none.
     leader_by_term: [u8; MAX_TERM + 1],
-    /// The number of events so far, for each kind that the scope limits.
+    /// The number of events so far, for each kind that the exploration limits, such as crashes or
+    /// reads.
     event_counts: [u8; LIMIT_KIND_COUNT],
+    /// Indexed by `read id - 1`.
     reads: [ReadStatus; MAX_READS],
 }
 
@@ -147,6 +149,8 @@ impl SafetyHistory {
                  committed before"
             ));
         }
+        // The entries must be durable on a majority of both the outgoing and the incoming voters.
+        // The masks have one bit per node.
         let holders = nodes.iter().filter(|node| node.durable_log.starts_with(prefix));
         let holder_mask = holders.fold(0_u8, |mask, node| mask | 1 << node.node_index);
         for voter_mask in before.voter_masks {

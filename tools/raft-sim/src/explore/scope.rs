@@ -113,6 +113,8 @@ impl Scope {
             .sum();
         let max_term =
             max_over_nodes(|raft| raft.hard_state().term.0).unwrap_or_default() + new_terms;
+        // A membership change takes up to three entries (prepared, joint and final), and each new
+        // leader appends a no-op.
         let new_entries =
             u64::from(self.max_entries) + 3 * u64::from(self.max_membership_changes) + new_terms;
         let max_index =
@@ -132,7 +134,8 @@ impl Scope {
         self.run_setup().err()
     }
 
-    /// Returns the commands of the setup script.
+    /// Returns the commands of the setup script: the first line of each paragraph that isn't a
+    /// comment.
     pub(super) fn setup_commands(&self) -> impl Iterator<Item = &str> {
         let is_command = |line: &&str| !line.is_empty() && !line.starts_with('#');
         self.setup.split("\n\n").filter_map(move |block| block.lines().find(is_command))

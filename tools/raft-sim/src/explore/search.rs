@@ -1,4 +1,8 @@
 //! The model checker's breadth-first search through all states of a cluster.
+//!
+//! The `Scope` defines the initial cluster, and limits each kind of event. States and message lists
+//! are interned, so the search handles only their ids. A violation is reported as a script that
+//! reproduces it.
 
 use std::hash::BuildHasher;
 use std::rc::Rc;
@@ -174,6 +178,7 @@ impl<const N: usize> StateSearch<N> {
             transition.outcome.clone().map_err(|message| message.to_string())?;
         let mut local_ids = cluster.local_ids;
         local_ids[node_index] = next;
+        // The id 0 means that the node has sent no messages.
         if outbox_id != 0 {
             for (peer_index, local_state_id) in local_ids.iter_mut().enumerate() {
                 if peer_index != node_index {
@@ -221,6 +226,7 @@ impl<const N: usize> StateSearch<N> {
         self.check_recovery(state_index, &hosts, in_flight.clone(), "recover".to_owned())?;
         for down_id in (1..=N as u16).filter(|_| N > 2) {
             let mut degraded_hosts = hosts.clone();
+            // No pending write survives.
             degraded_hosts[usize::from(down_id) - 1].crash(0, false);
             let remaining =
                 in_flight.iter().filter(|message| message.from.id.number() != down_id).cloned();

@@ -1,4 +1,7 @@
 //! Converts a trace of the model checker into a script that `raft-sim script` can replay.
+//!
+//! A *packet* is a group of messages from one node to another that arrive together. A *scope* is
+//! the initial cluster and the event limits of an exploration.
 
 use raft_model::Message;
 
@@ -46,6 +49,7 @@ pub(super) fn trace_to_script(
 struct ScriptWriter {
     commands: Vec<String>,
     runner: ScriptRunner,
+    /// The fields that have no effect in the scope, and are ignored when packets are compared.
     ignored_fields: Vec<&'static str>,
 }
 

@@ -121,6 +121,7 @@ impl MutantHarness {
 
     /// Returns the hash that identifies the simulator's sources.
     pub fn source_hash(&self) -> Result<String, MutantError> {
+        // Every sweep reports the hash as its "tag", so run a minimal one.
         let sweep_output =
             self.run_simulator(None, &["sweep", "--seeds", "0..1", "--time", "1ms", "--json"])?;
         let report: Value = serde_json::from_slice(&sweep_output.stdout).unwrap_or_default();

@@ -23,7 +23,8 @@ pub struct Mutant {
     pub broken_behavior: String,
     /// What a user would lose because of it.
     pub user_impact: String,
-    /// The model checker scope that kills the mutant, if random seeds trigger it too rarely.
+    /// The model checker scope that kills (detects) the mutant, if random seeds trigger the bug too
+    /// rarely.
     pub scope: Option<String>,
     /// A seed that killed the mutant. After a source change, the seed may produce a different
     /// simulation.

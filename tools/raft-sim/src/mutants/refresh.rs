@@ -161,8 +161,9 @@ fn locate_edit(
 }
 
 impl PatchEdit {
-    /// Returns the line of `text` where this edit belongs: the only position that matches the old
-    /// lines and the most context.
+    /// Returns the line of `text` where this edit belongs: the position that matches the old lines
+    /// and the most context. If several positions match the full context, the one nearest to the
+    /// original line wins. Any other ambiguity yields `None`.
     fn find_position(&self, text: &str) -> Option<usize> {
         let lines: Vec<&str> = text.lines().collect();
         let mut context_lens: Vec<(usize, usize)> = (0..=self.context_before.len())

@@ -22,8 +22,8 @@ pub(super) const SWITCH_FILE: &str = "src/model/lib.rs";
 pub(super) enum FunctionChange {
     /// Replaces the body of the function.
     ReplaceBody { function_index: usize, body: String },
-    /// Inserts a new function before this one. The new function has no switch, so it must not
-    /// override or shadow another.
+    /// Inserts a new function before the one at `function_index`. The new function has no switch,
+    /// so it must not override or shadow another.
     Insert { function_index: usize, text: String },
 }
 

@@ -94,7 +94,8 @@ impl SourceTree {
         Ok(())
     }
 
-    /// Applies a patch to temporary copies of its files, and compares them with the originals.
+    /// Applies a patch to temporary copies of its files, and compares them with the originals. The
+    /// outer error is an I/O failure; the inner error means that the patch is unusable.
     fn patch_changes(
         &self,
         mutant: &Mutant,

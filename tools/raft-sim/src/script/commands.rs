@@ -188,6 +188,7 @@ impl ScriptRunner {
     fn create_cluster(&mut self, args: &CommandArgs<'_>) {
         *self = ScriptRunner::default();
         let node_count: u16 = args.node_id();
+        // Node ids start at 1, so the default of 0 selects no node.
         let vacant_id = args.number_or("vacant", 0);
         let learner_id = args.number_or("learner", 0);
         let members = (1..=node_count).map(|id| {
@@ -500,6 +501,7 @@ impl ScriptRunner {
         }
     }
 
+    /// Processes and prints a node's outputs, and puts the messages that it sent on the network.
     pub(super) fn drain_outputs(&mut self, id: u16) {
         let mut lines = Vec::new();
         let host = self.host_mut(id);

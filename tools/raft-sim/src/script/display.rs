@@ -1,5 +1,8 @@
 //! Formats messages, outputs of the Raft core and node states as single lines of script output. The
 //! scripts in `tests/data/scripts` contain these lines as their expected output.
+//!
+//! In this notation, `t3` is a term, `b2` a boot count, `#1` a request token, `pledge` a lease
+//! grant, and `Piece` a snapshot chunk.
 
 use std::fmt::Write;
 
@@ -283,6 +286,7 @@ pub(crate) fn format_configuration(configuration: &Configuration) -> String {
             MemberRole::Retiring => " retiring",
         };
         let incarnation_suffix = format_incarnation(info.id.number(), info.incarnation);
+        // The default address of a node in scripts is omitted.
         let new_address =
             (info.address != format!("host{}:3111", info.id)).then_some(&info.address);
         let new_address = new_address.map_or(String::new(), |address| format!(" at {address}"));

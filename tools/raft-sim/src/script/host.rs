@@ -155,6 +155,7 @@ pub struct PendingWrite {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingRead {
     peer: Member,
+    /// The core's id for this read, which is returned with the result.
     ticket: u64,
     first: Index,
     last: Index,
@@ -188,7 +189,8 @@ pub struct ScriptHost {
     pub base: LogId,
     /// The payloads of proposals that aren't in the log yet.
     pub(crate) proposals: BTreeMap<RequestToken, Vec<u8>>,
-    /// Entries up to this index aren't in memory.
+    /// The core has released the entries up to this index from memory. They stay in `entries`, but
+    /// assertions check that the core reads them from disk before it sends them.
     pub(crate) released_through: Index,
     /// The entries that were last read for each peer.
     pub(crate) last_read_ranges: BTreeMap<Member, IndexRange>,

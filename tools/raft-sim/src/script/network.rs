@@ -1,4 +1,5 @@
 //! The script commands that act on messages and links. A *link* is one direction between two nodes.
+//! `ScriptRunner::network` holds the messages in flight, which only a command delivers.
 
 use std::time::Duration;
 

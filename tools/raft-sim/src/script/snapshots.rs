@@ -1,5 +1,8 @@
 //! Snapshots for scripted nodes: in-memory files that are stored on a disk or transferred between
 //! nodes.
+//!
+//! A `ScriptHost` wraps a Raft core, and queues the I/O that the core requests. The script decides
+//! when each operation completes, by calling methods such as `read_chunk` or `compact`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -117,6 +120,7 @@ pub struct PartialSnapshot {
 #[derive(Clone, Debug)]
 pub(crate) struct PendingChunkRead {
     peer: Member,
+    /// The core's id for this read, which is returned with the result.
     ticket: u64,
     snapshot: SnapshotId,
     offset: u64,
@@ -333,6 +337,8 @@ impl ScriptHost {
             self.disk.base = self.disk.entries[count - 1].header.id;
             self.disk.entries.drain(..count);
         }
+        // Mirror the compaction in the process's view of the log. `base` is the entry before the
+        // first one, and entries up to `released_through` count as evicted from memory.
         let base = self.disk.base;
         if base.index > self.base.index {
             let count = (base.index.0 - self.base.index.0) as usize;

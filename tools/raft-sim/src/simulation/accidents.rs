@@ -2,7 +2,11 @@
 //! nodes that use `AutoJoin`. The nodes are restarted after every exit, but no operator intervenes.
 //! The network is reliable, so the simulator knows which damage each node could have prevented.
 //!
-//! See `docs/rollback-protocol.md` for how nodes detect copies and forks, and quarantine data.
+//! A *fork* is a divergence of the nodes' committed logs. See `docs/rollback-protocol.md` for how
+//! nodes detect copies and forks, and quarantine data.
+//!
+//! Times are in nanoseconds. The three nodes run on hosts 0, 1 and 2. `start_process` does nothing
+//! if the host's process is already running.
 
 use raft_model::{ClusterId, Index, Member};
 use raft_storage::Quarantine;
@@ -29,12 +33,12 @@ const ENTRIES_AT_RISK: u64 = 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Accident {
     /// A node restarts from an old copy of its directory, and the only other node with the latest
-    /// entries (the witness) can detect that.
+    /// entries (the survivor) can detect that.
     Rollback,
-    /// Like `Rollback`, but the witness was restarted and knows only what is committed.
+    /// Like `Rollback`, but the survivor was restarted and knows only what is committed.
     RollbackAfterRestart,
-    /// Like `Rollback`, but the witness is down or partitioned until the other nodes have elected a
-    /// leader.
+    /// Like `Rollback`, but the survivor is down or partitioned until the other nodes have elected
+    /// a leader.
     Fork,
     /// A node joins without its volume, and gets it back afterwards.
     LateVolume,
@@ -72,7 +76,8 @@ impl Scenario {
         Random::stream(self.seed, "accident").pick(&accidents).copied()
     }
 
-    /// Returns the `ClusterId` to set in raft.ini.
+    /// Returns the `ClusterId` to set in raft.ini. For `ForeignHistory`, both clusters get the same
+    /// arbitrary id.
     pub(super) fn cluster_id(&self) -> Option<ClusterId> {
         (self.accident() == Some(Accident::ForeignHistory)).then_some(ClusterId(7))
     }
@@ -83,6 +88,7 @@ impl Simulation {
     pub(super) fn run_accident(&mut self, accident: Accident) {
         let victim = self.faults.rng.below(3) as usize;
         let survivor = (victim + 1 + self.faults.rng.below(2) as usize) % 3;
+        // The host ids add up to 3.
         let roles = AccidentRoles { victim, survivor, absentee: 3 - victim - survivor };
         let result = self.wait_for_commits().and_then(|()| match accident {
             Accident::Rollback => self.run_rollback(roles),
@@ -107,7 +113,7 @@ impl Simulation {
         self.roll_back_victim(roles)?;
         self.start_process(victim);
         if self.faults.rng.flip_coin() {
-            // One contact with the witness must be enough, even if the victim restarts afterwards.
+            // One contact with the survivor must be enough, even if the victim restarts afterwards.
             self.run_for(SECOND);
             self.kill_if_alive(survivor, CrashKind::ProcessKill);
             self.kill_if_alive(victim, CrashKind::PowerLoss);
@@ -115,13 +121,14 @@ impl Simulation {
             self.start_process(absentee);
             self.run_for(OBSERVATION_NANOS);
         } else {
-            // The other two nodes could elect a leader before the witness responds.
+            // The other two nodes could elect a leader before the survivor responds.
             let pause = self.faults.rng.below(SECOND);
             self.hosts[survivor].paused_until = self.now + pause;
             self.start_process(absentee);
-            // Recovery would end the pause.
+            // Wait here, because `recover_without_loss` would end the pause early.
             self.run_for(pause);
         }
+        // Start whichever of these nodes is down.
         self.start_process(absentee);
         self.start_process(survivor);
         self.recover_without_loss()
@@ -133,9 +140,10 @@ impl Simulation {
         self.start_process(roles.survivor);
         self.run_for(SECOND);
         if self.faults.rng.flip_coin() {
-            // The witness is elected, and fails before the victim has caught up.
+            // The survivor is elected, and fails before the victim has caught up. The absentee is
+            // down and the victim's log is behind, so the victim's leader can only be the survivor.
             self.start_process(roles.victim);
-            self.wait_until("the witness leads", |sim| sim.knows_leader(roles.victim))?;
+            self.wait_until("the survivor leads", |sim| sim.knows_leader(roles.victim))?;
             self.kill_if_alive(roles.survivor, CrashKind::ProcessKill);
             self.run_for(SECOND);
             self.kill_if_alive(roles.victim, CrashKind::PowerLoss);
@@ -194,6 +202,7 @@ impl Simulation {
         self.run_for(OBSERVATION_NANOS);
         let copy = self.copy_directory(victim);
         let clone_host = self.install_intruder(self.node_count(), victim, &copy);
+        // A host's generation changes whenever its process dies.
         let generation = self.hosts[victim].generation;
         self.start_process(clone_host);
         self.expect_stable("the original keeps running and the clone is rejected", |sim| {
@@ -244,8 +253,10 @@ impl Simulation {
         })
     }
 
-    /// Leaves the witness with the only copy of some committed entries, and the other two nodes down.
+    /// Leaves the survivor with the only copy of some committed entries, and the other two nodes
+    /// down.
     fn roll_back_victim(&mut self, roles: AccidentRoles) -> Result<(), CheckError> {
+        // Copy the directory of either a stopped or a running node.
         if self.faults.rng.flip_coin() {
             self.kill_if_alive(roles.victim, CrashKind::ProcessKill);
         }
@@ -253,7 +264,7 @@ impl Simulation {
         self.start_process(roles.victim);
         self.kill_if_alive(roles.absentee, CrashKind::ProcessKill);
         self.wait_for_commits()?;
-        // The witness learns of the commit from the next heartbeat.
+        // The survivor learns of the commit from the next heartbeat.
         self.run_for(SECOND);
         self.kill_if_alive(roles.victim, CrashKind::ProcessKill);
         self.restore_directory(roles.victim, &copy);
@@ -313,13 +324,15 @@ impl Simulation {
             && self.faults.rng.flip_coin()
         {
             let (_, max_sync_us) = self.scenario.sync_latency_us;
+            // Within the time of 30 slow syncs, converted to nanoseconds.
             let at = starts_at + self.faults.rng.below(30 * 1000 * max_sync_us);
             self.schedule_kill(host_id, at, CrashKind::PowerLoss);
         }
     }
 
-    /// Starts all nodes and lets the clients finish. The usual checks then verify the clients'
-    /// responses.
+    /// Ends all faults, starts all nodes and lets the clients finish. The usual checks then verify
+    /// the clients' responses. The nodes keep running, so an accident can follow on the idle
+    /// cluster.
     pub(super) fn heal_and_drain_clients(&mut self) {
         self.heal();
         self.process_network_events();
@@ -375,7 +388,8 @@ impl Simulation {
     ) -> bool {
         self.process_network_events();
         let deadline = self.now + duration;
-        // The queue must not run empty.
+        // The queue must not run empty, so schedule a wake-up. This event injects nothing in an
+        // accident run, which has no random faults, or after the faults have ended.
         self.queue.push(deadline, SimEvent::FollowUpFault);
         while self.now < deadline && self.violation.is_none() && !condition(self) {
             self.advance();

@@ -26,6 +26,7 @@ impl Simulation {
         let should_swap = rng.permille(500) && firewalled_host.is_none();
         let other_host = rng.below(node_count) as usize;
         if should_swap && other_host != host_id && self.can_move(other_host) {
+            // The restarts are only scheduled, so both nodes come up at their new addresses.
             self.crash_and_restart(other_host, CrashKind::ProcessKill);
             self.crash_and_restart(host_id, CrashKind::ProcessKill);
             let (address, other_address) =
@@ -49,7 +50,8 @@ impl Simulation {
         self.update_configured_addresses(host_id);
     }
 
-    /// Whether the host runs a node that has a log, isn't a clone, and still owns its address.
+    /// Whether the host runs a node that has a log, isn't a clone (a second process on a copied
+    /// directory), and still owns its address.
     fn can_move(&self, host_id: usize) -> bool {
         let Some(host) = self.hosts.get(host_id).filter(|_| host_id < self.node_count()) else {
             return false;

@@ -45,6 +45,7 @@ impl AdmissionChecker {
         report: &MatchReport<'_>,
         configuration: Option<&Configuration>,
     ) {
+        // Index 1 is the bootstrap entry.
         if report.commit <= Index(1) || report.matches.is_empty() {
             return;
         }

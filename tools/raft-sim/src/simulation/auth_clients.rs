@@ -120,6 +120,7 @@ impl AuthHistory {
             if !is_committed(*index, *term) {
                 continue;
             }
+            // Only permission changes are replayed, so renumber them to form a log without gaps.
             let id = LogId::new(Term(1), state_machine.applied().index.next());
             let mut entry = BytesMut::new();
             let header = EntryHeader { kind: EntryKind::PERMISSIONS, id, time: LogTime(0) };
@@ -277,6 +278,7 @@ impl AuthClient {
         match connection.poll(connection_id) {
             None => return,
             Some(ConnectionEvent::Accepted) => {
+                // The handshake has completed. Poll again, since the reply may have arrived too.
                 return self.on_readiness(network, connection_id, history);
             }
             Some(ConnectionEvent::Reply(reply)) => {

@@ -152,6 +152,7 @@ impl Simulation {
         self.queue.push(deadline, SimEvent::CheckRecovery);
         while self.now < deadline && self.violation.is_none() {
             self.advance();
+            // A node has a driver only once it belongs to a cluster.
             if wiped_hosts.clone().any(|host_id| self.hosts[host_id].driver().is_some()) {
                 self.report_violation(
                     "empty nodes bootstrapped a second cluster without the node that has data"

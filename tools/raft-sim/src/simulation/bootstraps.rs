@@ -12,7 +12,7 @@ use super::{Fault, Scenario, Simulation, SimulationPhase};
 /// within the first half of it.
 const FAULT_WINDOW_NANOS: u64 = 2_000_000_000;
 
-/// Without this fault, all processes start within this time.
+/// Without the fault `Bootstraps`, all processes start within this time.
 const DEFAULT_START_WINDOW_NANOS: u64 = 50_000_000;
 
 /// The probability, in permille, that a node is isolated after it bootstraps a cluster.

@@ -123,7 +123,8 @@ pub(super) struct ClientConnection {
 pub(super) enum ConnectionEvent {
     Accepted,
     Reply(Reply),
-    /// The connection has closed, with [`CallEvent::Unopened`] or [`CallEvent::Lost`].
+    /// The connection couldn't be established ([`CallEvent::Unopened`]), or was lost
+    /// ([`CallEvent::Lost`]).
     Closed(CallEvent),
 }
 

@@ -2,7 +2,8 @@
 //! responses. A client runs the real logic of the client library, either with a `Call` (one request
 //! and its retries) on its own connection, or through a `Dispatcher` that it shares with other
 //! clients. The submodules generate the requests. A *worker* is a client that sends Redis or etcd
-//! requests, as the proxy `raft-gate` does.
+//! requests, as the proxy `raft-gate` does. Times are in simulated nanoseconds, except that the
+//! history uses microseconds.
 
 mod custom_machine;
 mod election;
@@ -60,7 +61,7 @@ enum CallPurpose {
     OpenSession,
     /// A call that is recorded in the history for the linearizability check.
     Recorded(check::CallId),
-    /// A payment, with the start time of its call in microseconds.
+    /// A payment (see `payments.rs`), with the start time of its call in microseconds.
     Payment { id: u64, started_us: u64 },
     /// Write or read the key that expires.
     Expiry,
@@ -133,10 +134,12 @@ pub(crate) struct SimClient {
     value_count: u64,
     key_count: u64,
     value_bytes: u64,
+    /// The mean delay between two calls.
     think_nanos: u64,
     pub(super) transfers_leadership: bool,
     /// All nodes that exist.
     node_ids: Vec<NodeId>,
+    /// Set if the client also requests membership changes.
     pub(super) operator: Option<Operator>,
     /// The workload for a custom state machine. If set, the client sends no requests to the
     /// key-value store.

@@ -34,7 +34,8 @@ impl Simulation {
         }
     }
 
-    /// Records that the file at `path` was corrupted. Does nothing if `path` is `None`.
+    /// Records that the file at `path` was corrupted, and marks the host as *tainted*, which means
+    /// that its peers may reject it. Does nothing if `path` is `None`.
     pub(super) fn record_corruption(
         &mut self,
         host_id: usize,
@@ -59,8 +60,9 @@ impl Simulation {
         self.record_corruption(host_id, "will misdirect a write in", path);
     }
 
-    /// Counts the host's misdirected writes. If the last write was one, kills the process soon in
-    /// half of the cases, so that no later write proves that it was durable.
+    /// Counts the host's new misdirected log writes. If there are any, kills the process soon in
+    /// half of the cases, before a later write can prove that the misdirected one was reported as
+    /// durable.
     pub(super) fn record_misdirected_writes(&mut self, host_id: usize) {
         if !self.scenario.has_fault(Fault::Misdirects) {
             return;

@@ -67,7 +67,7 @@ pub fn simulate_with<M: Machine>(
         client.custom_workload = Some(Rc::clone(&workload));
     }
     let files = StateMachineFiles::new(seed);
-    // No host has this id.
+    // The reference model needs its own directory, so use an id that no host has.
     let model_directory = files.directory(usize::MAX);
     let open = Rc::new(open);
     let open_for_node = Rc::clone(&open);
@@ -113,8 +113,8 @@ fn summarize(
 ) -> Result<Summary, SimulationError> {
     let query_count =
         workload.responses.values().flatten().filter(|recorded| recorded.query.is_some()).count();
-    // The recorder counts the nodes' log events by name and reason. Take the counts first, because
-    // `into_report` clears them.
+    // The recorder counts the nodes' log events by name and reason, and the simulator's own events
+    // under the name "world". Take the counts first, because `into_report` clears them.
     let markers = recorder::take_markers();
     let marker_count = |event, reason| markers.get(&(event, reason)).copied().unwrap_or_default();
     let report = sim.into_report();

@@ -5,6 +5,11 @@
 //! docs/rollback-protocol.md). It is a violation if a node admits a copy that it could have
 //! detected, or if a copy isn't *in doubt* (abstaining from quorums) after a member has notified it
 //! of its data loss. An undetected copy votes, and [`super::forks`] checks the consequences.
+//!
+//! A host's *ledger* is the simulator's record of what its node has reported as durable, and
+//! `process.admission` tracks what the process must know about its peers. A host is *tainted* if
+//! its peers are allowed to reject it. A *witness* is a process that can prove another node's data
+//! loss.
 
 use raft_model::Configuration;
 use raft_wire::PeerInfo;

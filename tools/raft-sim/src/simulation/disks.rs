@@ -32,10 +32,12 @@ impl SimulatedDisk {
     /// Stops all faults on this disk.
     pub(crate) fn heal(&self, now: u64) {
         self.set_faults(DiskFaults::default());
+        // This ends any current stall.
         self.stall_until(now);
     }
 
-    /// Misdirects the next write to some file, in half of the cases to the newest segment.
+    /// Makes the next sync of a random file write one page to the wrong location. In half of the
+    /// cases, the file is the newest segment.
     pub(crate) fn misdirect_random_write(&self, rng: &mut Random) -> Option<PathBuf> {
         let files: Vec<PathBuf> = self.files().into_iter().map(|(path, _)| path).collect();
         let newest = files.iter().filter(|path| is_segment(path)).max();

@@ -96,6 +96,7 @@ impl SharedDispatcher {
         self.finish_dialing();
         self.dispatcher.read();
         self.dispatcher.handle_timeout(now);
+        // `send` returns an endpoint when the dispatcher needs a connection to it.
         while let Some(target) = self.dispatcher.send(now) {
             // A request for a new connection means that the dispatcher has abandoned the one being
             // dialed.

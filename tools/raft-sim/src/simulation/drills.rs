@@ -169,7 +169,7 @@ impl Simulation {
         match kind {
             DrillKind::Crash | DrillKind::Restart | DrillKind::PowerLoss => {
                 // The peers of a killed process see its connections close, whereas a power loss is
-                // silent.
+                // silent. So `Restart`, which the peers must not notice, also uses a power loss.
                 let crash_kind = if kind == DrillKind::Crash {
                     CrashKind::ProcessKill
                 } else {

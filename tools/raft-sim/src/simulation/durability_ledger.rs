@@ -285,6 +285,7 @@ impl DurabilityLedger {
         self.update_max_durable(first_changed);
     }
 
+    /// Updates `max_durable_by_term` from `runs[first_run..]`.
     fn update_max_durable(&mut self, first_run: usize) {
         for position in first_run..self.runs.len() {
             let next = self.runs.get(position + 1).map(|next| next.first.previous());

@@ -1,4 +1,4 @@
-//! The queue of scheduled simulation events, ordered by time.
+//! The queue of scheduled simulation events, ordered by simulated time in nanoseconds.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -39,11 +39,11 @@ pub(crate) enum SimEvent {
     GateTimer { index: usize, timer_generation: u64 },
     /// The next periodic fault is injected.
     Fault,
-    /// An additional fault is injected.
+    /// A random fault is injected, without scheduling the next periodic one.
     FollowUpFault,
     /// A fault that may cause a leader change is injected.
     DisruptLeader,
-    /// The next failover drill starts.
+    /// The next failover drill starts: a single fault hits the leader of a healthy cluster.
     Drill,
     /// A link fails for a while.
     Outage(LinkOutage),

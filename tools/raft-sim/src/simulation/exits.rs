@@ -1,4 +1,8 @@
 //! Handles simulated node processes that exit or are killed.
+//!
+//! Times are in nanoseconds. The phase is `Faulty` while faults are being injected. A *clone* is a
+//! second process on a copy of a node's directory, and an *intruder* is a node installed under
+//! another node's id. `recorder::mark` counts that a rare state was reached, for coverage.
 
 use std::mem;
 
@@ -34,7 +38,8 @@ impl Simulation {
         if matches!(exit, ExitReason::Rejected(_)) && self.try_schedule_rejoin(host_id) {
             return;
         }
-        // A node that was displaced by its clone is restarted until the clone is gone.
+        // A node that was displaced by its clone is restarted until the clone is gone. Its
+        // rejection says that another process "still answers" under its id.
         let is_displaced =
             host_id < self.node_count() && exit.to_string().contains("still answers");
         let should_restart = is_displaced

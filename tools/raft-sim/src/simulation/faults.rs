@@ -210,6 +210,7 @@ impl Simulation {
             }
             Fault::Stops => self.request_shutdown(host_id),
             Fault::Interruptions => self.silence_leader(),
+            // See `SEPARATELY_SCHEDULED_FAULTS`.
             _ => {}
         }
     }
@@ -396,6 +397,7 @@ impl Simulation {
         if self.hosts[host_id].state == HostState::Stopped {
             return self.randomize_clock(host_id);
         }
+        // Between a millisecond and an hour.
         let offset = self.faults.rng.log_uniform(1_000_000, 3_600_000_000_000) as i64;
         let host = &self.hosts[host_id];
         let mut clock = host.clock.get();

@@ -21,7 +21,7 @@ use crate::disk::SimulatedDisk;
 /// How long a node with a working disk may take to make its commit index durable, in nanoseconds.
 const COMMIT_SYNC_NANOS: u64 = 1_500_000_000;
 
-/// A host id and the generation of a process on that host.
+/// A host id, and the host's generation, which is incremented whenever its process dies.
 type ProcessId = (usize, u64);
 
 /// Tracks all branches of the log that leaders have created.
@@ -37,6 +37,8 @@ pub(super) struct ForkChecker {
     /// Whether a process has counted towards quorums while unaware that it lacks state that its
     /// member had acknowledged.
     pub(super) has_undetected_copy_voted: bool,
+    /// Whether the log has ever forked in this run, so that the coverage marker is counted once. In
+    /// contrast, `Simulation::is_forked` disables the other checks.
     has_forked: bool,
 }
 
@@ -60,7 +62,8 @@ pub(crate) struct ProcessView {
     leader_term: Option<Term>,
     applied: LogId,
     commit: LogId,
-    /// An earlier commit, and when it was seen.
+    /// An earlier value of `commit`, and when it was seen. It must be durable `COMMIT_SYNC_NANOS`
+    /// later.
     unsynced_commit: (LogId, u64),
 }
 
@@ -105,6 +108,7 @@ impl ForkChecker {
     fn observe_leader(&mut self, raft: &Raft, is_new_leader: bool) -> Option<String> {
         let term = raft.leadership_term()?;
         if is_new_leader {
+            // The entry before the first one of the leader's own term.
             let last_at_election =
                 raft.log_id_at(raft.term_runs().next_back()?.first.previous())?;
             self.elections.entry(term).or_default().push(last_at_election);
@@ -175,6 +179,7 @@ impl Simulation {
                 _ => {}
             }
         }
+        // An abstaining node doesn't count towards quorums.
         if host.raft().is_none_or(Raft::is_abstaining) {
             return;
         }
@@ -194,7 +199,8 @@ impl Simulation {
         }
     }
 
-    /// Checks that a node retains its committed entries until it quarantines its log.
+    /// Checks that a node retains its committed entries until it quarantines its log (moves it
+    /// aside for an operator).
     fn check_commit_retained(&mut self, host_id: usize) -> Result<(), CheckError> {
         let has_reliable_disk = self.scenario.accident().is_some();
         let host = &mut self.hosts[host_id];

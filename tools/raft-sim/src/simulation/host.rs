@@ -70,6 +70,7 @@ pub(crate) struct SimHost {
     pub(crate) is_intruder: bool,
     /// Whether the host runs a clone of another host's node.
     pub(crate) is_clone: bool,
+    /// What the checker knows about the data directory.
     pub(crate) directory: DirectoryView,
     /// Whether a file has disappeared since the last start.
     pub(crate) has_lost_file: bool,
@@ -94,15 +95,17 @@ pub(crate) struct ProcessState {
     pub(crate) file_report: Option<WorkerReport>,
     /// The job of the executor thread, which runs commands outside the event loop.
     pub(crate) job: Option<RunningJob>,
+    /// The job of the snapshot thread.
     pub(crate) snapshot_job: Option<Job>,
     /// When the log thread first attempted its current work. Work is retried while the disk is
     /// full.
     pub(crate) log_busy_since: Option<u64>,
     /// What the process must know about its peers.
     pub(crate) admission: AdmissionChecker,
+    /// The state of the process at the last check.
     pub(crate) view: ProcessView,
-    /// The host id and generation of each process that knew, when this one started, that it had
-    /// lost entries or terms.
+    /// The host id and generation of each peer process that could prove, when this process started,
+    /// that this node had lost entries or terms.
     pub(crate) loss_witnesses: Vec<(usize, u64)>,
     /// The leader's view after its last iteration. It is set only if no operator changes the
     /// membership.

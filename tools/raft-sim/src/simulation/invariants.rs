@@ -129,7 +129,8 @@ impl ClusterChecker {
             self.check_commit(host_id, raft, commit, (ledgers, previous_config))?;
         }
         let (index, config) = raft.configuration();
-        // A follower that lags may not know yet what is committed.
+        // Check that at most one configuration is uncommitted. This uses the cluster's commit
+        // index, since a follower that lags may not know yet what is committed.
         let cluster_commit = self.commit_index();
         // The previous configuration may have been truncated in the same iteration.
         let is_previous_retained = || {
@@ -164,6 +165,7 @@ impl ClusterChecker {
     ) -> Result<(), CheckError> {
         let entry_id = raft.log_id_at(index);
         let is_creator = |id: LogId| {
+            // Entry 1 is the bootstrap entry, which precedes any leader.
             id.index <= Index(1)
                 || local_member.is_some() && self.leaders.get(&id.term).copied() == local_member
         };
@@ -189,6 +191,7 @@ impl ClusterChecker {
         self.configurations.advance_commit(Index(committed_terms.len() as u64), term_at);
     }
 
+    /// Checks Election Safety and Leader Completeness for a new leader.
     fn check_election(
         &mut self,
         raft: &Raft,
@@ -272,6 +275,8 @@ impl ClusterChecker {
         Ok(())
     }
 
+    /// Checks a node's new commit index against the entries known to be committed, and records any
+    /// further ones.
     fn check_commit(
         &mut self,
         host_id: usize,

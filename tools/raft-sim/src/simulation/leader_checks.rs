@@ -1,6 +1,9 @@
 //! Liveness checks for leaders. A leader that has lost contact with a quorum, whose disk is
 //! stalled, or that is transferring leadership must not block the cluster for long. The checks run
 //! twice per election timeout.
+//!
+//! `recorder::mark` and `mark_regression` only count rare states for coverage; they report no
+//! violation.
 
 use std::time::Duration;
 
@@ -99,8 +102,8 @@ impl Simulation {
         let server = host.server.as_ref()?;
         let raft = server.driver()?.raft();
         let term = raft.leadership_term()?;
-        // After a pause, timeouts fire only in the second iteration, and the next pause may come
-        // before that.
+        // After a process pause, timeouts fire only in the second event loop iteration, and the
+        // next pause may come before that.
         if host.paused_until.max(host.busy_until) > self.now {
             if host.paused_until > self.now + 2 * self.faults.election_timeout {
                 recorder::mark_regression("is paused for long as leader");
@@ -210,6 +213,7 @@ impl Simulation {
         let max_lag_bytes = self.scenario.snapshots.max_lag_bytes;
         let margin = 4 * self.scenario.segment_bytes + self.scenario.max_batch_bytes;
         let log_bytes = host.disk.log_bytes().max(previous.peak_log_bytes);
+        // A tainted host's directory was wiped, corrupted or copied.
         if host.is_tainted || log_bytes + margin >= max_lag_bytes {
             return transfers;
         }

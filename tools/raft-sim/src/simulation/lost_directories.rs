@@ -1,5 +1,11 @@
-//! Hosts whose data directory is lost or deleted. Their nodes restart empty and wait for an
-//! operator to add them as new members with their old node ids.
+//! Hosts whose data directory is lost or deleted. Their nodes restart empty and wait for a
+//! simulated operator to add them as new members with their old node ids.
+//!
+//! A *member* is a node id together with one data directory. `Simulation::ledgers` records which
+//! member each host's directory belongs to, and *retires* a member whose directory is lost. A host
+//! is *tainted* if its directory was wiped or corrupted, or is a copy. A *clone* is a second
+//! process on such a copy. The phase is `Faulty` while faults are being injected, and then
+//! `Healed`.
 
 use raft_model::{Configuration, Index, Member, MemberInfo};
 use raft_server::BootstrapMode;
@@ -54,7 +60,9 @@ impl Simulation {
         self.ledgers.set_member(host_id, member);
     }
 
-    /// Whether this host's node is known not to be a member.
+    /// Whether the checker's record of configurations shows that this host's node isn't a member.
+    /// Always false without membership changes. This isn't the negation of `is_member`, which
+    /// consults the leader.
     pub(super) fn is_known_non_member(&self, host_id: usize) -> bool {
         let member = self.ledgers.member(host_id);
         let configurations = &self.checker.configurations;
@@ -134,6 +142,7 @@ impl Simulation {
         if !self.is_bootstrapped() || !self.can_tolerate_loss(member) {
             return;
         }
+        // The restart is only scheduled, so the wipe below precedes it.
         self.crash_and_restart(host_id, CrashKind::ProcessKill);
         if self.hosts[host_id].state != HostState::Stopped {
             return;

@@ -4,8 +4,9 @@
 use super::recorder::MarkerKey;
 use crate::disk::DiskMarker;
 
-/// Each marker as (event name, substring of the event's reason, name in reports). The events
-/// "world" and "archive" come from the simulator itself, not from a node's log.
+/// Each marker as (event name, substring of the event's reason, name in reports). An empty
+/// substring matches any reason. The events "world" and "archive" come from the simulator itself,
+/// not from a node's log: search for the substring to find the state that such a marker counts.
 const MARKERS: &[(&str, &str, &str)] = &[
     ("founding", "", "founds a cluster"),
     ("founding_given_up_for", "", "gives its founding up for another"),
@@ -139,8 +140,8 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("archive", "rolled back", "begins another timeline"),
 ];
 
-/// Returns all markers with their names in reports: node markers, regression markers, then disk
-/// markers.
+/// Returns all markers with their names in reports: those above, the regression markers (states in
+/// which a seed once failed), and then the disk markers.
 pub(crate) fn all_markers() -> impl Iterator<Item = (MarkerKey, &'static str)> {
     let node_markers = MARKERS.iter().map(|(event, substring, name)| ((*event, *substring), *name));
     let regression_markers =

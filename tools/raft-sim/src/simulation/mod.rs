@@ -124,6 +124,7 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     }
     let mut sim = Simulation::new(scenario, is_verbose);
     match scenario.accident() {
+        // An accident is a single operational mishap with disks or host names; see accidents.rs.
         Some(accident) => sim.run_accident(accident),
         None => sim.run_to_completion(),
     }
@@ -162,6 +163,7 @@ struct Simulation {
     queue: EventQueue,
     network: SharedNetwork,
     hosts: Vec<SimHost>,
+    /// The last observed state of each host's process.
     observed: Vec<ObservedState>,
     /// An independent record of what is durable on each node's disk.
     ledgers: LedgerSet,
@@ -172,6 +174,7 @@ struct Simulation {
     leader_checks: Vec<LeaderCheckState>,
     voter_checks: Vec<VoterCheckState>,
     clients: Vec<SimClient>,
+    /// The client library's dispatchers, through which several clients share one connection.
     dispatchers: Vec<SharedDispatcher>,
     gates: Gates,
     /// The watch clients. Their client indexes in the network follow those of `clients`.
@@ -188,12 +191,15 @@ struct Simulation {
     /// log: with a custom state machine, Redis or etcd workers, or gates.
     written_batches: Vec<Batch>,
     faults: FaultInjector,
+    /// Failover drills: single faults that hit the leader of a healthy cluster.
     drills: DrillState,
     replays: SlowReplayState,
+    /// The initial member, if any, that misses the bootstrap and returns much later.
     latecomer: Option<Latecomer>,
     /// The index of the committed configuration that was last checked.
     checked_config_index: Index,
     phase: SimulationPhase,
+    /// When the faults ended; `u64::MAX` until then.
     healed_at: u64,
     /// Whether there was a leader after the faults ended. From then on, leadership may be
     /// transferred at any time.
@@ -202,8 +208,10 @@ struct Simulation {
     /// Whether the log may have forked, in which case only the checks in `forks` apply.
     is_forked: bool,
     violation: Option<Violation>,
+    /// The history checks that were abandoned without a verdict.
     undecided_checks: Vec<String>,
     trace: Trace,
+    /// The number of processed events, for the report.
     steps: u64,
     rng: Random,
     job_rng: Random,
@@ -430,8 +438,9 @@ impl Simulation {
         }
     }
 
-    /// Runs a client, watcher or auth client, because `ready_connection` is ready or, if that is `None`,
-    /// because its timer fired.
+    /// Runs a client, because `ready_connection` is ready or, if that is `None`, because its timer
+    /// fired. `client` is an index into the concatenation of `clients`, `watchers` and
+    /// `auth_clients`.
     fn run_client(&mut self, client: usize, ready_connection: Option<usize>) {
         let (network, history, auth_history) =
             (&self.network, &mut self.history, &mut self.auth_history);

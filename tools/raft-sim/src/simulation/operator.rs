@@ -107,6 +107,8 @@ impl Operator {
                 MemberInfo { id, incarnation, address: address.clone(), ..members[position] };
             let (old_len, has_moved) = (members.len(), members[position].address != *address);
             members.retain(|other| other.id != id);
+            // If more than one member was just removed, the node was listed with several
+            // incarnations.
             has_changed |= !is_listed || members.len() + 1 < old_len || has_moved;
             members.push(info);
         }

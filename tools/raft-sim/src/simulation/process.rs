@@ -3,6 +3,10 @@
 //! Disk work runs as soon as it is submitted, but its result is reported only at the simulated time
 //! of its completion. A `generation` identifies one process on a host, so that the results for a
 //! dead process are ignored.
+//!
+//! Times are in nanoseconds. For the checks, `self.ledgers` independently records what is durable
+//! on each disk, and `self.observed` holds each process's last observed state. `recorder::mark`
+//! records that the run reached a situation, and `trace.mix` adds a value to the run's hash.
 
 use std::mem;
 use std::time::Duration;
@@ -43,7 +47,8 @@ pub(crate) enum CrashKind {
 }
 
 impl Simulation {
-    /// Starts a host's process, which first reads its disk.
+    /// Starts a host's process, which first reads its disk. Does nothing unless the host is
+    /// stopped.
     pub(super) fn start_process(&mut self, host_id: usize) {
         if self.hosts[host_id].state != HostState::Stopped || self.is_start_delayed(host_id) {
             return;
@@ -74,8 +79,9 @@ impl Simulation {
         if host_id >= self.node_count()
             && self.ledgers.member(host_id).is_some_and(|previous| previous != directory.member())
         {
-            // The clone quarantined its directory while the original was down. Two hosts never
-            // share a node id permanently.
+            // This host ran a clone of another node. The clone quarantined its directory while the
+            // original was down, and so has a new identity. Retire the host, because two hosts
+            // never share a node id permanently.
             drop(directory);
             self.drop_process(host_id, CrashKind::ProcessKill, ready_at);
             return self.retire_host(host_id, "no longer a clone".to_owned());
@@ -199,7 +205,8 @@ impl Simulation {
         self.queue.push(at, SimEvent::Iteration { host_id, iteration: host.iteration });
     }
 
-    /// Runs one iteration of a process's event loop.
+    /// Runs one iteration of a process's event loop, unless `schedule_iteration` has since
+    /// superseded this `iteration`.
     pub(super) fn run_iteration(&mut self, host_id: usize, iteration: u64) {
         let now = self.now;
         let host = &mut self.hosts[host_id];

@@ -2,9 +2,12 @@
 //! and member replacements, in random order. After each round the clones are stopped, and the nodes
 //! must converge to one log without help.
 //!
-//! An *image* is a copy of a data directory. A *rollback* restarts a node from its old image, and a
-//! *clone* runs an image alongside the original. Either can *fork* the log, so that nodes commit
-//! different entries at one index.
+//! An *image* is a copy of a data directory; `Simulation::backups` holds each host's latest one. A
+//! *rollback* restarts a node from its old image, and a *clone* runs an image alongside the
+//! original. Either can *fork* the log, so that nodes commit different entries at one index.
+//!
+//! The clone of host `n` runs on host `node_count + n` as an *intruder*, a process that is exempt
+//! from the usual checks.
 
 use raft_consensus::Raft;
 use raft_model::{Configuration, LogId, MemberInfo};
@@ -31,7 +34,8 @@ impl Simulation {
             let mut affected_directories = 0;
             for _ in 0..self.faults.rng.between(3, 10) {
                 affected_directories += self.inject_copy_fault();
-                // Writes are guaranteed to survive only one copy at a time.
+                // Writes are guaranteed to survive only one lost or copied directory at a time.
+                // After a second one, the checks must tolerate a fork.
                 self.forks.has_undetected_copy_voted |= affected_directories > 1;
                 // The checks that assume a single log don't track these clones, which may become
                 // members.

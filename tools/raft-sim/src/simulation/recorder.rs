@@ -20,7 +20,9 @@ thread_local! {
 #[derive(Debug, Default)]
 struct Recording {
     keeps_lines: bool,
+    /// The nodes' log lines, if `keeps_lines` is set.
     lines: Vec<String>,
+    /// The account of the run that `raft-sim replay` prints.
     timeline: Vec<String>,
     events: Vec<ObservedEvent>,
     markers: BTreeMap<MarkerKey, u64>,
@@ -98,6 +100,8 @@ impl Log for RecordingLogger {
             if let Some(marker) = super::markers::find_marker(event, visitor.reason.as_deref()) {
                 *recording.markers.entry(marker).or_default() += 1;
             }
+            // A log record's message is its event name. Translate the events that the checks need.
+            // *Doubt* is a node's suspicion that its data directory was rolled back.
             match (event, visitor.reason.as_deref()) {
                 ("connected", _) => recording.events.push(ObservedEvent::PeerAdmitted),
                 ("founding", _) => recording.events.push(ObservedEvent::Bootstrapped),
@@ -128,7 +132,9 @@ impl Log for RecordingLogger {
 
 /// Visits the key-value fields of one log record.
 struct FieldVisitor {
+    /// The detail that selects a marker, together with the event name.
     reason: Option<String>,
+    /// All fields as ` key=value`. `None` if log lines aren't kept.
     text: Option<String>,
 }
 

@@ -1,5 +1,13 @@
 //! The final phases of a simulation: all faults stop, the cluster must recover, and the final
 //! checks run.
+//!
+//! 1. `Healed`: a leader must emerge, every client must be served again, and the *operators*
+//!    (clients that change the membership) must repair members with a lost directory or a stale
+//!    address.
+//! 2. `Draining`: clients send no new requests, and the nodes must converge.
+//! 3. `Finished`: the final states and the clients' history are checked.
+//!
+//! `self.now` is the simulated time in nanoseconds.
 
 use std::time::Duration;
 
@@ -55,6 +63,7 @@ impl Simulation {
         self.stop_clones();
         let lost_hosts = self.choose_lost_hosts();
         for host_id in 0..self.hosts.len() {
+            // Upgrade every host. A process that still runs an earlier version is restarted below.
             self.hosts[host_id].feature_level = FEATURE_LEVEL;
             let is_old_version = self.runs_earlier_version(host_id);
             if lost_hosts.contains(&host_id) {
@@ -89,7 +98,8 @@ impl Simulation {
         self.queue.push(self.now + CHECK_INTERVAL_NANOS, SimEvent::CheckRecovery);
     }
 
-    /// Kills the process on a host, if there is one.
+    /// Kills the process on a host, if there is one. A power loss hits the disk even without a
+    /// process.
     pub(super) fn kill_if_alive(&mut self, host_id: usize, crash_kind: CrashKind) {
         if self.hosts[host_id].is_alive() {
             self.kill(host_id, crash_kind);
@@ -98,7 +108,8 @@ impl Simulation {
         }
     }
 
-    /// Checks whether the cluster has recovered in time.
+    /// Checks whether the cluster has recovered in time. A *joiner* is a running node that must
+    /// join the cluster automatically.
     pub(super) fn check_recovery(&mut self) {
         let elapsed = Duration::from_nanos(self.now.saturating_sub(self.healed_at));
         let election_timeout = self.scenario.election_timeout;
@@ -222,7 +233,8 @@ impl Simulation {
             })
     }
 
-    /// Whether a host must have the same state as the rest of the cluster at the end.
+    /// Whether a host must have the same state as the rest of the cluster at the end. That includes
+    /// a host with a *vacancy*: a place in the configuration that no data directory has taken yet.
     fn must_converge(&self, host_id: usize) -> bool {
         let host = &self.hosts[host_id];
         !host.is_retired() && (self.is_member(host_id) || self.has_vacancy_for(host_id))

@@ -1,5 +1,9 @@
 //! The parameters that a seed determines: the size of the cluster, its settings, and the kinds and
 //! frequency of faults.
+//!
+//! `Random::stream(seed, purpose)` derives a separate generator for each purpose, so a method that
+//! creates its own stream returns the same value on every call. `permille(n)` is true with
+//! probability `n / 1000`.
 
 mod sampling;
 
@@ -16,7 +20,8 @@ use self::sampling::{
 use super::network::NetworkConditions;
 use super::random::Random;
 
-/// With this `RecentBytes` setting, the change history doesn't fit into one poll response.
+/// From this `RecentBytes` setting on, a node's history of recent changes doesn't fit into one
+/// response to an etcd watch's poll.
 const LONG_HISTORY_BYTES: u64 = 4 << 20;
 
 /// The kinds of faults. A seed enables a subset of them.
@@ -143,7 +148,8 @@ impl Fault {
         match self {
             // This fault leaves the cluster one node short for a long time.
             Fault::Latecomers => 150,
-            // So does this one, which also rules out disks that lose data.
+            // Competing bootstraps also leave the cluster one node short, and they rule out disks
+            // that lose data.
             Fault::Bootstraps => 100,
             Fault::AutoJoins => 120,
             // Most simulations should run only the newest version.

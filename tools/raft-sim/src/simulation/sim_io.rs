@@ -1,5 +1,8 @@
 //! The simulated I/O of a node: network, clock, randomness, and the work for its background
-//! threads.
+//! threads. No threads run: submitted work waits in `SimIo` until the simulation executes it.
+//!
+//! Hosts, nodes and addresses have separate indexes, because a node can be cloned to another host
+//! or move to another address.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -35,7 +38,8 @@ pub(crate) struct SimStream {
 }
 
 impl SimStream {
-    /// Dials the host at this address. Returns `None` if there is none.
+    /// Dials the host at this address. Returns `None` if there is none. `ack_timeout` is in
+    /// nanoseconds.
     pub(crate) fn dial(
         network: &SharedNetwork,
         owner: SocketOwner,
@@ -188,6 +192,7 @@ impl Io for SimIo {
     fn accept(&mut self) -> io::Result<(SimStream, SocketAddr)> {
         let accepted = self.network.borrow_mut().accept(self.host_id);
         let (connection_id, dialer) = accepted.ok_or(ErrorKind::WouldBlock)?;
+        // Each kind of client gets a made-up subnet, and an arbitrary source port.
         let remote_addr = match dialer {
             SocketOwner::Host(host_id) => socket_addr(host_id),
             SocketOwner::Client(client) => SocketAddr::from(([10, 0, 1, client as u8 + 1], 40_000)),

@@ -1,5 +1,7 @@
 //! Targeted faults during snapshot transfers. Transfers are rare and short, so random faults seldom
 //! hit one.
+//!
+//! Times are in nanoseconds, and `permille(n)` is true with probability n / 1000.
 
 use raft_storage::FileWork;
 

@@ -168,6 +168,8 @@ impl WireTap {
                 let count = self.buffer.get(FRAME_HEADER_BYTES + 32..FRAME_HEADER_BYTES + 36);
                 36 + count.map_or(0, |count| decode_uint_le(count) as usize * PEER_MATCH_BYTES)
             }
+            // Of the inbound frames, only heartbeats matter. For the outbound ones, these lengths
+            // cover the fields that `decode_frame` reads.
             _ if matches!(self.direction, TapDirection::FromHost(_)) => 0,
             Some(FrameKind::Reply | FrameKind::AppendReply) => 25,
             Some(FrameKind::HeartbeatReply) => 40,
@@ -213,6 +215,7 @@ impl WireTap {
         let body = &self.buffer[FRAME_HEADER_BYTES..];
         let u64_at = |offset: usize| decode_uint_le(&body[offset..offset + 8]);
         if self.frame_kind() == Some(FrameKind::Heartbeat) {
+            // The body has: term (8), round (8), commit (8), log time (8), count (4), matches.
             let matches =
                 body[36..].chunks_exact(PEER_MATCH_BYTES).filter_map(decode_peer_match).collect();
             let (term, commit) = (Term(u64_at(0)), Index(u64_at(16)));
@@ -231,15 +234,17 @@ impl WireTap {
                 recorder::record_event(ObservedEvent::ResponseSent(response));
             }
             TapDirection::ToNode(to) => {
+                // Each body starts with the 8-byte term. In a vote or append reply, the result byte
+                // follows.
                 let claim = match self.frame_kind() {
                     Some(FrameKind::Vote) => DurabilityClaim::SelfVote,
                     Some(FrameKind::VoteReply) if body[8] != 0 => DurabilityClaim::Vote,
-                    // Every reply except a conflict reports the durable index.
+                    // Every reply except a conflict (2) reports the durable index.
                     Some(FrameKind::AppendReply) if body[8] != 2 => {
                         DurabilityClaim::Durable(Index(u64_at(17)))
                     }
                     Some(FrameKind::HeartbeatReply) => DurabilityClaim::Durable(Index(u64_at(24))),
-                    // The snapshot transfer is complete, so the node has all entries that the
+                    // The snapshot transfer is complete (2), so the node has all entries that the
                     // snapshot covers.
                     Some(FrameKind::PieceReply) if body[48] == 2 => {
                         DurabilityClaim::Durable(Index(u64_at(16)))

@@ -2,9 +2,9 @@
 //! faults.
 //!
 //! The code of the earlier version isn't available here, so an old node is modelled as one that
-//! supports only a lower *feature level* (the cluster-wide version of the commands in the log). It
-//! must never receive data that it couldn't read, unless it joins the cluster after the level was
-//! raised.
+//! supports only a lower *feature level* (the cluster-wide version of the commands in the log) than
+//! the current `FEATURE_LEVEL`. Such a node must never receive data that it couldn't read, unless
+//! it joins the cluster after the level was raised.
 
 use raft_model::{EntryKind, EntryRef, Member};
 use raft_server::driver::Driver;
@@ -26,6 +26,7 @@ impl Simulation {
     /// end.
     pub(super) fn schedule_upgrades(&mut self) {
         let mut rng = Random::stream(self.scenario.seed, "times of upgrades");
+        // The window is 10% to 150% of the time during which faults are injected.
         let window = self.scenario.duration.as_nanos() as u64 / 100 * rng.between(10, 150);
         for host_id in 0..self.node_count() {
             if self.hosts[host_id].feature_level < FEATURE_LEVEL {

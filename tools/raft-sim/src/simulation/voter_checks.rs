@@ -1,6 +1,9 @@
 //! Checks the availability guarantees of membership changes. A node that becomes a voter must have
 //! nearly the whole log, since commits could otherwise stall until it catches up. And without
 //! faults, no node may depose a leader that is in contact with a majority of voters.
+//!
+//! For each host, `Simulation::observed` has the node's last observed state, and
+//! `Simulation::ledgers` what the node has reported as durable.
 
 use std::collections::VecDeque;
 
@@ -10,8 +13,9 @@ use super::invariants::CheckError;
 use super::quorum::is_quorum;
 use super::{Simulation, SimulationPhase};
 
-/// The number of samples kept for each node. Two are taken per election timeout. A node has caught
-/// up if it has all entries that existed two timeouts ago.
+/// The number of samples kept for each node. Two are taken per election timeout, so the oldest is
+/// more than three timeouts old. That leaves a margin, since a node has caught up if it has all
+/// entries that existed two timeouts ago.
 const SAMPLE_COUNT: usize = 8;
 
 /// The recent observations of one node.
@@ -52,9 +56,11 @@ impl Simulation {
 
     /// Returns the term and configuration index of a leader that no node has a reason to replace: a
     /// majority of voters has just received a message from it, there are no faults, no node is in a
-    /// later term, and no leadership transfer or membership change is in progress. Responses from
-    /// the voters prove nothing, because they may have been sent before the faults ended. The same
-    /// applies to a `TimeoutNow` from a transfer that has since been aborted.
+    /// later term, and no leadership transfer or membership change is in progress.
+    ///
+    /// Contact is measured at the voters, because their responses may have been sent before the
+    /// faults ended. Even an aborted transfer rules out the whole term, because its `TimeoutNow`
+    /// may still arrive.
     fn stable_leadership(&self, host_id: usize) -> Option<(Term, Index)> {
         let term = self.observed[host_id].leader_term?;
         if self.voter_checks[host_id].last_transfer_term == Some(term) {

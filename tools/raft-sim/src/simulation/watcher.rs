@@ -41,6 +41,7 @@ pub(crate) struct Watcher {
     finder: LeaderFinder,
     handshake: HandshakeOptions,
     query: WatchQuery,
+    /// The client library's sans-I/O watch. It receives events, and returns the next action.
     call: WatchCall,
     connection: Option<ClientConnection>,
     /// The id of the last request for changes. `last_request_id` covers requests of any kind.
@@ -172,6 +173,8 @@ impl Watcher {
             }
             WatchAction::End(error) => {
                 (self.connection, self.is_stopped) = (None, true);
+                // After `Failed`, the same watch resumes. Any other error needs a new watch, which
+                // may miss changes.
                 if !matches!(error, WatchError::Failed(_)) {
                     self.keys.clear();
                     self.is_resuming = false;

@@ -175,7 +175,8 @@ fn store_sketch(keyspace: &mut Keyspace<'_>, key: &[u8], value: &[u8]) -> Result
     let old_value = keyspace.get_string(key)?.unwrap_or_default();
     match changed_ranges(old_value, value) {
         None => keyspace.put(key, value, Ttl::Keep),
-        // A `PFMERGE` that adds nothing is still a write, which `WATCH` must detect.
+        // A `PFMERGE` that adds nothing is still a write, which `WATCH` must detect. So rewrite the
+        // first byte.
         Some(ranges) if ranges.is_empty() => keyspace.patch(key, value, 0..1),
         // Together, the ranges cover all differences. If `patch` logs the whole value for one
         // range, the later ranges change nothing.

@@ -38,7 +38,8 @@ const MAX_POSITION_DEPTH: usize = 16;
 const MAX_SECTION_HEIGHT: usize = 14;
 const MAX_RENUMBERED_BYTES: usize = 1 << 20;
 
-/// The work budget cost of finding both ends of a `ListSection` in the map.
+/// The cost of finding both ends of a `ListSection` in the map, in *steps*, the unit of a command's
+/// work budget.
 const SECTION_STEPS: usize = 8;
 
 fn encode_position(position: &[i64]) -> Vec<u8> {
@@ -134,6 +135,7 @@ pub(super) fn insert(
 struct ListSection {
     /// The shared prefix, encoded.
     prefix: Vec<u8>,
+    /// The elements' zero-based indexes in the list.
     ranks: Range<usize>,
 }
 

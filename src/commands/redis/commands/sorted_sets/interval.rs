@@ -39,7 +39,8 @@ pub(super) enum MemberInterval {
 }
 
 impl MemberInterval {
-    /// Parses two bounds, given in iteration order: `start` is the bound closer to the end `from`.
+    /// Parses two bounds, given in iteration order. `from` is the end of the set at which iteration
+    /// starts, so with `Back`, `start` is the upper bound.
     pub(super) fn parse(
         [start, stop]: &[Bytes; 2],
         range_kind: RangeKind,

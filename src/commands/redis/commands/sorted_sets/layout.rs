@@ -149,7 +149,8 @@ impl<'a> SortedSetView<'a> {
         self.len() + ranks.start..self.len() + ranks.end
     }
 
-    /// Copies the members at `ranks`, starting at the end `from`.
+    /// Copies the members at `ranks`: in ascending order if `from` is the front, and otherwise in
+    /// descending order.
     pub(super) fn copy_range(
         self,
         keyspace: &Keyspace<'_>,

@@ -253,7 +253,8 @@ pub(super) fn zrandmember(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> R
         check_pair_count(count)?;
     }
     let set = SortedSetView::open(keyspace, &key)?;
-    // The map stores each member twice, so sample only from its score index.
+    // The underlying map (`set.0`) stores each member twice, in a member index and in a score
+    // index, so sample only from the score index.
     let all_ranks = set.score_field_ranks(&(0..set.len()));
     let mut ranks = random_ranks(keyspace, all_ranks, count.unwrap_or(1))?;
     if count.is_some() {

@@ -15,7 +15,8 @@ use crate::redis::table::KeySpec::{Counted, DestinationAndCounted};
 use crate::redis::table::{CommandSpec, ONE_KEY, TWO_KEYS, blocking, read, write};
 
 /// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
-/// usage and summary.
+/// usage and summary. As in Redis, a negative arity is a minimum. `Counted(n)` means that argument
+/// `n` is the number of keys, which follow it.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[CommandSpec] = &[
     blocking("bzmpop", -5, Counted(2), queue::bzmpop, (

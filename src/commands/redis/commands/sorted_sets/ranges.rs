@@ -114,6 +114,8 @@ pub(super) fn zrangestore(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> R
 fn reply_with_range(keyspace: &Keyspace<'_>, args: &mut Args<'_>, syntax: RangeSyntax) -> Result {
     let query = RangeQuery::parse(args, syntax)?;
     let set = SortedSetView::open(keyspace, &query.key)?;
+    // The reply is built from the underlying map (`set.0`), so convert the member ranks to
+    // positions in that map.
     let field_ranks = set.score_field_ranks(&query.ranks(set));
     let ranks = match query.start_from {
         CollectionEnd::Front => RankSelection::Ascending(field_ranks),

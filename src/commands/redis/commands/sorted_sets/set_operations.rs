@@ -204,6 +204,8 @@ impl<'a> WeightedSet<'a> {
     }
 }
 
+/// Charges one member lookup to the work budget, which bounds the execution time of a batch of
+/// commands.
 fn charge_lookup(keyspace: &Keyspace<'_>, member: &[u8]) -> Result<()> {
     keyspace.charge_steps(LOOKUP_STEPS)?;
     keyspace.charge_visit(member.len())

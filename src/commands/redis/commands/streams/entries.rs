@@ -137,8 +137,8 @@ pub(super) fn xrevrange(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Res
     reply_with_range(keyspace, args, key, StreamId::parse_range(&start, &end)?, CollectionEnd::Back)
 }
 
-/// Parses `[COUNT count]`, and replies with the entries in the range `ids`, starting at the end
-/// `from`.
+/// Parses `[COUNT count]`, and replies with the entries in the range `ids`: oldest first if `from`
+/// is the front, and otherwise newest first.
 fn reply_with_range(
     keyspace: &Keyspace<'_>,
     args: &mut Args<'_>,

@@ -1,8 +1,12 @@
 //! Reads and updates a stream's consumer group, including its consumers and its pending (delivered
 //! but unacknowledged) entries.
 //!
-//! Each pending entry has [two fields](super::layout): one in the group's pending list, and one in
-//! the index of the consumer that owns it. This module keeps the two in sync.
+//! A stream is stored as one ordered map, in which the first byte of a field, its *tag*, gives the
+//! kind of record. Each pending entry has [two fields](super::layout): one in the group's pending
+//! list, and one in the index of the consumer that owns it. This module keeps the two in sync.
+//!
+//! The `charge_*` and `reserve_*` calls count work and memory against the budgets of the current
+//! batch.
 
 use std::ops::RangeInclusive;
 

@@ -19,6 +19,8 @@ enum XinfoAction {
     Help,
 }
 
+/// An arity includes `XINFO` and the subcommand's name. As in Redis, `-n` means at least `n`
+/// arguments.
 const SUBCOMMANDS: &[SubcommandSpec<XinfoAction>] = &[
     SubcommandSpec {
         action: XinfoAction::Consumers,
@@ -99,8 +101,8 @@ fn parse_full_option(args: &mut Args<'_>, subcommand: &Subcommand<XinfoAction>) 
     Ok(if count < 0 { DEFAULT_FULL_COUNT } else { count_to_limit(count) })
 }
 
-/// Builds a map reply and charges its keys to the reply budget, since one reply may contain
-/// millions of such maps.
+/// Builds a map reply and charges its keys to the reply's memory budget, since one reply may
+/// contain millions of such maps.
 fn charged_map_reply<const N: usize>(
     keyspace: &Keyspace<'_>,
     fields: [(&str, Reply); N],

@@ -1,5 +1,6 @@
-//! Reads and updates the entries and the metadata of a stream. The metadata holds the stream's
-//! counters, such as its last id; [`layout`](super::layout) describes all stored fields.
+//! Reads and updates the entries and the metadata of a Redis stream, which is stored as an ordered
+//! map with one field per entry. The metadata holds the stream's counters, such as its last id;
+//! [`layout`](super::layout) describes all stored fields.
 
 use std::ops::RangeInclusive;
 

@@ -25,7 +25,7 @@ enum TrimThreshold {
 #[derive(Default)]
 pub(super) struct TrimOptions {
     threshold: Option<TrimThreshold>,
-    /// `~`
+    /// Whether `~` was given.
     is_approximate: bool,
     /// The maximum number of entries to delete. 0 means no limit.
     limit: Option<usize>,

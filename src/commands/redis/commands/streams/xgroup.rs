@@ -21,6 +21,8 @@ enum XgroupAction {
     Help,
 }
 
+/// An arity includes `XGROUP` and the subcommand's name. As in Redis, `-n` means at least `n`
+/// arguments.
 const SUBCOMMANDS: &[SubcommandSpec<XgroupAction>] = &[
     SubcommandSpec {
         action: XgroupAction::Create,
@@ -157,6 +159,7 @@ pub(super) fn xgroup(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result
             let last_delivered_id = if id_or_consumer == "$" {
                 stream.meta.last_id
             } else {
+                // Unlike `CREATE`, this accepts `-` and `+`. An omitted sequence number is 0.
                 StreamId::parse_bound(&id_or_consumer, 0)?
             };
             group.progress = GroupProgress { last_delivered_id, entries_read };

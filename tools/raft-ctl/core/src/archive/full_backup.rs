@@ -35,8 +35,8 @@ impl Read for TargetReader {
 }
 
 impl FullBackupFile {
-    /// Downloads and verifies the named backup. Calls `on_progress` with the number of bytes
-    /// received so far.
+    /// Downloads the named backup, decrypts it with `identities` (the private keys), and verifies
+    /// it. Calls `on_progress` with the number of bytes received so far.
     ///
     /// The inner error means that this backup is unusable, and the outer error that the operation
     /// itself failed.

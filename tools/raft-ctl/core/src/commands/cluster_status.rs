@@ -44,6 +44,7 @@ pub struct QueriedNode {
     pub response: Result<Box<StatusReply>, ClientError>,
     /// The node's certificate, if it responded over TLS.
     pub certificate: Option<Certificate>,
+    /// What the node reported in the handshake.
     pub info: NodeInfo,
     /// Set if the node responded, but has lost its data or belongs to another cluster. Such a node
     /// counts as down.
@@ -198,6 +199,7 @@ impl ClusterStatus {
         }
     }
 
+    /// Like `query`, with an explicit timeout for each status request.
     pub fn query_with_timeout(context: &Context, timeout: Duration) -> ClusterStatus {
         let options = Options { timeout, ..context.client_options() };
         let mut nodes = query_endpoints(&options, context);
@@ -249,7 +251,8 @@ impl ClusterStatus {
         let node = self.nodes.iter().find(|node| node.id() == follower.leader)?;
         let error = node.response.as_ref().err()?;
         let result = &error.attempts().last()?.result;
-        // A hung leader still accepts connections, and is about to be replaced.
+        // Only a failed or rejected connection counts. A hung leader still accepts connections, and
+        // is about to be replaced.
         let is_unreachable =
             matches!(result, AttemptResult::Unreachable { .. } | AttemptResult::Unwelcome(_));
         is_unreachable.then_some(UnreachableLeader { node, follower })

@@ -50,7 +50,8 @@ impl QueriedNode {
 }
 
 impl ClusterStatus {
-    /// Marks the nodes that have a member's id but are not that member.
+    /// Marks the nodes that have a member's id but are not that member. The most up-to-date node is
+    /// the reference for the cluster's identity and membership.
     pub(super) fn mark_excluded_nodes(&mut self) {
         let Some(reference) = self.most_up_to_date() else { return };
         let is_reference =

@@ -33,6 +33,7 @@ struct MetaObject {
     /// The segment, and the offset in it, up to which the log is known to be durable.
     floor_ordinal: u64,
     floor_offset: u64,
+    /// The hard state and the identity are each stored twice. Whether each copy is intact.
     hard_state_copies_ok: [bool; 2],
     identity_copies_ok: [bool; 2],
     snapshots: Vec<SnapshotLogId>,

@@ -64,6 +64,7 @@ pub fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit
     let watch = Watch::open_with(setup, key_range(args)?, args.since.map(Index));
     is_connecting.store(false, Ordering::Relaxed);
     let mut watch = watch.map_err(|cause| watch_error(cause, None, context))?;
+    // Check whether `--since` is beyond the end of the node's log.
     if let Some(last_index) = watch.ahead_of() {
         let prints_json = args.command.is_empty() && out.is_json();
         warn_if_ahead_of_log(

@@ -39,6 +39,7 @@ pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exi
     import_context.global.timeout = Some(context.timeout_or(DEFAULT_TIMEOUT));
     // The final comparison must see the imported data, regardless of `--consistency`.
     import_context.global.consistency = None;
+    // Line-based input is imported below, in one pass. `migration.rs` handles the other sources.
     let (reader, file_bytes) = match crate::open(args, &import_context)? {
         ImportInput::Lines { reader, file_bytes } => (reader, file_bytes),
         ImportInput::Source(mut source) => {

@@ -115,8 +115,8 @@ impl LeaseMirror {
         self.by_id.keys().copied().collect()
     }
 
-    /// Holds these leases in the cluster. Skips unknown and expired leases, and those with at least
-    /// half of [`HOLD_TTL`] remaining.
+    /// Creates or renews these leases in the cluster, so that they are held. Skips unknown and
+    /// expired leases, and those with at least half of [`HOLD_TTL`] remaining.
     pub(super) fn ensure_granted(
         &mut self,
         ids: Vec<i64>,
@@ -242,7 +242,7 @@ fn apply_update(
             client.ensure_session(session_name, Some(ttl.max(MIN_SESSION_TIMEOUT)))?;
         }
         LeaseUpdate::Shorten(ttl) => {
-            // The cluster shortens the timeout of a lease only if the old one is removed first.
+            // A renewal never shortens a lease, so the first call clears the old timeout.
             client.ensure_session(session_name, None)?;
             client.ensure_session(session_name, Some(ttl.max(MIN_SESSION_TIMEOUT)))?;
         }

@@ -1,4 +1,4 @@
-//! An import source for a running etcd cluster.
+//! An import source for a running etcd cluster. Below, "the cluster" always means the destination.
 //!
 //! The first pass downloads all keys at one revision, page by page (`paginator.rs`), and stores the
 //! pages in a temporary file: the *snapshot*. The write and compare passes read that file. With
@@ -160,6 +160,7 @@ impl ImportSource for EtcdSource {
     }
 
     fn prepare(&mut self, context: &Context) -> Result<(), CliError> {
+        // The leases must exist in the cluster before their keys are written.
         self.leases.ensure_granted(self.leases.ids(), context)
     }
 

@@ -4,9 +4,10 @@
 //! revision that changes only keys outside the prefix causes no event. So the watch also requests
 //! *progress reports*, which give the revision up to which all events were sent.
 //!
-//! `etcd.revision` is the revision up to which all changes were passed to the writer. It advances
-//! with each applied event, and with each progress report that has *settled*: no message has
-//! followed it for [`SETTLING_TIME`]. After a failure, a new watch resumes from that revision.
+//! The `EtcdSource` holds the *imported revision*, up to which all changes were passed to the
+//! writer. It advances with each applied event, and with each progress report that has *settled*:
+//! no message has followed it for [`SETTLING_TIME`]. After a failure, a new watch resumes from that
+//! revision.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -115,6 +116,7 @@ impl EtcdWatcher<'_> {
             }
             self.writer.flush()?;
             observer.report_lag(self.lag(latest_revision, changes_before));
+            // Check the next few leases, and revoke those that have expired in etcd.
             self.etcd.leases.sweep(&mut self.etcd.client, self.context)?;
         }
         Ok(())

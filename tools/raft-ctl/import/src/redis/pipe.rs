@@ -32,7 +32,8 @@ impl PipeEncoder {
         record: &TypedRecord,
         expires_at_ms: Option<i64>,
     ) -> Vec<u8> {
-        // Redis clients see this key as a setting, not as data.
+        // This key stores `notify-keyspace-events`, which Redis clients see as a setting, not as
+        // data.
         if record.key == SETTING_KEY {
             return Vec::new();
         }

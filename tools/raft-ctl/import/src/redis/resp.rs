@@ -115,7 +115,7 @@ pub(super) trait ReadResp: BufRead + Sized {
     /// Reads a bulk string, and subtracts its memory use from the budget.
     fn read_bulk_with_budget(&mut self, budget_bytes: &mut u64) -> io::Result<Bytes> {
         let length = self.read_number(BULK_MARKER)?;
-        // A negative length denotes null, and no bytes follow it.
+        // A negative length denotes null, which is treated as an unexpected reply.
         let length = u64::try_from(length)
             .map_err(|_| unexpected_reply(&format!("{BULK_MARKER}{length}")))?;
         let needed_bytes = length + BULK_OVERHEAD_BYTES;

@@ -27,7 +27,8 @@ const DUMP_TRAILER_BYTES: u64 = 10;
 /// The `PTTL` reply for a missing key. For a key without a TTL, the reply is -1.
 const PTTL_NO_SUCH_KEY: i64 = -2;
 
-/// How many of the cluster's databases the server lets this user select.
+/// Returns how many databases the Redis server lets this user select, up to the `DATABASE_COUNT`
+/// that the cluster supports.
 pub(super) fn count_databases(connection: &mut RedisConnection) -> io::Result<u64> {
     // A proxy that accepts any number ignores it, and would return database 0 again and again.
     let accepts_any_number = try_select(connection, i32::MAX as u64)?;

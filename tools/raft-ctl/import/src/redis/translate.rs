@@ -1,5 +1,6 @@
-//! Translates the commands of the replication stream into steps for the cluster. This module tracks
-//! `SELECT` and `MULTI`; `rewrite.rs` adapts the individual commands.
+//! Translates the commands that a Redis server sends to its replicas (the *replication stream*)
+//! into steps that replay them on the cluster. This module tracks `SELECT` and `MULTI`;
+//! `rewrite.rs` adapts the individual commands.
 //!
 //! A write outside `MULTI` becomes a step immediately. Writes between `MULTI` and `EXEC` are
 //! collected in a [`MultiBlock`], which becomes a single step at `EXEC`.

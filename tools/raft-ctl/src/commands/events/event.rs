@@ -23,6 +23,7 @@ pub(crate) struct Event {
     pub(crate) time: SystemTime,
     pub(crate) level: Level,
     pub(crate) node: NodeId,
+    /// The node's label in raft.ini: the X of `[Node.X]`.
     pub(crate) label: String,
     pub(crate) term: Option<u64>,
     pub(crate) role: Option<String>,
@@ -164,6 +165,7 @@ impl Event {
         for (name, value) in &self.details {
             let is_empty = value.is_null() || value == "";
             if !is_empty {
+                // Only JSON prefixes a detail whose name collides with a standard field.
                 let name = name.strip_prefix(DETAIL_PREFIX).unwrap_or(name);
                 pairs.push((name, to_log_value(value)));
             }

@@ -24,6 +24,7 @@ pub(crate) struct EventFeed {
     by_node: BTreeMap<u16, NodeEvents>,
     /// The nodes whose events couldn't be fetched in the last update.
     missing: Vec<MissingEvents>,
+    /// The leader, if it is at its connection limit.
     saturated_leader: Option<SaturatedLeader>,
 }
 

@@ -1,4 +1,6 @@
-//! Describes a leader change, both as structured data and as sentences.
+//! Describes a leader change, both as structured data and as sentences. In a `LeaderChange`,
+//! `timeline` holds the events of all nodes. `old` is `None` for the cluster's first leader, and
+//! `new` is `None` if there has been no leader since.
 //!
 //! An [`Election`] has four timestamps, all Unix times in milliseconds:
 //!
@@ -114,8 +116,9 @@ impl LeaderChange<'_> {
     /// Whether the old leader was replaced before it had committed anything.
     fn old_leader_never_served(&self) -> bool {
         let Some(old) = self.old else { return false };
-        // A missing `leader_ready` is proof only if the leader's events are complete from its
-        // election to its replacement. A killed leader may not have persisted its last events.
+        // `ready_at` comes from the `leader_ready` event. Its absence is proof only if the leader's
+        // events are complete from its election to its replacement. A killed leader may not have
+        // persisted its last events.
         let has_recorded_election = self.events_while_leading().any(|event| event.has_name("role"));
         let has_recorded_replacement = self
             .events_since_following(old.leader)

@@ -1,4 +1,8 @@
 //! Explains what delayed the election of a new leader after the old one was lost.
+//!
+//! A `LeaderChange` goes from the `old` leader to the `new` one, which is `None` if there has been
+//! no leader since. It ends with the election. Its `timeline` holds the events of all nodes, and
+//! times are in milliseconds.
 
 use super::formatting::{format_millis, format_nodes, to_sentence};
 use super::leader_change::LeaderChange;
@@ -65,7 +69,8 @@ impl LeaderChange<'_> {
             let is_response = event.has_name("vote_refused") || event.has_name("voted");
             is_response && before_election.contains(&event.at)
         });
-        // The silence before the loss is about one election timeout.
+        // Estimate the election timeout from how long the old leader had been silent when a peer
+        // gave up on it.
         let election_timeout = self.most_reliable_silence()?.span.duration_millis();
         let took_long = campaign_span.duration_millis() > 2 * election_timeout;
         let voter_count = self.timeline.voters_at(campaign_span.end).len();

@@ -1,9 +1,13 @@
 //! Determines whether the process that uses a member's node id still has that member's data.
 //!
 //! A *wiped* node has lost its data directory, and with it its events, so the evidence comes from
-//! the members that reject its connections. Causes describe the past and give no advice. Advice
-//! depends on the current state: once a node has rejoined as a new member, its old directory is
-//! useless. See docs/rollback-protocol.md for nodes that run on an older copy of their directory.
+//! the members that reject its connections. See docs/rollback-protocol.md for nodes that run on an
+//! older copy of their directory.
+//!
+//! The `Cause` of a leader change describes the past and gives no advice. Advice depends on the
+//! current state: once a node has rejoined as a new member, its old directory is useless.
+//!
+//! Times are Unix milliseconds. `ONGOING` is later than any event, and so stands for the present.
 
 use raft_server::identity::LOST_STATE_MARKER;
 

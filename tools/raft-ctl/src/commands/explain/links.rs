@@ -1,5 +1,6 @@
 //! Reconstructs connection failures between pairs of nodes from their events. A *link* is the
-//! network path between two nodes.
+//! network path between two nodes. The `Timeline` holds the events of all nodes, with Unix times in
+//! milliseconds.
 
 use super::formatting::format_time_of_day;
 use super::time_span::{ONGOING, TimeSpan};

@@ -30,6 +30,9 @@ pub(super) struct QuorumLoss {
     silent_nodes: Vec<u16>,
 }
 
+/// A `LeaderChange` is the transition from the `old` leader to the `new` one, if any. Its
+/// `timeline` holds the events that the nodes have recorded. Nodes are identified by `u16` ids, and
+/// times are in milliseconds.
 impl LeaderChange<'_> {
     /// `None` unless the old leader has recorded the event `quorum_lost` in its term.
     pub(super) fn quorum_loss(&self, old: &Leadership) -> Option<QuorumLoss> {

@@ -1,5 +1,8 @@
 //! Derives the faults of a node from its own events: process exits, event loop stalls and disk
 //! problems.
+//!
+//! The `Timeline` holds the events of all nodes. An event's *details* are its key-value fields.
+//! Times are Unix times in milliseconds.
 
 use super::cause::{Cause, CauseCode};
 use super::condition::NodeCondition;
@@ -120,7 +123,8 @@ impl<'a> Timeline<'a> {
 fn final_event<'e, 'a>(process_events: &'e [TimedEvent<'a>]) -> Option<&'e TimedEvent<'a>> {
     // After a panic, other threads may still record events after `stopped`.
     let stop_event = process_events.iter().rfind(|event| event.has_name("stopped"));
-    // The next process may log something before its `node_started`, but only in these roles.
+    // The next process may log events before its `node_started`, and those must be skipped. They
+    // have no role yet, or one of these startup roles.
     let is_startup_event =
         |event: &TimedEvent<'_>| matches!(event.role(), "" | "forming" | "repairing");
     stop_event.or_else(|| process_events.iter().rfind(|event| !is_startup_event(event)))

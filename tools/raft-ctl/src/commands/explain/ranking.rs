@@ -1,4 +1,5 @@
-//! Ranks incidents by importance, and summarizes repeated ones.
+//! Ranks *incidents*, the periods in which writes were unavailable, by importance, and summarizes
+//! repeated ones.
 
 use std::cmp::Reverse;
 

@@ -3,6 +3,9 @@
 //! A follower that gives up on its leader records `leader_silent`, with the length of the silence.
 //! The start of that silence is the best estimate of when writes stopped, unless the leader kept a
 //! majority of other followers, or the follower itself had been stalled.
+//!
+//! In a `LeaderChange`, `old` and `new` are the leaderships before and after the change, if any,
+//! and `timeline` holds the events of all nodes. Times are Unix times in milliseconds.
 
 use super::leader_change::LeaderChange;
 use super::time_span::TimeSpan;

@@ -116,6 +116,8 @@ impl<'a> Timeline<'a> {
     pub(super) fn new(cluster_events: &'a ClusterEvents) -> Timeline<'a> {
         let mut events = EventsByNode::new();
         for event in &cluster_events.events {
+            // No event may be later than `ONGOING`, the time that marks the end of an unfinished
+            // span.
             let at = unix_millis(event.time).min(ONGOING);
             events.entry(event.node.number()).or_default().push(TimedEvent { at, raw: event });
         }
@@ -197,7 +199,7 @@ impl<'a> Timeline<'a> {
         Some(if nodes.len() == cluster_size { "all nodes".to_owned() } else { format_nodes(nodes) })
     }
 
-    /// The voters at this time, in ascending order. If no earlier event has a configuration, all
+    /// The voters at time `at`, in ascending order. If no earlier event has a configuration, all
     /// known nodes count.
     pub(super) fn voters_at(&self, at: i64) -> Vec<u16> {
         let earlier = self.configurations.iter().filter(|configuration| configuration.at <= at);

@@ -1,4 +1,7 @@
 //! Diagnoses voluntary leader changes, in which the leader transferred leadership or stepped down.
+//!
+//! The evidence is the events that the nodes recorded, so the strings matched here are exactly
+//! theirs. `old` is the leadership that ended, and times are in milliseconds.
 
 use super::cause::{Cause, CauseCode};
 use super::departure::DepartureKind;

@@ -1,4 +1,5 @@
-//! Reconstructs how the nodes voted during a leader change.
+//! Reconstructs how the nodes voted during a leader change, from the *timeline* of their recorded
+//! events. Times are in milliseconds.
 
 use serde::Serialize;
 

@@ -84,8 +84,9 @@ fn write_blocking_fault<'a>(events: &[TimedEvent<'a>]) -> Option<(TimeSpan, Node
             let span = disk_full_span(events)?;
             Some((span, NodeFault::FullDisk(span)))
         }
-        // Writes did wait for this sync: if a majority had stored them without the leader, the
-        // leader would have resigned. The next `slow_sync` has the sync's final duration.
+        // The leader reports a slow sync that is still running. Writes did wait for this sync: if a
+        // majority had stored them without the leader, the leader would have resigned. The next
+        // `slow_sync` event has the sync's final duration.
         "disk_waits" => {
             let sync =
                 later_events.iter().find(|event| event.has_name("slow_sync"))?.slow_sync()?;

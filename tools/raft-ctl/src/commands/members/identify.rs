@@ -164,6 +164,7 @@ fn check_can_join(
     leader: &StatusReply,
 ) -> Result<NewNode, CliError> {
     let id = status.node.id;
+    // Two clusters may have the same id, but they never share an incarnation.
     let is_same_cluster = status.cluster == leader.cluster
         && shares_members(status.node, &status.configuration, &leader.configuration);
     if let Some(other_cluster) = status.cluster.filter(|_| !is_same_cluster) {

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use super::wait::{describe_progress, replication_progress};
 
+/// A leading `>` right-aligns a column. `STANDING` is the member's role.
 const COLUMNS: &[&str] =
     &["NODE", "LABEL", "ADDRESS", "STANDING", "STATE", ">BEHIND", "INCARNATION"];
 

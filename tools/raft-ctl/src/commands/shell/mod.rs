@@ -44,6 +44,7 @@ struct Shell {
 }
 
 pub(super) fn run(args: &ShellArgs, global: &GlobalArgs) -> Result<Exit, CliError> {
+    // `--client-id` and `--seq` are only valid together.
     if global.client_id.is_some() {
         return Err(CliError::usage("--seq applies to a single request, not to a whole shell")
             .hint("give --client-id and --seq with the commands in the shell"));

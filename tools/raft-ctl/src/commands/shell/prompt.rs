@@ -55,6 +55,7 @@ pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliErr
         editor.add_history_entry(&text).map_err(terminal_error)?;
         // Pasted text can have several commands.
         let mut reader = CommandReader::new(text.as_bytes());
+        // As in other shells, a leading space keeps a line out of the history.
         let mut is_sensitive = text.starts_with(char::is_whitespace);
         let mut commands = Vec::new();
         loop {

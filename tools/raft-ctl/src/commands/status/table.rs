@@ -10,6 +10,7 @@ use raft_wire::{StatusReply, StatusRole};
 /// A node with a smaller lag is only waiting for the next message.
 const MIN_DISPLAYED_LAG: Duration = Duration::from_secs(1);
 
+/// The column headings. A leading `>` right-aligns the column.
 const COLUMNS: &[&str] = &[
     "NODE",
     "LABEL",
@@ -101,6 +102,7 @@ pub(super) fn round_trip_time(cluster: &ClusterStatus, node: &QueriedNode) -> Op
     cluster.peer_report(node.id())?.round_trip
 }
 
+/// Formats the index and the age of the node's snapshot.
 fn snapshot_cell(status: &StatusReply) -> String {
     let age = Duration::from_nanos(status.log_time.0.saturating_sub(status.snapshot_time.0));
     format!("{} {}", output::format_count(status.snapshot.0), output::format_ago(age))

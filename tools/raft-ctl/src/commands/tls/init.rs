@@ -1,5 +1,6 @@
 //! `tls init`: creates the certificates of a new cluster, or the missing ones of an existing
-//! cluster.
+//! cluster. A *stem* is the name that a certificate file and its key file share: `STEM.pem` and
+//! `STEM.key`.
 
 use std::collections::BTreeMap;
 use std::slice;

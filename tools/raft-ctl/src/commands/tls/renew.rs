@@ -16,6 +16,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const DEFAULT_CA_VALIDITY: Duration = DAY.saturating_mul(3650);
 const DEFAULT_VALIDITY: Duration = DAY.saturating_mul(365);
 
+/// Renews the certificates `NAME.pem` for the file stems in `names`, or all except the CA's if
+/// `names` is empty.
 pub(super) fn run(
     names: &[String],
     rotate_key: bool,
@@ -70,6 +72,8 @@ pub(super) fn run(
         directory.write_certificates(stem, slice::from_ref(&certificate), IfExists::Replace)?;
         issued.push(CertificateJson::new(stem, Some(&certificate), directory));
     }
+    // `print_certificates` returns `false` if the output isn't for humans, so that no advice may
+    // follow.
     if !display::print_certificates(&issued, directory, out)? || directory.dry_run {
         return Ok(());
     }

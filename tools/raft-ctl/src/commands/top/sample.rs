@@ -108,6 +108,7 @@ pub(crate) struct NodeLoad {
     pub(super) label: Option<String>,
     pub(super) up: bool,
     pub(super) role: Option<&'static str>,
+    /// The node's lag, in entries.
     pub(super) behind: Option<u64>,
     pub(crate) sync_p99_seconds: Option<Seconds>,
     pub(crate) reads_per_second: Option<f64>,

@@ -1,5 +1,5 @@
-//! Monitors the nodes as `status`, `health`, `top`, `events` and `explain` do, once for all
-//! browsers.
+//! Monitors the nodes for the web interface, `raft-ctl ui`. It collects the same data as the
+//! commands `status`, `health`, `top`, `events` and `explain`, once for all browsers.
 //!
 //! A thread publishes a numbered report twice a second. A browser long-polls for a report newer
 //! than its last one. The response includes only the plot points that the browser lacks, and the

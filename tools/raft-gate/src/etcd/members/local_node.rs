@@ -96,7 +96,8 @@ impl CallContext {
 /// loss of another node. The error completes a sentence whose subject is the node.
 async fn check_node(client: &AsyncClient, leader: &StatusReply) -> Result<(), String> {
     let down_reason = |error| format!("is down or hasn't caught up: {error}");
-    // A node serves this read only if it has a leader and has applied all committed entries.
+    // A node serves a linearizable read only if it has a leader and has applied all committed
+    // entries. The query itself is empty.
     let read =
         ClientRequest::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Linearizable);
     client.execute(read).await.map_err(down_reason)?;

@@ -69,7 +69,7 @@ pub(super) struct ClientConnection {
     /// The unread messages of gRPC streams. Their time limit is lenient, because closing the connection
     /// would also end the other calls on it.
     lenient_messages: PendingMessages,
-    /// The number of the current period. Only `time_limit_exceeded` advances it.
+    /// The number of the current period. Only `wait_for_exceeded_time_limit` advances it.
     period: AtomicUsize,
     close_signal: Notify,
 }
@@ -190,6 +190,7 @@ pub(super) async fn serve(
 
 fn log_failed_handshake(shared: &ServerState, client: SocketAddr, reason: &TlsError) {
     if let TlsError::Refused(reason) = reason {
+        // The user name is empty, since the client hasn't authenticated.
         audit::record_denial(AuditKind::Login, "", &client.to_string(), reason);
     }
     if shared.handshake_log_limit.try_acquire() {

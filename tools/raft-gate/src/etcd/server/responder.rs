@@ -86,7 +86,8 @@ impl Responder {
         self.grpc_message(message.map(|bytes| [bytes]))
     }
 
-    /// Responds to a Range call whose result has only partly arrived from the node.
+    /// Responds to a Range call whose result has only partly arrived from the node. Uses
+    /// `stream_range` if possible, and otherwise reads the rest for `buffered_range`.
     pub(super) async fn long_range(self, mut range: EncodedRange) -> HttpResponse {
         if self.protocol == Protocol::Grpc
             && let Some(permit) = self.conn.shared.streamed_ranges.try_acquire()
@@ -268,7 +269,8 @@ impl Responder {
 
     fn encode_streamed(&self, message: &(impl Message + JsonCodec)) -> Result<Bytes, EtcdError> {
         match self.protocol {
-            // An exceeded time limit closes the connection, which a gRPC stream shares with other calls.
+            // An exceeded time limit closes the connection, which a gRPC stream shares with other
+            // calls. So its limit is lenient: it applies only while the gate is low on memory.
             Protocol::Grpc => {
                 self.track_bytes(grpc::encode(message), ClientConnection::start_lenient_time_limit)
             }

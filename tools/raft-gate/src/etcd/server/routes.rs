@@ -372,7 +372,8 @@ async fn handle_watch(CallParts { call, mut requests, responder }: CallParts) ->
         );
         return responder.stream(responses);
     }
-    // In JSON, the response to the first request determines the HTTP status.
+    // In JSON, the response to the first request determines the HTTP status. The client must send
+    // that request within a time limit.
     let time_limit = responder.conn.start_time_limit();
     let first_request = match requests.next_message::<WatchRequest>().await {
         Ok(Some(first_request)) if first_request.create_request.is_some() => first_request,
@@ -385,8 +386,8 @@ async fn handle_watch(CallParts { call, mut requests, responder }: CallParts) ->
     drop(time_limit);
     // Without a leader, the first message doesn't arrive. Whether the head may be sent before it
     // depends on the client. A client without a start revision treats the head as the start of its
-    // watch, so the head must wait. Patroni has a start revision, and can't abandon a watch until
-    // it has received the head.
+    // watch, so the head must wait. Patroni (a PostgreSQL failover manager) has a start revision,
+    // and can't abandon a watch until it has received the head.
     let has_revision =
         first_request.create_request.as_ref().is_some_and(|create| create.start_revision != 0);
     let may_send_head_early = has_revision && !call.requires_leader;

@@ -61,8 +61,9 @@ impl From<io::Error> for AcceptError {
 }
 
 impl EtcdSocket {
-    /// Performs the TLS handshake if a certificate is configured. Also returns the user for calls
-    /// without a token.
+    /// Sets up an inbound connection, with a TLS handshake if a certificate is configured. Also
+    /// returns the user for calls without a token: the name in the client's certificate, or else
+    /// the gate's own user.
     pub(super) async fn accept(
         stream: TcpStream,
         certificate: Option<&ServerCertificate>,

@@ -236,7 +236,8 @@ impl WatchMessage {
                 let events = events.iter().map(|shared| Event {
                     r#type: shared.event.r#type,
                     kv: shared.event.kv.clone(),
-                    // The shared event has a previous value if any watch of its poll wants one.
+                    // The shared event has a previous value if any watch that it was fetched for
+                    // wants one.
                     prev_kv: if prev_kv { shared.event.prev_kv.clone() } else { None },
                 });
                 if fragment {

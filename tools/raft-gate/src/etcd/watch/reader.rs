@@ -19,6 +19,7 @@ pub(super) struct OutboxReader {
     call: CallContext,
     protocol: Protocol,
     feed: SharedFeed,
+    /// The stream's key in the feed.
     stream: Serial,
     /// The task that handles the stream's requests. It is aborted when the reader is dropped.
     request_task: JoinHandle<()>,

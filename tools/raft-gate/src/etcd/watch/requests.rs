@@ -34,8 +34,10 @@ const MAX_PIPELINED_REQUESTS: usize = 256;
 pub(super) struct RequestTask {
     call: CallContext,
     protocol: Protocol,
+    /// The stream's key in the feed.
     stream: Serial,
-    /// Whether the task has responded to the stream's first request, which is special over JSON.
+    /// Whether the task has responded to the stream's first request. Over JSON, that response
+    /// determines the HTTP status.
     has_responded: bool,
 }
 

@@ -1,9 +1,10 @@
 //! The task that sends a feed's requests to the cluster. It does the I/O and reads the clock; the
 //! feed makes all decisions.
 //!
-//! A *feed* holds the watches of one user. Its worker starts with the user's first stream, runs the
-//! feed's *jobs* (polls and access checks) concurrently, and returns each result to the feed. When
-//! the feed has no streams left, the worker removes it from the gate and exits.
+//! A *feed* holds the watches of one user. Its worker starts with the user's first watch stream,
+//! runs the feed's *jobs* concurrently, and returns each result to the feed. A job either *polls*
+//! the cluster for changes, or checks that the user may read some key ranges. When the feed has no
+//! streams left, the worker removes it from the gate (this proxy) and exits.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -25,8 +26,9 @@ use crate::etcd::api::CallContext;
 use crate::etcd::errors::{RETRY_DELAY, invalid_response_error};
 use crate::etcd::messages::ResponseHeader;
 
-/// How often a worker with a connection checks whether its feed still has streams. It doesn't exit with
-/// the last stream, because a client that waits for a lock opens a new one each time.
+/// How often a worker with a connection checks whether its feed still has streams. The worker
+/// doesn't exit with the last stream, because a client that waits for a lock opens a new stream
+/// each time.
 const LINGER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The maximum number of concurrent access checks per job.

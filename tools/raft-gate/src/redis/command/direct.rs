@@ -69,6 +69,7 @@ impl DirectCommand {
         }
     }
 
+    /// Like `parse`, but fails if an argument exceeds a limit of the cluster.
     fn parse_strict(
         name: &'static str,
         args: &mut Args<'_>,

@@ -8,7 +8,8 @@
 //! client that the command had no effect.
 //!
 //! This compatibility is the only reason for the file. Without `RAFT.ONCE`, the leader's executor
-//! thread runs every command that isn't a [`DirectCommand`].
+//! thread runs every command that isn't a [`DirectCommand`], a simple write that the store can
+//! apply by itself.
 //!
 //! [`SequencedCommand::append_to`] builds the transaction, and returns the [`ExpectedResponse`].
 
@@ -62,6 +63,7 @@ impl SequencedCommand {
         name: &'static str,
         args: &mut Args<'_>,
     ) -> Result<Option<SequencedCommand>, ArgError> {
+        // Each key-value pair takes two arguments and one step.
         let fits_in_transaction = args.len() <= 2 * MAX_STEPS;
         let command = match name {
             "setnx" | "msetnx" if fits_in_transaction => {

@@ -59,8 +59,8 @@ pub(crate) struct Batch {
     /// flight.
     pub(super) linger_deadline: Time,
     pub(crate) kind: BatchKind,
-    /// The session's name and the sequence number, if a client has chosen them with `RAFT.ONCE`. Such a
-    /// batch has only that command.
+    /// The session's name and the sequence number, if a client has chosen them with `RAFT.ONCE`,
+    /// the gate's command for exactly-once writes. Such a batch has only that command.
     pub(crate) session_seq: Option<(Bytes, u64)>,
     /// The payload of a direct batch.
     pub(crate) transaction: TransactionBuilder,
@@ -104,8 +104,8 @@ pub(super) enum ReplySource {
     /// as expected, because the client may already have used the sequence number for a different
     /// command.
     Sequenced(ExpectedResponse),
-    /// The outcome of the next call. The scripts are kept in case the call must move to another
-    /// batch.
+    /// The outcome of the next call, and what the gate does with it. The scripts are kept in case
+    /// the call must move to another batch.
     Call(Continuation, Vec<Script>),
 }
 

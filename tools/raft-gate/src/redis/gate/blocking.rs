@@ -247,7 +247,8 @@ impl Gate {
         self.finish_command(id, reply);
     }
 
-    /// Whether `reply` would crash a worker process that would survive a lost connection.
+    /// Whether to close the connection instead of sending `reply`, because the reply would crash a
+    /// client application that would survive a lost connection.
     fn prefers_disconnect(&self, client: &Client, reply: &Reply) -> bool {
         let has_timeout = client.blocked.as_ref().is_some_and(|blocked| blocked.deadline.is_some());
         match reply {

@@ -46,12 +46,12 @@ const REPEAT_DELAY: Duration = Duration::from_millis(10);
 /// instead.
 const MAX_FAN_OUT: usize = 200_000;
 
-/// The memory limit for the *read tables* of all users together. A read table records which clients
-/// have read which keys.
+/// The memory limit for the *tracking tables* of all users together. A tracking table records which
+/// clients have read which keys.
 const MAX_TRACKING_TABLE_BYTES: usize = 128 << 20;
 
-/// The maximum number of keys evicted from the read tables per event loop iteration, in addition to
-/// one for each key that is read.
+/// The maximum number of keys evicted from the tracking tables per event loop iteration, in
+/// addition to one for each key that is read.
 const MAX_EVICTIONS_PER_ITERATION: usize = 1024;
 
 /// The state that keeps the client-side caches of one user coherent.
@@ -100,7 +100,7 @@ impl User {
     fn flush_deadline(&self) -> Option<Time> {
         let CacheState { held_responses: held, flush_at, .. } = &self.caches;
         if !self.registry.tracks_keys() {
-            // The last cache is gone, so no response needs to be held.
+            // The last cache is gone, so any held response is due at once.
             return held.front().map(|_| Time::ZERO);
         }
         held.front().map(|held| held.deadline).into_iter().chain(*flush_at).min()
@@ -109,7 +109,8 @@ impl User {
 
 /// Cache updates on batch responses.
 impl Gate {
-    /// Replies to a batch that was applied at log index `index`, or holds its response.
+    /// Replies to a batch that was applied at log index `index`, or holds its response if the
+    /// link's notifications (`received_through`) haven't reached that index (rule 2).
     pub(super) fn reply_or_hold(&mut self, batch: Batch, response: Bytes, index: Index) {
         match self.users.get_mut(batch.user) {
             Some(user) if user.registry.tracks_keys() && user.registry.received_through < index => {
@@ -140,7 +141,8 @@ impl Gate {
         }
     }
 
-    /// The client with `NOLOOP` that has made all writes of this batch, if there is one.
+    /// The client with `NOLOOP` (no invalidations for its own writes) that has made all writes of
+    /// this batch, if there is one.
     pub(super) fn sole_noloop_writer(&mut self, batch: &Batch) -> Option<ClientId> {
         let id = batch.items.first()?.client;
         let is_only_client = || batch.items.iter().all(|item| item.client == id);
@@ -164,6 +166,7 @@ impl Gate {
             let table = &mut self.users[user].caches.tracking_table;
             if table.may_have_changed(key, read_at) {
                 self.invalidate(id, Invalidation::unconditional(Bytes::copy_from_slice(key)));
+                // With `REDIRECT`, the cache listens on another connection (rule 1).
                 if self.clients[id.slot].redirect_id() > 0 {
                     self.schedule_repeat(user, key, Some(id));
                 }
@@ -178,6 +181,7 @@ impl Gate {
     /// `BCAST` may read over any other connection.
     pub(super) fn repeat_broadcasts(&mut self, user: UserId, call: &Call, read_at: Index) {
         let Some(User { registry, caches, .. }) = self.users.get(user) else { return };
+        // A flush counts as a notification for all keys, up to the log index `flushed_through`.
         let notified_through = registry.received_through.max(caches.tracking_table.flushed_through);
         if registry.topics(TopicKind::KeyPrefix).is_empty() || notified_through <= read_at {
             return;
@@ -306,7 +310,7 @@ impl Gate {
         self.send_invalidations_if(|client| client.user == user);
     }
 
-    /// Invalidates up to `max_keys` keys while the read tables exceed their limits.
+    /// Invalidates up to `max_keys` keys while the tracking tables exceed their limits.
     fn evict_tracked_keys(&mut self, max_keys: usize) {
         for _ in 0..max_keys {
             let Some(user) = self.user_to_evict_from() else { return };
@@ -317,7 +321,7 @@ impl Gate {
         }
     }
 
-    /// The user with the largest read table, if the tables together exceed a limit.
+    /// The user with the largest tracking table, if the tables together exceed a limit.
     pub(super) fn user_to_evict_from(&self) -> Option<UserId> {
         let tables = || self.users.iter().map(|user| &user.caches.tracking_table);
         let key_count: usize = tables().map(TrackingTable::key_count).sum();

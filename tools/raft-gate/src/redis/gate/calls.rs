@@ -124,8 +124,9 @@ impl Gate {
             }
             _ => {}
         }
-        // `preferred_kind` suits the command on its own. In a pipeline that mixes reads and writes,
-        // a read joins an executed batch.
+        // A `Read` batch is read-only, whereas an `Executed` batch goes through the log.
+        // `preferred_kind` suits the command on its own, but in a pipeline that mixes reads and
+        // writes, a read joins an `Executed` batch.
         let preferred_kind =
             if mode == CommandMode::Read { BatchKind::Read } else { BatchKind::Executed };
         let kind = self.choose_batch_kind(slot, preferred_kind);
@@ -146,6 +147,7 @@ impl Gate {
             "evalsha" | "evalsha_ro" => (spec.name, self.scripts.find(&args[1])),
             // `LOAD` is the only subcommand that needs the nodes.
             "script" => {
+                // This removes the source from `SCRIPT LOAD source`. The rest is overwritten below.
                 let script = self.scripts.insert_from_load(&args.remove(2))?;
                 ("raft.compile", Some(script))
             }

@@ -101,7 +101,8 @@ pub(crate) struct Client {
     /// requests in `input`.
     pub(super) deferred_request: Option<Request>,
     /// Whether the deferred request needs a different batch kind than the earlier requests. This
-    /// indicates a pipeline of mixed kinds, the rest of which then goes into one executed batch.
+    /// indicates a pipeline of mixed kinds, the rest of which then goes into one batch of kind
+    /// `BatchKind::Executed`.
     pub(super) needs_other_batch_kind: bool,
     pub(crate) backlog: InputBacklog,
     pub(super) pipeline: PipelineState,

@@ -125,7 +125,9 @@ impl ConfigParameters {
 }
 
 impl Gate {
-    /// Starts `CONFIG` if it needs the nodes. `args` starts with the subcommand.
+    /// Sends a `CONFIG` command to the nodes if it involves a cluster-wide parameter.
+    /// `finish_config_get` or `finish_config_set` then handles their reply. Otherwise returns
+    /// `None`, and leaves the command to `handle_config`. `args` starts with the subcommand.
     pub(super) fn start_config(
         &mut self,
         slot: usize,
@@ -139,6 +141,7 @@ impl Gate {
         let (kind, job) = match subcommand {
             "config|get" if needs_cluster(&parse_patterns(subcommand_args)?) => {
                 // A monitoring tool's `CONFIG GET *` needs a prompt reply, even without a leader.
+                // So it uses `Info`, a read with a shorter timeout.
                 let kind = if mentions_notifications(subcommand_args) {
                     BatchKind::Read
                 } else {
@@ -149,6 +152,7 @@ impl Gate {
                     command,
                     Continuation::ConfigGet(subcommand_args.into()),
                 );
+                // The reply to this second command provides `maxmemory`.
                 job.call.commands.push(vec![KEYSPACE_COMMAND.into()]);
                 job.call.is_transaction = true;
                 (kind, job)
@@ -208,8 +212,8 @@ impl Gate {
         self.list_parameters(patterns, notifications).unwrap_or_else(Reply::from)
     }
 
-    /// Completes a `CONFIG SET` that was sent to the nodes. If they have accepted it, the user is
-    /// an admin.
+    /// Completes a `CONFIG SET` that was sent to the nodes. They accept it only from an admin, so
+    /// the gate's own parameters can then be changed without another permission check.
     pub(super) fn finish_config_set(&mut self, args: &[Bytes], reply: Reply) -> Reply {
         if !matches!(reply, Reply::Bulk(_)) {
             return map_unsupported_error(reply);

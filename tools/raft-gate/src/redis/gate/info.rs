@@ -51,7 +51,8 @@ impl Gate {
             return error.into();
         }
         let client = &self.clients[slot];
-        // Any response carries the count of expired keys.
+        // `Stats` needs the count of expired keys. Nodes that support execution reports include it
+        // in every response, so the same query refreshes it.
         let needs_nodes = is_section_requested(requested, "Keyspace")
             || is_section_requested(requested, "Memory")
             || (self.nodes_support_reports && is_section_requested(requested, "Stats"));
@@ -203,7 +204,8 @@ fn parse_keyspace_reply(keyspace_reply: &Reply) -> Option<(i64, String)> {
     let mut expiring_count = numbers.next()?;
     let lines =
         numbers.enumerate().filter(|(_, key_count)| *key_count > 0).map(|(database, key_count)| {
-            // Nodes count the expiring keys of all databases together, so they are attributed to the first ones.
+            // Nodes count the expiring keys of all databases together, so the total is attributed
+            // to the lowest-numbered databases.
             let expires = expiring_count.min(key_count);
             expiring_count -= expires;
             format!("db{database}:keys={key_count},expires={expires},avg_ttl=0\r\n")

@@ -1,8 +1,9 @@
 //! Sends a client with `CLIENT TRACKING` the keys that it must drop from its cache.
 //!
-//! As in Redis, a client gets the reply to its own write before the invalidation, and with `NOLOOP`
-//! only that reply shows that the write was its own. So invalidations are queued while a client has
-//! commands in flight, unless they must be sent early.
+//! As in Redis, a client gets the reply to its own write before the invalidation. With `NOLOOP`, it
+//! gets no invalidation for its own write, but the gate learns only from the reply which write that
+//! was. So invalidations are queued while a client has commands in flight, unless they must be sent
+//! early.
 //!
 //! A client's *slot* is its index in `Gate::clients`.
 
@@ -166,7 +167,8 @@ impl Gate {
 }
 
 impl Client {
-    /// Whether the client has no command in flight that its invalidations should wait for.
+    /// Whether the client has no command in flight that its invalidations should wait for. A
+    /// *parked* client is blocked, as in `BLPOP`, with no attempt in flight.
     pub(super) fn can_receive_invalidations(&self) -> bool {
         self.is_idle() || self.is_parked()
     }

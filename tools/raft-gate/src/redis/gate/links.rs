@@ -7,11 +7,14 @@
 //!
 //! 1. `poll_new_link` requests a link, and `link_open_request` returns the request with which the
 //!    link looks for the leader.
-//! 2. `on_link_opened` or `on_link_failed` reports the result.
+//! 2. `on_link_opened` or `on_link_open_failed` reports the result.
 //! 3. While the link is open, `poll_link_update` and `on_update_acked` send the registry's changes,
 //!    one request at a time, and `handle_notifications` processes what the leader sends.
-//! 4. After `on_link_lost`, the link starts over with `link_open_request`. After `on_link_closed`,
-//!    the link is gone.
+//! 4. After `on_link_lost`, the link starts over with `link_open_request`. After
+//!    `on_idle_link_removed`, the link is gone.
+//!
+//! A user's `caches` field keeps client-side caches (`CLIENT TRACKING`) coherent. If the gate can't
+//! know which keys have changed, it *flushes* the caches: the clients must drop all cached keys.
 
 use raft_client::{ClientAuth, ClientError};
 use raft_commands::redis::link::{LinkNotification, LinkRejection, LinkUpdate, Topic, TopicKind};
@@ -30,8 +33,8 @@ impl Gate {
         self.users.get(user).is_some()
     }
 
-    /// Updates the clock. Links are read before any other call passes in the time of the current
-    /// iteration.
+    /// Updates the gate's clock. The event loop calls this before it reads from the links, because
+    /// no other call has passed in the time of the current iteration yet.
     pub(crate) const fn set_time(&mut self, time: Time) {
         self.now.time = time;
     }
@@ -99,6 +102,8 @@ impl Gate {
     /// commands that this confirms.
     pub(crate) fn on_update_acked(&mut self, user: UserId) {
         if self.users[user].registry.has_caught_up() {
+            // The link has delivered all missed changes, so cancel the flush that was scheduled
+            // when the previous link was lost.
             self.users[user].caches.flush_at = None;
         }
         while let Some(id) = self.users[user].registry.pop_confirmed() {
@@ -119,6 +124,7 @@ impl Gate {
         if through < previous_index {
             // The cluster has lost its data and started a new log.
             self.flush_caches(user);
+            // Any key may have changed up to this index, which replaces one from the old log.
             self.users[user].caches.tracking_table.flushed_through = through;
         }
         let mut changed_keys = Vec::new();
@@ -137,7 +143,8 @@ impl Gate {
                 LinkNotification::Gap => {
                     let reason = "the leader no longer has messages that it may have missed";
                     for topic in self.user_topics(user) {
-                        // Caches are flushed instead.
+                        // Subscribers to cache invalidations stay connected, since the flush below
+                        // covers what they have missed.
                         if !topic.kind.is_tracking() && topic.name != INVALIDATION_CHANNEL {
                             self.disconnect_subscribers(user, &topic, reason);
                         }
@@ -157,9 +164,11 @@ impl Gate {
             }
         }
         self.on_keys_changed(user, changed_keys);
+        // Responses to writes are held until the link has reported the keys that they changed.
         self.release_responses(user, through);
-        // Woken clients are served in LIFO order. So an application's cache on another connection
-        // receives its invalidation before the application receives the reply to its write.
+        // This comes last because the event loop serves woken clients in LIFO order. An
+        // application's cache on another connection thus receives its invalidation before the
+        // application receives the reply to its write, which was released above.
         self.send_invalidations();
     }
 

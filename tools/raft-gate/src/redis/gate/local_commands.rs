@@ -31,7 +31,8 @@ type ReplyResult = Result<Reply, ArgError>;
 
 impl Gate {
     /// Runs a command that the gate implements itself. The client's earlier commands have
-    /// completed. Some of these commands need the cluster, and reply later.
+    /// completed. Some of these commands need the cluster, and reply later. Most of the rest are
+    /// passed on to `execute_immediately`.
     pub(super) fn run_local_command(
         &mut self,
         slot: usize,
@@ -192,6 +193,7 @@ impl Gate {
             "client|caching" => client.set_caching_override(args)?,
             "client|getredir" => return Ok(Reply::Integer(client.redirect_id())),
             "client|trackinginfo" => return Ok(client.tracking_info()),
+            // Outside a transaction, `run_local_command` handles these.
             "client|reply" | "client|tracking" => {
                 return Err(ArgError::Formatted(format!(
                     "{subcommand} can't be used in a transaction"
@@ -335,6 +337,7 @@ fn type_filter(kind: &[u8]) -> Result<fn(&Client) -> bool, ArgError> {
 fn set_reply_mode(client: &mut Client, args: &mut Args<'_>) -> ReplyResult {
     client.reply_mode = match &args.next()?.to_ascii_lowercase()[..] {
         b"on" => ReplyMode::On,
+        // Two replies are skipped: this command's own, and the next one.
         b"skip" if client.reply_mode != ReplyMode::Off => ReplyMode::SkipTwo,
         b"skip" | b"off" => ReplyMode::Off,
         _ => return Err(ArgError::Syntax),

@@ -131,7 +131,8 @@ impl Gate {
             {
                 self.users.log_in(owner, auth, token_hash)
             }
-            // As in a Redis without a password, `AUTH default` succeeds with any password.
+            // As in a Redis without a password, `AUTH default` succeeds with any password. The
+            // client acts as the gate's own user, like one that hasn't logged in.
             _ if !needs_token && name.is_some() => UserId::GATE,
             (owner, _) => {
                 self.counters.rejected_logins += 1;

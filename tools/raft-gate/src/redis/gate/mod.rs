@@ -170,6 +170,8 @@ pub(crate) struct Gate {
     deferred_waits: BTreeSet<ClientId>,
     pub(crate) clients: Slab<Client>,
     next_client_serial: u64,
+    /// The per-user state, including the `outbox` of unsent batches and the `registry` of blocked
+    /// and subscribed clients.
     pub(crate) users: UserTable,
     /// The clients whose logins have not been sent yet, with their deadlines, oldest first.
     pending_logins: VecDeque<(ClientId, Time)>,
@@ -312,6 +314,7 @@ impl Gate {
         user: UserId,
         in_flight: impl Fn(BatchKind) -> usize,
     ) -> Option<WorkItem> {
+        // The subscription changes that the leader hasn't confirmed yet.
         let unconfirmed = self.users[user].registry.unconfirmed_range();
         loop {
             let mut batch =
@@ -380,6 +383,7 @@ impl Gate {
         let timer_deadline = self.timers.first().map(|timer| timer.deadline);
         let login_deadline = self.pending_logins.front().map(|(_, deadline)| *deadline);
         let cache_deadlines = self.users.iter().filter_map(User::cache_deadline);
+        // If the tracked keys exceed their limit, eviction is due immediately.
         let eviction_deadline = self.user_to_evict_from().map(|_| Time::ZERO);
         let linger_deadline =
             self.users.iter().filter_map(|user| user.outbox.linger_deadline(self.now.time)).min();

@@ -36,7 +36,8 @@ impl Gate {
         if !spec.accepts_arg_count(command.len()) {
             return Err(ArgError::WrongArity(spec.name));
         }
-        // Some simple commands become a store transaction. The leader executes all others.
+        // Some simple commands become a store transaction, in a `Direct` batch. All others become a
+        // *call*, which the leader executes.
         if let Some(sequenced) = SequencedCommand::parse(spec.name, args)? {
             if let SequencedCommand::Direct(direct) = &sequenced {
                 direct.check_value_size(self.settings.max_value_bytes)?;

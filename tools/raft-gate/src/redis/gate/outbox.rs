@@ -55,9 +55,10 @@ impl Outbox {
     /// in-flight batches of a given kind. While there are any, a batch that can still grow waits
     /// for more commands.
     ///
-    /// Writes also wait for the `unconfirmed` subscriptions that preceded them. Celery subscribes
-    /// to a result and immediately sends its job on another connection, and a new leader might
-    /// receive the job first.
+    /// Writes also wait for the subscription changes that preceded them. `unconfirmed` holds the
+    /// sequence numbers of the changes that the leader hasn't confirmed yet. For example, Celery
+    /// subscribes to a result and immediately sends its job on another connection, and a new leader
+    /// might receive the job first.
     pub(super) fn poll_write(
         &mut self,
         in_flight: impl Fn(BatchKind) -> usize,
@@ -192,8 +193,9 @@ impl Gate {
         client.needs_other_batch_kind = false;
         let user = client.user;
         let has_more_input = client.input.buffered_len() > 0;
-        // A change notification identifies only the log entry. So for `NOLOOP`, all writes in that
-        // entry must be the client's own.
+        // A client with `CLIENT TRACKING NOLOOP` gets no invalidations for its own writes. A change
+        // notification identifies only the log entry, so that client needs an *exclusive* batch,
+        // which no other client joins.
         if client.skips_own_writes() && matches!(kind, BatchKind::Direct | BatchKind::Executed) {
             let batch = self.new_batch(slot, kind, now);
             batch.is_exclusive = true;

@@ -60,6 +60,7 @@ impl Gate {
         now: ClockReading,
     ) -> Disposition {
         let client = &self.clients[slot];
+        // The client's earlier commands must complete first.
         if !client.is_idle() {
             return Disposition::Deferred;
         }
@@ -86,6 +87,7 @@ impl Gate {
         let spec = find(&args[0]).expect("the command was already looked up");
         let client = &mut self.clients[slot];
         client.is_admin = admin_reply == USER_IS_ADMIN;
+        // `CLIENT` is never denied: `can_manage` limits the connections that it affects.
         let is_denied = spec.name != "client" && !client.is_admin;
         let outcome = if is_denied {
             let denial = if spec.name == "script" { SCRIPT_FLUSH_DENIED } else { ADMIN_REQUIRED };
@@ -160,6 +162,7 @@ impl Gate {
                 audit::record_denial(AuditKind::Login, user, &client.address, audit::UNKNOWN_TOKEN)
             }
             None => {
+                // The client hasn't logged in, so the event has no user name.
                 audit::record_denial(AuditKind::Request, "", &client.address, NOT_LOGGED_IN_REASON)
             }
         }

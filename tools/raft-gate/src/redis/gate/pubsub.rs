@@ -329,6 +329,7 @@ impl Gate {
             }
         }
         client.state = ClientState::Idle;
+        // The statistics count one reply per command, however many topics it has.
         self.count_reply(id.slot, &Reply::OK);
         self.wake(id);
     }

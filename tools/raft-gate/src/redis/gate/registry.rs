@@ -260,11 +260,12 @@ impl LinkRegistry {
                     continue;
                 }
                 UpdateItem::EndOfRestore => {
-                    // An update either restores or changes, so this one ends here.
+                    // An update is either a `Restore` or a `Change`, so this one ends here.
                     progress.is_restoring = false;
                     break;
                 }
             };
+            // The weight measures the memory and work that a change costs the leader.
             weight += change.weight();
             if weight > MAX_UPDATE_WEIGHT {
                 progress.unsent.push_front(item);

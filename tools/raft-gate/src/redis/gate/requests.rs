@@ -6,6 +6,9 @@
 //! returned to the caller, which retries it later. A client is *idle* if it has nothing in
 //! progress.
 //!
+//! A request passes through `start_request` (statistics), `try_start_request` (local replies and
+//! errors), `process_command` (checks and `MULTI`) and `dispatch` (routing).
+//!
 //! A client's *slot* is its index in `Gate::clients`. A command's `spec` is its row in the command
 //! table.
 
@@ -63,6 +66,7 @@ impl Gate {
         if result.is_err() {
             client.pending_requests.pop_back();
         } else if spec.is_none_or(|spec| spec.name != "client") {
+            // `CLIENT CACHING` applies only to the next command.
             client.clear_caching_override();
         }
         result

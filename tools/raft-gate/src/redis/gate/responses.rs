@@ -3,7 +3,11 @@
 //! The event loop calls [`Gate::handle_response`]. A *direct* batch is a store transaction, and
 //! gets one response per step. Any other batch consists of *calls*, Redis commands that the leader
 //! executes, and gets one outcome per call. If the batch fails, its commands get an error. Replies
-//! are sent through [`Gate::finish_command`].
+//! are sent through [`Gate::finish_command`]. The reply to a call first passes through
+//! `finish_call`, which may retry or continue the command instead.
+//!
+//! *Invalidations* are the messages of `CLIENT TRACKING` that evict keys from client-side caches;
+//! see `caches.rs`.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +56,8 @@ impl Gate {
     ) {
         self.now = now;
         match (work, result) {
-            // A write batch was applied.
+            // A write batch was applied. This leads to `reply_to_writes`, but with client tracking
+            // only after the gate has received the write's change notifications.
             (WorkItem::Batch(batch), Ok(ReplyBody::Done { answer: response, at: entry_id })) => {
                 self.reply_or_hold(batch, response, entry_id.index)
             }
@@ -69,6 +74,8 @@ impl Gate {
             (WorkItem::Batch(batch), Err(error))
                 if may_be_command_specific(&error) && batch.is_shared_transaction() =>
             {
+                // One command may have failed the whole transaction. As calls, the commands succeed
+                // or fail individually.
                 self.resend_as_calls(batch, now);
             }
             (work, Err(error)) => {
@@ -89,6 +96,7 @@ impl Gate {
 
     /// Replies to the commands of a batch that was applied at log index `index`.
     pub(super) fn reply_to_writes(&mut self, batch: Batch, response: &Bytes, index: Index) {
+        // A client with `NOLOOP` wants no invalidations for its own writes.
         if let Some(id) = self.sole_noloop_writer(&batch) {
             self.drop_own_invalidations(id, index);
         }
@@ -229,6 +237,8 @@ impl Gate {
                         report.find_call(call_index),
                         read_index,
                     );
+                    // For `BCAST` caches, invalidate keys again if their changes have overtaken
+                    // this reply.
                     self.repeat_broadcasts(context.user, &job.call, read_index);
                     self.finish_call(id, job, reply, now);
                 }
@@ -239,7 +249,7 @@ impl Gate {
                     let position = call_index as u32 + 1;
                     self.block(id, job, wait, WaitTicket(index, position));
                 }
-                // A command wrapped in `RAFT.ONCE` never blocks.
+                // A command wrapped in `RAFT.ONCE` (exactly-once execution) never blocks.
                 Some(CallOutcome::Wait(_)) => self.finish_command(id, &Reply::NullArray),
                 // The leader has stopped before this call.
                 None => {
@@ -275,7 +285,8 @@ impl Gate {
     /// `RAFT.ONCE` sequence number: the cluster then executes nothing, and returns the cached
     /// response to the earlier command.
     fn handle_mismatched_response(&mut self, batch: Batch, response: &Bytes, now: ClockReading) {
-        // The command may be the same after all, if an older gate has sent it in another form.
+        // The sequence number may belong to this very command, if an older gate sent it in another
+        // form.
         if let Ok(Response::Transacted { answers: responses, .. }) = Response::decode(response)
             && let Some(reply) = legacy_cached_reply(&batch, &responses)
         {

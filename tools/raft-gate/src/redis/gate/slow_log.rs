@@ -50,7 +50,8 @@ impl SlowLog {
 impl Gate {
     /// Logs a call (a command or transaction) that a node has reported as slow.
     pub(super) fn log_slow_call(&mut self, id: ClientId, call: &Call, duration: Duration) {
-        // Of the gate's internal commands, only the steps of a flush are work that a client has asked for.
+        // `find` looks up Redis commands. Any other command is internal to the gate, and of these
+        // only `raft.flush`, one step of a flush, is work that a client has requested.
         let is_client_command =
             |args: &Vec<Bytes>| find(&args[0]).is_some() || args[0] == "raft.flush";
         if !call.commands.iter().any(is_client_command) {

@@ -95,6 +95,7 @@ impl Statistics {
         // The code is embedded in an `INFO` line.
         let is_valid = (1..=MAX_CODE_BYTES).contains(&code.len())
             && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        // A code that `error_code` recognizes is counted even when the table is full.
         let has_capacity = self.errors_by_code.len() < MAX_ERROR_CODES
             || self.errors_by_code.contains_key(code)
             || reply.error_code().is_some();
@@ -102,6 +103,7 @@ impl Statistics {
         *self.errors_by_code.entry(code.to_owned()).or_default() += 1;
     }
 
+    /// Adds the counts that the leader has reported with its response to a batch.
     pub(super) fn add_report(&mut self, report: &BatchReport) {
         self.keyspace_hits += u64::from(report.hits);
         self.keyspace_misses += u64::from(report.misses);

@@ -88,8 +88,9 @@ impl Gate {
             return Ok(Disposition::Started);
         }
         // An older leader would close the *link*, the gate's subscription connection, on receiving
-        // a subscription to keys. So first probe with a command that fails as long as there can be
-        // such a leader.
+        // a subscription to keys. So first probe with a command that fails unless all nodes support
+        // tracking. They do from the same feature level as batch reports, hence
+        // `nodes_support_reports`.
         let continuation =
             Continuation::EnableTracking(Box::new(TrackingRequest { options, topics }));
         let job = CallJob::new(client.database, vec![NOTIFICATIONS_COMMAND.into()], continuation);
@@ -198,8 +199,9 @@ impl Client {
     /// Whether the keys that this job reads must be tracked.
     pub(super) fn should_track_reads(&self, job: &CallJob) -> bool {
         let Some(tracker) = &self.tracker else { return false };
-        // If a write is retried after an election, its response lacks the report of the keys read,
-        // which would flush the client's whole cache.
+        // Don't track a call without cacheable commands. If such a write were retried after an
+        // election, its response would lack the list of keys read, and the gate would have to flush
+        // the client's whole cache.
         if !job.call.commands.iter().any(|args| find_cacheable(&args[0]).is_some()) {
             return false;
         }

@@ -29,7 +29,8 @@ pub(super) struct TrackingTable {
     /// For each hash bucket, the log index of the last change to a key in that bucket. A collision
     /// only causes a spurious invalidation. Empty until the first change.
     last_changes: Vec<Index>,
-    /// Any key may have changed up to this log index.
+    /// The log index up to which the last flush of all client caches covers changes. The table has
+    /// no record of those changes, so any key may have changed up to this index.
     pub(super) flushed_through: Index,
     /// Eviction cycles through the table, and resumes at this key.
     last_evicted: Bytes,

@@ -90,7 +90,7 @@ pub(crate) struct RequestReader {
 pub(crate) enum ReadStatus {
     /// More data may be available.
     MaybeMore,
-    /// The socket would block.
+    /// The socket would block, or a short read has drained it.
     WouldBlock,
     /// The client has closed the connection.
     Closed,

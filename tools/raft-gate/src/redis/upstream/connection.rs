@@ -267,6 +267,7 @@ impl<T: Transport> Upstream<T> {
         if io.cluster.is_level_known() || self.batch().is_none() || is_expired {
             return self.ensure_session(io);
         }
+        // An empty user query serves as the read that finds the leader. Its response is ignored.
         let request =
             ClientRequest::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Lease);
         self.submit(Ok(request), RequestPurpose::FindLeader, io)
@@ -274,7 +275,8 @@ impl<T: Transport> Upstream<T> {
 
     /// Submits the first request for the session that the work needs, or else the work itself.
     fn ensure_session(&mut self, io: &IoContext<'_, T>) -> Option<CompletedWork> {
-        // The gate may have learned the level since it sealed the batch.
+        // Request a report (the statistics that a node returns with the replies) if the cluster
+        // supports that. The gate may have learned the feature level only after it built the batch.
         if let Some(WorkItem::Batch(batch)) = &mut self.work
             && io.cluster.has_level(REPORTS_LEVEL)
         {
@@ -505,8 +507,9 @@ fn build_write_request(
     }
 }
 
-/// Encodes the calls of a batch. `allows_large_batch` says that all nodes have [`LARGE_REDIS_BATCH_LEVEL`], and so
-/// accept calls that are longer than the command of a log entry. An older node would close the connection.
+/// Encodes the calls of a batch. `allows_large_batch` means that all nodes have
+/// [`LARGE_REDIS_BATCH_LEVEL`], and so accept calls that are longer than the command of a log
+/// entry. An older node would close the connection.
 fn encode_calls(batch: &Batch, allows_large_batch: bool) -> Result<Vec<u8>, ClientError> {
     let encoded = batch.calls.encode();
     if allows_large_batch || encoded.len() <= MAX_COMMAND_BYTES {

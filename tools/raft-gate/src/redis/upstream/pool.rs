@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Nodes grant permissions per connection. The *dedicated* connections use the gate's own
-//! credentials, and serve the clients that haven't logged in. A *shared* connection takes the
-//! credentials of whichever user needs it.
+//! credentials, and serve the clients that haven't logged in (`UserId::GATE`). A *shared*
+//! connection takes the credentials of whichever user needs it.
 //!
 //! In each iteration, the event loop calls [`UpstreamPool::next_work`] until it returns `None`, and
 //! starts each work item on its connection. It calls [`UpstreamPool::on_work_finished`] when a
@@ -66,9 +66,9 @@ struct UserLoad {
     idle_index: Option<usize>,
     /// The number of connections that are carrying the user's work.
     busy_count: usize,
-    /// The number of the user's store transactions in flight.
+    /// The number of the user's in-flight batches that are sent as a plain store transaction.
     direct_batches: usize,
-    /// The number of the user's leader-executed write batches in flight.
+    /// The number of the user's in-flight write batches whose Redis commands the leader executes.
     executed_batches: usize,
     /// Whether more than half of the connections are busy, for any user.
     is_pool_busy: bool,
@@ -130,7 +130,8 @@ impl<T: Transport> UpstreamPool<T> {
     }
 
     /// Whether exactly one write batch is in flight, and it has many commands. Further writes of
-    /// its user then linger anyway, so the event loop needn't wake up for each arriving command.
+    /// its user are then held back anyway, so the event loop needn't wake up for each arriving
+    /// command.
     pub(crate) fn has_single_busy_batch(&self) -> bool {
         let writers =
             self.upstreams.iter().filter(|upstream| upstream.traffic == TrafficClass::Writes);

@@ -65,7 +65,8 @@ pub(crate) struct IoContext<'a, T: Transport = Dialer> {
     pub(crate) now: Time,
 }
 
-/// Creates the dispatchers of upstream connections and links.
+/// Creates the dispatchers of upstream connections and links. A `Dispatcher` is the part of the
+/// client library that finds the leader and retries requests.
 #[derive(Debug)]
 pub(crate) struct DispatcherFactory {
     options: Options,

@@ -3,6 +3,10 @@
 //! The search assigns log indexes to rejected writes and to *unknown writes*, whose outcome no
 //! client learned. Interchangeable unknown writes form a *class*. An *inferred write* is one whose
 //! index a read revealed. See `timeline.rs`.
+//!
+//! Each key has a *timeline* of events with known indexes. The cursor points at the next event and
+//! holds the key's state before it. Writes are placed in the *gap* before that event, above their
+//! *floor*, an exclusive lower bound on the index.
 
 use super::{PlacementSearch, SearchChoice, SearchCursor, WriteRef};
 use crate::check::history::WriteOp;
@@ -70,10 +74,11 @@ impl PlacementSearch<'_> {
             let may_help = match (prerequisite, write_class.op) {
                 (Prerequisite::Unsatisfiable, _) => false,
                 (Prerequisite::AnyWrite, _) => true,
-                // Writes that precede a delete make no difference.
+                // A delete erases the writes before it, so it is only worth trying first in a gap.
                 (Prerequisite::Version(_), WriteOp::Delete) => cursor.is_first_in_gap,
                 (Prerequisite::Version(required_version), _) => version < required_version,
             };
+            // Whether a write has an effect doesn't depend on its index, so 0 will do.
             let has_effect = apply_write(cursor.state, write_class.op, 0).is_some();
             if may_help && has_effect && self.can_go_unobserved(cursor, write_class.op) {
                 let indexes = self.candidate_indexes(cursor, WriteRef::Unknown(class), max_index);

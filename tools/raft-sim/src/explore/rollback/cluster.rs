@@ -1,7 +1,9 @@
 //! Three Raft cores with the real [`RollbackProtection`], wired together as in the server. Writes
 //! become durable immediately.
 //!
-//! `docs/rollback-protocol.md` explains the terms *doubt*, *fork* and *yield*.
+//! A node is *in doubt* after evidence that it has lost acknowledged state. Two logs have *forked*
+//! if they differ in a way that Raft can't produce. The side without a quorum then *yields*: it
+//! quarantines its log. See `docs/rollback-protocol.md`.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -21,6 +23,7 @@ pub(super) const NODE_INDEXES: [usize; 3] = [0, 1, 2];
 
 #[derive(Clone)]
 pub(super) struct ModelNode {
+    /// The Raft core, with its simulated disk, clock and outgoing messages.
     pub(super) host: ScriptHost,
     /// The durable state of the rollback protocol, which survives a crash.
     pub(super) provenance: Provenance,
@@ -49,6 +52,7 @@ struct Link {
 
 #[derive(Clone)]
 pub(super) struct ModelCluster {
+    /// The nodes, which search states share copy-on-write.
     pub(super) nodes: [Rc<ModelNode>; 3],
     /// The cached fingerprint of each node. It is cleared when the node changes.
     fingerprints: [Option<u128>; 3],
@@ -71,6 +75,7 @@ impl ModelNode {
         StartNumber(100 * self.start_count + u64::from(self.host.local_member().id.number()))
     }
 
+    /// Records the peers' match indexes, which a leader's heartbeat carries.
     fn record_progress(&mut self, message: &Message) {
         if let MessageBody::Heartbeat { commit, levels: peer_matches, .. } = &message.body {
             for peer_match in peer_matches {
@@ -147,6 +152,7 @@ impl ModelCluster {
     pub(super) fn crash(&mut self, node_index: usize) {
         NODE_INDEXES.into_iter().for_each(|peer| self.disconnect(node_index, peer));
         let node = self.node_mut(node_index);
+        // No pending write survives.
         node.host.crash(0, false);
         (node.protection, node.progress) = Default::default();
         let id = node.host.local_member().id;
@@ -263,6 +269,7 @@ impl ModelCluster {
                 if let PeerVerdict::Yield(first_index) = verdict {
                     let node = self.node_mut(node_index);
                     let ScriptDisk { entries, .. } = &mut node.host.disk;
+                    // Only the bootstrap entry stays.
                     node.quarantined.extend(entries.drain(1..));
                     node.provenance = Provenance::after_quarantine(first_index);
                 }
@@ -296,6 +303,7 @@ impl ModelCluster {
         }
     }
 
+    /// Hashes the cluster's state, so that the search can recognize states that it has seen.
     pub(super) fn fingerprint(&mut self, ignored_fields: &[&str]) -> Hash128 {
         let mut hash = Hash128::new();
         for (node, node_hash) in self.nodes.iter().zip(&mut self.fingerprints) {

@@ -2,10 +2,15 @@
 //! restarts from an old disk image, which leaves node 1 (the *witness*) with the only copy of an
 //! acknowledged write. Node 2 (the *absentee*) was down during that write.
 //!
-//! The log may *fork* here: nodes may commit different entries at one index, which the other scopes
-//! rule out. Steps are also coarser than in those scopes: a step is a start, a crash, a handshake,
-//! a timeout, a proposal, or the delivery of all frames in flight from one node to another.
-//! In-flight frames are delivered in a fixed order, and only crashes can be interleaved with them.
+//! A *scope* is a model-checking scenario, with a limit on each kind of step. The log may *fork*
+//! here: nodes may commit different entries at one index, which the other scopes rule out. Steps
+//! are also coarser than in those scopes: a step is a start, a crash, a handshake, a timeout, a
+//! proposal, or the delivery of all frames in flight from one node to another. In-flight frames are
+//! delivered in a fixed order, and only crashes can be interleaved with them.
+//!
+//! A node that learns that it has lost state is *in doubt* until it has caught up. While a node
+//! *abstains*, it counts towards no quorum. A node is *serving* if it belongs to a quorum whose
+//! leader has committed an entry in this term.
 
 mod cluster;
 #[cfg(test)]
@@ -24,6 +29,7 @@ use super::panics::catch_panic;
 use super::{Counterexample, ExploreOptions, ExploreReport, Scope, fingerprint};
 use crate::script::StoredEntry;
 
+// Zero-based node indexes. All three nodes are ordinary voters that store data.
 const WITNESS: usize = 0;
 const ABSENTEE: usize = 1;
 const VICTIM: usize = 2;
@@ -48,8 +54,10 @@ enum Step {
 #[derive(Clone)]
 struct SearchState {
     cluster: ModelCluster,
+    /// How many steps of each `LimitKind` have been taken.
     step_counts: [u8; LIMIT_KIND_COUNT],
-    /// Whether the witness connected to the victim before any election.
+    /// Whether the witness connected to the victim before any election, so that the victim learned
+    /// of its loss in time.
     is_victim_warned: bool,
     path: Vec<Step>,
 }
@@ -144,6 +152,7 @@ impl SearchState {
             ]);
         }
         state.apply_and_settle(&[Step::Propose(WITNESS), Step::Crash(VICTIM)]);
+        // Roll back the victim's log and its durable protocol state (the provenance).
         let victim = state.cluster.node_mut(VICTIM);
         (victim.host.disk, victim.provenance) = (image.host.disk.clone(), image.provenance.clone());
         let acked_write = state
@@ -324,13 +333,14 @@ impl SearchState {
                 .filter(|node_index| before.cluster.is_isolated(*node_index))
             {
                 // An isolated node waits for its own side of the fork before it yields to the other
-                // side.
+                // side and quarantines its log. Skip that wait.
                 let host = &mut self.cluster.node_mut(node_index).host;
                 host.now = host.now + Duration::from_secs(10);
             }
             let leader = self.serving_leader();
             let is_leader =
                 self.cluster.raft(candidate).is_some_and(|raft| raft.leadership_term().is_some());
+            // A leader sends a heartbeat. If there is none, the candidate campaigns.
             self.apply_and_settle(&[leader
                 .or(is_leader.then_some(candidate))
                 .map_or(Step::Campaign(candidate), Step::Heartbeat)]);

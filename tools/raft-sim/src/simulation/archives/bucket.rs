@@ -63,6 +63,7 @@ impl SimProcess {
         let max_delay_ms =
             if self.sim().bucket.fault == Some(BucketFault::Slow) { 8000 } else { 60 };
         let delay = Duration::from_millis(self.sim().rng.log_uniform(5, max_delay_ms));
+        // The wait fails if the process was killed. The archiver treats `InvalidInput` as fatal.
         self.wait(delay).map_err(|_| ErrorKind::InvalidInput)?;
         let mut sim = self.sim();
         let should_fail = sim.bucket.fault == Some(BucketFault::Flaky) && sim.rng.permille(200);

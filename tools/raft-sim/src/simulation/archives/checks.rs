@@ -1,5 +1,5 @@
-//! Restores from the bucket, and checks the result against the states that the cluster actually
-//! went through.
+//! Restores from the bucket (the simulated storage of the backup archive), and checks the result
+//! against the states that the cluster actually went through.
 
 use std::io::Read;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use super::process::SimProcess;
 /// How long after losing a file the archive may still be reported as healthy.
 const LOSS_DETECTION_TIME: Duration = Duration::from_secs(60);
 
-/// The maximum error of a point-in-time restore.
+/// The maximum error of a point-in-time restore: slightly more than the archive's
+/// `CLOCK_TOLERANCE`.
 const TIME_TOLERANCE: Duration = Duration::from_millis(305);
 
 /// How far into the past point-in-time restores reach.
@@ -38,6 +39,7 @@ struct HashMachine(u128);
 struct NoopDecryptor;
 
 struct RestoredState {
+    /// The period during which this was the cluster's current state.
     validity: ValidityPeriod,
     outcome: raft_archive::RestoreOutcome,
 }
@@ -89,7 +91,7 @@ impl RestoreChecker {
 }
 
 /// Checks that, while the archive is reported as healthy, a restore yields a state no older than
-/// `max_age`.
+/// `max_archive_age`.
 fn check_latest_restore(process: &SimProcess) -> Result<(), String> {
     let started_at = process.scheduler.now();
     let was_healthy = process.sim().cluster.is_archive_healthy(started_at);

@@ -1,5 +1,6 @@
-//! A model of the cluster for the archive simulation: a single committed log, whose state is a hash
-//! of all its entries. The only production code here is the node's health check of the archive.
+//! A model of the cluster for the simulation of the archive (the continuous backup): a single
+//! committed log, whose state is a hash of all its entries. The only production code here is the
+//! node's health check of the archive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -127,11 +128,13 @@ impl ClusterModel {
     }
 
     /// Takes a snapshot and compacts the log. Like a real checkpoint, the snapshot's entry repeats
-    /// the clock offset.
+    /// the offset between log time and the wall clock.
     pub(super) fn take_snapshot(&mut self, now: Time) -> RetainedSnapshot {
         self.append(self.last_id().term, EntryKind::CLOCK, &self.encode_clock_offset(now), now);
         let last = self.last_id();
         let before_last = |count: u64| Index(last.index.0.saturating_sub(count));
+        // Retain the entries that the archiver still needs, up to `max_lag_entries`, and all
+        // entries after the previous checkpoint.
         let needed_after = self
             .archive_monitor
             .retain_after()
@@ -166,7 +169,8 @@ impl ClusterModel {
         }
     }
 
-    /// Returns a page of the entries that follow the first of the requested ids that the log holds.
+    /// Returns a page of entries. It starts after the first id in `request.behind` that the log
+    /// contains.
     pub(super) fn read_log(&self, request: &LogRequest) -> LogPage {
         let last = self.last_id();
         let is_in_log = |id: &LogId| {

@@ -78,6 +78,7 @@ pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     let mut checker = RestoreChecker::default();
     check_until(&main, &mut checker, |_, now| now.since(Time::ZERO) >= scenario.duration);
     fault_processes.iter().for_each(SimProcess::kill);
+    // The crashing archivers were just killed, and the recovery needs one that runs.
     background.extend((!has_stable_archiver).then(start_archiver));
     check_recovery(&main, &mut checker);
     background.iter().for_each(SimProcess::kill);
@@ -106,6 +107,7 @@ fn spawn_loop(
     main.spawn(move |process| while body(&process).is_ok() {})
 }
 
+/// Runs the restore checks periodically, until `is_done` returns true or there is a violation.
 fn check_until(
     main: &SimProcess,
     checker: &mut RestoreChecker,

@@ -134,6 +134,7 @@ impl ArchiverIo for SimProcess {
         }
         let duration = Duration::from_millis(self.sim().rng.log_uniform(10, 15_000));
         self.wait(duration)?;
+        // The hash stands in for the snapshot's content.
         write(&id.hash.to_le_bytes())
     }
 

@@ -33,6 +33,7 @@ pub(super) struct ElectionWorkload {
     rate_permille: u64,
     /// The value that the client writes to the leader key.
     server_name: Vec<u8>,
+    /// The number of leases that the client has started so far.
     lease_count: u64,
     lease: Option<Lease>,
     /// Every other kind of step is followed by `Inspect`, to find out what effect it had.
@@ -168,7 +169,9 @@ impl ElectionWorkload {
         }
         let leader = key.map(|key| (key.created, key.value.unwrap_or_default().to_vec()));
         history.record_observation(page.id.index, page.log_time, leader.clone());
-        // 0 closes the lease, 1 deletes the key, 2 restarts, and 3 to 7 renew the lease.
+        // Choose the next action: 0 closes the lease, 1 deletes the key, 2 restarts, 3 to 7 renew
+        // the lease, and 8 to 11 only inspect again. Acquiring an available key takes priority over
+        // the last two.
         let roll = self.rng.below(12);
         let session = session.filter(|session| {
             self.lease.as_ref().is_some_and(|lease| lease.opened_at == session.opened_at)
@@ -209,7 +212,8 @@ impl ElectionWorkload {
     }
 
     fn start_new_lease(&mut self, log_time: LogTime) {
-        // Every second lease name has the previous name as a prefix.
+        // The names end in `1`, `1'`, `3`, `3'` and so on, so every second name has the previous
+        // one as a prefix.
         let name = format!(" {}{}", self.lease_count | 1, ["", "'"][self.lease_count as usize % 2]);
         let name = [&self.server_name[..], name.as_bytes()].concat();
         self.lease_count += 1;

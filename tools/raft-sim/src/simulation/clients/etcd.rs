@@ -383,6 +383,7 @@ impl SimClient {
     ) -> (ClientRequest, CallPurpose) {
         let etcd = self.etcd_worker();
         let latest = history.last_observed_index();
+        // The response must reflect at least the entry at this index.
         let mut min_index = Index::ZERO;
         if let Some((client_request, request_id)) =
             etcd.gate.as_mut().and_then(|gate| gate.next_request(history))

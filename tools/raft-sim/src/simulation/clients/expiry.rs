@@ -79,6 +79,8 @@ impl SimClient {
     /// Handles a response in this workload. While the key exists, the next request is scheduled for
     /// about its expiry time.
     pub(super) fn handle_expiry_response(&mut self, now: u64, body: &ReplyBody) {
+        // This resets the state to `Unknown`, so the workload starts over unless a state is set
+        // below.
         let state = mem::take(&mut self.expiry.state);
         if let (KeyState::Unknown, ReplyBody::Done { at, .. }) = (state, body) {
             self.expiry.state = KeyState::Written(at.index);

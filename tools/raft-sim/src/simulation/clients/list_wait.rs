@@ -147,6 +147,7 @@ impl SimClient {
                 match LinkNotification::decode_all(&events).as_deref() {
                     Ok([]) => wait.record_heartbeat(through, history),
                     Ok([LinkNotification::Wake(ticket)]) if *ticket == wait.waiter.ticket => {
+                        // Count this case for coverage; see markers.rs.
                         recorder::mark("world", "a worker is woken");
                         self.finish_list_wait_early(now, history);
                     }

@@ -143,8 +143,8 @@ impl SimClient {
         (session_name, seq)
     }
 
-    /// Records the result of the in-flight request. An incorrect response is stored as the client's
-    /// violation.
+    /// Records the result of the in-flight request. The response must reflect at least the entry
+    /// `min_index`. An incorrect response is stored as the client's violation.
     pub(super) fn handle_worker_result(
         &mut self,
         now_nanos: u64,

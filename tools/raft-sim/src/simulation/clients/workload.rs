@@ -1,5 +1,8 @@
 //! Chooses a client's next request: one from a specialized workload, or else a random key-value
 //! operation.
+//!
+//! A request comes with a `CallPurpose`, which selects the handler of its response.
+//! `rng.permille(n)` is true with probability `n / 1000`.
 
 use raft_client::{ClientRequest, Session};
 use raft_state::kv::{ExpectedState, Operation, Query, Scan, SessionId};
@@ -86,6 +89,8 @@ impl SimClient {
         (request, CallPurpose::Recorded(call_id))
     }
 
+    /// Returns a query for the state of a new session name. The session starts at the log time of
+    /// the response.
     pub(super) fn open_session_request(&self) -> (ClientRequest, CallPurpose) {
         let name = format!("client {} {}", self.index, self.session_count + 1);
         (

@@ -27,6 +27,7 @@ use crate::simulation::sim_io::SimStream;
 const CACHED_COUNTERS: [(CounterKind, &str); 2] =
     [(CounterKind::String, STRING_KEY), (CounterKind::Hash, HASH_KEY)];
 
+/// The client picks one of these modes. The prefix `x` covers the keys of both counters.
 const TRACKING_COMMANDS: [&str; 2] = ["CLIENT TRACKING ON", "CLIENT TRACKING ON BCAST PREFIX x"];
 
 /// The maximum number of operations in a pipeline.
@@ -183,7 +184,8 @@ impl CachingClient {
             .ok_or_else(|| format!("unexpected replies to {operation:?}: {replies:?}"))?;
         match (operation, outcome) {
             (GateOperation::Read(counter), OperationResult::Count(count)) => {
-                // Keep an older cached value, as if it belonged to another field of the same key.
+                // Keep an older cached value, so that only an invalidation can remove it. A real
+                // client would do the same if the value belonged to another field of the key.
                 self.cache[counter as usize].get_or_insert(count);
             }
             (_, OperationResult::Count(_)) => self.has_written = true,

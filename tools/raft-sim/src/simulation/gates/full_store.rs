@@ -24,8 +24,8 @@ const REJECTED_WRITE_COUNT: usize = 20;
 const REQUIRED_CHEAP_ROUNDS: u32 = 3;
 const MAX_ROUNDS: u32 = 100;
 
-/// The gate sends the cluster one batch for the rejected transaction, and one that resends its
-/// commands as separate calls.
+/// The gate first sends the commands of all clients as one transaction, which is rejected as a
+/// whole. A second batch resends them as separate calls.
 const MAX_BATCHES_PER_CHEAP_ROUND: u64 = 2;
 
 const ROUND_TIMEOUT_NANOS: u64 = 120_000_000_000;

@@ -2,7 +2,8 @@
 //! links, and fails connections.
 //!
 //! Side 0 of a connection is the dialer, and side 1 the acceptor. A `direction` is the side that
-//! sends, so `1 - direction` receives.
+//! sends, so `1 - direction` receives, and `pipes[direction]` holds the data between them. The two
+//! flags of `notify_readiness` are `readable` and `writable`.
 
 use std::io::ErrorKind;
 
@@ -143,6 +144,7 @@ impl Network {
         if can_deliver {
             let segments = std::mem::take(&mut pipe.retransmit_queue);
             let is_fin_queued = std::mem::take(&mut pipe.is_fin_queued);
+            // The segments are in flight again, until `on_data` subtracts them.
             pipe.in_flight_bytes += segments.iter().map(|bytes| bytes.len()).sum::<usize>();
             for bytes in segments {
                 self.on_data(connection_id, direction, bytes);

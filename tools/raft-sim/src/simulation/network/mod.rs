@@ -6,7 +6,8 @@
 //! break and new ones are opened.
 //!
 //! A socket is identified by a connection id and a `side`: 0 for the dialer and 1 for the acceptor.
-//! A `direction` is the side that sends. All times are in nanoseconds.
+//! A `direction` is the side that sends. *Address index* n stands for the IP address 10.0.0.(n +
+//! 1). All times are in nanoseconds.
 
 mod delivery;
 mod sockets;

@@ -1,7 +1,8 @@
 //! The socket operations of the simulated network: dial, accept, read, write and close.
 //!
 //! Side 0 of a connection is the dialer, and side 1 the acceptor. A socket writes to `pipes[side]`
-//! and reads from `pipes[1 - side]`. All times are in nanoseconds.
+//! and reads from `pipes[1 - side]`; a `direction` is the sending side. A connection's slot in
+//! `connections` is `None` once both sides are closed. All times are in nanoseconds.
 
 use std::io::{self, ErrorKind};
 use std::mem;
@@ -42,6 +43,8 @@ impl Network {
         Some(connection_id)
     }
 
+    /// Identifies the owner's current process. A host's generation is incremented whenever its
+    /// process exits, so the sockets of earlier processes get no events.
     pub(super) fn current_generation(&self, owner: SocketOwner) -> u64 {
         match owner {
             SocketOwner::Host(host_id) => self.hosts[host_id].generation,

@@ -1,4 +1,7 @@
 //! Samples a scenario's faults, spare nodes, snapshot settings and network conditions.
+//!
+//! `Random::stream(seed, name)` derives an independent generator for each name, and `permille(n)`
+//! is true with a probability of n/1000.
 
 use std::time::Duration;
 
@@ -19,6 +22,7 @@ pub(super) fn choose_faults(
         |fault: &Fault| Random::stream(seed, &fault.name()).permille(fault.probability_permille());
     let is_allowed =
         |fault: &Fault| overrides.faults.as_ref().is_none_or(|faults| faults.contains(fault));
+    // `Drills` and each of the `exclusive_faults` below rule out all other faults.
     if is_selected(&Fault::Drills) && is_allowed(&Fault::Drills) {
         return (vec![Fault::Drills], false);
     }
@@ -34,6 +38,8 @@ pub(super) fn choose_faults(
     }
     let is_selected = |fault: &Fault| !exclusive_faults.contains(fault) && is_selected(fault);
     let has_slow_replays = is_selected(&Fault::SlowReplays) && is_allowed(&Fault::SlowReplays);
+    // In a *calm* scenario, only crashes and shutdowns can keep clients waiting, so their waiting
+    // time can be checked.
     if has_slow_replays && Random::stream(seed, "calm").permille(200) {
         let is_enabled =
             |fault: &Fault| matches!(fault, Fault::Crashes | Fault::Stops) || is_selected(fault);
@@ -123,6 +129,8 @@ pub(super) fn generate_network_conditions(
     election_ms: u64,
     has_delays: bool,
 ) -> NetworkConditions {
+    // The delay varies by up to 5% of the election timeout, and a spike lasts up to four election
+    // timeouts.
     let min_delay_nanos = rng.log_uniform(20_000, 200_000);
     let max_delay_nanos = min_delay_nanos + rng.log_uniform(20_000, election_ms * 50_000);
     let spike_permille = rng.log_uniform(1, 200);

@@ -59,7 +59,8 @@ impl ObjectStore for DirectoryStore {
     fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>> {
         let root = path::absolute(&self.root)?;
         let staging_dir = root.join(STAGING_DIR);
-        // Only the first write may create the archive.
+        // Only the first write may create the archive. `cleanup` has run if there was an earlier
+        // one.
         if self.cleanup.is_completed() {
             check_archive_exists(&root)?;
         }

@@ -19,6 +19,7 @@ use crate::progress::Progress;
 
 pub(super) struct ReplayMachine<'a> {
     backend: ReplayBackend,
+    /// The private keys that decrypt the archive.
     identities: &'a Identities,
 }
 
@@ -53,6 +54,8 @@ impl raft_archive::Replayable for ReplayMachine<'_> {
 }
 
 impl<'a> ReplayMachine<'a> {
+    /// Spawns `program`, which contains a custom state machine, or uses the built-in store if it is
+    /// `None`.
     pub(super) fn start(
         program: Option<&Path>,
         identities: &'a Identities,
@@ -92,8 +95,8 @@ impl<'a> ReplayMachine<'a> {
         }
     }
 
-    /// Executes a request on files whose checksums are verified, so any failure is blamed on the
-    /// state machine.
+    /// Like `send`, for a request on files whose checksums are verified, so any failure is blamed
+    /// on the state machine.
     fn execute(&mut self, request: ReplayRequest) -> Result<u128, CliError> {
         self.send(request).map_err(|error| {
             CliError::usage(format!("the replay has failed: {error}")).hint(
@@ -103,6 +106,8 @@ impl<'a> ReplayMachine<'a> {
         })
     }
 
+    /// Runs a request in the backend. Returns the state hash for `Hash` and `Save`, and 0
+    /// otherwise.
     fn send(&mut self, request: ReplayRequest) -> Result<u128, String> {
         match &mut self.backend {
             ReplayBackend::InProcess(engine) => engine.handle_request(request),

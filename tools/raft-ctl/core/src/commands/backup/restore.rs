@@ -28,6 +28,8 @@ struct RestoreJson<'a> {
     state_hash: String,
     /// The last index at which the replayed state hash matched a hash recorded by the cluster.
     proved_index: u64,
+    /// The set of archive files that was restored. A new timeline starts whenever all nodes are
+    /// rolled back.
     timeline: u32,
 }
 
@@ -42,6 +44,7 @@ pub(super) fn run(
     let archive = Archive::open(&args.archive)?;
     let (mut replayer, outcome) =
         replay_archive(&archive, args.end.until, args.replay.program.as_deref())?;
+    // If the restore point is later than the last entry, TTLs must count down until that point.
     if let Some(time) = outcome.idle_until {
         replayer.machine.advance_time_to(time);
     }

@@ -117,6 +117,8 @@ fn transaction_text(transaction: &Transaction<'_>, style: LineStyle<'_>) -> Stri
     if transaction.conditions().next().is_some() {
         return transaction::format_transaction(transaction);
     }
+    // Without conditions, only the `then` actions run. A gate (`raft-gate`) batches the writes of
+    // many clients into one entry, so display only those that match the key filter.
     let is_match = |action: &Action<'_>| {
         let mut is_match = !style.filter.filters_by_key();
         KeyWrite::for_each_in(*action, &mut |write| is_match |= style.filter.matches_write(write));

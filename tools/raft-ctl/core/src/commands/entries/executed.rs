@@ -1,5 +1,5 @@
-//! Formats entries that the leader executed: the effects of Redis commands and etcd calls, and the
-//! Redis replies.
+//! Formats entries that the leader executed. For a Redis command or an etcd call, the log holds the
+//! resulting *effects* (primitive writes) rather than the request. Redis replies are formatted too.
 
 use std::time::Duration;
 
@@ -50,6 +50,7 @@ pub(super) fn to_text(
                 let args: Vec<String> = args.map(|arg| style.half_width().quote_arg(arg)).collect();
                 Some(format!("{verb} {}", args.join(" ")))
             }
+            // Omit bookkeeping, which only keeps a collection's index or counters in sync.
             Some(_) => None,
         },
     }));
@@ -68,8 +69,8 @@ pub(super) fn display_items<'a>(
     filter: &EntryFilter,
 ) -> Vec<DisplayItem<'a>> {
     let mut items = Vec::new();
-    // A run is a sequence of deletions in ascending key order. If a flush marker ends it, one
-    // summary replaces its items.
+    // A flush is logged as a *run* of deletions in ascending key order, followed by a marker
+    // effect. When a marker ends a run, one summary replaces the run's items.
     let mut run_keys: Vec<&[u8]> = Vec::new();
     let mut run_start = 0;
     for (key, effect, continues_run) in effects_in_runs(executed) {

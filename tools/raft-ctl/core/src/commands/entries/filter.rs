@@ -112,6 +112,7 @@ impl EntryFilter {
         Ok(self)
     }
 
+    /// Whether every entry in `indexes` matches.
     pub(in crate::commands) fn filters_only_by_index(&self) -> bool {
         !self.filters_by_key()
             && !self.filters_by_time()
@@ -144,6 +145,7 @@ impl EntryFilter {
         self.indexes.contains(&index) && self.times.contains(&date.estimate())
     }
 
+    /// Whether an entry matches by user, type and key. `is_in_range` checks its index and time.
     pub(in crate::commands) fn matches(&self, decoded: &DecodedEntry<'_>) -> bool {
         let is_entry_user = |user: &String| decoded.user == Some(user);
         (self.users.is_empty() || self.users.iter().any(is_entry_user))

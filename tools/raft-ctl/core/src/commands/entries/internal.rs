@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::commands::member_list::{format_members, members_json};
 use crate::output::{self, Blob};
 
+/// An entry's content, as text and as the fields for `--json`.
 pub(super) struct EntryDescription {
     pub(super) text: String,
     pub(super) fields: Value,

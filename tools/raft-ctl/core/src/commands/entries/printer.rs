@@ -61,6 +61,8 @@ impl EntryPrinter {
         }
     }
 
+    /// Prints an entry and, with `--replay`, the keys that expired before and after its writes.
+    /// `located` has the entry's position in the log files, if known.
     pub(in crate::commands) fn print<'a>(
         &mut self,
         selected: &SelectedEntry<'a>,

@@ -18,7 +18,8 @@ pub(in crate::commands) struct EntryReplayer {
 /// The result of applying one entry.
 pub(super) struct ReplayResult {
     pub(super) outcome: EntryOutcome,
-    /// The keys that a command changed. Empty for executed entries, whose effects are in the log.
+    /// The keys that a command changed. Empty for an *executed* entry: the leader ran its command,
+    /// and the entry itself lists the resulting writes (its effects).
     pub(super) changes: Vec<KeyChange>,
     /// The keys that expired before and after the entry's own writes.
     pub(super) expired_keys: [Vec<Vec<u8>>; 2],
@@ -118,6 +119,8 @@ fn find_rejection(response: &Response<'_>) -> Option<&'static str> {
 }
 
 impl KeyChange {
+    /// An `event` of `None` means that only the key's expiry changed. Expired keys yield no change,
+    /// since `expired_keys` lists them.
     fn from_event((key, event): (&[u8], Option<EventKind<'_>>)) -> Option<KeyChange> {
         let (type_name, value) = match event {
             Some(EventKind::Put { value, .. }) => ("put", Some(value.into_owned())),

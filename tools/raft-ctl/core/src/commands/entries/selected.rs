@@ -1,4 +1,5 @@
-//! A selected entry with its date and outcome, and its text and JSON formats.
+//! Formats a log entry that was selected for a listing, as text or as JSON, with its date and
+//! outcome.
 
 use raft_model::{EntryRef, Index};
 use raft_state::kv::{Command, Operation};
@@ -22,6 +23,7 @@ pub(in crate::commands) struct SelectedEntry<'a> {
     pub(super) duplicate_of: Option<Index>,
     /// Whether an earlier entry requested to close this entry's session.
     pub(super) is_session_closed: bool,
+    /// The result of applying the entry to a state machine. `None` if the log wasn't replayed.
     pub(super) replay_result: Option<ReplayResult>,
     /// False if the entry was selected only for the keys that expired when it was applied.
     pub(super) matches_filter: bool,

@@ -1,5 +1,9 @@
 //! Consumes entries in log order, and returns those that match the filter, with their outcomes if
 //! known.
+//!
+//! The log doesn't store outcomes. With `--replay`, they come from applying the entries to a state
+//! machine, which also reveals the keys that expire. Otherwise the selector can only recognize
+//! *duplicates*: retries with the session and sequence number of a recent entry.
 
 use raft_model::{EntryRef, Index};
 use raft_state::kv::Command;
@@ -45,6 +49,8 @@ impl EntrySelector {
         }
     }
 
+    /// Processes the next entry. Returns it if it matches the filter, or if a matching key expires
+    /// at it.
     pub(in crate::commands) fn select<'a>(
         &mut self,
         entry: EntryRef<'a>,
@@ -94,6 +100,8 @@ impl EntrySelector {
         self.warnings.print(&self.filter);
     }
 
+    /// Applies the entry. Returns `None` if there is no replay, or if the replayed state already
+    /// includes the entry.
     fn replay_entry(
         &mut self,
         decoded: &DecodedEntry<'_>,

@@ -165,6 +165,7 @@ fn find_divergence(
         let left_batch = read_fingerprints(left, next_index, last)?;
         let Some(batch_end) = left_batch.last().map(|last| last.index) else { return Ok(None) };
         let right_batch = read_fingerprints(right, next_index, batch_end)?;
+        // Corrupt entries are missing from a batch, so match by log index rather than by position.
         for right_entry in &right_batch {
             let position =
                 left_batch.binary_search_by_key(&right_entry.index, |left_entry| left_entry.index);

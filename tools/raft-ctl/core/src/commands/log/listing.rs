@@ -20,7 +20,8 @@ pub(super) struct EntryLister {
     selector: EntrySelector,
     pub(super) printer: EntryPrinter,
     first_requested: Index,
-    /// The next entry to read.
+    /// The next entry to read. It may start before `first_requested`, because the selector needs
+    /// earlier entries to determine outcomes.
     next_index: Index,
 }
 
@@ -93,8 +94,8 @@ pub(super) fn build_selector(
     EntrySelector::new(filter.clone(), machine.map(EntryReplayer::new))
 }
 
-/// Loads the latest state before index `first` from which the log continues, or else the earliest
-/// such state.
+/// Loads the state at which `--replay` starts: the latest state before index `first` from which the
+/// log continues, or else the earliest state from which it does.
 fn load_state_before(source: &LogSource, first: Index) -> Result<Machine, CliError> {
     let base = source.view.base();
     let mut snapshots =

@@ -1,4 +1,4 @@
-//! `log ls`: list the segments.
+//! `log ls`: lists the segment files of a node's log.
 
 use raft_ctl_args::{DataDirArgs, GlobalArgs};
 use raft_model::Index;
@@ -11,6 +11,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, JSON_VERSION, Output, Table};
 
+/// A leading `>` aligns a column to the right. The last column holds a note.
 const COLUMNS: &[&str] =
     &["ORDINAL", ">FIRST", ">LAST", ">ENTRIES", ">BLOCKS", ">USED", ">FILE", ""];
 
@@ -51,7 +52,9 @@ impl<'a> From<&'a SegmentSummary> for SegmentJson<'a> {
 
 #[derive(Serialize)]
 struct ListJson<'a> {
+    /// The version of the JSON format.
     v: u32,
+    /// Whether a running node is using the directory.
     live: bool,
     segments: Vec<SegmentJson<'a>>,
 }

@@ -26,6 +26,7 @@ pub(super) fn run(
     let (dir, index) = args.dir_and_index().ok_or_else(missing_index_error)?;
     let index = Index(index);
     let source = LogSource::open(dir, global)?;
+    // Corruption up to this entry fails the command, but only after the entry has been printed.
     let integrity = source.check_integrity_up_to(index).map(|()| Exit::Success);
     let mut result = None;
     source.read(index..=index, |item| {
@@ -130,7 +131,7 @@ fn format_field(value: &Value, max_width: usize) -> Vec<String> {
     }
 }
 
-/// `  00000010  75 73 65 72 3a 31                                |user:1|`
+/// Formats up to 16 bytes as one line of a hex dump: `00000010  75 73 65 72 3a 31  |user:1|`.
 fn hex_dump_line(offset: usize, bytes: &[u8]) -> String {
     let hex: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let to_printable =

@@ -1,5 +1,5 @@
-//! The log that a `log` subcommand reads: a data directory or a single segment. Every subcommand
-//! finishes through this module, so none can hide corruption.
+//! The log that a `log` subcommand reads: a data directory or a single segment. Reads skip corrupt
+//! entries, so every subcommand finishes with this module's integrity check.
 
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
@@ -149,7 +149,7 @@ impl LogSource {
         warn_if_out_of_range(points, self.view.base().index, self.last_index());
     }
 
-    /// Warns that the last entries of a running node may not be durable yet.
+    /// Warns that the last entries of a running node may not be committed yet.
     pub(super) fn warn_if_live(&self, out: &mut Output) -> Result<(), CliError> {
         if !self.is_live() || out.is_json() {
             return Ok(());

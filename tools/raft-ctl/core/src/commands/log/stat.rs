@@ -43,6 +43,7 @@ struct StatJson<'a> {
     last_date: Option<WallTime>,
     users: BTreeMap<String, EntryStatsJson>,
     prefixes: Vec<PrefixJson<'a>>,
+    /// Whether there were too many prefixes to count all, so that their sums may be too low.
     approximate: bool,
 }
 

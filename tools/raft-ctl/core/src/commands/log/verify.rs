@@ -18,6 +18,7 @@ use crate::output::{
 struct VerifyJson<'a> {
     v: u32,
     verdict: &'static str,
+    /// Whether a running node is using the directory.
     live: bool,
     #[serde(flatten)]
     range: RangeJson,

@@ -54,6 +54,7 @@ pub(super) fn run(
     let plan = find_plan(args)?;
     let tasks = build_tasks(args, &plan)?;
     if !args.no_probe {
+        // The members that the plan removes as lost must really be down.
         probe::ensure_unreachable(plan.given_up.iter())?;
     }
     // All directories are checked before the first one is changed.

@@ -1,5 +1,8 @@
-//! Prints recovery plans and surveys (summaries of surviving data directories) as text. The plan's
-//! *base* is the survivor whose log the others adopt.
+//! Prints the plans for recovering a cluster that has lost its majority, and the summaries of
+//! surviving data directories, as text. The plan's `base` is the survivor whose log the others
+//! adopt, `seats` are the new members, and `given_up` are the removed ones.
+//!
+//! The number passed to `print_wrapped` is the indent of continuation lines.
 
 use raft_ctl_args::RecoverPlanArgs;
 
@@ -9,6 +12,7 @@ use crate::error::CliError;
 use crate::log_time;
 use crate::output::{self, BOLD, ERROR_STYLE, Output, SUCCESS_STYLE, Table, WARNING_STYLE, styled};
 
+/// A leading `>` aligns a column to the right. The last column holds a note.
 const COLUMNS: &[&str] =
     &["NODE", "ADDRESS", ">LAST ENTRY", "LOG TIME", ">SNAPSHOT", ">TERM", ">VOTE", ">STARTS", ""];
 
@@ -91,6 +95,7 @@ pub(super) fn print_plan(
 
 fn node_row(plan: &RecoveryPlan, retained: &RetainedNode) -> Vec<String> {
     let record = plan.seats.iter().find(|member| member.id == retained.node);
+    // `common` is the last index that the node's log shares with the base's log.
     let note = if retained.node == plan.base {
         "the others take over its log".to_owned()
     } else if retained.common.is_none() {

@@ -69,7 +69,8 @@ fn run_plan(args: &RecoverPlanArgs, dry_run: bool, out: &mut Output) -> Result<E
     let survivors: Vec<Survivor> = survivors.collect::<Result<_, _>>()?;
     let plan = plan::build_plan(&survivors, &args.keep)?;
     if !args.no_probe {
-        // Both the removed members and the survivors must be down.
+        // Both the removed members (`given_up`) and the members of the new epoch (`seats`) must be
+        // down.
         probe::ensure_unreachable(plan.given_up.iter().chain(&plan.seats))?;
     }
     if let Some(path) = args.save.as_ref().filter(|_| !dry_run) {

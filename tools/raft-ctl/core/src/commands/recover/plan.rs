@@ -62,6 +62,7 @@ pub(super) struct RetainedNode {
     pub(super) last: LogPosition,
     pub(super) last_time_nanoseconds: u64,
     pub(super) snapshot: Option<LogPosition>,
+    /// The size of the incomplete block that a crash left at the end of the log.
     pub(super) torn_bytes: u64,
     /// The last index that this node's log shares with the base, or `None` if the node needs a
     /// snapshot.
@@ -192,8 +193,8 @@ fn check_same_cluster(survivors: &[Survivor]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Checks that no two logs have forked. The base's log would replace the other branch and its
-/// acknowledged writes.
+/// Checks that no two logs have forked, that is, may have committed different entries at the same
+/// index. The base's log would replace the other branch and its acknowledged writes.
 fn check_no_fork(survivors: &[Survivor]) -> Result<(), CliError> {
     for (i, survivor) in survivors.iter().enumerate() {
         for other in &survivors[i + 1..] {
@@ -251,10 +252,14 @@ fn check_majority_lost(base: &Survivor, survivors: &[Survivor]) -> Result<(), Cl
         .hint("start them: the cluster continues without any loss; nothing was changed"))
 }
 
-/// Checks that the nodes that lack the new epoch's first entry can't elect a leader among
-/// themselves. Nodes that have the entry don't vote for them, since their logs are less up to date.
+/// Checks that the other retained nodes can follow the base. Their snapshots must agree with its
+/// log, and they must be unable to elect a leader among themselves while they lack the new epoch's
+/// first entry. Nodes that have the entry don't vote for them, since their logs are less up to
+/// date.
 fn check_followers(base: &Survivor, retained: &[&Survivor]) -> Result<(), CliError> {
     for survivor in retained.iter().filter(|survivor| survivor.node != base.node) {
+        // `base.base` is the position just before the base node's first log entry. An older
+        // snapshot can't be compared with that log.
         let snapshot =
             survivor.newest_snapshot().filter(|position| position.index >= base.base.index);
         if snapshot.is_some_and(|position| base.term_at(position.index) != Some(position.term)) {

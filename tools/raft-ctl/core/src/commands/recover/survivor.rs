@@ -1,5 +1,5 @@
-//! The persistent state of a surviving node, read from its data directory or from a
-//! `recover survey` file.
+//! The persistent state of a *survivor*, a node that remains after the cluster has lost its
+//! majority. It is read from the node's data directory or from a `recover survey` file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -70,6 +70,7 @@ pub(super) struct Survivor {
     pub(super) last: LogPosition,
     pub(super) last_time_nanoseconds: u64,
     pub(super) snapshots: Vec<LogPosition>,
+    /// The size of the incomplete last block that a crash left in the log, or 0.
     pub(super) torn_bytes: u64,
     pub(super) configuration_index: u64,
     /// The cluster's members.

@@ -1,4 +1,5 @@
-//! `repair apply`: rebuild the corrupt segments.
+//! `repair apply`: rebuilds the corrupt log segments with entries from other nodes. It takes the
+//! hash that `repair plan` printed, and fails if the plan has changed since.
 
 use std::path::Path;
 
@@ -58,6 +59,7 @@ pub(super) fn run(
     }
     let mut reports = Vec::new();
     let mut current_plan = plan;
+    // Each repair covers one segment, so plan again after it.
     while let Some(next_repair) = repair.take().filter(|_| reports.len() < MAX_REPAIRS) {
         reports.push(repair_segment(next_repair, context, reports.len())?);
         let previous_hash = current_plan.hash;

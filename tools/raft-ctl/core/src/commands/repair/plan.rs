@@ -33,11 +33,15 @@ struct PlanJson {
     hash: String,
     node: u16,
     damage: Vec<CorruptionJson>,
+    /// What must be fetched: nothing (`whole`), a range (`entries`), or a leader's log
+    /// (`everything`).
     step: Option<&'static str>,
+    /// The index and term of the last lost entry.
     until_index: Option<u64>,
     until_term: Option<u64>,
     /// Whether a reachable node has the lost entries.
     possible: bool,
+    /// A description of each node's response.
     nodes: Vec<String>,
 }
 
@@ -93,8 +97,8 @@ pub(super) fn build_plan(
     Ok((RepairPlan { node: options.node.number(), corruptions, need, hash }, repair))
 }
 
-/// Accepts any snapshot state. Only the node, whose version may differ, can determine whether it
-/// loads.
+/// Accepts any snapshot state. Only the node, whose version may differ from this tool's, can
+/// determine whether the state loads.
 #[derive(Debug)]
 struct DiscardSink;
 
@@ -144,6 +148,7 @@ fn query_sources(
                     is_repairable = true;
                     format!("{name}: holds the lost entries")
                 }
+                // Otherwise the node can only help as a leader, whose entire log is copied.
                 Ok(page) => match repair.check_leader(&page) {
                     Ok(()) => {
                         is_repairable = true;

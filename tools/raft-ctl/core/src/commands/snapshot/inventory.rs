@@ -91,7 +91,8 @@ impl SnapshotInventory {
     ///
     /// A custom state machine may serialize the same state differently on each node. But the nodes
     /// compare state hashes at each snapshot's index: a node that differs from the majority
-    /// quarantines its snapshots, and without a majority all nodes report a dispute.
+    /// quarantines its snapshots, and without a majority all nodes report a dispute. So unless
+    /// there is a dispute, snapshots that end at the same entry hold the same state.
     pub(super) fn is_same_state(&self, left: SnapshotId, right: SnapshotId) -> bool {
         let mut reasons = self.cluster.live_statuses().flat_map(|status| &status.reasons);
         let is_disputed = reasons.any(|reason| reason.code == "state_disputed");

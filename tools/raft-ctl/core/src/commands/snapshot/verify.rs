@@ -41,6 +41,7 @@ struct IssueJson<'a> {
 struct VerificationReport {
     /// `None` if the header or footer can't be read.
     header: Option<(SnapshotId, SnapshotHeader)>,
+    /// The loaded key-value state. `None` if loading failed, or for a custom state machine.
     machine: Option<Machine>,
     /// Each problem's file offset, if known, and its description.
     issues: Vec<(Option<u64>, String)>,
@@ -86,6 +87,7 @@ fn verify_file(path: &Path) -> Result<VerificationReport, CliError> {
     let issues = errors?.iter().map(offset_and_message).collect();
     let mut report = VerificationReport { header, machine: None, issues };
     if let Some(error) = load_error {
+        // Only content from a newer version fails here. Corrupt content is in `issues` already.
         classify_load_error(&error)?;
     }
     if let Some((_, header)) = &report.header

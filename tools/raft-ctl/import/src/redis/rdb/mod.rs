@@ -148,6 +148,7 @@ impl<R: Read + Seek> RdbReader<R> {
     /// internally.
     pub(super) fn next_record(&mut self) -> Result<RdbRecord> {
         let input = &mut self.input;
+        // An oversized string is read as empty and sets this field, which `read_value` checks.
         input.oversized_string_len = None;
         let mut expires_at_ms = None;
         loop {

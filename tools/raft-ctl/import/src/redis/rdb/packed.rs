@@ -43,7 +43,8 @@ impl PackedReader {
     /// Returns `None` if the header is invalid.
     pub(super) fn new(encoding: PackedEncoding, string: Bytes) -> Option<PackedReader> {
         let (rest, integer_bytes) = match encoding {
-            // An oversized string is read as empty. It has no items, but isn't corrupt.
+            // The RDB reader returns an oversized string as empty. It has no items, but isn't
+            // corrupt.
             _ if string.is_empty() => (string, 0),
             PackedEncoding::Intset => parse_intset_header(string)?,
             PackedEncoding::Ziplist => (list_body(&string, ZIPLIST_HEADER_BYTES)?, 0),

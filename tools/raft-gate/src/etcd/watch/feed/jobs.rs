@@ -45,7 +45,8 @@ pub struct FeedJob {
     pub(super) kind: JobKind,
 }
 
-/// Identifies the watches that a job serves.
+/// Identifies the watches that a job serves. A `Serial` is the feed's internal key for a stream or
+/// a watch.
 pub(super) enum JobKind {
     /// All synced watches. `from` is the first revision that the poll requests.
     SharedPoll { from: u64 },
@@ -87,8 +88,9 @@ impl WatchFeed {
                 self.catch_up_jobs_in_flight += 1;
                 return Some(job);
             }
-            // While the stream was queued, its outbox has filled up or its watches have ended. In the
-            // first case, it is queued again when its client has read.
+            // While the stream was queued, its outbox (the messages that its client hasn't read)
+            // has filled up, or its watches have ended. In the first case, the stream is queued
+            // again when its client reads.
             self.clear_catch_up_job(stream_serial);
         }
         self.worker_waker = Some(waker.clone());

@@ -1,5 +1,8 @@
-//! Sentinel's event channels. Events are published only when the roster, the leader's list of
-//! gates, changes.
+//! The event channels of Redis Sentinel, which the gate (the Redis proxy) emulates.
+//!
+//! Events are published only when the *roster*, the leader's list of gates, changes. The first gate
+//! in the roster is presented to clients as the master. Each gate has a `data` endpoint for Redis
+//! commands, and a `sentinel` endpoint for Sentinel commands.
 
 use raft_commands::redis::link::{Topic, TopicKind};
 use raft_commands::redis::{Reply, glob};

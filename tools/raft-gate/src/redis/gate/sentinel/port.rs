@@ -1,7 +1,9 @@
 //! How connections to the Sentinel port differ from others: their commands, their login, and their
 //! `INFO`.
 //!
-//! The *roster* is the leader's list of gates. A client's *slot* is its index in `Gate::clients`.
+//! The *roster* is the leader's list of the gates (proxies) that have a Sentinel port. It is
+//! *stale* if no leader has confirmed it within the timeout. The *data port* is the ordinary Redis
+//! port. A client's *slot* is its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_commands::redis::table::REDIS_VERSION;
@@ -130,8 +132,8 @@ impl Gate {
 }
 
 impl Client {
-    /// Whether this is a Sentinel connection that uses memory which the clients of the data port
-    /// need.
+    /// Whether this is a Sentinel connection whose buffers exceed their limit. The limit preserves
+    /// memory for the clients of the data port.
     pub(crate) const fn exceeds_sentinel_memory_limit(&self) -> bool {
         self.is_on_sentinel_port && self.memory_bytes > MAX_CONNECTION_BYTES
     }

@@ -1,7 +1,9 @@
 //! The subcommands of `SENTINEL`. The maps in their replies contain only strings, and the field
 //! order matters because the Predis client finds fields by position.
 //!
-//! The *roster* is the leader's list of gates; its first gate is the master.
+//! The *roster* is the leader's list of gates. On the Sentinel port, every gate reports the first
+//! gate of the roster as the master. On the data port, a gate reports itself. A client's *slot* is
+//! its index in `Gate::clients`.
 
 use bytes::Bytes;
 use raft_commands::redis::{ArgError, Args, Reply};
@@ -94,7 +96,7 @@ impl Gate {
         ])
     }
 
-    /// A failover needs a majority of the nodes, not of the gates.
+    /// Executes `SENTINEL CKQUORUM`. A failover needs a majority of the nodes, not of the gates.
     fn check_quorum(&self) -> Reply {
         if self.health.check_leader_contact().is_err() {
             return Reply::Error("NOQUORUM 0 usable Sentinels. The gate reaches no leader".into());

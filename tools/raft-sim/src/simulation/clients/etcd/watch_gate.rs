@@ -291,6 +291,7 @@ impl GateTask {
                 JobRequest::CheckAccess(spans) => spans.first().cloned(),
             },
             GateTask::CreateWatch(_, span) => Some(span.clone()),
+            // An access check without keys still returns the revision.
             GateTask::Progress(_) => None,
         };
         ClientRequest::etcd_read(&access_check_request(span), Consistency::Linearizable)

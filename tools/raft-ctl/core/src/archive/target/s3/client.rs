@@ -61,12 +61,13 @@ impl S3Client {
         S3Client { agent, bucket, credentials, has_responded: AtomicBool::new(false) }
     }
 
+    /// Like `fetch`, but discards the response.
     pub(super) fn execute(&self, request: &S3Request<'_>) -> io::Result<()> {
         self.fetch(request, |_| Some(()))
     }
 
-    /// Sends a request and reads the whole response. `extract` returns `None` if the response is
-    /// not the expected one.
+    /// Like `stream`, but reads the whole response and parses it as XML. `extract` returns `None`
+    /// if the response is not the expected one.
     pub(super) fn fetch<T>(
         &self,
         request: &S3Request<'_>,
@@ -84,8 +85,8 @@ impl S3Client {
         })
     }
 
-    /// Sends a request and passes a successful response to `receive`. Errors from `receive` are
-    /// retried too.
+    /// Sends a request, with retries, and passes a successful response to `receive`. Errors from
+    /// `receive` are retried too.
     pub(super) fn stream<T>(
         &self,
         request: &S3Request<'_>,
@@ -112,6 +113,8 @@ impl S3Client {
         }
     }
 
+    /// Makes one signed attempt. A `Cautious` attempt allows for a slower transfer, and sends
+    /// `Expect: 100-continue` before a body.
     fn send_once(&self, request: &S3Request<'_>, mode: AttemptMode) -> Result<Response, S3Error> {
         let builder = request.signed_builder(&self.bucket, &self.credentials, mode);
         let idle_timeout = request.idle_timeout(mode);

@@ -8,6 +8,7 @@ const MAX_ELEMENTS: usize = 200_000;
 
 pub(super) struct Document<'a> {
     pub(super) root_name: &'a str,
+    /// All elements except the root, in the order of their end tags.
     elements: Vec<Element<'a>>,
 }
 

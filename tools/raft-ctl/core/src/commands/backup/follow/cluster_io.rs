@@ -1,4 +1,5 @@
-//! The archiver's I/O in production: real nodes, clocks and encryption keys.
+//! The production I/O of the *archiver*, which runs the continuous backup: real nodes, clocks and
+//! encryption keys.
 
 use std::sync::mpsc::Sender;
 use std::sync::{Mutex, MutexGuard, Once};
@@ -23,6 +24,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(super) struct ClusterIo {
     /// The context's endpoints are updated as the membership changes.
     context: Mutex<Context>,
+    /// The public keys for which uploads are encrypted.
     recipients: Recipients,
     event_tx: Sender<Result<ArchiverEvent, ArchiveError>>,
     started_at: Instant,

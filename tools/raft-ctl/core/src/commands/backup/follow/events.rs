@@ -1,4 +1,5 @@
-//! Prints the archiver's events as text or JSON.
+//! Prints the archiver's events as text or JSON. The *archiver* writes the continuous backup: it
+//! copies full backups and log entries to the *target*, where the archive is stored.
 
 use raft_archive::WallTime;
 use raft_archive::archiver::{ArchiverConfig, ArchiverEvent};
@@ -15,41 +16,20 @@ pub(super) struct EventPrinter<'a>(pub(super) &'a ArchiverConfig);
 #[serde(tag = "event", rename_all = "snake_case")]
 enum EventFields {
     /// The archiver has started.
-    Following {
-        after_index: Option<u64>,
-        keep_seconds: Seconds,
-        base_interval_seconds: Seconds,
-    },
+    Following { after_index: Option<u64>, keep_seconds: Seconds, base_interval_seconds: Seconds },
     /// A full backup was stored.
-    Base {
-        index: u64,
-        bytes: u64,
-    },
+    Base { index: u64, bytes: u64 },
     /// These entries were skipped, and can't be restored.
-    Gap {
-        first_index: u64,
-        last_index: u64,
-        from: WallTime,
-    },
+    Gap { first_index: u64, last_index: u64, from: WallTime },
     /// Files beyond the retention period were deleted.
-    Expired {
-        files: u64,
-        oldest: WallTime,
-    },
+    Expired { files: u64, oldest: WallTime },
     /// The target has lost the entries after this index, or all full backups if it is `None`.
-    Missing {
-        after_index: Option<u64>,
-    },
+    Missing { after_index: Option<u64> },
     /// Repaired: lost entries were archived again.
-    Mended {
-        first_index: u64,
-        last_index: u64,
-    },
+    Mended { first_index: u64, last_index: u64 },
     /// The cluster has lost an archived entry, so the archive continues on a new timeline.
-    RolledBack {
-        lost_index: u64,
-        timeline: u32,
-    },
+    RolledBack { lost_index: u64, timeline: u32 },
+    /// The current state can be restored again.
     CaughtUp,
 }
 

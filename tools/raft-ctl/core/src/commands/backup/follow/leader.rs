@@ -1,4 +1,6 @@
-//! Queries the leader for the end of the committed log, and fetches the committed entries.
+//! The continuous backup's connection to the cluster. It queries the leader for the end of the
+//! committed log, and fetches the committed entries from a follower if possible, or else from the
+//! leader.
 
 use std::time::Duration;
 
@@ -75,6 +77,7 @@ impl archiver::LeaderConnection for LeaderClient {
             return Err(ArchiveError::NoLeader);
         }
         // This log id doesn't exist until a new leader has applied an entry of its own term.
+        // Reading the empty range after it checks that, and also returns where the log starts.
         let last = LogId::new(status.term, status.applied);
         let page = self.connection.read_log(last, last)?;
         // `behind` is `None` if the leader's log doesn't contain that entry.
@@ -115,6 +118,7 @@ impl NodeConnection {
         cluster_hash_from_snapshot(&self.request(|client| client.snapshot_chunk(newest.id, 0))?)
     }
 
+    /// Reads a page of the entries in `(after, last]`.
     fn read_log(&mut self, after: LogId, last: LogId) -> Result<LogPage, CliError> {
         self.request(|client| client.log(LogRequest { behind: vec![after], until: Some(last) }))
     }

@@ -62,6 +62,8 @@ pub(super) fn run(args: &FollowArgs, context: Context, out: &mut Output) -> Resu
     signals::exit_successfully_on_signal()?;
     let handle = ArchiverHandle::start(&args.archive, config, &context)?;
     let first_event = handle.next_event()?;
+    // The archive looks new (`after: None`), although the nodes know of one. It is then reported as
+    // broken until it has a full backup.
     if first_event == (ArchiverEvent::Started { after: None })
         && archive_age(&ClusterStatus::query(&context), &context).is_some()
     {

@@ -27,8 +27,8 @@ struct TimelineVerifier<'a> {
     replayer: Replayer<ReplayMachine<'a>>,
     /// The full backups that the replay hasn't reached yet.
     pending_backups: VecDeque<FileName>,
-    /// The [holes](Catalog::holes) for which the name of the missing file isn't known yet, as
-    /// (first missing index, next existing file).
+    /// The [holes](Catalog::holes) (ranges of entries that the archive has lost) for which the name
+    /// of the missing file isn't known yet, as (first missing index, next existing file).
     holes: Vec<(Index, FileName)>,
     /// Keyed by file path.
     file_errors: BTreeMap<String, FileError>,
@@ -125,6 +125,8 @@ impl TimelineVerifier<'_> {
             ));
         }
         let Some(previous) = file.previous_file else { return };
+        // A file covers the entries in `(after, last]`. If a hole ends within `previous`, that is
+        // the missing file.
         let is_within_previous = |(_, next_file): &(Index, FileName)| {
             previous.after < next_file.after && next_file.after <= previous.last.index
         };
@@ -149,8 +151,10 @@ impl TimelineVerifier<'_> {
         let mut names = self.target.list_files(FULL_BACKUP_DIR)?;
         names.retain(|name| !foreign_paths.contains(&name.path()));
         let fresh_catalog = Catalog::from_names(names);
+        // Entries before the horizon have expired, so they may be missing.
         let retention_horizon = fresh_catalog.horizon.max(self.catalog.horizon);
-        // A state mismatch in an original file also invalidates the merged file that contains it.
+        // A merged file combines several *original* log files. A state mismatch in an original also
+        // invalidates the merged file that contains it.
         let mismatched =
             self.file_errors.values().filter(|error| error.kind == FileErrorKind::StateMismatch);
         let mismatched: Vec<FileName> =
