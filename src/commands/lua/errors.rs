@@ -7,7 +7,7 @@ use mlua::{Error, Lua, Result, Value};
 use super::limits::LimitError;
 use super::memory::memory_limit;
 use super::state::UncaughtError;
-use crate::redis::{Reply, quote_arg};
+use crate::redis::{Reply, truncate_for_error};
 
 /// The chunk name in Lua errors of `prelude.lua`, which sets up the environment of scripts. Users
 /// don't know that file, so such a location is removed, or replaced with the script line that
@@ -148,7 +148,7 @@ pub(super) fn describe_uncaught_error(lua: &Lua, error_value: &Value) -> Uncaugh
 
 /// Builds the reply for a script that failed at `location`.
 pub(super) fn script_error_reply(text: &str, digest: &[u8], location: &str) -> Reply {
-    Reply::Error(format!("{text} script: {}, on {location}.", quote_arg(digest)).into())
+    Reply::Error(format!("{text} script: {}, on {location}.", truncate_for_error(digest)).into())
 }
 
 fn truncate_message(text: &[u8]) -> String {

@@ -15,7 +15,7 @@ use super::errors::{
     script_error_reply,
 };
 use super::limits::{LimitError, MAX_LUA_BYTES, RETAINED_MEMORY_DIVISOR};
-use super::memory::{UsesCoroutines, without_limit_if_safe};
+use super::memory::{UsesCoroutines, without_memory_limit_if_safe};
 use super::native;
 use super::protocol::RunRequest;
 use super::state::{ScriptState, UncaughtError};
@@ -101,14 +101,15 @@ impl LuaInstance {
     fn try_run(&mut self, request: &RunRequest<'_>) -> Result<ScriptOutcome> {
         // The previous script may have left this marker.
         self.lua.remove_app_data::<UsesCoroutines>();
-        let (digest, keys, args) = without_limit_if_safe(&self.lua, request.input_bytes(), || {
-            let digest = self.lua.create_string(request.digest)?;
-            Ok((
-                digest,
-                self.create_string_array(&request.keys)?,
-                self.create_string_array(&request.args)?,
-            ))
-        })?;
+        let (digest, keys, args) =
+            without_memory_limit_if_safe(&self.lua, request.input_bytes(), || {
+                let digest = self.lua.create_string(request.digest)?;
+                Ok((
+                    digest,
+                    self.create_string_array(&request.keys)?,
+                    self.create_string_array(&request.args)?,
+                ))
+            })?;
         if let Some(source) = request.source {
             // Remove the old script first. If the new source doesn't compile, the digest must not
             // find the old script.
@@ -149,7 +150,7 @@ impl LuaInstance {
             // The reply is built in Rust. Only looking up a table's field names allocates Lua
             // memory.
             return if value.is_table() {
-                without_limit_if_safe(&self.lua, 0, convert)
+                without_memory_limit_if_safe(&self.lua, 0, convert)
             } else {
                 convert()
             };

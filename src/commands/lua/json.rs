@@ -12,7 +12,7 @@ use mlua::{Error, Function, Lua, LuaString, Result, Table, Value};
 pub(super) use self::settings::JsonSettings;
 use self::settings::Switch;
 use super::limits::{LimitError, MAX_JSON_DEPTH, MAX_STRING_BYTES};
-use super::memory::without_limit_if_safe;
+use super::memory::without_memory_limit_if_safe;
 
 /// The metatable field that makes an empty table encode as an array.
 const ARRAY_MARKER: &str = "__is_cjson_array";
@@ -66,7 +66,7 @@ fn new_instance(
             _ => None,
         };
         let mut decoder = JsonDecoder { lua, settings, array_metatable, input: &text, pos: 0 };
-        let value = without_limit_if_safe(lua, text.len(), || decoder.parse_value(0))?;
+        let value = without_memory_limit_if_safe(lua, text.len(), || decoder.parse_value(0))?;
         match decoder.peek() {
             None => Ok(value),
             Some(_) => Err(decoder.syntax_error("the end")),

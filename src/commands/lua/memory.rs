@@ -38,7 +38,7 @@ pub(super) fn memory_limit(lua: &Lua) -> usize {
 
 /// Runs `convert`, which builds Lua values from an input of `input_len` bytes. The memory limit is
 /// lifted meanwhile if those values can't reach it. `convert` must not run script code.
-pub(super) fn without_limit_if_safe<T>(
+pub(super) fn without_memory_limit_if_safe<T>(
     lua: &Lua,
     input_len: usize,
     convert: impl FnOnce() -> Result<T>,
@@ -75,8 +75,9 @@ mod tests {
         set_memory_limit(&lua, MAX_LUA_BYTES).unwrap();
         // `Lua::set_memory_limit` returns the previous limit, so `limit()` reports which one was in
         // force.
-        let limit =
-            |lua: &Lua, ()| without_limit_if_safe(lua, 0, || lua.set_memory_limit(MAX_LUA_BYTES));
+        let limit = |lua: &Lua, ()| {
+            without_memory_limit_if_safe(lua, 0, || lua.set_memory_limit(MAX_LUA_BYTES))
+        };
         lua.globals().set("limit", lua.create_function(limit).unwrap()).unwrap();
         // `0 +` prevents tail calls, which wouldn't deepen the stack.
         let code = "local function deep(n) return 0 + (n == 0 and limit() or deep(n - 1)) end

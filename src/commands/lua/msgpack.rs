@@ -5,7 +5,7 @@ use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::conversion::sign_extend;
 use super::limits::{LimitError, MAX_JSON_DEPTH, MAX_MESSAGE_BYTES};
-use super::memory::{memory_limit, without_limit_if_safe};
+use super::memory::{memory_limit, without_memory_limit_if_safe};
 
 /// A table that is nested deeper is packed as nil, so that packing a cyclic table terminates.
 const MAX_PACK_DEPTH: usize = 16;
@@ -184,7 +184,9 @@ fn unpack(lua: &Lua, (input, limit, offset): (LuaString, i64, Option<i64>)) -> R
         if values.len() > MAX_RESULTS {
             return Err(LimitError::Arguments.into());
         }
-        values.push_back(without_limit_if_safe(lua, decoder.rest.len(), || decoder.read_value(0))?);
+        values.push_back(without_memory_limit_if_safe(lua, decoder.rest.len(), || {
+            decoder.read_value(0)
+        })?);
     }
     if !unpacks_all {
         let next_offset = if decoder.rest.is_empty() {

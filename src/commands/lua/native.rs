@@ -31,7 +31,7 @@ pub(super) fn create_table(lua: &Lua, state: &Rc<ScriptState>) -> Result<Table> 
     add_error_handlers(&native, lua, state)?;
     add_limits(&native, lua)?;
     // The prelude calls this when a script first uses `coroutine`. From then on,
-    // `without_limit_if_safe` in memory.rs never lifts that script's memory limit.
+    // `without_memory_limit_if_safe` in memory.rs never lifts that script's memory limit.
     let record_coroutine_use = |lua: &Lua, ()| {
         lua.set_app_data(UsesCoroutines);
         Ok(())

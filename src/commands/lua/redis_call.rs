@@ -8,7 +8,7 @@ use raft_model::{ByteReader, PutBytes};
 use super::conversion::{MessageBudget, as_number, to_lua};
 use super::errors::RedisError;
 use super::limits::LimitError;
-use super::memory::without_limit_if_safe;
+use super::memory::without_memory_limit_if_safe;
 use super::protocol::CALL;
 use super::state::ScriptState;
 use crate::redis::{Reply, format_double};
@@ -42,7 +42,7 @@ impl CommandResponse {
         match self.reply {
             // These replies need no Lua allocation.
             Reply::Integer(_) | Reply::Null => convert(),
-            _ => without_limit_if_safe(lua, self.encoded_len, convert),
+            _ => without_memory_limit_if_safe(lua, self.encoded_len, convert),
         }
     }
 }

@@ -123,15 +123,15 @@ impl Database {
     }
 
     /// Validates a client's key name, and adds this database's prefix.
-    pub fn store_key(self, name: &Bytes) -> Result<Bytes, ArgError> {
-        let key = self.lookup_key(name);
+    pub fn to_store_key(self, name: &Bytes) -> Result<Bytes, ArgError> {
+        let key = self.to_store_key_unchecked(name);
         check_key(&key)?;
         Ok(key)
     }
 
-    /// Like [`Database::store_key`], but accepts any name. For an invalid name, the result is empty
+    /// Like [`Database::to_store_key`], but accepts any name. For an invalid name, the result is empty
     /// or too long for the store, so a lookup never finds it.
-    pub fn lookup_key(self, name: &Bytes) -> Bytes {
+    pub fn to_store_key_unchecked(self, name: &Bytes) -> Bytes {
         match (self.0, name.first()) {
             (_, None) => Bytes::new(),
             (0, Some(&DATABASE_MARKER)) => Bytes::from_static(&RESERVED_PREFIX_KEY),
@@ -141,7 +141,7 @@ impl Database {
     }
 }
 
-/// Checks that the store can hold a result of [`Database::lookup_key`].
+/// Checks that the store can hold a result of [`Database::to_store_key_unchecked`].
 pub(super) fn check_key(key: &[u8]) -> Result<(), ArgError> {
     match key.len() {
         1..OVERLONG_KEY_BYTES => Ok(()),
@@ -164,7 +164,7 @@ impl<'a> Args<'a> {
     }
 
     /// Creates the arguments for a command handler. Their keys [may be
-    /// invalid](Database::lookup_key), since the keyspace validates a key when it creates it.
+    /// invalid](Database::to_store_key_unchecked), since the keyspace validates a key when it creates it.
     pub(super) const fn with_unchecked_keys(
         remaining: &'a [Bytes],
         database: Database,
@@ -201,14 +201,14 @@ impl<'a> Args<'a> {
     pub fn next_key(&mut self) -> Result<Bytes, ArgError> {
         let name = self.remaining.split_off_first().ok_or(ArgError::Syntax)?;
         if self.validates_keys {
-            self.database.store_key(name)
+            self.database.to_store_key(name)
         } else {
-            Ok(self.database.lookup_key(name))
+            Ok(self.database.to_store_key_unchecked(name))
         }
     }
 
     /// Consumes all remaining arguments, and converts them to store keys.
-    pub fn remaining_keys(&mut self) -> Result<Vec<Bytes>, ArgError> {
+    pub fn take_remaining_keys(&mut self) -> Result<Vec<Bytes>, ArgError> {
         let mut keys = Vec::with_capacity(self.len());
         while !self.is_empty() {
             keys.push(self.next_key()?);
@@ -236,7 +236,7 @@ impl<'a> Args<'a> {
 pub const MAX_QUOTED_BYTES: usize = 128;
 
 /// Truncates an argument and converts it to text, for use in an error message.
-pub fn quote_arg(arg: &[u8]) -> String {
+pub fn truncate_for_error(arg: &[u8]) -> String {
     String::from_utf8_lossy(&arg[..arg.len().min(MAX_QUOTED_BYTES)]).into_owned()
 }
 

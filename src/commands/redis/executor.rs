@@ -46,7 +46,7 @@ use super::reserves::{StoreSizeLimits, WriteFootprint};
 use super::table::find_command;
 use super::{
     ArgError, Args, Batch, Call, CallOutcome, ClientCounts, Reply, ScriptEngine, Subscriptions,
-    quote_arg,
+    truncate_for_error,
 };
 
 /// The budget of a batch on the executor thread, and thus the maximum for one call: about a second
@@ -529,7 +529,7 @@ impl<'a> Keyspace<'a> {
         else {
             return Err(CommandError::Unsupported(Reply::error(format_args!(
                 "unknown command '{}'",
-                quote_arg(name)
+                truncate_for_error(name)
             ))));
         };
         if !spec.accepts_arg_count(args.len()) {

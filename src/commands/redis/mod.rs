@@ -38,7 +38,7 @@ pub mod table;
 pub mod typed_scan;
 
 pub use args::{
-    ArgError, Args, DATABASE_COUNT, Database, MAX_QUOTED_BYTES, parse_integer, quote_arg,
+    ArgError, Args, DATABASE_COUNT, Database, MAX_QUOTED_BYTES, parse_integer, truncate_for_error,
 };
 pub use batch::{
     Batch, BatchDecodeError, Call, CallOutcome, ResponseTrailer, Script, WaitCondition, WatchedKey,

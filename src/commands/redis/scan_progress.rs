@@ -32,9 +32,10 @@ impl ScanProgress {
         keys_ahead: usize,
     ) -> ScanProgress {
         match cached.filter(|cached| cached.range_hash == range_hash) {
-            Some(cached) => {
-                ScanProgress { has_range_grown: keys_ahead > cached.remaining_keys(), ..cached }
-            }
+            Some(cached) => ScanProgress {
+                has_range_grown: keys_ahead > cached.take_remaining_keys(),
+                ..cached
+            },
             None => ScanProgress {
                 range_hash,
                 expected_keys: keys_ahead,
@@ -52,11 +53,12 @@ impl ScanProgress {
     /// been abandoned, so its progress is kept only if replacing it would prevent the scan from
     /// terminating.
     pub(super) const fn merge(self, newer: ScanProgress) -> ScanProgress {
-        let must_keep = self.has_range_grown && self.remaining_keys() < newer.remaining_keys();
+        let must_keep =
+            self.has_range_grown && self.take_remaining_keys() < newer.take_remaining_keys();
         if must_keep && self.range_hash == newer.range_hash { self } else { newer }
     }
 
-    const fn remaining_keys(self) -> usize {
+    const fn take_remaining_keys(self) -> usize {
         self.expected_keys.saturating_sub(self.visited_keys)
     }
 

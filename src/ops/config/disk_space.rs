@@ -6,9 +6,9 @@ use super::settings::{AUTO_LOG_RATIO, Config, StorageClass};
 /// The maximum size of a segment (log file) while the log is short.
 const SHORT_LOG_SEGMENT_BYTES: u64 = 32 << 20;
 
-/// Segments grow up to this size only when there is so much data that the formula's "N times the
-/// data" term covers them.
-const COVERED_SEGMENT_BYTES: u64 = 2 * SHORT_LOG_SEGMENT_BYTES;
+/// Segments grow to this size only when there is much data. The formula's "N times the data" term
+/// already includes that growth, so the fixed amount counts only larger sizes in full.
+const LONG_LOG_SEGMENT_BYTES: u64 = 2 * SHORT_LOG_SEGMENT_BYTES;
 
 /// Describes the disk space that each node requires. Returns `None` with `InMemoryStorage`.
 pub fn describe_disk_requirement(config: &Config) -> Option<String> {
@@ -17,7 +17,7 @@ pub fn describe_disk_requirement(config: &Config) -> Option<String> {
     }
     let snapshot = &config.snapshot;
     let segment_bytes = match config.storage.segment_size {
-        size @ ..=COVERED_SEGMENT_BYTES => size.min(SHORT_LOG_SEGMENT_BYTES),
+        size @ ..=LONG_LOG_SEGMENT_BYTES => size.min(SHORT_LOG_SEGMENT_BYTES),
         size => size,
     };
     let snapshot_interval_bytes = snapshot.min_log_size + config.cluster.max_unpersisted_bytes;

@@ -111,9 +111,9 @@ pub(crate) struct Connection<S> {
     pub(crate) peer_state: Option<Box<PeerState>>,
     /// Set while the peer is being probed for liveness: the start number of the *rival*, another
     /// process that claims to be the same member.
-    pub(crate) probe_rival: Option<StartNumber>,
+    pub(crate) probe_pending_for: Option<StartNumber>,
     /// The latest rival that the peer has exposed as a clone, by responding to a probe.
-    pub(crate) refuted_rival: Option<StartNumber>,
+    pub(crate) probe_answered_for: Option<StartNumber>,
     /// How many more bytes may be read and discarded while the connection is closing.
     pub(crate) drain_budget: usize,
     pub(crate) traffic: TrafficStats,
@@ -202,8 +202,8 @@ impl<S: Read + Write> Connection<S> {
             identity: ClientIdentity::Anonymous,
             sent_hello_without_cluster: false,
             peer_state: None,
-            probe_rival: None,
-            refuted_rival: None,
+            probe_pending_for: None,
+            probe_answered_for: None,
             drain_budget: 0,
             traffic: TrafficStats::default(),
         }

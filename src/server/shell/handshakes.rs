@@ -142,7 +142,7 @@ impl<I: Io> Server<I> {
         let mut result = self.check_hello(id, hello);
         let mut tags = self.handshake_tags(hello.purpose, hello.party.member);
         if let (Err(rejection), ConnectionKind::Peer) = (&mut result, hello.purpose) {
-            let member_state = self.record_rejected_peer(id, &hello.party, rejection.code);
+            let member_state = self.handle_rejected_peer(id, &hello.party, rejection.code);
             if rejection.code.is_guard() {
                 tags.identity.member_state = member_state;
             }
@@ -343,7 +343,7 @@ impl<I: Io> Server<I> {
                 }
             }
             Err(mut rejection) => {
-                self.record_rejected_peer(id, &reply.party, rejection.code);
+                self.handle_rejected_peer(id, &reply.party, rejection.code);
                 self.on_empty_node_rejected(id, &reply.party, &mut rejection);
                 let shares_history = self.shares_history(id, &reply.party);
                 let HandshakeError { code, message, .. } = rejection;
@@ -407,7 +407,7 @@ impl<I: Io> Server<I> {
             self.same_cluster_member(id, &reply.party).filter(|_| is_authenticated)
         {
             // A rejection from a clone, or from a node with a forked log, doesn't count.
-            let result = self.check_incumbent(id, member, reply.party.start).and_then(|()| {
+            let result = self.resolve_incumbent(id, member, reply.party.start).and_then(|()| {
                 self.on_member_response(member.id, Some(code));
                 self.check_evidence(id, (member, &reply.party), Some(code))
             });

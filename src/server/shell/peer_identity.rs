@@ -82,7 +82,7 @@ impl<I: Io> Server<I> {
         if let Some(member) = self.same_cluster_member(id, peer_info) {
             // A hello may carry evidence that this node has lost durable state. A clone's evidence
             // must not count, so the incumbent is checked first.
-            self.check_incumbent(id, member, peer_info.start)?;
+            self.resolve_incumbent(id, member, peer_info.start)?;
             self.check_evidence(id, (member, peer_info), None)?;
             if self.connections.identity_tags(id).is_some_and(|tags| tags.is_regressed) {
                 let text = describe_data_loss(member.id, "it lacks what it has acknowledged");
@@ -102,7 +102,7 @@ impl<I: Io> Server<I> {
     }
 
     /// Rejects the process `start` while another process is connected as `member`.
-    pub(super) fn check_incumbent(
+    pub(super) fn resolve_incumbent(
         &mut self,
         id: ConnectionId,
         member: Member,
@@ -152,14 +152,14 @@ impl<I: Io> Server<I> {
         let mut status = IncumbentStatus::Absent;
         for id in connections {
             let Some(connection) = self.connections.get_mut(id) else { continue };
-            let has_responded = connection.refuted_rival == Some(newcomer);
+            let has_responded = connection.probe_answered_for == Some(newcomer);
             status = status.max(if has_responded {
                 IncumbentStatus::Alive
             } else {
                 IncumbentStatus::ProbePending
             });
-            if connection.probe_rival.is_none() {
-                connection.probe_rival = Some(newcomer);
+            if connection.probe_pending_for.is_none() {
+                connection.probe_pending_for = Some(newcomer);
                 let deadline = self.now + self.settings.config().cluster.election_timeout;
                 self.deadlines.set(TimerKind::Probe(id), deadline);
                 self.offer_bootstrap(id);
@@ -172,8 +172,8 @@ impl<I: Io> Server<I> {
     pub(super) fn handle_probe_reply(&mut self, id: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(id) else { return false };
         self.deadlines.remove(TimerKind::Probe(id));
-        connection.refuted_rival = connection.probe_rival.take();
-        connection.refuted_rival.is_some()
+        connection.probe_answered_for = connection.probe_pending_for.take();
+        connection.probe_answered_for.is_some()
     }
 
     /// Rejects an empty node (one that has no cluster yet) that was meant for another cluster.
@@ -215,7 +215,7 @@ impl<I: Io> Server<I> {
 
     /// Records for `raft-ctl health` that a peer was rejected with `code`. Returns the state of the
     /// member that the peer claimed to be.
-    pub(super) fn record_rejected_peer(
+    pub(super) fn handle_rejected_peer(
         &mut self,
         id: ConnectionId,
         peer_info: &PeerInfo,

@@ -10,7 +10,7 @@ use super::operation::Operation;
 use super::requirements::CommandRequirements;
 use super::store::Store;
 use super::transaction::Transaction;
-use crate::machine::NativeMachine;
+use crate::machine::RawMachine;
 use crate::machine::command::{
     Envelope, InvalidCommandError, SessionHeader, SessionId, check_size,
 };

@@ -1,4 +1,4 @@
-//! Implements the state machine interface for the key-value store. `NativeMachine` documents the
+//! Implements the state machine interface for the key-value store. `RawMachine` documents the
 //! methods.
 //!
 //! The *backlog* consists of expired keys that haven't been deleted yet (see `expiry_backlog.rs`).
@@ -22,7 +22,7 @@ use super::transaction::Transaction;
 use crate::machine::fields::MAX_REMOVED_PER_ENTRY;
 use crate::machine::key::Key;
 use crate::machine::sessions::GATE_SESSION_PREFIX;
-use crate::machine::{Context, Error, NativeMachine, SnapshotChunks};
+use crate::machine::{Context, Error, RawMachine, SnapshotChunks};
 
 /// The decoded command of a log entry.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub enum StoreCommand<'a> {
     Executed(ExecutedCommand<'a>),
 }
 
-impl NativeMachine for Store {
+impl RawMachine for Store {
     const CUSTOM_NAME: Option<&'static str> = None;
     type Command<'a> = StoreCommand<'a>;
 

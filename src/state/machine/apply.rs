@@ -32,7 +32,7 @@ use super::sessions::{Admission, CommandRejection, EntryStamp};
 use super::settings::Settings;
 use super::state::ReplicatedState;
 use super::users::{FOREIGN_SESSION_RESPONSE, PermissionChange, UserCommand};
-use super::{Context, Error, NativeMachine};
+use super::{Context, Error, RawMachine};
 
 /// The result of applying an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,7 +108,7 @@ pub enum ApplyError {
 }
 
 /// The decoded payload of an entry.
-enum DecodedEntry<'a, M: NativeMachine> {
+enum DecodedEntry<'a, M: RawMachine> {
     /// A no-op or a configuration, which concern only Raft, or a clock offset for readers of the log.
     Noop,
     /// The cluster's first entry, with its initial settings.
@@ -125,14 +125,14 @@ enum DecodedEntry<'a, M: NativeMachine> {
 }
 
 /// A command that has passed stateless validation.
-pub struct DecodedCommand<'a, M: NativeMachine> {
+pub struct DecodedCommand<'a, M: RawMachine> {
     /// The part of the command that concerns sessions and users.
     pub envelope: Envelope<'a>,
     /// `None` if the command only opens or closes a session.
     machine_command: Option<M::Command<'a>>,
 }
 
-impl<'a, M: NativeMachine> DecodedEntry<'a, M> {
+impl<'a, M: RawMachine> DecodedEntry<'a, M> {
     #[inline(always)]
     fn decode(entry: EntryRef<'a>) -> Result<Self, Error> {
         let id = entry.id();
@@ -187,7 +187,7 @@ fn annotate_decode_error(entry: EntryRef<'_>, error: Error) -> Error {
 }
 
 /// Applying entries.
-impl<M: NativeMachine> ReplicatedState<M> {
+impl<M: RawMachine> ReplicatedState<M> {
     /// Applies the next entry. If it is a command, appends the response to `out`. An entry that
     /// can't be decoded changes nothing.
     pub fn apply(&mut self, entry: EntryRef<'_>, out: &mut BytesMut) -> Result<ApplyResult, Error> {
@@ -263,7 +263,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
 
 /// Applying commands. A returned [`LogId`] identifies the entry that executed the command: the
 /// current entry or, for a retry, the entry of the first attempt.
-impl<M: NativeMachine> ReplicatedState<M> {
+impl<M: RawMachine> ReplicatedState<M> {
     /// Decodes a command without applying it.
     #[inline(always)]
     pub fn decode_command(command: &[u8]) -> Result<DecodedCommand<'_, M>, Error> {
@@ -408,7 +408,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
 }
 
 /// Calls into the state machine.
-impl<M: NativeMachine> ReplicatedState<M> {
+impl<M: RawMachine> ReplicatedState<M> {
     /// Calls a state machine method without a session or user, and counts its steps.
     fn call_machine(&mut self, method: impl FnOnce(&mut M, &Context<'_>)) {
         self.call_machine_as(None, None, method);
@@ -430,7 +430,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
 
 /// Ending sessions. Keys can be attached to a session, so the state machine must be notified when
 /// one ends.
-impl<M: NativeMachine> ReplicatedState<M> {
+impl<M: RawMachine> ReplicatedState<M> {
     /// Removes the sessions that have expired. The work is bounded; later entries remove the rest.
     fn expire_sessions(&mut self) {
         let step_limit = self.last_apply_steps + MAX_REMOVED_PER_ENTRY;

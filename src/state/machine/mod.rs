@@ -11,8 +11,8 @@ pub mod divergence;
 pub mod fields;
 mod interface;
 pub mod key;
-mod native;
 pub(crate) mod prefetch;
+mod raw;
 #[cfg(feature = "serde")]
 mod serde_machine;
 pub mod sessions;
@@ -27,7 +27,7 @@ use raft_model::LogTime;
 
 pub use self::context::Context;
 pub use self::interface::{Bookmark, Commit, Machine};
-pub use self::native::NativeMachine;
+pub use self::raw::RawMachine;
 #[cfg(feature = "serde")]
 pub use self::serde_machine::SerdeMachine;
 

@@ -10,7 +10,7 @@ use raft_model::{DecodeError, Hash128, LogId, LogTime};
 use super::sessions::{SessionQuery, SessionState, SessionTable};
 use super::settings::Settings;
 use super::users::{Permissions, UserQuery};
-use super::{Context, Error, NativeMachine};
+use super::{Context, Error, RawMachine};
 
 /// The tags of the elements that the state hash always contains: the settings, the eviction
 /// watermark (the latest open time of an evicted session), and the feature level.
@@ -65,7 +65,7 @@ impl<M> Deref for ReplicatedState<M> {
     }
 }
 
-impl<M: NativeMachine> ReplicatedState<M> {
+impl<M: RawMachine> ReplicatedState<M> {
     /// The state before the first entry.
     #[doc(hidden)]
     pub fn new(machine: M) -> ReplicatedState<M> {
@@ -78,7 +78,7 @@ impl<M: NativeMachine> ReplicatedState<M> {
         self.machine.hash().wrapping_add(self.common_hash_sum())
     }
 
-    /// Like `state_hash`, but uses the fallible [`NativeMachine::try_hash`].
+    /// Like `state_hash`, but uses the fallible [`RawMachine::try_hash`].
     #[doc(hidden)]
     pub fn try_state_hash(&mut self) -> Result<u128, Error> {
         Ok(self.machine.try_hash()?.wrapping_add(self.common_hash_sum()))

@@ -10,12 +10,12 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Waits until `condition` returns a value.
 #[track_caller]
 pub fn wait_for<T>(description: &str, condition: impl FnMut() -> Option<T>) -> T {
-    wait_up_to(WAIT_TIMEOUT, description, condition)
+    wait_with_timeout(WAIT_TIMEOUT, description, condition)
 }
 
 /// Like `wait_for`, for a condition that may take longer than `WAIT_TIMEOUT`.
 #[track_caller]
-pub fn wait_up_to<T>(
+pub fn wait_with_timeout<T>(
     timeout: Duration,
     description: &str,
     mut condition: impl FnMut() -> Option<T>,

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use mlua::{Error, IntoLua, Lua, MultiValue, Result, Table, Value};
 
 use crate::lua::limits::MAX_JSON_DEPTH;
-use crate::redis::quote_arg;
+use crate::redis::truncate_for_error;
 
 /// The maximum number of significant digits. Lua formats numbers with this precision.
 pub(super) const MAX_PRECISION: usize = 14;
@@ -185,7 +185,7 @@ impl SettingField {
                     option => {
                         return Err(bad_argument(&format!(
                             "invalid option '{}'",
-                            quote_arg(option)
+                            truncate_for_error(option)
                         )));
                     }
                 };

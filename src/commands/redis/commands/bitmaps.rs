@@ -255,7 +255,7 @@ fn bitop(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let operation = BitOperation::parse(args)?;
     let destination = args.next_key()?;
     let mut sources = Vec::new();
-    for key in args.remaining_keys()? {
+    for key in args.take_remaining_keys()? {
         sources.push(keyspace.get_string(&key)?.unwrap_or_default());
     }
 

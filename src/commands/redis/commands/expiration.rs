@@ -7,7 +7,7 @@ use raft_state::kv::AccessRight;
 use crate::redis::error::{CommandError, Result};
 use crate::redis::expiry::{ExpiryArg, TimeBase, TimeUnit, Ttl};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::{ArgError, Args, Reply, parse_integer, quote_arg};
+use crate::redis::{ArgError, Args, Reply, parse_integer, truncate_for_error};
 
 /// The replies of `TTL` and its variants when there is no expiry to report.
 const NO_SUCH_KEY: Reply = Reply::Integer(-2);
@@ -104,7 +104,7 @@ impl ExpireConditions {
             } else if args.consume_option("LT") {
                 conditions.if_earlier = true;
             } else {
-                return Err(ArgError::UnsupportedOption(quote_arg(&args.next()?)).into());
+                return Err(ArgError::UnsupportedOption(truncate_for_error(&args.next()?)).into());
             }
         }
         let ExpireConditions { if_persistent, if_expiring, if_later, if_earlier } = conditions;

@@ -77,7 +77,7 @@ fn del(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 /// Also handles `TOUCH`, since the store doesn't track access times.
 fn exists(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let mut count = 0;
-    for key in args.remaining_keys()? {
+    for key in args.take_remaining_keys()? {
         let exists = keyspace.get(&key)?.is_some();
         count += i64::from(exists);
     }
@@ -168,8 +168,8 @@ fn copy(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     if database == args.database() && source_name == destination_name {
         return Err(SAME_KEY_ERROR.into());
     }
-    let source = args.database().lookup_key(&source_name);
-    let destination = database.lookup_key(&destination_name);
+    let source = args.database().to_store_key_unchecked(&source_name);
+    let destination = database.to_store_key_unchecked(&destination_name);
     let was_copied = try_copy(keyspace, &source, &destination, if_exists)?;
     if was_copied {
         keyspace.notify(EventClass::Generic, "copy_to", &destination)?;
@@ -180,12 +180,12 @@ fn copy(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 /// `MOVE key database`
 fn move_key(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     let name = args.next()?;
-    let source = args.database().lookup_key(&name);
+    let source = args.database().to_store_key_unchecked(&name);
     let destination_database = Database::new(args.next_integer()?)?;
     if destination_database == args.database() {
         return Err(SAME_KEY_ERROR.into());
     }
-    let destination = destination_database.lookup_key(&name);
+    let destination = destination_database.to_store_key_unchecked(&name);
     let was_moved = try_move(keyspace, &source, &destination, IfExists::Skip)?;
     if was_moved {
         keyspace.notify(EventClass::Generic, "move_from", &source)?;

@@ -7,7 +7,7 @@ use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::link::{Topic, TopicKind};
 use crate::redis::table::{CommandSpec, NO_KEYS, ONE_KEY, read, write};
-use crate::redis::{ArgError, Args, ClientCounts, Reply, quote_arg};
+use crate::redis::{ArgError, Args, ClientCounts, Reply, truncate_for_error};
 
 /// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
 /// usage and summary.
@@ -105,9 +105,9 @@ fn pubsub(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
         (b"help", _) => Err(ArgError::WrongArity("pubsub|help").into()),
         (b"channels" | b"shardchannels", _) => Err(CommandError::generic(format_args!(
             "unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
-            quote_arg(&subcommand)
+            truncate_for_error(&subcommand)
         ))),
-        _ => Err(ArgError::UnknownSubcommand(quote_arg(&subcommand), "pubsub").into()),
+        _ => Err(ArgError::UnknownSubcommand(truncate_for_error(&subcommand), "pubsub").into()),
     }
 }
 

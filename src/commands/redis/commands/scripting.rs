@@ -15,7 +15,7 @@ use super::script_header::{ScriptHeader, split_header};
 use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::table::{CommandSpec, KeySpec, NO_KEYS, find_command, read, write};
-use crate::redis::{AbortError, ArgError, Args, Reply, Script, parse_integer, quote_arg};
+use crate::redis::{AbortError, ArgError, Args, Reply, Script, parse_integer, truncate_for_error};
 
 const EVALSHA_USAGE: &str = "sha1 numkeys [key ...] [arg ...]";
 
@@ -302,7 +302,7 @@ fn run_script_command(keyspace: &mut Keyspace<'_>, args: &[Bytes], access: Scrip
         )));
     }
     let Some(spec) = spec else {
-        let name = quote_arg(name);
+        let name = truncate_for_error(name);
         let error =
             Reply::error(format_args!("Unknown Redis command called from script: '{name}'"));
         return Err(CommandError::Unsupported(error));

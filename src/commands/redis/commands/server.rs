@@ -5,7 +5,7 @@ use raft_state::kv::{KEY_OVERHEAD_BYTES, TypedValue};
 use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::table::{CommandSpec, KeySpec, NO_KEYS, read};
-use crate::redis::{ArgError, Args, Database, Reply, quote_arg};
+use crate::redis::{ArgError, Args, Database, Reply, truncate_for_error};
 
 /// The command table. Each row lists the name, [arity](CommandSpec::arity), key positions, handler,
 /// usage and summary.
@@ -68,7 +68,7 @@ fn memory(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
     if !args.consume_option("USAGE") {
         // Redis has other subcommands, which are not supported here.
         return Err(CommandError::Unsupported(
-            ArgError::UnknownSubcommand(quote_arg(&args.next()?), "memory").into(),
+            ArgError::UnknownSubcommand(truncate_for_error(&args.next()?), "memory").into(),
         ));
     }
     if args.is_empty() {

@@ -270,7 +270,7 @@ fn reply_with_result(
     args: &mut Args<'_>,
     operation: SetOperation,
 ) -> Result {
-    let sets = lookup_sets(keyspace, &args.remaining_keys()?)?;
+    let sets = lookup_sets(keyspace, &args.take_remaining_keys()?)?;
     let fields = operation(keyspace, sets)?;
     let pairs = fields.into_iter().map(|field| (field, EMPTY_VALUE));
     let members = collect_names(pairs, |member, _| keyspace.bulk_reply(member))?;
@@ -285,7 +285,7 @@ fn store_result(
     event: &str,
 ) -> Result {
     let destination = args.next_key()?;
-    let sets = lookup_sets(keyspace, &args.remaining_keys()?)?;
+    let sets = lookup_sets(keyspace, &args.take_remaining_keys()?)?;
     // The fields are copied, because they borrow from the store that is about to change.
     let mut fields = Vec::new();
     for field in operation(keyspace, sets)? {

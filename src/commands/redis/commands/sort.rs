@@ -135,7 +135,7 @@ fn execute_sort(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>, command: SortC
         let replies = values.into_iter().map(|value| value.map_or(Reply::Null, Reply::Bulk));
         return Ok(Reply::Array(replies.collect()));
     };
-    let destination_key = args.database().lookup_key(&destination);
+    let destination_key = args.database().to_store_key_unchecked(&destination);
     let count = values.len();
     let mut rpush_args = vec!["rpush".into(), destination];
     rpush_args.extend(values.into_iter().map(Option::unwrap_or_default));
@@ -152,7 +152,7 @@ fn select_elements(
     key_name: Bytes,
     options: &SortOptions,
 ) -> Result<Vec<Bytes>> {
-    let key = keyspace.database.lookup_key(&key_name);
+    let key = keyspace.database.to_store_key_unchecked(&key_name);
     let (kind, len) = match keyspace.get(&key)? {
         Some(TypedValue::Map(map)) => (map.kind(), map.element_count()),
         Some(TypedValue::String(_)) => return Err(CommandError::WRONG_TYPE),
@@ -270,7 +270,7 @@ fn lookup_pattern(
     let Some(star_index) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
     let (key_suffix, hash_field) = split_at_arrow(&pattern[star_index + 1..]);
     let key_name = [&pattern[..star_index], element, key_suffix].concat();
-    let Ok(key) = keyspace.database.store_key(&key_name.into()) else { return Ok(None) };
+    let Ok(key) = keyspace.database.to_store_key(&key_name.into()) else { return Ok(None) };
 
     let value = match (keyspace.get(&key)?, hash_field) {
         (Some(TypedValue::String(value)), None) => Some(value),

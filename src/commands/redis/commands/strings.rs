@@ -94,7 +94,7 @@ fn get(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `MGET key [key ...]`
 fn mget(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    keyspace.strings_reply(&args.remaining_keys()?)
+    keyspace.strings_reply(&args.take_remaining_keys()?)
 }
 
 /// `STRLEN key`
@@ -286,7 +286,7 @@ fn read_pairs(args: &mut Args<'_>, command: &'static str) -> Result<Vec<(Bytes, 
     let mut pairs = Vec::new();
     while !args.is_empty() {
         // All keys are validated before any is written.
-        let key = args.database().store_key(&args.next()?)?;
+        let key = args.database().to_store_key(&args.next()?)?;
         let value = args.next()?;
         pairs.push((key, value));
     }

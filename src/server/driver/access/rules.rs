@@ -118,7 +118,7 @@ fn authorize_query(
             // Each user has separate rosters (lists of gates), so an announcement affects no other
             // user.
             AdminRequest::AnnounceGate(_) => Ok(()),
-            _ => requester.require_admin("ask this question"),
+            _ => requester.require_admin("make this admin request"),
         };
     }
     if Permissions::is_query(query) {

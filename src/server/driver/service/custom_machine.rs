@@ -19,7 +19,7 @@ use raft_state::machine::fields::MAX_COMMAND_BYTES;
 use raft_state::machine::snapshot::{BookmarkManifest, SnapshotImage};
 use raft_state::machine::state::{CommonState, ReplicatedState};
 use raft_state::machine::users::AccessRight;
-use raft_state::machine::{Commit, Error, Machine, NativeMachine};
+use raft_state::machine::{Commit, Error, Machine, RawMachine};
 use raft_wire::RequestBody;
 
 use super::machine_type::MachineType;

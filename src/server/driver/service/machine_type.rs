@@ -12,7 +12,7 @@ use raft_state::machine::custom::{
 use raft_state::machine::snapshot::{BookmarkManifest, ImageLoader};
 use raft_state::machine::state::{CommonState, ReplicatedState};
 use raft_state::machine::users::is_valid_name;
-use raft_state::machine::{self, Bookmark, Commit, Error, NativeMachine, StateMachine};
+use raft_state::machine::{self, Bookmark, Commit, Error, RawMachine, StateMachine};
 use raft_wire::DescribeFn;
 
 use super::custom_machine::MachineAdapter;

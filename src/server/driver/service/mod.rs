@@ -20,7 +20,7 @@ use raft_state::machine::apply::ApplyResult;
 use raft_state::machine::checkpoint::CheckpointReport;
 use raft_state::machine::snapshot::{ImageLoader, SnapshotImage};
 use raft_state::machine::state::{CommonState, ReplicatedState};
-use raft_state::machine::{Error, NativeMachine};
+use raft_state::machine::{Error, RawMachine};
 use raft_wire::RequestBody;
 
 pub use self::budget::MemoryBudget;
@@ -165,7 +165,7 @@ pub struct StateGrowth {
 
 /// Creates the service for the key-value store, which is implemented outside this crate.
 pub trait StoreFactory: 'static {
-    type Store: NativeMachine + Default;
+    type Store: RawMachine + Default;
 
     fn new_service(state: ReplicatedState<Self::Store>) -> Box<dyn MachineService>;
 }

@@ -1,4 +1,5 @@
-//! Adapts a custom (application-supplied) [`Machine`] to run inside [`ReplicatedState`].
+//! Adapts a custom (application-supplied) [`Machine`] to run inside [`ReplicatedState`], which
+//! requires the lower-level trait [`RawMachine`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,7 @@ use super::{
 };
 use crate::machine::fields::MAX_COMMAND_BYTES;
 use crate::machine::state::ReplicatedState;
-use crate::machine::{Commit, Context, Error, Machine, NativeMachine, SnapshotChunks};
+use crate::machine::{Commit, Context, Error, Machine, RawMachine, SnapshotChunks};
 
 /// Completes the error message "the state machine can't ..." for hashing and for snapshots.
 const ENCODE_ACTION: &str = "encode its state";
@@ -22,7 +23,7 @@ const ENCODE_ACTION: &str = "encode its state";
 /// Wraps a custom state machine, and frames its data to keep it distinct from the node's. Clones
 /// refer to the same state machine.
 ///
-/// Where a [`NativeMachine`] method can't return an error, it discards the result of `shared.call`.
+/// Where a [`RawMachine`] method can't return an error, it discards the result of `shared.call`.
 /// The failure is still recorded in [`SharedMachine`], and the caller must check for one after each
 /// entry.
 pub struct CustomMachine<M> {
@@ -89,7 +90,7 @@ impl<M: Machine> CustomMachine<M> {
     }
 }
 
-impl<M: Machine> NativeMachine for CustomMachine<M> {
+impl<M: Machine> RawMachine for CustomMachine<M> {
     const CUSTOM_NAME: Option<&'static str> = Some(M::NAME);
     type Command<'a> = M::Command<'a>;
 

@@ -25,7 +25,7 @@ use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::interface::BookmarkChanges;
 use crate::machine::sessions::SessionChange;
 use crate::machine::state::{CommonState, ReplicatedState};
-use crate::machine::{Bookmark, Error, NativeMachine};
+use crate::machine::{Bookmark, Error, RawMachine};
 
 /// The first byte of each key.
 const MANIFEST: u8 = 0;
@@ -100,7 +100,7 @@ impl BookmarkManifest {
     }
 }
 
-impl<M: NativeMachine> ReplicatedState<M> {
+impl<M: RawMachine> ReplicatedState<M> {
     /// Returns the changes that update the bookmark from the state `stored` to this state.
     pub fn bookmark_changes(
         &self,

@@ -10,7 +10,7 @@ use super::part::{ImageHeader, ImageTrailer, SnapshotPart};
 use crate::machine::custom::{MachineError, put_machine_name};
 use crate::machine::sessions::hash;
 use crate::machine::state::{CommonState, ReplicatedState};
-use crate::machine::{NativeMachine, SnapshotChunks, users};
+use crate::machine::{RawMachine, SnapshotChunks, users};
 
 /// A streaming encoder for a snapshot of the state at one log index. [`Loader`](crate::kv::Loader)
 /// reads its output.
@@ -70,7 +70,7 @@ enum EncodeStage {
     Finished,
 }
 
-impl<M: NativeMachine> ReplicatedState<M> {
+impl<M: RawMachine> ReplicatedState<M> {
     /// Starts a snapshot of this state.
     #[must_use]
     pub fn image(&self) -> SnapshotImage {

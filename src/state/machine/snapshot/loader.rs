@@ -24,7 +24,7 @@ use crate::machine::sessions::{
 use crate::machine::settings::Settings;
 use crate::machine::state::{CommonState, ReplicatedState};
 use crate::machine::users::{PERMISSIONS_LEVEL, Permissions, SESSION_OWNERS_FEATURE_LEVEL};
-use crate::machine::{Context, Error, NativeMachine};
+use crate::machine::{Context, Error, RawMachine};
 
 /// Builds a state from the bytes of a [`SnapshotImage`](super::SnapshotImage), which may arrive in
 /// chunks of any size. An error other than [`LoadError`] means that the snapshot is intact, but
@@ -95,7 +95,7 @@ fn with_offset(error: Error, offset: u64) -> Error {
     }
 }
 
-impl<M: NativeMachine> ImageLoader<M> {
+impl<M: RawMachine> ImageLoader<M> {
     #[doc(hidden)]
     pub fn new(machine: M) -> ImageLoader<M> {
         ImageLoader {
@@ -344,7 +344,7 @@ impl<M: NativeMachine> ImageLoader<M> {
 /// Checks that the snapshot that starts with `bytes` was written by the state machine `M`. Returns
 /// the length of the name part, or `None` for the key-value store, whose snapshots have no such
 /// part.
-fn check_machine_name<M: NativeMachine>(bytes: &[u8]) -> Result<Option<usize>, Error> {
+fn check_machine_name<M: RawMachine>(bytes: &[u8]) -> Result<Option<usize>, Error> {
     let (name, rest) = split_machine_name(bytes).map_err(short_as_incomplete)?;
     // A snapshot that starts with neither a name nor a header doesn't come from the store. The
     // caller reports it as an unknown format version.

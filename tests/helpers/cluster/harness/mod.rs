@@ -25,7 +25,7 @@ pub use files::{copy_directory, data_files, find_in_file, flip_file_bit};
 use raft_test_support::cargo;
 pub use raft_test_support::deadline;
 pub use raft_test_support::process::Process;
-pub use raft_test_support::wait::{WAIT_TIMEOUT, wait_for, wait_until, wait_up_to};
+pub use raft_test_support::wait::{WAIT_TIMEOUT, wait_for, wait_until, wait_with_timeout};
 pub use releases::{Release, ReleaseCheckout};
 pub use volume::TestVolume;
 

@@ -22,7 +22,7 @@ struct ArchiveFixture {
 }
 
 /// Puts the recorded archive of version 1 into the cluster's directory.
-pub(crate) fn unpack_archive(cluster: &Cluster) {
+pub(crate) fn unpack_fixture_archive(cluster: &Cluster) {
     unpack_version(cluster, 1);
 }
 
@@ -35,7 +35,7 @@ fn unpack_version(cluster: &Cluster, version: u16) {
 impl ArchiveFixture {
     fn unpack() -> ArchiveFixture {
         let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-        unpack_archive(&cluster);
+        unpack_fixture_archive(&cluster);
         let directory = cluster.directory().join("archive");
         ArchiveFixture {
             full_backups: find_files(&directory, ".snap"),

@@ -3,7 +3,7 @@
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, find_in_file, flip_file_bit, wait_until};
 
-use super::corruption::unpack_archive;
+use super::corruption::unpack_fixture_archive;
 use super::s3::mock::{Fault, MockS3, Operation};
 use super::{AGE_RECIPIENT, Archive, find_files, json_u64, log_file_containing};
 use crate::load::Load;
@@ -33,7 +33,7 @@ fn populate(cluster: &Cluster, archive: &Archive) {
 }
 
 fn populated_encrypted_archive(cluster: &Cluster) -> (MockS3, Archive) {
-    unpack_archive(cluster);
+    unpack_fixture_archive(cluster);
     let mock = MockS3::start();
     let archive = mock
         .archive()

@@ -7,7 +7,7 @@ use raft_test_cluster::harness::{
     Cluster, ClusterSpec, assert_contains, copy_directory, run, wait_until,
 };
 
-use super::corruption::unpack_archive;
+use super::corruption::unpack_fixture_archive;
 use super::{AGE_RECIPIENT, Archive, find_files, json_u64};
 
 #[test]
@@ -72,7 +72,7 @@ fn mirror_restores_data_that_expired_in_original() {
 #[test]
 fn mistyped_url_or_time_gets_hint() {
     let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-    unpack_archive(&cluster);
+    unpack_fixture_archive(&cluster);
     assert_contains(
         &cluster.try_ctl("backup ls s3:/bucket --json").expect_code(2),
         &["s3://BUCKET"],

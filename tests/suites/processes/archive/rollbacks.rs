@@ -8,7 +8,7 @@ use raft_test_cluster::harness::{
 };
 use rustix::process::Signal;
 
-use super::corruption::unpack_archive;
+use super::corruption::unpack_fixture_archive;
 use super::{AGE_RECIPIENT, Archive, find_files, json_u64, put_keys};
 
 /// Archives 15 keys that the nodes then lose in a rollback, and writes `new_key_count` other keys.
@@ -58,7 +58,7 @@ pub(super) fn assert_both_timelines_restore(
 #[test]
 fn new_archiver_detects_rollback_in_encrypted_archive() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
-    unpack_archive(&cluster);
+    unpack_fixture_archive(&cluster);
     let archive = Archive { target: "secret".to_owned(), ..Archive::local().with_short_interval() }
         .with_env("RAFT_ARCHIVE_RECIPIENT", AGE_RECIPIENT)
         .with_env("RAFT_ARCHIVE_IDENTITY", "identity.txt");

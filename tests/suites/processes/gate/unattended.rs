@@ -11,7 +11,7 @@ use std::time::Duration;
 use raft_model::MemberRole;
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, Process, Release, ReleaseCheckout, binary_path,
-    isolated_command, repo_path, wait_until, wait_up_to,
+    isolated_command, repo_path, wait_until, wait_with_timeout,
 };
 use rustix::process::Signal;
 
@@ -146,7 +146,7 @@ fn unattended_maintenance_loses_no_acknowledged_job() {
 
     assert_eq!(voter_ids(&deployment.cluster), [1, 2, 3, 4, 5]);
     let acked_jobs = deployment.jobs_with_event("acknowledged");
-    wait_up_to(STALLED_JOB_TIMEOUT, "each acknowledged job to have run", || {
+    wait_with_timeout(STALLED_JOB_TIMEOUT, "each acknowledged job to have run", || {
         acked_jobs.is_subset(&deployment.jobs_with_event("ran")).then_some(())
     });
     assert!(deployment.clients.iter_mut().all(Process::is_running));

@@ -9,7 +9,7 @@ use raft_test_cluster::harness::{
     Cluster, ClusterSpec, Release, ReleaseCheckout, binary_path, isolated_command, run, wait_until,
 };
 
-use crate::archive::corruption::unpack_archive;
+use crate::archive::corruption::unpack_fixture_archive;
 
 /// Flags that keep `raft-ctl` from timing out on a busy host.
 pub(crate) const LONG_TIMEOUT_ARGS: [&str; 2] = ["--timeout", "50s"];
@@ -265,7 +265,7 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
             queries.extend(QUERIES_SINCE_0_8);
         }
         if old_build.release >= Release::V0_9 {
-            unpack_archive(&cluster);
+            unpack_fixture_archive(&cluster);
             queries.extend(QUERIES_SINCE_0_9);
         }
         if old_build.release >= Release::V0_10 {

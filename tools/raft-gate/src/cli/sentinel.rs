@@ -50,6 +50,8 @@ fn build_announcement(
     redis_addr: SocketAddr,
     sentinel_addr: SocketAddr,
 ) -> GateAnnouncement {
+    // `SentinelAddress` is the Redis address that Sentinel gives to clients, and `SentinelAnnounce`
+    // is the public address of the Sentinel port itself.
     let data_address = config.sentinel_address.clone();
     let default_sentinel_address =
         data_address.clone().map(|data| Address { port: sentinel_addr.port(), ..data });

@@ -321,8 +321,8 @@ impl GateHistory {
     }
 
     /// Records that a subscriber received a message.
-    pub(crate) fn record_message(&mut self, subscription: SubscriptionId, message: u64) {
-        self.messages.record_message(subscription, message);
+    pub(crate) fn record_delivery(&mut self, subscription: SubscriptionId, message: u64) {
+        self.messages.record_delivery(subscription, message);
     }
 
     /// Returns an acknowledged message that the subscriber has yet to receive, if any.

@@ -135,13 +135,7 @@ impl Simulation {
             SimulationPhase::Healed => {
                 self.has_had_leader |= has_leader;
                 if has_leader && self.has_waiting_joiner() {
-                    self.fix_joiner_configs();
-                    if self.clients.iter().any(|client| client.transfers_leadership) {
-                        recorder::mark_regression("has transfers while an applicant waits");
-                    }
-                    // A leader replaces a member only after it has seen no sign of that member for
-                    // several seconds, so leadership must stay put.
-                    self.clients.iter_mut().for_each(|client| client.transfers_leadership = false);
+                    self.unblock_joiners();
                 }
                 let is_repaired =
                     has_leader && !self.needs_membership_repair() && !self.has_waiting_joiner();
@@ -190,6 +184,16 @@ impl Simulation {
             SimulationPhase::Faulty | SimulationPhase::Finished => return,
         }
         self.queue.push(self.now + CHECK_INTERVAL_NANOS, SimEvent::CheckRecovery);
+    }
+
+    fn unblock_joiners(&mut self) {
+        self.fix_joiner_configs();
+        if self.clients.iter().any(|client| client.transfers_leadership) {
+            recorder::mark_regression("has transfers while an applicant waits");
+        }
+        // A leader replaces a member only after it has seen no sign of that member for
+        // several seconds, so leadership must stay put.
+        self.clients.iter_mut().for_each(|client| client.transfers_leadership = false);
     }
 
     fn report_liveness_violation(&mut self, message: &str, elapsed: Duration) {

@@ -84,7 +84,7 @@ fn pfadd(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 ///
 /// Unlike Redis, this doesn't cache the count in the value, because that would require a log entry.
 fn pfcount(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let keys = args.remaining_keys()?;
+    let keys = args.take_remaining_keys()?;
     let [key] = &keys[..] else {
         return Ok(Reply::Integer(load_union(keyspace, &keys)?.count()));
     };
@@ -98,7 +98,7 @@ fn pfcount(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
 
 /// `PFMERGE destination [source ...]`
 fn pfmerge(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result {
-    let keys = args.remaining_keys()?;
+    let keys = args.take_remaining_keys()?;
     let destination = &keys[0];
     keyspace.check_permission(AccessRight::Write, destination)?;
     // The destination is a source, too.

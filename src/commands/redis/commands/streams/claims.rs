@@ -10,7 +10,7 @@ use super::stream::{StreamHandle, charged_id_reply, entry_reply};
 use crate::redis::commands::arguments::{consume_option_with_value, read_integer_or};
 use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
-use crate::redis::{ArgError, Args, Reply, parse_integer, quote_arg};
+use crate::redis::{ArgError, Args, Reply, parse_integer, truncate_for_error};
 
 /// The default `COUNT` of `XAUTOCLAIM`, and the maximum that Redis accepts.
 const DEFAULT_CLAIM_COUNT: usize = 100;
@@ -77,7 +77,7 @@ impl ClaimOperation {
             } else if consume_option_with_value(args, "LASTID") {
                 last_id = StreamId::parse(&args.next()?)?;
             } else {
-                let option = quote_arg(&args.next()?);
+                let option = truncate_for_error(&args.next()?);
                 return Err(CommandError::generic(format_args!(
                     "Unrecognized XCLAIM option '{option}'"
                 )));

@@ -22,7 +22,7 @@ use super::stream::StreamHandle;
 use crate::redis::error::{CommandError, Result};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::notifications::EventClass;
-use crate::redis::{Reply, quote_arg};
+use crate::redis::{Reply, truncate_for_error};
 
 /// A handle to a consumer group. It doesn't borrow the store, so the store can be modified while
 /// the handle exists.
@@ -61,8 +61,8 @@ pub(super) fn no_such_key_or_group_error(
     group_name: &[u8],
     suffix: &str,
 ) -> CommandError {
-    let key_name = quote_arg(key_name);
-    let group_name = quote_arg(group_name);
+    let key_name = truncate_for_error(key_name);
+    let group_name = truncate_for_error(group_name);
     let message =
         format!("NOGROUP No such key '{key_name}' or consumer group '{group_name}'{suffix}");
     CommandError::Redis(Reply::Error(message.into()))
@@ -74,8 +74,8 @@ pub(super) fn no_such_group_error(
     stream: &StreamHandle,
     group_name: &[u8],
 ) -> CommandError {
-    let key_name = quote_arg(keyspace.database.strip_prefix(&stream.key));
-    let group_name = quote_arg(group_name);
+    let key_name = truncate_for_error(keyspace.database.strip_prefix(&stream.key));
+    let group_name = truncate_for_error(group_name);
     let message =
         format!("NOGROUP No such consumer group '{group_name}' for key name '{key_name}'");
     CommandError::Redis(Reply::Error(message.into()))

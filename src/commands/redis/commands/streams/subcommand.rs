@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::redis::error::{CommandError, Result};
 use crate::redis::table::matches_arity;
-use crate::redis::{ArgError, Args, Reply, quote_arg};
+use crate::redis::{ArgError, Args, Reply, truncate_for_error};
 
 /// The definition of a subcommand. `Action` is the enum that identifies the parent command's
 /// subcommands.
@@ -42,7 +42,7 @@ impl<Action: Copy> Subcommand<Action> {
         let matching_spec =
             specs.iter().find(|spec| raw_name.eq_ignore_ascii_case(spec.name.as_bytes()));
         let Some(spec) = matching_spec else {
-            return Err(ArgError::UnknownSubcommand(quote_arg(&raw_name), command).into());
+            return Err(ArgError::UnknownSubcommand(truncate_for_error(&raw_name), command).into());
         };
         if !matches_arity(spec.arity, arg_count) {
             let name = spec.name;
@@ -55,7 +55,7 @@ impl<Action: Copy> Subcommand<Action> {
     pub(super) fn syntax_error(&self) -> CommandError {
         CommandError::generic(format_args!(
             "unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
-            quote_arg(&self.raw_name),
+            truncate_for_error(&self.raw_name),
             self.command.to_uppercase()
         ))
     }

@@ -131,7 +131,8 @@ impl<'a> XreadRequest<'a> {
             retry_command.extend(retry_ids);
         }
         let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-        let keys = Args::with_unchecked_keys(self.key_names, keyspace.database).remaining_keys()?;
+        let keys =
+            Args::with_unchecked_keys(self.key_names, keyspace.database).take_remaining_keys()?;
         keyspace.block_client(
             WaitCondition { kind: MapKind::Stream, keys, timeout, retry_command },
             Reply::NullArray,
@@ -157,7 +158,7 @@ pub(super) fn xread(keyspace: &mut Keyspace<'_>, args: &mut Args<'_>) -> Result 
     let mut results = Vec::new();
     let mut resolved_ids = Vec::new();
     for (key_name, id_arg) in request.key_names.iter().zip(request.ids) {
-        let key = keyspace.database.lookup_key(key_name);
+        let key = keyspace.database.to_store_key_unchecked(key_name);
         let stream = match StreamHandle::open(keyspace, key) {
             // The key changed type while the client was blocked. It may become a stream again.
             Err(CommandError::Redis(_)) if request.is_retry => continue,
@@ -261,7 +262,8 @@ impl<'a> GroupReader<'a> {
         group_option: &'a GroupOption,
         request: &'a XreadRequest<'a>,
     ) -> Result<GroupReader<'a>> {
-        let stream = StreamHandle::open(keyspace, keyspace.database.lookup_key(key_name))?;
+        let stream =
+            StreamHandle::open(keyspace, keyspace.database.to_store_key_unchecked(key_name))?;
         let Some(group) = ConsumerGroup::find(keyspace, &stream, &group_option.group)? else {
             return Err(no_such_key_or_group_error(
                 key_name,

@@ -47,7 +47,7 @@ pub fn format_condition(condition: &Condition<'_>) -> String {
         }
         Comparand::Range { to, keys: key_count, newest: max_mod_index } => {
             let operator = condition.sign.symbol();
-            // Use the short form `key_count(PREFIX)` if the condition only counts the keys with a
+            // Use the short form `keys(PREFIX)` if the condition only counts the keys with a
             // prefix.
             let is_count_comparison =
                 matches!(condition.sign, CompareOp::Less | CompareOp::AtLeast)

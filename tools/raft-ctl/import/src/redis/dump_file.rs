@@ -206,7 +206,7 @@ impl TargetKey {
     fn new(key: &RdbKey, expiry: RecordExpiry) -> Result<TargetKey, String> {
         let number = key.database.cast_signed();
         let database = Database::new(number).map_err(|_| no_such_database_message(number))?;
-        let prefixed_key = database.store_key(&key.name).map_err(|error| error.to_string())?;
+        let prefixed_key = database.to_store_key(&key.name).map_err(|error| error.to_string())?;
         Ok(TargetKey { database, key: prefixed_key.to_vec(), expiry })
     }
 

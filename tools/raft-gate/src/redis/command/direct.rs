@@ -83,7 +83,7 @@ impl DirectCommand {
                 delta: args.next_integer()?,
             }),
             "del" | "unlink" if args.len() <= MAX_STEPS => {
-                Some(DirectCommand::Delete { keys: args.remaining_keys()? })
+                Some(DirectCommand::Delete { keys: args.take_remaining_keys()? })
             }
             // Without an option such as `NX`.
             "expire" | "pexpire" | "expireat" | "pexpireat" if args.len() == 2 => {

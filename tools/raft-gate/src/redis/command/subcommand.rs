@@ -1,7 +1,7 @@
 //! The table of Redis subcommands, such as `CLIENT ID`, and the `HELP` replies that list them.
 
 use raft_commands::redis::table::matches_arity;
-use raft_commands::redis::{ArgError, Args, Reply, quote_arg};
+use raft_commands::redis::{ArgError, Args, Reply, truncate_for_error};
 
 pub(super) struct Subcommand {
     /// The full name, such as `client|id`.
@@ -142,7 +142,7 @@ pub(crate) fn parse_subcommand(
     let found = subcommands_for(command)
         .find(|(short_name, _)| arg.eq_ignore_ascii_case(short_name.as_bytes()));
     let Some((_, Subcommand { name, arity, .. })) = found else {
-        return Err(ArgError::UnknownSubcommand(quote_arg(&arg), command));
+        return Err(ArgError::UnknownSubcommand(truncate_for_error(&arg), command));
     };
     if matches_arity(*arity, arg_count) { Ok(name) } else { Err(ArgError::WrongArity(name)) }
 }

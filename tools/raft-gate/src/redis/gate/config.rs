@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_commands::redis::notifications::NotificationFlags;
-use raft_commands::redis::{ArgError, Args, Reply, glob, parse_integer, quote_arg};
+use raft_commands::redis::{ArgError, Args, Reply, glob, parse_integer, truncate_for_error};
 use raft_state::kv::MAX_KEY_BYTES;
 
 use super::batch::BatchKind;
@@ -94,7 +94,7 @@ impl ConfigParameters {
         for [name, value] in pairs {
             let is_named = |parameter: &str| name.eq_ignore_ascii_case(parameter.as_bytes());
             let set_error = |reason: &str| {
-                let name = quote_arg(name);
+                let name = truncate_for_error(name);
                 ArgError::Formatted(format!(
                     "CONFIG SET failed (possibly related to argument '{name}') - {reason}"
                 ))
@@ -117,7 +117,10 @@ impl ConfigParameters {
                 return Err(set_error("can't set immutable config"));
             } else {
                 let message = "Unknown option or number of arguments for CONFIG SET";
-                return Err(ArgError::Formatted(format!("{message} - '{}'", quote_arg(name))));
+                return Err(ArgError::Formatted(format!(
+                    "{message} - '{}'",
+                    truncate_for_error(name)
+                )));
             }
         }
         Ok((self, notifications))

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use raft_commands::redis::{
-    ArgError, Args, Database, Reply, RespVersion, parse_integer, quote_arg,
+    ArgError, Args, Database, Reply, RespVersion, parse_integer, truncate_for_error,
 };
 
 use super::calls::take_flush_mode;
@@ -162,7 +162,7 @@ impl Gate {
             } else if option.eq_ignore_ascii_case(b"SETNAME") && !args.is_empty() {
                 name = Some(parse_name(args, "Client names")?);
             } else {
-                return Err(ArgError::InvalidHelloOption(quote_arg(&option)));
+                return Err(ArgError::InvalidHelloOption(truncate_for_error(&option)));
             }
         }
         let hello = HelloOptions { version, name };
@@ -329,7 +329,9 @@ fn type_filter(kind: &[u8]) -> Result<fn(&Client) -> bool, ArgError> {
         b"normal" => Ok(|client| !client.subscriber.is_subscribed()),
         b"pubsub" => Ok(|client| client.subscriber.is_subscribed()),
         b"master" | b"replica" | b"slave" => Ok(|_| false),
-        _ => Err(ArgError::Formatted(format!("Unknown client type '{}'", quote_arg(kind)))),
+        _ => {
+            Err(ArgError::Formatted(format!("Unknown client type '{}'", truncate_for_error(kind))))
+        }
     }
 }
 
@@ -363,7 +365,7 @@ const MAX_NAME_BYTES: usize = 256;
 
 /// Executes `CLIENT SETINFO LIB-NAME name` or `CLIENT SETINFO LIB-VER version`.
 fn set_library_info(client: &mut Client, args: &mut Args<'_>) -> Result<(), ArgError> {
-    let option = quote_arg(&args.next()?);
+    let option = truncate_for_error(&args.next()?);
     let field = match option.to_ascii_lowercase().as_str() {
         "lib-name" => &mut client.library_name,
         "lib-ver" => &mut client.library_version,

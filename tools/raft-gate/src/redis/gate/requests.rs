@@ -16,7 +16,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use raft_commands::redis::table::CommandSpec;
-use raft_commands::redis::{ArgError, Args, MAX_QUOTED_BYTES, Reply, quote_arg};
+use raft_commands::redis::{ArgError, Args, MAX_QUOTED_BYTES, Reply, truncate_for_error};
 
 use super::batch::{Batch, BatchCommand, BatchKind, ReplySource};
 use super::calls::is_call;
@@ -331,12 +331,12 @@ fn bypasses_multi_queue(name: &str) -> bool {
 
 fn unknown_command_error(args: &[Bytes]) -> Reply {
     let mut message =
-        format!("unknown command '{}', with args beginning with: ", quote_arg(&args[0]));
+        format!("unknown command '{}', with args beginning with: ", truncate_for_error(&args[0]));
     for arg in &args[1..] {
         if message.len() >= MAX_QUOTED_BYTES {
             break;
         }
-        message.push_str(&format!("'{}' ", quote_arg(arg)));
+        message.push_str(&format!("'{}' ", truncate_for_error(arg)));
     }
     Reply::error(message)
 }

@@ -12,7 +12,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use raft_commands::redis::link::{Topic, TopicKind};
 use raft_commands::redis::table::CommandSpec;
-use raft_commands::redis::{ArgError, Args, Reply, quote_arg};
+use raft_commands::redis::{ArgError, Args, Reply, truncate_for_error};
 
 use super::batch::BatchKind;
 use super::calls::{CallJob, Continuation};
@@ -350,7 +350,7 @@ fn overlap_error(prefix: &[u8], qualifier: &str, other: &[u8]) -> ArgError {
     ArgError::Formatted(format!(
         "Prefix '{}' overlaps with {qualifier} prefix '{}'. Prefixes for a single client must \
          not overlap.",
-        quote_arg(prefix),
-        quote_arg(other)
+        truncate_for_error(prefix),
+        truncate_for_error(other)
     ))
 }

@@ -214,7 +214,7 @@ impl Gate {
         let mut new_keys = Vec::new();
         for arg in args {
             // The argument is copied, because the original would keep the whole input buffer alive.
-            let key = database.lookup_key(&Bytes::copy_from_slice(arg));
+            let key = database.to_store_key_unchecked(&Bytes::copy_from_slice(arg));
             if watched.keys.contains_key(&key) {
                 continue;
             }

@@ -47,7 +47,7 @@ impl PubSubHistory {
         SubscriptionId(self.subscriptions.len() - 1)
     }
 
-    pub(super) fn record_message(&mut self, id: SubscriptionId, message: u64) {
+    pub(super) fn record_delivery(&mut self, id: SubscriptionId, message: u64) {
         self.subscriptions[id.0].received.push(message);
     }
 

@@ -111,7 +111,7 @@ fn subscriber_receives_each_message_once_after_confirmation() {
         let mut messages = PubSubHistory::default();
         (1..=4).for_each(|message| messages.record_publication(message, WriteStatus::Acknowledged));
         let subscription = messages.record_subscription(2);
-        received.iter().for_each(|message| messages.record_message(subscription, *message));
+        received.iter().for_each(|message| messages.record_delivery(subscription, *message));
         messages.check(published).map(|()| messages.missing_message(subscription))
     };
     let log = [1, 2, 3, 4];

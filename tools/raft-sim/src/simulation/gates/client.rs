@@ -448,7 +448,7 @@ impl GateConnection {
             let subscription =
                 self.subscription.ok_or("a client that isn't subscribed received a message")?;
             recorder::mark("world", "a subscriber gets a message");
-            context.history.record_message(subscription, message);
+            context.history.record_delivery(subscription, message);
             return Ok(None);
         }
         let pipeline = &mut self.pipeline;

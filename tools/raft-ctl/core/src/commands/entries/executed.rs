@@ -47,7 +47,8 @@ pub(super) fn to_text(
             None => Some(effect_text(key, effect, time, style.half_width())),
             Some(FieldChange::Command(verb, args)) => {
                 let args = [key].into_iter().chain(args.iter().map(|arg| &arg[..]));
-                let args: Vec<String> = args.map(|arg| style.half_width().quote_arg(arg)).collect();
+                let args: Vec<String> =
+                    args.map(|arg| style.half_width().truncate_for_error(arg)).collect();
                 Some(format!("{verb} {}", args.join(" ")))
             }
             // Omit bookkeeping, which only keeps a collection's index or counters in sync.

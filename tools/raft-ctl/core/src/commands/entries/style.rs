@@ -36,7 +36,7 @@ impl LineStyle<'_> {
     }
 
     /// Formats an argument of a Redis command, quoting it only if necessary.
-    pub(super) fn quote_arg(self, bytes: &[u8]) -> String {
+    pub(super) fn truncate_for_error(self, bytes: &[u8]) -> String {
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\;[".contains(byte);
         let fits = !bytes.is_empty() && self.max_width.is_none_or(|width| bytes.len() <= width);
         if fits && bytes.iter().all(is_plain) {

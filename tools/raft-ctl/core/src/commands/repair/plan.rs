@@ -245,7 +245,7 @@ fn print_text(
         out.print_line(format!("next: raft-ctl repair apply --plan {} {directory}", plan.hash))?;
     } else if plan.need.is_some() {
         let not_now = styled(WARNING_STYLE, "not possible now");
-        out.print_wrapped(&format!("{not_now}: no node that is up has it"), 2)?;
+        out.print_wrapped(&format!("{not_now}: no reachable node has it"), 2)?;
     }
     Ok(())
 }

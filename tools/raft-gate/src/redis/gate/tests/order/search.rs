@@ -61,7 +61,7 @@ impl ReferenceModel {
         let [Reply::Integer(index), Reply::Integer(expiry)] = version[..] else {
             panic!("{version:?}")
         };
-        let key = database.store_key(&name.to_owned().into()).unwrap();
+        let key = database.to_store_key(&name.to_owned().into()).unwrap();
         WatchedKey { key, mod_index: Index(index as u64), expires_at: LogTime(expiry as u64) }
     }
 }

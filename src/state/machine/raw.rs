@@ -15,7 +15,7 @@ use super::{Context, Error, SnapshotChunks};
 /// adapted by [`CustomMachine`](super::custom::CustomMachine).
 ///
 /// Undocumented items mean the same as their counterparts in [`Machine`](super::Machine).
-pub trait NativeMachine: Send + Sized + 'static {
+pub trait RawMachine: Send + Sized + 'static {
     /// The name of a custom state machine, which prefixes its commands, queries and snapshots.
     /// `None` for the key-value store.
     const CUSTOM_NAME: Option<&'static str>;
@@ -43,7 +43,7 @@ pub trait NativeMachine: Send + Sized + 'static {
         Self::decode(command).is_ok_and(|command| Self::grows(&command))
     }
 
-    /// Like [`NativeMachine::hash`], but fails if the state machine can't encode its state. After a
+    /// Like [`RawMachine::hash`], but fails if the state machine can't encode its state. After a
     /// success, `hash` can't fail until the next entry.
     fn try_hash(&mut self) -> Result<u128, Error> {
         Ok(self.hash())
