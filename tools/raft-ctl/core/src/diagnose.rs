@@ -108,8 +108,10 @@ pub fn no_leader_error(context: &Context) -> CliError {
     let is_bootstrapping = |status: &StatusReply| status.role == StatusRole::Forming;
     let statuses: Vec<&StatusReply> =
         statuses.into_iter().filter(|status| !is_bootstrapping(status)).collect();
-    let voter_count = statuses.iter().map(|status| status.configuration.members().len()).max();
-    let voter_count = voter_count.unwrap_or(responses.len()).max(statuses.len());
+    let responding_voters =
+        statuses.iter().filter(|status| status.configuration.is_voter(status.node)).count();
+    let voter_count = statuses.iter().map(|status| count_voters(status)).max();
+    let voter_count = voter_count.unwrap_or(responses.len()).max(responding_voters);
     let quorum = voter_count / 2 + 1;
     let summaries: Vec<String> = statuses
         .iter()
@@ -121,8 +123,8 @@ pub fn no_leader_error(context: &Context) -> CliError {
         format!("no leader: {}", summaries.join("; "))
     } else {
         format!(
-            "no leader: {} of {voter_count} voters responded ({}); {quorum} are needed",
-            statuses.len(),
+            "no leader: {responding_voters} of {voter_count} voters responded ({}); {quorum} are \
+             needed",
             summaries.join("; ")
         )
     };
@@ -139,7 +141,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
         .collect();
     let mut reasons = statuses.iter().flat_map(|status| &status.reasons);
     let votes_missing = reasons.find(|reason| reason.code == "votes_missing");
-    let hint = match (votes_missing, statuses.len() >= quorum, &unreachable_names[..]) {
+    let hint = match (votes_missing, responding_voters >= quorum, &unreachable_names[..]) {
         (Some(reason), ..) => reason.message.clone(),
         (None, false, [name]) => format!("start raft on node {name}, then `raft-ctl status`"),
         (None, false, [rest @ .., last]) => {
@@ -153,6 +155,10 @@ pub fn no_leader_error(context: &Context) -> CliError {
     CliError::new(ErrorCode::NoLeader, message)
         .details(details)
         .hint(format!("{hint}; nothing was written"))
+}
+
+fn count_voters(status: &StatusReply) -> usize {
+    status.configuration.members().iter().filter(|member| member.standing.votes()).count()
 }
 
 fn not_bootstrapped_error(statuses: &[&StatusReply]) -> CliError {

@@ -178,6 +178,17 @@ fn node_without_data_does_not_count_as_responding_voter() {
 }
 
 #[test]
+fn learners_do_not_count_towards_the_needed_votes() {
+    let standing = raft_model::MemberRole::Learner;
+    let learner = raft_model::MemberInfo { standing, ..voter(4, 4, 3) };
+    let behavior = NodeBehavior::RejectRequests(RejectionCode::NoLeader);
+    let cluster = FakeCluster::with_peers(behavior, &[voter(2, 2, 1), voter(3, 3, 2), learner]);
+    let output = cluster.run_line("-t 1s put k v").expect_code(4);
+    let expected = "1 of 3 voters responded (node 1, candidate, term 7); 2 are needed";
+    assert!(output.stderr.contains(expected), "{}", output.stderr);
+}
+
+#[test]
 fn each_rejection_has_its_code_and_hint() {
     let (put, nothing_written) = ("-t 1s put k v", "nothing was written");
     let bench = "bench put --clients 1 --seconds 1 --warm-up 0 --no-limits";
