@@ -38,6 +38,18 @@ fn assert_holds_lost_writes(cluster: &Cluster, dir: &Path) {
     assert_eq!(found_keys.count(), KEY_COUNT, "{dump}");
 }
 
+/// Starts node 1 with a full quarantine, so that it exits once it has decided to give up its log.
+/// Then empties the quarantine for the next start.
+fn run_until_quarantine_is_due(cluster: &mut Cluster) {
+    let data_dir = cluster.data_directory(1);
+    let existing_dirs = (1..=4).map(|i| format!("set-aside/superseded-{i}"));
+    existing_dirs.for_each(|dir| fs::create_dir_all(data_dir.join(dir)).unwrap());
+    cluster.start_node(1);
+    cluster.node(1).expect_exit(6, &["has 4 quarantine directories"]);
+    assert_holds_lost_writes(cluster, &data_dir);
+    fs::remove_dir_all(data_dir.join("set-aside")).unwrap();
+}
+
 /// Takes two snapshots, which removes the earlier entries from the log.
 fn compact_log(cluster: &Cluster) {
     for _ in 0..2 {
@@ -65,15 +77,7 @@ fn lost_writes_are_quarantined_and_reported_until_operator_removes_them() {
 fn lost_writes_stay_in_log_while_quarantine_is_full() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     roll_back(&mut cluster, 1);
-    let data_dir = cluster.data_directory(1);
-    let dir = fork_and_rejoin(&mut cluster, |cluster| {
-        let existing_dirs = (1..=4).map(|i| format!("set-aside/superseded-{i}"));
-        existing_dirs.for_each(|dir| fs::create_dir_all(data_dir.join(dir)).unwrap());
-        cluster.start_node(1);
-        cluster.node(1).expect_exit(6, &["has 4 quarantine directories"]);
-        assert_holds_lost_writes(cluster, &data_dir);
-        fs::remove_dir_all(data_dir.join("set-aside")).unwrap();
-    });
+    let dir = fork_and_rejoin(&mut cluster, run_until_quarantine_is_due);
     assert_holds_lost_writes(&cluster, &dir);
 }
 
@@ -137,10 +141,11 @@ fn both_holders_of_the_lost_branch_rejoin_a_cluster_of_five() {
     (3..=5).for_each(|id| cluster.start_node(id));
     cluster.wait_for_successor(2);
     cluster.client_for(3..=5).put_until_acked("other", "value");
+    // Node 1 must meet node 2 with an empty log, before it receives the majority's entries.
+    run_until_quarantine_is_due(&mut cluster);
+    (3..=5).for_each(|id| cluster.node(id).kill());
     cluster.start_node_with(1, &["--log", "info,wire=debug"]);
     cluster.node(1).wait_for_output("entries_set_aside");
-    // Let node 1 connect to node 2 while the other nodes are down.
-    (3..=5).for_each(|id| cluster.node(id).kill());
     cluster.node(2).signal(rustix::process::Signal::CONT);
     cluster.node(1).wait_for_output(" connected peer=2");
     (3..=5).for_each(|id| cluster.start_node(id));
