@@ -43,11 +43,11 @@ fn assert_holds_lost_writes(cluster: &Cluster, dir: &Path) {
 fn run_until_quarantine_is_due(cluster: &mut Cluster) {
     let data_dir = cluster.data_directory(1);
     let existing_dirs = (1..=4).map(|i| format!("set-aside/superseded-{i}"));
-    existing_dirs.for_each(|dir| fs::create_dir_all(data_dir.join(dir)).unwrap());
+    existing_dirs.for_each(|dir| fs::create_dir_all(data_dir.join(dir)).expect("it is writable"));
     cluster.start_node(1);
     cluster.node(1).expect_exit(6, &["has 4 quarantine directories"]);
     assert_holds_lost_writes(cluster, &data_dir);
-    fs::remove_dir_all(data_dir.join("set-aside")).unwrap();
+    fs::remove_dir_all(data_dir.join("set-aside")).expect("it was just created");
 }
 
 /// Takes two snapshots, which removes the earlier entries from the log.
