@@ -91,9 +91,9 @@ fn node_and_gate_events_keep_their_names() {
 
 /// The options and environment variables that a help text describes.
 fn parse_options(help: &str) -> BTreeSet<&str> {
-    let lines = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
-    // A wrapped sentence may also put an option at the start of a line.
-    let words = lines.flat_map(|line| line.split([' ', ',', '.']).take(3));
+    // A line of wrapped prose may also start with an option, but has another indentation.
+    let lines = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
+    let words = lines.flat_map(|line| line.trim_start().split([' ', ',']).take(3));
     let variables = help.split("[env: ").skip(1).filter_map(|rest| rest.split('=').next());
     words.filter(|word| word.starts_with('-')).chain(variables).collect()
 }

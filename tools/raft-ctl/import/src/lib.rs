@@ -1,7 +1,7 @@
 //! Imports keys into the cluster. `open.rs` detects the input format, and chooses one of two modes:
 //!
 //! - `streaming.rs` writes JSON lines as they arrive.
-//! - `migration.rs` reads any other [source](source::ImportSource) three times: to validate it
+//! - `migration.rs` reads any other `ImportSource` three times: to validate it
 //!   (`check.rs`), to write it (`writer.rs`), and to compare it with the cluster (`compare.rs`).
 //!
 //! Both modes write through a pool of connections (`pool.rs`, `worker.rs`).
