@@ -248,6 +248,13 @@ impl Configuration {
         self.member(member).is_some_and(|info| info.standing.votes())
     }
 
+    /// The number of members that vote in at least one set, including vacancies.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn voter_count(&self) -> usize {
+        self.members.iter().filter(|member| member.standing.votes()).count()
+    }
+
     /// Appends the encoding to `out`.
     ///
     /// The layout is: number of members (2 bytes) and of removed members (2). Then for each member:

@@ -122,7 +122,7 @@ pub const NODE_METRICS: &[StatusMetric] = &[
     }),
     status_metric("raft_is_voter", "Whether the node votes.", |node| integer(node.status.voter)),
     status_metric("raft_voters", "The number of voters that the node knows.", |node| {
-        integer(quorum::voter_count(node.status))
+        integer(node.status.configuration.voter_count() as u64)
     }),
     status_metric(
         "raft_tolerated_failures",

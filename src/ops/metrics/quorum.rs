@@ -15,10 +15,6 @@ const MAX_LAG_ENTRIES: u64 = 100_000;
 /// After this time without a new entry, a voter that lags at all counts as failed.
 const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 
-pub(super) fn voter_count(status: &StatusReply) -> u64 {
-    status.configuration.members().iter().filter(|member| member.standing.votes()).count() as u64
-}
-
 /// Returns how many more voters may fail, or `None` if the node isn't the leader.
 pub(super) fn tolerated_failures(status: &StatusReply) -> Option<u64> {
     if status.role != StatusRole::Leader {

@@ -110,7 +110,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
         statuses.into_iter().filter(|status| !is_bootstrapping(status)).collect();
     let responding_voters =
         statuses.iter().filter(|status| status.configuration.is_voter(status.node)).count();
-    let voter_count = statuses.iter().map(|status| count_voters(status)).max();
+    let voter_count = statuses.iter().map(|status| status.configuration.voter_count()).max();
     let voter_count = voter_count.unwrap_or(responses.len()).max(responding_voters);
     let quorum = voter_count / 2 + 1;
     let summaries: Vec<String> = statuses
@@ -155,10 +155,6 @@ pub fn no_leader_error(context: &Context) -> CliError {
     CliError::new(ErrorCode::NoLeader, message)
         .details(details)
         .hint(format!("{hint}; nothing was written"))
-}
-
-fn count_voters(status: &StatusReply) -> usize {
-    status.configuration.members().iter().filter(|member| member.standing.votes()).count()
 }
 
 fn not_bootstrapped_error(statuses: &[&StatusReply]) -> CliError {

@@ -4,7 +4,7 @@ use raft_ctl_core::context::Context;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::input;
 
-use super::display::count_voters;
+use super::display::count_target_voters;
 use super::fault_tolerance;
 use super::target::TargetMembership;
 
@@ -19,8 +19,8 @@ pub(super) fn confirm_if_risky(
 
 /// Describes the removals and the loss of fault tolerance that the change causes, if any.
 fn describe_risks(target: &TargetMembership<'_>) -> Option<String> {
-    let tolerance_before = fault_tolerance(count_voters(target.current_members()));
-    let tolerance_after = fault_tolerance(count_voters(&target.members));
+    let tolerance_before = fault_tolerance(count_target_voters(target.current_members()));
+    let tolerance_after = fault_tolerance(count_target_voters(&target.members));
     let removals = target.removed_members().map(|member| {
         format!("node {} at {} will be removed permanently", member.id, member.address)
     });

@@ -45,8 +45,8 @@ pub(super) fn print_change(
     progress: ChangeProgress,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let voters_before = count_voters(target.current_members());
-    let voters_after = count_voters(&target.members);
+    let voters_before = count_target_voters(target.current_members());
+    let voters_after = count_target_voters(&target.members);
     let index = match progress {
         ChangeProgress::Planned | ChangeProgress::NothingToDo => target.base_index(),
         ChangeProgress::Started(index) | ChangeProgress::Completed(index) => index,
@@ -134,7 +134,7 @@ fn format_tolerance(voters_before: usize, voters_after: usize) -> String {
     }
 }
 
-/// How many members vote, or will vote once the change in progress is complete.
-pub(super) fn count_voters(members: &[MemberInfo]) -> usize {
+/// How many members are voters once any change in progress is complete.
+pub(super) fn count_target_voters(members: &[MemberInfo]) -> usize {
     members.iter().filter(|member| member.standing.target_role() == Some(MemberRole::Voter)).count()
 }
