@@ -7,6 +7,7 @@ use raft_client::{
     Attempt, AttemptResult, ClientError, Options, RejectedError, RejectionReason,
     UnknownOutcomeError, UnknownOutcomeReason, survey_with,
 };
+use raft_model::{Configuration, Member, MemberRole};
 use raft_state::kv::CommandRejection;
 use raft_wire::{HelloRejection, RejectionCause, RejectionCode, StatusReply, StatusRole};
 
@@ -108,11 +109,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
     let is_bootstrapping = |status: &StatusReply| status.role == StatusRole::Forming;
     let statuses: Vec<&StatusReply> =
         statuses.into_iter().filter(|status| !is_bootstrapping(status)).collect();
-    let responding_voters =
-        statuses.iter().filter(|status| status.configuration.is_voter(status.node)).count();
-    let voter_count = statuses.iter().map(|status| status.configuration.voter_count()).max();
-    let voter_count = voter_count.unwrap_or(responses.len()).max(responding_voters);
-    let quorum = voter_count / 2 + 1;
+    let voters = RespondingVoters::from_statuses(&statuses, responses.len());
     let summaries: Vec<String> = statuses
         .iter()
         .map(|status| {
@@ -122,11 +119,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
     let message = if context.fixed_endpoints {
         format!("no leader: {}", summaries.join("; "))
     } else {
-        format!(
-            "no leader: {responding_voters} of {voter_count} voters responded ({}); {quorum} are \
-             needed",
-            summaries.join("; ")
-        )
+        format!("no leader: {}", voters.describe(&summaries.join("; ")))
     };
     let details = responses.iter().filter_map(|(endpoint, response)| match response {
         Err(client_error) => Some(format!("{endpoint}  {}", short_reason(client_error))),
@@ -141,7 +134,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
         .collect();
     let mut reasons = statuses.iter().flat_map(|status| &status.reasons);
     let votes_missing = reasons.find(|reason| reason.code == "votes_missing");
-    let hint = match (votes_missing, responding_voters >= quorum, &unreachable_names[..]) {
+    let hint = match (votes_missing, voters.has_quorum(), &unreachable_names[..]) {
         (Some(reason), ..) => reason.message.clone(),
         (None, false, [name]) => format!("start raft on node {name}, then `raft-ctl status`"),
         (None, false, [rest @ .., last]) => {
@@ -155,6 +148,87 @@ pub fn no_leader_error(context: &Context) -> CliError {
     CliError::new(ErrorCode::NoLeader, message)
         .details(details)
         .hint(format!("{hint}; nothing was written"))
+}
+
+/// How many voters of one set responded to a status request.
+#[derive(Clone, Copy)]
+struct VoterTally {
+    responding: usize,
+    total: usize,
+}
+
+impl VoterTally {
+    const fn majority(self) -> usize {
+        self.total / 2 + 1
+    }
+
+    const fn has_majority(self) -> bool {
+        self.responding >= self.majority()
+    }
+}
+
+/// The tally of each voter set in which a candidate needs a majority.
+enum RespondingVoters {
+    Simple(VoterTally),
+    Joint { outgoing: VoterTally, incoming: VoterTally },
+}
+
+impl RespondingVoters {
+    /// If no node responded, each of the `endpoint_count` endpoints is assumed to be a voter.
+    fn from_statuses(statuses: &[&StatusReply], endpoint_count: usize) -> Self {
+        // A lagging node may still have a joint configuration that the cluster has left.
+        let newest = statuses.iter().max_by_key(|status| status.configuration_index);
+        if let Some(status) = newest
+            && status.configuration.is_joint()
+        {
+            let responders: Vec<Member> = statuses.iter().map(|status| status.node).collect();
+            return Self::from_joint_configuration(&status.configuration, &responders);
+        }
+        let responding =
+            statuses.iter().filter(|status| status.configuration.is_voter(status.node)).count();
+        let total = statuses.iter().map(|status| status.configuration.voter_count()).max();
+        let total = total.unwrap_or(endpoint_count).max(responding);
+        Self::Simple(VoterTally { responding, total })
+    }
+
+    fn from_joint_configuration(configuration: &Configuration, responders: &[Member]) -> Self {
+        let tally = |is_in_set: fn(MemberRole) -> bool| {
+            let voters = configuration.members().iter().filter(|info| is_in_set(info.standing));
+            let total = voters.clone().count();
+            let identities = voters.filter_map(|info| info.identity());
+            let responding = identities.filter(|voter| responders.contains(voter)).count();
+            VoterTally { responding, total }
+        };
+        Self::Joint {
+            outgoing: tally(MemberRole::votes_in_outgoing),
+            incoming: tally(MemberRole::votes_in_incoming),
+        }
+    }
+
+    const fn has_quorum(&self) -> bool {
+        match self {
+            Self::Simple(voters) => voters.has_majority(),
+            Self::Joint { outgoing, incoming } => {
+                outgoing.has_majority() && incoming.has_majority()
+            }
+        }
+    }
+
+    fn describe(&self, node_summaries: &str) -> String {
+        match self {
+            Self::Simple(voters) => format!(
+                "{} of {} voters responded ({node_summaries}); {} are needed",
+                voters.responding,
+                voters.total,
+                voters.majority()
+            ),
+            Self::Joint { outgoing, incoming } => format!(
+                "{} of {} old voters and {} of {} new voters responded ({node_summaries}); a \
+                 membership change is in progress, so a majority of each is needed",
+                outgoing.responding, outgoing.total, incoming.responding, incoming.total
+            ),
+        }
+    }
 }
 
 fn not_bootstrapped_error(statuses: &[&StatusReply]) -> CliError {
@@ -326,4 +400,41 @@ fn unknown_outcome_error(error: &UnknownOutcomeError, context: &Context) -> CliE
     // With a single attempt, the message already describes it.
     let details = if error.tried.len() > 1 { format_attempts(&error.tried) } else { Vec::new() };
     CliError::new(ErrorCode::Unknown, error.to_string()).details(details).hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_model::{Incarnation, MemberInfo, NodeId};
+
+    use super::*;
+
+    /// Tallies the responding nodes while the voters change from 1, 2, 3 to 3, 4, 5.
+    fn tally_joint(responding_ids: &[u16]) -> RespondingVoters {
+        use MemberRole::{Incoming, Learner, Outgoing, Voter};
+        let incarnation = Incarnation(1);
+        let member = |id: u16| Member { id: NodeId::new(id).unwrap(), incarnation };
+        let roles = [Outgoing, Outgoing, Voter, Incoming, Incoming, Learner];
+        let members = (1_u16..).zip(roles).map(|(id, standing)| MemberInfo {
+            id: member(id).id,
+            incarnation: Some(incarnation),
+            standing,
+            address: String::new(),
+        });
+        let configuration = Configuration::new(members.collect());
+        let responders: Vec<Member> = responding_ids.iter().map(|id| member(*id)).collect();
+        RespondingVoters::from_joint_configuration(&configuration, &responders)
+    }
+
+    #[test]
+    fn joint_configuration_needs_a_majority_of_each_voter_set() {
+        // In each case, three of the five voters respond.
+        assert!(tally_joint(&[2, 3, 4]).has_quorum());
+        assert!(!tally_joint(&[1, 2, 3]).has_quorum());
+        assert!(!tally_joint(&[3, 4, 5]).has_quorum());
+        assert_eq!(
+            tally_joint(&[1, 2, 3, 6]).describe("nodes"),
+            "3 of 3 old voters and 1 of 3 new voters responded (nodes); a membership change is in \
+             progress, so a majority of each is needed"
+        );
+    }
 }
