@@ -60,32 +60,7 @@ pub mod tls {
 }
 
 #[doc(hidden)]
-impl ClientRequest {
-    pub fn snapshot_piece(snapshot: SnapshotId, offset: u64) -> ClientRequest {
-        ClientRequest::snapshot_chunk(snapshot, offset)
-    }
-}
-
-#[doc(hidden)]
-impl Client {
-    pub fn snapshot_piece(
-        &mut self,
-        id: SnapshotId,
-        offset: u64,
-    ) -> Result<bytes::Bytes, ClientError> {
-        self.snapshot_chunk(id, offset)
-    }
-}
-
-#[doc(hidden)]
 impl Call {
-    pub fn gather(&self, channel: &mut Channel, id: u64) {
-        self.write_request(channel, id);
-    }
-}
-
-#[doc(hidden)]
-impl WatchCall {
     pub fn gather(&self, channel: &mut Channel, id: u64) {
         self.write_request(channel, id);
     }
@@ -210,6 +185,10 @@ impl Channel {
 
 #[doc(hidden)]
 impl Client {
+    pub fn snapshot_piece(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, ClientError> {
+        self.snapshot_chunk(id, offset)
+    }
+
     pub fn ask_node(&mut self, request: &AdminRequest) -> Result<Bytes, ClientError> {
         self.admin_request(request)
     }
@@ -301,6 +280,10 @@ impl ClientError {
 
 #[doc(hidden)]
 impl ClientRequest {
+    pub fn snapshot_piece(snapshot: SnapshotId, offset: u64) -> ClientRequest {
+        ClientRequest::snapshot_chunk(snapshot, offset)
+    }
+
     pub fn about_node(request: &AdminRequest) -> ClientRequest {
         Self::admin(request)
     }
@@ -409,6 +392,10 @@ impl Session {
 
 #[doc(hidden)]
 impl WatchCall {
+    pub fn gather(&self, channel: &mut Channel, id: u64) {
+        self.write_request(channel, id);
+    }
+
     pub const fn with(options: Options, query: WatchQuery, from: Option<Index>) -> WatchCall {
         Self::with_query(options, query, from)
     }

@@ -35,9 +35,16 @@ impl BootstrapEntry {
 }
 
 #[doc(hidden)]
-impl MemberInfo {
-    pub fn member(&self) -> Option<Member> {
-        self.identity()
+impl Batch {
+    pub fn marks(&self) -> &[EntryMeta] {
+        self.metadata()
+    }
+}
+
+#[doc(hidden)]
+impl BatchBuilder {
+    pub fn has_room(&self, payload: &[u8]) -> bool {
+        self.has_capacity_for(payload)
     }
 }
 
@@ -54,24 +61,7 @@ impl Configuration {
     pub fn has_seat_for(&self, member: Member) -> bool {
         self.has_slot_for(member)
     }
-}
 
-#[doc(hidden)]
-impl Batch {
-    pub fn marks(&self) -> &[EntryMeta] {
-        self.metadata()
-    }
-}
-
-#[doc(hidden)]
-impl BatchBuilder {
-    pub fn has_room(&self, payload: &[u8]) -> bool {
-        self.has_capacity_for(payload)
-    }
-}
-
-#[doc(hidden)]
-impl Configuration {
     pub fn followed_by(&self, new_members: Vec<MemberInfo>) -> Configuration {
         self.transition_to(new_members)
     }
@@ -87,6 +77,10 @@ impl Configuration {
 
 #[doc(hidden)]
 impl MemberInfo {
+    pub fn member(&self) -> Option<Member> {
+        self.identity()
+    }
+
     pub fn at_its_goal(&self) -> Option<MemberInfo> {
         self.after_change()
     }
