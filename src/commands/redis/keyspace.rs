@@ -183,8 +183,8 @@ impl Keyspace<'_> {
     pub(super) fn block_client(&self, mut condition: WaitCondition, fallback: Reply) -> Result {
         // A key that the store can't hold will never get an element.
         condition.keys.retain(|key| check_key(key).is_ok());
-        // Popping an element requires write permission. A client without it would be woken in vain,
-        // and delay the clients behind it in the queue.
+        // Popping an element requires write permission. A client without it would be woken, fail to
+        // pop, and delay the clients behind it in the queue.
         if condition.kind != MapKind::Stream {
             condition
                 .keys

@@ -54,7 +54,7 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("state_disputed", "", "disputes a state"),
     ("connection_dropped", "", "drops a connection"),
     ("connection_dropped", "entries are queuing up", "gives up a slow member"),
-    ("connection_dropped", "didn't send its hello", "waits in vain for a hello"),
+    ("connection_dropped", "didn't send its hello", "times out waiting for a hello"),
     ("connection_dropped", "wiped", "refuses a wiped node"),
     ("connection_dropped", "clone", "refuses a clone"),
     ("connection_dropped", "regressed", "refuses a node that has lost state"),

@@ -161,7 +161,7 @@ impl Gate {
     /// Makes a client act as `user` from now on.
     fn switch_user(&mut self, slot: usize, user: UserId) {
         // Subscriptions were authorized for the previous user, so they end. The client is disconnected,
-        // because it would otherwise wait for messages in vain.
+        // because it would otherwise wait for messages that never arrive.
         if user != self.clients[slot].user {
             let was_subscribed = self.unsubscribe_all(slot);
             if was_subscribed {
