@@ -359,6 +359,14 @@ impl Pipeline {
     }
 }
 
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+impl SequenceGuard {
+    pub fn part(&self) -> raft_state::kv::SessionHeader<'_> {
+        self.session_header()
+    }
+}
+
 #[doc(hidden)]
 impl Sequencer {
     pub fn begin(&mut self, session: Session) {

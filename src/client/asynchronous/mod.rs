@@ -457,7 +457,7 @@ impl AsyncClient {
         deadline: Time,
     ) -> Result<ReplyBody, ClientError> {
         let guard = self.with_deadline(deadline, Arc::clone(window).acquire()).await?;
-        let request = make_request(Some(guard.part()))?;
+        let request = make_request(Some(guard.session_header()))?;
         window.reopen_state().add_dependency(dependency);
         let (reply, _) = self.submit(request, Some(guard), deadline, NO_BUFFER_LIMIT).await?;
         Ok(reply)
@@ -508,7 +508,7 @@ impl AsyncClient {
     ) -> Result<ReplyBody, ClientError> {
         let deadline = self.deadline();
         *seq = self.with_deadline(deadline, self.acquire_seq()).await?;
-        let request = make_request(seq.as_ref().map(SequenceGuard::part))?;
+        let request = make_request(seq.as_ref().map(SequenceGuard::session_header))?;
         self.execute_with_deadline(request, deadline).await
     }
 

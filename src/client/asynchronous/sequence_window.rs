@@ -95,7 +95,7 @@ impl SequenceWindow {
 impl SequenceGuard {
     /// The session header to send with the write.
     #[must_use]
-    pub fn part(&self) -> SessionHeader<'_> {
+    pub fn session_header(&self) -> SessionHeader<'_> {
         self.window.session.header(self.seq, self.lowest_seq)
     }
 }

@@ -21,9 +21,10 @@ const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// A queue of log lines. Writing never blocks: if the queue is full, the line is dropped and
 /// counted, since a node that blocks on logging is worse than a gap in the log.
 #[derive(Clone)]
-pub struct LineQueue(Arc<Shared>);
+pub struct LineQueue(Arc<SharedLineBuffer>);
 
-struct Shared {
+/// The queue that the logging threads share with the writer thread.
+struct SharedLineBuffer {
     /// Whether the output is systemd's journal. If so, lines get a priority prefix.
     is_journal: bool,
     state: Mutex<QueueState>,
@@ -46,7 +47,7 @@ impl LineQueue {
         output: impl Write + AsFd + Send + 'static,
         format_drop_warning: impl Fn(u64) -> String + Send + 'static,
     ) -> io::Result<LineQueue> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedLineBuffer {
             is_journal: journald::is_connected(&output),
             state: Mutex::default(),
             not_empty: Condvar::new(),
@@ -111,7 +112,7 @@ impl Write for LineQueue {
     }
 }
 
-impl Shared {
+impl SharedLineBuffer {
     fn run_writer(
         &self,
         mut output: impl Write + AsFd,

@@ -64,10 +64,11 @@ fn should_record(record: &Record<'_>) -> bool {
 /// A buffer of a node's recent events, each a JSON log line. Recording an event never waits for the
 /// disk.
 #[derive(Clone, Default)]
-pub struct EventRecorder(Arc<Shared>);
+pub struct EventRecorder(Arc<SharedEventBuffer>);
 
+/// The events that the recording threads share with the writer thread.
 #[derive(Default)]
-struct Shared {
+struct SharedEventBuffer {
     state: Mutex<RecorderState>,
     event_added: Condvar,
     events_written: Condvar,
@@ -207,7 +208,7 @@ impl Write for EventRecorder {
     }
 }
 
-impl Shared {
+impl SharedEventBuffer {
     /// The writer thread: writes events to the files immediately, and syncs them shortly
     /// afterwards.
     fn run_writer(&self, mut files: EventFiles) {

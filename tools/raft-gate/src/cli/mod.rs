@@ -205,7 +205,7 @@ fn serve(
     let Listeners { redis, etcd, sentinel, unix } = sockets;
     let redis_address = bound_address(redis.as_ref());
     let etcd_address = bound_address(etcd.as_ref());
-    let sentinel_address = bound_address(sentinel.as_ref());
+    let sentinel_listen_address = bound_address(sentinel.as_ref());
     let listeners = redis_listeners(redis, sentinel, unix, certificate.as_ref());
     let reserved_fds = RESERVED_FDS + etcd.as_ref().map_or(0, |_| etcd::REQUIRED_FDS);
     let fd_warning =
@@ -233,8 +233,14 @@ fn serve(
         )
     };
     let etcd = etcd.map(start_etcd).transpose()?;
-    let settings =
-        gate_settings(&gate_config, loaded, &auth, redis_address, sentinel_address, etcd.as_ref())?;
+    let settings = gate_settings(
+        &gate_config,
+        loaded,
+        &auth,
+        redis_address,
+        sentinel_listen_address,
+        etcd.as_ref(),
+    )?;
     let max_clients = usize::try_from(gate_config.max_clients).unwrap_or(usize::MAX);
     let signals = (signals, restart);
     let server = Server::new(
@@ -247,7 +253,7 @@ fn serve(
         Arc::clone(&cluster),
     );
     let server = server.map_err(|error| ExitReason::System { action: "wait for events", error })?;
-    log_start(&options, [redis_address, etcd_address, sentinel_address], &gate_config);
+    log_start(&options, [redis_address, etcd_address, sentinel_listen_address], &gate_config);
     if let Some(detail) = fd_warning {
         warn!(detail; "few_descriptors");
     }
@@ -276,7 +282,7 @@ fn gate_settings(
     loaded: Option<&LoadedConfig>,
     auth: &ClientAuth,
     redis_address: Option<SocketAddr>,
-    sentinel_address: Option<SocketAddr>,
+    sentinel_listen_address: Option<SocketAddr>,
     etcd: Option<&EtcdServer>,
 ) -> Result<GateSettings, ExitReason> {
     Ok(GateSettings {
@@ -287,7 +293,7 @@ fn gate_settings(
         requires_login: gate_config.require_login,
         auth: auth.clone(),
         port: redis_address.map_or(0, |address| address.port()),
-        sentinel: sentinel::build_settings(gate_config, redis_address, sentinel_address)?,
+        sentinel: sentinel::build_settings(gate_config, redis_address, sentinel_listen_address)?,
         etcd_metrics: etcd.map(EtcdServer::metrics),
     })
 }

@@ -55,7 +55,7 @@ impl CallContext {
         upstream: &Upstream,
         seq: &SequenceGuard,
     ) -> Result<EtcdResponse, EtcdError> {
-        let noop = ClientRequest::etcd_write(Some(seq.part()), &Request::default());
+        let noop = ClientRequest::etcd_write(Some(seq.session_header()), &Request::default());
         let noop = noop.map_err(|error| self.map_error(error))?;
         self.decode_write_reply(upstream.client.execute(noop).await).await
     }

@@ -187,7 +187,7 @@ impl CallContext {
                 // With a new sequence number, a write that may have taken effect could be applied
                 // twice. So reuse the session header of the earlier attempt.
                 Some(seq) if retry_state.unknown_outcome.is_some() => {
-                    let request = build_request(Some(seq.part()))?;
+                    let request = build_request(Some(seq.session_header()))?;
                     Box::pin(upstream.client.execute(request)).await
                 }
                 // No attempt has had an effect, so this one uses a new sequence number.
