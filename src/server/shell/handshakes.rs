@@ -407,10 +407,11 @@ impl<I: Io> Server<I> {
             self.same_cluster_member(id, &reply.party).filter(|_| is_authenticated)
         {
             // A rejection from a clone, or from a node with a forked log, doesn't count.
-            let result = self.resolve_incumbent(id, member, reply.party.start).and_then(|()| {
-                self.on_member_response(member.id, Some(code));
-                self.check_evidence(id, (member, &reply.party), Some(code))
-            });
+            let result =
+                self.check_duplicate_process(id, member, reply.party.start).and_then(|()| {
+                    self.on_member_response(member.id, Some(code));
+                    self.handle_rollback_evidence(id, (member, &reply.party), Some(code))
+                });
             is_safety_rejection &= result.is_ok();
         }
         if is_safety_rejection || code == HelloRejection::FORKED {

@@ -1,11 +1,21 @@
-//! Verifies the identity that a peer claims: whether it shares this cluster's history (the same
-//! bootstrap entry), and whether another process is already connected as that member.
+//! Checks during the handshake that a peer is the member that it claims to be.
 //!
-//! A restarted member and a *clone* (a second process on a copy of its directory) send the same
-//! hello, the handshake message. So the already connected process (the *incumbent*) is sent a
-//! *probe* on behalf of the new one (its *rival*). The incumbent stays if it responds, and is
-//! disconnected if it is silent for an election timeout. The probe is an offer of the bootstrap
-//! entry, which a member already has.
+//! Raft assumes that each member is one process, which never loses its durable state. The entry
+//! point, `check_peer_identity`, rejects peers that an operator's mistake has produced:
+//!
+//! - a node of another cluster with the same `ClusterId`, or a new node meant for another cluster;
+//! - a *clone*: a second process that runs on a copy of a member's data directory;
+//! - a member that reports that its data directory was rolled back (docs/rollback-protocol.md).
+//!
+//! # Telling a clone from a restart
+//!
+//! Both appear as a connected member that connects again with another `StartNumber`, the random id
+//! of a process. The difference is whether the existing process is still alive:
+//!
+//! 1. This node sends a liveness probe to the existing process, and rejects the new process with
+//!    `CONTESTED`, which means "retry".
+//! 2. If the existing process responds, the retry is rejected with `CLONE`.
+//! 3. If it is silent for an election timeout, its connection is closed, and the retry passes.
 
 use raft_model::{Member, NodeId, StartNumber};
 use raft_wire::{HelloRejection, MemberState, PeerInfo};
@@ -22,17 +32,52 @@ use crate::identity::foreign_nodes::{LocalClusterInfo, address_hash};
 use crate::io_trait::Io;
 
 /// Whether another process is already connected with the node id of a newly connecting peer.
+/// With several connections, the greatest status counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum IncumbentStatus {
+enum ExistingProcess {
     Absent,
+    /// A process is connected, but may have exited.
     ProbePending,
-    /// The incumbent has responded to a probe since the new peer started.
+    /// The connected process has responded to a probe since the new process started.
     Alive,
 }
 
 impl<I: Io> Server<I> {
-    /// Returns whether the remote side has this cluster's id and bootstrap entry. Earlier versions
-    /// send only the id.
+    /// Checks the identity that the peer on connection `id` claims.
+    ///
+    /// This must run before the `Handshaker`'s checks, which would record a clone as the member's
+    /// current process.
+    pub(super) fn check_peer_identity(
+        &mut self,
+        id: ConnectionId,
+        peer_info: &PeerInfo,
+    ) -> Result<(), HandshakeError> {
+        self.check_history(id, peer_info)?;
+        if let Some(member) = self.same_cluster_member(id, peer_info) {
+            // The peer may report that this node has lost acknowledged entries. A clone's report
+            // must not count, so clones are rejected first.
+            self.check_duplicate_process(id, member, peer_info.start)?;
+            self.handle_rollback_evidence(id, (member, peer_info), None)?;
+            // Only release 0.10 sets this flag, after it has detected its own rollback.
+            if self.connections.identity_tags(id).is_some_and(|tags| tags.is_regressed) {
+                let text = describe_data_loss(member.id, "it lacks what it has acknowledged");
+                return Err(reject(HelloRejection::REGRESSED, text));
+            }
+        }
+        if peer_info.cluster.is_none() {
+            self.join_policy.check_can_bootstrap(&self.phase)?;
+            self.check_intended_cluster(id, peer_info)?;
+        }
+        if self.phase.is_exit_pending() {
+            let text =
+                format!("node {} can't participate with its current directory", self.local_id);
+            return Err(reject(HelloRejection::WITHDRAWN, text));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the remote side has this cluster's id and *history*, the hash of the first
+    /// log entry. Releases up to 0.9 send only the id.
     pub(super) fn shares_history(&self, id: ConnectionId, peer_info: &PeerInfo) -> bool {
         let NodePhase::Serving(serving) = &self.phase else { return false };
         let peer_history = self.connections.identity_tags(id).and_then(|tags| tags.history);
@@ -71,45 +116,16 @@ impl<I: Io> Server<I> {
         Err(reject(HelloRejection::WRONG_CLUSTER, text))
     }
 
-    /// Runs the peer checks that must precede the handshake's own checks, which would record the
-    /// peer's start number (the random id of its process).
-    pub(super) fn check_peer_identity(
-        &mut self,
-        id: ConnectionId,
-        peer_info: &PeerInfo,
-    ) -> Result<(), HandshakeError> {
-        self.check_history(id, peer_info)?;
-        if let Some(member) = self.same_cluster_member(id, peer_info) {
-            // A hello may carry evidence that this node has lost durable state. A clone's evidence
-            // must not count, so the incumbent is checked first.
-            self.resolve_incumbent(id, member, peer_info.start)?;
-            self.check_evidence(id, (member, peer_info), None)?;
-            if self.connections.identity_tags(id).is_some_and(|tags| tags.is_regressed) {
-                let text = describe_data_loss(member.id, "it lacks what it has acknowledged");
-                return Err(reject(HelloRejection::REGRESSED, text));
-            }
-        }
-        if peer_info.cluster.is_none() {
-            self.join_policy.check_can_bootstrap(&self.phase)?;
-            self.check_not_foreign(id, peer_info)?;
-        }
-        if self.phase.is_exit_pending() {
-            let text =
-                format!("node {} can't participate with its current directory", self.local_id);
-            return Err(reject(HelloRejection::WITHDRAWN, text));
-        }
-        Ok(())
-    }
-
-    /// Rejects the process `start` while another process is connected as `member`.
-    pub(super) fn resolve_incumbent(
+    /// Rejects `new_process` while another process is connected as `member`.
+    pub(super) fn check_duplicate_process(
         &mut self,
         id: ConnectionId,
         member: Member,
-        start: StartNumber,
+        new_process: StartNumber,
     ) -> Result<(), HandshakeError> {
-        // A clone that connected first must not cut this node off from a leader that the other
-        // nodes follow.
+        // The clone may have connected first, and must not cut this node off from the real member.
+        // So the new process wins if it is serving together with another peer, while the existing
+        // process is *in doubt*: its log may lack acknowledged entries.
         if let NodePhase::Serving(serving) = &self.phase
             && self
                 .connections
@@ -122,13 +138,14 @@ impl<I: Io> Server<I> {
             );
         }
         let node = member.id;
-        let (code, text) = match self.probe_incumbents(start, |other| other == member) {
-            IncumbentStatus::Absent => return Ok(()),
-            IncumbentStatus::ProbePending => {
+        let (code, text) = match self.probe_existing_processes(new_process, |other| other == member)
+        {
+            ExistingProcess::Absent => return Ok(()),
+            ExistingProcess::ProbePending => {
                 let text = format!("an earlier process of node {node} is still connected");
                 (HelloRejection::CONTESTED, text)
             }
-            IncumbentStatus::Alive => {
+            ExistingProcess::Alive => {
                 let text = format!(
                     "another process is node {node}, and still answers: the second one runs on a \
                      copy of its directory. Stop the second one, and never start it again"
@@ -139,29 +156,36 @@ impl<I: Io> Server<I> {
         Err(reject(code, text))
     }
 
-    /// Probes the members that match `predicate`, on all connections except those to the process
-    /// `newcomer`.
-    fn probe_incumbents(
+    /// Sends a liveness probe to each connected process of the selected members, except to
+    /// `new_process`. Doesn't wait: the result reflects the replies to earlier probes.
+    fn probe_existing_processes(
         &mut self,
-        newcomer: StartNumber,
-        predicate: impl Fn(Member) -> bool,
-    ) -> IncumbentStatus {
-        let is_incumbent = |stage| matches!(stage, ConnectionStage::Peer { member, start, .. } if predicate(member) && start != newcomer);
-        let mut connections = self.connections.ids_in_stage(is_incumbent);
+        new_process: StartNumber,
+        is_selected: impl Fn(Member) -> bool,
+    ) -> ExistingProcess {
+        let is_existing_process = |stage| match stage {
+            ConnectionStage::Peer { member, start, .. } => {
+                is_selected(member) && start != new_process
+            }
+            _ => false,
+        };
+        let mut connections = self.connections.ids_in_stage(is_existing_process);
         connections.retain(|id| self.connections.supports_probes(*id));
-        let mut status = IncumbentStatus::Absent;
+        let mut status = ExistingProcess::Absent;
         for id in connections {
             let Some(connection) = self.connections.get_mut(id) else { continue };
-            let has_responded = connection.probe_answered_for == Some(newcomer);
+            let has_responded = connection.probe_answered_for == Some(new_process);
             status = status.max(if has_responded {
-                IncumbentStatus::Alive
+                ExistingProcess::Alive
             } else {
-                IncumbentStatus::ProbePending
+                ExistingProcess::ProbePending
             });
             if connection.probe_pending_for.is_none() {
-                connection.probe_pending_for = Some(newcomer);
+                connection.probe_pending_for = Some(new_process);
                 let deadline = self.now + self.settings.config().cluster.election_timeout;
                 self.deadlines.set(TimerKind::Probe(id), deadline);
+                // The probe is an offer of the cluster's first entry. A member already has that
+                // entry, so it only replies.
                 self.offer_bootstrap(id);
             }
         }
@@ -177,7 +201,8 @@ impl<I: Io> Server<I> {
     }
 
     /// Rejects an empty node (one that has no cluster yet) that was meant for another cluster.
-    fn check_not_foreign(
+    /// A stale address can lead such a node here if both clusters have the default name.
+    fn check_intended_cluster(
         &self,
         id: ConnectionId,
         peer_info: &PeerInfo,
@@ -187,6 +212,7 @@ impl<I: Io> Server<I> {
         let (_, current) = driver.raft().configuration();
         let is_known =
             current.member(member).is_some() || connection.transport.has_peer_certificate();
+        // The `Handshaker` rejects a different cluster name.
         if is_known || peer_info.cluster_name != self.settings.config().cluster.name {
             return Ok(());
         }
@@ -213,51 +239,49 @@ impl<I: Io> Server<I> {
         Err(reject(HelloRejection::WRONG_CLUSTER, text))
     }
 
-    /// Records for `raft-ctl health` that a peer was rejected with `code`. Returns the state of the
-    /// member that the peer claimed to be.
+    /// Records for `raft-ctl health` that a peer was rejected with `code`.
+    ///
+    /// If the rejection demands that the peer stop, returns the state of the member with the peer's
+    /// node id. That tells the peer whether the cluster may still need its data directory.
     pub(super) fn handle_rejected_peer(
         &mut self,
         id: ConnectionId,
         peer_info: &PeerInfo,
         code: HelloRejection,
     ) -> Option<MemberState> {
-        let node = peer_info.member?.id;
+        let member = peer_info.member?;
+        let node = member.id;
         let (_, configuration) = self.driver()?.raft().configuration();
-        // Ignore a node id that no member has.
-        configuration.target_members().iter().find(|info| info.id == node)?;
+        if !configuration.target_members().iter().any(|info| info.id == node) {
+            return None;
+        }
         let is_empty = peer_info.cluster.is_none();
         if code == HelloRejection::WRONG_CLUSTER && !is_empty {
             self.report_id_conflict(id, node, peer_info, IdConflictKind::OtherCluster);
         }
-        // The rest concerns only safety rejections, which demand that the peer stop.
-        if !code.is_guard() {
+        let peer_must_stop = code.is_guard();
+        if !peer_must_stop {
             return None;
         }
-        if self.probe_incumbents(peer_info.start, |other| other.id == node)
-            == IncumbentStatus::Alive
-        {
-            self.report_id_conflict(
-                id,
-                node,
-                peer_info,
-                if is_empty {
-                    IdConflictKind::EmptyDirectory
-                } else {
-                    IdConflictKind::CopiedDirectory
-                },
-            );
+        let existing = self.probe_existing_processes(peer_info.start, |other| other.id == node);
+        if existing == ExistingProcess::Alive {
+            let kind = if is_empty {
+                IdConflictKind::EmptyDirectory
+            } else {
+                IdConflictKind::CopiedDirectory
+            };
+            self.report_id_conflict(id, node, peer_info, kind);
             return Some(MemberState::InUse);
         }
-        let loss = detect_lost_state(
-            &self.handshaker.known_progress(peer_info.member?),
-            peer_info.term,
-            peer_info.last.index,
-        );
-        // Releases after 0.10 report their own data loss, and recover from it.
+        let acknowledged = self.handshaker.known_progress(member);
+        let has_lost_state =
+            detect_lost_state(&acknowledged, peer_info.term, peer_info.last.index).is_some();
         let tags = self.connections.identity_tags(id)?;
-        let is_regressed = tags.is_regressed || tags.state.is_none() && loss.is_some();
+        // Releases after 0.10, which send `state`, report their own data loss and recover from it.
+        let can_recover = tags.state.is_some();
+        let should_report_loss = tags.is_regressed || (has_lost_state && !can_recover);
         let NodePhase::Serving(serving) = &mut self.phase else { return None };
-        if code == HelloRejection::REGRESSED && is_regressed {
+        if code == HelloRejection::REGRESSED && should_report_loss {
             serving.driver.record_data_loss(node, &peer_info.address, DataLoss::RolledBack);
         }
         Some(if serving.driver.is_member_expendable(self.now, node) {
@@ -267,6 +291,7 @@ impl<I: Io> Server<I> {
         })
     }
 
+    /// Reports in the log and in `raft-ctl health` that the peer wrongly uses the id `node`.
     fn report_id_conflict(
         &mut self,
         id: ConnectionId,

@@ -93,9 +93,10 @@ impl<I: Io> Server<I> {
         }
     }
 
-    /// Evaluates the hello (handshake message) or hello reply of `peer`, which is authenticated and
-    /// not a clone. `rejection` is set if the peer has rejected this node.
-    pub(super) fn check_evidence(
+    /// Acts on any evidence of a rollback or a fork in the hello (handshake message) or hello reply
+    /// of `peer`, which is authenticated and not a clone. `rejection` is set if the peer has
+    /// rejected this node.
+    pub(super) fn handle_rollback_evidence(
         &mut self,
         id: ConnectionId,
         (peer, peer_info): (Member, &PeerInfo),
