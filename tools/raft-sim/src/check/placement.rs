@@ -17,9 +17,7 @@ mod choices;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashSet};
 
-use super::timeline::{
-    IndexedValue, KeyTimeline, OccupiedIndexes, Prerequisite, TimelineEvent, apply_write,
-};
+use super::timeline::{IndexedKeyState, KeyTimeline, OccupiedIndexes, Prerequisite, TimelineEvent};
 
 /// The log index assigned to a write whose response names no entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -60,7 +58,7 @@ pub(super) struct DeadEnd {
     /// rejection.
     pub(super) event: usize,
     /// The state of the key before the event.
-    pub(super) state: Option<IndexedValue>,
+    pub(super) state: IndexedKeyState,
     /// The call to cite as evidence of `state`.
     pub(super) witness_call: Option<usize>,
 }
@@ -70,7 +68,7 @@ pub(super) struct DeadEnd {
 struct SearchCursor {
     timeline: usize,
     event: usize,
-    state: Option<IndexedValue>,
+    state: IndexedKeyState,
     /// An exclusive lower bound on the index of the next placement.
     floor: u64,
     /// Whether no unknown write was placed since the last event or rejected write.
@@ -100,7 +98,7 @@ struct ChoicePoint {
 
 /// Identifies a search state: the cursor's fields, the placed count of each class, and the
 /// placements if they matter.
-type VisitedKey = (usize, usize, Option<IndexedValue>, u64, bool, Vec<usize>, Vec<Placement>);
+type VisitedKey = (usize, usize, IndexedKeyState, u64, bool, Vec<usize>, Vec<Placement>);
 
 /// The number of choices that a search tries before it gives up.
 pub(super) const MAX_PLACEMENT_STEPS: u64 = 500_000;
@@ -262,7 +260,7 @@ impl PlacementSearch<'_> {
         &self,
         cursor: SearchCursor,
         event: Option<&TimelineEvent>,
-        state: Option<IndexedValue>,
+        state: IndexedKeyState,
     ) -> SearchCursor {
         let Some(event) = event else {
             return SearchCursor::at_timeline_start(cursor.timeline + 1);
@@ -416,7 +414,7 @@ impl PlacementSearch<'_> {
         };
         self.placed_counts[cursor.timeline][class] += 1;
         let op = self.timelines[cursor.timeline].unknown_classes[class].op;
-        let state = apply_write(cursor.state, op, index).expect("a chosen write has an effect");
+        let state = cursor.state.apply_write(op, index).expect("a chosen write has an effect");
         let witness_call = Some(placement.call_id);
         match choice {
             SearchChoice::MatchInferred { .. } => SearchCursor {
@@ -444,7 +442,7 @@ impl SearchCursor {
         SearchCursor {
             timeline,
             event: 0,
-            state: None,
+            state: IndexedKeyState::Absent,
             floor: 0,
             is_first_in_gap: true,
             witness_call: None,

@@ -1,11 +1,27 @@
-//! The timeline of one key in log index order: the events known to have happened at a given index,
-//! and the writes that may have happened between them. An *unknown write* is a write whose outcome
-//! its client never learned.
+//! The input of the linearizability check by log index: what clients know about one key.
+//!
+//! Most responses contain a log index, so their order is known. They are the *events* of the key's
+//! timeline. Two kinds of write have no known index: an *unknown write*, whose client never learned
+//! the outcome, and a write that the state machine rejected.
+//!
+//! `index_order.rs` builds the timelines. `placement.rs` replays the events, and searches for
+//! indexes for the other writes that make every event possible. For example:
+//!
+//! ```text
+//! index 5   put(a) returned version 1
+//! index ?   put(b) timed out
+//! index 9   put(c) returned version 3
+//! ```
+//!
+//! The event at index 9 requires version 2 (its [`Prerequisite`]), so `put(b)` must have been
+//! applied at index 6, 7 or 8. If other writes occupy all three, the check reports a violation.
+//!
+//! As in etcd, a key's *version* counts the writes since its creation, and is 0 if it is absent.
 
 use std::collections::BTreeMap;
 
 use super::history::{WriteOp, WriteResult};
-use super::model::{self, VersionedValue};
+use super::model::{self, KeyState, VersionedValue};
 use super::values::{InternedValue, KeyId, KeyObservation, ObservedValue};
 
 /// Everything that is known about one key.
@@ -16,12 +32,12 @@ pub(super) struct KeyTimeline {
     pub(super) events: Vec<TimelineEvent>,
     /// The writes with an unknown outcome, grouped by operation.
     pub(super) unknown_classes: Vec<UnknownWriteClass>,
-    /// The writes that the state machine rejected. Their responses name no entry.
+    /// The writes that the state machine rejected. Their responses contain no log index.
     pub(super) rejected_writes: Vec<RejectedWrite>,
-    /// Maps each text (non-numeric value) that an unknown write stored and a client later read to
-    /// the positions of its inferred writes in `events`.
+    /// For each non-numeric value, the positions in `events` of the inferred writes that stored it.
+    /// The search must reserve one unknown write of that value for each position.
     pub(super) observed_texts: BTreeMap<InternedValue, Vec<usize>>,
-    /// Whether all unknown writes are increments.
+    /// Whether all unknown writes are increments, so that the search can prune by their sum.
     pub(super) has_only_unknown_increments: bool,
 }
 
@@ -29,7 +45,7 @@ pub(super) struct KeyTimeline {
 #[derive(Clone, Debug)]
 pub(super) struct TimelineEvent {
     pub(super) index: u64,
-    /// The call to cite as evidence of this event.
+    /// The client call that a violation report shows for this event.
     pub(super) call_id: usize,
     pub(super) kind: TimelineEventKind,
 }
@@ -38,14 +54,15 @@ pub(super) struct TimelineEvent {
 pub(super) enum TimelineEventKind {
     /// An acknowledged write and its result.
     Write(WriteOp, WriteResult),
-    /// An unknown write must have taken effect here, because reads returned its value. `observed`
-    /// has each form in which the value was read.
+    /// A read returned this index as the key's `mod_index`, but no acknowledged write has it. So an
+    /// unknown write was applied here, and its value must match everything in `observed`.
     InferredWrite { version: u64, observed: Vec<ObservedValue> },
     /// A read observed this state after the entry at the index.
     Read(KeyObservation),
 }
 
-/// Interchangeable unknown writes, which differ only in their call time and are sorted by it.
+/// Unknown writes with the same operation, sorted by call time. They are interchangeable, so the
+/// search tries only this order.
 #[derive(Clone, Debug)]
 pub(super) struct UnknownWriteClass {
     pub(super) op: WriteOp,
@@ -116,7 +133,7 @@ impl KeyTimeline {
 /// What unknown writes must achieve before an event that is inconsistent with the current state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Prerequisite {
-    /// No write helps, because the read names the entry that wrote the value.
+    /// No write helps, for example because a read's `mod_index` already identifies the last write.
     Unsatisfiable,
     /// The key must reach this version, where 0 means absent.
     Version(u64),
@@ -133,26 +150,51 @@ impl Prerequisite {
     }
 }
 
-/// The value of a key, and the index of the entry that wrote it.
+/// The state of a key during the replay: the model's state, plus the index of the last write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct IndexedValue {
-    pub(super) versioned: VersionedValue,
-    pub(super) mod_index: u64,
+pub(super) enum IndexedKeyState {
+    Absent,
+    Present { versioned: VersionedValue, mod_index: u64 },
 }
 
-/// Returns the state after a write at `index`, or `None` if the write has no effect. Here and
-/// below, a state is itself an `Option`, which is `None` if the key is absent.
-pub(super) fn apply_write(
-    state: Option<IndexedValue>,
-    op: WriteOp,
-    index: u64,
-) -> Option<Option<IndexedValue>> {
-    let next_state = model::apply(state.map(|value| value.versioned), op)?;
-    Some(next_state.map(|versioned| IndexedValue { versioned, mod_index: index }))
+impl IndexedKeyState {
+    pub(super) const fn without_index(self) -> KeyState {
+        match self {
+            Self::Absent => None,
+            Self::Present { versioned, .. } => Some(versioned),
+        }
+    }
+
+    /// Returns the key's version, which is 0 if the key is absent.
+    pub(super) fn version(self) -> u64 {
+        self.without_index().map_or(0, |versioned| versioned.version)
+    }
+
+    /// Returns the state after a write at `index`, or `None` if the write has no effect.
+    pub(super) fn apply_write(self, op: WriteOp, index: u64) -> Option<Self> {
+        Some(match model::apply(self.without_index(), op)? {
+            Some(versioned) => Self::Present { versioned, mod_index: index },
+            None => Self::Absent,
+        })
+    }
+
+    const fn was_written_at(self, index: u64) -> bool {
+        matches!(self, Self::Present { mod_index, .. } if mod_index == index)
+    }
+
+    /// Whether a read of this state can return `observation`.
+    fn matches(self, observation: KeyObservation) -> bool {
+        let mod_index_matches = match observation {
+            KeyObservation::Present { mod_index, .. } => self.was_written_at(mod_index),
+            KeyObservation::Absent => true,
+        };
+        mod_index_matches && model::matches_observation(observation, self.without_index())
+    }
 }
 
 impl TimelineEvent {
-    /// Returns the highest index that a write preceding this event can have.
+    /// Returns the highest index that a write preceding this event can have. A read sees the entry
+    /// at its index, whereas a write occupies that entry.
     pub(super) const fn max_preceding_index(&self) -> u64 {
         match self.kind {
             TimelineEventKind::Read(_) => self.index,
@@ -163,41 +205,37 @@ impl TimelineEvent {
     }
 
     /// Returns the state after this event, or `None` if the event is impossible in `state`.
-    pub(super) fn apply(&self, state: Option<IndexedValue>) -> Option<Option<IndexedValue>> {
+    pub(super) fn apply(&self, state: IndexedKeyState) -> Option<IndexedKeyState> {
         match &self.kind {
             TimelineEventKind::Write(op, result) => {
-                model::apply_with_result(state.map(|value| value.versioned), *op, *result)?;
-                match result {
-                    WriteResult::NotSwapped(observation)
-                        if !matches_observation(*observation, state) =>
-                    {
-                        None
-                    }
-                    _ => Some(apply_write(state, *op, self.index).unwrap_or(state)),
-                }
+                let is_possible =
+                    model::apply_with_result(state.without_index(), *op, *result).is_some();
+                // A failed compare-and-swap also returns a `mod_index`, which the model ignores.
+                let observation_matches = match result {
+                    WriteResult::NotSwapped(observation) => state.matches(*observation),
+                    _ => true,
+                };
+                let next_state = state.apply_write(*op, self.index).unwrap_or(state);
+                (is_possible && observation_matches).then_some(next_state)
             }
-            // This needs a candidate operation; see `apply_inferred_write`.
+            // The search must first choose an unknown write; see `is_explained_by`.
             TimelineEventKind::InferredWrite { .. } => None,
-            TimelineEventKind::Read(observation) => {
-                matches_observation(*observation, state).then_some(state)
-            }
+            TimelineEventKind::Read(observation) => state.matches(*observation).then_some(state),
         }
     }
 
-    /// Returns the state after `op`, if this event is an inferred write and `op` produces the
-    /// observed value.
-    pub(super) fn apply_inferred_write(
-        &self,
-        state: Option<IndexedValue>,
-        op: WriteOp,
-    ) -> Option<Option<IndexedValue>> {
+    /// Whether this event is an inferred write, and applying `op` to `state` produces the value and
+    /// version that were read.
+    pub(super) fn is_explained_by(&self, state: IndexedKeyState, op: WriteOp) -> bool {
         let TimelineEventKind::InferredWrite { version, observed } = &self.kind else {
-            return None;
+            return false;
         };
-        let next_state = apply_write(state, op, self.index)?;
-        let VersionedValue { value, version: new_version } = next_state?.versioned;
-        (new_version == *version && observed.iter().all(|observed| observed.matches(value)))
-            .then_some(next_state)
+        let Some(IndexedKeyState::Present { versioned, .. }) = state.apply_write(op, self.index)
+        else {
+            return false;
+        };
+        versioned.version == *version
+            && observed.iter().all(|observed| observed.matches(versioned.value))
     }
 
     /// Returns what unknown writes must achieve to make this event possible.
@@ -209,7 +247,9 @@ impl TimelineEvent {
                 | WriteResult::Incremented { version, .. } => {
                     Prerequisite::version_before(*version)
                 }
-                WriteResult::Deleted { existed } => Prerequisite::Version(*existed as u64),
+                // One write is enough to create the key.
+                WriteResult::Deleted { existed: true } => Prerequisite::Version(1),
+                WriteResult::Deleted { existed: false } => Prerequisite::Version(0),
                 WriteResult::NotSwapped(KeyObservation::Absent) => Prerequisite::Version(0),
                 WriteResult::NotSwapped(KeyObservation::Present { .. }) => {
                     Prerequisite::Unsatisfiable
@@ -224,10 +264,11 @@ impl TimelineEvent {
         }
     }
 
-    /// Returns the count and the sum of the increments that are needed to get from `state` to this
-    /// event's counter value.
-    pub(super) fn required_increments(&self, state: Option<IndexedValue>) -> Option<(u64, i128)> {
-        let (current_value, version) = match state.map(|indexed| indexed.versioned) {
+    /// Returns the count and the sum of the unknown increments that lead from `state` to this
+    /// event. An inferred write is itself one of them. Returns `None` if either value isn't a known
+    /// number, or if the version would have to decrease.
+    pub(super) fn required_increments(&self, state: IndexedKeyState) -> Option<(u64, i128)> {
+        let (current_value, version) = match state.without_index() {
             None => (0, 0),
             Some(VersionedValue { value: InternedValue::Number(number), version }) => {
                 (number, version)
@@ -252,8 +293,8 @@ impl TimelineEvent {
     }
 
     /// Describes why this event is impossible in `state`.
-    pub(super) fn violation_message(&self, state: Option<IndexedValue>) -> &'static str {
-        let current_version = state.map_or(0, |value| value.versioned.version);
+    pub(super) fn violation_message(&self, state: IndexedKeyState) -> &'static str {
+        let current_version = state.version();
         let result = match &self.kind {
             TimelineEventKind::Write(_, result) => result,
             TimelineEventKind::InferredWrite { .. } => {
@@ -291,7 +332,7 @@ impl TimelineEvent {
             WriteResult::Deleted { existed: true } => {
                 "a delete found a key that no client had written"
             }
-            WriteResult::NotSwapped(observation) if !matches_observation(observation, state) => {
+            WriteResult::NotSwapped(observation) if !state.matches(observation) => {
                 read_violation_message(observation, state, self.index.saturating_sub(1))
             }
             WriteResult::NotSwapped(_) => "a value wasn't swapped although it was the expected one",
@@ -304,17 +345,10 @@ impl TimelineEvent {
 pub(super) const UNJUSTIFIED_REJECTION_MESSAGE: &str =
     "an increment was rejected although it was valid";
 
-fn matches_observation(observation: KeyObservation, state: Option<IndexedValue>) -> bool {
-    let mod_index_matches = match (observation, state) {
-        (KeyObservation::Present { mod_index, .. }, Some(value)) => mod_index == value.mod_index,
-        _ => true,
-    };
-    mod_index_matches && model::matches_observation(observation, state.map(|value| value.versioned))
-}
-
+/// Describes why a read of `state` at `index` can't return `observation`.
 fn read_violation_message(
     observation: KeyObservation,
-    state: Option<IndexedValue>,
+    state: IndexedKeyState,
     index: u64,
 ) -> &'static str {
     match observation {
@@ -322,16 +356,14 @@ fn read_violation_message(
         KeyObservation::Present { mod_index, .. } if mod_index > index => {
             "a read returned a value that was written after its index"
         }
-        KeyObservation::Present { mod_index, .. }
-            if state.is_none_or(|value| value.mod_index != mod_index) =>
-        {
+        KeyObservation::Present { mod_index, .. } if !state.was_written_at(mod_index) => {
             "a read returned a value that had been replaced"
         }
         KeyObservation::Present { .. } => "a read returned a value that its entry didn't write",
     }
 }
 
-/// The log indexes at which a write is known to have happened.
+/// The log indexes of the known writes to all keys. The search can place no other write there.
 pub(super) struct OccupiedIndexes {
     /// The first and last index of each contiguous run, in ascending order.
     runs: Vec<(u64, u64)>,

@@ -11,9 +11,7 @@
 use super::{PlacementSearch, SearchChoice, SearchCursor, WriteRef};
 use crate::check::history::WriteOp;
 use crate::check::model;
-use crate::check::timeline::{
-    KeyTimeline, Prerequisite, TimelineEvent, UnknownWriteClass, apply_write,
-};
+use crate::check::timeline::{KeyTimeline, Prerequisite, TimelineEvent, UnknownWriteClass};
 use crate::check::values::InternedValue;
 
 impl PlacementSearch<'_> {
@@ -53,7 +51,9 @@ impl PlacementSearch<'_> {
     ) -> Vec<SearchChoice> {
         let classes = self.timelines[cursor.timeline].unknown_classes.iter().enumerate();
         let to_choice = |(class, write_class): (usize, &UnknownWriteClass)| {
-            event.apply_inferred_write(cursor.state, write_class.op)?;
+            if !event.is_explained_by(cursor.state, write_class.op) {
+                return None;
+            }
             self.try_place(cursor.timeline, WriteRef::Unknown(class), event.index)?;
             Some(SearchChoice::MatchInferred { class })
         };
@@ -66,7 +66,7 @@ impl PlacementSearch<'_> {
         prerequisite: Prerequisite,
         max_index: u64,
     ) -> Vec<SearchChoice> {
-        let version = cursor.state.map_or(0, |value| value.versioned.version);
+        let version = cursor.state.version();
         let mut choices = Vec::new();
         for (class, write_class) in
             self.timelines[cursor.timeline].unknown_classes.iter().enumerate()
@@ -79,7 +79,7 @@ impl PlacementSearch<'_> {
                 (Prerequisite::Version(required_version), _) => version < required_version,
             };
             // Whether a write has an effect doesn't depend on its index, so 0 will do.
-            let has_effect = apply_write(cursor.state, write_class.op, 0).is_some();
+            let has_effect = cursor.state.apply_write(write_class.op, 0).is_some();
             if may_help && has_effect && self.can_go_unobserved(cursor, write_class.op) {
                 let indexes = self.candidate_indexes(cursor, WriteRef::Unknown(class), max_index);
                 choices.extend(
@@ -122,7 +122,7 @@ impl PlacementSearch<'_> {
             return true;
         };
         let timeline = self.timelines[cursor.timeline];
-        let version = cursor.state.map_or(0, |value| value.versioned.version);
+        let version = cursor.state.version();
         let classes = timeline.unknown_classes.iter().zip(&self.placed_counts[cursor.timeline]);
         let available: Vec<(WriteOp, u64)> = classes
             .map(|(write_class, placed_count)| {
@@ -149,7 +149,7 @@ impl PlacementSearch<'_> {
     }
 
     fn rejected_write_choices(&self, cursor: &SearchCursor, max_index: u64) -> Vec<SearchChoice> {
-        let state = cursor.state.map(|value| value.versioned);
+        let state = cursor.state.without_index();
         let mut choices = Vec::new();
         for (position, rejected) in
             self.timelines[cursor.timeline].rejected_writes.iter().enumerate()
