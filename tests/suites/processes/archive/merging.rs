@@ -1,5 +1,9 @@
 //! Tests that the archiver (`raft-ctl backup follow`; see mod.rs) merges small log files into
 //! larger ones.
+//!
+//! With `--merge N`, the archiver copies N consecutive log files (the *originals*) byte for byte
+//! into one *merged file*, reads that file back, and only then deletes the originals. `--merge 0`
+//! disables merging. An archiver runs until its handle is dropped.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, find_in_file, flip_file_bit, wait_until};
 
@@ -8,31 +12,34 @@ use super::s3::mock::{Fault, MockS3, Operation};
 use super::{AGE_RECIPIENT, Archive, find_files, json_u64, log_file_containing};
 use crate::load::Load;
 
-/// How the seventh field (`TAG`) of a merged file's name starts. See docs/archive-format.md.
-const MERGED_TAG_PREFIX: &str = "-a23";
+/// The number of keys that `populate_unmerged` writes.
+const KEY_COUNT: usize = 12;
 
+/// The exit code of `raft-ctl` for corrupt data.
+const EXIT_CORRUPT: i32 = 7;
+
+/// Whether `path` is a merged file. A file's name is `AFTER-LAST-TERM-WALL-LOG-LINEAGE-TAG`, and a
+/// merged file's `TAG` starts with `a23`; see docs/archive-format.md.
 pub(super) fn is_merged(path: &str) -> bool {
     let file_name = path.rsplit('/').next().unwrap_or_default();
-    file_name
-        .match_indices('-')
-        .nth(5)
-        .is_some_and(|(tag_offset, _)| file_name[tag_offset..].starts_with(MERGED_TAG_PREFIX))
+    file_name.split('-').nth(6).is_some_and(|tag| tag.starts_with("a23"))
 }
 
 fn log_files(mock: &MockS3) -> Vec<String> {
     mock.with_files(|files| files.keys().filter(|path| path.contains(".log")).cloned().collect())
 }
 
-/// Archives twelve keys, each in a file of its own, and a checkpoint (an entry at which the state
-/// is hashed).
-fn populate(cluster: &Cluster, archive: &Archive) {
+/// Archives a checkpoint (an entry with which a restore verifies its state hash), and then the keys
+/// `key-0`, `key-1` and so on, each in a log file of its own. Stops the archiver afterwards.
+fn populate_unmerged(cluster: &Cluster, archive: &Archive) {
     let _archiver = archive.start_archiver(cluster, "--merge 0");
     archive.wait_until_caught_up(cluster);
     cluster.ctl("snapshot trigger");
-    (0..12).for_each(|key| archive.put_and_wait(cluster, &format!("key-{key}")));
+    (0..KEY_COUNT).for_each(|key| archive.put_and_wait(cluster, &format!("key-{key}")));
 }
 
 fn populated_encrypted_archive(cluster: &Cluster) -> (MockS3, Archive) {
+    // Only the fixture's identity.txt is needed: the private key for `AGE_RECIPIENT`.
     unpack_fixture_archive(cluster);
     let mock = MockS3::start();
     let archive = mock
@@ -40,7 +47,7 @@ fn populated_encrypted_archive(cluster: &Cluster) -> (MockS3, Archive) {
         .with_short_interval()
         .with_env("RAFT_ARCHIVE_RECIPIENT", AGE_RECIPIENT)
         .with_env("RAFT_ARCHIVE_IDENTITY", "identity.txt");
-    populate(cluster, &archive);
+    populate_unmerged(cluster, &archive);
     (mock, archive)
 }
 
@@ -49,7 +56,7 @@ fn merged_files_keep_dates_checkpoints_and_encryption() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let (mock, archive) = populated_encrypted_archive(&cluster);
     let last_index = json_u64(&archive.periods(&cluster)[0], "last_index");
-    // A restore reports the last checkpoint whose hash it has matched.
+    // `log` prints the date of each entry, and `restore` the last checkpoint that it has verified.
     let describe_archive = || {
         ["log", "restore any.snap --dry-run"].map(|command| {
             archive.run(&cluster, &format!("{command} --until {last_index} --json")).expect_code(0)
@@ -59,6 +66,7 @@ fn merged_files_keep_dates_checkpoints_and_encryption() {
     let file_count = log_files(&mock).len();
 
     let _archiver = archive.start_archiver(&cluster, "--merge 4");
+    // A merge replaces four files by one, so this takes at least two merges.
     wait_until("the files to be merged", || log_files(&mock).len() <= file_count - 5);
     assert_eq!(describe_archive(), before_merge);
     archive.assert_all_periods_restore(&cluster);
@@ -70,15 +78,19 @@ fn merged_files_keep_dates_checkpoints_and_encryption() {
 fn intact_copy_replaces_corrupt_original_inside_merged_file() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let (mock, archive) = populated_encrypted_archive(&cluster);
-    let path = log_files(&mock).remove(6);
+    // Corrupt one of the first ten files. The archiver doesn't decrypt files, so it merges this one
+    // without noticing.
+    let path = log_files(&mock)[6].clone();
     let intact_bytes =
         mock.with_files(|files| files.insert(path.clone(), b"damaged".to_vec())).unwrap();
     let mut archiver = archive.start_archiver(&cluster, "--merge 10");
     wait_until("the file to be merged", || !log_files(&mock).contains(&path));
     archiver.kill();
-    archive.run(&cluster, "export").expect_code(7);
+    archive.run(&cluster, "export").expect_code(EXIT_CORRUPT);
+
+    // An operator puts the intact original back, next to the merged file.
     mock.with_files(|files| files.insert(path, intact_bytes));
-    assert_eq!(archive.exported_keys(&cluster, "").len(), 12);
+    assert_eq!(archive.exported_keys(&cluster, "").len(), KEY_COUNT);
 }
 
 #[test]
@@ -86,7 +98,9 @@ fn originals_stay_unless_the_merged_file_can_be_read_back() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let mock = MockS3::start();
     let archive = mock.archive().with_short_interval();
-    populate(&cluster, &archive);
+    populate_unmerged(&cluster, &archive);
+
+    // The bucket accepts the merged file, but then reports it as missing.
     mock.inject_faults(|request| {
         let is_read_back = request.operation == Operation::Get && is_merged(&request.path);
         is_read_back.then_some(Fault::Reject(404, "NoSuchKey"))
@@ -94,6 +108,7 @@ fn originals_stay_unless_the_merged_file_can_be_read_back() {
     archive.start_archiver(&cluster, "--merge 4").wait_for_output("doesn't return a merged file");
     mock.inject_faults(|_| None);
 
+    // The bucket denies all downloads. Merging stops, but archiving continues.
     mock.set_write_only(true);
     let mut archiver = archive.start_archiver(&cluster, "--merge 4");
     archiver.wait_for_output("files aren't merged");
@@ -105,14 +120,15 @@ fn originals_stay_unless_the_merged_file_can_be_read_back() {
 fn corrupt_file_is_not_merged_and_triggers_full_backup() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let archive = Archive::local().with_short_interval();
-    populate(&cluster, &archive);
+    populate_unmerged(&cluster, &archive);
+    // Without encryption, the archiver verifies the checksums of the files that it merges.
     let file = log_file_containing(&cluster, "key-5");
     flip_file_bit(&file, find_in_file(&file, "key-5"));
     archive
         .start_archiver(&cluster, "--merge 10")
         .wait_for_outputs(&["checksum is wrong", "stored a full backup"]);
-    assert_eq!(archive.exported_keys(&cluster, "").len(), 12);
-    assert!(file.exists());
+    assert_eq!(archive.exported_keys(&cluster, "").len(), KEY_COUNT);
+    assert!(file.exists(), "the corrupt file should not have been merged and deleted");
 }
 
 #[test]
@@ -123,6 +139,7 @@ fn restores_succeed_while_two_archivers_merge_and_one_keeps_crashing() {
     let stable_archiver = archive.start_archiver(&cluster, "--merge 5");
     archive.wait_until_caught_up(&cluster);
     wait_until("many merged files", || {
+        // Each attempt starts a second archiver, and kills it by dropping the handle.
         let _crashing_archiver = archive.start_archiver(&cluster, "--merge 3");
         archive.run(&cluster, "verify").expect_code(0);
         archive.run(&cluster, "restore any.snap --dry-run").expect_code(0);
@@ -135,5 +152,6 @@ fn restores_succeed_while_two_archivers_merge_and_one_keeps_crashing() {
         archive.exported_keys(&cluster, ""),
         Vec::from_iter(cluster.client().scan().into_keys())
     );
+    // A single period means that the archived log has no gap.
     assert_eq!(archive.periods(&cluster).len(), 1, "{}", stable_archiver.output());
 }
