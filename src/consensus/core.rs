@@ -74,7 +74,7 @@ pub struct Raft {
     pub(super) follower_reads: FollowerReads,
     pub(super) node_started_at: Time,
     /// This node grants no vote until this time, because a leader's lease may depend on it. The
-    /// target of a leadership transfer is exempt.
+    /// target of a leadership transfer is exempt, and so is that leader itself.
     pub(super) lease_granted_until: Time,
     /// When a leader's message last arrived.
     pub(super) last_leader_contact: Option<Time>,

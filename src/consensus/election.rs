@@ -1,5 +1,6 @@
 //! Leader election: the RequestVote RPC (dissertation, section 3.4) and PreVote (9.6). A node
-//! rejects vote requests within an election timeout of the last message from a leader (4.2.3).
+//! rejects vote requests within an election timeout of the last message from a leader (4.2.3),
+//! unless they come from that leader.
 //!
 //! Three conditions beyond the paper hold a node back:
 //!
@@ -227,7 +228,7 @@ impl Raft {
         self.append_as_leader(None, EntryKind::NOOP, ENTRY_HEADER_BYTES as u64, None);
     }
 
-    /// Whether this node should reject vote requests: it received a leader's message less than an
+    /// Whether this node considers a leader active: it received a leader's message less than an
     /// election timeout ago and has no evidence that the leader is down, or it has granted a lease
     /// that hasn't expired. A leader considers itself active while a quorum responds to it.
     pub(super) fn has_active_leader(&self) -> bool {
@@ -240,12 +241,45 @@ impl Raft {
             || self.has_granted_lease()
     }
 
+    /// Whether this node rejects the request of `candidate` for a vote or pre-vote in a later term,
+    /// for the sake of an active leader. That leader itself is exempt, even from a lease grant.
+    ///
+    /// This is safe. Let L be the leader of the current term T.
+    ///
+    /// - L campaigns for a term above T only after it has stepped down, and never leads T again. So
+    ///   however late or often such a request arrives, L's lease of term T has ended. The leases of
+    ///   earlier terms had ended before L was elected.
+    /// - A request from before L's election is for a term of at most T, which the callers don't
+    ///   exempt. Once this node follows another leader, L is a candidate like any other.
+    /// - The grant stays in force against all other candidates, and a pre-vote changes no term. A
+    ///   later leader that this node doesn't know has no grant from it, and doesn't rely on it.
+    /// - The rules for the vote itself are unchanged: one per term, for an up-to-date log.
+    ///
+    /// The first point needs the candidate to be the process that led. What looks like a restart
+    /// may be a copy of L's directory, while L still serves lease reads. So a grant holds if L
+    /// appears to have exited, which is only tracked with PreVote. That costs little, since a
+    /// restarted node waits for the duration of a grant before it campaigns.
+    pub(super) fn protects_leader_from(&self, candidate: Member) -> bool {
+        if self.leader() != Some(candidate) {
+            return self.has_active_leader();
+        }
+        let is_same_process = self.config.pre_vote && self.leader_down_reason.is_none();
+        self.has_granted_lease() && !is_same_process
+    }
+
+    /// Whether a lease grant forbids a vote for `candidate` in the current term. A vote that was
+    /// already cast may be repeated, since the response may have been lost.
+    pub(super) fn lease_forbids_vote(&self, candidate: Member) -> bool {
+        self.has_granted_lease()
+            && (self.leader().is_some() || self.durability.voted_for() != Some(candidate))
+    }
+
     /// Handles PreVote: responds whether the sender would get a vote. The response is not binding,
     /// and the term doesn't change.
     pub(super) fn on_pre_vote(&mut self, from: Member, candidate_term: Term, last_log_id: LogId) {
         let vote_granted = candidate_term > self.durability.current_term()
             && self.is_up_to_date(last_log_id)
-            && !self.has_active_leader()
+            && !self.protects_leader_from(from)
             && !self.outranks(from, last_log_id);
         self.send(from, MessageBody::PreVoteReply { candidate_term, granted: vote_granted });
         if !vote_granted {

@@ -45,8 +45,8 @@ impl Raft {
             // Dropped before its term is adopted, so that a removed or partitioned node can't
             // depose a working leader (dissertation, section 4.2.3).
             MessageBody::Vote { transfer: false, .. }
-                if term > self.durability.current_term() && self.has_active_leader()
-                    || term == self.durability.current_term() && self.has_granted_lease() =>
+                if term > self.durability.current_term() && self.protects_leader_from(from)
+                    || term == self.durability.current_term() && self.lease_forbids_vote(from) =>
             {
                 return self.report_dropped(from, "asks for a vote while a leader is heard");
             }
