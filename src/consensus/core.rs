@@ -285,7 +285,7 @@ impl Raft {
         self.send_deferred_messages();
         self.maybe_broadcast_heartbeat();
         self.broadcast_append_entries();
-        self.retarget_declined_transfer();
+        self.advance_transfer();
         self.maybe_send_timeout_now();
         self.load_or_discard_snapshot();
         self.send_snapshot_reply();
@@ -313,7 +313,7 @@ impl Raft {
             self.check_quorum();
         }
         if self.timers.take_expired(Timer::Transfer, self.now) {
-            self.abort_transfer();
+            self.on_transfer_timeout();
         }
     }
 
@@ -339,7 +339,7 @@ impl Raft {
         };
         // `needs_handoff` means that this leader has too much to apply, while another voter could
         // serve.
-        if leader_state.transfer.is_some() || self.needs_handoff() {
+        if leader_state.is_handing_over() || self.needs_handoff() {
             return Some(RaftError::TransferInProgress);
         }
         // A new cluster accepts proposals only once a leader's no-op is committed.

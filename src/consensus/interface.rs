@@ -113,8 +113,9 @@ pub enum Input {
         allow_lease: bool,
     },
     /// Transfer leadership. The core responds with [`Output::LeadershipTransferred`] or
-    /// [`Output::Rejected`] within an election timeout. A node that isn't the leader rejects the
-    /// request immediately, and a transfer to the leader itself succeeds immediately.
+    /// [`Output::Rejected`] within two election timeouts, or nine if the target is named. A node
+    /// that isn't the leader rejects the request immediately, and a transfer to the leader itself
+    /// succeeds immediately.
     TransferLeadership {
         /// Returned with the response.
         token: RequestToken,
@@ -394,7 +395,7 @@ pub enum RaftError {
     LeadershipLost,
     /// No reachable member that will remain a voter can take over.
     NoTransferTarget,
-    /// The target didn't take over in time. This node is still the leader.
+    /// The target didn't catch up or take over in time. This node is still the leader.
     TransferFailed,
     /// The request must wait until another membership change, or the first entry of this leader's
     /// term, is committed.

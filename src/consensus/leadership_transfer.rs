@@ -2,16 +2,31 @@
 //! that is shutting down. A leader also starts one automatically if its disk is stalled, it is no
 //! longer a voter, or it was elected with a backlog of entries to apply. A follower with such a
 //! backlog *declines* leadership; see apply_backlog.rs.
+//!
+//! Every transfer has two phases:
+//!
+//! 1. *Catch-up*: the leader serves as usual until the target doesn't decline and has nearly the
+//!    entire log. Under load every follower lacks some entries, so "nearly" is measured in time, by
+//!    rounds as for a new voter (section 4.2.1).
+//! 2. *Handover*: the leader rejects proposals, and sends TimeoutNow once the target has the rest.
 
-use raft_model::{Member, MemberRole, MessageBody, NodeId, Time};
+use std::time::Duration;
+
+use raft_model::{Index, Member, MemberRole, MessageBody, NodeId, Time};
 
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::interface::{Output, RaftError, RequestToken};
 use super::progress::Progress;
+use super::replication::LeaderState;
 use super::timers::Timer;
 
-/// A leadership transfer in progress. The leader rejects proposals until it finishes.
+/// How many election timeouts a named target gets to catch up. With default settings, the transfer
+/// then ends before the client's timeout. Any other target gets one, since it is the best peer and
+/// the leader may have to leave.
+const NAMED_TARGET_TIMEOUTS: u32 = 8;
+
+/// A leadership transfer in progress.
 #[derive(Clone, Debug)]
 pub(super) struct LeadershipTransfer {
     /// The request that started the transfer, or `None` for an automatic transfer.
@@ -26,6 +41,57 @@ pub(super) struct LeadershipTransfer {
     must_step_down: bool,
     /// A short reason for the transfer.
     reason: &'static str,
+    /// `None` during the handover.
+    catch_up: Option<TransferRound>,
+    /// How often the timer may still be restarted. The last restart is reserved for the handover.
+    timer_restarts_left: u32,
+}
+
+/// A round of the catch-up phase, in which the target must store the entries up to `last_index`.
+/// The rounds of [`Progress`] won't do: they count a peer whose disk has just stalled as caught up.
+#[derive(Clone, Copy, Debug)]
+struct TransferRound {
+    started_at: Time,
+    /// The target's match index at the start of the round.
+    start_index: Index,
+    /// The leader's last index at the start of the round.
+    last_index: Index,
+}
+
+impl TransferRound {
+    /// Estimates how long the target needs from `match_index` to `last_index` at the speed of this
+    /// round. That is at least the round's duration, since a snapshot overstates the speed.
+    fn estimate_pause(&self, now: Time, match_index: Index, last_index: Index) -> Duration {
+        let stored = match_index.0.saturating_sub(self.start_index.0).max(1);
+        let missing = last_index.0 - match_index.0;
+        let elapsed = now.since(self.started_at).as_nanos();
+        let nanos = elapsed * u128::from(missing.max(stored)) / u128::from(stored);
+        u64::try_from(nanos).map_or(Duration::MAX, Duration::from_nanos)
+    }
+}
+
+impl LeadershipTransfer {
+    /// An automatic transfer, which leaves this node the leader if it fails.
+    const fn new(target: Member, reason: &'static str) -> LeadershipTransfer {
+        LeadershipTransfer {
+            token: None,
+            target,
+            is_explicit_target: false,
+            timeout_now_sent_at: None,
+            must_step_down: false,
+            reason,
+            catch_up: None,
+            timer_restarts_left: 1,
+        }
+    }
+}
+
+impl LeaderState {
+    /// Whether a transfer is in its handover phase, in which the leader rejects proposals.
+    #[inline]
+    pub(super) fn is_handing_over(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.catch_up.is_none())
+    }
 }
 
 impl Raft {
@@ -37,6 +103,9 @@ impl Raft {
         to: Option<NodeId>,
         reason: &'static str,
     ) {
+        if to.is_none() {
+            self.stop_waiting_for_named_target();
+        }
         let error = match &self.role {
             Role::Leader(_) if to == Some(self.config.local_member.id) => {
                 return self.outputs.push_back(Output::LeadershipTransferred(token));
@@ -48,11 +117,9 @@ impl Raft {
                 Some(target) => {
                     let transfer = LeadershipTransfer {
                         token: Some(token),
-                        target,
                         is_explicit_target: to.is_some(),
-                        timeout_now_sent_at: None,
-                        must_step_down: false,
-                        reason,
+                        timer_restarts_left: if to.is_some() { NAMED_TARGET_TIMEOUTS } else { 1 },
+                        ..LeadershipTransfer::new(target, reason)
                     };
                     return self.start_transfer(transfer);
                 }
@@ -63,19 +130,28 @@ impl Raft {
         self.outputs.push_back(Output::Rejected { token, reason: error });
     }
 
+    /// Fails a transfer whose named target is still catching up, so that it doesn't hold back a
+    /// leader that has to leave.
+    fn stop_waiting_for_named_target(&mut self) {
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        let waiting = leader_state
+            .transfer
+            .take_if(|transfer| transfer.is_explicit_target && transfer.catch_up.is_some());
+        if let Some(transfer) = waiting {
+            self.report_transfer_outcome(&transfer, false);
+        }
+    }
+
     /// Gives up leadership voluntarily, for example because the disk is stalled.
     pub(super) fn yield_leadership(&mut self, reason: &'static str) {
+        self.stop_waiting_for_named_target();
         let Role::Leader(leader_state) = &mut self.role else { return };
         if let Some(transfer) = &mut leader_state.transfer {
             transfer.must_step_down = true;
         } else if let Some(target) = self.select_transfer_target(None) {
             let transfer = LeadershipTransfer {
-                token: None,
-                target,
-                is_explicit_target: false,
-                timeout_now_sent_at: None,
                 must_step_down: true,
-                reason,
+                ..LeadershipTransfer::new(target, reason)
             };
             self.start_transfer(transfer);
         } else {
@@ -86,14 +162,7 @@ impl Raft {
     /// Starts a transfer without a request. No other transfer may be in progress. If it fails, this
     /// node remains the leader.
     pub(super) fn start_automatic_transfer(&mut self, target: Member, reason: &'static str) {
-        self.start_transfer(LeadershipTransfer {
-            token: None,
-            target,
-            is_explicit_target: false,
-            timeout_now_sent_at: None,
-            must_step_down: false,
-            reason,
-        });
+        self.start_transfer(LeadershipTransfer::new(target, reason));
     }
 
     /// Cancels a transfer started by [`Raft::start_automatic_transfer`], unless the leader now has
@@ -123,8 +192,7 @@ impl Raft {
     }
 
     /// Selects the best transfer target: preferred targets first, then by longest log. A node named
-    /// by `to` is not selected while it declines leadership, since writes would be blocked for
-    /// nothing.
+    /// by `to` is not selected while it declines leadership.
     fn select_transfer_target(&self, to: Option<NodeId>) -> Option<Member> {
         let Role::Leader(leader_state) = &self.role else { return None };
         let eligible_peers = leader_state.peers.iter().filter(|progress| {
@@ -139,47 +207,133 @@ impl Raft {
             .map(|progress| progress.member)
     }
 
-    /// Switches to a preferred target if the current target declines and wasn't explicitly
-    /// requested. If there is none, the target is kept, since it may clear its backlog in time.
-    pub(super) fn retarget_declined_transfer(&mut self) {
-        let Role::Leader(leader_state) = &self.role else { return };
-        let Some(transfer) =
-            leader_state.transfer.as_ref().filter(|transfer| !transfer.is_explicit_target)
-        else {
-            return;
-        };
-        if !leader_state
-            .peer(transfer.target)
-            .is_some_and(|progress| progress.leadership_readiness.has_declined())
-        {
-            return;
+    /// The transfer in progress, and the progress of its target.
+    fn transfer_and_target(&self) -> Option<(&LeadershipTransfer, &Progress)> {
+        let Role::Leader(leader_state) = &self.role else { return None };
+        let transfer = leader_state.transfer.as_ref()?;
+        Some((transfer, leader_state.peer(transfer.target)?))
+    }
+
+    fn transfer_mut(&mut self) -> Option<&mut LeadershipTransfer> {
+        let Role::Leader(leader_state) = &mut self.role else { return None };
+        leader_state.transfer.as_mut()
+    }
+
+    /// Moves the transfer in progress to the phase that the state of its target calls for.
+    pub(super) fn advance_transfer(&mut self) {
+        if let Some(target) = self.better_transfer_target() {
+            self.retarget_transfer(target);
         }
-        let best_peer =
-            self.select_transfer_target(None).and_then(|member| leader_state.peer(member));
-        if let Some(progress) = best_peer.filter(|progress| self.is_preferred_target(progress)) {
-            self.retarget_transfer(progress.member);
+        let Some((transfer, target)) = self.transfer_and_target() else { return };
+        let has_declined = target.leadership_readiness.has_declined();
+        match transfer.catch_up {
+            None if has_declined => self.start_catch_up_round(),
+            Some(round) if !has_declined && target.match_index >= round.last_index => {
+                let pause =
+                    round.estimate_pause(self.now, target.match_index, self.log.last_index());
+                // However slow a target with all committed entries is, the quorum is no faster.
+                if pause < self.config.election_timeout / 2 || self.is_preferred_target(target) {
+                    self.start_handover();
+                } else {
+                    self.start_catch_up_round();
+                }
+            }
+            _ => {}
         }
     }
 
+    /// Starts the catch-up phase, or its next round.
+    fn start_catch_up_round(&mut self) {
+        let Some((_, target)) = self.transfer_and_target() else { return };
+        let round = TransferRound {
+            started_at: self.now,
+            start_index: target.match_index,
+            last_index: self.log.last_index(),
+        };
+        let Some(transfer) = self.transfer_mut() else { return };
+        if transfer.catch_up.replace(round).is_none() {
+            self.report_transfer_status("waits for the node to catch up");
+        }
+    }
+
+    fn start_handover(&mut self) {
+        let Some(transfer) = self.transfer_mut() else { return };
+        transfer.catch_up = None;
+        transfer.timeout_now_sent_at = None;
+        self.restart_transfer_timer();
+        // `raft-ctl explain` takes this event for the start of the pause.
+        self.report_transfer_status("begins");
+    }
+
+    fn restart_transfer_timer(&mut self) {
+        if let Some(transfer) = self.transfer_mut()
+            && transfer.timer_restarts_left > 0
+        {
+            transfer.timer_restarts_left -= 1;
+            self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
+        }
+    }
+
+    /// Fails the transfer, unless its target still responds and has time left to catch up.
+    pub(super) fn on_transfer_timeout(&mut self) {
+        let may_wait = self.transfer_and_target().is_some_and(|(transfer, target)| {
+            transfer.catch_up.is_some()
+                && transfer.timer_restarts_left > 1
+                && self.is_eligible_target(target)
+        });
+        if may_wait {
+            self.restart_transfer_timer();
+        } else {
+            self.abort_transfer();
+        }
+    }
+
+    /// A preferred target to switch to, if the current target wasn't named, and either declines or
+    /// is slower to finish the round.
+    fn better_transfer_target(&self) -> Option<Member> {
+        let Role::Leader(leader_state) = &self.role else { return None };
+        let (transfer, target) =
+            self.transfer_and_target().filter(|(transfer, _)| !transfer.is_explicit_target)?;
+        let best = leader_state.peer(self.select_transfer_target(None)?)?;
+        let is_overtaken = transfer.catch_up.is_some_and(|round| {
+            target.match_index < round.last_index && round.last_index <= best.match_index
+        });
+        let should_switch = is_overtaken || target.leadership_readiness.has_declined();
+        (should_switch && self.is_preferred_target(best)).then_some(best.member)
+    }
+
+    /// Whether the target has the entire log and doesn't decline.
+    fn is_target_ready(&self) -> bool {
+        self.transfer_and_target().is_some_and(|(_, target)| {
+            target.match_index == self.log.last_index() && self.is_preferred_target(target)
+        })
+    }
+
     fn retarget_transfer(&mut self, target: Member) {
-        let Role::Leader(leader_state) = &mut self.role else { return };
-        let Some(transfer) = &mut leader_state.transfer else { return };
+        let Some(transfer) = self.transfer_mut() else { return };
         transfer.target = target;
         transfer.timeout_now_sent_at = None;
-        let reason = transfer.reason;
-        self.emit_event(Event::LeadershipTransfer {
-            to: target,
-            status: "goes to another node",
-            reason,
-        });
+        self.report_transfer_status("goes to another node");
+        if self.transfer_and_target().is_some_and(|(_, target)| !self.is_preferred_target(target)) {
+            self.start_catch_up_round();
+        }
     }
 
     fn start_transfer(&mut self, transfer: LeadershipTransfer) {
         let Role::Leader(leader_state) = &mut self.role else { return };
-        let (to, reason) = (transfer.target, transfer.reason);
         leader_state.transfer = Some(transfer);
         self.timers.set(Timer::Transfer, self.now + self.config.election_timeout);
-        self.emit_event(Event::LeadershipTransfer { to, status: "begins", reason });
+        if self.is_target_ready() {
+            self.start_handover();
+        } else {
+            self.start_catch_up_round();
+        }
+    }
+
+    fn report_transfer_status(&mut self, status: &'static str) {
+        let Some(transfer) = self.transfer_mut() else { return };
+        let (to, reason) = (transfer.target, transfer.reason);
+        self.emit_event(Event::LeadershipTransfer { to, status, reason });
     }
 
     /// Selects another target if the disconnected `peer` was the transfer target. If there is none,
@@ -216,21 +370,23 @@ impl Raft {
     /// Sends TimeoutNow once the target has the entire log. Resends it every heartbeat interval,
     /// since the message may be lost.
     pub(super) fn maybe_send_timeout_now(&mut self) {
+        // With a shorter log the target would lose the election.
+        if !self.is_target_ready() {
+            return;
+        }
         let Role::Leader(leader_state) = &mut self.role else { return };
         let Some(transfer) = &mut leader_state.transfer else { return };
         let (target, last_index) = (transfer.target, self.log.last_index());
         let interval = self.config.heartbeat_interval;
         let is_due =
             transfer.timeout_now_sent_at.is_none_or(|sent_at| self.now >= sent_at + interval);
-        let progress = leader_state.peers.iter().find(|progress| progress.member == target);
         // Wait for inflight writes to commit, or their outcome would be unknown. Without an
         // explicit target, the leader has to leave and doesn't wait.
         if transfer.is_explicit_target && !transfer.must_step_down && self.commit_index < last_index
         {
             return;
         }
-        // With a shorter log the target would lose the election.
-        if is_due && progress.is_some_and(|progress| progress.match_index == last_index) {
+        if is_due {
             transfer.timeout_now_sent_at = Some(self.now);
             leader_state.has_sent_timeout_now = true;
             self.send(target, MessageBody::TimeoutNow);
@@ -238,7 +394,12 @@ impl Raft {
     }
 
     /// Fails the transfer in progress, and steps down if that is still necessary.
-    pub(super) fn abort_transfer(&mut self) {
+    fn abort_transfer(&mut self) {
+        // A target that declines gets no TimeoutNow, even if it has finished its round.
+        let has_stored_log = self.transfer_and_target().is_some_and(|(transfer, target)| {
+            transfer.timeout_now_sent_at.is_some()
+                || transfer.catch_up.is_some_and(|round| target.match_index >= round.last_index)
+        });
         let Role::Leader(leader_state) = &mut self.role else { return };
         let Some(transfer) = leader_state.transfer.take() else { return };
         self.report_transfer_outcome(&transfer, false);
@@ -247,7 +408,7 @@ impl Raft {
         }
         // If no peer could store the entire log, the peers' disks are no better. Stepping down
         // might then leave no candidate at all.
-        let reason = if self.is_disk_stalled() && transfer.timeout_now_sent_at.is_some() {
+        let reason = if self.is_disk_stalled() && has_stored_log {
             "the local disk is stalled and no other node took over"
         } else if !self.is_voter() {
             "this node is no longer a voter and no other node took over"

@@ -164,6 +164,8 @@ mod snapshot_receiver;
 mod snapshot_sender;
 mod status;
 mod step;
+#[cfg(test)]
+mod tests;
 mod timers;
 
 pub use raft_model::InitialState;

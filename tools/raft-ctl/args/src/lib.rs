@@ -285,7 +285,8 @@ pub enum Command {
     Role(RoleCommand),
     /// Transfer leadership to another node
     ///
-    /// Waits until another node is the leader. Client requests are delayed by about one round trip.
+    /// Waits until another node is the leader. Writes continue while that node catches up, and are
+    /// then delayed by about one round trip.
     TransferLeader(TransferArgs),
     /// Issue, renew and revoke certificates
     #[command(subcommand)]

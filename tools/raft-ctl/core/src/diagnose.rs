@@ -314,9 +314,8 @@ fn node_error(code: RejectionCode, text: &str, context: &Context) -> CliError {
         RejectionCode::Stopping => error(ErrorCode::Stopping).hint(RETRY_HINT),
         RejectionCode::NoTarget => error(ErrorCode::NoTarget)
             .hint("`raft-ctl status` shows which nodes are up and how far behind they are"),
-        RejectionCode::TransferFailed => {
-            error(ErrorCode::TransferFailed).hint("try again, or see `raft-ctl status`")
-        }
+        RejectionCode::TransferFailed => error(ErrorCode::TransferFailed)
+            .hint("the node may be too far behind: see `raft-ctl status`, and try again"),
         RejectionCode::NotYet => error(ErrorCode::NotYet).hint("try again; nothing was changed"),
         RejectionCode::Unsupported => error(ErrorCode::Unsupported).hint(
             "all members, learners too, must run the newer version and be connected first; nothing \

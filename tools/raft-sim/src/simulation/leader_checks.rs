@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use raft_consensus::Raft;
+use raft_consensus::{Raft, RaftError};
 use raft_model::{Member, MemberInfo, SnapshotId, Term};
 
 use super::event_queue::SimEvent;
@@ -18,6 +18,10 @@ use super::{Simulation, SimulationPhase, recorder};
 /// The number of consecutive checks that may find a leader in a state that must end within two
 /// election timeouts.
 const MAX_STUCK_CHECKS: u32 = 8;
+
+/// The same for a whole leadership transfer, whose target first gets eight election timeouts to
+/// catch up.
+const MAX_TRANSFER_CHECKS: u32 = 5 * MAX_STUCK_CHECKS;
 
 /// The number of election timeouts for which a leader must keep a snapshot transfer that makes no
 /// progress. The real limit is ten, but the leader's clock may run fast.
@@ -44,6 +48,8 @@ pub(super) struct LeaderCheckState {
     transferee: Option<(Term, Member)>,
     /// The number of consecutive checks that found the same leadership transfer.
     transferee_checks: u32,
+    /// The number of consecutive checks that found writes paused for that transfer.
+    handover_checks: u32,
     /// The number of consecutive checks that found the leader's disk stalled while a quorum of
     /// peers had more entries and working disks.
     disk_stall_checks: u32,
@@ -67,9 +73,15 @@ impl Simulation {
             let previous = std::mem::take(&mut self.leader_checks[host_id]);
             let snapshot_transfers = self.check_snapshot_transfers(host_id, &previous);
             let state = self.check_leader(host_id, &previous).unwrap_or_default();
-            let LeaderCheckState { transferee, transferee_checks, disk_stall_checks, .. } = state;
+            let LeaderCheckState {
+                transferee,
+                transferee_checks,
+                handover_checks,
+                disk_stall_checks,
+                ..
+            } = state;
             self.leader_checks[host_id] = LeaderCheckState { snapshot_transfers, ..state };
-            if transferee_checks > MAX_STUCK_CHECKS {
+            if handover_checks > MAX_STUCK_CHECKS || transferee_checks > MAX_TRANSFER_CHECKS {
                 let problem = "doesn't finish its leadership transfer";
                 self.report_violation(format!("node {} {problem}: {transferee:?}", host_id + 1));
             }
@@ -128,11 +140,14 @@ impl Simulation {
         }
         let is_same_transfer =
             transferee.is_some() && transferee == previous.transferee && !may_retry;
+        let is_paused =
+            is_same_transfer && raft.proposal_error(0) == Some(RaftError::TransferInProgress);
         Some(LeaderCheckState {
             snapshot_transfers: Vec::new(),
             peak_log_bytes: 0,
             transferee,
             transferee_checks: if is_same_transfer { previous.transferee_checks + 1 } else { 0 },
+            handover_checks: if is_paused { previous.handover_checks + 1 } else { 0 },
             disk_stall_checks: if should_step_down { previous.disk_stall_checks + 1 } else { 0 },
         })
     }

@@ -1,0 +1,231 @@
+//! When a leadership transfer pauses writes. A *step* is a tenth of an election timeout.
+
+use std::time::Duration;
+
+use raft_model::{EntryKind, Index, MessageBody, Round, Term};
+
+use super::{TestNode, member, voter};
+use crate::{Config, Input, Output, RaftError, RequestToken};
+
+const STEP: Duration = Duration::from_millis(50);
+
+/// A leader with `lag` entries after its no-op, which node 2 has and node 3 lacks.
+fn leader(lag: u64) -> TestNode {
+    let mut node = TestNode::new(Config::new(member(1)));
+    node.handle(Input::Campaign);
+    node.receive(2, 0, MessageBody::PreVoteReply { candidate_term: Term(1), granted: true });
+    node.receive(2, 1, MessageBody::VoteReply { granted: true });
+    node.acknowledge(3, 1);
+    node.write(lag);
+    node.acknowledge_all(2);
+    node
+}
+
+impl TestNode {
+    fn last_index(&self) -> u64 {
+        self.raft.last_log_id().index.0
+    }
+
+    fn is_paused(&self) -> bool {
+        self.raft.proposal_error(50) == Some(RaftError::TransferInProgress)
+    }
+
+    #[track_caller]
+    fn write(&mut self, count: u64) {
+        assert_eq!(self.raft.proposal_error(50), None);
+        for _ in 0..count {
+            self.handle(Input::Propose {
+                token: RequestToken(0),
+                kind: EntryKind::COMMAND,
+                bytes: 50,
+            });
+        }
+    }
+
+    fn acknowledge(&mut self, from: u16, index: u64) {
+        let (matched, durable, pledge) = (Index(index), Index(index), Duration::ZERO);
+        self.receive(
+            from,
+            1,
+            MessageBody::HeartbeatReply { round: Round(1), matched, durable, pledge },
+        );
+    }
+
+    fn acknowledge_all(&mut self, from: u16) {
+        self.acknowledge(from, self.last_index());
+    }
+
+    fn decline(&mut self, from: u16) {
+        self.receive(from, 1, MessageBody::VoteReply { granted: false });
+        self.acknowledge_all(from);
+    }
+
+    /// Commits ten entries in each step, while node 3 stays at `index`.
+    #[track_caller]
+    fn serve(&mut self, steps: u32, index: u64) {
+        for _ in 0..steps {
+            self.write(10);
+            self.advance(STEP);
+            self.acknowledge_all(2);
+            self.acknowledge(3, index);
+        }
+    }
+
+    fn transfer(&mut self, token: u64, to: Option<u16>) {
+        let (token, to) = (RequestToken(token), to.map(|id| member(id).id));
+        self.handle(Input::TransferLeadership { token, to, reason: "test" });
+    }
+
+    fn is_rejected(&self, token: u64, reason: RaftError) -> bool {
+        self.outputs.contains(&Output::Rejected { token: RequestToken(token), reason })
+    }
+
+    #[track_caller]
+    fn assert_hands_over_to(&mut self, target: u16) {
+        self.acknowledge_all(target);
+        assert!(self.is_paused() && self.has_sent(target, &MessageBody::TimeoutNow));
+    }
+}
+
+#[test]
+fn writes_continue_until_target_has_nearly_caught_up() {
+    let mut node = leader(1500);
+    node.transfer(1, Some(3));
+    node.serve(30, 1);
+    node.serve(1, 1501);
+    node.serve(1, node.last_index());
+    assert!(node.is_paused());
+    node.assert_hands_over_to(3);
+    node.receive(3, 2, MessageBody::Vote { last: node.raft.last_log_id(), transfer: true });
+    assert!(node.outputs.contains(&Output::LeadershipTransferred(RequestToken(1))));
+}
+
+#[test]
+fn transfer_to_stuck_or_slow_target_fails_without_a_pause() {
+    for (lag, entries_per_step) in [(1, 0), (1500, 10), (4, 1)] {
+        let mut node = leader(lag);
+        node.transfer(1, Some(3));
+        (1..=80).for_each(|step| node.serve(1, 1 + step * entries_per_step));
+        assert!(node.is_rejected(1, RaftError::TransferFailed));
+    }
+}
+
+#[test]
+fn transfer_to_silent_target_fails_early() {
+    let mut node = leader(1);
+    node.transfer(1, Some(3));
+    for _ in 0..10 {
+        node.write(1);
+        node.acknowledge_all(2);
+        node.advance(STEP);
+    }
+    assert!(node.is_rejected(1, RaftError::TransferFailed));
+}
+
+#[test]
+fn target_that_always_trails_under_load_takes_over_after_one_round() {
+    let mut node = leader(2000);
+    node.transfer(1, Some(3));
+    node.write(2000);
+    node.serve(1, 2001);
+    assert!(node.is_paused());
+    node.assert_hands_over_to(3);
+}
+
+#[test]
+fn target_that_is_as_slow_as_the_quorum_takes_over() {
+    let mut node = leader(0);
+    node.write(10);
+    node.transfer(1, Some(3));
+    node.write(10);
+    node.advance(7 * STEP);
+    node.acknowledge(3, 11);
+    assert!(node.is_paused());
+    node.advance(7 * STEP);
+    node.assert_hands_over_to(3);
+}
+
+#[test]
+fn writes_continue_while_target_declines() {
+    for to in [None, Some(3)] {
+        let mut node = leader(0);
+        node.decline(2);
+        node.transfer(1, to);
+        node.decline(3);
+        node.write(1);
+        node.decline(3);
+        node.write(1);
+        node.outputs.clear();
+        node.assert_hands_over_to(3);
+    }
+}
+
+#[test]
+fn target_that_declines_repeatedly_cannot_prolong_the_transfer() {
+    let mut node = leader(0);
+    node.transfer(1, Some(3));
+    for _ in 0..90 {
+        node.decline(3);
+        node.advance(STEP);
+        node.acknowledge_all(3);
+    }
+    assert!(node.is_rejected(1, RaftError::TransferFailed));
+}
+
+#[test]
+fn writes_resume_if_only_a_lagging_target_remains() {
+    let mut node = leader(1500);
+    node.transfer(1, None);
+    assert!(node.is_paused());
+    node.handle(Input::Disconnected(member(2)));
+    node.write(1);
+    node.assert_hands_over_to(3);
+}
+
+#[test]
+fn leader_that_must_leave_does_not_wait_for_named_target() {
+    let mut node = leader(1);
+    node.transfer(1, Some(3));
+    node.transfer(2, None);
+    assert!(node.is_rejected(1, RaftError::TransferFailed));
+    node.assert_hands_over_to(2);
+
+    let mut node = leader(0);
+    node.is_disk_stalled = true;
+    node.write(2);
+    node.acknowledge(3, 2);
+    node.acknowledge_all(2);
+    node.transfer(1, Some(3));
+    node.handle(Input::DiskWaiting(10 * STEP));
+    node.assert_hands_over_to(2);
+}
+
+#[test]
+fn leader_with_stalled_disk_steps_down_although_all_peers_decline() {
+    let mut node = leader(0);
+    node.is_disk_stalled = true;
+    for _ in 0..10 {
+        node.write(1);
+        node.decline(2);
+        node.decline(3);
+        node.handle(Input::DiskWaiting(10 * STEP));
+        node.advance(STEP);
+    }
+    assert_eq!(node.raft.leadership_term(), None);
+}
+
+#[test]
+fn removed_leader_serves_until_any_voter_has_caught_up() {
+    let mut node = leader(0);
+    let (token, members) = (RequestToken(1), vec![voter(2), voter(3)]);
+    node.handle(Input::ChangeMembership { token, expected_index: Index::ZERO, members });
+    for _ in 0..2 {
+        let index = node.last_index();
+        node.write(1);
+        node.acknowledge(2, index);
+        node.acknowledge(3, index);
+    }
+    assert_eq!(node.raft.status().transfer_target, Some(member(3)));
+    node.write(1);
+    node.assert_hands_over_to(2);
+}
