@@ -398,6 +398,17 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.close(ConnectionError::Lost(ConnectionLostError::Cut));
     }
 
+    /// Drops all requests and outcomes. Closes the connection if any request is pending.
+    pub(super) fn abandon_requests(&mut self) {
+        if !self.requests.is_empty() {
+            self.disconnect();
+        }
+        while !self.requests.is_empty() {
+            self.give_up(0);
+        }
+        self.completed.clear();
+    }
+
     /// Takes the connection, after a streaming request has received its first reply and nothing
     /// else is in flight. The next search starts at another node, because it only happens once this
     /// connection is lost.

@@ -29,6 +29,7 @@ mod connection;
 mod custom_machine;
 mod dial;
 mod dispatcher;
+mod download;
 mod endpoint;
 #[cfg(feature = "history")]
 mod history;
@@ -68,6 +69,7 @@ pub use auth_files::ClientAuthFiles;
 pub use blocking::Client;
 pub use channel::NodeInfo;
 pub use custom_machine::CachedResponse;
+pub use download::DownloadClient;
 pub use endpoint::{Endpoint, EndpointError};
 #[cfg(feature = "history")]
 pub use history::{KeyChange, KeyHistory, ValueAt};

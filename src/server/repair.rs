@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_client::{AttemptResult, Client, ClientError, RejectionReason};
+use raft_client::{AttemptResult, Client, ClientError, DownloadClient, RejectionReason};
 use raft_model::{ByteReader, LogId, SnapshotId};
 use raft_storage::{LogProvider, PeerLineage, RemoteLog};
 use raft_wire::{AdminRequest, LogPage, LogRequest, PeerState, RejectionCode};
@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub struct RepairClient {
     peer_name: String,
-    client: Client,
+    client: DownloadClient,
 }
 
 impl RepairClient {
@@ -29,7 +29,7 @@ impl RepairClient {
     /// node in messages.
     #[must_use]
     pub const fn new(peer_name: String, client: Client) -> RepairClient {
-        RepairClient { peer_name, client }
+        RepairClient { peer_name, client: DownloadClient::new(client) }
     }
 }
 
@@ -48,7 +48,7 @@ impl LogProvider for RepairClient {
     /// Fetches the peer's lineage, the recent terms of its log, which reveals whether two logs have
     /// forked.
     fn fetch_lineage(&mut self) -> Result<PeerLineage, String> {
-        let response = match self.client.admin_request(&AdminRequest::PeerState) {
+        let response = match self.client.idle_client().admin_request(&AdminRequest::PeerState) {
             // Releases up to 0.10 don't support this request.
             Err(client_error) if is_unknown_request(&client_error) => {
                 return Ok(PeerLineage::default());
@@ -64,7 +64,7 @@ impl LogProvider for RepairClient {
     }
 
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String> {
-        let retained = self.client.snapshots().map_err(describe_client_error)?;
+        let retained = self.client.idle_client().snapshots().map_err(describe_client_error)?;
         // A node lists its newest snapshot first.
         Ok(retained.first().map(|retained| retained.id))
     }

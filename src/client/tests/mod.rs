@@ -11,6 +11,7 @@ mod call_properties;
 #[cfg(feature = "serde")]
 mod custom_machine;
 mod dispatcher;
+mod download;
 #[cfg(feature = "history")]
 mod history;
 mod lock;

@@ -99,6 +99,14 @@ impl ReadQueue {
         self.for_clients.iter().filter(|read| read.is_snapshot_read()).count()
     }
 
+    /// The number of queued snapshot reads for one client.
+    pub(crate) fn snapshot_read_count_of(&self, id: ClientId) -> usize {
+        let requesters = self.for_clients.iter().map(|read| read.requester);
+        requesters
+            .filter(|by| matches!(by, ReadRequester::Client { client, .. } if *client == id))
+            .count()
+    }
+
     /// The number of queued log reads for clients.
     pub(super) fn client_log_read_count(&self) -> usize {
         self.for_clients.len() - self.client_snapshot_read_count()

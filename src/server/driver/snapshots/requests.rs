@@ -10,8 +10,10 @@ use crate::driver::consensus::{RaftHandle, Waiter};
 use crate::driver::log::{DiskRead, FileQueue, Log, ReadRequester, ReadSource};
 use crate::driver::replica::Replica;
 
-/// The maximum number of queued snapshot reads for clients.
-const MAX_QUEUED_READS: usize = 64;
+/// The maximum number of queued snapshot reads for all clients, and for one. A download that reads
+/// ahead uses all of its share. The share bounds the replies for a client that doesn't read them.
+const MAX_QUEUED_READS: usize = 512;
+const MAX_QUEUED_READS_PER_CLIENT: usize = 64;
 
 /// A download counts as abandoned if the client hasn't read a chunk for this long.
 const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,7 +87,9 @@ impl SnapshotManager {
         if replica.is_snapshot_state_disputed(snapshot) {
             return Err(RequestError::SnapshotDisputed);
         }
-        if files.reads().client_snapshot_read_count() >= MAX_QUEUED_READS {
+        if files.reads().client_snapshot_read_count() >= MAX_QUEUED_READS
+            || files.reads().snapshot_read_count_of(client) >= MAX_QUEUED_READS_PER_CLIENT
+        {
             return Err(RequestError::busy(consensus));
         }
         // Only one snapshot is pinned, which bounds the disk space that downloads use.

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_client::Client;
+use raft_client::DownloadClient;
 use raft_model::SnapshotId;
 
 use super::inventory::{DownloadSource, SnapshotInventory};
@@ -34,7 +34,7 @@ struct SnapshotDownload<'a> {
     /// The nodes to read from, the current one first. Never empty between chunks.
     sources: VecDeque<DownloadSource>,
     /// The client for the current source.
-    client: Client,
+    client: DownloadClient,
     /// Nodes that no longer have the snapshot, or that failed permanently.
     excluded_sources: Vec<DownloadSource>,
     /// How many bytes were read and passed on.
@@ -153,7 +153,7 @@ impl SnapshotDownload<'_> {
 }
 
 /// Returns a client that is pinned to `source`.
-fn client_for(source: &DownloadSource, context: &Context) -> Client {
+fn client_for(source: &DownloadSource, context: &Context) -> DownloadClient {
     let timeout = context.timeout_or(DEFAULT_TIMEOUT) / ATTEMPTS_PER_TIMEOUT;
-    context.direct_client(&source.endpoint, timeout)
+    DownloadClient::new(context.direct_client(&source.endpoint, timeout))
 }
