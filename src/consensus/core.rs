@@ -107,6 +107,8 @@ pub(super) struct PeerConnectionState {
     /// The highest boot count seen from the peer.
     pub(super) boot: Boot,
     pub(super) is_connected: bool,
+    /// See [`Input::SnapshotWindow`].
+    pub(super) snapshot_window: Option<u64>,
 }
 
 /// The role of the node, with the state that only matters in that role.
@@ -197,6 +199,7 @@ impl Raft {
             Input::ClockUpdate => {}
             Input::Message(message) => self.step(message),
             Input::Connected { peer, boot } => self.on_connected(peer, boot),
+            Input::SnapshotWindow { peer, bytes } => self.set_snapshot_window(peer, bytes),
             Input::Disconnected(peer) => self.on_disconnected(peer),
             Input::PortClosed(node) => self.on_port_closed(node),
             Input::Propose { token, kind, bytes } => self.propose(token, kind, bytes),

@@ -29,7 +29,8 @@ pub struct Config {
     /// Whether lease reads are enabled. A follower then promises not to vote for another node for a
     /// while, and a leader serves reads under that lease.
     pub lease_reads: bool,
-    /// The maximum size of the entries in flight to one peer.
+    /// The maximum size of the entries or snapshot chunks in flight to one peer, and of the received
+    /// chunks that wait for the disk.
     pub max_inflight_bytes: u64,
     /// The maximum number of AppendEntries messages in flight to one peer.
     pub max_inflight_messages: usize,
@@ -86,6 +87,9 @@ pub enum Input {
         /// The boot count from the peer's handshake.
         boot: Boot,
     },
+    /// How many bytes of snapshot chunks a member buffers, if its handshake says so. This follows
+    /// the [`Input::Connected`] of that handshake.
+    SnapshotWindow { peer: Member, bytes: Option<u64> },
     /// The connection to this member was closed.
     Disconnected(Member),
     /// A connection attempt to the given node's last working address was refused.

@@ -162,6 +162,7 @@ mod read_index;
 mod replication;
 mod snapshot_receiver;
 mod snapshot_sender;
+mod snapshot_window;
 mod status;
 mod step;
 #[cfg(test)]

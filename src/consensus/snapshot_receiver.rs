@@ -14,7 +14,11 @@ use raft_model::{
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::interface::Output;
-use super::snapshot_sender::MAX_WINDOW_BYTES;
+use super::snapshot_window::BASE_WINDOW_BYTES;
+
+/// The maximum number of chunks that wait for the disk. It bounds the overhead of tiny chunks, and
+/// is more than the largest window holds of full ones.
+const MAX_PENDING_CHUNKS: u64 = 1 << 15;
 
 /// A snapshot that this node is receiving. It survives a leader change: any leader that has the
 /// same snapshot can resume the transfer.
@@ -168,7 +172,9 @@ impl Raft {
         incoming.is_offered = true;
         let chunk_len = chunk.bytes.len() as u64;
         let pending_bytes = incoming.accepted_bytes - incoming.stored_bytes;
-        let has_capacity = pending_bytes + chunk_len <= MAX_WINDOW_BYTES;
+        let window_bytes = self.config.max_inflight_bytes.max(BASE_WINDOW_BYTES);
+        let has_capacity = pending_bytes + chunk_len <= window_bytes
+            && incoming.pending_chunks < MAX_PENDING_CHUNKS;
         if chunk_len > 0
             && chunk.offset == incoming.accepted_bytes
             && has_capacity

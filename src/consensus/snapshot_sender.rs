@@ -2,30 +2,23 @@
 //! gets a snapshot if it needs entries that the leader has compacted.
 //!
 //! The leader first probes, with an empty chunk, how much of the snapshot the peer has. It then
-//! sends the rest, staying a few chunks ahead of what the peer has stored. It probes again whenever
-//! a message may have been lost.
+//! sends the rest, staying a [window](super::snapshot_window) ahead of what the peer has stored. It
+//! probes again whenever a message may have been lost.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::{
-    InstallSnapshot, InstallSnapshotReply, MAX_CHUNK_BYTES, Member, Message, MessageBody,
-    SnapshotId, SnapshotProgress, Time,
+    InstallSnapshot, InstallSnapshotReply, Member, Message, MessageBody, SnapshotId,
+    SnapshotProgress, Time,
 };
 
 use super::append_sender::Replicator;
 use super::core::{Raft, Role};
 use super::event::Event;
-use super::interface::Output;
+use super::interface::{Config, Output};
 use super::progress::{Progress, ProgressState};
-
-/// The maximum number of chunks in flight to one peer. Receivers rely on it, so it is part of the
-/// protocol.
-const MAX_INFLIGHT_CHUNKS: u64 = 4;
-
-/// The maximum number of bytes that any leader sends beyond what a peer has stored. The peer must
-/// be able to buffer them, since a dropped chunk is only resent after an election timeout.
-pub(super) const MAX_WINDOW_BYTES: u64 = MAX_INFLIGHT_CHUNKS * MAX_CHUNK_BYTES as u64;
+use super::snapshot_window::SnapshotWindow;
 
 /// After this many election timeouts without progress, the leader switches to its newest snapshot.
 /// Until then, the snapshot being sent is retained on disk. The limit keeps a peer that never
@@ -51,7 +44,7 @@ enum TransferState {
     Probing { last_sent_at: Option<Time> },
     /// The leader is sending chunks. `last_advanced_at` is when the peer last stored a chunk, or
     /// when the leader sent the first unacknowledged one.
-    Sending { last_advanced_at: Time },
+    Sending { last_advanced_at: Time, window: SnapshotWindow },
 }
 
 impl OutgoingSnapshot {
@@ -68,8 +61,14 @@ impl OutgoingSnapshot {
     }
 
     /// Records that the peer has stored the first `stored_bytes` bytes. Returns whether this resets
-    /// the offset of the next chunk.
-    fn on_ack(&mut self, stored_bytes: u64, now: Time) -> bool {
+    /// the offset of the next chunk. `peer_limit` is the window that the peer has advertised.
+    fn on_ack(
+        &mut self,
+        stored_bytes: u64,
+        peer_limit: Option<u64>,
+        config: &Config,
+        now: Time,
+    ) -> bool {
         let stored_bytes = stored_bytes.min(self.snapshot.bytes);
         let was_probing = matches!(self.state, TransferState::Probing { .. });
         let needs_seek =
@@ -81,19 +80,27 @@ impl OutgoingSnapshot {
         {
             self.last_progress_at = Some(now);
         }
-        if was_probing || stored_bytes != self.acked_bytes {
-            self.state = TransferState::Sending { last_advanced_at: now };
-        }
         if needs_seek {
+            let window = SnapshotWindow::new(config.max_inflight_bytes, peer_limit, now);
+            self.state = TransferState::Sending { last_advanced_at: now, window };
             self.sent_bytes = stored_bytes;
+        } else if stored_bytes > self.acked_bytes
+            && let TransferState::Sending { last_advanced_at, window } = &mut self.state
+        {
+            *last_advanced_at = now;
+            let (bytes, inflight_bytes) =
+                (stored_bytes - self.acked_bytes, self.sent_bytes - stored_bytes);
+            window.on_ack(bytes, inflight_bytes, now, config.election_timeout);
         }
         self.acked_bytes = stored_bytes;
         needs_seek
     }
 
     fn on_chunk_sent(&mut self, bytes: u64, now: Time) {
-        if self.acked_bytes == self.sent_bytes {
-            self.state = TransferState::Sending { last_advanced_at: now };
+        if self.acked_bytes == self.sent_bytes
+            && let TransferState::Sending { last_advanced_at, .. } = &mut self.state
+        {
+            *last_advanced_at = now;
         }
         self.sent_bytes += bytes;
         assert!(
@@ -103,11 +110,13 @@ impl OutgoingSnapshot {
         );
     }
 
-    /// Whether an expected response has been outstanding for `election_timeout`.
+    /// Whether an expected response is overdue.
     fn has_timed_out(&self, now: Time, election_timeout: Duration) -> bool {
-        let expects_reply =
-            self.acked_bytes < self.sent_bytes || self.sent_bytes == self.snapshot.bytes;
-        matches!(self.state, TransferState::Sending { last_advanced_at } if expects_reply && now >= last_advanced_at + election_timeout)
+        let TransferState::Sending { last_advanced_at, window } = self.state else { return false };
+        let inflight_bytes = self.sent_bytes - self.acked_bytes;
+        let expects_reply = inflight_bytes > 0 || self.sent_bytes == self.snapshot.bytes;
+        expects_reply
+            && now >= last_advanced_at + window.resend_timeout(inflight_bytes, election_timeout)
     }
 
     /// Whether the leader may switch to another snapshot, because the peer has stalled or has never
@@ -118,19 +127,21 @@ impl OutgoingSnapshot {
     }
 
     /// The number of bytes to read next, or `None` if no chunk can be sent now.
-    fn next_chunk_size(&self, max_inflight_bytes: u64) -> Option<u64> {
-        let chunk_size =
-            (max_inflight_bytes / MAX_INFLIGHT_CHUNKS).clamp(1, MAX_CHUNK_BYTES as u64);
-        let has_capacity =
-            self.sent_bytes - self.acked_bytes + chunk_size <= chunk_size * MAX_INFLIGHT_CHUNKS;
-        (matches!(self.state, TransferState::Sending { .. })
-            && has_capacity
-            && self.sent_bytes < self.snapshot.bytes)
-            .then_some(chunk_size)
+    fn next_chunk_size(&self) -> Option<u64> {
+        let TransferState::Sending { window, .. } = self.state else { return None };
+        window
+            .next_chunk_size(self.sent_bytes - self.acked_bytes)
+            .filter(|_| self.sent_bytes < self.snapshot.bytes)
     }
 }
 
 impl Raft {
+    pub(super) fn set_snapshot_window(&mut self, peer: Member, bytes: Option<u64>) {
+        if let Some(connection) = self.connections.get_mut(&peer) {
+            connection.snapshot_window = bytes;
+        }
+    }
+
     pub(super) fn on_install_snapshot_reply(&mut self, from: Member, reply: InstallSnapshotReply) {
         let (now, last_included) = (self.now, reply.snapshot.last);
         let local_term = self.log.term(last_included.index);
@@ -162,7 +173,8 @@ impl Raft {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let Some(progress) = leader_state.peer_mut(from) else { return };
         let was_probing = matches!(transfer.state, TransferState::Probing { .. });
-        if transfer.on_ack(stored_bytes, now) {
+        let peer_limit = self.connections.get(&from).and_then(|peer| peer.snapshot_window);
+        if transfer.on_ack(stored_bytes, peer_limit, &self.config, now) {
             // Any pending disk read is for the old offset, so ignore its result.
             progress.pending_read_ticket = None;
         }
@@ -253,7 +265,7 @@ impl Replicator<'_> {
                 self.send_snapshot_probe(progress.member, transfer.snapshot);
             }
         } else if progress.pending_read_ticket.is_none()
-            && let Some(max_bytes) = transfer.next_chunk_size(self.config.max_inflight_bytes)
+            && let Some(max_bytes) = transfer.next_chunk_size()
         {
             *self.last_ticket += 1;
             let (peer, ticket) = (progress.member, *self.last_ticket);

@@ -133,7 +133,11 @@ impl Raft {
     pub(super) fn on_connected(&mut self, peer: Member, boot: Boot) {
         let connection = self.connections.entry(peer).or_default();
         let was_restarted = connection.boot != Boot::default() && boot > connection.boot;
-        *connection = PeerConnectionState { boot: boot.max(connection.boot), is_connected: true };
+        *connection = PeerConnectionState {
+            boot: boot.max(connection.boot),
+            is_connected: true,
+            ..*connection
+        };
         let base = self.log.base().index;
         if let Role::Leader(leader_state) = &mut self.role {
             if let Some(progress) = leader_state.peer_mut(peer) {

@@ -45,6 +45,12 @@ pub trait Io {
         FEATURE_LEVEL
     }
 
+    /// Whether the node knows the handshake's field for the snapshot window. The simulator's nodes
+    /// of earlier versions don't.
+    fn negotiates_snapshot_window(&self) -> bool {
+        true
+    }
+
     /// Whether small snapshots and entries take the code paths for large ones. Without this, the
     /// simulator's small data would never exercise those paths.
     fn treats_data_as_large(&self) -> bool {

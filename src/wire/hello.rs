@@ -60,6 +60,8 @@ pub struct HelloTags {
     /// The fields with which nodes detect copied or rolled-back data directories; see
     /// docs/rollback-protocol.md.
     pub identity: IdentityTags,
+    /// How many bytes of snapshot chunks the sender accepts beyond what it has stored.
+    pub snapshot_window: Option<u64>,
 }
 
 // Wire tags of the `ConnectionKind` variants.

@@ -210,6 +210,13 @@ impl FrameReader {
         self.tags.max_memory
     }
 
+    /// The window for receiving snapshots that the peer has advertised in the handshake.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn snapshot_window(&self) -> Option<u64> {
+        self.tags.snapshot_window
+    }
+
     /// The remote node's leader priority, or 0 if it sent none.
     pub const fn priority(&self) -> u16 {
         self.tags.priority

@@ -38,6 +38,8 @@ pub enum DriverInput {
         max_feature_level: u32,
         max_memory: Option<u64>,
     },
+    /// A member's window for receiving snapshots, from its latest hello.
+    SnapshotWindow { peer: Member, bytes: Option<u64> },
     /// The last connection to a member has closed.
     PeerDisconnected(Member),
     /// The address at which a node was last reached has refused a connection.
@@ -116,6 +118,9 @@ impl Driver {
                 // A snapshot chunk may still be buffered for the connection that this one replaces.
                 snapshots.discard_chunk(peer);
                 consensus.handle(Input::Connected { peer, boot });
+            }
+            DriverInput::SnapshotWindow { peer, bytes } => {
+                consensus.handle(Input::SnapshotWindow { peer, bytes })
             }
             DriverInput::PeerDisconnected(peer) => self.on_peer_disconnected(peer),
             DriverInput::PortClosed(node) => consensus.handle(Input::PortClosed(node)),

@@ -207,6 +207,10 @@ impl<I: Io> Server<I> {
             max_feature_level: self.settings.max_feature_level(),
             join_request: self.join_policy.join_request(&self.phase, self.settings.config()),
             identity: self.identity_tags(recipient),
+            snapshot_window: self
+                .io
+                .negotiates_snapshot_window()
+                .then_some(self.settings.config().cluster.max_inflight_bytes),
             ..HelloTags::default()
         }
     }
@@ -472,6 +476,8 @@ impl<I: Io> Server<I> {
         connection.max_feature_level = peer_info.features.highest;
         let max_memory = connection.reader.max_memory();
         let priority = connection.reader.priority();
+        let window =
+            connection.reader.snapshot_window().filter(|_| self.io.negotiates_snapshot_window());
         let max_feature_level = connection.reader.max_feature_level();
         self.logger.log_peer_connected(member, connection.remote_addr, is_outbound);
         self.schedule_tls_upgrade(id);
@@ -502,6 +508,7 @@ impl<I: Io> Server<I> {
             self.close_with_level(Level::Debug, replaced, REPLACED_REASON);
         }
         self.notify_driver(peer_connected_input(member, link));
+        self.notify_driver(DriverInput::SnapshotWindow { peer: member, bytes: window });
         self.notify_driver(DriverInput::Priority { node: member.id, priority });
         self.exchange_states(id, member, peer_info);
         self.campaign_if_bootstrapper();

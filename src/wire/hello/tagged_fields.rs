@@ -1,6 +1,6 @@
 //! Encodes and decodes the optional tagged fields that end both handshake messages.
 //!
-//! Each field is a two-byte tag, a two-byte length and the value. identity.rs has the tags above 8.
+//! Each field is a two-byte tag, a two-byte length and the value. identity.rs has the tags 9 to 16.
 
 use bytes::{BufMut, BytesMut};
 use raft_model::{ByteReader, DecodeError, SnapshotId};
@@ -32,6 +32,9 @@ const TAG_LEADER: u16 = 7;
 
 /// Tags the addresses at which the sender has observed other members.
 const TAG_OBSERVED_ADDRESSES: u16 = 8;
+
+/// Tags the sender's window for receiving snapshots.
+const TAG_SNAPSHOT_WINDOW: u16 = 17;
 
 /// Appends the tagged fields that end both handshake messages.
 pub(super) fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mut BytesMut) {
@@ -79,6 +82,11 @@ pub(super) fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mu
         out.put_slice(&encoded);
     }
     tags.identity.encode(out);
+    if let Some(bytes) = tags.snapshot_window {
+        out.put_u16_le(TAG_SNAPSHOT_WINDOW);
+        out.put_u16_le(8);
+        out.put_u64_le(bytes);
+    }
 }
 
 /// Reads the tagged fields. The snapshot being restored is stored in `peer_info`, and the other
@@ -115,6 +123,9 @@ pub(super) fn read_tagged_fields(
             }
             TAG_OBSERVED_ADDRESSES => {
                 tags.observed_addresses = ObservedAddress::decode_list(&mut value_reader)?
+            }
+            TAG_SNAPSHOT_WINDOW => {
+                tags.snapshot_window = Some(value_reader.u64("snapshot window")?)
             }
             _ => return tags.identity.decode_field(tag, value_reader),
         }

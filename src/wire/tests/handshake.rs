@@ -108,6 +108,19 @@ fn handshake_carries_the_memory_limit() {
 }
 
 #[test]
+fn handshake_carries_the_snapshot_window_after_the_identity_fields() {
+    let (_, hello) = sample_hellos().remove(0);
+    for snapshot_window in [None, Some(16 << 20)] {
+        let identity = IdentityTags { is_regressed: true, ..IdentityTags::default() };
+        let tags = HelloTags { snapshot_window, identity, ..HelloTags::default() };
+        let bytes = encode_to_bytes(|out| hello.encode_with_tags(&tags, out));
+        let mut reader = fill_reader(FrameReader::inbound(), &bytes);
+        assert_eq!(reader.read_hello(), Ok(Some(hello.clone())));
+        assert_eq!(reader.snapshot_window(), snapshot_window);
+    }
+}
+
+#[test]
 fn truncated_or_unordered_tagged_fields_are_rejected() {
     // In order: a truncated value, a truncated tag, descending tags, a repeated tag, and two known
     // tags whose values are too short.

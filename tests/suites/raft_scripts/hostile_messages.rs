@@ -370,7 +370,8 @@ fn messages_that_wait_for_a_durable_term_are_bounded() {
 
 #[test]
 fn four_chunks_may_be_unsynced_regardless_of_entry_limit() {
-    let config = Config { max_unpersisted_bytes: 100, ..test_config(member(1)) };
+    let config =
+        Config { max_unpersisted_bytes: 100, max_inflight_bytes: 100, ..test_config(member(1)) };
     let mut host = ScriptHost::new(config, bootstrapped_disk(&voters(3)));
     host.start(1);
     let snapshot = SnapshotId { last: LogId::new(Term(2), Index(7)), bytes: 1 << 20, hash: 0 };

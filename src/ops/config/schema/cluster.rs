@@ -202,8 +202,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "MaxInflightBytes",
         default: KeyDefault::Text("16MiB"),
         kind: ValueKind::Size(|section| &mut section.cluster.max_inflight_bytes, 64 * KIB..=GIB),
-        doc: "The maximum size of unacknowledged entries per follower. To fill a link, set at \
-              least its bandwidth times its round-trip time.",
+        doc: "The maximum size of unacknowledged entries or snapshot chunks per follower. To fill \
+              a link, set at least its bandwidth times its round-trip time, on both nodes.",
     },
     KeySpec {
         name: "MaxBatchBytes",

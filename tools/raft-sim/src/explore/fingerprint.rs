@@ -17,7 +17,8 @@ use super::scope::Scope;
 use crate::script::{PendingWrite, ScriptDisk, ScriptHost, StoredEntry};
 
 /// Fields of the core and of messages that affect only log time (the timestamps in entries),
-/// logging, and the sequence numbers of later writes and reads.
+/// logging, and the sequence numbers of later writes and reads. A snapshot transfer's `window` keeps
+/// its size, because no node of a scope advertises a limit.
 const ALWAYS_IGNORED_FIELDS: &[&str] = &[
     "clock",
     "config",
@@ -30,6 +31,7 @@ const ALWAYS_IGNORED_FIELDS: &[&str] = &[
     "reason",
     "round_trip",
     "seq",
+    "window",
 ];
 
 /// Fields that only matter with leases.
