@@ -215,7 +215,7 @@ pub(super) fn build_config(
     cluster.lease_reads = scenario.host_allows_lease_reads(host_id);
     cluster.heartbeat_interval = scenario.heartbeat_interval;
     cluster.max_batch_bytes = scenario.max_batch_bytes;
-    cluster.max_inflight_bytes = scenario.max_inflight_bytes;
+    cluster.max_inflight_bytes = scenario.host_max_inflight_bytes(host_id);
     cluster.max_unpersisted_bytes = scenario.max_unpersisted_bytes;
     cluster.recent_bytes = scenario.recent_bytes;
     cluster.shutdown_timeout = 20 * scenario.election_timeout;

@@ -40,7 +40,7 @@ impl Simulation {
         let max_frame = MAX_BULK_FRAME_BYTES as u64 + extra_bytes;
         let max_poll = if self.scenario.has_long_history() { MAX_POLL_BYTES } else { 0 };
         let max_response = MAX_RESPONSE_BYTES + max_poll + extra_bytes as usize;
-        let window = self.scenario.max_inflight_bytes;
+        let window = self.scenario.host_max_inflight_bytes(host_id);
         let mut connection_count = 0;
         for stats in server.send_queue_stats() {
             connection_count += 1;

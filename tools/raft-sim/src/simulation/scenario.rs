@@ -417,6 +417,13 @@ impl Scenario {
         Random::stream(self.seed, &format!("memory {host_id}")).permille(400)
     }
 
+    /// Returns a host's `MaxInflightBytes`. It differs between hosts if snapshots are often sent.
+    pub(crate) fn host_max_inflight_bytes(&self, host_id: usize) -> u64 {
+        let is_larger = self.has_short_logs
+            && Random::stream(self.seed, &format!("window {host_id}")).permille(500);
+        self.max_inflight_bytes * if is_larger { 2 } else { 1 }
+    }
+
     /// Returns the highest feature level that a host's binary supports before any upgrade.
     pub(crate) fn initial_feature_level(&self, host_id: usize) -> u32 {
         let newest = u64::from(FEATURE_LEVEL);

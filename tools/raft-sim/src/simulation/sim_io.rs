@@ -13,6 +13,7 @@ use std::time::Duration;
 use raft_model::{LogTime, Time};
 use raft_ops::config::Address;
 use raft_server::{ConnectionId, DialTarget, DiskWorkers, Io, Job};
+use raft_state::kv::FEATURE_LEVEL;
 use raft_storage::{FileWork, LogWork};
 
 use super::clock::SimClock;
@@ -167,6 +168,10 @@ impl Io for SimIo {
 
     fn feature_level(&self) -> u32 {
         self.feature_level
+    }
+
+    fn negotiates_snapshot_window(&self) -> bool {
+        self.feature_level == FEATURE_LEVEL
     }
 
     fn treats_data_as_large(&self) -> bool {
