@@ -127,7 +127,9 @@ impl ReleaseCheckout {
         fs::write(workspace.join("manifest"), manifest).expect("failed to write the manifest");
         fs::rename(workspace.join("manifest"), workspace.join("Cargo.toml"))
             .expect("failed to rename the manifest");
-        for name in ["src", "benches", "tests", "tools/raft-gate", "tools/raft-sim"] {
+        for name in
+            ["src", "benches", "tests", "tools/compare", "tools/raft-gate", "tools/raft-sim"]
+        {
             ensure_symlink(&root.join(name), &workspace.join(name));
         }
         ensure_symlink(&sources.join("examples"), &workspace.join("examples"));
