@@ -1,100 +1,193 @@
 #!/usr/bin/env python3
-"""Compares raft's store and a trivial state machine with hiqlite, which is built on openraft.
+"""Compares raft with servers on raft-rs and openraft, and prints a Markdown table of the medians.
 
-Each system has three processes on loopback. Keys have 16 bytes, and values 16 or 256. The 99th
-percentile is that of an open loop at half of hiqlite's rate, with at most 64 writes in flight.
+Each run starts three replicas on loopback, warms them up, and writes 100,000 random 16-byte keys.
+A failed write ends the comparison. CPU time is summed over all threads of the three replicas.
 
-hiqlite's leader calls msync for each write, and its followers for each batch. raft syncs each batch
-on all nodes. hiqlite gets its writes inside the leader's process, and raft over TCP.
+The loads:
+  16, 256  64 clients with 32 writes in flight each, and values of this many bytes
+  single   one 16-byte write in flight
+  open     256-byte writes at a fixed rate, in batches of 32, timed from their scheduled start
 
-hiqlite needs Rust 1.95 and Debian's libsqlite3-dev. Its first build takes long.
+The servers in peers/ need Rust 1.95.
 """
 
 # compare.py and systems.py have no annotations.
 # mypy: allow-untyped-calls
 
 import argparse
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
 from statistics import median
 
-import library_systems
-import systems
 from compare import positive, say
 from goal_tables import line
-from library_systems import Hiqlite, OwnMachine, Store, UnsyncedHiqlite, Writable
-from limited_cluster import add_options, prepare_directory
-from measurement import await_quiet
-from pairs import absolute, exit_on_sigterm, in_turns, ratio_text
+from library_systems import (
+    GENERATOR,
+    MAP_MACHINE,
+    Cluster,
+    Server,
+    WriteLoad,
+    build_peers,
+    build_raft,
+    lint_peers,
+)
+from pairs import absolute, exit_on_sigterm, in_turns, some_of
+from systems import TARGET
 
-VALUE_SIZES = (16, 256)
+SERVERS = {
+    "rs-btree": Server("raft-rs, B-tree", "raft-rs-server", environment=("ORDERED=1",)),
+    "rs-thread": Server("raft-rs, B-tree, log thread", "raft-rs-server", environment=("ORDERED=1", "INLINE=0")),
+    "rs-hash": Server("raft-rs, hash map", "raft-rs-server"),
+    "rs-packed": Server("raft-rs, hash map, packed", "raft-rs-server", environment=("PACK=1",)),
+    "openraft": Server("openraft, hash map", "openraft-server"),
+    "baseline": Server("baseline's store", "raft", "store"),
+    "store": Server("raft's store", "raft", "store"),
+    "map": Server("raft, hash-map machine", f"examples/{MAP_MACHINE}", "map"),
+}
+LOADS = {
+    "16": WriteLoad(64, 32, 16),
+    "256": WriteLoad(64, 32, 256),
+    "single": WriteLoad(1, 1, 16),
+    "open": WriteLoad(64, 32, 256),
+}
+RATIOS = (("store", "rs-btree"), ("map", "rs-hash"), ("store", "baseline"))
+
+# The metrics of each round, by system and load.
+Results = dict[tuple[str, str], list[dict[str, float]]]
 
 
-def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        description=__doc__,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-        epilog="--programs must be cargo's own target/release, since the machine links its library.",
-    )
+@dataclass(frozen=True)
+class Column:
+    title: str
+    load: str
+    metric: str
+    decimals: int = 0
+
+    def value(self, results: Results, system: str) -> float | None:
+        """Returns the median, rounded as it is printed."""
+        values = [metrics[self.metric] for metrics in results.get((system, self.load), [])]
+        return round(median(values), self.decimals) if values else None
+
+    def format_median(self, results: Results, system: str) -> str:
+        value = self.value(results, system)
+        return "" if value is None else f"{value:,.{self.decimals}f}"
+
+    def format_ratio(self, results: Results, system: str, other: str) -> str:
+        first, second = self.value(results, system), self.value(results, other)
+        return f"{first / second:.2f}" if first and second else ""
+
+
+COLUMNS = (
+    Column("16 B: writes/s", "16", "rate"),
+    Column("CPU, µs", "16", "cpu_us", 2),
+    Column("256 B: writes/s", "256", "rate"),
+    Column("CPU, µs", "256", "cpu_us", 2),
+    Column("One in flight: median, µs", "single", "p50_us"),
+    Column("CPU, µs", "single", "cpu_us"),
+    Column("Open loop: p99, µs", "open", "p99_us"),
+)
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--rounds", type=positive, default=3, help="repeat each measurement this often")
-    add("--seconds", type=positive, default=2, help="measure for this long each time")
-    add("--hiqlite", type=absolute, metavar="FILE", help="take this hiqlite-node, and build none")
-    add("--lint", action="store_true", help="only run clippy on the two programs")
-    add_options(parser)
-    return parser.parse_args()
+    add("--rounds", type=positive, default=5, help="alternating rounds (default: 5)")
+    add("--seconds", type=float, default=5, help="measured seconds of each run (default: 5)")
+    add("--warm-up", type=float, default=2, help="seconds of load before that (default: 2)")
+    add("--systems", type=some_of(SERVERS), help=f"some of {','.join(SERVERS)}; rs-thread runs only the load single")
+    add("--loads", type=some_of(LOADS), default=list(LOADS), help=f"some of {','.join(LOADS)}")
+    add("--rate", type=positive, help="writes/s of the open loop (default: half of the baseline's or store's at 256)")
+    add("--programs", type=absolute, metavar="DIR", help=f"take raft and examples/{MAP_MACHINE} from here")
+    add("--peers", type=absolute, metavar="DIR", help="take the programs of peers/ from here")
+    add("--baseline", type=absolute, metavar="DIR", help="also measure the raft in this directory")
+    add("--directory", type=absolute, default=TARGET.absolute(), help="keep the data here")
+    add("--lint", action="store_true", help="only run clippy on peers/")
+    args = parser.parse_args()
+    if not (args.seconds > 0 and args.warm_up >= 0):
+        parser.error("--seconds must be positive, and --warm-up must not be negative")
+    selected = set(args.systems or SERVERS.keys() - {"baseline"})
+    if args.baseline:
+        selected.add("baseline")
+    elif "baseline" in selected:
+        parser.error("the system baseline needs --baseline")
+    if "single" not in args.loads:
+        selected.discard("rs-thread")
+    args.systems = [name for name in SERVERS if name in selected]
+    args.loads = [name for name in LOADS if name in args.loads]
+    if "open" in args.loads and not args.rate and not ("256" in args.loads and selected & {"baseline", "store"}):
+        parser.error("the load open needs --rate, or the load 256 on the store or the baseline")
+    return args
 
 
-def in_rounds(
-    sides: list[Writable], rounds: int, unit: str, measure: Callable[[Writable], float]
-) -> dict[Writable, list[float]]:
-    figures: dict[Writable, list[float]] = {side: [] for side in sides}
-    servers = {process.pid: side.name for side in sides for process in side.processes}
-    for side in in_turns(sides, rounds):
-        await_quiet(servers)
-        figures[side].append(measure(side))
-        say(f"{side.name:9} {figures[side][-1]:9,.0f} {unit}")
-    return figures
+def prepare_programs(args: argparse.Namespace) -> dict[str, Path]:
+    """Builds the programs that weren't given, and returns the generator and each system's server."""
+    peers = args.peers or build_peers([SERVERS[name] for name in args.systems])
+    directories = {"baseline": args.baseline}
+    if {"store", "map"} & set(args.systems):
+        directories["store"] = directories["map"] = args.programs or build_raft()
+    programs = {name: directories.get(name, peers) / SERVERS[name].program for name in args.systems}
+    programs[GENERATOR] = peers / GENERATOR
+    for program in programs.values():
+        if not program.is_file():
+            raise SystemExit(f"{program} doesn't exist")
+    return programs
 
 
-def compare_systems(sides: list[Writable], size: int, rounds: int, seconds: int) -> Iterator[str]:
-    """The lines of the table for values of this size. The ratios are to the first system."""
-    rival = sides[0]
-    for side in sides:
-        side.warm_up(size)
-    rates = in_rounds(sides, rounds, "writes/s", lambda side: side.writes_per_second(size, seconds))
-    half_rate = round(median(rates[rival]) / 2)
-    tails_us = in_rounds(sides, rounds, "us", lambda side: side.p99_us(size, seconds, half_rate))
-    for side in sides:
-        cells = [str(size), side.title]
-        for figures in (rates, tails_us):
-            cells.append(f"{median(figures[side]):,.0f}")
-            cells.append("" if side is rival else ratio_text(figures[side], figures[rival]))
-        yield line(*cells)
+def open_loop_rate(args: argparse.Namespace, results: Results) -> int:
+    reference = "baseline" if args.baseline else "store"
+    return int(args.rate or median(metrics["rate"] for metrics in results[reference, "256"]) / 2)
+
+
+def measure_all(args: argparse.Namespace, programs: dict[str, Path], directory: Path) -> Results:
+    results: Results = defaultdict(list)
+    for name in args.loads:
+        load = replace(LOADS[name], rate=open_loop_rate(args, results) if name == "open" else None)
+        systems = [system for system in args.systems if system != "rs-thread" or name == "single"]
+        for system in in_turns(systems, args.rounds):
+            with Cluster(directory, SERVERS[system], programs[system], programs[GENERATOR]) as cluster:
+                cluster.measure(LOADS[name], args.warm_up)
+                metrics = cluster.measure(load, args.seconds)
+            results[system, name].append(metrics)
+            say(f"{name:6} {system:9} " + " ".join(f"{key}={round(value, 2)}" for key, value in metrics.items()))
+    return results
+
+
+def format_report(args: argparse.Namespace, results: Results) -> Iterator[str]:
+    columns = [column for column in COLUMNS if column.load in args.loads]
+    yield line("System", *(column.title for column in columns))
+    yield "|---|" + "---:|" * len(columns)
+    for system in args.systems:
+        yield line(SERVERS[system].title, *(column.format_median(results, system) for column in columns))
+    for system, other in RATIOS:
+        cells = [column.format_ratio(results, system, other) for column in columns]
+        if any(cells):
+            yield line(f"*{SERVERS[system].title} / {SERVERS[other].title}*", *cells)
+    yield f"\nMedians of {args.rounds} x {args.seconds:g} s, each after a warm-up of {args.warm_up:g} s."
+    if "open" in args.loads:
+        yield f"The open loop scheduled {open_loop_rate(args, results):,} writes/s with 256-byte values."
+    yield "The servers on raft-rs and openraft write no snapshots."
+    for system in args.systems:
+        if not SERVERS[system].is_peer:
+            counts = [Column("", load, "snapshots", 1).format_median(results, system) for load in args.loads]
+            text = ", ".join(f"{count} ({load})" for count, load in zip(counts, args.loads))
+            yield f"Snapshots completed per replica in the measured time of {SERVERS[system].title}, by load: {text}."
 
 
 def main() -> None:
-    args = arguments()
+    args = parse_arguments()
+    if args.lint:
+        lint_peers()
+        return
     exit_on_sigterm()
-    with ExitStack() as stack:
-        directory = prepare_directory(args, stack)
-        if args.lint:
-            library_systems.lint(systems.BUILT)
-            return
-        hiqlite = args.hiqlite or library_systems.build_hiqlite()
-        library_systems.build_own_machine(systems.BUILT)
-        sides = [
-            Hiqlite(directory, hiqlite),
-            Store(directory, systems.BUILT),
-            OwnMachine(directory, systems.BUILT),
-            UnsyncedHiqlite(directory, hiqlite),
-        ]
-        for side in sides:
-            stack.enter_context(side)
-        print(line("Bytes", "System", "Writes/s", "Ratio", "99 %, us", "Ratio"))
-        print("|---:|---|---:|---|---:|---|")
-        for size in VALUE_SIZES:
-            print(*compare_systems(sides, size, args.rounds, args.seconds), sep="\n")
+    programs = prepare_programs(args)
+    args.directory.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=args.directory) as directory:
+        results = measure_all(args, programs, Path(directory))
+    print(*format_report(args, results), sep="\n")
 
 
 if __name__ == "__main__":

@@ -1,155 +1,140 @@
-"""The systems of library.py, and how their programs are built."""
+"""The clusters that library.py measures, and how their programs are built."""
 
-# compare.py and systems.py have no annotations.
+# systems.py has no annotations.
 # mypy: allow-untyped-calls
 
 import json
+import os
 import re
 import subprocess
+from collections.abc import Collection
+from dataclasses import dataclass
 from pathlib import Path
 
-from compare import say
-from generators import BUILD_DIRECTORY, HERE
-from systems import NODES, Load, Raft, System, bench, free_ports, run
+from systems import NODES, ROOT, TARGET, System, free_ports, run, until
 
-HIQLITE_MANIFEST = HERE / "hiqlite-node/Cargo.toml"
-HIQLITE_NODE = BUILD_DIRECTORY.absolute() / "release/hiqlite-node"
-OWN_MACHINE_SOURCE = HERE / "own_machine.rs"
-OWN_MACHINE = BUILD_DIRECTORY.absolute() / "own_machine"
-
-CLIENTS = 64
-DEPTH = 32
-
-
-def cargo_options() -> list[object]:
-    return ["--locked", "--manifest-path", HIQLITE_MANIFEST, "--target-dir", BUILD_DIRECTORY]
+PEERS_TARGET = TARGET.absolute() / "compare"
+PEERS_OPTIONS = ["--release", "--locked", "--manifest-path", ROOT / "tools/compare/peers/Cargo.toml"]
+PEERS_OPTIONS += ["--target-dir", PEERS_TARGET]
+PEER_FEATURES = ("raft-rs", "openraft")
+# The first setting keeps mimalloc from returning freed memory to the kernel.
+PEER_ENVIRONMENT = ("MIMALLOC_PURGE_DELAY=-1", "ORDERED=0", "PACK=0", "INLINE=1")
+GENERATOR = "write-load"
+MAP_MACHINE = "hash_map_machine"
 
 
-def rustc_options(programs: Path) -> list[object]:
-    """They link the library that the programs were built with. Cargo would compile it again."""
-    library = ["--extern", f"raft_node={programs}/libraft_node.rlib", "-L", programs / "deps"]
-    profile = ["-Copt-level=2", "-Cpanic=abort", "-Coverflow-checks", "-Ccodegen-units=1"]
-    return ["--edition=2024", OWN_MACHINE_SOURCE, *library, *profile, "--out-dir", BUILD_DIRECTORY]
-
-
-def build_hiqlite() -> Path:
-    run(["cargo", "build", "--release", *cargo_options()])
-    return HIQLITE_NODE
-
-
-def build_own_machine(programs: Path) -> None:
-    run(["rustc", *rustc_options(programs)])
-
-
-def lint(programs: Path) -> None:
-    run(["clippy-driver", *rustc_options(programs), "--emit=metadata", "-Dwarnings"])
-    run(["cargo", "clippy", "--release", *cargo_options(), "--", "-Dwarnings"])
-
-
-class Writable(System):
+@dataclass(frozen=True)
+class Server:
     title: str
+    # Relative to a directory like target/release.
+    program: str
+    # As the load generator calls it.
+    protocol: str = "plain"
+    environment: tuple[str, ...] = ()
 
-    def __init__(self, directory: Path, path: Path) -> None:
-        """`path` is that of its program or programs."""
+    @property
+    def is_peer(self) -> bool:
+        return self.protocol == "plain"
+
+
+@dataclass(frozen=True)
+class WriteLoad:
+    clients: int
+    depth: int
+    value_bytes: int
+    # The writes per second of an open loop.
+    rate: int | None = None
+
+
+def build_peers(servers: Collection[Server]) -> Path:
+    """Builds each server separately, so that neither changes the other's dependencies."""
+    run(["cargo", "build", *PEERS_OPTIONS, "--bin", GENERATOR])
+    for feature in PEER_FEATURES:
+        program = f"{feature}-server"
+        if any(server.program == program for server in servers):
+            run(["cargo", "build", *PEERS_OPTIONS, "--features", feature, "--bin", program])
+    return PEERS_TARGET / "release"
+
+
+def build_raft() -> Path:
+    options = ["--release", "--locked", "--package", "raft-node", "--target-dir", TARGET.absolute()]
+    run(["cargo", "build", *options, "--bin", "raft", "--example", MAP_MACHINE], cwd=ROOT)
+    return TARGET.absolute() / "release"
+
+
+def lint_peers() -> None:
+    for feature in PEER_FEATURES:
+        run(["cargo", "clippy", *PEERS_OPTIONS, "--features", feature, "--", "-Dwarnings"])
+
+
+class Cluster(System):
+    """Three replicas with their default configuration."""
+
+    name = "cluster"
+
+    def __init__(self, directory: Path, server: Server, program: Path, generator: Path) -> None:
         super().__init__(directory)
-        self.path = path
-
-    def warm_up(self, value_bytes: int) -> None:
-        self.writes_per_second(value_bytes, 1)
-
-    def writes_per_second(self, value_bytes: int, seconds: int) -> float:
-        raise NotImplementedError
-
-    def p99_us(self, value_bytes: int, seconds: int, rate: int) -> float:
-        raise NotImplementedError
-
-
-class Store(Writable, Raft):
-    name = "store"
-    title = "raft's store"
-
-    def program(self, name: str) -> Path:
-        return self.path / name
-
-    def writes_per_second(self, value_bytes: int, seconds: int) -> float:
-        return self.puts(value_bytes, seconds, DEPTH)["ops_per_second"]
-
-    def p99_us(self, value_bytes: int, seconds: int, rate: int) -> float:
-        return self.puts(value_bytes, seconds, 1, "--rate", rate)["p99_us"]
-
-    def puts(self, value_bytes: int, seconds: int, depth: int, *options: object) -> dict[str, float]:
-        load = Load("put", CLIENTS, depth, value_bytes)
-        report = self.control(*bench(load, seconds), "--warm-up", 0, "--no-limits", *options)
-        figures: dict[str, float] = json.loads(report)
-        if figures["errors"]:
-            raise SystemExit(f"{figures['errors']} puts have failed")
-        return figures
-
-
-class WithWriteLoad(Writable):
-    """Its load comes from write_load.rs."""
-
-    in_flight = CLIENTS * DEPTH
-
-    def measure(self, plan: str) -> float:
-        raise NotImplementedError
-
-    def writes_per_second(self, value_bytes: int, seconds: int) -> float:
-        return self.measure(f"{value_bytes} {self.in_flight} {seconds}")
-
-    def p99_us(self, value_bytes: int, seconds: int, rate: int) -> float:
-        return self.measure(f"{value_bytes} {CLIENTS} {seconds} {rate}")
-
-
-class OwnMachine(WithWriteLoad, Raft):
-    name = "own"
-    title = "raft with a trivial machine"
-
-    def program(self, name: str) -> Path:
-        return OWN_MACHINE if name == "raft" else self.path / name
-
-    def measure(self, plan: str) -> float:
-        ports = re.findall(r"Port = (\d+)", (self.directory / "raft.ini").read_text())
-        return float(run([OWN_MACHINE, "load", f"127.0.0.1:{ports[self.leader() - 1]}", plan]))
-
-
-class Hiqlite(WithWriteLoad):
-    name = "hiqlite"
-    title = "hiqlite"
-    log_sync = "immediate"
+        self.server = server
+        self.program = program
+        self.generator = generator
+        self.ports: dict[int, int] = dict(enumerate(free_ports(NODES), 1))
+        self.leader_port = 0
 
     def start(self) -> None:
-        ports = [str(port) for port in free_ports(2 * NODES)]
-        for node in range(1, NODES + 1):
-            command = [str(self.path), str(node), self.log_sync, *ports]
-            process = subprocess.Popen(
-                command, cwd=self.directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-            )
-            self.processes.append(process)
-        if not all(process.stdout.readline() for process in self.processes):
-            raise SystemExit("hiqlite hasn't started")
+        if self.server.is_peer:
+            self.spawn_peers()
+        else:
+            self.spawn_raft()
+        self.leader_port = until(self.find_leader, f"the election in {self.server.title}")
+        # Keeps preallocation, and the deletion of the previous cluster, out of the measured time.
+        os.sync()
 
-    def measure(self, plan: str) -> float:
-        leader = self.processes[0]
-        print(plan, file=leader.stdin, flush=True)
-        figure = leader.stdout.readline()
-        if not figure:
-            raise SystemExit("hiqlite's leader has ended")
-        return float(figure)
+    def spawn_peers(self) -> None:
+        peer_ports = free_ports(NODES)
+        command = ["env", *PEER_ENVIRONMENT, *self.server.environment, self.program]
+        for node, port in self.ports.items():
+            self.spawn([*command, node, f"data-{node}", port, *peer_ports])
 
-    def warm_up(self, value_bytes: int) -> None:
-        """Also chooses the number of writes in flight with which it is fastest."""
-        rates = {
-            in_flight: round(self.measure(f"{value_bytes} {in_flight} 1"))
-            for in_flight in (16, 64, 256, CLIENTS * DEPTH)
-        }
-        say(f"{self.name}: writes/s by the writes in flight: {rates}")
-        self.in_flight = max(rates, key=lambda in_flight: rates[in_flight])
+    def spawn_raft(self) -> None:
+        text = "[Cluster]\nDataDirectory = data\n[Nodes]\n"
+        text += "".join(f"Node{node} = N{node}\n" for node in self.ports)
+        for node, port in self.ports.items():
+            text += f"[Node.N{node}]\nHost = 127.0.0.1\nPort = {port}\n"
+        (self.directory / "raft.ini").write_text(text)
+        for node in self.ports:
+            self.spawn([self.program, "-c", "raft.ini", "-n", node])
 
+    def find_leader(self) -> int | None:
+        """Returns the port of the replica that accepts a write."""
+        for port in self.ports.values():
+            if self.run_generator(port, WriteLoad(1, 1, 0), 0).returncode == 0:
+                return port
+        return None
 
-class UnsyncedHiqlite(Hiqlite):
-    """With its default, which can lose acknowledged writes."""
+    def run_generator(self, port: int, load: WriteLoad, seconds: float) -> subprocess.CompletedProcess[str]:
+        command = [self.generator, self.server.protocol, port, load.clients, load.depth]
+        command += [load.value_bytes, seconds, *([load.rate] if load.rate else [])]
+        result = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
+        for number, process in enumerate(self.processes):
+            if process.poll() is not None:
+                log = self.read_log(number)[-2000:]
+                raise SystemExit(f"{self.server.title}: a replica exited with {process.returncode}\n{log}")
+        return result
 
-    name = "unsynced"
-    title = "hiqlite, with a sync only every 200 ms"
-    log_sync = "interval_200"
+    def read_log(self, number: int) -> str:
+        return Path(self.directory, f"{number}.log").read_text()
+
+    def count_snapshots(self) -> int:
+        logs = "".join(map(self.read_log, range(NODES)))
+        return len(re.findall(r"\ssnapshot\s+index=", logs))
+
+    def measure(self, load: WriteLoad, seconds: float) -> dict[str, float]:
+        """Returns the generator's results, with `cpu_us` per write and `snapshots` per replica."""
+        snapshots, cpu_seconds = self.count_snapshots(), self.processor_seconds()
+        result = self.run_generator(self.leader_port, load, seconds)
+        if result.returncode != 0:
+            raise SystemExit(f"{self.server.title}: {result.stderr}")
+        metrics: dict[str, float] = json.loads(result.stdout)
+        metrics["cpu_us"] = (self.processor_seconds() - cpu_seconds) * 1e6 / metrics["writes"]
+        metrics["snapshots"] = (self.count_snapshots() - snapshots) / NODES
+        return metrics

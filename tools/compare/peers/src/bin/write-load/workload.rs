@@ -1,0 +1,42 @@
+//! Random keys and incompressible values, like those of `raft-ctl bench put`.
+
+use std::hash::{BuildHasher, RandomState};
+
+use raft_peers::Key;
+
+const KEY_DIGITS: usize = 5;
+const DISTINCT_VALUES: usize = 1 << 18;
+
+pub struct Workload {
+    random_state: u64,
+    /// Each value is a slice of these bytes.
+    noise: Vec<u8>,
+    value_bytes: usize,
+}
+
+impl Workload {
+    pub fn new(value_bytes: usize) -> Self {
+        let mut random_state = RandomState::new().hash_one(0) | 1;
+        let noise =
+            (0..DISTINCT_VALUES + value_bytes).map(|_| xorshift(&mut random_state) as u8).collect();
+        Self { random_state, noise, value_bytes }
+    }
+
+    pub fn next_write(&mut self) -> (Key, &[u8]) {
+        let random = xorshift(&mut self.random_state);
+        let mut key = *b"bench:0000000000";
+        let mut number = random >> 32;
+        for digit in key.iter_mut().rev().take(KEY_DIGITS) {
+            *digit = b'0' + (number % 10) as u8;
+            number /= 10;
+        }
+        (key, &self.noise[random as usize % DISTINCT_VALUES..][..self.value_bytes])
+    }
+}
+
+fn xorshift(state: &mut u64) -> u64 {
+    *state ^= *state << 13;
+    *state ^= *state >> 7;
+    *state ^= *state << 17;
+    *state
+}
