@@ -6,17 +6,22 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::{Batch, Index, LogId, MAX_CHUNK_BYTES, SnapshotId, Time};
-use raft_wire::{LogPage, LogRequest, ReplyBody};
+use raft_wire::{LogPage, LogRequest, RejectionCode, ReplyBody};
 
+use super::backoff::{Backoff, BackoffGrowth};
 use super::outcome::UNEXPECTED_RESPONSE;
 use super::{Client, ClientError, ClientRequest, RejectionReason};
 
 /// The maximum number of requests for snapshot chunks. A node queues no more for one connection.
 const MAX_CHUNK_REQUESTS: usize = 64;
+
+/// A busy node lowers the limit of the window no further, since the limit never rises again.
+const MIN_WINDOW_LIMIT: usize = 4;
 
 /// The maximum number of requests for log pages.
 const MAX_PAGE_REQUESTS: usize = 6;
@@ -38,6 +43,9 @@ pub struct DownloadClient {
     pub(super) parts: VecDeque<RequestedPart>,
     /// How many parts may be requested.
     window: usize,
+    /// Halved whenever the node is too busy for a window. Older nodes have one queue of 64 chunks for
+    /// all clients.
+    window_limit: usize,
     shortest_delay: Duration,
 }
 
@@ -59,7 +67,14 @@ impl DownloadClient {
     #[must_use]
     pub const fn new(client: Client) -> DownloadClient {
         let parts = VecDeque::new();
-        DownloadClient { client, expected: None, parts, window: 1, shortest_delay: Duration::MAX }
+        DownloadClient {
+            client,
+            expected: None,
+            parts,
+            window: 1,
+            window_limit: MAX_CHUNK_REQUESTS,
+            shortest_delay: Duration::MAX,
+        }
     }
 
     /// Abandons the parts that were requested ahead, and returns the client for other requests.
@@ -88,7 +103,9 @@ impl DownloadClient {
                 }
             }
         } else {
-            self.idle_client().snapshot_chunk(snapshot, offset)?
+            self.request_alone(self.client.options().timeout, |client| {
+                client.snapshot_chunk(snapshot, offset)
+            })?
         };
         // Only the header and the end of a file have shorter chunks.
         if chunk.len() == MAX_CHUNK_BYTES {
@@ -104,7 +121,9 @@ impl DownloadClient {
         let until = request.until;
         let page = match self.next_expected_page(&request)? {
             Some(page) => page,
-            None => self.idle_client().log(request)?,
+            None => self.request_alone(self.client.options().timeout, |client| {
+                client.log(request.clone())
+            })?,
         };
         // Requests ahead name their own last entry instead of `until`. Only within the term of
         // `until` does that prove that their entries precede it (log matching).
@@ -175,15 +194,39 @@ impl DownloadClient {
         let part = self.parts.pop_front().expect("the first part was requested");
         let now = self.client.clock.now();
         self.resize_window(now.since(part.requested_at), max_window);
-        match result {
-            // Reading ahead may be the cause: the node's queue was full, or the request expired
-            // while the caller was busy.
-            Err(error) if first_start == Some(remaining.start) => self
-                .idle_client()
-                .with_time_limit(deadline.since(now), |client| client.execute(request(&part.range)))
-                .map_err(|_| error),
-            result => result,
+        let Err(error) = &result else { return result };
+        if is_busy(error) {
+            self.window_limit = (self.window_limit / 2).max(MIN_WINDOW_LIMIT);
         }
+        // A part that was read ahead may have expired while the caller did other work.
+        let was_read_ahead = first_start == Some(remaining.start);
+        if now < deadline && (was_read_ahead || is_busy(error)) {
+            return self
+                .request_alone(deadline.since(now), |client| client.execute(request(&part.range)));
+        }
+        result
+    }
+
+    /// Sends a request without reading ahead, and repeats it while the node is busy, even if the
+    /// client isn't `patient`.
+    fn request_alone<T>(
+        &mut self,
+        timeout: Duration,
+        request: impl Fn(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        self.idle_client().with_time_limit(timeout, |client| {
+            let deadline = client.deadline_after(timeout);
+            let mut backoff = Backoff::new(deadline.since(Time::ZERO).subsec_nanos().into());
+            loop {
+                let delay = backoff.next_delay(BackoffGrowth::Double);
+                match request(client) {
+                    Err(error) if is_busy(&error) && client.clock.now() + delay < deadline => {
+                        thread::sleep(delay)
+                    }
+                    result => return result,
+                }
+            }
+        })
     }
 
     /// Sends the new requests, and waits for the first part. All requests expire by `deadline`.
@@ -208,6 +251,11 @@ impl DownloadClient {
         self.shortest_delay = self.shortest_delay.min(delay);
         let is_queueing = delay > self.shortest_delay + MAX_QUEUE_DELAY;
         let window = if is_queueing { self.window - 1 } else { self.window + 1 };
-        self.window = window.clamp(1, max_window);
+        self.window = window.clamp(1, max_window.min(self.window_limit));
     }
+}
+
+fn is_busy(error: &ClientError) -> bool {
+    let ClientError::Refused(rejected) = error else { return false };
+    matches!(rejected.reason, RejectionReason::Node { code: RejectionCode::Busy, .. })
 }

@@ -9,7 +9,7 @@ use raft_wire::{LogPage, LogRequest, RejectionCode, ReplyBody, Request, RequestB
 
 use super::fake::{FakeNode, Reaction};
 use super::support::{FakeNodeExt, LONG_TIMEOUT, reject};
-use crate::{Client, DownloadClient, Options};
+use crate::{Client, ClientError, DownloadClient, Options, RejectionReason};
 
 const CHUNK: usize = MAX_CHUNK_BYTES;
 const FOOTER: usize = 64;
@@ -80,6 +80,42 @@ fn rejected_read_ahead_is_repeated() {
     });
 }
 
+#[test]
+fn every_part_is_repeated_while_the_node_is_busy() {
+    for busy_offset in [0, 4096 + CHUNK, 4096 + 3 * CHUNK] {
+        let mut rejections = 0..5;
+        download_file(4096, 20 * CHUNK, move |offset, reply| {
+            if offset == busy_offset && rejections.next().is_some() {
+                return reject(RejectionCode::Busy);
+            }
+            Reaction::Reply(reply)
+        });
+    }
+}
+
+#[test]
+fn rejection_of_a_repeated_request_is_reported() {
+    // The client itself tries a connected node twice.
+    let mut codes = [RejectionCode::Busy; 2].into_iter();
+    let node = FakeNode::start(move |request: &Request| match request.body {
+        RequestBody::SnapshotPiece { offset, .. } if offset == 3 * CHUNK as u64 => {
+            reject(codes.next().unwrap_or(RejectionCode::Unsupported))
+        }
+        RequestBody::SnapshotPiece { .. } => {
+            Reaction::Reply(ReplyBody::Piece(vec![0; CHUNK].into()))
+        }
+        _ => Reaction::Reply(ReplyBody::Pong),
+    });
+    let id = SnapshotId { last: log_id(1), bytes: 4 * CHUNK as u64, hash: 0 };
+    let mut client = download_client(&node);
+    let error = (0..4).find_map(|number| client.snapshot_chunk(id, number * CHUNK as u64).err());
+    let Some(ClientError::Refused(error)) = error else { panic!("{error:?}") };
+    assert!(
+        matches!(error.reason, RejectionReason::Node { code: RejectionCode::Unsupported, .. }),
+        "{error:?}"
+    );
+}
+
 fn log_id(index: u64) -> LogId {
     LogId::new(Term(if index < 70 { 1 } else { 2 }), Index(index))
 }
@@ -119,4 +155,24 @@ fn log_pages_are_consecutive_across_terms_and_entry_sizes() {
         }
         assert!((1..=6).contains(&max_ahead), "{max_ahead}");
     }
+}
+
+#[test]
+fn entries_of_an_earlier_term_are_accepted_only_while_the_node_has_the_last_entry() {
+    let until = Some(log_id(90));
+    let node = FakeNode::start(move |request: &Request| {
+        let RequestBody::Log(request) = &request.body else {
+            return Reaction::Reply(ReplyBody::Pong);
+        };
+        let mut page = log_page(request);
+        // After the first page, the node has a log without `until`.
+        if request.behind != [log_id(1)] && request.until == until {
+            (page.behind, page.entries) = (None, Bytes::new());
+        }
+        Reaction::Reply(ReplyBody::Log(page))
+    });
+    let mut client = download_client(&node);
+    let page = client.log(LogRequest { behind: vec![log_id(1)], until }).unwrap();
+    let prev = Batch::parse(page.entries).unwrap().last();
+    assert_eq!(client.log(LogRequest { behind: vec![prev], until }).unwrap().behind, None);
 }
