@@ -178,6 +178,11 @@ impl Raft {
             // Any pending disk read is for the old offset, so ignore its result.
             progress.pending_read_ticket = None;
         }
+        if let TransferState::Sending { window, .. } = &mut transfer.state
+            && let Some(round_trip) = progress.round_trip
+        {
+            window.record_round_trip(round_trip);
+        }
         progress.state = ProgressState::Snapshot(transfer);
         let (snapshot, stored_bytes) = (transfer.snapshot, transfer.acked_bytes);
         if was_probing && stored_bytes < snapshot.bytes {

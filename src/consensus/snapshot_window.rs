@@ -4,7 +4,10 @@
 //! would wait in network buffers, where heartbeats can't overtake it. So the window starts small,
 //! and follows the measured rate. A *round* ends when the peer has stored a whole window. Then:
 //!
-//! window = rate of that round * (shortest round + tolerated queueing delay)
+//! window = rate of that round * (shortest round trip + tolerated queueing delay)
+//!
+//! Heartbeats measure the round trip. A round is only an upper bound, because it includes the time
+//! to transmit the window.
 
 use std::time::Duration;
 
@@ -41,7 +44,7 @@ pub(super) struct SnapshotWindow {
     round_bytes: u64,
     /// The bytes that were in flight when this round started.
     carried_bytes: u64,
-    shortest_round: Option<Duration>,
+    shortest_round_trip: Duration,
 }
 
 impl SnapshotWindow {
@@ -57,7 +60,7 @@ impl SnapshotWindow {
             round_started_at: now,
             round_bytes: 0,
             carried_bytes: 0,
-            shortest_round: None,
+            shortest_round_trip: Duration::MAX,
         }
     }
 
@@ -80,6 +83,10 @@ impl SnapshotWindow {
         election_timeout * if is_large { LARGE_RESEND_TIMEOUTS } else { 1 }
     }
 
+    pub(super) fn record_round_trip(&mut self, round_trip: Duration) {
+        self.shortest_round_trip = self.shortest_round_trip.min(round_trip);
+    }
+
     /// Records that the peer has stored `bytes` more, which leaves `inflight_bytes`.
     pub(super) fn on_ack(
         &mut self,
@@ -94,8 +101,8 @@ impl SnapshotWindow {
             return;
         }
         let round = now.since(self.round_started_at);
-        let shortest_round = self.shortest_round.map_or(round, |shortest| shortest.min(round));
-        let target = shortest_round + election_timeout / QUEUE_DELAY_DIVISOR;
+        self.record_round_trip(round);
+        let target = self.shortest_round_trip + election_timeout / QUEUE_DELAY_DIVISOR;
         let stored_chunks = u128::from(self.round_bytes.div_ceil(self.chunk_bytes));
         let chunks = (stored_chunks * target.as_nanos()).div_ceil(round.as_nanos().max(1));
         let max_chunks = self.max_chunks.min(self.chunks * MAX_GROWTH);
@@ -104,7 +111,6 @@ impl SnapshotWindow {
             round_started_at: now,
             round_bytes: 0,
             carried_bytes: inflight_bytes,
-            shortest_round: Some(shortest_round),
             ..*self
         };
     }

@@ -194,7 +194,18 @@ fn slow_link_is_filled_without_queueing_much_before_heartbeats() {
         assert!(round_trips <= 25, "{round_trips} round trips at {link_bytes}");
         let base_delay = ROUND_TRIP.mul_f64(BASE_WINDOW_BYTES as f64 / link_bytes as f64);
         let delay = transfer.max_link_delay;
-        assert!(delay < base_delay + ROUND_TRIP * 3, "{delay:?} at {link_bytes}");
+        assert!(delay < base_delay.max(ROUND_TRIP * 3), "{delay:?} at {link_bytes}");
+    }
+}
+
+#[test]
+fn link_on_which_the_base_window_queues_keeps_that_window() {
+    // 5 and 8 Mbit/s.
+    for link_bytes in [50 * KIB, 80 * KIB] {
+        let mut transfer = Transfer::new(3 * MIB, 16 * MIB, Some(16 * MIB));
+        transfer.link_bytes_per_round_trip = link_bytes;
+        transfer.finish();
+        assert_eq!(transfer.max_unstored_bytes, BASE_WINDOW_BYTES);
     }
 }
 
