@@ -242,36 +242,17 @@ impl Raft {
     }
 
     /// Whether this node rejects the request of `candidate` for a vote or pre-vote in a later term,
-    /// for the sake of an active leader. That leader itself is exempt, even from a lease grant.
+    /// for the sake of an active leader. That leader itself is exempt, since it campaigns only after
+    /// it has stepped down.
     ///
-    /// This is safe. Let L be the leader of the current term T.
-    ///
-    /// - L campaigns for a term above T only after it has stepped down, and never leads T again. So
-    ///   however late or often such a request arrives, L's lease of term T has ended. The leases of
-    ///   earlier terms had ended before L was elected.
-    /// - A request from before L's election is for a term of at most T, which the callers don't
-    ///   exempt. Once this node follows another leader, L is a candidate like any other.
-    /// - The grant stays in force against all other candidates, and a pre-vote changes no term. A
-    ///   later leader that this node doesn't know has no grant from it, and doesn't rely on it.
-    /// - The rules for the vote itself are unchanged: one per term, for an up-to-date log.
-    ///
-    /// The first point needs the candidate to be the process that led. What looks like a restart
-    /// may be a copy of L's directory, while L still serves lease reads. So a grant holds if L
-    /// appears to have exited, which is only tracked with PreVote. That costs little, since a
-    /// restarted node waits for the duration of a grant before it campaigns.
+    /// A lease grant holds even against the leader: the candidate may run on a copy of the leader's
+    /// directory, with the same boot, while the original still serves lease reads.
     pub(super) fn protects_leader_from(&self, candidate: Member) -> bool {
-        if self.leader() != Some(candidate) {
-            return self.has_active_leader();
+        if self.leader() == Some(candidate) {
+            self.has_granted_lease()
+        } else {
+            self.has_active_leader()
         }
-        let is_same_process = self.config.pre_vote && self.leader_down_reason.is_none();
-        self.has_granted_lease() && !is_same_process
-    }
-
-    /// Whether a lease grant forbids a vote for `candidate` in the current term. A vote that was
-    /// already cast may be repeated, since the response may have been lost.
-    pub(super) fn lease_forbids_vote(&self, candidate: Member) -> bool {
-        self.has_granted_lease()
-            && (self.leader().is_some() || self.durability.voted_for() != Some(candidate))
     }
 
     /// Handles PreVote: responds whether the sender would get a vote. The response is not binding,

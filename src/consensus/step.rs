@@ -46,7 +46,7 @@ impl Raft {
             // depose a working leader (dissertation, section 4.2.3).
             MessageBody::Vote { transfer: false, .. }
                 if term > self.durability.current_term() && self.protects_leader_from(from)
-                    || term == self.durability.current_term() && self.lease_forbids_vote(from) =>
+                    || term == self.durability.current_term() && self.has_granted_lease() =>
             {
                 return self.report_dropped(from, "asks for a vote while a leader is heard");
             }

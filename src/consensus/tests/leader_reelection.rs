@@ -33,16 +33,13 @@ fn grants_vote(node: &mut TestNode, from: u16, term: u64) -> bool {
 
 #[test]
 fn follower_grants_pre_vote_and_vote_only_to_its_leader() {
-    for lease_reads in [false, true] {
-        let node = &mut follower(lease_reads, true);
-        assert!(grants_pre_vote(node, 2, 6));
-        assert!(!grants_pre_vote(node, 3, 6) && !grants_vote(node, 3, 6));
-        receive_heartbeat(node, 2, 5);
-        assert!(grants_vote(node, 2, 6), "a delayed heartbeat changes nothing");
-        assert!(grants_vote(node, 2, 6), "the first response may have been lost");
-        assert!(!grants_vote(node, 3, 7));
-        assert_eq!(node.raft.has_granted_lease(), lease_reads);
-    }
+    let node = &mut follower(false, true);
+    assert!(grants_pre_vote(node, 2, 6));
+    assert!(!grants_pre_vote(node, 3, 6) && !grants_vote(node, 3, 6));
+    receive_heartbeat(node, 2, 5);
+    assert!(grants_vote(node, 2, 6), "a delayed heartbeat changes nothing");
+    assert!(grants_vote(node, 2, 6), "the first response may have been lost");
+    assert!(!grants_vote(node, 3, 7));
 }
 
 #[test]
@@ -65,9 +62,10 @@ fn delayed_requests_change_neither_leader_nor_lease() {
 
 #[test]
 fn lease_holds_against_another_process_with_the_identity_of_the_leader() {
-    for pre_vote in [false, true] {
+    for (pre_vote, boot) in [(false, Boot(2)), (true, Boot(2)), (true, Boot(1))] {
         let node = &mut follower(true, pre_vote);
-        node.handle(Input::Connected { peer: member(2), boot: Boot(2) });
+        node.handle(Input::Connected { peer: member(2), boot });
+        receive_heartbeat(node, 2, 5);
         assert!(!grants_pre_vote(node, 2, 6) && !grants_vote(node, 2, 6));
     }
 }
