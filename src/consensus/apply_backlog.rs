@@ -144,6 +144,7 @@ impl Raft {
         if !self.needs_handoff() {
             return self.cancel_automatic_transfer();
         }
+        self.stop_waiting_for_named_target();
         let Role::Leader(leader_state) = &self.role else { return };
         if leader_state.transfer.is_some() {
             return;

@@ -74,7 +74,7 @@ pub struct Raft {
     pub(super) follower_reads: FollowerReads,
     pub(super) node_started_at: Time,
     /// This node grants no vote until this time, because a leader's lease may depend on it. The
-    /// target of a leadership transfer is exempt, and so is that leader itself.
+    /// target of a leadership transfer is exempt.
     pub(super) lease_granted_until: Time,
     /// When a leader's message last arrived.
     pub(super) last_leader_contact: Option<Time>,
@@ -204,6 +204,9 @@ impl Raft {
             Input::PortClosed(node) => self.on_port_closed(node),
             Input::Propose { token, kind, bytes } => self.propose(token, kind, bytes),
             Input::Read { token, allow_lease } => self.on_read(token, allow_lease),
+            Input::TransferDeadline { token, deadline } => {
+                self.set_transfer_deadline(token, deadline)
+            }
             Input::TransferLeadership { token, to, reason } => {
                 self.transfer_leadership(token, to, reason)
             }
@@ -317,6 +320,9 @@ impl Raft {
         }
         if self.timers.take_expired(Timer::Transfer, self.now) {
             self.on_transfer_timeout();
+        }
+        if self.timers.take_expired(Timer::TransferDeadline, self.now) {
+            self.abort_overdue_transfer();
         }
     }
 
@@ -436,17 +442,16 @@ impl Raft {
         }
         self.reset_election_timer();
         self.report_role_change(old_role, old_term, old_leader, reason);
-        // A leadership transfer counts as successful if a higher term ended this leadership.
         self.resolve_leader_requests(*leader_state, term > old_term);
     }
 
     /// After stepping down, fails the pending reads and finishes any leadership transfer.
-    fn resolve_leader_requests(&mut self, leader_state: LeaderState, transfer_succeeded: bool) {
+    fn resolve_leader_requests(&mut self, leader_state: LeaderState, has_higher_term: bool) {
         for read in leader_state.pending_reads {
             self.complete_read(read.origin, Err(RaftError::LeadershipLost));
         }
         if let Some(transfer) = leader_state.transfer {
-            self.report_transfer_outcome(&transfer, transfer_succeeded);
+            self.report_transfer_outcome(&transfer, transfer.step_down_outcome(has_higher_term));
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_model::{
     Batch, Boot, Configuration, EntryHeader, EntryKind, HardState, Index, IndexRange, LogId,
-    LogTime, Member, MemberInfo, Message, NodeId, SnapshotId, Term, WriteSeq,
+    LogTime, Member, MemberInfo, Message, NodeId, SnapshotId, Term, Time, WriteSeq,
 };
 
 use super::event::Event;
@@ -130,6 +130,9 @@ pub enum Input {
         /// A short reason, only used in events.
         reason: &'static str,
     },
+    /// The requester of the transfer `token` waits only until `deadline`. The transfer fails shortly
+    /// before then, unless the target has already been told to campaign.
+    TransferDeadline { token: RequestToken, deadline: Time },
     /// Change the membership. The core responds immediately: with [`Output::Proposed`] and the
     /// first configuration of the change, with [`Output::MembershipUnchanged`], or with
     /// [`Output::Rejected`]. Once that first configuration is committed, the change completes on

@@ -21,9 +21,8 @@ use super::progress::Progress;
 use super::replication::LeaderState;
 use super::timers::Timer;
 
-/// How many election timeouts a named target gets to catch up. With default settings, the transfer
-/// then ends before the client's timeout. Any other target gets one, since it is the best peer and
-/// the leader may have to leave.
+/// How many election timeouts a named target gets to catch up, if the request's deadline allows.
+/// Any other target gets one, since it is the best peer and the leader may have to leave.
 const NAMED_TARGET_TIMEOUTS: u32 = 8;
 
 /// A leadership transfer in progress.
@@ -36,6 +35,10 @@ pub(super) struct LeadershipTransfer {
     is_explicit_target: bool,
     /// When TimeoutNow was last sent to the target.
     timeout_now_sent_at: Option<Time>,
+    /// Whether any target of this transfer was sent TimeoutNow.
+    has_sent_timeout_now: bool,
+    /// When to stop waiting for the target, so that the requester still learns the outcome.
+    give_up_at: Option<Time>,
     /// Whether the leader should step down even if the target doesn't take over. `abort_transfer`
     /// has the exceptions, such as a disk that has recovered.
     must_step_down: bool,
@@ -78,10 +81,24 @@ impl LeadershipTransfer {
             target,
             is_explicit_target: false,
             timeout_now_sent_at: None,
+            has_sent_timeout_now: false,
+            give_up_at: None,
             must_step_down: false,
             reason,
             catch_up: None,
             timer_restarts_left: 1,
+        }
+    }
+
+    /// The outcome if the leader steps down. Only after TimeoutNow can a higher term be the result
+    /// of this transfer.
+    pub(super) const fn step_down_outcome(&self, has_higher_term: bool) -> Result<(), RaftError> {
+        if !has_higher_term {
+            Err(RaftError::TransferFailed)
+        } else if self.has_sent_timeout_now {
+            Ok(())
+        } else {
+            Err(RaftError::LeadershipLost)
         }
     }
 }
@@ -130,15 +147,39 @@ impl Raft {
         self.outputs.push_back(Output::Rejected { token, reason: error });
     }
 
+    /// Limits the wait for the target. A quarter of the time, but at most an election timeout, is
+    /// reserved for the election and the response.
+    pub(super) fn set_transfer_deadline(&mut self, token: RequestToken, deadline: Time) {
+        let remaining = deadline.since(self.now);
+        let give_up_at = self.now + (remaining - self.config.election_timeout.min(remaining / 4));
+        if let Some(transfer) = self.transfer_mut().filter(|transfer| transfer.token == Some(token))
+        {
+            transfer.give_up_at = Some(give_up_at);
+            self.timers.set(Timer::TransferDeadline, give_up_at);
+        }
+    }
+
+    /// Fails a transfer that is out of time, unless its target may already be campaigning or the
+    /// leader has to leave anyway.
+    pub(super) fn abort_overdue_transfer(&mut self) {
+        if let Some((transfer, _)) = self.transfer_and_target()
+            && transfer.give_up_at.is_some_and(|give_up_at| give_up_at <= self.now)
+            && (transfer.catch_up.is_some() || !transfer.has_sent_timeout_now)
+            && !transfer.must_step_down
+        {
+            self.abort_transfer();
+        }
+    }
+
     /// Fails a transfer whose named target is still catching up, so that it doesn't hold back a
     /// leader that has to leave.
-    fn stop_waiting_for_named_target(&mut self) {
+    pub(super) fn stop_waiting_for_named_target(&mut self) {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let waiting = leader_state
             .transfer
             .take_if(|transfer| transfer.is_explicit_target && transfer.catch_up.is_some());
         if let Some(transfer) = waiting {
-            self.report_transfer_outcome(&transfer, false);
+            self.report_transfer_outcome(&transfer, Err(RaftError::TransferFailed));
         }
     }
 
@@ -221,6 +262,7 @@ impl Raft {
 
     /// Moves the transfer in progress to the phase that the state of its target calls for.
     pub(super) fn advance_transfer(&mut self) {
+        self.abort_overdue_transfer();
         if let Some(target) = self.better_transfer_target() {
             self.retarget_transfer(target);
         }
@@ -353,7 +395,7 @@ impl Raft {
             // A removed leader never learns about the new leader, because the remaining members
             // close their connections to it. The disconnect therefore counts as success.
             None if !is_member && leader_state.has_sent_timeout_now => {
-                self.report_transfer_outcome(&transfer, true);
+                self.report_transfer_outcome(&transfer, Ok(()));
                 self.become_follower(
                     self.durability.current_term(),
                     None,
@@ -388,6 +430,7 @@ impl Raft {
         }
         if is_due {
             transfer.timeout_now_sent_at = Some(self.now);
+            transfer.has_sent_timeout_now = true;
             leader_state.has_sent_timeout_now = true;
             self.send(target, MessageBody::TimeoutNow);
         }
@@ -402,7 +445,7 @@ impl Raft {
         });
         let Role::Leader(leader_state) = &mut self.role else { return };
         let Some(transfer) = leader_state.transfer.take() else { return };
-        self.report_transfer_outcome(&transfer, false);
+        self.report_transfer_outcome(&transfer, Err(RaftError::TransferFailed));
         if !transfer.must_step_down {
             return;
         }
@@ -422,20 +465,18 @@ impl Raft {
     pub(super) fn report_transfer_outcome(
         &mut self,
         transfer: &LeadershipTransfer,
-        succeeded: bool,
+        outcome: Result<(), RaftError>,
     ) {
-        let status = if succeeded { "done" } else { "failed" };
+        self.timers.stop(Timer::TransferDeadline);
+        let status = if outcome.is_ok() { "done" } else { "failed" };
         self.emit_event(Event::LeadershipTransfer {
             to: transfer.target,
             status,
             reason: transfer.reason,
         });
-        self.outputs.extend(transfer.token.map(|token| {
-            if succeeded {
-                Output::LeadershipTransferred(token)
-            } else {
-                Output::Rejected { token, reason: RaftError::TransferFailed }
-            }
+        self.outputs.extend(transfer.token.map(|token| match outcome {
+            Ok(()) => Output::LeadershipTransferred(token),
+            Err(reason) => Output::Rejected { token, reason },
         }));
     }
 }

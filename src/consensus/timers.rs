@@ -13,9 +13,11 @@ pub(super) enum Timer {
     CheckQuorum,
     /// A leadership transfer has taken too long.
     Transfer,
+    /// The requester of a leadership transfer is about to stop waiting.
+    TransferDeadline,
 }
 
-const TIMER_COUNT: usize = Timer::Transfer as usize + 1;
+const TIMER_COUNT: usize = Timer::TransferDeadline as usize + 1;
 
 /// The deadline of each timer that is running.
 #[derive(Clone, Debug, Default)]

@@ -229,3 +229,55 @@ fn removed_leader_serves_until_any_voter_has_caught_up() {
     node.write(1);
     node.assert_hands_over_to(2);
 }
+
+#[test]
+fn transfer_fails_before_the_deadline_of_its_request() {
+    for (steps, is_handing_over) in [(4, false), (40, false), (8, true)] {
+        let mut node = leader(1);
+        node.transfer(1, Some(3));
+        let deadline = node.now + steps * STEP;
+        node.handle(Input::TransferDeadline { token: RequestToken(1), deadline });
+        let match_index = if is_handing_over { 2 } else { 1 };
+        node.write(1);
+        node.acknowledge(3, match_index);
+        assert_eq!(node.is_paused(), is_handing_over);
+        while !node.is_rejected(1, RaftError::TransferFailed) {
+            node.acknowledge_all(2);
+            node.acknowledge(3, match_index);
+            node.advance(STEP);
+            assert!(node.now < deadline);
+        }
+        node.acknowledge_all(3);
+        assert!(!node.is_paused() && !node.has_sent(3, &MessageBody::TimeoutNow));
+    }
+}
+
+#[test]
+fn deadline_fails_neither_another_transfer_nor_one_whose_target_campaigns() {
+    for (lag, token) in [(1, RequestToken(2)), (0, RequestToken(1))] {
+        let mut node = leader(lag);
+        node.transfer(1, Some(3));
+        node.handle(Input::TransferDeadline { token, deadline: node.now + STEP });
+        node.advance(2 * STEP);
+        node.assert_hands_over_to(3);
+    }
+}
+
+#[test]
+fn higher_term_during_catch_up_is_not_a_successful_transfer() {
+    let mut node = leader(1);
+    node.transfer(1, Some(3));
+    node.receive(2, 2, MessageBody::Vote { last: node.raft.last_log_id(), transfer: true });
+    assert!(node.is_rejected(1, RaftError::LeadershipLost));
+}
+
+#[test]
+fn backlog_handoff_does_not_wait_for_named_target() {
+    let mut node = leader(1);
+    node.raft.set_apply_backlog(true);
+    node.transfer(1, Some(3));
+    assert!(node.raft.needs_handoff());
+    node.advance(3 * STEP);
+    assert!(node.is_rejected(1, RaftError::TransferFailed));
+    assert!(node.has_sent(2, &MessageBody::TimeoutNow));
+}

@@ -89,3 +89,14 @@ fn shutdown_replaces_transfer_to_lagging_target() {
     cluster.run_until("the third node leads", |cluster| cluster.leader() == Some(successor));
     assert_eq!(cluster.wait_for_outcome(transfer), "transfer_failed");
 }
+
+#[test]
+fn transfer_to_lagging_target_fails_within_the_timeout_of_the_request() {
+    let (mut cluster, leader, target) = cluster_with_stalled_follower();
+    let transfer = cluster.send(leader, 200, RequestBody::Transfer(Some(id(target))));
+    cluster.run_ms(190);
+    cluster.stalled_log_threads.clear();
+    assert_eq!(cluster.wait_for_outcome(transfer), "transfer_failed");
+    cluster.converge();
+    assert_eq!(cluster.leader(), Some(leader));
+}

@@ -105,9 +105,11 @@ impl MembershipManager {
         waiter: Waiter,
         to: Option<NodeId>,
     ) {
+        let deadline = waiter.deadline;
         let token =
             TokenKind::Transfer(self.leadership.pending_transfers.insert(waiter)).to_token();
         consensus.handle(Input::TransferLeadership { token, to, reason: "a client asked for it" });
+        consensus.handle(Input::TransferDeadline { token, deadline });
     }
 
     pub(crate) fn on_transfer_completed(&mut self, consensus: &mut RaftHandle, id: u64) {

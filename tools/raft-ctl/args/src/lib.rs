@@ -286,7 +286,7 @@ pub enum Command {
     /// Transfer leadership to another node
     ///
     /// Waits until another node is the leader. Writes continue while that node catches up, and are
-    /// then delayed by about one round trip.
+    /// then delayed while it stores the rest (normally up to half an election timeout) and is elected.
     TransferLeader(TransferArgs),
     /// Issue, renew and revoke certificates
     #[command(subcommand)]

@@ -63,7 +63,7 @@ impl LeaderChange<'_> {
     pub(super) fn diagnose_transfer(&self, old: &Leadership) -> Option<Cause> {
         let leader = old.leader;
         let leader_events = self.events_since_old_term(leader).iter();
-        let mut transfer_events =
+        let transfer_events =
             leader_events.filter(|event| event.has_name("transfer") && event.term() >= old.term);
         // The successor's side: a campaign that the old leader requested.
         let takeover = self.candidacy().filter(|candidacy| candidacy.is_by_transfer());
@@ -82,7 +82,13 @@ impl LeaderChange<'_> {
             // The transfer has failed, so the leader was lost for another reason.
             None => return None,
         };
-        let start_event = transfer_events.rfind(|event| event.str_detail("what") == "begins");
+        // A transfer may have no `begins`, so the search stops at the end of the previous one.
+        let start_event = transfer_events
+            .rev()
+            .enumerate()
+            .take_while(|(position, event)| *position == 0 || event.str_detail("what") != "failed")
+            .map(|(_, event)| event)
+            .find(|event| event.str_detail("what") == "begins");
         let started_at = start_event.unwrap_or(last_event).at;
         let reason = ResignationReason::parse(last_event.str_detail("reason"));
         Some(self.resignation_cause(&Resignation { leader, successor, started_at, reason }))
