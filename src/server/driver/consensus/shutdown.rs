@@ -91,7 +91,10 @@ impl RaftHandle {
         match (&self.shutdown, error) {
             (ShutdownState::Transferring { .. }, _) => self.shutdown = ShutdownState::ClosingLog,
             // The new leader will be known soon, or a client's transfer is still in progress.
-            (ShutdownState::Failing { .. }, None | Some(RaftError::TransferInProgress)) => {}
+            (
+                ShutdownState::Failing { .. },
+                None | Some(RaftError::TransferInProgress | RaftError::LeadershipLost),
+            ) => {}
             (ShutdownState::Failing { .. }, Some(_)) => self.halt_if_failing(),
             _ => {}
         }
