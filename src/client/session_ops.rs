@@ -140,7 +140,7 @@ impl Client {
             let ReadResponse { log_time, answer: open_state, .. } =
                 client.read_open_session(name)?;
             let opened_at = open_state.map_or(log_time, |state| state.opened_at);
-            client.open_session_at(name, opened_at, timeout)?;
+            client.send_open_command(name, opened_at, timeout)?;
             Ok(open_state.is_some())
         })
     }
@@ -190,7 +190,7 @@ impl Client {
                 client.read_open_session(name)?;
             match open_state {
                 Some(_) => Ok(None),
-                None => client.open_or_renew_session(name, log_time, Some(timeout)).map(Some),
+                None => client.open_and_read_ttl(name, log_time, Some(timeout)).map(Some),
             }
         })
     }
@@ -204,7 +204,7 @@ impl Client {
         self.disable_reopening(name);
         self.with_shared_deadline(|client| {
             let Some(open_state) = client.read_open_session(name)?.answer else { return Ok(None) };
-            match client.open_or_renew_session(name, open_state.opened_at, open_state.timeout) {
+            match client.open_and_read_ttl(name, open_state.opened_at, open_state.timeout) {
                 Ok(renewal) => Ok(Some(renewal)),
                 Err(error) if error.is_session_ended() => Ok(None),
                 Err(error) => Err(error),
@@ -214,7 +214,7 @@ impl Client {
 
     /// Opens or renews a session. Returns its TTL: the lesser of `timeout` and the cluster's
     /// session timeout.
-    fn open_or_renew_session(
+    fn open_and_read_ttl(
         &mut self,
         name: &[u8],
         opened_at: LogTime,
@@ -277,7 +277,7 @@ impl Client {
             let opened_at = client
                 .read(Session::state_request(name)?, response_decoder(extract_session_state))?
                 .log_time;
-            client.open_session_at(name, opened_at, timeout)
+            client.send_open_command(name, opened_at, timeout)
         })
     }
 
@@ -300,9 +300,9 @@ impl Client {
         Some(successor)
     }
 
-    /// Opens or renews a session. Unlike `open_or_renew_session`, this doesn't look up the
+    /// Opens or renews a session. Unlike `open_and_read_ttl`, this doesn't look up the
     /// cluster's session timeout.
-    fn open_session_at(
+    fn send_open_command(
         &mut self,
         name: &[u8],
         opened_at: LogTime,

@@ -47,7 +47,8 @@ const SUBCOMMANDS: &str = "CREATE SETID DESTROY CREATECONSUMER DELCONSUMER STREA
 /// If the first input byte is 0, the rest is fed to the decoders. Otherwise the rest drives the
 /// command generator.
 pub fn redis_commands(input: &[u8]) {
-    let mut executor = LocalExecutor::new(Box::new(()));
+    let no_script_engine = Box::new(());
+    let mut executor = LocalExecutor::new(no_script_engine);
     for line in SETUP_COMMANDS {
         let reply = executor.call(&line.split(' ').collect::<Vec<_>>());
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
@@ -65,6 +66,7 @@ pub fn redis_commands(input: &[u8]) {
         if reader.0.is_empty() {
             break;
         }
+        // It decides whether the commands form a transaction, their seed, and how much time passes.
         let control_byte = reader.read_u8();
         let generate_command = |_| {
             let index = usize::from(u16::from_le_bytes([reader.read_u8(), reader.read_u8()]));
@@ -137,6 +139,7 @@ fn generate_args(group: &str, spec: &CommandSpec, reader: &mut InputReader<'_>) 
         }
         let name = pick(token, '|').trim_matches(['[', ']', '<', '>']);
         let name_contains_any = |parts: &str| parts.split(' ').any(|part| name.contains(part));
+        // The ranges are odds out of 32. They overlap, so a name may get several kinds of value.
         let arg = match choice % 32 {
             _ if name == "..." || name.is_empty() => continue,
             0 => pick(EDGE_CASES, ' '),

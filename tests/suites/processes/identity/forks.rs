@@ -1,7 +1,7 @@
 //! Tests of forks: a node restored from an old image (a copy of its data directory) helps to elect
 //! a leader while every node with the newer entries is down, so committed writes are lost.
 //!
-//! The lost branch has the keys `late-*`, which `roll_back` writes, and the surviving branch has
+//! The lost branch has the keys `late-*`, which `roll_back_node_3` writes, and the surviving branch has
 //! `other-*`. A node that rejoins quarantines the lost entries in `set-aside/`.
 
 use raft_test_cluster::harness::{
@@ -9,7 +9,7 @@ use raft_test_cluster::harness::{
     flip_file_bit, make_leader,
 };
 
-use super::rollbacks::{roll_back, roll_back_after};
+use super::rollbacks::{roll_back_node_3, roll_back_node_3_after};
 use super::*;
 use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
@@ -61,7 +61,7 @@ fn compact_log(cluster: &Cluster) {
 #[test]
 fn lost_writes_are_quarantined_and_reported_until_operator_removes_them() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
-    roll_back(&mut cluster, 1);
+    roll_back_node_3(&mut cluster, 1);
     let dir = fork_and_rejoin(&mut cluster, |_| ());
     assert_holds_lost_writes(&cluster, &dir);
     assert_contains(&cluster.ctl("explain"), &["lost acknowledged writes"]);
@@ -76,7 +76,7 @@ fn lost_writes_are_quarantined_and_reported_until_operator_removes_them() {
 #[test]
 fn lost_writes_stay_in_log_while_quarantine_is_full() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
-    roll_back(&mut cluster, 1);
+    roll_back_node_3(&mut cluster, 1);
     let dir = fork_and_rejoin(&mut cluster, run_until_quarantine_is_due);
     assert_holds_lost_writes(&cluster, &dir);
 }
@@ -86,7 +86,7 @@ fn two_leaders_of_one_term_are_distinguished_after_power_loss() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     make_leader(&cluster, 2);
     let old_lineage_file = take_image(&mut cluster, 1).join("lineage");
-    roll_back(&mut cluster, 2);
+    roll_back_node_3(&mut cluster, 2);
     let dir = fork_and_rejoin(&mut cluster, |cluster| {
         // The lineage file, which records the leader of each recent term, is never synced. So a
         // power loss may discard everything written to it since the image was taken.
@@ -117,7 +117,7 @@ fn returning_node_yields_to_the_majority_despite_its_higher_term() {
 #[test]
 fn repair_keeps_the_lost_writes_of_a_damaged_log() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
-    roll_back_after(&mut cluster, 1, |cluster| {
+    roll_back_node_3_after(&mut cluster, 1, |cluster| {
         cluster.client().put_until_acked("damaged", "value")
     });
     let dir = fork_and_rejoin(&mut cluster, |cluster| {
@@ -161,7 +161,7 @@ fn both_holders_of_the_lost_branch_rejoin_a_cluster_of_five() {
 #[test]
 fn recover_continues_one_side_when_neither_has_a_majority() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
-    roll_back(&mut cluster, 1);
+    roll_back_node_3(&mut cluster, 1);
     cluster.node(1).shut_down();
     [2, 3].into_iter().for_each(|id| cluster.start_node(id));
     write_keys(&cluster, "other");
@@ -190,7 +190,7 @@ fn log_on_separate_ext4_volume_can_be_quarantined() {
     fs::rename(cluster.data_directory(1).join("log.ext4"), cluster.directory().join("log.ext4"))
         .unwrap();
     cluster.start_all();
-    roll_back(&mut cluster, 1);
+    roll_back_node_3(&mut cluster, 1);
     let dir = fork_and_rejoin(&mut cluster, |_| ());
     assert_holds_lost_writes(&cluster, &dir);
 }
@@ -222,7 +222,7 @@ fn lost_writes_are_quarantined_when_both_sides_compacted_past_the_fork() {
 fn lost_writes_are_reported_even_if_their_node_was_replaced() {
     let mut cluster = bootstrap_cluster(&AUTO_JOIN);
     let old_member = wait_for_identity(&cluster, 1);
-    roll_back(&mut cluster, 1);
+    roll_back_node_3(&mut cluster, 1);
     cluster.node(1).shut_down();
     let volume = cluster.directory().join("volume");
     fs::rename(cluster.data_directory(1), &volume).unwrap();

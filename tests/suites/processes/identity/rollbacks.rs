@@ -19,12 +19,16 @@ use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
 /// node 1 is left running.
 ///
 /// If `leader` is 2, the writes are made in a term that nodes 2 and 3 will later reuse.
-pub(super) fn roll_back(cluster: &mut Cluster, leader: u16) {
-    roll_back_after(cluster, leader, |_| ());
+pub(super) fn roll_back_node_3(cluster: &mut Cluster, leader: u16) {
+    roll_back_node_3_after(cluster, leader, |_| ());
 }
 
-/// Like `roll_back`, but runs `write` before the usual writes.
-pub(super) fn roll_back_after(cluster: &mut Cluster, leader: u16, write: impl FnOnce(&Cluster)) {
+/// Like `roll_back_node_3`, but runs `write` before the usual writes.
+pub(super) fn roll_back_node_3_after(
+    cluster: &mut Cluster,
+    leader: u16,
+    write: impl FnOnce(&Cluster),
+) {
     make_leader(cluster, leader);
     let image = take_image(cluster, 3);
     cluster.node(2).kill();
@@ -50,7 +54,7 @@ fn assert_no_leader_is_elected(cluster: &Cluster) {
 fn regressed_node_has_no_vote_across_restarts_until_it_has_caught_up() {
     let mut cluster = bootstrap_cluster(&AUTO_JOIN);
     let old_member = wait_for_identity(&cluster, 3);
-    roll_back(&mut cluster, 1);
+    roll_back_node_3(&mut cluster, 1);
     cluster.start_node(3);
     wait_for_health(&cluster, &[r#""code":"data_lost","node":3"#, "older copy", "Start node 2"]);
     assert_contains(&cluster.ctl("explain"), &["node 3 has lost durable state"]);
@@ -71,7 +75,7 @@ fn regressed_node_has_no_vote_across_restarts_until_it_has_caught_up() {
 #[test]
 fn old_image_recovers_without_auto_join() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
-    roll_back(&mut cluster, 2);
+    roll_back_node_3(&mut cluster, 2);
     cluster.start_all();
     cluster.node(3).wait_for_outputs(&["regressed", "vote_restored"]);
     cluster.node(1).kill();
@@ -95,7 +99,7 @@ fn sole_voter_on_an_old_image_gets_its_writes_back_from_a_learner() {
 fn recover_works_when_the_surviving_majority_includes_a_regressed_node() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
     write_keys(&cluster, "early");
-    roll_back(&mut cluster, 1);
+    roll_back_node_3(&mut cluster, 1);
     cluster.start_node(3);
     cluster.node(3).wait_for_output("regressed");
     cluster.node(1).kill();
@@ -113,7 +117,7 @@ fn recover_works_when_the_surviving_majority_includes_a_regressed_node() {
 /// receives any entry. Then `check` runs.
 fn kill_witness_after_its_election(check: impl FnOnce(&mut Cluster)) {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
-    roll_back(&mut cluster, 1);
+    roll_back_node_3(&mut cluster, 1);
     cluster.node(1).shut_down();
     let injector = FaultInjector::default();
     injector.set_drop_rule(Some(DropRule::EntriesFor(3)));
@@ -166,7 +170,7 @@ fn node_marked_regressed_by_0_10_recovers_in_rolling_upgrade() {
         let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
         let current_binary = std::mem::replace(&mut cluster.node_binary, old_binary.clone());
         cluster.start_all();
-        roll_back(&mut cluster, 1);
+        roll_back_node_3(&mut cluster, 1);
         cluster.start_all();
         cluster.node(3).expect_exit(6, &["regressed"]);
         cluster.node_binary = current_binary;
@@ -188,7 +192,7 @@ fn node_marked_regressed_by_0_10_recovers_in_rolling_upgrade() {
 #[test]
 fn restarted_member_still_blocks_election_of_stale_nodes() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
-    roll_back(&mut cluster, 1);
+    roll_back_node_3(&mut cluster, 1);
     cluster.node(1).shut_down();
     // The other nodes campaign long before node 1 does.
     cluster.start_node_with(1, &["--set", "Cluster.ElectionTimeout=10s"]);
