@@ -90,7 +90,11 @@ impl Transport {
                 Ok((bytes, !session.wants_write()))
             }
             _ => {
-                let bytes = stream.write_vectored(slices)?;
+                // `send` is cheaper than `writev`, which goes through the kernel's file layer.
+                let bytes = match slices {
+                    [only] => stream.write(only)?,
+                    _ => stream.write_vectored(slices)?,
+                };
                 Ok((bytes, bytes == slices.iter().map(|slice| slice.len()).sum::<usize>()))
             }
         }

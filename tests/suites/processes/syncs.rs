@@ -12,8 +12,7 @@ use crate::load::Load;
 /// syncs, sends and exit are recorded in the file `trace`.
 fn start_with_sync_fault(cluster: &mut Cluster, id: u16, fault: &str) {
     let inject = format!("inject=fsync,fdatasync,msync:{fault}");
-    let strace =
-        "strace -D -f -qq -ttt -s 999 -o trace -e trace=fsync,fdatasync,msync,writev,exit_group -e";
+    let strace = "strace -D -f -qq -ttt -s 999 -o trace -e trace=fsync,fdatasync,msync,writev,sendto,exit_group -e";
     let wrapper: Vec<&str> = strace.split(' ').chain([&inject[..]]).collect();
     cluster.start_node_with_wrapper(id, &wrapper);
 }
@@ -79,9 +78,14 @@ fn failed_sync_logs_one_error_and_node_exits_without_further_replies() {
         let trace = fs::read_to_string(cluster.directory().join("trace")).ok()?;
         trace.contains(EXIT_SYSCALL).then_some(trace)
     });
-    let (_, after_fault) =
+    let (before_fault, after_fault) =
         trace.split_once("(INJECTED)").expect("the trace should have the injected fault");
-    let sends = after_fault.lines().filter(|line| line.contains("writev("));
+    let is_send = |line: &&str| line.contains(" writev(") || line.contains(" sendto(");
+    assert!(
+        before_fault.lines().filter(is_send).count() >= acked_writes,
+        "the trace lacks replies"
+    );
+    let sends = after_fault.lines().filter(is_send);
     let is_reply = |line: &&str| !line.contains("the node is stopping");
     assert_eq!(sends.filter(is_reply).collect::<Vec<_>>(), [""; 0]);
     let fault_line = trace
