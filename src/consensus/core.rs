@@ -355,11 +355,14 @@ impl Raft {
         if self.is_bootstrap_tentative() {
             return Some(RaftError::NotReady);
         }
-        // Entries count against the limit until they are both locally durable and committed.
-        let durable_commit_index = self.durability.durable_index().min(self.commit_index);
-        let pending_bytes = self.log.bytes_above(durable_commit_index);
+        let pending_bytes = self.pending_bytes();
         (pending_bytes > 0 && pending_bytes + bytes > self.config.max_unpersisted_bytes)
             .then_some(RaftError::Busy)
+    }
+
+    /// The size of the entries that aren't both locally durable and committed.
+    pub(super) fn pending_bytes(&self) -> u64 {
+        self.log.bytes_above(self.durability.durable_index().min(self.commit_index))
     }
 
     /// Appends a new entry to the leader's log and notifies the caller.

@@ -137,6 +137,7 @@
 
 mod abstention;
 mod append_sender;
+mod appender;
 mod apply_backlog;
 mod compaction;
 mod core;
@@ -169,6 +170,7 @@ mod step;
 mod tests;
 mod timers;
 
+pub use appender::CommandAppender;
 pub use raft_model::InitialState;
 
 pub use self::core::Raft;

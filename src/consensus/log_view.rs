@@ -124,15 +124,21 @@ impl LogView {
     }
 
     /// Appends an entry of `bytes` encoded bytes and returns its index.
+    #[inline(always)]
     pub(super) fn push(&mut self, term: Term, bytes: u64) -> Index {
-        let last = self.last_log_id();
-        assert!(term >= last.term, "an entry of term {term} after {last}");
-        self.last_index = last.index.next();
-        if self.runs.back().is_none_or(|run| run.term < term) {
-            self.runs.push_back(TermRun { term, first: self.last_index });
+        if self.runs.back().is_none_or(|run| run.term != term) {
+            self.start_run(term);
         }
+        self.last_index = self.last_index.next();
         self.cache.push(bytes);
         self.last_index
+    }
+
+    #[cold]
+    fn start_run(&mut self, term: Term) {
+        let last = self.last_log_id();
+        assert!(term >= last.term, "an entry of term {term} after {last}");
+        self.runs.push_back(TermRun { term, first: last.index.next() });
     }
 
     /// Removes the entries after `last_kept`.
@@ -237,6 +243,7 @@ impl LogView {
 }
 
 impl CachedEntrySizes {
+    #[inline(always)]
     fn push(&mut self, bytes: u64) {
         let end = self.end_offsets.back().copied().unwrap_or(self.start_offset);
         self.end_offsets.push_back(end + bytes);

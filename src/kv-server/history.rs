@@ -32,8 +32,6 @@ pub(crate) struct ChangeHistory {
     last_index: Index,
     /// The changes of the entries that are being applied. They aren't in `batches` yet.
     pending_changes: ChangeBuffer,
-    /// The response to the last applied entry.
-    last_response: BytesMut,
     /// The Redis keyspace notification setting before the batch that is being applied. `None`
     /// between batches.
     keyspace_flags: Option<NotificationFlags>,
@@ -56,29 +54,26 @@ impl ChangeHistory {
             memory_bytes: 0,
             last_index,
             pending_changes: ChangeBuffer::default(),
-            last_response: BytesMut::new(),
             keyspace_flags: None,
         }
     }
 
-    /// Applies the next entry to `state_machine`, and collects its changes.
+    /// Applies the next entry to `state_machine`, appends its response to `out`, and collects its
+    /// changes.
     #[inline(always)]
     pub(crate) fn apply(
         &mut self,
         state_machine: &mut Machine,
         entry: EntryRef<'_>,
+        out: &mut BytesMut,
     ) -> Result<ApplyResult, ApplyError> {
-        self.last_response.clear();
         self.keyspace_flags
             .get_or_insert_with(|| NotificationFlags::from_store(state_machine.store_mut()));
-        let result = state_machine.apply(entry, &mut self.last_response)?;
-        self.pending_changes.append(&mut state_machine.store_mut().changes);
-        Ok(result)
-    }
-
-    /// The response to the last applied entry. Empty if the entry wasn't a command.
-    pub(crate) fn last_response(&self) -> &[u8] {
-        &self.last_response
+        let result = state_machine.apply(entry, out);
+        if result.is_ok() {
+            self.pending_changes.append(&mut state_machine.store_mut().changes);
+        }
+        result
     }
 
     /// Adds `entries`, which must all have been applied. Evicts the oldest batches while the

@@ -40,13 +40,13 @@ use bytes::BytesMut;
 use raft_commands::etcd;
 use raft_commands::redis::CursorCache;
 use raft_commands::redis::link::LinkUpdate;
-use raft_model::{Batch, EntryRef, Index, LogId, LogTime, Time};
+use raft_model::{Batch, Index, LogId, LogTime, Time};
 use raft_server::driver::{
-    AuthorizeError, Driver, Executor, FatalError, MachineService, MachineType, NodeLimits,
-    RequestError, Requester, StateGrowth, StateUsage, StoreFactory,
+    AppliedRun, AuthorizeError, Driver, Executor, FatalError, MachineService, MachineType,
+    NodeLimits, RequestError, Requester, StateGrowth, StateUsage, StoreFactory,
 };
 use raft_state::kv::{
-    ApplyResult, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, SnapshotImage, State, Store, Value,
+    MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, SnapshotImage, State, Store, Value,
     has_executed_response, has_nested_response, required_feature_level,
 };
 use raft_state::machine::Error;
@@ -214,22 +214,31 @@ impl MachineService for StoreService {
         authorize::check_request(requester, request, &self.state_machine)
     }
 
-    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(ApplyResult, usize), FatalError> {
-        // If the executor has already computed the store that results from this entry, the state
-        // machine adopts it.
-        self.prepared_stores.stage_for_apply(entry.id(), &mut self.state_machine);
-        match self.history.apply(&mut self.state_machine, entry) {
-            Ok(result) => {
-                self.garbage.append(&mut self.state_machine.store_mut().garbage);
-                let steps = self.state_machine.steps();
-                Ok((result, steps))
+    fn apply(
+        &mut self,
+        entries: &Batch,
+        run: &mut AppliedRun,
+        has_budget: &mut dyn FnMut(&AppliedRun) -> bool,
+    ) -> Result<bool, FatalError> {
+        let mut next_look_ahead = entries.first().index;
+        for entry in entries.iter() {
+            if entry.id().index == next_look_ahead {
+                next_look_ahead = self.state_machine.look_ahead(entries);
             }
-            Err(error) => Err(FatalError::UpgradeRequired(error.to_string())),
+            // If the executor has already computed the store that results from this entry, the
+            // state machine adopts it.
+            self.prepared_stores.stage_for_apply(entry.id(), &mut self.state_machine);
+            let result = self.history.apply(&mut self.state_machine, entry, &mut run.responses);
+            let result =
+                result.as_ref().map_err(|error| FatalError::UpgradeRequired(error.to_string()))?;
+            if !self.store().garbage.is_empty() {
+                self.garbage.append(&mut self.state_machine.store_mut().garbage);
+            }
+            if !run.push(result, self.state_machine.steps()) || !has_budget(run) {
+                return Ok(false);
+            }
         }
-    }
-
-    fn last_response(&self) -> &[u8] {
-        self.history.last_response()
+        Ok(true)
     }
 
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
@@ -261,7 +270,7 @@ impl MachineService for StoreService {
     }
 
     fn replay(&mut self, entries: &Batch) -> Result<(), FatalError> {
-        entries.iter().try_for_each(|entry| self.apply(entry).map(drop))?;
+        self.apply_all(entries)?;
         // There are no watches yet, and the changes of a whole log may not fit into memory.
         self.history = ChangeHistory::starting_after(entries.last().index);
         self.garbage.clear();

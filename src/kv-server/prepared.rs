@@ -40,8 +40,11 @@ impl PreparedStores {
 
     /// Hands the prepared store for the entry `id`, if any, to the state machine, which applies
     /// that entry next.
-    #[inline]
+    #[inline(always)]
     pub(super) fn stage_for_apply(&mut self, id: LogId, state_machine: &mut Machine) {
+        if self.0.is_empty() && state_machine.store_mut().prepared.is_none() {
+            return;
+        }
         // A leader's prepared stores all have the same term, since it only executes writes after
         // applying an entry of its own term.
         if self.0.front().is_some_and(|(entry_id, _)| entry_id.term < id.term) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::entry::write_checksum;
+use super::prefetch::prefetch_for_append;
 use super::{ENTRY_HEADER_BYTES, EntryError, EntryHeader, EntryKind, EntryRef, Index, LogId};
 
 /// The metadata of an entry in a [`Batch`], available without decoding the entry.
@@ -74,6 +75,10 @@ impl Batch {
             {
                 return Err(BatchError::Sequence { offset, previous, found });
             }
+            if offset == 0 {
+                // Most entries of a batch have similar sizes.
+                metadata.reserve_exact(buffer.len() / entry.bytes().len());
+            }
             offset += entry.bytes().len();
             metadata.push(EntryMeta { id: found, kind: entry.kind(), end_offset: offset as u32 });
         }
@@ -117,6 +122,7 @@ impl Batch {
     /// # Panics
     ///
     /// If `position` is out of bounds.
+    #[inline(always)]
     #[must_use]
     pub fn entry_bytes(&self, position: usize) -> usize {
         assert!(position < self.len(), "position {position} of {}", self.len());
@@ -128,6 +134,13 @@ impl Batch {
     #[must_use]
     pub fn bytes(&self) -> Bytes {
         self.buffer.slice(self.start_offset(self.range.start)..self.start_offset(self.range.end))
+    }
+
+    /// The encoded entries, borrowed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.buffer[self.start_offset(self.range.start)..self.start_offset(self.range.end)]
     }
 
     /// The encoded length of all entries.
@@ -153,23 +166,29 @@ impl Batch {
 
     /// Copies the entries into a new buffer of exactly their size.
     pub fn deep_copy(&self) -> Batch {
+        let buffer = Bytes::copy_from_slice(self.as_bytes());
+        if self.len() == self.metadata.len() {
+            return Batch { buffer, metadata: self.metadata.clone(), range: self.range.clone() };
+        }
         let start = self.start_offset(self.range.start) as u32;
         let metadata = self
             .metadata()
             .iter()
             .map(|meta| EntryMeta { end_offset: meta.end_offset - start, ..*meta });
-        let buffer = Bytes::copy_from_slice(&self.bytes());
         Batch { buffer, metadata: metadata.collect(), range: 0..self.len() }
     }
 
     /// The entries, in order.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
-        self.range.clone().map(|slot| {
-            let bytes =
-                &self.buffer[self.start_offset(slot)..self.metadata[slot].end_offset as usize];
-            EntryRef::read_unchecked(bytes).expect("the batch was verified when it was made")
-        })
+        let mut start = self.start_offset(self.range.start);
+        self.metadata().iter().map(
+            #[inline(always)]
+            move |meta| {
+                let end = meta.end_offset as usize;
+                EntryRef::from_encoding(&self.buffer[std::mem::replace(&mut start, end)..end])
+            },
+        )
     }
 
     /// The entry at `index`, if the batch holds it.
@@ -182,10 +201,11 @@ impl Batch {
         }
         let slot = self.range.start + position;
         let bytes = &self.buffer[self.start_offset(slot)..self.metadata[slot].end_offset as usize];
-        Some(EntryRef::read_unchecked(bytes).expect("the batch was verified when it was made"))
+        Some(EntryRef::from_encoding(bytes))
     }
 
     /// The buffer offset at which the entry `self.metadata[slot]` starts.
+    #[inline(always)]
     fn start_offset(&self, slot: usize) -> usize {
         if slot == 0 { 0 } else { self.metadata[slot - 1].end_offset as usize }
     }
@@ -255,6 +275,7 @@ impl BatchBuilder {
     /// # Panics
     ///
     /// If the entry doesn't follow the one before it.
+    #[inline(always)]
     pub fn push(&mut self, header: EntryHeader, payload: &[u8]) {
         if let Some(previous) = self.metadata.last() {
             assert!(is_consecutive(previous.id, header.id), "{} after {}", header.id, previous.id);
@@ -263,6 +284,7 @@ impl BatchBuilder {
         if self.buffer.is_empty() && self.buffer.capacity() < needed_bytes {
             self.switch_buffer(needed_bytes);
         }
+        prefetch_for_append(&self.buffer, needed_bytes);
         header.encode_without_checksum(payload, &mut self.buffer);
         let end_offset = u32::try_from(self.buffer.len()).expect("batches are cut far below 4 GiB");
         self.metadata.push(EntryMeta { id: header.id, kind: header.kind, end_offset });

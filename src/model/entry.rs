@@ -1,5 +1,6 @@
 //! A log entry and its encoding, which is the same on the wire and on disk.
 
+use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, BytesMut};
 
 use super::{ByteReader, DecodeError, Index, LogId, LogTime, Term};
@@ -105,7 +106,7 @@ impl EntryHeader {
     }
 
     /// Like [`EntryHeader::encode`], but leaves the checksum to [`write_checksum`].
-    #[inline]
+    #[inline(always)]
     pub(super) fn encode_without_checksum(&self, payload: &[u8], out: &mut BytesMut) {
         let length = ENTRY_HEADER_BYTES + payload.len();
         assert!(length <= MAX_ENTRY_BYTES, "an entry of {length} bytes is too long");
@@ -162,6 +163,7 @@ pub struct EntryRef<'a> {
 impl<'a> EntryRef<'a> {
     /// Reads the entry at the start of `bytes` and verifies its checksum. Trailing bytes are
     /// ignored, and [`EntryRef::bytes`] excludes them.
+    #[inline]
     pub fn read(bytes: &'a [u8]) -> Result<EntryRef<'a>, EntryError> {
         let entry = EntryRef::read_unchecked(bytes)?;
         let found = entry.checksum();
@@ -195,9 +197,9 @@ impl<'a> EntryRef<'a> {
         (ENTRY_HEADER_BYTES..=MAX_ENTRY_BYTES).contains(&length).then_some((length, index))
     }
 
-    /// Reads the entry at the start of `bytes`, whose checksum was verified earlier.
+    /// Reads the entry at the start of `bytes`, without verifying its checksum.
     #[inline(always)]
-    pub(super) fn read_unchecked(bytes: &'a [u8]) -> Result<EntryRef<'a>, DecodeError> {
+    fn read_unchecked(bytes: &'a [u8]) -> Result<EntryRef<'a>, DecodeError> {
         let mut reader = ByteReader::new(bytes);
         let length = reader.u32("length")?;
         if (length as usize) < ENTRY_HEADER_BYTES {
@@ -207,16 +209,17 @@ impl<'a> EntryRef<'a> {
             let (found, bound) = (u64::from(length), MAX_ENTRY_BYTES as u64);
             return Err(DecodeError::TooLarge { field: "length", offset: 0, found, bound });
         }
-        let bytes = ByteReader::new(bytes).take("entry", length as usize)?;
-        reader.u32("checksum")?;
-        reader.take("format and flags", 2)?;
-        let kind = EntryKind(reader.u8("kind")?);
-        reader.u8("reserved")?;
-        let index = Index(reader.u64("index")?);
-        let term = Term(reader.u64("term")?);
-        let time = LogTime(reader.u64("log time")?);
-        let id = LogId { term, index };
-        Ok(EntryRef { header: EntryHeader { kind, id, time }, bytes })
+        ByteReader::new(bytes).take("entry", length as usize).map(EntryRef::from_encoding)
+    }
+
+    /// Wraps exactly one entry. The offsets are those in the table at [`EntryHeader::encode`].
+    #[inline(always)]
+    pub(super) fn from_encoding(bytes: &'a [u8]) -> EntryRef<'a> {
+        let header = &bytes[..ENTRY_HEADER_BYTES];
+        let u64_at = |offset: usize| LittleEndian::read_u64(&header[offset..]);
+        let id = LogId { index: Index(u64_at(12)), term: Term(u64_at(20)) };
+        let header = EntryHeader { kind: EntryKind(header[10]), id, time: LogTime(u64_at(28)) };
+        EntryRef { header, bytes }
     }
 
     /// Kind, id and log time of the entry.

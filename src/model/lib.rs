@@ -32,6 +32,7 @@ pub mod log_target;
 mod message;
 pub mod names;
 mod permission_entries;
+pub mod prefetch;
 mod provenance;
 mod snapshot;
 mod splitmix;

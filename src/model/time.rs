@@ -39,6 +39,7 @@ impl Add<Duration> for Time {
     type Output = Time;
 
     /// The instant `duration` later. Saturates 584 years after the origin.
+    #[inline]
     fn add(self, duration: Duration) -> Time {
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         Time(self.0.saturating_add(nanoseconds))

@@ -23,7 +23,7 @@ pub const FRAME_HEADER_BYTES: usize = 10;
 
 /// The offset just past the checksum field. The checksum covers the length field, and the bytes
 /// from this offset on.
-const CHECKSUM_END: usize = 8;
+pub(super) const CHECKSUM_END: usize = 8;
 
 /// Space for the fields of a request or reply other than the command, query or response payload.
 const MAX_CLIENT_FIELDS_BYTES: usize = 4096;
@@ -212,7 +212,7 @@ impl FrameBuilder {
 /// Computes the checksum of the first `checksummed_len` bytes of a frame, skipping the checksum
 /// field.
 #[inline(always)]
-fn checksum(frame: &[u8], checksummed_len: usize) -> u32 {
+pub(super) fn checksum(frame: &[u8], checksummed_len: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&frame[..4]);
     hasher.update(&frame[CHECKSUM_END..checksummed_len]);

@@ -64,6 +64,7 @@ mod status;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod write_runs;
 
 pub use admin_request::{AdminRequest, IntendedAction, MAX_AUDIT_RECORDS};
 pub use append::{SplitAppend, encode_append_header, split_append};
@@ -107,6 +108,7 @@ pub use request::{Consistency, Request, RequestBody};
 pub use request::{encode_read, encode_write};
 pub use status::{HealthReason, MissingNode, PeerReport, StatusReply, StatusRole, StorageKind};
 pub use summary::{DescribeFn, MessageSummary, SummaryValue};
+pub use write_runs::{BorrowedWrite, WriteReplies};
 
 /// The protocol versions that this build supports.
 pub const PROTOCOL_VERSIONS: VersionRange = VersionRange { lowest: 1, highest: 1 };

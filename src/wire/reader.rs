@@ -2,11 +2,12 @@
 
 use std::io::{self, Read};
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 
 use super::frame::FrameHeader;
 use super::handshake::HandshakeKind;
 use super::hello::HelloTags;
+use super::write_runs::{BorrowedWrite, has_valid_checksum};
 use super::{
     ConnectionKind, ForeignProtocol, Frame, Hello, HelloReply, ObservedAddress, TrafficKind,
     WireError,
@@ -277,6 +278,38 @@ impl FrameReader {
         }
         let bytes = self.consume(header.length).freeze();
         Frame::verify(header, bytes, offset).map(Some)
+    }
+
+    /// The unverified command of the next frame, if that is one for [`FrameReader::consume_writes`].
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn peek_short_write(&self) -> Option<&[u8]> {
+        BorrowedWrite::parse(&self.buffer[..self.filled]).map(|(write, _)| write.command)
+    }
+
+    /// Verifies the short writes at the front of the buffer, and consumes them as long as `accept`
+    /// returns true. Any other frame, valid or not, is left to [`FrameReader::next_frame`].
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn consume_writes(&mut self, mut accept: impl FnMut(BorrowedWrite<'_>) -> bool) {
+        let mut length = 0;
+        while self.traffic == TrafficKind::Requests
+            && let Some((write, frame)) = BorrowedWrite::parse(&self.buffer[length..self.filled])
+            && has_valid_checksum(frame)
+            && accept(write)
+        {
+            length += frame.len();
+        }
+        self.filled -= length;
+        self.stream_offset += length as u64;
+        if self.filled <= length {
+            // Nothing refers to the consumed bytes, so the next read reuses their space, which is
+            // initialized and in the CPU cache.
+            self.buffer.copy_within(length..length + self.filled, 0);
+        } else {
+            self.buffer.advance(length);
+        }
     }
 
     /// The frames that the remote side may send.

@@ -9,7 +9,7 @@ use super::log_page::{self, LogPage};
 use super::{Frame, FrameBuilder, FrameKind, RejectionCode, StatusReply, fields, snapshot, status};
 
 // Wire tags of the `ReplyBody` variants.
-const TAG_WRITE_RESULT: u8 = 1;
+pub(super) const TAG_WRITE_RESULT: u8 = 1;
 const TAG_READ_RESULT: u8 = 2;
 const TAG_REJECTED: u8 = 3;
 const TAG_UNKNOWN_OUTCOME: u8 = 4;

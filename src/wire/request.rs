@@ -7,7 +7,7 @@ use super::log_page::{self, LogRequest};
 use super::{Frame, FrameBuilder, FrameKind, fields, snapshot};
 
 // Wire tags of the `RequestBody` variants.
-const TAG_WRITE: u8 = 1;
+pub(super) const TAG_WRITE: u8 = 1;
 const TAG_READ: u8 = 2;
 const TAG_STATUS: u8 = 3;
 const TAG_TRANSFER: u8 = 4;

@@ -96,7 +96,11 @@ impl TestLeader {
         builder.push(EntryHeader { kind, id, time: self.log_time }, payload);
         let batch = builder.take().expect("an entry was pushed");
         self.history
-            .apply(&mut self.state_machine, batch.iter().next().expect("the batch has an entry"))
+            .apply(
+                &mut self.state_machine,
+                batch.iter().next().expect("the batch has an entry"),
+                &mut bytes::BytesMut::new(),
+            )
             .expect("the entry is valid");
         self.history.append_and_evict(&batch, self.max_history_bytes);
         self.run_until_idle(NotificationHub::on_applied);

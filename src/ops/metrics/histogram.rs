@@ -39,10 +39,17 @@ pub struct Histogram {
 impl Histogram {
     #[inline]
     pub fn record(&mut self, duration: Duration) {
+        self.record_many(duration, 1);
+    }
+
+    /// Records the same duration `count` times.
+    #[doc(hidden)]
+    #[inline]
+    pub fn record_many(&mut self, duration: Duration, count: u32) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let bucket = BUCKET_BOUNDS_NANOS.partition_point(|bound| *bound < nanos);
-        self.counts[bucket] += 1;
-        self.sum = self.sum.saturating_add(duration);
+        self.counts[bucket] += u64::from(count);
+        self.sum = self.sum.saturating_add(duration.saturating_mul(count));
     }
 
     /// The number of recorded durations.

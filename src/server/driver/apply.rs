@@ -5,6 +5,8 @@
 //! `Driver::replica` holds the state machine. `Driver::budget` limits each event loop iteration, in
 //! bytes and in *steps* (units of state machine work).
 
+use std::{mem, slice};
+
 use raft_model::{Batch, EntryKind, EntryRef, LogId, SnapshotId};
 use raft_state::machine::apply::ApplyResult;
 use raft_state::machine::checkpoint::CheckpointReport;
@@ -12,11 +14,10 @@ use raft_wire::ReplyBody;
 
 use super::Driver;
 use super::clients::RequestError;
-use super::consensus::{FatalError, NodeEvent, Waiter};
-use super::execution::AppliedEntry;
-use super::iteration::IterationBudget;
+use super::consensus::{FatalError, NodeEvent};
+use super::iteration::{IterationBudget, SHARED_STEP_WEIGHT};
 use super::replica::DecidedWrite;
-use super::service::MachineState;
+use super::service::{AppliedRun, MachineState};
 
 /// Applying committed entries.
 impl Driver {
@@ -41,25 +42,22 @@ impl Driver {
         true
     }
 
-    /// Applies as many of `entries` as the budget allows. Stops at a *heavy* entry, which has so
-    /// many effects that it needs an executor job.
+    /// Applies one [run](AppliedRun) of `entries` within the budget. Applies nothing if the first
+    /// entry is *heavy*: it has so many effects that it needs an executor job.
     fn apply_batch(&mut self, entries: &Batch) -> Result<(), FatalError> {
-        for entry in entries.iter() {
-            if self.budget.apply_steps == 0 || self.replica.defer_if_heavy(entry, entries) {
-                break;
-            }
-            let (result, steps) = self.replica.apply(entry)?;
-            self.on_entry_applied(entry, result, steps, None);
-            self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps);
-        }
-        // Nothing was applied if the first entry is heavy.
-        let Some(applied_batch) =
-            entries.slice(entries.first().index, self.replica.applied_index())
-        else {
-            return Ok(());
-        };
+        let Some(entries) = self.replica.light_prefix(entries) else { return Ok(()) };
+        let mut run = mem::take(&mut self.spare_run);
+        let weight = if self.is_state_shared() { SHARED_STEP_WEIGHT } else { 1 };
+        let result = self.replica.apply(&entries, self.budget.apply_steps / weight, &mut run);
+        self.on_run_applied(slice::from_ref(&entries), &run);
+        result?;
+        let applied_batch = entries.slice(entries.first().index, self.replica.applied_index());
+        let applied_batch = applied_batch.expect("a run has at least one entry");
+        self.budget.apply_steps = self.budget.apply_steps.saturating_sub(run.steps * weight);
         self.budget.apply_bytes = self.budget.apply_bytes.saturating_sub(applied_batch.bytes_len());
-        let copied_bytes = self.replica.finish_batch(&applied_batch);
+        let copied_bytes = self.replica.finish_batch(&applied_batch, &run);
+        run.clear();
+        self.spare_run = run;
         self.snapshots.record_copies(copied_bytes);
         // Recheck permissions first, so that no watch sees a write after its permission was
         // revoked.
@@ -69,47 +67,51 @@ impl Driver {
         Ok(())
     }
 
+    fn is_state_shared(&self) -> bool {
+        self.snapshots.schedule().is_in_progress()
+            || self.replica.has_state_clones()
+            || self.execution.has_streaming_responses()
+            || !self.execution.is_idle()
+    }
+
     /// Adopts the result of a job that applied a prefix of `batches` to a custom state machine.
     pub(super) fn on_applied_by_job(
         &mut self,
         state: MachineState,
         batches: &[Batch],
-        applied_entries: Vec<AppliedEntry>,
+        run: &AppliedRun,
     ) {
         self.replica.set_machine(state);
-        for (entry, applied) in batches.iter().flat_map(Batch::iter).zip(applied_entries) {
-            self.on_entry_applied(entry, applied.result, applied.steps, Some(&applied.response));
-        }
+        self.on_run_applied(batches, run);
         self.recheck_stream_permissions();
         self.replica.notify_applied(&mut self.consensus);
     }
 
-    /// Responds to the client of an applied entry, and handles the entry's side effects. If
-    /// `job_response` is `None`, the response is taken from the state machine.
-    #[inline(always)]
-    fn on_entry_applied(
-        &mut self,
-        entry: EntryRef<'_>,
-        result: ApplyResult,
-        steps: usize,
-        job_response: Option<&[u8]>,
-    ) {
-        let id = entry.id();
-        let outcome = self.replica.on_entry_applied(&self.consensus, entry);
-        self.snapshots.record_entry(entry, steps, self.replica.common_state().log_time());
-        match outcome {
-            Some(DecidedWrite::Applied(waiter)) if entry.kind() == EntryKind::CONFIGURATION => {
-                let body = ReplyBody::Members { index: id.index };
-                self.clients.reply_body(waiter.client, waiter.request_id, body);
+    /// Responds to the clients of a run that started with the first of `batches`, and handles the
+    /// entries' side effects.
+    fn on_run_applied(&mut self, batches: &[Batch], run: &AppliedRun) {
+        let log_time = self.replica.common_state().log_time();
+        let mut results = run.entries.iter();
+        let mut other_results = run.other_results.iter();
+        for batch in batches {
+            for (entry, applied) in batch.iter().zip(&mut results) {
+                self.snapshots.record_entry(entry, applied.steps, log_time);
+                if let Some(write) = self.replica.on_entry_applied(&self.consensus, entry) {
+                    let response = &run.responses[applied.response.clone()];
+                    self.respond_to_write(write, entry, applied.executed_by, response);
+                }
+                if applied.executed_by.is_none()
+                    && let Some(result) = other_results.next()
+                {
+                    self.on_internal_entry_applied(entry, *result);
+                }
             }
-            Some(DecidedWrite::Applied(waiter)) => {
-                // The response to a retried session write names the entry of the first attempt.
-                let entry_id = if let ApplyResult::Answered { id } = result { id } else { id };
-                self.respond_to_write(waiter, entry_id, job_response);
-            }
-            Some(DecidedWrite::Replaced(waiter)) => self.clients.reject_replaced_write(waiter),
-            None => {}
         }
+        self.clients.finish_write_replies();
+    }
+
+    fn on_internal_entry_applied(&mut self, entry: EntryRef<'_>, result: ApplyResult) {
+        let id = entry.id();
         match result {
             ApplyResult::Point { report, snapshot } => {
                 self.on_checkpoint_applied(id, report, snapshot)
@@ -126,13 +128,33 @@ impl Driver {
         }
     }
 
-    fn respond_to_write(&mut self, waiter: Waiter, entry_id: LogId, job_response: Option<&[u8]>) {
-        // If a job executed this write, it may already have encoded the reply.
-        if let Some(frames) = self.execution.take_reply(self.replica.common_state().applied()) {
-            return self.clients.complete_executed_write(self.consensus.now(), waiter, frames);
+    #[inline(always)]
+    fn respond_to_write(
+        &mut self,
+        write: DecidedWrite,
+        entry: EntryRef<'_>,
+        executed_by: Option<LogId>,
+        response: &[u8],
+    ) {
+        let Driver { consensus, clients, execution, .. } = self;
+        let waiter = match write {
+            DecidedWrite::Applied(waiter) => waiter,
+            DecidedWrite::Replaced(waiter) => return clients.reject_replaced_write(waiter),
+        };
+        if entry.kind() == EntryKind::CONFIGURATION {
+            let body = ReplyBody::Members { index: entry.id().index };
+            return clients.reply_body(waiter.client, waiter.request_id, body);
         }
-        let response = job_response.unwrap_or_else(|| self.replica.machine().last_response());
-        self.clients.complete_write(self.consensus.now(), waiter, entry_id, response);
+        // If a job executed this write, it may already have encoded the reply.
+        if let Some(frames) = execution.take_reply(entry.id()) {
+            return clients.complete_executed_write(consensus.now(), waiter, frames);
+        }
+        clients.complete_write(
+            consensus.now(),
+            waiter,
+            executed_by.unwrap_or(entry.id()),
+            response,
+        );
     }
 
     /// Handles a *checkpoint*: an entry at which members compare their state hashes, and may take a

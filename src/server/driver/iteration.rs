@@ -13,10 +13,12 @@ use super::status::PendingWork;
 
 /// The maximum number of apply steps per iteration. Each entry, transaction step, expired key and
 /// expired session counts as one step. A single entry may exceed the limit.
-///
-/// While a snapshot of ten million keys is being taken, a step can take 8 microseconds, because the
-/// first write to a tree node copies it. Even then an iteration stays below 5 ms.
-const MAX_APPLY_STEPS: usize = 512;
+const MAX_APPLY_STEPS: usize = 1024;
+
+/// How many times a step counts while the state has a clone, so that the first write to a tree node
+/// copies it. With ten million keys such a step can take 8 microseconds, and an iteration still
+/// stays below 5 ms.
+pub(super) const SHARED_STEP_WEIGHT: usize = 2;
 
 /// The maximum size of the entries applied per iteration. The last batch may exceed it.
 const MAX_APPLY_BYTES: usize = 4 << 20;

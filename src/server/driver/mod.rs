@@ -29,6 +29,7 @@ mod snapshots;
 
 mod apply;
 mod consensus_outputs;
+mod direct_writes;
 mod inputs;
 mod iteration;
 mod reads;
@@ -62,10 +63,10 @@ pub(crate) use self::members::{DataLoss, JoiningNode};
 use self::replica::Replica;
 pub(crate) use self::replica::entries_to_replay;
 pub use self::service::{
-    ClientWatch, ExecutionResult, Executor, ExecutorRead, ExecutorRequest, ExecutorWrites,
-    MachineInstance, MachineService, MemoryBudget, ReadOutput, ReadReply, ResponseParts,
-    SnapshotLoader, StateGrowth, StateUsage, StoreFactory, StreamContext, StreamService,
-    StreamingResponse, TryReadError, check_last_applied, executor_job,
+    AppliedRun, ClientWatch, ExecutionResult, Executor, ExecutorRead, ExecutorRequest,
+    ExecutorWrites, MachineInstance, MachineService, MemoryBudget, ReadOutput, ReadReply,
+    ResponseParts, SnapshotLoader, StateGrowth, StateUsage, StoreFactory, StreamContext,
+    StreamService, StreamingResponse, TryReadError, check_last_applied, executor_job,
 };
 pub use self::service::{MachineState, MachineType};
 use self::snapshots::SnapshotManager;
@@ -86,6 +87,8 @@ pub struct Driver {
     capacity: CapacityTracker,
     /// The remaining work budget of this iteration.
     budget: IterationBudget,
+    /// Empty between uses, and kept for its allocations.
+    spare_run: AppliedRun,
 }
 
 /// The parameters of `Driver::new`.
@@ -135,6 +138,7 @@ impl Driver {
             execution: JobScheduler::default(),
             capacity: CapacityTracker::new(&consensus),
             budget: IterationBudget::default(),
+            spare_run: AppliedRun::default(),
             consensus,
             log,
             replica,

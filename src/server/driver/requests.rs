@@ -1,7 +1,5 @@
 //! Dispatches each client request to the component that serves it.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use raft_consensus::Input;
 use raft_model::{Configuration, Index};
@@ -14,9 +12,6 @@ use super::consensus::{ClientId, DownloadKind, DriverOutput, Waiter};
 use super::service::ClientWatch;
 use super::writes::check_term_fence;
 
-/// The longest timeout that a request can set.
-const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
-
 /// The maximum number of admin requests per iteration. They are expensive: a page of events is much
 /// larger than its request, and listing clients visits every connection.
 const MAX_ADMIN_REQUESTS_PER_ITERATION: usize = 16;
@@ -27,14 +22,9 @@ impl Driver {
         client: ClientId,
         Request { id, timeout_ms, body }: Request,
     ) {
-        self.clients.record_request(client);
-        let timeout = match timeout_ms {
-            0 => self.consensus.limits().request_timeout,
-            millis => Duration::from_millis(u64::from(millis)).min(MAX_REQUEST_TIMEOUT),
-        };
-        let received_at = self.consensus.now();
+        self.clients.record_requests(client, 1);
         let waiter =
-            Waiter { client, request_id: id, received_at, deadline: received_at + timeout };
+            Waiter::new(client, id, timeout_ms, self.consensus.now(), self.consensus.limits());
         if let Err(error) =
             self.check_request(client, &body).and_then(|()| self.dispatch(waiter, body))
         {

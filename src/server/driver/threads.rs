@@ -111,8 +111,8 @@ impl Driver {
 
     fn on_machine_job_done(&mut self, report: JobReport) {
         match self.execution.on_machine_job_done(self.consensus.outbox(), &self.replica, report) {
-            Ok(Some(MachineResult::Applied { state, batches, entries })) => {
-                self.on_applied_by_job(state, &batches, entries);
+            Ok(Some(MachineResult::Applied { state, batches, run })) => {
+                self.on_applied_by_job(state, &batches, &run);
             }
             Ok(Some(MachineResult::Queried(responses))) => {
                 for (read, response) in responses {

@@ -3,6 +3,8 @@
 //! `handle_write` checks a command and proposes it to the Raft core. The core's decision then leads
 //! to `append_proposal` or `on_proposal_rejected`. A `Waiter` identifies the client request that
 //! awaits the result.
+//!
+//! A new reason to reject writes must also turn off the shortcut in `direct_writes.rs`.
 
 use bytes::Bytes;
 use raft_consensus::RaftError;

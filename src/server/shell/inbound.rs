@@ -21,7 +21,7 @@ use raft_wire::{
 
 use super::Server;
 use super::parts::phase::NodePhase;
-use super::parts::trace::{next_frame, trace_handshake};
+use super::parts::trace::{self, next_frame, trace_handshake};
 use crate::connections::connection::{Connection, ConnectionId, ConnectionStage};
 use crate::connections::handshake::PeerRelation;
 use crate::connections::transport::Transport;
@@ -316,16 +316,28 @@ impl<I: Io> Server<I> {
         let NodePhase::Serving(serving) = &mut self.phase else {
             return self.process_frames_before_bootstrap(id);
         };
+        let mut tries_direct_path = !connection.is_over_limit && !trace::is_enabled();
         while serving.driver.can_accept_requests(client) {
             if self.budget.is_exhausted_for_client() {
                 self.connections.mark_ready(id);
                 return Ok(false);
             }
+            if tries_direct_path && connection.reader.peek_short_write().is_some() {
+                let (reader, max_count) =
+                    (&mut connection.reader, self.budget.remaining_for_client());
+                let count =
+                    serving.driver.append_buffered_writes(self.now, client, reader, max_count);
+                self.budget.count_requests(count);
+                connection.traffic.request_count += count as u64;
+                // What made the driver decline one write usually holds for the next ones too.
+                tries_direct_path = count > 0;
+                continue;
+            }
             let Some(frame) = next_frame(connection, &self.logger, self.machine_type.describe)?
             else {
                 return Ok(true);
             };
-            self.budget.count_request();
+            self.budget.count_requests(1);
             connection.traffic.request_count += 1;
             match frame.decode()? {
                 DecodedFrame::Request(request) => {
@@ -362,7 +374,7 @@ impl<I: Io> Server<I> {
             else {
                 return Ok(true);
             };
-            self.budget.count_request();
+            self.budget.count_requests(1);
             match frame.decode()? {
                 DecodedFrame::Request(request) => {
                     let reply = self.reply_before_bootstrap(id, &request);

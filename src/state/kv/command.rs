@@ -5,8 +5,9 @@ use std::time::Duration;
 use raft_model::{ByteReader, DecodeError, PutBytes};
 
 use super::action::Action;
-use super::limits::MAX_COMMAND_BYTES;
+use super::limits::{MAX_COMMAND_BYTES, read_key};
 use super::operation::Operation;
+use super::plain_put::PlainPut;
 use super::requirements::CommandRequirements;
 use super::store::Store;
 use super::transaction::Transaction;
@@ -81,6 +82,9 @@ pub fn required_feature_level(
     max_value_size: u64,
 ) -> Result<u32, InvalidCommandError> {
     check_size("the command", bytes.len(), MAX_COMMAND_BYTES as u64)?;
+    if let Some(put) = PlainPut::decode(bytes) {
+        return check_size("the value", put.value.len(), max_value_size).map(|()| 0);
+    }
     let (_, requirements) = Command::decode_with_requirements(bytes)?;
     check_size("the value", requirements.max_value_len, max_value_size)?;
     Ok(requirements.feature_level)
@@ -91,6 +95,18 @@ pub fn required_feature_level(
 #[must_use]
 pub fn sets_values(command: &[u8]) -> bool {
     Store::may_grow(command)
+}
+
+/// The key of a single-key command. The rest of the command isn't validated.
+#[inline(always)]
+pub(super) fn peek_key(command: &[u8]) -> Option<&[u8]> {
+    if let Some(put) = PlainPut::decode(command) {
+        return Some(put.key);
+    }
+    let mut reader = ByteReader::new(command);
+    reader.u8("operation").ok().filter(|tag| Operation::is_valid_tag(*tag))?;
+    SessionHeader::decode(&mut reader).ok()?;
+    read_key(&mut reader).ok()
 }
 
 impl<'a> Command<'a> {

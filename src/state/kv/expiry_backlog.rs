@@ -39,12 +39,14 @@ const HIDDEN_KEYS_PER_STEP: usize = 64;
 
 impl Store {
     /// Deletes the expired keys before an entry's command runs, unless they form a backlog.
+    #[inline(always)]
     pub(super) fn expire_before_command(&mut self, context: &Context<'_>) {
-        let view = self.live_view(context.common);
-        // Check `has_hidden_keys` first: it is cheaper than counting, and almost always false.
-        let has_backlog = view.has_hidden_keys() && view.hidden_count() > MAX_REMOVED_PER_ENTRY;
-        if !has_backlog {
-            self.expire_oldest(MAX_REMOVED_PER_ENTRY, context);
+        if self.next_expiry().is_some_and(|expiry| expiry <= context.time()) {
+            let view = self.live_view(context.common);
+            let has_backlog = view.has_hidden_keys() && view.hidden_count() > MAX_REMOVED_PER_ENTRY;
+            if !has_backlog {
+                self.expire_oldest(MAX_REMOVED_PER_ENTRY, context);
+            }
         }
         // From here on, `expiry_change_kind` classifies keys as having expired after the entry's
         // command.

@@ -53,8 +53,11 @@ impl ExpiryIndex {
     }
 
     /// Sets the expiry of `key`, replacing any previous one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn set(&mut self, key: &[u8], expiry: Expiry<'_>) {
+        if matches!(expiry, Expiry::Never) && self.by_key.len() == 0 {
+            return;
+        }
         match OwnedExpiry::from_expiry(expiry) {
             Some(owned_expiry) => self.insert(key, owned_expiry),
             None => self.remove(key),

@@ -119,6 +119,7 @@ impl RawMachine for Store {
         self.expiry_index.next_expiry()
     }
 
+    #[inline(always)]
     fn expire(&mut self, context: &Context<'_>) {
         self.expire_before_command(context);
     }

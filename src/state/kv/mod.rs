@@ -24,6 +24,7 @@ mod lookup;
 mod machine;
 mod map;
 mod operation;
+mod plain_put;
 mod query;
 mod read;
 mod records;

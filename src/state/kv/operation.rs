@@ -5,7 +5,7 @@ use raft_model::{ByteReader, DecodeError, PutBytes};
 use super::expiry::ExpiryPolicy;
 use super::limits::{MAX_ENCODED_VALUE_BYTES, read_key};
 
-const PUT_TAG: u8 = 1;
+pub(super) const PUT_TAG: u8 = 1;
 const DELETE_TAG: u8 = 2;
 const COMPARE_AND_SWAP_TAG: u8 = 3;
 const INCREMENT_TAG: u8 = 4;

@@ -107,7 +107,7 @@ impl<'a> Response<'a> {
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
             Response::Refused(rejection) => rejection.encode(out),
-            Response::Put { version } => put_tag_and_version(PUT_TAG, *version, out),
+            Response::Put { version } => encode_put_response(*version, out),
             Response::Deleted { existed } => {
                 out.put_u8(DELETED_TAG);
                 out.put_bool(*existed);
@@ -268,6 +268,12 @@ pub(super) fn put_txn_header(matched: bool, count: u8, out: &mut impl PutBytes) 
     out.put_u8(count);
 }
 
+#[inline(always)]
+pub(super) fn encode_put_response(version: u64, out: &mut impl PutBytes) {
+    put_tag_and_version(PUT_TAG, version, out);
+}
+
+#[inline(always)]
 fn put_tag_and_version(tag: u8, version: u64, out: &mut impl PutBytes) {
     out.put_u8(tag);
     out.put_u64_le(version);

@@ -5,25 +5,28 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
-use raft_model::{DecodeError, EntryRef, Index, LogId, LogTime};
+use raft_model::{Batch, DecodeError, EntryKind, EntryRef, Index, LogId, LogTime};
 
 use super::changes::ChangeKind;
+use super::command::peek_key;
 use super::expiry::Expiry;
 use super::item::Item;
 use super::live_view::LiveView;
+use super::plain_put::PlainPut;
 use super::query::Scan;
 use super::read::{EmptyPagePolicy, PageEnd};
 use super::store::Store;
 use super::{EventKind, Permissions, SessionState, Settings, SnapshotImage};
 use crate::machine::apply::{ApplyError, ApplyResult};
 use crate::machine::key::Key;
-use crate::machine::prefetch::prefetch;
 use crate::machine::state::ReplicatedState;
+use crate::machine::tree::GROUP_SIZE;
+use crate::machine::users::extract_command;
+use raft_model::prefetch::prefetch_range;
 
 /// The maximum number of bytes of an entry to prefetch.
 const MAX_PREFETCHED_BYTES: usize = 64 << 10;
-/// The number of bytes to prefetch from the next entry, which follows the current one in memory.
-const NEXT_ENTRY_PREFETCH_BYTES: usize = 384;
+const MAX_SHORT_ENTRY_BYTES: usize = 512;
 
 /// The replicated state as of one log entry.
 ///
@@ -245,22 +248,53 @@ impl Machine {
     /// # Panics
     ///
     /// Panics if the entry doesn't directly follow the last applied entry.
-    #[inline]
+    #[inline(always)]
     pub fn apply(
         &mut self,
         entry: EntryRef<'_>,
         out: &mut BytesMut,
     ) -> Result<ApplyResult, ApplyError> {
-        // The entry was evicted from the CPU cache while it waited to be committed.
-        let bytes = entry.bytes();
-        prefetch(bytes, bytes.len().min(MAX_PREFETCHED_BYTES) + NEXT_ENTRY_PREFETCH_BYTES);
+        // Entries are evicted from the CPU cache while they wait to be committed. A short one has
+        // been read by `look_ahead`, so fetch one of the next group instead, which follows in memory.
+        let len = entry.bytes().len();
+        let start = if len <= MAX_SHORT_ENTRY_BYTES { GROUP_SIZE * len } else { 0 };
+        prefetch_range(entry.bytes(), start, len.min(MAX_PREFETCHED_BYTES));
         // Drop what was cached for the previous entry.
         self.creation_indexes.take();
         self.store_mut().start_entry(entry.id().index, entry.payload());
+        if entry.kind() == EntryKind::COMMAND
+            && let Some(put) = PlainPut::decode(entry.payload())
+        {
+            put.apply(&mut self.state.0, entry.id(), entry.time(), out);
+            return Ok(ApplyResult::Answered { id: entry.id() });
+        }
+        self.decode_and_apply(entry, out)
+    }
+
+    fn decode_and_apply(
+        &mut self,
+        entry: EntryRef<'_>,
+        out: &mut BytesMut,
+    ) -> Result<ApplyResult, ApplyError> {
         self.state
             .0
             .apply(entry, out)
             .map_err(|error| *error.downcast().expect("the store fails only with an ApplyError"))
+    }
+
+    /// Speeds up the next few of `entries` by locating their keys together. Returns the index of
+    /// the first entry that this doesn't cover. The state is unchanged.
+    #[doc(hidden)]
+    pub fn look_ahead(&mut self, entries: &Batch) -> Index {
+        let first = self.applied().index.next();
+        let end = first + GROUP_SIZE as u64;
+        if entries.last().index > first
+            && let Some(group) = entries.slice(first, end.previous())
+        {
+            let keys = group.iter().filter_map(|entry| peek_key(extract_command(entry)?));
+            self.store_mut().records.look_ahead(keys);
+        }
+        end
     }
 
     /// The keys that the last entry deleted because their TTL had elapsed or their session had

@@ -167,36 +167,41 @@ impl Store {
     ) -> Result<u64, E> {
         let previous = self.capture_previous(key);
         let Store { records, hash_sum, bytes, keeps_create_index, garbage, .. } = self;
-        let new_record = records.update(key, |mut slot| {
-            let current = slot.record();
-            let value = compute_value(current.map(Record::item))?;
-            let item = Item { value: value.as_ref(), version: 1, mod_index: index };
-            let mut record = Record::new(StoredItem::from_item(item));
-            *bytes += item.value.len() as u64;
-            if let Some(old) = current {
-                *hash_sum = hash_sum.wrapping_sub(old.hash_with_key(key));
-                *bytes -= old.value.size();
-                record.version = old.version + 1;
-                record.create_index = old.create_index;
-                // In version 1, the creation index equals `mod_index`. So it gets its own element in the state
-                // hash only with version 2, and later versions don't change that element.
-                if record.version == 2 {
-                    if !*keeps_create_index {
-                        record.create_index = UNKNOWN_CREATION;
+        let new_record = records.update(
+            key,
+            #[inline(always)]
+            |mut slot| {
+                let current = slot.record();
+                let value = compute_value(current.map(Record::item))?;
+                let item = Item { value: value.as_ref(), version: 1, mod_index: index };
+                let mut record = Record::new(StoredItem::from_item(item));
+                *bytes += item.value.len() as u64;
+                if let Some(old) = current {
+                    *hash_sum = hash_sum.wrapping_sub(old.hash_with_key(key));
+                    *bytes -= old.value.size();
+                    record.version = old.version + 1;
+                    record.create_index = old.create_index;
+                    // In version 1, the creation index equals `mod_index`. So it gets its own element in the state
+                    // hash only with version 2, and later versions don't change that element.
+                    if record.version == 2 {
+                        if !*keeps_create_index {
+                            record.create_index = UNKNOWN_CREATION;
+                        }
+                        *hash_sum =
+                            hash_sum.wrapping_add(create_index_hash(key, record.stored_item()));
                     }
-                    *hash_sum = hash_sum.wrapping_add(create_index_hash(key, record.stored_item()));
+                    if old.value.as_map().is_some() {
+                        slot.take_value().discard(garbage);
+                    }
+                } else {
+                    *bytes += key.len() as u64;
                 }
-                if old.value.as_map().is_some() {
-                    slot.take_value().discard(garbage);
-                }
-            } else {
-                *bytes += key.len() as u64;
-            }
-            *hash_sum = hash_sum.wrapping_add(plain_key_hash(key, record.item()));
-            slot.set(record);
-            let Record { version, create_index, .. } = record;
-            Ok(Record { value, version, mod_index: index, create_index })
-        })?;
+                *hash_sum = hash_sum.wrapping_add(plain_key_hash(key, record.item()));
+                slot.set(record);
+                let Record { version, create_index, .. } = record;
+                Ok(Record { value, version, mod_index: index, create_index })
+            },
+        )?;
         if let Some(expiry) = expiry {
             self.expiry_index.set(key, expiry);
         }

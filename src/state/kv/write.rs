@@ -28,6 +28,10 @@ use super::store::{Store, TypedValue};
 use super::transaction::Transaction;
 use crate::machine::Context;
 use crate::machine::key::Key;
+use crate::machine::tree::GROUP_SIZE;
+
+/// Fewer actions don't repay decoding them once more to locate their keys together.
+const MIN_LOOK_AHEAD_ACTIONS: usize = 8;
 
 impl Store {
     /// Applies an operation and appends the response to `out`.
@@ -185,7 +189,14 @@ impl Store {
         let savepoint = (requirements.may_roll_back && may_need_rollback(actions.clone()))
             .then(|| self.clone());
         let mut action_count = 0;
+        let mut upcoming = actions.clone();
         for action in actions {
+            if requirements.action_count >= MIN_LOOK_AHEAD_ACTIONS
+                && usize::from(action_count).is_multiple_of(GROUP_SIZE)
+            {
+                let group = upcoming.by_ref().take(GROUP_SIZE);
+                self.records.look_ahead(group.filter_map(|action| action.single_key()));
+            }
             let result = match action {
                 Action::Get { key } => {
                     Response::Found(to_previous_state(self.get(key), value_budget)).encode(out);

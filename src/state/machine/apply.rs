@@ -27,6 +27,7 @@ use raft_model::{Bootstrap, DecodeError, EntryKind, EntryRef, LogId, LogTime};
 
 use super::checkpoint::{Checkpoint, CheckpointReport, FEATURE_LEVEL, FeatureLevel};
 use super::command::{CLOSE_SESSION, Envelope, OPEN_SESSION, SessionHeader};
+use super::custom::split_command;
 use super::fields::{MAX_CACHED_RESPONSE_BYTES, MAX_REMOVED_PER_ENTRY};
 use super::sessions::{Admission, CommandRejection, EntryStamp};
 use super::settings::Settings;
@@ -192,7 +193,7 @@ impl<M: RawMachine> ReplicatedState<M> {
     /// can't be decoded changes nothing.
     pub fn apply(&mut self, entry: EntryRef<'_>, out: &mut BytesMut) -> Result<ApplyResult, Error> {
         let id = entry.id();
-        assert_eq!(id.index, self.applied.index.next(), "entries are applied one by one, in order");
+        self.assert_is_next(id);
         let decoded = DecodedEntry::<M>::decode(entry)
             .map_err(|error| annotate_decode_error(entry, error))?;
         self.start_entry(id, entry.time());
@@ -228,6 +229,11 @@ impl<M: RawMachine> ReplicatedState<M> {
         })
     }
 
+    #[inline(always)]
+    pub(crate) fn assert_is_next(&self, id: LogId) {
+        assert_eq!(id.index, self.applied.index.next(), "entries are applied one by one, in order");
+    }
+
     /// Starts an entry of any kind: advances log time, and removes expired sessions and keys.
     #[inline(always)]
     pub(crate) fn start_entry(&mut self, id: LogId, time: LogTime) {
@@ -235,7 +241,9 @@ impl<M: RawMachine> ReplicatedState<M> {
         self.last_apply_steps = 1;
         self.common.applied = id;
         self.common.log_time = self.log_time.max(time);
-        self.expire_sessions();
+        if self.sessions.len() > 0 {
+            self.expire_sessions();
+        }
         self.call_machine(M::expire);
     }
 
@@ -267,9 +275,19 @@ impl<M: RawMachine> ReplicatedState<M> {
     /// Decodes a command without applying it.
     #[inline(always)]
     pub fn decode_command(command: &[u8]) -> Result<DecodedCommand<'_, M>, Error> {
-        let is_session_command = Envelope::is_session_command(command);
-        let machine_command = if is_session_command { None } else { Some(M::decode(command)?) };
-        Ok(DecodedCommand { envelope: Envelope::decode(command)?, machine_command })
+        if Envelope::is_session_command(command) {
+            return Ok(DecodedCommand {
+                envelope: Envelope::decode(command)?,
+                machine_command: None,
+            });
+        }
+        let machine_command = Some(M::decode(command)?);
+        let envelope = match M::CUSTOM_NAME {
+            // `M::decode` has checked the tag, the length of the name, and the name.
+            Some(name) => Envelope::Command(split_command(&command[2 + name.len()..])?.0),
+            None => Envelope::decode(command)?,
+        };
+        Ok(DecodedCommand { envelope, machine_command })
     }
 
     #[inline(always)]
@@ -342,6 +360,7 @@ impl<M: RawMachine> ReplicatedState<M> {
 
     /// Opens or closes a session or runs the command, and appends the response. A rejection changes
     /// nothing.
+    #[inline(always)]
     fn dispatch_envelope(
         &mut self,
         envelope: Envelope<'_>,
@@ -353,7 +372,9 @@ impl<M: RawMachine> ReplicatedState<M> {
         // The owner of the session, if this command opens one.
         let owner = sender.and_then(|sender| sender.session_owner());
         // etcd leases are sessions with additional limits.
-        if let Some(rejection) = self.lease_rejection(&envelope, now) {
+        if envelope.session_name().is_some()
+            && let Some(rejection) = self.lease_rejection(&envelope, now)
+        {
             return Err(rejection);
         }
         match envelope {
@@ -410,11 +431,13 @@ impl<M: RawMachine> ReplicatedState<M> {
 /// Calls into the state machine.
 impl<M: RawMachine> ReplicatedState<M> {
     /// Calls a state machine method without a session or user, and counts its steps.
+    #[inline(always)]
     fn call_machine(&mut self, method: impl FnOnce(&mut M, &Context<'_>)) {
         self.call_machine_as(None, None, method);
     }
 
     /// Calls a state machine method on behalf of a session and user, and counts its steps.
+    #[inline(always)]
     fn call_machine_as(
         &mut self,
         session: Option<&[u8]>,
@@ -448,6 +471,7 @@ impl<M: RawMachine> ReplicatedState<M> {
 
     /// Stage 4: notifies the state machine of the sessions that the entry ended, and evicts
     /// sessions while there are too many. The work is bounded; later entries evict the rest.
+    #[inline(always)]
     fn end_and_evict_sessions(&mut self) {
         self.notify_ended_sessions();
         // This must precede the eviction, which prefers sessions without keys.
@@ -465,6 +489,7 @@ impl<M: RawMachine> ReplicatedState<M> {
 
     /// Updates the sessions that, according to the state machine, gained their first key or lost
     /// their last.
+    #[inline(always)]
     pub(super) fn update_session_keys(&mut self) {
         while let Some((name, has_keys)) = self.machine.take_changed_session() {
             self.common.sessions.set_has_keys(name.as_bytes(), has_keys);
@@ -474,6 +499,7 @@ impl<M: RawMachine> ReplicatedState<M> {
     /// Notifies the state machine of the sessions that ended since the last call, so that it
     /// deletes their keys. Adds that work, and the number of removed sessions and responses, to
     /// `self.last_apply_steps`.
+    #[inline(always)]
     fn notify_ended_sessions(&mut self) {
         self.last_apply_steps += self.common.sessions.take_removed_count();
         while let Some(name) = self.common.sessions.pop_ended() {

@@ -21,7 +21,7 @@ use super::sessions::{feature_level_for_timeout, max_session_timeout};
 use super::users::read_name;
 
 /// The two values of the flags byte, which follows a command's tag.
-const NO_FLAGS: u8 = 0;
+pub(crate) const NO_FLAGS: u8 = 0;
 const IN_SESSION: u8 = 1;
 
 /// The tags of the session commands, and of their success responses.

@@ -78,6 +78,23 @@ impl<'a> SearchKey<'a> {
         let (head, tail) = to_integers(&key[..key.len().min(MAX_INLINE_BYTES)]);
         SearchKey { bytes: key, head, tail }
     }
+
+    pub(crate) const fn as_bytes(&self) -> &'a [u8] {
+        self.bytes
+    }
+
+    /// Whether `self >= other`. Short keys need no branch on their content.
+    #[inline(always)]
+    pub(crate) fn is_at_least_bytes(&self, other: &[u8]) -> bool {
+        let head = match other.first_chunk() {
+            Some(head) => u128::from_be_bytes(*head),
+            None => read_uint_le(other).swap_bytes(),
+        };
+        if other.len() > self.bytes.len().min(HEAD_BYTES) && head == self.head {
+            return compare_bytes(other, self.bytes).is_le();
+        }
+        head <= self.head
+    }
 }
 
 impl KeyComparator<Key> for SearchKey<'_> {

@@ -11,7 +11,6 @@ pub mod divergence;
 pub mod fields;
 mod interface;
 pub mod key;
-pub(crate) mod prefetch;
 mod raw;
 #[cfg(feature = "serde")]
 mod serde_machine;

@@ -11,6 +11,7 @@
 mod builder;
 mod diff;
 mod floor;
+mod group_search;
 mod ranks;
 mod rebalance;
 
@@ -24,9 +25,10 @@ use triomphe::Arc;
 
 pub(crate) use self::builder::TreeBuilder;
 pub(crate) use self::diff::ValueDiff;
+pub(crate) use self::group_search::{GROUP_SIZE, TreePath, last_matching};
 use self::ranks::{sum_child_weights, sum_item_weights};
 use self::rebalance::{insert_or_split, rebalance_children};
-use super::prefetch::{prefetch, prefetch_start};
+use raft_model::prefetch::{prefetch, prefetch_start};
 
 /// The maximum number of items in a leaf, or children in a branch. With the store's 40-byte items,
 /// a node just fits in the allocator's 640-byte size class.

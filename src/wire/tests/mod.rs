@@ -8,6 +8,7 @@ mod messages;
 mod round_trip;
 pub(crate) mod samples;
 mod spec;
+mod write_runs;
 
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use raft_server::driver::{ClientId, Driver, DriverInput, DriverOutput};
 use raft_state::kv::{Command, KeyRange, Operation};
 use raft_storage::{FileWorker, LogWork, LogWriter, MemoryDisk};
 use raft_test_cluster::driver_setup;
-use raft_wire::{Request, RequestBody};
+use raft_wire::{FrameReader, Request, RequestBody, TrafficKind};
 
 const CLIENT: ClientId = ClientId(9);
 
@@ -35,6 +35,8 @@ struct TestNode {
     last_request_id: u64,
     /// The allocation counts of the driver and of the log thread, in that order.
     allocation_counts: [u64; 2],
+    /// If set, requests take the direct path from this receive buffer.
+    reader: Option<FrameReader>,
 }
 
 impl TestNode {
@@ -58,6 +60,7 @@ impl TestNode {
             log_queue: Vec::with_capacity(8),
             last_request_id: 0,
             allocation_counts: [0; 2],
+            reader: None,
         };
         node.driver.handle(Time::ZERO, DriverInput::ClientConnected(CLIENT));
         while node.driver.raft().leadership_term().is_none()
@@ -92,10 +95,22 @@ impl TestNode {
         });
         let mut replies: Vec<Bytes> = Vec::with_capacity(8);
         let mut file_queue = Vec::with_capacity(8);
+        let mut stream = BytesMut::new();
+        for input in inputs.extract_if(.., |_| self.reader.is_some()) {
+            let DriverInput::Request { request, .. } = input else { panic!("{input:?}") };
+            request.encode(&mut stream);
+        }
         let driver_allocations = measure(|| {
             for report in reports.drain(..) {
                 let elapsed = Duration::ZERO;
                 self.driver.handle(self.now, DriverInput::LogDone { report, elapsed });
+            }
+            let mut unread = &stream[..];
+            while let Some(reader) = self.reader.as_mut().filter(|_| !unread.is_empty()) {
+                reader.fill(&mut unread, usize::MAX).expect("a slice can be read");
+                assert!(
+                    self.driver.append_buffered_writes(self.now, CLIENT, reader, usize::MAX) > 0
+                );
             }
             for input in inputs.drain(..) {
                 self.driver.handle(self.now, input);
@@ -160,8 +175,13 @@ fn watches_on_other_keys_add_few_allocations_per_put() {
 #[test]
 fn put_needs_few_allocations_after_warm_up() {
     // The number of puts per batch, and the limits for the driver and for the log thread.
-    for (depth, limits) in [(1, [2.1, 0.01]), (32, [0.1, 0.01])] {
-        let actual = TestNode::new_leader().allocations_per_put(depth);
+    let cases = [(1, [2.1, 0.01]), (32, [0.1, 0.01])];
+    for ((depth, limits), is_direct) in
+        cases.into_iter().flat_map(|case| [(case, false), (case, true)])
+    {
+        let mut node = TestNode::new_leader();
+        node.reader = is_direct.then(|| FrameReader::after_handshake(TrafficKind::Requests));
+        let actual = node.allocations_per_put(depth);
         println!(
             "depth {depth}: {:.2} in the driver, {:.2} in the log thread",
             actual[0], actual[1]

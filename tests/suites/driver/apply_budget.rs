@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use raft_state::kv::{Action, ExpiryPolicy, MAX_STEPS, Operation, TransactionBuilder};
+use raft_wire::RequestBody;
 
 use super::cluster::{Cluster, ClusterSpec};
 use super::permissions::transaction;
@@ -44,7 +45,20 @@ fn mass_expiry_is_spread_over_several_iterations() {
 
 #[test]
 fn large_transactions_are_spread_over_several_iterations() {
-    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
+    let (cluster, leader) = Cluster::start_and_settle(ClusterSpec::single_node());
+    assert_transactions_per_iteration(cluster, leader, 8);
+}
+
+#[test]
+fn iteration_applies_half_as_much_during_a_snapshot() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::single_node());
+    cluster.stalled_file_threads.insert(leader);
+    cluster.send(leader, 0, RequestBody::TakeSnapshot);
+    cluster.step();
+    assert_transactions_per_iteration(cluster, leader, 4);
+}
+
+fn assert_transactions_per_iteration(mut cluster: Cluster, leader: u16, max_count: u64) {
     let mut builder = TransactionBuilder::default();
     for index in 0..MAX_STEPS {
         let key = format!("k{index}");
@@ -57,9 +71,9 @@ fn large_transactions_are_spread_over_several_iterations() {
     }
     cluster.run_until("all transactions are applied", |cluster| {
         let applied = cluster.applied_index(leader).0;
-        // Four transactions, and a few short entries of a new leader.
+        // The node may add a checkpoint.
         assert!(
-            applied - previous_applied <= 8,
+            applied - previous_applied <= max_count + 1,
             "{} entries applied in one iteration",
             applied - previous_applied
         );

@@ -4,7 +4,7 @@
 //! A driver is the I/O-free part of a node. The harness does the work of the node's log, file,
 //! executor and snapshot threads inline; see "Threads" in docs/architecture.md.
 
-mod clients;
+pub(crate) mod clients;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::Path;

@@ -9,6 +9,7 @@ mod apply_budget;
 mod basic;
 mod cluster;
 mod custom_machine;
+mod direct_writes;
 mod disk_full;
 mod disk_stall;
 mod etcd;

@@ -121,7 +121,7 @@ impl MemoryState {
 
     /// Whether `bytes` is below the limit of every known node. This fast path avoids membership
     /// lookups.
-    fn fits_on_all_nodes(&self, consensus: &RaftHandle, bytes: u64) -> bool {
+    pub(super) fn fits_on_all_nodes(&self, consensus: &RaftHandle, bytes: u64) -> bool {
         let fits = |limit: Option<u64>| limit.is_none_or(|limit| bytes < limit);
         fits(self.min_peer_limit) && fits(MemberMemory::local(consensus).effective_limit())
     }
@@ -422,7 +422,7 @@ impl CapacityTracker {
 
     /// An upper bound on the extra memory that is needed temporarily: for data that has changed
     /// since the current snapshot started, and for replaying the log after a restart.
-    fn transient_memory(
+    pub(super) fn transient_memory(
         &self,
         consensus: &RaftHandle,
         log: &Log,

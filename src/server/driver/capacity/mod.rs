@@ -65,6 +65,22 @@ impl CapacityTracker {
         }
     }
 
+    /// Whether no command would be rejected, even if `extra_memory` more were in use.
+    pub(crate) fn has_spare_capacity(
+        &self,
+        consensus: &RaftHandle,
+        log: &Log,
+        replica: &Replica,
+        snapshots: &SnapshotManager,
+        extra_memory: u64,
+    ) -> bool {
+        let memory = self.estimated_memory(consensus, replica)
+            + self.transient_memory(consensus, log, replica, snapshots);
+        !log.writes().is_disk_full()
+            && !self.is_volume_full(snapshots)
+            && self.memory.fits_on_all_nodes(consensus, memory + extra_memory)
+    }
+
     /// The resources that the next executor job may use.
     pub(crate) fn job_budget(
         &self,

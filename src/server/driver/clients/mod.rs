@@ -20,7 +20,7 @@ use raft_state::machine::users::Permissions;
 use raft_wire::{Consistency, Reply, ReplyBody};
 
 pub use self::denial::Denial;
-use self::outcomes::RequestMetrics;
+use self::outcomes::{HeldReplies, RequestMetrics};
 pub use self::request_error::RequestError;
 pub use self::requester::ClientIdentity;
 pub use self::requester::{AuthorizeError, Requester};
@@ -109,6 +109,7 @@ pub struct Clients {
     held_bytes: usize,
     /// The requests that were denied in this iteration, for the audit trail.
     denials: Vec<(ClientOrigin, Denial)>,
+    write_replies: HeldReplies,
     metrics: RequestMetrics,
 }
 
@@ -275,11 +276,17 @@ impl Clients {
         Some(("few_descriptors", message))
     }
 
-    /// Counts a new request from the client as pending.
-    pub(crate) fn record_request(&mut self, client: ClientId) {
+    /// Counts new requests from the client as pending.
+    pub(crate) fn record_requests(&mut self, client: ClientId, count: usize) {
         if let Some(state) = self.by_id.get_mut(&client) {
-            state.pending_requests += 1;
+            state.pending_requests += count;
         }
+    }
+
+    /// How many more requests the client may have pending.
+    pub(crate) fn request_allowance(&self, client: ClientId) -> usize {
+        let pending = self.by_id.get(&client).map_or(0, |state| state.pending_requests);
+        MAX_PENDING_REQUESTS.saturating_sub(pending)
     }
 
     /// Removes a disconnected client, and drops its pending replies and parked reads.
@@ -293,9 +300,19 @@ impl Clients {
     /// Responds to a request. `encode` appends the reply to the client's buffer. Does nothing if
     /// the client has disconnected.
     pub fn reply(&mut self, client: ClientId, encode: impl FnOnce(&mut BytesMut)) {
+        self.finish_write_replies();
+        self.reply_to_many(client, 1, encode);
+    }
+
+    fn reply_to_many(
+        &mut self,
+        client: ClientId,
+        request_count: usize,
+        encode: impl FnOnce(&mut BytesMut),
+    ) {
         let Some(state) = self.by_id.get_mut(&client) else { return };
         self.held_bytes += state.append_reply(encode);
-        state.pending_requests = state.pending_requests.saturating_sub(1);
+        state.pending_requests = state.pending_requests.saturating_sub(request_count);
         if !std::mem::replace(&mut state.is_dirty, true) {
             self.dirty.push(client);
         }
@@ -311,6 +328,7 @@ impl Clients {
         if frames.len() <= MAX_REUSED_BUFFER_BYTES {
             return self.reply(client, |out| out.unsplit(frames));
         }
+        self.finish_write_replies();
         let Some(state) = self.by_id.get_mut(&client) else { return };
         if !state.replies.is_empty() {
             let earlier = state.take_buffer();
@@ -440,12 +458,15 @@ impl Clients {
         self.by_id.get(&client).map_or(0, |state| state.unsent_bytes)
     }
 
-    /// Passes the next client's replies to the shell (the node's I/O layer). Returns whether there
+    /// Passes all queued replies to the shell (the node's I/O layer). Returns whether there
     /// were any.
     pub(crate) fn flush(&mut self, outbox: &mut Outbox) -> bool {
-        let Some((client, replies)) = self.take_replies() else { return false };
-        outbox.push_output(DriverOutput::SendToClient { client, replies });
-        true
+        let mut had_replies = false;
+        while let Some((client, replies)) = self.take_replies() {
+            outbox.push_output(DriverOutput::SendToClient { client, replies });
+            had_replies = true;
+        }
+        had_replies
     }
 
     /// Takes the next chunk of replies from any client that has some.

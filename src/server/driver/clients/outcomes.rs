@@ -1,17 +1,22 @@
 //! Completes requests and records their latency. A write succeeds, is rejected, or has an unknown
 //! outcome.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
 use raft_model::{LogId, Time};
 use raft_ops::metrics::Histogram;
 use raft_state::machine::fields::MAX_COMMAND_BYTES;
 use raft_state::machine::users::FOREIGN_SESSION_RESPONSE;
-use raft_wire::{ReplyBody, encode_write_reply};
+use raft_wire::{ReplyBody, WriteReplies, encode_write_reply};
 
 use super::denial::Denial;
 use super::request_error::RequestError;
 use super::{ClientRead, Clients};
-use crate::driver::consensus::Waiter;
+use crate::driver::consensus::{ClientId, Waiter};
+
+/// Holding a reply back copies it once more, which only pays for a short one.
+const MAX_HELD_RESPONSE_BYTES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct RequestMetrics {
@@ -20,12 +25,24 @@ pub(crate) struct RequestMetrics {
     pub(crate) failed_writes: u64,
 }
 
+/// The replies to writes that one client sent together. They share one lookup of the client and one
+/// latency sample.
+#[derive(Debug, Default)]
+pub(super) struct HeldReplies {
+    /// The client, and when its requests arrived. `None` if there are no replies.
+    group: Option<(ClientId, Time)>,
+    latency: Duration,
+    frames: WriteReplies,
+}
+
 impl Clients {
     pub(crate) const fn metrics(&self) -> &RequestMetrics {
         &self.metrics
     }
 
-    /// Responds to a write that was applied as the entry `entry_id`.
+    /// Responds to a write that was applied as the entry `entry_id`. A short reply is held back until
+    /// [`Clients::finish_write_replies`].
+    #[inline(always)]
     pub(crate) fn complete_write(
         &mut self,
         now: Time,
@@ -42,10 +59,29 @@ impl Clients {
                 format!("the command was applied, but its reply has {} bytes", response.len());
             return self.reply_unknown_outcome(waiter, &message);
         }
-        self.metrics.write_latency.record(now.since(waiter.received_at));
-        self.reply(waiter.client, |out| {
-            encode_write_reply(waiter.request_id, entry_id, response, out)
-        });
+        if response.len() > MAX_HELD_RESPONSE_BYTES {
+            self.metrics.write_latency.record(now.since(waiter.received_at));
+            return self.reply(waiter.client, |out| {
+                encode_write_reply(waiter.request_id, entry_id, response, out)
+            });
+        }
+        let group = (waiter.client, waiter.received_at);
+        if self.write_replies.group != Some(group) {
+            self.finish_write_replies();
+            self.write_replies.group = Some(group);
+            self.write_replies.latency = now.since(waiter.received_at);
+        }
+        self.write_replies.frames.push(waiter.request_id, entry_id, response);
+    }
+
+    /// Queues the replies that [`Clients::complete_write`] has held back.
+    pub(crate) fn finish_write_replies(&mut self) {
+        let Some((client, _)) = self.write_replies.group.take() else { return };
+        let mut frames = std::mem::take(&mut self.write_replies.frames);
+        self.metrics.write_latency.record_many(self.write_replies.latency, frames.count());
+        self.reply_to_many(client, frames.count() as usize, |out| frames.encode(out));
+        frames.clear();
+        self.write_replies.frames = frames;
     }
 
     /// Responds to an applied write with the reply that the executor has encoded.

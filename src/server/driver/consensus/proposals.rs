@@ -2,14 +2,18 @@
 //! here until the core has appended or rejected the proposal.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft_consensus::{Input, RequestToken};
+use raft_consensus::{CommandAppender, Input, RequestToken};
 use raft_model::{BatchBuilder, EntryKind, Index, LogTime, Time};
 
-use super::RaftHandle;
 use super::output::ClientId;
 use super::tokens::TokenKind;
+use super::{NodeLimits, RaftHandle};
+
+/// The longest timeout that a request can set.
+const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A client request that is waiting for its response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,6 +23,24 @@ pub(crate) struct Waiter {
     pub(crate) request_id: u64,
     pub(crate) received_at: Time,
     pub(crate) deadline: Time,
+}
+
+impl Waiter {
+    /// `timeout_ms` is the request's timeout, or 0 for the default.
+    #[inline]
+    pub(crate) fn new(
+        client: ClientId,
+        request_id: u64,
+        timeout_ms: u32,
+        now: Time,
+        limits: &NodeLimits,
+    ) -> Waiter {
+        let timeout = match timeout_ms {
+            0 => limits.request_timeout,
+            millis => Duration::from_millis(u64::from(millis)).min(MAX_REQUEST_TIMEOUT),
+        };
+        Waiter { client, request_id, received_at: now, deadline: now + timeout }
+    }
 }
 
 /// A proposal that the core hasn't accepted or rejected yet.
@@ -46,6 +68,10 @@ impl RaftHandle {
         self.proposals.pending.push_back(proposal);
         self.proposals.next_id += 1;
         self.handle(Input::Propose { token, kind, bytes });
+    }
+
+    pub(crate) fn command_appender(&mut self) -> Option<CommandAppender<'_>> {
+        self.raft.command_appender(self.outbox.now)
     }
 
     /// Proposes an entry on behalf of the node itself rather than a client.

@@ -12,14 +12,14 @@ use raft_model::{Batch, IndexRange};
 use raft_state::machine::Error;
 use raft_state::machine::snapshot::SnapshotImage;
 
-use super::machine_jobs::{self, AppliedEntry, MachineQuery, MachineReport};
+use super::machine_jobs::{self, MachineQuery, MachineReport};
 use super::{JobScheduler, RunningJob};
 use crate::driver::access::AccessControl;
 use crate::driver::clients::{ClientRead, Clients};
 use crate::driver::consensus::{DriverOutput, FatalError, Job, JobReport, Outbox, RaftHandle};
 use crate::driver::log::{Log, STALL_TIMEOUT};
 use crate::driver::replica::Replica;
-use crate::driver::service::{CustomMachineService, MachineState};
+use crate::driver::service::{AppliedRun, CustomMachineService, MachineState};
 
 /// The maximum number of entries or queries per job. The event loop sends all their replies in one
 /// iteration.
@@ -49,7 +49,7 @@ pub(crate) enum MachineResult {
     Applied {
         state: MachineState,
         batches: Vec<Batch>,
-        entries: Vec<AppliedEntry>,
+        run: AppliedRun,
     },
     Queried(Vec<(ClientRead, Result<BytesMut, Error>)>),
     Image(Box<SnapshotImage>),
@@ -183,8 +183,8 @@ impl JobScheduler {
                 outbox.defer_drop(Box::new(report));
                 return Ok(None);
             }
-            (MachineJob::Apply(batches), MachineReport::Applied { state, entries }) => {
-                MachineResult::Applied { state, batches, entries }
+            (MachineJob::Apply(batches), MachineReport::Applied { state, run }) => {
+                MachineResult::Applied { state, batches, run }
             }
             (MachineJob::TakeImage, MachineReport::Image(image)) => MachineResult::Image(image),
             (job, report) => unreachable!("{report:?} isn't the result of {job:?}"),

@@ -10,35 +10,23 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use raft_model::Batch;
 use raft_state::machine::Error;
-use raft_state::machine::apply::ApplyResult;
 use raft_state::machine::snapshot::SnapshotImage;
 
 use super::slow_jobs::LONG_JOB_THRESHOLD;
 use crate::driver::consensus::{FatalError, Job, Stopwatch};
-use crate::driver::service::{CustomMachineService, MachineState};
+use crate::driver::service::{AppliedRun, CustomMachineService, MAX_RESPONSE_BYTES, MachineState};
 
 /// Equal to the threshold of `slow_jobs`, so a job that uses its full time slice counts as long.
 const TIME_SLICE: Duration = LONG_JOB_THRESHOLD;
 
-/// A job also stops once its responses reach this total size.
-const MAX_RESPONSE_BYTES: usize = 4 << 20;
-
 #[derive(Debug)]
 pub(crate) enum MachineReport {
     /// A prefix of the job's entries was applied and committed, resulting in `state`.
-    Applied { state: MachineState, entries: Vec<AppliedEntry> },
+    Applied { state: MachineState, run: AppliedRun },
     /// The responses to a prefix of the job's queries.
     Queried(Vec<Result<BytesMut, Error>>),
     /// The point-in-time view of the state from which a snapshot is written.
     Image(Box<SnapshotImage>),
-}
-
-#[derive(Debug)]
-pub(crate) struct AppliedEntry {
-    pub(crate) result: ApplyResult,
-    /// The cost of applying the entry, in units of state machine work.
-    pub(crate) steps: usize,
-    pub(crate) response: Vec<u8>,
 }
 
 pub(super) struct MachineQuery {
@@ -51,21 +39,14 @@ pub(super) fn apply_job(mut machine: Box<dyn CustomMachineService>, batches: Vec
     new_job(move |elapsed| {
         // A preceding restore is committed as a separate batch.
         machine.commit()?;
-        let mut entries = Vec::new();
-        let mut response_bytes = 0;
-        for entry in batches.iter().flat_map(Batch::iter) {
-            let (result, steps) = machine.apply(entry)?;
-            let response = machine.last_response().to_vec();
-            response_bytes += response.len();
-            entries.push(AppliedEntry { result, steps, response });
-            // The driver may want a snapshot of the state at a checkpoint.
-            let is_checkpoint = matches!(result, ApplyResult::Point { .. });
-            if is_checkpoint || is_budget_exhausted(elapsed(), response_bytes) {
+        let mut run = AppliedRun::default();
+        for batch in &batches {
+            if !machine.apply(batch, &mut run, &mut |_| elapsed() < TIME_SLICE)? {
                 break;
             }
         }
         machine.commit()?;
-        Ok(MachineReport::Applied { state: MachineState(machine), entries })
+        Ok(MachineReport::Applied { state: MachineState(machine), run })
     })
 }
 

@@ -23,6 +23,7 @@ pub(crate) struct EntryCache {
 
 impl EntryCache {
     /// Encodes an entry and adds it after the last one.
+    #[inline(always)]
     pub(super) fn append(&mut self, header: EntryHeader, payload: &[u8]) {
         if !self.proposed.has_capacity_for(payload) {
             self.seal();

@@ -116,6 +116,12 @@ impl Log {
         self.cache.append(EntryHeader { time, ..header }, payload);
     }
 
+    /// Appends an entry that has the same term and times as the previous one.
+    #[inline]
+    pub(crate) fn append_to_run(&mut self, header: EntryHeader, payload: &[u8]) {
+        self.cache.append(header, payload);
+    }
+
     /// Turns the entries appended since the last call into a batch; see [`EntryCache::seal`].
     pub(crate) fn seal(&mut self) {
         self.cache.seal();

@@ -1,21 +1,18 @@
 //! Applies committed entries to the state machine, a batch at a time.
 //!
-//! The driver gets entries from `next_batch`, calls `apply` and `on_entry_applied` for each, and
+//! The driver gets entries from `next_batch`, calls `apply`, then `on_entry_applied` for each, and
 //! then `finish_batch` and `notify_applied`. Some entries need a *job* on the executor thread: all
 //! entries of a custom state machine, and *heavy* entries, which have too many effects for the
 //! event loop.
 
-use std::mem;
-
 use raft_consensus::Input;
 use raft_model::{Batch, EntryRef, Index, IndexRange};
-use raft_state::machine::apply::ApplyResult;
 
 use super::Replica;
 use super::pending_writes::DecidedWrite;
 use crate::driver::consensus::{FatalError, Outbox, RaftHandle};
 use crate::driver::log::Log;
-use crate::driver::service::MachineState;
+use crate::driver::service::{AppliedRun, MachineState};
 
 /// The copy-on-write cost of one change to a shared state, in addition to its own bytes: the page
 /// of its key, and the tree nodes above that page.
@@ -31,7 +28,6 @@ const MAX_COUNTED_CHANGES: usize = 2048;
 pub(super) struct CopyEstimate {
     /// The total for all finished batches.
     bytes: u64,
-    changes_in_batch: usize,
 }
 
 impl Replica {
@@ -87,18 +83,15 @@ impl Replica {
         consensus.fail(FatalError::Corrupt(message));
     }
 
-    /// Applies the next entry to the store. Also returns its cost in steps (units of state machine
-    /// work).
-    #[inline]
+    /// Applies a prefix of `entries` to the store, for about `max_steps` units of work. `run` must
+    /// be empty. After an error, it holds the results of the preceding entries.
     pub(crate) fn apply(
         &mut self,
-        entry: EntryRef<'_>,
-    ) -> Result<(ApplyResult, usize), FatalError> {
-        let (result, steps) = self.machine.apply(entry)?;
-        // One step is the entry itself, and each further step counts as a change.
-        self.copy_estimate.changes_in_batch +=
-            steps.saturating_sub(1).clamp(1, MAX_COUNTED_CHANGES);
-        Ok((result, steps))
+        entries: &Batch,
+        max_steps: usize,
+        run: &mut AppliedRun,
+    ) -> Result<(), FatalError> {
+        self.machine.apply(entries, run, &mut |run| run.steps < max_steps).map(drop)
     }
 
     /// Adopts the state of a custom state machine after a job.
@@ -122,8 +115,10 @@ impl Replica {
     }
 
     /// Finishes an applied batch, and returns an estimate of the bytes that it copied.
-    pub(crate) fn finish_batch(&mut self, batch: &Batch) -> u64 {
-        let change_count = mem::take(&mut self.copy_estimate.changes_in_batch);
+    pub(crate) fn finish_batch(&mut self, batch: &Batch, run: &AppliedRun) -> u64 {
+        // One step is the entry itself, and each further step counts as a change.
+        let changes = run.entries.iter().map(|entry| entry.steps.saturating_sub(1));
+        let change_count: usize = changes.map(|count| count.clamp(1, MAX_COUNTED_CHANGES)).sum();
         let copied_bytes = batch.bytes_len() as u64 + change_count as u64 * COPIED_BYTES_PER_CHANGE;
         self.copy_estimate.bytes += copied_bytes;
         copied_bytes

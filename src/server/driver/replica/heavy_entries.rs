@@ -33,18 +33,27 @@ pub(super) struct HeavyEntry {
 }
 
 impl Replica {
-    /// Defers the next entry to a job if it is heavy, and returns whether it was deferred.
-    /// `entries` must contain `entry`.
-    #[inline]
-    pub(crate) fn defer_if_heavy(&mut self, entry: EntryRef<'_>, entries: &Batch) -> bool {
+    /// Returns the prefix of `entries` that the event loop may apply. If the first entry is heavy,
+    /// defers it to a job instead.
+    pub(crate) fn light_prefix(&mut self, entries: &Batch) -> Option<Batch> {
         let min_effects = if self.treats_data_as_large() {
             LOW_EFFECTS_THRESHOLD
         } else {
             HEAVY_EFFECTS_THRESHOLD
         };
-        if entry.bytes().len() < min_effects * MIN_EFFECT_BYTES {
-            return false;
+        if entries.bytes_len() < min_effects * MIN_EFFECT_BYTES {
+            return Some(entries.clone());
         }
+        let is_large = |position| entries.entry_bytes(position) >= min_effects * MIN_EFFECT_BYTES;
+        if is_large(0) && self.defer_if_heavy(entries.iter().next()?, entries, min_effects) {
+            return None;
+        }
+        // Whether a later entry is heavy depends on the state that precedes it.
+        let small_count = (1..entries.len()).take_while(|position| !is_large(*position)).count();
+        entries.slice(entries.first().index, entries.first().index + small_count as u64)
+    }
+
+    fn defer_if_heavy(&mut self, entry: EntryRef<'_>, entries: &Batch, min_effects: usize) -> bool {
         let id = entry.id();
         let had_job = self.heavy_entry.as_ref().is_some_and(|heavy| heavy.batch.first() == id);
         let executor = self.machine.executor();

@@ -32,9 +32,10 @@ pub(super) struct PendingWrites {
 
 impl PendingWrites {
     /// Registers the client whose proposal was appended as the entry `id`.
+    #[inline(always)]
     pub(super) fn push(&mut self, id: LogId, waiter: Waiter) {
         if let Some(last) = self.pending.back() {
-            assert!(last.id.index < id.index, "{id} was appended after {}", last.id);
+            assert!(last.id.index < id.index, "an earlier entry was appended after {}", last.id);
         }
         self.earliest_deadline =
             Some(self.earliest_deadline.map_or(waiter.deadline, |at| at.min(waiter.deadline)));

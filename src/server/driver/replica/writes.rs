@@ -9,7 +9,7 @@ use raft_state::machine::users::PermissionChange;
 
 use super::Replica;
 use crate::driver::clients::{Clients, RequestError};
-use crate::driver::consensus::{NodeEvent, Outbox, RaftHandle, Waiter};
+use crate::driver::consensus::{NodeEvent, NodeLimits, Outbox, RaftHandle, Waiter};
 
 /// A write that takes this long to commit is reported.
 const SLOW_COMMIT_THRESHOLD: Duration = Duration::from_millis(250);
@@ -29,6 +29,22 @@ impl Replica {
         Ok((EntryKind::COMMAND, self.machine.validate_command(command, consensus.limits())?))
     }
 
+    /// Whether a command is valid at `feature_level`, and can be logged as it is.
+    #[inline]
+    pub(crate) fn is_plain_command(
+        &self,
+        command: &[u8],
+        limits: &NodeLimits,
+        feature_level: u32,
+    ) -> bool {
+        !PermissionChange::matches_tag(command)
+            && !self.needs_execution(command)
+            && self
+                .machine
+                .validate_command(command, limits)
+                .is_ok_and(|level| level <= feature_level)
+    }
+
     /// Whether this command or query goes through the executor instead of being applied or served
     /// directly.
     pub(crate) fn needs_execution(&self, request: &[u8]) -> bool {
@@ -36,7 +52,7 @@ impl Replica {
     }
 
     /// Registers the client whose write was appended as the entry `id`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn register_waiter(&mut self, id: LogId, waiter: Waiter) {
         self.writes.push(id, waiter);
     }
@@ -52,9 +68,11 @@ impl Replica {
 
     pub(super) fn record_commit_latency(&mut self, outbox: &mut Outbox, range: IndexRange) {
         let mut max_latency = Duration::ZERO;
-        for received_at in self.writes.arrival_times(range) {
+        let mut arrivals = self.writes.arrival_times(range).peekable();
+        while let Some(received_at) = arrivals.next() {
+            let count = 1 + std::iter::from_fn(|| arrivals.next_if_eq(&received_at)).count();
             let latency = outbox.now().since(received_at);
-            self.commit_latency.record(latency);
+            self.commit_latency.record_many(latency, count as u32);
             max_latency = max_latency.max(latency);
         }
         if max_latency >= SLOW_COMMIT_THRESHOLD {

@@ -24,7 +24,7 @@ use raft_wire::RequestBody;
 
 use super::machine_type::MachineType;
 use super::streams::StreamService;
-use super::{MachineService, StateGrowth, StateUsage};
+use super::{AppliedRun, MachineService, StateGrowth, StateUsage};
 use crate::driver::clients::{AuthorizeError, RequestError, Requester};
 use crate::driver::consensus::{FatalError, NodeLimits};
 
@@ -51,14 +51,12 @@ pub(super) struct MachineAdapter<M> {
     committed: CommonState,
     /// The state hash at the last checkpoint (an entry at which the nodes compare their hashes).
     last_checkpoint: Option<CheckpointReport>,
-    /// The response to the last applied entry.
-    last_response: BytesMut,
 }
 
 impl<M: Machine> MachineAdapter<M> {
     pub(super) fn new(state: ReplicatedState<CustomMachine<M>>) -> MachineAdapter<M> {
         let committed = CommonState::default();
-        MachineAdapter { state, committed, last_checkpoint: None, last_response: BytesMut::new() }
+        MachineAdapter { state, committed, last_checkpoint: None }
     }
 
     pub(super) fn from_snapshot(
@@ -80,6 +78,37 @@ impl<M: Machine> MachineAdapter<M> {
 
     fn shared(&self) -> &Arc<SharedMachine<M>> {
         &self.state.machine.shared
+    }
+
+    fn apply_entry(
+        &mut self,
+        entry: EntryRef<'_>,
+        out: &mut BytesMut,
+    ) -> Result<ApplyResult, FatalError> {
+        let id = entry.id();
+        // `decode` doesn't go through the state machine instance, so it needs its own panic guard.
+        // If panics abort, nothing is caught, and `daemon::with_apply_context` lets the panic hook
+        // name the entry.
+        let apply = || catch_panic("decode a command", || Ok(self.state.apply(entry, out)));
+        let outcome = daemon::with_apply_context(id, apply);
+        let fatal_error = match self.shared().check_failure().and(outcome) {
+            Ok(Ok(applied)) => {
+                if let ApplyResult::Point { report, .. } = applied {
+                    self.last_checkpoint = Some(report);
+                }
+                return Ok(applied);
+            }
+            // The entry needs a newer version of the program.
+            Ok(Err(error)) => FatalError::UpgradeRequired(error.to_string()),
+            Err(MachineError::Panicked { message, .. }) => {
+                FatalError::Panic(format!("{message}; {}", daemon::explain_apply_panic(id)))
+            }
+            Err(machine_error) => FatalError::Panic(format!("entry {id}: {machine_error}")),
+        };
+        // The state machine has already received the earlier entries of this batch. Another job
+        // would apply them again, so make all later calls fail.
+        self.shared().retire();
+        Err(fatal_error)
     }
 
     fn commit_batch(&mut self) -> Result<(), Error> {
@@ -216,46 +245,25 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
         }
     }
 
-    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(ApplyResult, usize), FatalError> {
-        self.last_response.clear();
-        let id = entry.id();
-        // `decode` doesn't go through the state machine instance, so it needs its own panic guard.
-        // If panics abort, nothing is caught, and `daemon::with_apply_context` lets the panic hook
-        // name the entry.
-        let apply = || {
-            catch_panic("decode a command", || Ok(self.state.apply(entry, &mut self.last_response)))
-        };
-        let outcome = daemon::with_apply_context(id, apply);
-        let fatal_error = match self.shared().check_failure().and(outcome) {
-            Ok(Ok(applied)) => {
-                if let ApplyResult::Point { report, .. } = applied {
-                    self.last_checkpoint = Some(report);
-                }
-                return Ok((applied, self.state.last_apply_steps));
+    fn apply(
+        &mut self,
+        entries: &Batch,
+        run: &mut AppliedRun,
+        has_budget: &mut dyn FnMut(&AppliedRun) -> bool,
+    ) -> Result<bool, FatalError> {
+        for entry in entries.iter() {
+            let result = self.apply_entry(entry, &mut run.responses)?;
+            if !run.push(&result, self.state.last_apply_steps) || !has_budget(run) {
+                return Ok(false);
             }
-            // The entry needs a newer version of the program.
-            Ok(Err(error)) => FatalError::UpgradeRequired(error.to_string()),
-            Err(MachineError::Panicked { message, .. }) => {
-                FatalError::Panic(format!("{message}; {}", daemon::explain_apply_panic(id)))
-            }
-            Err(machine_error) => FatalError::Panic(format!("entry {id}: {machine_error}")),
-        };
-        // The state machine has already received the earlier entries of this batch. Another job
-        // would apply them again, so make all later calls fail.
-        self.shared().retire();
-        Err(fatal_error)
+        }
+        Ok(true)
     }
 
     fn replay(&mut self, entries: &Batch) -> Result<(), FatalError> {
         self.commit()?;
-        for entry in entries.iter() {
-            self.apply(entry)?;
-        }
+        self.apply_all(entries)?;
         self.commit()
-    }
-
-    fn last_response(&self) -> &[u8] {
-        &self.last_response
     }
 
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {

@@ -4,6 +4,7 @@
 //! The key-value store implements the whole interface in `kv_server`. [`custom_machine`] adapts a
 //! custom state machine to it.
 
+mod applied;
 mod budget;
 mod custom_machine;
 mod executor;
@@ -15,14 +16,15 @@ use std::any::Any;
 use std::fmt;
 
 use bytes::BytesMut;
-use raft_model::{Batch, EntryRef, Index, LogId, LogTime};
-use raft_state::machine::apply::ApplyResult;
+use raft_model::{Batch, Index, LogId, LogTime};
 use raft_state::machine::checkpoint::CheckpointReport;
 use raft_state::machine::snapshot::{ImageLoader, SnapshotImage};
 use raft_state::machine::state::{CommonState, ReplicatedState};
 use raft_state::machine::{Error, RawMachine};
 use raft_wire::RequestBody;
 
+pub use self::applied::AppliedRun;
+pub(crate) use self::applied::MAX_RESPONSE_BYTES;
 pub use self::budget::MemoryBudget;
 pub(crate) use self::budget::WriteHeadroom;
 pub(crate) use self::custom_machine::CustomMachineService;
@@ -78,10 +80,14 @@ pub trait MachineService: StreamService + Any + Send {
     fn authorize(&self, requester: &Requester, request: &RequestBody)
     -> Result<(), AuthorizeError>;
 
-    /// Applies the next entry. Also returns its cost in steps (units of state machine work).
-    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(ApplyResult, usize), FatalError>;
-    /// The response to the last applied entry. Empty if the entry wasn't a command.
-    fn last_response(&self) -> &[u8];
+    /// Applies the next entries, and adds their results to `run`. Checks `has_budget` after each
+    /// entry. Returns whether the run may continue.
+    fn apply(
+        &mut self,
+        entries: &Batch,
+        run: &mut AppliedRun,
+        has_budget: &mut dyn FnMut(&AppliedRun) -> bool,
+    ) -> Result<bool, FatalError>;
     /// Runs a query as `user`, and appends the response to `out`.
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
     /// Swaps states with `loaded`, a service of the same type that was loaded from a snapshot.
@@ -91,9 +97,16 @@ pub trait MachineService: StreamService + Any + Send {
     fn advance_to(self: Box<Self>, index: Index, time: LogTime) -> Box<dyn MachineService>;
 
     /// Applies entries before the node starts serving.
-    fn replay(&mut self, entries: &Batch) -> Result<(), FatalError> {
-        for entry in entries.iter() {
-            self.apply(entry)?;
+    fn replay(&mut self, entries: &Batch) -> Result<(), FatalError>;
+
+    /// Applies all of `entries`, and discards their results.
+    fn apply_all(&mut self, entries: &Batch) -> Result<(), FatalError> {
+        let mut run = AppliedRun::default();
+        let mut remaining = Some(entries.clone());
+        while let Some(batch) = remaining {
+            self.apply(&batch, &mut run, &mut |_| true)?;
+            remaining = batch.slice(self.common().applied().index.next(), batch.last().index);
+            run.clear();
         }
         Ok(())
     }

@@ -31,7 +31,11 @@ impl RequestBudget {
         self.remaining_requests == self.client_floor
     }
 
-    pub(crate) const fn count_request(&mut self) {
-        self.remaining_requests -= 1;
+    pub(crate) const fn remaining_for_client(&self) -> usize {
+        self.remaining_requests - self.client_floor
+    }
+
+    pub(crate) const fn count_requests(&mut self, count: usize) {
+        self.remaining_requests -= count;
     }
 }

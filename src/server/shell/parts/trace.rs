@@ -18,7 +18,7 @@ const SENT_EVENT: &str = "sent";
 const RECEIVED_EVENT: &str = "received";
 
 #[inline]
-fn is_enabled() -> bool {
+pub(crate) fn is_enabled() -> bool {
     log_enabled!(target: WIRE, Level::Trace)
 }
 

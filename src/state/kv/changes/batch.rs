@@ -16,7 +16,8 @@
 //! *copied bytes*: the keys, values and session names that can't be referenced in the payload.
 //! Depending on the tag, the expiry is a log time or the span of a session name.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
+use raft_model::prefetch::prefetch_for_append;
 use raft_model::{EntryRef, Index, LogTime};
 
 use super::packed::{ByteSpan, EntryChanges, PackedChange, PackedExpiry, SpanResolver, to_u32};
@@ -84,12 +85,15 @@ impl ChangeBuffer {
             self.grow(additional);
         }
         let buffer = &mut self.buffer;
-        buffer.put_u32_le(to_u32(changes.packed.len()));
-        buffer.put_u32_le(to_u32(changes.copied.len()));
+        prefetch_for_append(buffer, additional);
+        let counts = [changes.packed.len(), changes.copied.len()];
+        buffer.extend_from_slice(counts.map(|count| to_u32(count).to_le_bytes()).as_flattened());
         for packed in &changes.packed {
             buffer.extend_from_slice(&encode_change(packed));
         }
-        buffer.extend_from_slice(&changes.copied);
+        if !changes.copied.is_empty() {
+            buffer.extend_from_slice(&changes.copied);
+        }
         // If the changes stayed in the store, each clone of the store would copy them.
         changes.packed.clear();
         changes.copied.clear();

@@ -89,6 +89,7 @@ pub(super) struct SpanResolver<'a> {
 
 impl EntryChanges {
     /// Starts recording the next entry. `payload` is empty if that entry hasn't been encoded yet.
+    #[inline(always)]
     pub(in crate::kv) fn reset(&mut self, index: Index, payload: &[u8]) {
         let start = payload.as_ptr().addr();
         self.index = index;
@@ -103,7 +104,7 @@ impl EntryChanges {
     }
 
     /// Records a write. `expiry` is `None` if the key kept its expiry.
-    #[inline]
+    #[inline(always)]
     pub(in crate::kv) fn push_write(
         &mut self,
         key: &[u8],
@@ -271,6 +272,7 @@ fn clear_and_shrink<T>(buffer: &mut Vec<T>) {
 }
 
 /// Converts a count or an offset within one entry's changes to its stored 32-bit form.
+#[inline]
 pub(super) fn to_u32(count: usize) -> u32 {
     u32::try_from(count).expect("the work of an entry is bounded")
 }

@@ -7,6 +7,7 @@
 //! A page uses the smallest allocator block that fits its contents, and stores short values inline.
 //! So a key has little memory overhead, and copying a shared page rarely touches other memory.
 
+mod hints;
 mod page;
 mod record;
 
@@ -15,6 +16,7 @@ use std::ops::Bound;
 
 use raft_model::Index;
 
+use self::hints::Hints;
 use self::page::{Page, PageBuilder};
 use super::value::{Value, ValueRef};
 use crate::machine::key::{Key, SearchKey};
@@ -64,6 +66,7 @@ impl Record<Value> {
 pub(super) struct RecordMap {
     /// The first page is kept even when it is empty, so that every key maps to a page.
     pages: Tree<Key, Page>,
+    hints: Hints,
 }
 
 /// An occupied or vacant position for a key, like `btree_map::Entry`.
@@ -87,6 +90,7 @@ impl RecordSlot<'_> {
         self.search_result.map_or(Value::Empty, |position| self.page.take_value(position))
     }
 
+    #[inline(always)]
     pub(super) fn set(self, record: RecordRef<'_>) {
         self.page.set(self.search_result, self.key, record);
     }
@@ -96,7 +100,7 @@ impl Default for RecordMap {
     fn default() -> RecordMap {
         let mut pages = Tree::default();
         pages.insert(Key::new(FIRST_PAGE_BOUND), Page::empty());
-        RecordMap { pages }
+        RecordMap { pages, hints: Hints::default() }
     }
 }
 
@@ -119,12 +123,25 @@ impl RecordMap {
     }
 
     /// Calls `update` to read and set the record of `key` with a single search.
+    #[inline(always)]
     pub(super) fn update<T>(&mut self, key: &[u8], update: impl FnOnce(RecordSlot<'_>) -> T) -> T {
+        if let Some((page, position)) = self.follow_hint(key) {
+            let result = update(RecordSlot { page, key, search_result: Ok(position) });
+            if page.is_too_large() {
+                self.split_page_of(key);
+            }
+            return result;
+        }
         self.update_page(key, |_, page| {
             let search_result = page.find(key);
             page.prefetch_for_write(search_result);
             update(RecordSlot { page, key, search_result })
         })
+    }
+
+    #[cold]
+    fn split_page_of(&mut self, key: &[u8]) {
+        self.update_page(key, |_, _| {});
     }
 
     /// Calls `update` with the lower bound and the page that `key` belongs to, then splits the page
@@ -134,7 +151,7 @@ impl RecordMap {
         self.pages.update_floor(&SearchKey::new(key), |lower_bound, page| {
             result = Some(update(lower_bound, page));
             // The tree inserts what this closure returns: a new page with its lower bound.
-            let right = page.split_if_too_large()?;
+            let right = page.is_too_large().then(|| page.split())?;
             Some((shortest_separator(page.last_key(), right.key(0)), right))
         });
         result.expect("no key is before the first page")
@@ -284,7 +301,7 @@ impl RecordMapBuilder {
     pub(super) fn finish(mut self) -> RecordMap {
         let last_page = self.current_page.finish();
         self.add_page(last_page);
-        RecordMap { pages: self.pages.finish() }
+        RecordMap { pages: self.pages.finish(), hints: Hints::default() }
     }
 }
 

@@ -23,9 +23,9 @@ pub(super) use self::builder::PageBuilder;
 use super::RecordRef;
 use super::record::{self, EncodedRecord};
 use crate::kv::value::{Value, ValueRef};
-use crate::machine::key::binary_search;
-use crate::machine::prefetch::{prefetch, prefetch_start};
+use crate::machine::key::{SearchKey, binary_search};
 use crate::machine::tree;
+use raft_model::prefetch::{prefetch, prefetch_start};
 
 /// A page that exceeds either limit is split. Pages are small because resizing a record moves all
 /// later records, and any write copies a shared page.
@@ -149,13 +149,20 @@ impl Page {
 
     /// Prefetches the bytes that a write touches: one record for an existing key, or all records
     /// for a new key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn prefetch_for_write(&self, search_result: Result<usize, usize>) {
         let bytes = match search_result {
             Ok(position) => self.cells().cell(self.record_cell(position)),
             Err(_) => &self.packed.slice[self.keys_end.into()..],
         };
         prefetch(bytes, bytes.len());
+    }
+
+    /// Prefetches the reference count, the offset table and the keys.
+    #[inline(always)]
+    pub(super) fn prefetch_keys(&self) {
+        prefetch_start(&self.packed.header);
+        prefetch(&self.packed.slice, self.keys_end.into());
     }
 
     pub(super) fn prefetch(&self) {
@@ -175,6 +182,7 @@ impl Page {
         self.len() + position
     }
 
+    #[inline(always)]
     pub(super) fn key(&self, position: usize) -> &[u8] {
         self.cells().cell(position)
     }
@@ -197,6 +205,19 @@ impl Page {
         binary_search(self.len(), key, |position| cells.cell(position))
     }
 
+    /// The position of the last key that is at most `key`, or 0 if there is none.
+    #[inline(always)]
+    pub(super) fn floor_position(&self, key: &SearchKey<'_>) -> usize {
+        let cells = self.cells();
+        let ends = cells.end_offsets(&(0..self.len()));
+        let end = |position: usize| usize::from(u16::from_le_bytes(ends[position]));
+        tree::last_matching(
+            ends.len(),
+            #[inline(always)]
+            |position| key.is_at_least_bytes(&cells.0[end(position - 1)..end(position)]),
+        )
+    }
+
     /// The number of keys in the page that are less than `key`.
     pub(super) fn rank(&self, key: &[u8]) -> usize {
         let (Ok(position) | Err(position)) = self.find(key);
@@ -217,7 +238,38 @@ impl Page {
 
     /// Replaces a record, or inserts a new key with its record. `search_result` comes from
     /// [`Page::find`].
+    #[inline(always)]
     pub(super) fn set(
+        &mut self,
+        search_result: Result<usize, usize>,
+        key: &[u8],
+        record: RecordRef<'_>,
+    ) {
+        match search_result {
+            Ok(position) if self.try_overwrite(position, record) => {}
+            _ => self.splice_record(search_result, key, record),
+        }
+    }
+
+    /// Overwrites an inline record with one of the same length, unless the page is shared.
+    #[inline(always)]
+    fn try_overwrite(&mut self, position: usize, record: RecordRef<'_>) -> bool {
+        let encoded = EncodedRecord::new(record);
+        let cell = self.record_cell(position);
+        let range = self.cells().start_offset(cell)..self.cells().start_offset(cell + 1);
+        range.len() == encoded.len()
+            && encoded.external.is_none()
+            && self.external_values().is_empty()
+            && self.packed.with_arc_mut(|packed| {
+                let Some(unshared) = Arc::get_mut(packed) else { return false };
+                encoded.write_to(&mut unshared.slice_mut()[range]);
+                true
+            })
+    }
+
+    /// The general case of [`Page::set`], which may move other cells or the whole page.
+    #[inline(never)]
+    fn splice_record(
         &mut self,
         search_result: Result<usize, usize>,
         key: &[u8],
@@ -344,19 +396,15 @@ impl Page {
         *self = Page::pack(&[self.segment(0..self.len()), right.segment(0..right.len())], external);
     }
 
-    /// Splits off the right half of the keys if the page has grown too large. A half with long keys
-    /// may still be oversized, but only by a few keys, because every write splits it again.
     #[inline]
-    pub(super) fn split_if_too_large(&mut self) -> Option<Page> {
-        let has_external = !self.external_values().is_empty();
-        if fits_one_page(self.len(), self.byte_len(), has_external) {
-            return None;
-        }
-        Some(self.split())
+    pub(super) fn is_too_large(&self) -> bool {
+        !fits_one_page(self.len(), self.byte_len(), !self.external_values().is_empty())
     }
 
+    /// Splits off the right half of the keys. A half with long keys may still be oversized, but
+    /// only by a few keys, because every write splits it again.
     #[inline(never)]
-    fn split(&mut self) -> Page {
+    pub(super) fn split(&mut self) -> Page {
         let has_external = !self.external_values().is_empty();
         let half = self.len() / 2;
         let mut left_external = self.take_external_values();

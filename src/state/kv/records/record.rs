@@ -31,6 +31,7 @@ const TAG_BYTES: usize = 1;
 const METADATA_FIELD_COUNT: usize = 3;
 const NARROW_INT_BYTES: usize = 5;
 const WIDE_INT_BYTES: usize = 8;
+const NARROW_HEADER_BYTES: usize = TAG_BYTES + METADATA_FIELD_COUNT * NARROW_INT_BYTES;
 const MAX_HEADER_BYTES: usize = TAG_BYTES + METADATA_FIELD_COUNT * WIDE_INT_BYTES;
 
 /// Decodes a record. `external_value` is called if the value isn't inline.
@@ -75,7 +76,7 @@ pub(super) struct EncodedRecord<'a> {
 }
 
 impl<'a> EncodedRecord<'a> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn new(record: RecordRef<'a>) -> EncodedRecord<'a> {
         let Record { value, version, mod_index, create_index } = record;
         let (value_tag, inline, external) = match value.as_contiguous() {
@@ -86,22 +87,22 @@ impl<'a> EncodedRecord<'a> {
         };
         let all_bits = version | mod_index.0 | create_index.0;
         let is_narrow = all_bits >> (8 * NARROW_INT_BYTES) == 0;
-        let width = if is_narrow { NARROW_INT_BYTES } else { WIDE_INT_BYTES };
-
         let mut header = [0; MAX_HEADER_BYTES];
-        header[0] = if is_narrow { value_tag } else { value_tag | WIDE_FLAG };
-        for (index, number) in [version, mod_index.0, create_index.0].into_iter().enumerate() {
-            // A fixed-length copy is fastest. The high zero bytes of a narrow integer are
-            // overwritten by the next one.
-            header[TAG_BYTES + index * width..][..WIDE_INT_BYTES]
-                .copy_from_slice(&number.to_le_bytes());
+        if !is_narrow {
+            header[0] = value_tag | WIDE_FLAG;
+            let numbers = [version, mod_index.0, create_index.0].map(u64::to_le_bytes);
+            header[TAG_BYTES..].copy_from_slice(numbers.as_flattened());
+            return EncodedRecord { header, header_len: MAX_HEADER_BYTES, inline, external };
         }
-        EncodedRecord {
-            header,
-            header_len: TAG_BYTES + METADATA_FIELD_COUNT * width,
-            inline,
-            external,
-        }
+        // A narrow header is assembled in registers.
+        let field =
+            |index, number| u128::from(number) << (8 * (TAG_BYTES + index * NARROW_INT_BYTES));
+        let narrow = u128::from(value_tag)
+            | field(0, version)
+            | field(1, mod_index.0)
+            | field(2, create_index.0);
+        header[..NARROW_HEADER_BYTES].copy_from_slice(&narrow.to_le_bytes());
+        EncodedRecord { header, header_len: NARROW_HEADER_BYTES, inline, external }
     }
 
     pub(super) fn header(&self) -> &[u8] {
@@ -109,9 +110,14 @@ impl<'a> EncodedRecord<'a> {
     }
 
     /// Writes the record into `cell`, which must have exactly the record's length.
+    #[inline(always)]
     pub(super) fn write_to(&self, cell: &mut [u8]) {
         let (header, inline) = cell.split_at_mut(self.header_len);
-        header.copy_from_slice(self.header());
+        // A copy of constant length needs no call.
+        match header.len() {
+            NARROW_HEADER_BYTES => header.copy_from_slice(&self.header[..NARROW_HEADER_BYTES]),
+            _ => header.copy_from_slice(&self.header),
+        }
         inline.copy_from_slice(self.inline);
     }
 

@@ -7,6 +7,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::kv::{MAX_KEY_BYTES, MapKind};
+use crate::machine::tree::GROUP_SIZE;
 
 /// An owned copy of a record that supports equality checks.
 #[derive(Clone, PartialEq, Debug)]
@@ -223,4 +224,65 @@ fn page_is_reallocated_only_when_its_size_class_changes() {
     // The page needs 1,481 to 1,831 bytes. The size classes are 1,536, 1,792 and 2,048 bytes.
     assert_eq!(count_reallocations(&mut (50..=400)), 2);
     assert_eq!(count_reallocations(&mut (50..=400).rev()), 2);
+}
+
+#[test]
+fn fresh_hints_lead_to_every_existing_key() {
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut keys: Vec<_> = (0..20_000).map(|_| random_key(&mut rng, MAX_VARIANTS)).collect();
+    // These keys are equal when they are padded with zeros.
+    keys.splice(0..0, (1..=2 * GROUP_SIZE).rev().map(|length| vec![0; length]));
+    let mut records = build_records(keys.iter().cloned(), &[1; 300]);
+    for group in keys.chunks_exact(GROUP_SIZE) {
+        records.look_ahead(group.iter().map(Vec::as_slice));
+        // Every third command writes nothing.
+        for (_, key) in group.iter().enumerate().filter(|(index, _)| index % 3 != 1) {
+            assert!(records.follow_hint(key).is_some(), "{key:?}");
+        }
+    }
+}
+
+#[test]
+fn outdated_hints_change_neither_results_nor_clones() {
+    for variant_count in 1..=MAX_VARIANTS {
+        let mut rng = StdRng::seed_from_u64(variant_count as u64);
+        let (mut records, mut model) = (RecordMap::default(), Model::new());
+        let mut earlier = (records.clone(), model.clone());
+        for round in 0..600 {
+            let keys: Vec<_> =
+                (0..GROUP_SIZE).map(|_| random_key(&mut rng, variant_count)).collect();
+            records.look_ahead(keys.iter().map(Vec::as_slice));
+            if round % 100 == 99 {
+                assert_matches_model(&earlier.0, &earlier.1);
+                earlier = (records.clone(), model.clone());
+            }
+            for key in &keys {
+                if rng.random_ratio(if (200..400).contains(&round) { 9 } else { 1 }, 10) {
+                    assert_eq!(records.remove(key).is_some(), model.remove(key).is_some());
+                    continue;
+                }
+                let record = random_record(&mut rng, variant_count);
+                let expected = model.insert(key.clone(), to_model_record(record.as_ref()));
+                records.update(key, |slot| {
+                    assert_eq!(slot.record().map(to_model_record), expected);
+                    slot.set(record.as_ref());
+                });
+            }
+        }
+        assert_matches_model(&records, &model);
+    }
+}
+
+#[test]
+fn page_that_grows_through_hints_is_split() {
+    let keys: Vec<_> = (0..GROUP_SIZE as u8).rev().map(|byte| vec![byte]).collect();
+    let mut records = build_records(keys.iter().cloned(), b"");
+    records.look_ahead(keys.iter().map(Vec::as_slice));
+    for key in &keys {
+        records.update(key, |slot| {
+            let record = slot.record().unwrap().with_value(ValueRef::Plain(&[1; 400]));
+            slot.set(record);
+        });
+    }
+    assert!(records.pages.iter().count() > 2);
 }

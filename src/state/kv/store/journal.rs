@@ -147,7 +147,7 @@ impl ChangeJournal {
 
     /// Adds a change. The store calls this for every change; for an uncovered key, only the log
     /// index is kept.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(
         &mut self,
         id: ChangeId,

@@ -44,6 +44,7 @@ pub(super) enum TouchKind {
 impl Store {
     /// Resets the change records for the entry at `index`. `payload` is empty while a leader
     /// executes a request, because the entry isn't encoded yet.
+    #[inline(always)]
     pub(crate) fn start_entry(&mut self, index: Index, payload: &[u8]) {
         self.changes.reset(index, payload);
         self.has_started_command = false;
@@ -72,7 +73,7 @@ impl Store {
     }
 
     /// Records a write of a value. `expiry` is `None` if the write didn't set an expiry.
-    #[inline]
+    #[inline(always)]
     pub(super) fn record_write(
         &mut self,
         key: &[u8],

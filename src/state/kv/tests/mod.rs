@@ -16,6 +16,7 @@ mod leases;
 mod maps;
 mod operations;
 mod permissions;
+mod plain_put;
 mod properties;
 mod put_with_session;
 mod queries;

@@ -52,6 +52,7 @@ pub fn encode_command(
 
 /// Splits the output of [`encode_command`], after [`split_machine_name`], into the session header and the
 /// command body.
+#[inline(always)]
 pub fn split_command(command: &[u8]) -> Result<(Option<SessionHeader<'_>>, &[u8]), DecodeError> {
     let mut reader = ByteReader::new(command);
     Ok((SessionHeader::decode(&mut reader)?, reader.rest()))

@@ -82,11 +82,15 @@ impl<M: Machine> CustomMachine<M> {
     }
 
     /// Strips the name prefix, which must match this state machine.
+    #[inline(always)]
     fn strip_name(bytes: &[u8]) -> Result<&[u8], Error> {
-        match split_machine_name(bytes)? {
-            (Some(name), rest) if name == M::NAME => Ok(rest),
-            (other_name, _) => Err(format!("it is for {}", describe_machine(other_name)).into()),
+        if let Some(name_and_rest) = bytes.strip_prefix(&[CUSTOM_TAG, M::NAME.len() as u8])
+            && let Some(rest) = name_and_rest.strip_prefix(M::NAME.as_bytes())
+        {
+            return Ok(rest);
         }
+        let (other_name, _) = split_machine_name(bytes)?;
+        Err(format!("it is for {}", describe_machine(other_name)).into())
     }
 }
 
@@ -106,7 +110,9 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
         let apply = |machine: &mut M| machine.apply(context, command, &mut reply);
         let _ = self.shared.call("apply a command", apply);
         out.put_u8(CUSTOM_TAG);
-        out.put(reply);
+        if !reply.is_empty() {
+            out.extend_from_slice(&reply);
+        }
     }
 
     fn query(&self, context: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {

@@ -58,6 +58,7 @@ impl<'a> UserCommand<'a> {
 }
 
 /// The encoded command of an entry, if it has one.
+#[inline(always)]
 pub fn extract_command(entry: EntryRef<'_>) -> Option<&[u8]> {
     match entry.kind() {
         EntryKind::COMMAND => Some(entry.payload()),

@@ -1,7 +1,9 @@
 //! The clients of the test cluster: their requests and replies.
 
+use std::slice;
+
 use bytes::{Buf, BytesMut};
-use raft_server::driver::{ClientId, ClientIdentity, DriverInput};
+use raft_server::driver::{ClientId, ClientIdentity, Driver, DriverInput};
 use raft_state::kv::{Operation, Query, Response};
 use raft_wire::{
     Consistency, DecodedFrame, Frame, FrameReader, Reply, ReplyBody, Request, RequestBody,
@@ -10,6 +12,15 @@ use raft_wire::{
 
 use super::{CLIENT, Cluster};
 use crate::permissions::{encoded, write};
+
+/// A receive buffer with these requests, or with as many as one read returns.
+pub(crate) fn buffered(requests: &[Request]) -> FrameReader {
+    let mut stream = BytesMut::new();
+    requests.iter().for_each(|request| request.encode(&mut stream));
+    let mut reader = FrameReader::after_handshake(TrafficKind::Requests);
+    reader.fill(&mut &stream[..], usize::MAX).expect("a slice can be read");
+    reader
+}
 
 impl Cluster {
     /// Makes a stalled client read again, starting with its queued replies.
@@ -84,7 +95,16 @@ impl Cluster {
             node.driver.handle(now, DriverInput::ClientConnected(client));
             FrameReader::behind_greeting(TrafficKind::Replies)
         });
-        node.driver.handle(now, DriverInput::Request { client, request });
+        // Like the shell, offer a short write to the direct path first.
+        let is_short_write =
+            matches!(&request.body, RequestBody::Write(command) if command.len() < 4096);
+        let append_directly = |driver: &mut Driver| {
+            driver.append_buffered_writes(now, client, &mut buffered(slice::from_ref(&request)), 1)
+                == 1
+        };
+        if !(is_short_write && append_directly(&mut node.driver)) {
+            node.driver.handle(now, DriverInput::Request { client, request });
+        }
         self.last_request_id
     }
 

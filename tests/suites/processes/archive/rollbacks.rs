@@ -13,7 +13,7 @@ use super::{AGE_RECIPIENT, Archive, find_files, json_u64, put_keys};
 
 /// Archives 15 keys that the nodes then lose in a rollback, and writes `new_key_count` other keys.
 /// Leaves the archiver frozen.
-pub(super) fn roll_back(
+pub(super) fn roll_back_node_3(
     cluster: &mut Cluster,
     archive: &Archive,
     archiver: &mut Process,
@@ -63,7 +63,7 @@ fn new_archiver_detects_rollback_in_encrypted_archive() {
         .with_env("RAFT_ARCHIVE_RECIPIENT", AGE_RECIPIENT)
         .with_env("RAFT_ARCHIVE_IDENTITY", "identity.txt");
     let mut archiver = archive.start_archiver(&cluster, "");
-    roll_back(&mut cluster, &archive, &mut archiver, 40);
+    roll_back_node_3(&mut cluster, &archive, &mut archiver, 40);
     archiver.kill();
     let mut archiver = archive.start_archiver(&cluster, "");
     assert_both_timelines_restore(&cluster, &archive, 40);
@@ -75,7 +75,7 @@ fn running_archiver_detects_rollback_and_lost_timeline_expires() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let archive = Archive::local().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "");
-    roll_back(&mut cluster, &archive, &mut archiver, 3);
+    roll_back_node_3(&mut cluster, &archive, &mut archiver, 3);
     archiver.signal(Signal::CONT);
     assert_both_timelines_restore(&cluster, &archive, 3);
     let ambiguous_index = json_u64(&archive.periods(&cluster)[1], "first_index");

@@ -6,7 +6,7 @@ use raft_test_cluster::harness::{
 };
 
 use super::merging::is_merged;
-use super::rollbacks::{assert_both_timelines_restore, roll_back};
+use super::rollbacks::{assert_both_timelines_restore, roll_back_node_3};
 use super::{Archive, FIRST_REPORT_MESSAGE, find_files};
 use crate::upgrade::interfaces::{LONG_TIMEOUT_ARGS, assert_none_removed, json_keys};
 
@@ -70,7 +70,7 @@ fn rollback_after_last_file_of_old_archiver_is_detected() {
         let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
         let archive = Archive::local().with_short_interval();
         let mut old_archiver = start_old_archiver(checkout, &cluster);
-        roll_back(&mut cluster, &archive, &mut old_archiver, 40);
+        roll_back_node_3(&mut cluster, &archive, &mut old_archiver, 40);
         old_archiver.kill();
         let _new_archiver = archive.start_archiver(&cluster, "");
         assert_both_timelines_restore(&cluster, &archive, 40);

@@ -1,0 +1,71 @@
+//! Compares the shortcut for plain puts with the general path.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::kv::plain_put::PlainPut;
+
+fn encode_put(key: &[u8], value: &[u8]) -> Vec<u8> {
+    encode_command(&Command::Change { session: None, operation: Operation::Put { key, value } })
+}
+
+/// Applies a put to `replica`, and through the general path to a clone.
+fn assert_paths_agree(replica: &mut TestReplica, key: &[u8]) {
+    let State(mut general) = replica.machine.view();
+    let id = LogId::new(Term(3), general.applied().index.next());
+    let bytes =
+        encode_entry(EntryKind::COMMAND, id, LogTime(replica.time), &encode_put(key, b"new"));
+    let entry = EntryRef::read(&bytes).unwrap();
+    let (mut expected_response, mut response) = (BytesMut::new(), BytesMut::new());
+    general.machine.start_entry(id.index, entry.payload());
+    let expected_result = general.apply(entry, &mut expected_response).unwrap();
+    let general = Machine::from_state(State(general));
+
+    assert_eq!(replica.machine.apply(entry, &mut response), Ok(expected_result));
+    assert_eq!(response, expected_response);
+    assert_eq!(replica.machine.state_hash(), general.state_hash());
+    assert_eq!(replica.machine.steps(), general.steps());
+    assert!(replica.machine.changes(entry).eq(general.changes(entry)));
+}
+
+#[test]
+fn shortcut_agrees_at_every_feature_level_while_keys_and_sessions_expire() {
+    for level in 1..=FEATURE_LEVEL {
+        // The larger number of keys forms a backlog.
+        for expiring_count in [3_u32, 1500] {
+            let mut replica = TestReplica::example();
+            replica.raise_feature_level(level);
+            assert_paths_agree(&mut replica, b"user:1");
+            for number in 0..expiring_count {
+                let lifetime = ExpiryPolicy::TimeToLive(Duration::from_secs(1));
+                replica.apply_operation(Operation::PutFor {
+                    key: &number.to_be_bytes(),
+                    value: b"",
+                    lifetime,
+                });
+            }
+            assert_paths_agree(&mut replica, &0_u32.to_be_bytes());
+            replica.time += 400 * 86_400 * SECOND;
+            assert_paths_agree(&mut replica, &(expiring_count - 1).to_be_bytes());
+            assert_paths_agree(&mut replica, b"absent");
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn shortcut_decodes_exactly_the_plain_puts(position in 0..16_usize, byte in 0..6_u8, length in 10..17_usize) {
+        let mut bytes = encode_put(b"ke", b"va");
+        bytes.resize(16, 0);
+        bytes[position] = byte;
+        bytes.truncate(length);
+        let expected = match Command::decode_with_requirements(&bytes) {
+            Ok((Command::Change { session: None, operation: Operation::Put { key, value } }, requirements)) => {
+                prop_assert_eq!(required_feature_level(&bytes, 99), Ok(requirements.feature_level));
+                Some((key, value))
+            }
+            _ => None,
+        };
+        prop_assert_eq!(PlainPut::decode(&bytes).map(|put| (put.key, put.value)), expected);
+    }
+}
