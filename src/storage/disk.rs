@@ -104,6 +104,22 @@ pub trait MappedRegion: fmt::Debug + Send + 'static {
     /// Panics if the bytes don't lie within the region.
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()>;
 
+    /// Stores consecutive `parts` from `offset` on, like one [`MappedRegion::store`] for each.
+    fn store_all<'a>(
+        &mut self,
+        mut offset: usize,
+        parts: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> io::Result<()>
+    where
+        Self: Sized,
+    {
+        for part in parts {
+            self.store(offset, part)?;
+            offset += part.len();
+        }
+        Ok(())
+    }
+
     /// Durably writes `length` zero bytes at `offset`, where nothing has been stored yet. A file
     /// system that tracks unwritten extents then updates its metadata now, instead of on each later
     /// sync. For other file systems this can be a no-op.

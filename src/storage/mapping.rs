@@ -2,12 +2,13 @@
 //! `unsafe` code.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::io::{pwritev, retry_on_intr};
 use signal_hook::consts::SIGBUS;
 
 use super::MappedRegion;
@@ -23,9 +24,8 @@ pub struct FileMapping {
     file: File,
 }
 
-/// Stores of at least this many bytes use `pwrite` instead of the mapping. Both go through the page
-/// cache, but `pwrite` fills it in larger units, which sync faster than single pages. See
-/// docs/performance.md for measurements.
+/// Blocks of at least this many bytes are written with a system call instead of through the mapping.
+/// Both go through the page cache, but the call fills it in larger units, which sync faster.
 const PWRITE_THRESHOLD: usize = 16_384;
 
 /// Zeros are written one page at a time, so that each page gets its own folio in the page cache.
@@ -62,6 +62,39 @@ impl MappedRegion for FileMapping {
                 self.map.as_mut_ptr().add(offset),
                 bytes.len(),
             );
+        }
+        Ok(())
+    }
+
+    fn store_all<'a>(
+        &mut self,
+        mut offset: usize,
+        parts: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> io::Result<()> {
+        let length: usize = parts.clone().map(<[u8]>::len).sum();
+        if length < PWRITE_THRESHOLD {
+            for part in parts {
+                self.store(offset, part)?;
+                offset += part.len();
+            }
+            return Ok(());
+        }
+        // Storing the short parts through the mapping would cost a page fault for each page, and a
+        // TLB flush on all cores when the sync write-protects the page again.
+        assert!(
+            offset + length <= self.map.len(),
+            "{length} bytes at {offset} of {}",
+            self.map.len()
+        );
+        let mut slices: Vec<IoSlice<'_>> = parts.map(IoSlice::new).collect();
+        let mut unwritten = &mut slices[..];
+        while !unwritten.is_empty() {
+            let written = retry_on_intr(|| pwritev(&self.file, unwritten, offset as u64))?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            IoSlice::advance_slices(&mut unwritten, written);
+            offset += written;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The log segment that is currently being appended to. It is created from a spare (a preallocated
 //! file) and filled with *blocks*, each of which holds the entries of one write.
 
-use std::mem;
+use std::{iter, mem};
 
 use raft_model::{Batch, LogId, TermRun};
 
@@ -173,12 +173,11 @@ impl<D: Disk> OpenSegment<D> {
             watermark: self.synced_end,
         };
         assert!(self.has_space_for(entry_bytes as u64), "the block must fit in the segment");
-        self.store(shared, header.offset, &header.encode(self.header.salt))?;
-        let mut offset = header.entries_offset();
-        for batch in batches {
-            self.store(shared, offset, &batch.bytes())?;
-            offset += batch.bytes_len() as u64;
-        }
+        let encoded_header = header.encode(self.header.salt);
+        let parts = iter::once(&encoded_header[..]).chain(batches.iter().map(Batch::as_bytes));
+        self.region
+            .store_all(header.offset as usize, parts)
+            .map_err(|source| self.disk_error(shared, "write", source))?;
         self.end = header.end();
         self.block_count += 1;
         self.needs_mark = entry_count > 0;
@@ -189,17 +188,6 @@ impl<D: Disk> OpenSegment<D> {
     /// Reuses the allocations of a block that has been added to the map.
     pub(super) fn recycle(&mut self, block: BlockLocation) {
         self.recycled = (block.runs, block.extents);
-    }
-
-    fn store(
-        &mut self,
-        shared: &SharedStorage<D>,
-        offset: u64,
-        bytes: &[u8],
-    ) -> Result<(), StorageError> {
-        self.region
-            .store(offset as usize, bytes)
-            .map_err(|source| self.disk_error(shared, "write", source))
     }
 
     /// Makes everything that was stored durable.

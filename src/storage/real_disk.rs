@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rustix::fs::{Advice, FallocateFlags, OFlags};
+use rustix::io::{pread, retry_on_intr};
 
 use super::mapping::FileMapping;
 use super::{AccessMode, Disk, DiskFile};
@@ -156,6 +157,13 @@ impl DiskFile for RealFile {
         let Some(scratch) = &self.direct_buffer else {
             return self.file.read_exact_at(buffer, offset);
         };
+        // An aligned read needs no bounce buffer.
+        let parts = [offset as usize, buffer.len(), buffer.as_ptr().addr()];
+        if parts.iter().all(|part| part.is_multiple_of(DIRECT_ALIGNMENT))
+            && retry_on_intr(|| pread(&self.file, &mut *buffer, offset))? == buffer.len()
+        {
+            return Ok(());
+        }
         // A panic during an earlier read does no harm: the buffer is always overwritten.
         let mut scratch = scratch.lock().unwrap_or_else(PoisonError::into_inner);
         self.read_direct(&mut scratch, offset, buffer)

@@ -180,6 +180,11 @@ impl<D: Disk> SnapshotBuilder<D> {
                 unsynced_bytes,
             ))?;
             self.synced_bytes = self.written_bytes;
+            // The verification must read from the device. Dropping the cache after each sync also
+            // lets the next write reuse these pages.
+            self.file
+                .drop_cache()
+                .map_err(StorageError::disk("drop the cache of", &self.temp_path))?;
         }
         Ok(is_finished)
     }
@@ -211,7 +216,6 @@ impl<D: Disk> SnapshotBuilder<D> {
         shared: &SharedStorage<D>,
     ) -> Result<SnapshotReader<D>, StorageError> {
         let path = &self.temp_path;
-        self.file.drop_cache().map_err(StorageError::disk("drop the cache of", path))?;
         match SnapshotFile::open_with(&shared.disk, path, AccessMode::ReadDirect)? {
             Ok(file) if file.header() == &self.header => Ok(file.into_reader()),
             Ok(_) => {

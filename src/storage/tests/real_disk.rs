@@ -192,3 +192,35 @@ fn sigbus_prints_one_line_and_exits_with_74() {
     assert_eq!((output.status.code(), output.status.signal()), (Some(74), None), "{stderr}");
     assert_eq!(stderr.matches("SIGBUS").count(), 1, "{stderr}");
 }
+
+#[test]
+fn block_with_more_parts_than_one_system_call_takes_is_stored_whole() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = RealDisk.open(&dir.path().join("segment"), AccessMode::Create).unwrap();
+    file.allocate(1 << 16).unwrap();
+    let bytes: Vec<u8> = (0..30_000_u32).map(|offset| (offset % 251) as u8).collect();
+    file.map(1 << 16).unwrap().store_all(512, bytes.chunks(11)).unwrap();
+    let mut stored = vec![0; bytes.len()];
+    file.read_at(512, &mut stored).unwrap();
+    assert!(stored == bytes);
+}
+
+#[test]
+fn direct_read_returns_the_same_bytes_at_any_alignment() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
+    let bytes: Vec<u8> = (0..10_000_u32).map(|offset| (offset % 251) as u8).collect();
+    std::fs::write(&path, &bytes).unwrap();
+    let file = RealDisk.open(&path, AccessMode::ReadDirect).unwrap();
+    let mut memory = vec![0; 3 * 4096];
+    let aligned = memory.as_ptr().align_offset(4096);
+    for start in [aligned, aligned + 1] {
+        let buffer = &mut memory[start..start + 4096];
+        file.read_at(4096, buffer).unwrap();
+        assert!(buffer == &bytes[4096..8192]);
+        assert_eq!(
+            file.read_at(8192, buffer).unwrap_err().kind(),
+            std::io::ErrorKind::UnexpectedEof
+        );
+    }
+}
