@@ -222,21 +222,7 @@ impl Store {
                 }
                 // Unlike with `Change`, a rejection doesn't abort the transaction.
                 Action::Attempt(operation) => {
-                    if let Err(rejection) =
-                        self.execute_operation(&operation, context, value_budget, out)
-                    {
-                        // Redis returns different errors for incrementing a map and a non-numeric
-                        // string. For a map, respond with the key's state, so that the gate (the
-                        // `raft-gate` proxy) can distinguish the two cases.
-                        let key = operation.key();
-                        match (rejection, self.get_typed(key)) {
-                            (CommandRejection::NotANumber, Some((TypedValue::Map(_), _))) => {
-                                Response::Found(to_previous_state(self.get(key), value_budget))
-                                    .encode(out);
-                            }
-                            _ => Response::Refused(rejection).encode(out),
-                        }
-                    }
+                    self.attempt_operation(&operation, context, value_budget, out);
                     Ok(())
                 }
                 Action::Nested(transaction) => {
@@ -259,6 +245,28 @@ impl Store {
             action_count += 1;
         }
         Ok(action_count)
+    }
+
+    /// Executes an operation, and appends its response or its rejection to `out`.
+    fn attempt_operation(
+        &mut self,
+        operation: &Operation<'_>,
+        context: &Context<'_>,
+        value_budget: &mut usize,
+        out: &mut BytesMut,
+    ) {
+        if let Err(rejection) = self.execute_operation(operation, context, value_budget, out) {
+            // Redis returns different errors for incrementing a map and a non-numeric
+            // string. For a map, respond with the key's state, so that the gate (the
+            // `raft-gate` proxy) can distinguish the two cases.
+            let key = operation.key();
+            match (rejection, self.get_typed(key)) {
+                (CommandRejection::NotANumber, Some((TypedValue::Map(_), _))) => {
+                    Response::Found(to_previous_state(self.get(key), value_budget)).encode(out);
+                }
+                _ => Response::Refused(rejection).encode(out),
+            }
+        }
     }
 
     /// Executes an operation and appends the response to `out`. On rejection, neither the store nor
