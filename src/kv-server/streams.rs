@@ -132,6 +132,9 @@ impl StreamService for StoreService {
             context.clients,
             &mut self.stream_budget.live_event_bytes,
         );
+        if self.watches.may_lose_resume_index(context.history_bytes) {
+            self.watches.send_progress(context.now, self.history.last_index(), context.clients);
+        }
         self.with_hub(context, NotificationHub::on_applied);
     }
 
@@ -174,7 +177,7 @@ impl StreamService for StoreService {
         if self.scans.has_active() {
             self.scans.abort_expired(context, &self.state_machine, spare_memory);
         }
-        if !self.watches.is_progress_due(context.now, context.history_bytes) {
+        if self.watches.deadline().is_none_or(|deadline| context.now < deadline) {
             return;
         }
         if is_isolated {

@@ -266,12 +266,10 @@ impl WatchRegistry {
         }
     }
 
-    /// Whether a progress notification is due: after `PROGRESS_INTERVAL`, or once the entries
-    /// applied since the last one exceed `max_history_bytes / 2`. The second condition keeps a
-    /// client's resume index within the history.
-    pub(crate) fn is_progress_due(&self, now: Time, max_history_bytes: usize) -> bool {
-        !self.is_empty()
-            && (self.progress_deadline <= now || self.bytes_since_progress > max_history_bytes / 2)
+    /// Whether half of the history was replaced since the last progress notification. Another one
+    /// then keeps a client's resume index within the history.
+    pub(crate) fn may_lose_resume_index(&self, max_history_bytes: usize) -> bool {
+        !self.is_empty() && self.bytes_since_progress > max_history_bytes / 2
     }
 
     /// When the next progress notification is due; `None` without watches.
