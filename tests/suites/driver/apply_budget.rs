@@ -23,7 +23,16 @@ fn mass_expiry_is_spread_over_several_iterations() {
     }
     cluster.converge();
     assert_eq!(cluster.node(leader).store().key_count(), 20_000);
+    let mut previous_key_count = 20_000_u64;
+    let mut count_keys = |cluster: &mut Cluster| {
+        let key_count = cluster.node(leader).store().key_count();
+        let deleted_count = previous_key_count.saturating_sub(key_count);
+        assert!(deleted_count <= 1024, "{deleted_count} keys deleted in one iteration");
+        previous_key_count = key_count;
+        key_count
+    };
     cluster.run_until("all keys have expired", |cluster| {
+        assert!(count_keys(cluster) > 5000, "the puts must meet a backlog");
         let driver = &cluster.node(leader).driver;
         let first_expiry =
             raft_kv_server::kv_state_machine(driver).next_deadline().expect("the keys have a TTL");
@@ -33,14 +42,7 @@ fn mass_expiry_is_spread_over_several_iterations() {
     for _ in 0..200 {
         cluster.send_put(leader, "another", "v");
     }
-    let mut previous_key_count = 20_000_u64;
-    cluster.run_until("all expired keys are deleted", |cluster| {
-        let key_count = cluster.node(leader).store().key_count();
-        let deleted_count = previous_key_count.saturating_sub(key_count);
-        assert!(deleted_count <= 1024, "{deleted_count} keys deleted in one iteration");
-        previous_key_count = key_count;
-        key_count == 1
-    });
+    cluster.run_until("all expired keys are deleted", |cluster| count_keys(cluster) == 1);
 }
 
 #[test]
