@@ -52,12 +52,12 @@ impl Simulation {
         }
     }
 
-    /// Records a marker if a snapshot chunk is so large that two of them exceed
+    /// Records a marker if a snapshot chunk is so large that the smallest window of four exceeds
     /// `MaxUnpersistedBytes`.
     pub(super) fn mark_large_chunk(&self, work: &FileWork) {
         if let FileWork::StoreChunk { offset, bytes, .. } = work
             && *offset > 0
-            && 2 * bytes.len() as u64 > self.scenario.max_unpersisted_bytes
+            && 4 * bytes.len() as u64 > self.scenario.max_unpersisted_bytes
         {
             recorder::mark_regression("receives chunks beyond its limit for entries");
         }
