@@ -30,8 +30,8 @@ fn check_total_balance(ledger: &Ledger) -> Result<(), String> {
 
 #[test]
 fn total_balance_is_preserved_across_crashes_partitions_and_snapshots() {
-    let summaries =
-        [2, 3, 4].map(|seed| simulate(seed, random_request, check_total_balance).unwrap());
+    let summaries: Vec<_> =
+        (0..12).map(|seed| simulate(seed, random_request, check_total_balance).unwrap()).collect();
     let total = |count: fn(&Summary) -> u64| summaries.iter().map(count).sum::<u64>();
     assert!(total(|run| run.commands) > 300 && total(|run| run.queries) > 50, "{summaries:?}");
     assert!(total(|run| run.crashes) > 2 && total(|run| run.partitions) > 2, "{summaries:?}");
