@@ -14,7 +14,7 @@
 //! corruption.
 
 use std::iter;
-use std::ops::Bound;
+use std::ops::ControlFlow;
 
 use raft_model::{ByteReader, DecodeError, Index, PutBytes};
 
@@ -192,10 +192,12 @@ fn put_keys(
     // Skip the expiry that the previous chunk already contains.
     expiries.next_if(|(key, _)| *key == cursor.last_key);
     let mut last_key = None;
-    let mut key_count = 0;
     let mut next_field_rank = None;
-    for (key, stored, map) in store.iter_with_maps(Bound::Excluded(&cursor.last_key)) {
+    store.records.scan_after(&cursor.last_key, |key, record| {
+        let (stored, map) = (record.stored_item(), record.value.as_map());
         StorePart::Key(key, stored).encode(chunk);
+        *hash_sum = hash_sum.wrapping_add(store::key_hash(key, stored.item, map));
+        *hash_sum = hash_sum.wrapping_add(store::create_index_hash(key, stored));
         if let Some((_, expiry)) = expiries.next_if(|(expiring_key, _)| *expiring_key == key) {
             *hash_sum = hash_sum.wrapping_add(expiry_index::expiry_hash(key, expiry));
             StorePart::Expiry(expiry).encode(chunk);
@@ -208,19 +210,8 @@ fn put_keys(
             next_field_rank = put_fields(map, 0, chunk, hash_sum);
         }
         last_key = Some(key);
-        key_count += 1;
-        if chunk.len() >= CHUNK_BYTES {
-            break;
-        }
-    }
-    // Hash the same keys in a second pass. Their values are in the CPU cache by now, which halves
-    // the hashing time.
-    for (key, stored, map) in
-        store.iter_with_maps(Bound::Excluded(&cursor.last_key)).take(key_count)
-    {
-        *hash_sum = hash_sum.wrapping_add(store::key_hash(key, stored.item, map));
-        *hash_sum = hash_sum.wrapping_add(store::create_index_hash(key, stored));
-    }
+        if chunk.len() < CHUNK_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
     last_key.map(|key| SnapshotCursor { last_key: key.to_vec(), next_field_rank })
 }
 

@@ -87,7 +87,7 @@ impl<'a> RecordRef<'a> {
         Item { value: self.value.bytes(), version: self.version, mod_index: self.mod_index }
     }
 
-    fn stored_item(self) -> StoredItem<'a> {
+    pub(super) fn stored_item(self) -> StoredItem<'a> {
         StoredItem { item: self.item(), create_index: self.create_index }
     }
 
@@ -123,16 +123,6 @@ impl Store {
         bound: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], StoredItem<'a>)> + use<'a> {
         self.records.iter_from(bound).map(|(key, record)| (key, record.stored_item()))
-    }
-
-    /// Like [`Store::iter_stored`], but also yields the map of each key that holds one.
-    pub(super) fn iter_with_maps<'a>(
-        &'a self,
-        bound: Bound<&[u8]>,
-    ) -> impl Iterator<Item = (&'a [u8], StoredItem<'a>, Option<Map<'a>>)> + use<'a> {
-        self.records
-            .iter_from(bound)
-            .map(|(key, record)| (key, record.stored_item(), record.value.as_map()))
     }
 
     /// Iterates over the keys < `to` in descending order. `None` means unbounded.

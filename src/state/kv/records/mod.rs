@@ -12,7 +12,7 @@ mod page;
 mod record;
 
 use std::mem;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
 use raft_model::Index;
 
@@ -201,22 +201,53 @@ impl RecordMap {
         &'a self,
         bound: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], RecordRef<'a>)> + use<'a> {
-        let key = match bound {
-            Bound::Included(key) | Bound::Excluded(key) => key,
-            Bound::Unbounded => FIRST_PAGE_BOUND,
-        };
-        let (lower_bound, first_page) = self.page_for(key);
-        let mut skip_count = match (first_page.find(key), bound) {
-            (Ok(position), Bound::Excluded(_)) => position + 1,
-            (Ok(position) | Err(position), _) => position,
-        };
-        let pages = self.pages.iter_from(Bound::Included(&SearchKey::new(lower_bound.as_bytes())));
-        pages.flat_map(move |(_, page)| {
+        let (pages, mut skip_count) = self.pages_from(bound);
+        pages.flat_map(move |page| {
             page.prefetch();
             // Only the first page skips keys.
             let start = mem::take(&mut skip_count);
             (start..page.len()).map(|position| (page.key(position), page.record(position)))
         })
+    }
+
+    /// Calls `visit` for the keys > `after` in ascending order, until it breaks. For a long scan,
+    /// this is faster than an iterator, because the next page is fetched while one is visited.
+    #[inline(always)]
+    pub(super) fn scan_after<'a>(
+        &'a self,
+        after: &[u8],
+        mut visit: impl FnMut(&'a [u8], RecordRef<'a>) -> ControlFlow<()>,
+    ) {
+        let (pages, mut skip_count) = self.pages_from(Bound::Excluded(after));
+        let mut pages = pages.peekable();
+        while let Some(page) = pages.next() {
+            if let Some(next_page) = pages.peek() {
+                next_page.prefetch();
+            }
+            for position in mem::take(&mut skip_count)..page.len() {
+                if visit(page.key(position), page.record(position)).is_break() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// The pages from the one of `bound` on, and the number of keys before `bound` in the first.
+    fn pages_from<'a>(
+        &'a self,
+        bound: Bound<&[u8]>,
+    ) -> (impl Iterator<Item = &'a Page> + use<'a>, usize) {
+        let key = match bound {
+            Bound::Included(key) | Bound::Excluded(key) => key,
+            Bound::Unbounded => FIRST_PAGE_BOUND,
+        };
+        let (lower_bound, first_page) = self.page_for(key);
+        let skip_count = match (first_page.find(key), bound) {
+            (Ok(position), Bound::Excluded(_)) => position + 1,
+            (Ok(position) | Err(position), _) => position,
+        };
+        let pages = self.pages.iter_from(Bound::Included(&SearchKey::new(lower_bound.as_bytes())));
+        (pages.map(|(_, page)| page), skip_count)
     }
 
     /// Iterates over the keys < `key` in descending order. `None` means unbounded.
