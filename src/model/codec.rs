@@ -118,6 +118,7 @@ impl<'a> ByteReader<'a> {
     }
 
     /// Reads all remaining bytes.
+    #[inline]
     pub fn rest(&mut self) -> &'a [u8] {
         let (rest, empty) = self.unread.split_at(self.remaining());
         self.unread = empty;

@@ -8,11 +8,12 @@ use std::process;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mio::Waker;
 use raft_ops::config::Address;
 use raft_storage::{FileWork, LogWork};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::connections::connection::DialTarget;
 use crate::driver::{Job, JobReport};
@@ -98,14 +99,32 @@ fn spawn_job_thread(
     let (job_tx, job_rx) = channel::<Job>();
     let thread = spawn_critical_thread(name, move || {
         for job in job_rx {
-            let started_at = Instant::now();
-            let result = job.run(&mut || started_at.elapsed());
+            let result = job.run(&mut start_stopwatch());
             if !report_sender.send(to_report(result)) {
                 return;
             }
         }
     })?;
     Ok((job_tx, thread))
+}
+
+/// Returns a function that reports the time since this call, at most one kernel tick (1 to 10 ms)
+/// too short.
+///
+/// A job checks the time after each entry. The precise clock would wait for that entry's cache
+/// misses, so it is read only when the coarse clock has advanced.
+fn start_stopwatch() -> impl FnMut() -> Duration {
+    let mut last_tick = clock_gettime(ClockId::MonotonicCoarse);
+    let started_at = Instant::now();
+    let mut elapsed = Duration::ZERO;
+    move || {
+        let tick = clock_gettime(ClockId::MonotonicCoarse);
+        if tick != last_tick {
+            last_tick = tick;
+            elapsed = started_at.elapsed();
+        }
+        elapsed
+    }
 }
 
 /// Spawns a thread that the node can't run without. A panic on it aborts the process, even in

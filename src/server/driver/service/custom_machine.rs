@@ -81,7 +81,7 @@ impl<M: Machine> MachineAdapter<M> {
     }
 
     fn apply_entry(
-        &mut self,
+        state: &mut ReplicatedState<CustomMachine<M>>,
         entry: EntryRef<'_>,
         out: &mut BytesMut,
     ) -> Result<ApplyResult, FatalError> {
@@ -89,15 +89,10 @@ impl<M: Machine> MachineAdapter<M> {
         // `decode` doesn't go through the state machine instance, so it needs its own panic guard.
         // If panics abort, nothing is caught, and `daemon::with_apply_context` lets the panic hook
         // name the entry.
-        let apply = || catch_panic("decode a command", || Ok(self.state.apply(entry, out)));
+        let apply = || catch_panic("decode a command", || Ok(state.apply(entry, out)));
         let outcome = daemon::with_apply_context(id, apply);
-        let fatal_error = match self.shared().check_failure().and(outcome) {
-            Ok(Ok(applied)) => {
-                if let ApplyResult::Point { report, .. } = applied {
-                    self.last_checkpoint = Some(report);
-                }
-                return Ok(applied);
-            }
+        let fatal_error = match state.machine.shared.check_failure().and(outcome) {
+            Ok(Ok(applied)) => return Ok(applied),
             // The entry needs a newer version of the program.
             Ok(Err(error)) => FatalError::UpgradeRequired(error.to_string()),
             Err(MachineError::Panicked { message, .. }) => {
@@ -107,7 +102,7 @@ impl<M: Machine> MachineAdapter<M> {
         };
         // The state machine has already received the earlier entries of this batch. Another job
         // would apply them again, so make all later calls fail.
-        self.shared().retire();
+        state.machine.shared.retire();
         Err(fatal_error)
     }
 
@@ -251,13 +246,18 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
         run: &mut AppliedRun,
         has_budget: &mut dyn FnMut(&AppliedRun) -> bool,
     ) -> Result<bool, FatalError> {
-        for entry in entries.iter() {
-            let result = self.apply_entry(entry, &mut run.responses)?;
-            if !run.push(&result, self.state.last_apply_steps) || !has_budget(run) {
-                return Ok(false);
+        self.state.with_machine_locked(|state| {
+            for entry in entries.iter() {
+                let result = Self::apply_entry(state, entry, &mut run.responses)?;
+                if let ApplyResult::Point { report, .. } = result {
+                    self.last_checkpoint = Some(report);
+                }
+                if !run.push(&result, state.last_apply_steps) || !has_budget(run) {
+                    return Ok(false);
+                }
             }
-        }
-        Ok(true)
+            Ok(true)
+        })
     }
 
     fn replay(&mut self, entries: &Batch) -> Result<(), FatalError> {

@@ -4,7 +4,7 @@
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use raft_model::Incarnation;
 
@@ -30,7 +30,8 @@ pub enum MachineError {
 /// A custom state machine shared between threads. The mutex is uncontended, because the node lets
 /// only one thread at a time use the state machine.
 pub struct SharedMachine<M> {
-    machine: Mutex<M>,
+    /// `None` only while the holder of the lock has moved the state machine out for a run of calls.
+    machine: Mutex<Option<Box<M>>>,
     /// The first failure. It may have left a partial update, so the state machine is never called
     /// again.
     failure: OnceLock<MachineError>,
@@ -43,9 +44,9 @@ pub struct SharedMachine<M> {
 }
 
 impl<M> SharedMachine<M> {
-    pub const fn new(machine: M) -> SharedMachine<M> {
+    pub fn new(machine: M) -> SharedMachine<M> {
         SharedMachine {
-            machine: Mutex::new(machine),
+            machine: Mutex::new(Some(Box::new(machine))),
             failure: OnceLock::new(),
             incarnation: OnceLock::new(),
             is_hashing: AtomicBool::new(false),
@@ -59,9 +60,24 @@ impl<M> SharedMachine<M> {
         action: &'static str,
         method: impl FnOnce(&mut M) -> Result<T, Error>,
     ) -> Result<T, MachineError> {
-        let mut machine = self.machine.lock().unwrap_or_else(PoisonError::into_inner);
+        // A run that panics doesn't return the state machine.
+        self.call_locked(self.lock().as_mut().ok_or(MachineError::Retired)?, action, method)
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Option<Box<M>>> {
+        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Like [`SharedMachine::call`], for a caller that holds the lock.
+    #[inline(always)]
+    pub(super) fn call_locked<T>(
+        &self,
+        machine: &mut M,
+        action: &'static str,
+        method: impl FnOnce(&mut M) -> Result<T, Error>,
+    ) -> Result<T, MachineError> {
         self.check_failure()?;
-        catch_panic(action, || method(&mut machine))
+        catch_panic(action, || method(machine))
             .inspect_err(|failure| self.record_failure(failure.clone()))
     }
 

@@ -1,6 +1,7 @@
 //! Adapts a custom (application-supplied) [`Machine`] to run inside [`ReplicatedState`], which
 //! requires the lower-level trait [`RawMachine`].
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::{iter, mem};
@@ -23,11 +24,13 @@ const ENCODE_ACTION: &str = "encode its state";
 /// Wraps a custom state machine, and frames its data to keep it distinct from the node's. Clones
 /// refer to the same state machine.
 ///
-/// Where a [`RawMachine`] method can't return an error, it discards the result of `shared.call`.
+/// Where a [`RawMachine`] method can't return an error, it discards the result of `call`.
 /// The failure is still recorded in [`SharedMachine`], and the caller must check for one after each
 /// entry.
 pub struct CustomMachine<M> {
     pub shared: Arc<SharedMachine<M>>,
+    /// The state machine itself, during [`ReplicatedState::with_machine_locked`].
+    locked: RefCell<Option<Box<M>>>,
     /// Reassembles a long chunk that was stored as several parts. `Some` from
     /// [`CustomMachine::for_restore`] until the last chunk.
     restore_buffer: Option<Vec<u8>>,
@@ -42,7 +45,12 @@ pub struct CustomMachine<M> {
 
 impl<M> Clone for CustomMachine<M> {
     fn clone(&self) -> CustomMachine<M> {
-        CustomMachine { shared: Arc::clone(&self.shared), restore_buffer: None, ..*self }
+        CustomMachine {
+            shared: Arc::clone(&self.shared),
+            locked: RefCell::new(None),
+            restore_buffer: None,
+            ..*self
+        }
     }
 }
 
@@ -50,6 +58,7 @@ impl<M: Machine> CustomMachine<M> {
     pub const fn new(shared: Arc<SharedMachine<M>>) -> CustomMachine<M> {
         CustomMachine {
             shared,
+            locked: RefCell::new(None),
             restore_buffer: None,
             cached_hash: None,
             memory_bytes: 0,
@@ -65,10 +74,23 @@ impl<M: Machine> CustomMachine<M> {
 
     /// Queries and caches the state machine's size and deadline.
     pub fn refresh_stats(&mut self) -> Result<(), MachineError> {
-        self.memory_bytes = self.shared.call("report its size", |machine| Ok(machine.bytes()))?;
-        self.disk_bytes = self.shared.call("report its size", M::disk_bytes)?;
-        self.deadline = self.shared.call("report its deadline", |machine| machine.deadline())?;
+        self.memory_bytes = self.call("report its size", |machine| Ok(machine.bytes()))?;
+        self.disk_bytes = self.call("report its size", M::disk_bytes)?;
+        self.deadline = self.call("report its deadline", |machine| machine.deadline())?;
         Ok(())
+    }
+
+    /// Like [`SharedMachine::call`], but also works while this wrapper holds the lock.
+    #[inline(always)]
+    fn call<T>(
+        &self,
+        action: &'static str,
+        method: impl FnOnce(&mut M) -> Result<T, Error>,
+    ) -> Result<T, MachineError> {
+        match self.locked.borrow_mut().as_mut() {
+            Some(machine) => self.shared.call_locked(machine, action, method),
+            None => self.shared.call(action, method),
+        }
     }
 
     fn compute_hash(&self) -> Result<u128, MachineError> {
@@ -76,7 +98,7 @@ impl<M: Machine> CustomMachine<M> {
             return Ok(hash);
         }
         self.shared.is_hashing.store(true, Ordering::Relaxed);
-        let hash = self.shared.call(ENCODE_ACTION, M::hash);
+        let hash = self.call(ENCODE_ACTION, M::hash);
         self.shared.is_hashing.store(false, Ordering::Relaxed);
         hash
     }
@@ -94,10 +116,24 @@ impl<M: Machine> CustomMachine<M> {
     }
 }
 
+impl<M: Machine> ReplicatedState<CustomMachine<M>> {
+    /// Locks the state machine once for all calls that `run` makes through its argument. Locking for
+    /// each call would make the CPU finish the cache misses of one entry before it starts the next.
+    pub fn with_machine_locked<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
+        let shared = Arc::clone(&self.machine.shared);
+        let mut guard = shared.lock();
+        self.machine.locked.replace(Some(guard.take().expect("no earlier run has panicked")));
+        let result = run(self);
+        *guard = self.machine.locked.take();
+        result
+    }
+}
+
 impl<M: Machine> RawMachine for CustomMachine<M> {
     const CUSTOM_NAME: Option<&'static str> = Some(M::NAME);
     type Command<'a> = M::Command<'a>;
 
+    #[inline(always)]
     fn decode(command: &[u8]) -> Result<M::Command<'_>, Error> {
         let after_name = CustomMachine::<M>::strip_name(command)?;
         let (_session, body) = split_command(after_name)?;
@@ -108,7 +144,7 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
         // `out` may contain responses to other requests, which the state machine must not touch.
         let mut reply = BytesMut::new();
         let apply = |machine: &mut M| machine.apply(context, command, &mut reply);
-        let _ = self.shared.call("apply a command", apply);
+        let _ = self.call("apply a command", apply);
         out.put_u8(CUSTOM_TAG);
         if !reply.is_empty() {
             out.extend_from_slice(&reply);
@@ -119,8 +155,7 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
         let query = CustomMachine::<M>::strip_name(query)?;
         let mut reply = BytesMut::new();
         // The inner error only rejects this query.
-        self.shared
-            .call("answer a query", |machine| Ok(machine.query(context, query, &mut reply)))??;
+        self.call("answer a query", |machine| Ok(machine.query(context, query, &mut reply)))??;
         if reply.len() > MAX_COMMAND_BYTES {
             let reply_len = reply.len();
             return Err(format!(
@@ -134,7 +169,7 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
     }
 
     fn snapshot(&self) -> SnapshotChunks {
-        let mut chunks = match self.shared.call(ENCODE_ACTION, |machine| machine.snapshot()) {
+        let mut chunks = match self.call(ENCODE_ACTION, |machine| machine.snapshot()) {
             Ok(chunks) => chunks,
             Err(failure) => return Box::new(iter::once(Err(failure.into()))),
         };
@@ -162,7 +197,7 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
         }
         let chunk = mem::take(chunk);
         let restore = |machine: &mut M| Ok(machine.restore(context, &chunk));
-        let result = self.shared.call("restore a snapshot", restore)?;
+        let result = self.call("restore a snapshot", restore)?;
         // Convert the error to a string. If it kept its type, the loader might mistake it for file
         // corruption.
         result.map_err(|error| {
@@ -172,7 +207,7 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
 
     fn finish_restore(&mut self) {
         if self.restore_buffer.take().is_some() {
-            let _ = self.shared.call("restore a snapshot", M::restored);
+            let _ = self.call("restore a snapshot", M::restored);
         }
     }
 
@@ -201,11 +236,11 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
     fn expire(&mut self, context: &Context<'_>) {
         // This method is called for every entry, so invalidate the cached hash here.
         self.cached_hash = None;
-        let _ = self.shared.call("process expirations", |machine| machine.expire(context));
+        let _ = self.call("process expirations", |machine| machine.expire(context));
     }
 
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
-        let _ = self.shared.call("end a session", |machine| machine.end_session(context, name));
+        let _ = self.call("end a session", |machine| machine.end_session(context, name));
     }
 }
 
