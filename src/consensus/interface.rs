@@ -402,7 +402,7 @@ pub enum RaftError {
     LeadershipLost,
     /// No reachable member that will remain a voter can take over.
     NoTransferTarget,
-    /// The target didn't catch up or take over in time. This node is still the leader.
+    /// The target didn't catch up or take over in time.
     TransferFailed,
     /// The request must wait until another membership change, or the first entry of this leader's
     /// term, is committed.

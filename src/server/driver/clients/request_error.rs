@@ -103,7 +103,7 @@ pub enum RequestError {
     Replaced,
     #[error("no other voter that can take over is reachable")]
     NoTransferTarget,
-    #[error("the other node didn't catch up or take over in time; this one still leads")]
+    #[error("the other node didn't catch up or take over in time")]
     TransferFailed,
     #[error(
         "another membership change, or the first entry of this term, isn't committed yet; try \

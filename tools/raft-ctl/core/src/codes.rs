@@ -111,7 +111,7 @@ codes! {
     NoTarget "no_target" TemporaryFailure "refused"
         "No other voter can take over, or the target lags in applying; the leader is unchanged."
     TransferFailed "transfer_failed" TemporaryFailure "refused"
-        "The transfer target didn't catch up or take over in time; the leader is unchanged."
+        "The transfer target didn't catch up or take over in time."
     SnapshotGone "snapshot_gone" TemporaryFailure "refused"
         "No node retains this snapshot any longer; nothing was written."
     NotYet "not_yet" TemporaryFailure "refused"
