@@ -1,10 +1,12 @@
 //! Lists the files in the log directory and reads the segment headers.
 
+use std::ops::Range;
 use std::path::Path;
 
-use raft_model::Index;
+use raft_model::{Index, LogId};
 
 use super::disk::ignore_not_found;
+use super::hard_state::HardStateRecord;
 use super::identity::DirectoryIdentity;
 use super::layout::{CORRUPT_SUFFIX, DirectoryLayout, TEMP_SUFFIX, parse_segment_name};
 use super::page::{PAGE_BYTES, PageError};
@@ -72,7 +74,45 @@ impl LogListing {
     }
 }
 
+/// What is known about the end of a segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SegmentEnd {
+    /// The segment's last entry, according to the next segment's header.
+    At(LogId),
+    /// The next segment is missing, or its header is invalid.
+    Unknown,
+    /// This is the last segment, so it may still grow.
+    Open,
+}
+
+impl SegmentEnd {
+    pub(super) fn new(segment: &SegmentFile, next: Option<&SegmentFile>) -> SegmentEnd {
+        let Some(next) = next else { return SegmentEnd::Open };
+        match next.header {
+            Ok(header) if next.follows(segment) => SegmentEnd::At(header.prev),
+            _ => SegmentEnd::Unknown,
+        }
+    }
+}
+
+/// The ordinals of the segments that are missing after `last`, according to the hard state's durable
+/// floor.
+pub(super) fn missing_after(
+    last: Option<&SegmentFile>,
+    record: &HardStateRecord,
+) -> Option<Range<u64>> {
+    let floor = record.floor.ordinal;
+    match last {
+        Some(last) => (floor > last.ordinal).then(|| last.ordinal + 1..floor + 1),
+        None => (floor > 0 || record.identity.cluster.is_some()).then(|| floor..floor + 1),
+    }
+}
+
 impl SegmentFile {
+    pub(super) fn follows(&self, previous: &SegmentFile) -> bool {
+        previous.ordinal.checked_add(1) == Some(self.ordinal)
+    }
+
     /// Returns the header if it is valid and belongs to the log of `owner`, or else a description
     /// of the problem.
     pub(super) fn checked_header(

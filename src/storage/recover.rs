@@ -8,6 +8,8 @@
 //!
 //! The recovery rules are in `docs/file-formats.md`, under "What a start finds".
 
+mod surplus;
+
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -15,13 +17,17 @@ use raft_model::{BootstrapEntry, Configuration, Index, LogId, LogTime, Permissio
 
 use super::hard_state::HardStateRecord;
 use super::layout::DirectoryLayout;
-use super::listing::{LogListing, SegmentFile};
+use super::listing::{LogListing, SegmentEnd, SegmentFile, missing_after};
 use super::log_map::LogMap;
 use super::scan::{
-    NO_HOOK, ReadHook, ReadWindow, ScannedBlock, SegmentScan, scan_segment, scan_tail,
+    NO_HOOK, ReadHook, ReadWindow, ScannedBlock, SegmentScan, TailState, scan_segment, scan_tail,
 };
 use super::segment::SegmentHeader;
 use super::{AccessMode, Corruption, Disk, StorageError, TornTail, outline};
+
+/// Completes a note that begins with the name of a [surplus] segment.
+pub(super) const SURPLUS_NOTE: &str = "isn't part of the log: a gap follows it, and a snapshot \
+                                       covers the entries up to the end of that gap";
 
 /// The contents of the log, up to the first corruption.
 #[derive(Debug, Default)]
@@ -37,6 +43,8 @@ pub(super) struct ScannedLog {
     pub(super) segments: Vec<ScannedSegment>,
     /// Segments that a later log reset has made obsolete, in order.
     pub(super) obsolete_segments: Vec<String>,
+    /// The [surplus] segments, in order.
+    pub(super) surplus_segments: Vec<String>,
     pub(super) temp_files: Vec<String>,
     /// Unexpected files in the log directory.
     pub(super) unknown_files: Vec<String>,
@@ -45,6 +53,8 @@ pub(super) struct ScannedLog {
     /// The affected segment, if a disk fault could have caused the corruption. Only then can it be
     /// repaired.
     pub(super) lost_segment: Option<LostSegment>,
+    /// The ordinal of the last segment read, if the corruption is only a gap before the next one.
+    gap_after: Option<u64>,
     pub(super) bytes_read: u64,
 }
 
@@ -128,16 +138,22 @@ impl<'a, D: Disk> LogReader<'a, D> {
         LogReader { disk, layout, access, record, after_read: NO_HOOK, trusts_outlines: false, log }
     }
 
-    fn read(mut self) -> Result<ScannedLog, StorageError> {
+    fn read(self) -> Result<ScannedLog, StorageError> {
         let mut listing = LogListing::read(self.disk, self.layout, self.access)?;
-        self.log.obsolete_segments = listing.take_obsolete();
-        self.log.temp_files = listing.temp_files;
-        self.log.unknown_files = listing.unknown_files;
-        match self.read_segments(&listing.segments)? {
-            Ok(()) => self.log.lost_segment = None,
-            Err(corruption) => self.log.corruption = Some(corruption),
+        let obsolete_segments = listing.take_obsolete();
+        let LogListing { segments, temp_files, unknown_files, .. } = listing;
+        let log = self.read_without_surplus(&segments)?;
+        Ok(ScannedLog { obsolete_segments, temp_files, unknown_files, ..log })
+    }
+
+    /// Reads `segments` as if the directory had no others.
+    fn read_as_log(&self, segments: &[SegmentFile]) -> Result<ScannedLog, StorageError> {
+        let mut reader = LogReader { log: ScannedLog::default(), ..*self };
+        match reader.read_segments(segments)? {
+            Ok(()) => reader.log.lost_segment = None,
+            Err(corruption) => reader.log.corruption = Some(corruption),
         }
-        Ok(self.log)
+        Ok(reader.log)
     }
 
     fn open(&self, name: &str) -> Result<(D::File, PathBuf), StorageError> {
@@ -146,16 +162,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         Ok((file, path))
     }
 
-    /// Reads all segments that aren't obsolete.
     fn read_segments(&mut self, segments: &[SegmentFile]) -> ScanResult<()> {
-        let floor = self.record.floor;
-        let Some(last) = segments.last() else {
-            if floor.ordinal > 0 || self.record.identity.cluster.is_some() {
-                self.log.lost_segment = Some(LostSegment::missing(floor.ordinal));
-                return Ok(Err(self.gap_corruption(floor.ordinal..floor.ordinal + 1, None)));
-            }
-            return Ok(Ok(()));
-        };
         for (position, segment) in segments.iter().enumerate() {
             let next = segments.get(position + 1);
             let header = match self.check_header(segment, position == 0) {
@@ -168,27 +175,23 @@ impl<'a, D: Disk> LogReader<'a, D> {
                     return Ok(Err(corruption));
                 }
             };
-            let next_header = next.and_then(|next| next.header.ok());
-            let after_gap = next.filter(|next| next.ordinal != segment.ordinal + 1);
-            // After a gap, the next header doesn't indicate where this segment ends.
-            let expected_last =
-                if after_gap.is_none() { next_header.map(|header| header.prev) } else { None };
             if let Err(corruption) =
-                self.read_segment(segment, header, expected_last, next.is_none())?
+                self.read_segment(segment, header, SegmentEnd::new(segment, next))?
             {
                 return Ok(Err(corruption));
             }
-            if let Some(next) = after_gap {
-                let last_missing = next_header.map(|header| header.prev.index);
+            if let Some(next) = next.filter(|next| !next.follows(segment)) {
+                let last_missing = next.header.ok().map(|header| header.prev.index);
+                self.log.gap_after = (next.ordinal > segment.ordinal).then_some(segment.ordinal);
                 self.log.lost_segment = Some(LostSegment::missing(segment.ordinal + 1));
                 return Ok(Err(
                     self.gap_corruption(segment.ordinal + 1..next.ordinal, last_missing)
                 ));
             }
         }
-        if floor.ordinal > last.ordinal {
-            self.log.lost_segment = Some(LostSegment::missing(last.ordinal + 1));
-            return Ok(Err(self.gap_corruption(last.ordinal + 1..floor.ordinal + 1, None)));
+        if let Some(ordinals) = missing_after(segments.last(), self.record) {
+            self.log.lost_segment = Some(LostSegment::missing(ordinals.start));
+            return Ok(Err(self.gap_corruption(ordinals, None)));
         }
         Ok(Ok(()))
     }
@@ -211,14 +214,14 @@ impl<'a, D: Disk> LogReader<'a, D> {
         Ok(header)
     }
 
-    /// Reads one segment. `expected_last` is its last entry according to the next segment's header.
     fn read_segment(
         &mut self,
         segment: &SegmentFile,
         header: SegmentHeader,
-        expected_last: Option<LogId>,
-        is_last: bool,
+        end: SegmentEnd,
     ) -> ScanResult<()> {
+        let expected_last = if let SegmentEnd::At(last) = end { Some(last) } else { None };
+        let is_last = end == SegmentEnd::Open;
         let (file, path) = self.open(&segment.name)?;
         let mut window = ReadWindow::new(&file, path)?.with_hook(self.after_read);
         if self.trusts_outlines
@@ -243,7 +246,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         let blocks: Vec<ScannedBlock> =
             scan.blocks.drain(..live_block_count.unwrap_or(scan.blocks.len())).collect();
         let file_bytes = window.length();
-        // `lost_segment` is set ahead of each check, and `read` clears it if all pass. Intact
+        // `lost_segment` is set ahead of each check, and `read_as_log` clears it if all pass. Intact
         // blocks that contradict each other aren't a disk fault, but a bad tail may be.
         self.log.lost_segment = None;
         if let Err(corruption) = self.add_blocks(segment, header, file_bytes, blocks) {
@@ -251,6 +254,10 @@ impl<'a, D: Disk> LogReader<'a, D> {
         }
         self.log.lost_segment = segment.to_lost_segment();
         if live_block_count.is_none() {
+            // A copy that was made while the segment was still growing ends early, but cleanly.
+            if scan.tail_state(&header, file_bytes, self.record.floor) == TailState::Clean {
+                self.log.gap_after = Some(segment.ordinal);
+            }
             let last = expected_last.map(|id| id.index);
             return Ok(Err(self.tail_corruption(segment, &header, &scan, last)));
         }
@@ -321,14 +328,15 @@ impl<'a, D: Disk> LogReader<'a, D> {
         file_bytes: u64,
         scan: &SegmentScan,
     ) -> Result<(), Corruption> {
-        if let Err(reason) = header.check_length(file_bytes) {
-            let entries = Some((self.log.map.last().index + 1, None));
-            return Err(self.corruption(&segment.name, file_bytes, reason, entries));
+        match scan.tail_state(header, file_bytes, self.record.floor) {
+            TailState::Truncated(reason) => {
+                let entries = Some((self.log.map.last().index + 1, None));
+                return Err(self.corruption(&segment.name, file_bytes, reason, entries));
+            }
+            TailState::Lost => return Err(self.tail_corruption(segment, header, scan, None)),
+            TailState::Torn => self.log.torn_tail = Some(scan.torn_tail(&segment.name)),
+            TailState::Clean => {}
         }
-        if scan.is_tail_lost(header, self.record.floor) {
-            return Err(self.tail_corruption(segment, header, scan, None));
-        }
-        self.log.torn_tail = scan.torn_tail(&segment.name);
         Ok(())
     }
 

@@ -46,6 +46,19 @@ pub(super) struct SegmentScan {
     pub(super) next_header: Option<BlockHeader>,
 }
 
+/// What follows the last intact block of a segment.
+#[derive(PartialEq, Eq)]
+pub(super) enum TailState {
+    /// Only zeros.
+    Clean,
+    /// The remains of an interrupted write.
+    Torn,
+    /// A block that was durable and is now unreadable.
+    Lost,
+    /// The file has shrunk, as the message describes.
+    Truncated(String),
+}
+
 impl SegmentScan {
     /// A scan that stopped at `end` and hasn't examined the tail yet.
     pub(super) const fn ending_at(end: u64, error: BlockError) -> SegmentScan {
@@ -69,14 +82,32 @@ impl SegmentScan {
         is_below_floor || self.watermark > offset || is_corruption
     }
 
-    /// The remains of an interrupted write after the last intact block, if any.
-    pub(super) fn torn_tail(&self, segment: &str) -> Option<TornTail> {
-        (self.written_end > self.end).then(|| TornTail {
+    /// Classifies what follows the last intact block, in a segment that no other has followed yet.
+    pub(super) fn tail_state(
+        &self,
+        header: &SegmentHeader,
+        file_bytes: u64,
+        floor: DurableFloor,
+    ) -> TailState {
+        if let Err(reason) = header.check_length(file_bytes) {
+            TailState::Truncated(reason)
+        } else if self.is_tail_lost(header, floor) {
+            TailState::Lost
+        } else if self.written_end > self.end {
+            TailState::Torn
+        } else {
+            TailState::Clean
+        }
+    }
+
+    /// Describes a [torn](TailState::Torn) tail.
+    pub(super) fn torn_tail(&self, segment: &str) -> TornTail {
+        TornTail {
             segment: segment.to_owned(),
             offset: self.end,
             bytes: self.written_end - self.end,
             entries: self.affected_entries(),
-        })
+        }
     }
 
     /// The first and last entry of the failed block, if its header is valid.

@@ -30,7 +30,7 @@ use super::layout::{
 use super::log_map::LogMap;
 use super::open_segment::OpenSegment;
 use super::reader::EntryReader;
-use super::recover::{ScannedLog, ScannedSegment, read_log_at_startup};
+use super::recover::{SURPLUS_NOTE, ScannedLog, ScannedSegment, read_log_at_startup};
 use super::recovered::RecoveredParts;
 use super::segment::{FIRST_BLOCK_OFFSET, SegmentSpec};
 use super::shared::{SharedStorage, SharedStorageParts};
@@ -268,7 +268,7 @@ fn finish_recovery<D: Disk>(
     let last_time = last_entry_time(&parts.disk, &parts.layout, &log, &selection)?;
     let configurations = collect_configurations(&log, &selection);
     let bootstrap = find_bootstrap_entry(&log, &selection);
-    let ScannedLog { map, obsolete_segments, permissions, .. } = log;
+    let ScannedLog { map, obsolete_segments, surplus_segments, permissions, .. } = log;
     let shared = SharedStorage::new(parts, map);
     let snapshot_last = selection.loaded.as_ref().map(|loaded| loaded.id.last);
     let reset_base = snapshot_last.filter(|last| !shared.log_map().contains(*last));
@@ -276,7 +276,7 @@ fn finish_recovery<D: Disk>(
         report.notes.push(format!("the log was reset after the snapshot up to {base}"));
     }
     // Free disk space before anything tries to allocate it.
-    remove_obsolete_segments(&shared, obsolete_segments)?;
+    remove_obsolete_segments(&shared, [obsolete_segments, surplus_segments].concat())?;
     let open_segment =
         start_or_reopen_segment(&shared, &last_segment, reset_base, boot, &mut report)?;
     hard_state.update(|record| {
@@ -406,6 +406,9 @@ fn build_report(
             _ => "an interrupted bootstrap was finished".to_owned(),
         });
     }
+    for name in &log.surplus_segments {
+        notes.push(format!("log/{name} {SURPLUS_NOTE}; it was removed"));
+    }
     for name in &log.unknown_files {
         notes.push(format!("log/{name} isn't a file of the log and was left alone"));
     }
@@ -532,7 +535,7 @@ fn trim_segment<D: Disk>(
     file.sync().map_err(StorageError::disk("sync", &path))
 }
 
-/// Removes the segments that a log reset has made obsolete, oldest first: those named in
+/// Removes the segments that are no longer part of the log, oldest first: those named in
 /// `obsolete`, and then those that `shared` has recorded.
 fn remove_obsolete_segments<D: Disk>(
     shared: &SharedStorage<D>,

@@ -19,6 +19,7 @@ mod snapshot_harness;
 mod snapshot_recovery;
 mod snapshots;
 mod space;
+mod surplus_segments;
 mod view;
 mod workers;
 

@@ -4,41 +4,19 @@
 //! is the part of the segment after the last intact block. The view's `runs` locate the entries
 //! read so far. A *standalone* segment is read without its directory, and so without a hard state.
 //!
-//! The rules are the same as for startup recovery (see `docs/file-formats.md`). Tests and fuzzing
-//! compare the two implementations.
+//! `SegmentEnd` and `TailState` decide where the log ends, as in startup recovery.
 
-use raft_model::{Index, LogId, Term};
+use raft_model::{Index, Term};
 
 use super::LogView;
 use super::runs::{EntryRun, RunIndex};
 use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
-use crate::hard_state;
-use crate::listing::SegmentFile;
+use crate::hard_state::{self, DurableFloor};
+use crate::listing::SegmentEnd;
 use crate::log_map::BlockLocation;
-use crate::scan::{BlockError, ReadWindow, SegmentScan, read_block, scan_tail};
+use crate::scan::{BlockError, ReadWindow, SegmentScan, TailState, read_block, scan_tail};
 use crate::segment::SegmentHeader;
 use crate::{Disk, SegmentSummary, StorageError};
-
-/// What is known about the end of a segment.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SegmentEnd {
-    /// The segment's last entry, according to the next segment's header.
-    At(LogId),
-    /// The next segment is missing, or its header is invalid.
-    Unknown,
-    /// This is the last segment, so it may still grow.
-    Open,
-}
-
-impl SegmentEnd {
-    pub(super) fn new(segment: &SegmentFile, next: Option<&SegmentFile>) -> SegmentEnd {
-        let Some(next) = next else { return SegmentEnd::Open };
-        match next.header {
-            Ok(header) if next.follows(segment) => SegmentEnd::At(header.prev),
-            _ => SegmentEnd::Unknown,
-        }
-    }
-}
 
 /// Reads the last segment of a view.
 pub(super) struct BlockReader<'a, D: Disk> {
@@ -182,6 +160,10 @@ impl<D: Disk> BlockReader<'_, D> {
         if is_continuous { Ok(()) } else { Err(block.header.describe_missing_predecessor()) }
     }
 
+    fn durable_floor(&self) -> DurableFloor {
+        self.view.hard_state_record.as_ref().map(|record| record.floor).unwrap_or_default()
+    }
+
     fn hard_state_term(&self) -> Term {
         self.view.hard_state_record.as_ref().map_or(Term(u64::MAX), |record| record.hard_state.term)
     }
@@ -214,8 +196,6 @@ impl<D: Disk> BlockReader<'_, D> {
 
     /// Whether the unreadable block at `scan.end` is corrupt, as opposed to torn or never written.
     fn is_corruption(&mut self, scan: &SegmentScan) -> Result<bool, StorageError> {
-        let durable_floor =
-            self.view.hard_state_record.as_ref().map(|record| record.floor).unwrap_or_default();
         match self.expected_end {
             SegmentEnd::At(_) => Ok(true),
             // For a standalone segment, nothing proves that an invalid tail wasn't durable.
@@ -224,7 +204,7 @@ impl<D: Disk> BlockReader<'_, D> {
             {
                 self.is_still_unreadable(scan)
             }
-            _ if !scan.is_tail_lost(&self.header, durable_floor) => Ok(false),
+            _ if !scan.is_tail_lost(&self.header, self.durable_floor()) => Ok(false),
             SegmentEnd::Open => self.is_still_unreadable(scan),
             SegmentEnd::Unknown => Ok(true),
         }
@@ -245,12 +225,15 @@ impl<D: Disk> BlockReader<'_, D> {
         }
         // Startup may trim any segment but the last. A standalone segment needn't be the last, so
         // its length can't be checked.
-        if self.view.hard_state_record.is_some()
-            && let Err(reason) = self.header.check_length(self.window.length())
-        {
-            self.add_corruption(self.window.length(), reason, (self.view.runs.last.next(), None));
-        } else if let Some(torn_tail) = scan.torn_tail(&self.summary_mut().name) {
-            self.view.torn_tail = Some(torn_tail);
+        let is_standalone = self.view.hard_state_record.is_none();
+        let file_bytes = if is_standalone { self.header.file_bytes } else { self.window.length() };
+        match scan.tail_state(&self.header, file_bytes, self.durable_floor()) {
+            TailState::Truncated(reason) => {
+                self.add_corruption(file_bytes, reason, (self.view.runs.last.next(), None));
+            }
+            TailState::Torn => self.view.torn_tail = Some(scan.torn_tail(&self.summary_mut().name)),
+            // A block that seemed lost has been completed by the running node since the scan.
+            TailState::Clean | TailState::Lost => {}
         }
     }
 

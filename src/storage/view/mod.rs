@@ -25,6 +25,7 @@ use self::runs::RunIndex;
 use super::hard_state::HardStateRecord;
 use super::layout::DirectoryLayout;
 use super::listing::{LogListing, SegmentFile, read_header};
+use super::recover::{SURPLUS_NOTE, read_log};
 use super::segment::SegmentHeader;
 use super::{
     AccessMode, Corruption, DirectoryIdentity, Disk, Inspector, SegmentSummary, StorageError,
@@ -87,6 +88,21 @@ impl<D: Disk> Inspector<D> {
     }
 
     fn view_once(&self) -> Result<LogView<D>, StorageError> {
+        let view = self.view_without(&[])?;
+        if view.corruptions.is_empty() {
+            return Ok(view);
+        }
+        // Startup recovery decides whether a gap is harmless.
+        let log =
+            read_log(&self.disk, &self.layout, self.access_mode(), &self.hard_state_record()?)?;
+        if log.surplus_segments.is_empty() {
+            Ok(view)
+        } else {
+            self.view_without(&log.surplus_segments)
+        }
+    }
+
+    fn view_without(&self, surplus: &[String]) -> Result<LogView<D>, StorageError> {
         let mut view = LogView::empty(self.disk.clone(), self.layout.clone(), self.access_mode());
         // Read the hard state first, so that the log is at least as recent as what the hard state
         // records about it.
@@ -95,6 +111,8 @@ impl<D: Disk> Inspector<D> {
         let obsolete = listing.take_obsolete();
         view.add_file_notes(&listing.unknown_files, "isn't a file of the log");
         view.add_file_notes(&obsolete, "is obsolete: a later segment resets the log");
+        view.add_file_notes(surplus, SURPLUS_NOTE);
+        listing.segments.retain(|segment| !surplus.contains(&segment.name));
         view.add_segments(&listing.segments, self.is_live())?;
         view.check_last_segment(listing.segments.last());
         if view.base() != LogId::ORIGIN {

@@ -10,9 +10,10 @@ use std::ops::{Range, RangeInclusive};
 
 use raft_model::{ENTRY_HEADER_BYTES, EntryRef, Index};
 
-use super::blocks::{BlockReader, SegmentEnd};
+use super::blocks::BlockReader;
 use super::runs::EntryRun;
 use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use crate::listing::SegmentEnd;
 use crate::scan::SegmentScan;
 use crate::{Disk, StorageError};
 

@@ -10,11 +10,10 @@ use std::sync::Arc;
 
 use raft_model::{Incarnation, Index, LogId, NodeId};
 
-use super::blocks::SegmentEnd;
 use super::runs::RunIndex;
 use super::{LogView, ViewSegment, retry_on_race};
 use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
-use crate::listing::{LogListing, SegmentFile};
+use crate::listing::{LogListing, SegmentEnd, SegmentFile, missing_after};
 use crate::page::PageError;
 use crate::recover::describe_missing;
 use crate::scan::ReadWindow;
@@ -79,15 +78,8 @@ impl<D: Disk> LogView<D> {
     /// known to be durable, lies in a segment after `last`.
     pub(super) fn check_last_segment(&mut self, last: Option<&SegmentFile>) {
         let Some(record) = &self.hard_state_record else { return };
-        let floor_ordinal = record.floor.ordinal;
-        match last {
-            Some(last) if floor_ordinal > last.ordinal => {
-                self.add_missing_segments(last.ordinal + 1..floor_ordinal + 1, None)
-            }
-            None if floor_ordinal > 0 || record.identity.cluster.is_some() => {
-                self.add_missing_segments(floor_ordinal..floor_ordinal + 1, None);
-            }
-            _ => {}
+        if let Some(ordinals) = missing_after(last, record) {
+            self.add_missing_segments(ordinals, None);
         }
     }
 
@@ -200,12 +192,6 @@ impl<D: Disk> LogView<D> {
         }
         self.runs.break_run();
         self.follows_corruption = true;
-    }
-}
-
-impl SegmentFile {
-    pub(super) fn follows(&self, previous: &SegmentFile) -> bool {
-        previous.ordinal.checked_add(1) == Some(self.ordinal)
     }
 }
 
