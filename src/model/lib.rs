@@ -33,6 +33,7 @@ mod message;
 pub mod names;
 mod permission_entries;
 pub mod prefetch;
+pub mod proc_memory;
 mod provenance;
 mod snapshot;
 mod splitmix;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use raft_model::Time;
-use raft_ops::daemon::parse_proc_size;
+use raft_model::proc_memory::{anonymous_bytes, parse_proc_size};
 
 /// `total / RESERVE_DIVISOR` bytes are reserved for the kernel, for buffers, and for data that is
 /// duplicated while a snapshot is written.
@@ -46,7 +46,7 @@ impl MemorySampler {
         self.next_sample_at = now + SAMPLE_INTERVAL;
         let status = fs::read_to_string("/proc/self/status").ok()?;
         Some(
-            parse_proc_size(&status, "RssAnon:")?
+            anonymous_bytes(&status, || fs::read_to_string("/proc/self/smaps").ok())?
                 + parse_proc_size(&status, "VmSwap:").unwrap_or(0),
         )
     }

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_model::ByteReader;
 use raft_model::log_target;
+use raft_model::proc_memory::anonymous_bytes;
 
 use super::child::{CHILD_ARG, PROCESS_NAME, SUPPORTS_CHILD_MODE, serve};
 use super::limits::{
@@ -448,10 +449,8 @@ fn record_log_line(line: Bytes, log_lines: &mut Vec<Bytes>) {
 /// Returns the child's anonymous resident memory. This excludes the executable's pages, which it
 /// shares with the node.
 fn anonymous_rss(child: &Child) -> Option<usize> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
-    let size = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
-    let kibibytes: usize = size.trim().strip_suffix(" kB")?.parse().ok()?;
-    Some(kibibytes << 10)
+    let read = |name| std::fs::read_to_string(format!("/proc/{}/{name}", child.id())).ok();
+    anonymous_bytes(&read("status")?, || read("smaps"))?.try_into().ok()
 }
 
 fn spawn_interpreter(MailboxFds { input, output, memory }: MailboxFds) -> io::Result<Child> {
