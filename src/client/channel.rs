@@ -164,6 +164,8 @@ pub struct NodeInfo {
     pub held_level: Option<u32>,
     /// Whether the node runs a custom state machine.
     pub has_own_machine: bool,
+    /// The `statfs` type of the node's file system, if it is unsupported.
+    pub unsupported_file_system: Option<u32>,
 }
 
 /// A message received from a node.
@@ -211,6 +213,7 @@ impl Channel {
     pub(super) fn node_info(&self) -> NodeInfo {
         NodeInfo {
             history: self.reader.identity().history,
+            unsupported_file_system: self.reader.unsupported_file_system(),
             held_level: self.reader.max_feature_level(),
             has_own_machine: self.reader.state_machine().is_some(),
         }

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use raft_model::{Incarnation, Index, LogId, NodeId};
 
+use super::IoCause;
+
 /// An error from the storage layer.
 ///
 /// Any error other than [`StorageError::NoSpace`] poisons the worker: it accepts no more work, and
@@ -207,10 +209,8 @@ impl StorageError {
         bytes: u64,
     ) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
-        move |source| match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                StorageError::NoSpace { path, bytes, source }
-            }
+        move |source| match IoCause::of(&source) {
+            IoCause::NoSpace => StorageError::NoSpace { path, bytes, source },
             _ => StorageError::Disk { action, path, source },
         }
     }

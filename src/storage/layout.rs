@@ -27,6 +27,9 @@ pub(super) struct DirectoryLayout {
 /// The suffix of temporary files, which are removed at startup.
 pub(super) const TEMP_SUFFIX: &str = ".tmp";
 
+/// The start of the name of a spare, a preallocated file that will become a segment.
+pub(super) const SPARE_PREFIX: &str = "spare-";
+
 /// The directory that ext4 keeps at the root of a volume. The log or the snapshots may have a volume of their own.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 

@@ -12,6 +12,7 @@ use rustix::io::{pwritev, retry_on_intr};
 use signal_hook::consts::SIGBUS;
 
 use super::MappedRegion;
+use super::preallocation::write_zeros;
 
 /// A shared, writable memory mapping of a file.
 ///
@@ -27,10 +28,6 @@ pub struct FileMapping {
 /// Blocks of at least this many bytes are written with a system call instead of through the mapping.
 /// Both go through the page cache, but the call fills it in larger units, which sync faster.
 const PWRITE_THRESHOLD: usize = 16_384;
-
-/// Zeros are written one page at a time, so that each page gets its own folio in the page cache.
-/// Larger writes create larger folios, and a small store then dirties an entire folio.
-const ZERO_PAGE: [u8; 4096] = [0; 4096];
 
 impl FileMapping {
     /// Maps the first `length` bytes of `file`.
@@ -102,12 +99,7 @@ impl MappedRegion for FileMapping {
     fn zero_fill(&self, offset: usize, length: usize) -> io::Result<()> {
         let end = offset + length;
         assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
-        for page_offset in (offset..end).step_by(ZERO_PAGE.len()) {
-            self.file.write_all_at(
-                &ZERO_PAGE[..ZERO_PAGE.len().min(end - page_offset)],
-                page_offset as u64,
-            )?;
-        }
+        write_zeros(&self.file, offset as u64..end as u64)?;
         self.file.sync_data()
     }
 
@@ -119,7 +111,8 @@ impl MappedRegion for FileMapping {
 /// The message when the disk can't back a mapped page.
 const SIGBUS_MESSAGE: &[u8] =
     b"error: SIGBUS: the disk can't back a mapped page of the log; what was \
-acknowledged is on disk, nothing later is: look at the kernel's log; exit 74\n";
+acknowledged is on disk, nothing later is: free some space if the file system is full and \
+copies on write, and otherwise look at the kernel's log; exit 74\n";
 
 /// How long the signal handler waits for standard error to become writable.
 const STDERR_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
@@ -131,8 +124,8 @@ const DISK_ERROR_EXIT_CODE: i32 = 74;
 /// explanation.
 ///
 /// The signal isn't expected: every mapped page has disk space reserved, pages are only written,
-/// and files are never truncated while mapped. It can only occur if the device fails while a page
-/// is read in for a partial overwrite.
+/// and files are never truncated while mapped. It occurs if the device fails while a page is
+/// read in for a partial overwrite, or if a full file system has to copy the page's block.
 pub fn exit_on_sigbus() -> io::Result<()> {
     let stderr = io::stderr().as_fd().try_clone_to_owned()?;
     let action = move || {

@@ -2,16 +2,17 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use rustix::fs::{Advice, FallocateFlags, OFlags};
+use rustix::fs::{Advice, OFlags};
 use rustix::io::{pread, retry_on_intr};
 
+use super::disk::ignore_not_found;
 use super::mapping::FileMapping;
-use super::{AccessMode, Disk, DiskFile};
+use super::{AccessMode, Disk, DiskFile, IoCause, NO_FREE_INODES, preallocate};
 
 /// The host's file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,9 +21,17 @@ pub struct RealDisk;
 #[derive(Debug)]
 pub struct RealFile {
     file: File,
-    /// The bounce buffer for `O_DIRECT` reads, which need whole, aligned sectors. It is reused,
-    /// because zeroing a new buffer for each read costs a sixth of the startup time.
-    direct_buffer: Option<Mutex<Vec<u8>>>,
+    /// Set if the file was opened with `O_DIRECT`.
+    direct: Option<DirectReader>,
+}
+
+/// The state for `O_DIRECT` reads, which need whole, aligned sectors.
+#[derive(Debug)]
+struct DirectReader {
+    /// The alignment of a read's offset, length and address.
+    alignment: usize,
+    /// It is reused, because zeroing a new buffer for each read costs a sixth of the startup time.
+    bounce_buffer: Mutex<Vec<u8>>,
 }
 
 /// The lock on a file. Dropping it releases the lock.
@@ -31,9 +40,9 @@ pub struct RealLock {
     _file: File,
 }
 
-/// The alignment of the offset, length and address of `O_DIRECT` reads: the largest sector size in
-/// use.
-const DIRECT_ALIGNMENT: usize = 4096;
+/// The bounds for the alignment of `O_DIRECT` reads. Linux supports sectors of up to 64 KiB.
+const MIN_DIRECT_ALIGNMENT: u64 = 4 << 10;
+const MAX_DIRECT_ALIGNMENT: u64 = 64 << 10;
 
 /// Locking is retried, because a process that only checks whether a directory is in use holds the
 /// lock briefly, which shouldn't make startup fail.
@@ -46,7 +55,7 @@ impl Disk for RealDisk {
     type Lock = RealLock;
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        if path.is_dir() {
+        if is_directory(path)? {
             return Ok(());
         }
         let parent = match path.parent() {
@@ -55,8 +64,8 @@ impl Disk for RealDisk {
         };
         self.create_directory(parent)?;
         match fs::create_dir(path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
-            other => other?,
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && is_directory(path)? => {}
+            other => other.map_err(|error| explain_creation_error(path, error))?,
         }
         // Otherwise a power loss could lose the directory, including the files synced in it.
         self.sync_directory(parent)
@@ -80,7 +89,7 @@ impl Disk for RealDisk {
                 let flags = OFlags::DIRECT.bits().cast_signed();
                 match options.clone().custom_flags(flags).open(path) {
                     Ok(file) => {
-                        return Ok(RealFile { file, direct_buffer: Some(Mutex::default()) });
+                        return Ok(RealFile { direct: Some(DirectReader::new(&file)?), file });
                     }
                     // Not every file system supports `O_DIRECT`. In that case, dropping the page
                     // cache has to suffice.
@@ -95,7 +104,8 @@ impl Disk for RealDisk {
                 options.write(true).create(true).truncate(true).mode(0o640);
             }
         }
-        Ok(RealFile { file: options.open(path)?, direct_buffer: None })
+        let file = options.open(path).map_err(|error| explain_creation_error(path, error))?;
+        Ok(RealFile { file, direct: None })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -111,7 +121,12 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<RealLock> {
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)
+            .map_err(|error| explain_creation_error(path, error))?;
         for _ in 1..LOCK_ATTEMPTS {
             match file.try_lock() {
                 Ok(()) => return Ok(RealLock { _file: file }),
@@ -154,19 +169,10 @@ impl DiskFile for RealFile {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let Some(scratch) = &self.direct_buffer else {
-            return self.file.read_exact_at(buffer, offset);
-        };
-        // An aligned read needs no bounce buffer.
-        let parts = [offset as usize, buffer.len(), buffer.as_ptr().addr()];
-        if parts.iter().all(|part| part.is_multiple_of(DIRECT_ALIGNMENT))
-            && retry_on_intr(|| pread(&self.file, &mut *buffer, offset))? == buffer.len()
-        {
-            return Ok(());
+        match &self.direct {
+            Some(reader) => reader.read_at(&self.file, offset, buffer),
+            None => self.file.read_exact_at(buffer, offset),
         }
-        // A panic during an earlier read does no harm: the buffer is always overwritten.
-        let mut scratch = scratch.lock().unwrap_or_else(PoisonError::into_inner);
-        self.read_direct(&mut scratch, offset, buffer)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -174,8 +180,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, length)?;
-        Ok(())
+        preallocate(&self.file, length)
     }
 
     fn cut(&self, length: u64) -> io::Result<()> {
@@ -196,24 +201,59 @@ impl DiskFile for RealFile {
     }
 }
 
-impl RealFile {
-    /// Reads whole sectors into an aligned part of `scratch`, and copies the requested bytes to
-    /// `buffer`.
-    fn read_direct(&self, scratch: &mut Vec<u8>, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let alignment = DIRECT_ALIGNMENT as u64;
+/// Unlike `Path::is_dir`, this doesn't mistake a failed disk for a missing directory.
+fn is_directory(path: &Path) -> io::Result<bool> {
+    Ok(ignore_not_found(fs::metadata(path))?.is_some_and(|metadata| metadata.is_dir()))
+}
+
+/// Names a lack of inodes, which Linux reports like a lack of blocks.
+fn explain_creation_error(path: &Path, error: io::Error) -> io::Error {
+    if IoCause::of(&error) == IoCause::NoSpace
+        && let Some(Ok(stats)) = path.parent().map(rustix::fs::statvfs)
+        // A file system without a fixed number of inodes reports none at all.
+        && stats.f_files > 0
+        && stats.f_favail == 0
+    {
+        return io::Error::new(error.kind(), NO_FREE_INODES);
+    }
+    error
+}
+
+impl DirectReader {
+    fn new(file: &File) -> io::Result<DirectReader> {
+        // A file system's blocks are at least as large as the sectors of its device.
+        let block_bytes =
+            file.metadata()?.blksize().clamp(MIN_DIRECT_ALIGNMENT, MAX_DIRECT_ALIGNMENT);
+        Ok(DirectReader {
+            alignment: block_bytes.next_power_of_two() as usize,
+            bounce_buffer: Mutex::default(),
+        })
+    }
+
+    fn read_at(&self, file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        // An aligned read needs no bounce buffer.
+        let parts = [offset as usize, buffer.len(), buffer.as_ptr().addr()];
+        if parts.iter().all(|part| part.is_multiple_of(self.alignment))
+            && retry_on_intr(|| pread(file, &mut *buffer, offset))? == buffer.len()
+        {
+            return Ok(());
+        }
+        // A panic during an earlier read does no harm: the buffer is always overwritten.
+        let mut scratch = self.bounce_buffer.lock().unwrap_or_else(PoisonError::into_inner);
+        let alignment = self.alignment as u64;
         let start = offset / alignment * alignment;
         let skip = (offset - start) as usize;
         let needed_len = skip + buffer.len();
-        let length = needed_len.next_multiple_of(DIRECT_ALIGNMENT);
+        let length = needed_len.next_multiple_of(self.alignment);
         // A `Vec` may start at any address, so allocate enough slack to align it.
-        if scratch.len() < length + DIRECT_ALIGNMENT {
-            scratch.resize(length + DIRECT_ALIGNMENT, 0);
+        if scratch.len() < length + self.alignment {
+            scratch.resize(length + self.alignment, 0);
         }
-        let padding = scratch.as_ptr().align_offset(DIRECT_ALIGNMENT);
+        let padding = scratch.as_ptr().align_offset(self.alignment);
         let sectors = &mut scratch[padding..padding + length];
         let mut filled_len = 0;
         while filled_len < needed_len {
-            match self.file.read_at(&mut sectors[filled_len..], start + filled_len as u64) {
+            match file.read_at(&mut sectors[filled_len..], start + filled_len as u64) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(count) => filled_len += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use raft_model::{ClusterId, Epoch};
 
-use super::layout::DirectoryLayout;
+use super::layout::{DirectoryLayout, SPARE_PREFIX, TEMP_SUFFIX};
 use super::log_map::LogMap;
 use super::segment::FIRST_BLOCK_OFFSET;
 use super::space::segment_bytes_for_log;
@@ -195,7 +195,7 @@ impl<D: Disk> SharedStorage<D> {
     /// Creates, preallocates and maps a segment file of `capacity` bytes.
     pub(super) fn create_spare(&self, capacity: u64) -> Result<SpareSegment<D>, StorageError> {
         let id = self.next_spare_id.fetch_add(1, Ordering::Relaxed);
-        let path = self.layout.log.join(format!("spare-{id}.tmp"));
+        let path = self.layout.log.join(format!("{SPARE_PREFIX}{id}{TEMP_SUFFIX}"));
         let map_error = || StorageError::disk_or_no_space("reserve space for", &path, capacity);
         let file = self.disk.open(&path, AccessMode::Create).map_err(map_error())?;
         if let Err(source) = file.allocate(capacity) {

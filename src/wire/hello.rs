@@ -62,6 +62,8 @@ pub struct HelloTags {
     pub identity: IdentityTags,
     /// How many bytes of snapshot chunks the sender accepts beyond what it has stored.
     pub snapshot_window: Option<u64>,
+    /// The `statfs` type of the sender's file system, if it is unsupported.
+    pub unsupported_file_system: Option<u32>,
 }
 
 // Wire tags of the `ConnectionKind` variants.

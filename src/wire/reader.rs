@@ -218,6 +218,13 @@ impl FrameReader {
         self.tags.snapshot_window
     }
 
+    /// The `statfs` type of the remote node's file system, if it is unsupported.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn unsupported_file_system(&self) -> Option<u32> {
+        self.tags.unsupported_file_system
+    }
+
     /// The remote node's leader priority, or 0 if it sent none.
     pub const fn priority(&self) -> u16 {
         self.tags.priority

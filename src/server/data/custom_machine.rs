@@ -15,7 +15,7 @@ use raft_state::machine::custom::MachineError;
 use raft_state::machine::snapshot::BookmarkManifest;
 use raft_storage::{Disk, OpenOutcome, empty_hash};
 
-use super::directory::storage_error_to_exit;
+use crate::advice::storage_error_to_exit;
 use crate::driver::{MachineInstance, MachineState};
 use crate::exit::ExitReason;
 

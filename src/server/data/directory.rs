@@ -8,9 +8,6 @@
 //! can *resume* there instead of loading a snapshot. The *epoch* is the cluster's generation, which
 //! increases when the cluster is recovered from a lost majority.
 
-use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -23,16 +20,15 @@ use raft_model::{
 use raft_ops::config::{Config, NodeConfig, StorageClass, SyncPolicy};
 use raft_state::machine::custom::{describe_machine, split_machine_name};
 use raft_storage::{
-    Disk, EmptyDirectory, ErrorClass, LoadedSnapshot, MemoryDisk, OpenOptions, OpenOutcome,
+    Disk, EmptyDirectory, FileSystemType, LoadedSnapshot, MemoryDisk, OpenOptions, OpenOutcome,
     PendingQuarantine, Quarantine, QuarantineReason, RealDisk, RecoveredStorage, RecoveryReport,
     SnapshotSink, StorageDirectory, StorageError, SyncMode,
 };
 use raft_wire::RetainedSnapshot;
-use rustix::process::geteuid;
 
 use super::custom_machine::{self, ResumeDecision};
 use super::restore::{BackupFile, RestoreInfo, initial_snapshot};
-use crate::advice::format_with_advice;
+use crate::advice::storage_error_to_exit;
 use crate::driver::{MachineState, MachineType, SnapshotLoader, check_last_applied};
 use crate::exit::ExitReason;
 use crate::identity::advice::describe_quarantine;
@@ -116,6 +112,7 @@ pub struct BootstrappedDirectory {
 pub(crate) struct OpenedDirectory {
     pub(crate) data_dir: DataDirectory,
     pub(crate) path: Option<PathBuf>,
+    pub(crate) unsupported_file_system: Option<FileSystemType>,
     pub(crate) recovery_notes: Vec<String>,
     pub(crate) elapsed: Duration,
 }
@@ -161,7 +158,14 @@ pub(crate) fn open(
     };
     let (data_dir, report) = result?;
     let recovery_notes = describe_recovery(&report, path.is_none());
-    Ok(OpenedDirectory { data_dir, path, recovery_notes, elapsed: started_at.elapsed() })
+    let unsupported_file_system = path.as_deref().and_then(FileSystemType::find_unsupported);
+    Ok(OpenedDirectory {
+        data_dir,
+        path,
+        unsupported_file_system,
+        recovery_notes,
+        elapsed: started_at.elapsed(),
+    })
 }
 
 /// Opens the data directory of `node` on `disk`, without spawning threads. `restore_path` refers to
@@ -527,88 +531,4 @@ fn describe_recovery(report: &RecoveryReport, in_memory: bool) -> Vec<String> {
 /// Formats a count with its noun: `1 entry`, `2 entries`.
 pub(crate) fn pluralize(count: u64, singular: &str, plural: &str) -> String {
     format!("{count} {}", if count == 1 { singular } else { plural })
-}
-
-/// The advice when a file prevents a directory from being created or read.
-const NOT_A_DIRECTORY_ADVICE: &str = "nothing was changed: a file has the name of a directory \
-                                      that the node needs. Move that file, or give the node \
-                                      another DataDirectory";
-
-pub(crate) fn storage_error_to_exit(error: StorageError) -> ExitReason {
-    if let StorageError::Disk { action, path, source } = &error {
-        match source.kind() {
-            io::ErrorKind::PermissionDenied => {
-                return ExitReason::Configuration(describe_permission_denied(action, path, source));
-            }
-            io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
-                return ExitReason::Configuration(format!("{error}; {NOT_A_DIRECTORY_ADVICE}"));
-            }
-            _ => {}
-        }
-    }
-    let message = format_with_advice(&error);
-    match error.class() {
-        ErrorClass::Disk | ErrorClass::NoSpace => ExitReason::Disk(message),
-        ErrorClass::InUse => ExitReason::Unavailable(message),
-        ErrorClass::Corrupt => ExitReason::Corrupt(message),
-        ErrorClass::Identity => ExitReason::Rejected(message),
-        ErrorClass::Memory => match error {
-            StorageError::SourceFailed(_) => ExitReason::Panic(message),
-            _ => ExitReason::MemoryCorrupt(message),
-        },
-        ErrorClass::Configuration => match error {
-            StorageError::UnsupportedFormat { .. } => ExitReason::UpgradeRequired(message),
-            _ => ExitReason::Configuration(message),
-        },
-    }
-}
-
-/// Explains a permission error caused by files that belong to another user. The disk is fine;
-/// typically raft-ctl was run as root.
-fn describe_permission_denied(action: &str, path: &Path, source: &io::Error) -> String {
-    // If the file's metadata can't be read, use the nearest ancestor whose metadata can.
-    let metadata = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
-    let owner = metadata.map_or_else(String::new, |(path, metadata)| {
-        format!("{} belongs to user {}, and ", path.display(), metadata.uid())
-    });
-    format!(
-        "can't {action} {}: {source}; {owner}this process runs as user {}. Nothing was lost: give \
-         all of the data directory to the user that the node runs as (`chown -R`), and run \
-         raft-ctl on it as that user",
-        path.display(),
-        geteuid().as_raw()
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn permission_denied_is_a_config_error_that_names_the_owner() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let source = io::ErrorKind::PermissionDenied.into();
-        let missing = path.join("there is no such file");
-        let exit =
-            storage_error_to_exit(StorageError::Disk { action: "open", path: missing, source });
-        assert_eq!(exit.code(), 78);
-        let owner = fs::metadata(path).unwrap().uid();
-        let expected = format!("{} belongs to user {owner}, and", path.display());
-        assert!(exit.to_string().contains(&expected), "{exit}");
-    }
-
-    #[test]
-    fn file_in_place_of_directory_is_a_config_error() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        for path in [file.path().to_owned(), file.path().join("1")] {
-            let source = RealDisk.create_directory(&path).unwrap_err();
-            let exit = storage_error_to_exit(StorageError::Disk {
-                action: "make the directory",
-                path,
-                source,
-            });
-            assert_eq!(exit.code(), 78, "{exit}");
-            assert!(!exit.to_string().contains("disk failed"), "{exit}");
-        }
-    }
 }

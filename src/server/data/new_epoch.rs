@@ -11,7 +11,8 @@ use raft_model::{Index, InitialState, LogId, LogTime};
 use raft_storage::{FileReport, FileWork, SnapshotHeader, SnapshotSource};
 
 use super::continuation::continuation_index;
-use super::directory::{BootstrappedDirectory, storage_error_to_exit};
+use super::directory::BootstrappedDirectory;
+use crate::advice::storage_error_to_exit;
 use crate::driver::MachineState;
 use crate::exit::ExitReason;
 use crate::io_trait::DiskWorkers;

@@ -12,7 +12,8 @@ use raft_storage::{
     Diagnosis, LogRepair, OpenOptions, RealDisk, RepairNeed, RepairOutcome, RepairReport,
 };
 
-use super::directory::{pluralize, storage_error_to_exit};
+use super::directory::pluralize;
+use crate::advice::storage_error_to_exit;
 use crate::driver::{MachineType, SnapshotLoader};
 use crate::exit::ExitReason;
 use crate::identity::foreign_nodes::shares_members;

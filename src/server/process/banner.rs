@@ -62,7 +62,7 @@ pub struct StartupBanner {
     pub(super) recovery_time: Duration,
     /// The number of log entries that the node has yet to apply.
     pub(super) replay_entries: u64,
-    pub(super) warnings: Vec<&'static str>,
+    pub(super) warnings: Vec<String>,
 }
 
 impl StartupBanner {

@@ -1,12 +1,12 @@
-//! Watches the data directory: stops the node if the directory is deleted or replaced, and reports
-//! the quarantined data in it.
+//! Watches the data directory: stops the node if the directory is deleted or replaced, reports
+//! the quarantined data in it, and keeps its preallocated blocks reserved after a copy.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use raft_storage::{DeletionMonitor, Quarantine, RealDisk};
+use raft_storage::{DeletionMonitor, Quarantine, RealDisk, unshare_preallocated_files};
 
 use super::misplaced_data::holds_data;
 use crate::advice::format_with_advice;
@@ -43,7 +43,10 @@ impl DirectoryWatcher {
                 Some(path) => {
                     Ok(DirectoryStatus::Missing { path, is_replaced: holds_data(&directory) })
                 }
-                None => Quarantine::list(&RealDisk, &directory).map(DirectoryStatus::Present),
+                None => {
+                    unshare_preallocated_files(&directory);
+                    Quarantine::list(&RealDisk, &directory).map(DirectoryStatus::Present)
+                }
             };
             // Both errors can be ignored: the next write reports a failed disk, and sending fails
             // only if the node has stopped.

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mio::net::TcpListener;
@@ -10,7 +11,8 @@ use raft_model::log_target;
 use raft_model::{NodeId, Time};
 use raft_ops::config::{self, Address, Config, LoadedConfig, NodeConfig, Overrides, StorageClass};
 use raft_ops::daemon::{self, EventRecorder, ServiceManager};
-use raft_storage::{EVENT_FILES, RealDisk, StorageDirectory, exit_on_sigbus};
+use raft_storage::{EVENT_FILES, FileSystemType, RealDisk, StorageDirectory, exit_on_sigbus};
+use signal_hook::consts::SIGXFSZ;
 use socket2::Socket;
 
 use super::banner::{StartupBanner, durability_warnings};
@@ -292,6 +294,7 @@ fn build_event_loop(
     server.set_can_bootstrap(options.can_bootstrap);
     server.set_max_feature_level(options.max_feature_level);
     server.set_max_archive_age(options.max_archive_age);
+    server.set_unsupported_file_system(opened.unsupported_file_system);
     server.set_priority(options.priority);
     if options.ignore_permissions {
         server.ignore_permissions();
@@ -301,7 +304,7 @@ fn build_event_loop(
     Ok(EventLoop { resources, server, directory_watcher })
 }
 
-/// Sets up the service manager, the file descriptor limit and the SIGBUS handler. Also returns a
+/// Sets up the service manager, the file descriptor limit and two signal handlers. Also returns a
 /// warning if the limit is too low for `MaxConnections`.
 fn prepare_process(
     config: &mut Config,
@@ -314,6 +317,10 @@ fn prepare_process(
     service_manager.set_status("reading its data");
     if owns_process {
         daemon::raise_fd_limit();
+        // By default, this signal kills the process silently. With a handler, the write that exceeds
+        // `ulimit -f` returns an error instead.
+        signal_hook::flag::register(SIGXFSZ, Arc::default())
+            .map_err(system_error("to handle a signal"))?;
     }
     let fd_warning = fd_limit::clamp_max_connections(&mut config.client);
     if owns_process && config.cluster.storage_class == StorageClass::File {
@@ -338,6 +345,8 @@ fn build_banner(
             (bootstrapped.initial_state.boot, Some(bootstrapped.cluster), entries)
         }
     };
+    let setting_warnings = durability_warnings(&options.config).into_iter().map(str::to_owned);
+    let file_system_warning = opened.unsupported_file_system.and_then(FileSystemType::warning);
     StartupBanner {
         node: format!("{} ({})", node.id, node.label),
         configuration: options.config_path.display().to_string(),
@@ -352,7 +361,7 @@ fn build_banner(
         recovery_notes: opened.recovery_notes.clone(),
         recovery_time: opened.elapsed,
         replay_entries,
-        warnings: durability_warnings(&options.config),
+        warnings: setting_warnings.chain(file_system_warning).collect(),
     }
 }
 

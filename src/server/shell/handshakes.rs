@@ -196,6 +196,7 @@ impl<I: Io> Server<I> {
             return HelloTags {
                 state_machine,
                 max_feature_level,
+                unsupported_file_system: self.settings.unsupported_file_system().map(|kind| kind.0),
                 identity,
                 ..HelloTags::default()
             };

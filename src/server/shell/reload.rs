@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raft_model::Member;
 use raft_ops::config::{Config, MaxArchiveAge};
+use raft_storage::FileSystemType;
 
 use super::Server;
 use super::parts::phase::NodePhase;
@@ -100,6 +101,14 @@ impl<I: Io> Server<I> {
         if self.priority.update(self.now, is_fit_to_lead) {
             self.redo_handshakes("the priority has changed");
         }
+    }
+
+    /// Sets the file system of which the node warns its clients.
+    pub(crate) const fn set_unsupported_file_system(
+        &mut self,
+        file_system: Option<FileSystemType>,
+    ) {
+        self.settings.set_unsupported_file_system(file_system);
     }
 
     /// Sets `MaxFeatureLevel` and notifies all peers, since any of them may become the leader.

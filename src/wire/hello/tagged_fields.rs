@@ -36,6 +36,9 @@ const TAG_OBSERVED_ADDRESSES: u16 = 8;
 /// Tags the sender's window for receiving snapshots.
 const TAG_SNAPSHOT_WINDOW: u16 = 17;
 
+/// Tags the type of the sender's file system, if it is unsupported.
+const TAG_UNSUPPORTED_FILE_SYSTEM: u16 = 18;
+
 /// Appends the tagged fields that end both handshake messages.
 pub(super) fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mut BytesMut) {
     if let Some(snapshot) = &peer_info.restores {
@@ -87,6 +90,11 @@ pub(super) fn put_tagged_fields(peer_info: &PeerInfo, tags: &HelloTags, out: &mu
         out.put_u16_le(8);
         out.put_u64_le(bytes);
     }
+    if let Some(magic) = tags.unsupported_file_system {
+        out.put_u16_le(TAG_UNSUPPORTED_FILE_SYSTEM);
+        out.put_u16_le(4);
+        out.put_u32_le(magic);
+    }
 }
 
 /// Reads the tagged fields. The snapshot being restored is stored in `peer_info`, and the other
@@ -126,6 +134,9 @@ pub(super) fn read_tagged_fields(
             }
             TAG_SNAPSHOT_WINDOW => {
                 tags.snapshot_window = Some(value_reader.u64("snapshot window")?)
+            }
+            TAG_UNSUPPORTED_FILE_SYSTEM => {
+                tags.unsupported_file_system = Some(value_reader.u32("file system")?)
             }
             _ => return tags.identity.decode_field(tag, value_reader),
         }

@@ -23,6 +23,7 @@ mod exits;
 mod expired_keys;
 mod explain;
 mod failover;
+mod file_systems;
 mod gate;
 mod history_checker;
 mod huge_pages;

@@ -127,10 +127,10 @@ pub enum RequestError {
     TooManyScans,
 
     // Disk and memory.
-    #[error("the leader's disk is full; nothing was written: free some space there")]
+    #[error("the leader's disk is full; nothing was written: free space or inodes there")]
     DiskFull,
     /// A snapshot is waiting for the log, which is out of space.
-    #[error("the leader's disk is full; nothing was changed: free some space there")]
+    #[error("the leader's disk is full; nothing was changed: free space or inodes there")]
     DiskFullBeforeSnapshot,
     #[error(
         "the leader's disk has no space for a snapshot; nothing was changed: free some space there"

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_consensus::Input;
 use raft_model::{Index, Time};
-use raft_storage::StorageError;
+use raft_storage::{NO_FREE_INODES, StorageError};
 use raft_wire::StorageKind;
 
 use super::Log;
@@ -39,6 +39,8 @@ pub(super) struct DiskMonitor {
     has_reported_slow_log: bool,
     /// Whether the disk has been reported as full.
     has_reported_full: bool,
+    /// Whether the last write that found no space lacked an inode.
+    is_out_of_inodes: bool,
     /// Whether the file thread's current task has been reported as slow.
     has_reported_slow_files: bool,
     /// Whether the node couldn't read entries or a snapshot for a client or another node.
@@ -83,6 +85,7 @@ impl DiskMonitor {
     }
 
     pub(super) fn on_disk_full(&mut self, outbox: &mut Outbox, message: String) {
+        self.is_out_of_inodes = message.contains(NO_FREE_INODES);
         if !mem::replace(&mut self.has_reported_full, true) {
             outbox.emit_event(NodeEvent::DiskFull(message));
         }
@@ -173,7 +176,9 @@ impl Log {
 
     pub(crate) fn disk_problem(&self, consensus: &RaftHandle) -> Option<HealthProblem> {
         if self.writes.is_disk_full() {
-            return Some(("disk_full", "the disk is full, so the log can't grow".to_owned()));
+            let cause =
+                if self.monitor.is_out_of_inodes { NO_FREE_INODES } else { "the disk is full" };
+            return Some(("disk_full", format!("{cause}, so the log can't grow")));
         }
         let threshold = consensus.election_timeout().max(SLOW_DISK_THRESHOLD);
         let elapsed =

@@ -7,6 +7,7 @@ use raft_model::{Boot, ClusterId, Epoch, Member};
 use raft_ops::config::{
     Config, MaxArchiveAge, NodeConfig, StorageClass, SyncPolicy, default_max_script_time,
 };
+use raft_storage::FileSystemType;
 use raft_wire::{MAX_BULK_FRAME_BYTES, StorageKind};
 
 use super::phase::NodePhase;
@@ -31,6 +32,7 @@ pub(crate) struct NodeSettings {
     config: Config,
     /// The cap that this node places on the cluster's feature level, if any.
     max_feature_level: Option<u32>,
+    unsupported_file_system: Option<FileSystemType>,
     /// Whether all clients have full access, regardless of the cluster's permissions.
     ignores_permissions: bool,
     /// Whether the open file limit allows fewer clients than `MaxConnections`.
@@ -46,6 +48,7 @@ impl NodeSettings {
         NodeSettings {
             config,
             max_feature_level: None,
+            unsupported_file_system: None,
             ignores_permissions: false,
             is_fd_limited: false,
             memory: MemoryLimit::default(),
@@ -105,6 +108,17 @@ impl NodeSettings {
 
     pub(crate) const fn memory(&self) -> &MemoryLimit {
         &self.memory
+    }
+
+    pub(crate) const fn set_unsupported_file_system(
+        &mut self,
+        file_system: Option<FileSystemType>,
+    ) {
+        self.unsupported_file_system = file_system;
+    }
+
+    pub(crate) const fn unsupported_file_system(&self) -> Option<FileSystemType> {
+        self.unsupported_file_system
     }
 
     pub(crate) const fn max_feature_level(&self) -> Option<u32> {

@@ -5,14 +5,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::{Cluster, ClusterSpec, wait_until};
+use super::{Cluster, ClusterSpec, run, wait_until};
 
-/// A mounted file system: ext4 in a file, or tmpfs.
+/// A mounted file system: an image file, or tmpfs.
 pub struct TestVolume {
     mount_point: PathBuf,
 }
 
-/// Shuts an ext4 file system down at once, as a power failure would: nothing more reaches the
+/// Shuts ext4 or XFS down at once, as a power failure would: nothing more reaches the
 /// device, not even the journal (`EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`).
 const SHUTDOWN_SCRIPT: &str = "\
 import fcntl, os, struct, sys
@@ -24,19 +24,41 @@ for handle in handles:
 impl TestVolume {
     /// Creates an ext4 image and mounts it at `path`. Requires root.
     pub fn mount(path: &Path, size_mib: u64) -> TestVolume {
-        fs::create_dir_all(path).expect("failed to create the mount point");
-        let image_path = path.with_extension("ext4");
-        let image = File::create(&image_path).expect("failed to create the image file");
-        image.set_len(size_mib << 20).expect("failed to resize the image file");
-        let is_formatted =
-            run_quietly(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image_path));
-        assert!(
-            is_formatted,
-            "this test needs mkfs.ext4; tools/setup/install-test-tools installs it"
-        );
-        let volume = TestVolume { mount_point: path.to_owned() };
+        TestVolume::mount_with(path, size_mib, &["mkfs.ext4", "-q", "-F", "-m", "0"])
+    }
+
+    /// Formats an image with the command `mkfs`, and mounts it at `path`.
+    pub fn mount_with(path: &Path, size_mib: u64, mkfs: &[&str]) -> TestVolume {
+        let volume = TestVolume::format(path, size_mib, mkfs);
         assert!(volume.try_mount(), "this test needs root, with the right to mount a loop device");
         volume
+    }
+
+    /// Mounts XFS on a device with sectors of 16 KiB.
+    pub fn mount_with_large_sectors(path: &Path, size_mib: u64) -> TestVolume {
+        let volume = TestVolume::format(path, size_mib, &["mkfs.xfs", "-bsize=16k", "-ssize=16k"]);
+        let mut attach = Command::new("losetup");
+        attach.args(["--find", "--show", "--sector-size=16384"]).arg(path.with_extension("img"));
+        let device = run(&mut attach).expect_code(0);
+        let is_mounted = run_quietly(Command::new("mount").arg(device.trim()).arg(path));
+        // The kernel defers this until the file system is unmounted.
+        run_quietly(Command::new("losetup").args(["--detach", device.trim()]));
+        assert!(is_mounted, "this test needs Linux 6.15");
+        volume
+    }
+
+    fn format(path: &Path, size_mib: u64, mkfs: &[&str]) -> TestVolume {
+        fs::create_dir_all(path).expect("failed to create the mount point");
+        let image_path = path.with_extension("img");
+        let image = File::create(&image_path).expect("failed to create the image file");
+        image.set_len(size_mib << 20).expect("failed to resize the image file");
+        let is_formatted = run_quietly(Command::new(mkfs[0]).args(&mkfs[1..]).arg(&image_path));
+        assert!(
+            is_formatted,
+            "this test needs {}; tools/setup/install-test-tools installs it",
+            mkfs[0]
+        );
+        TestVolume { mount_point: path.to_owned() }
     }
 
     /// Mounts a tmpfs at `path`. It can be filled, but not frozen or shut down.
@@ -49,7 +71,7 @@ impl TestVolume {
     }
 
     fn try_mount(&self) -> bool {
-        let image_path = self.mount_point.with_extension("ext4");
+        let image_path = self.mount_point.with_extension("img");
         run_quietly(
             Command::new("mount").args(["-o", "loop"]).arg(image_path).arg(&self.mount_point),
         )
@@ -87,8 +109,12 @@ impl TestVolume {
     }
 
     /// Fills the free space.
-    fn fill(&self) {
-        let mut file = File::create(self.filler_path()).expect("failed to create the filler file");
+    pub fn fill(&self) {
+        let mut file = File::options()
+            .create(true)
+            .append(true)
+            .open(self.filler_path())
+            .expect("failed to create the filler file");
         for chunk_len in [1 << 20, 4096] {
             while file.write_all(&vec![0; chunk_len]).is_ok() {}
         }

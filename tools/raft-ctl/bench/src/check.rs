@@ -12,8 +12,7 @@ use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{self, Blob, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, styled};
 use raft_ctl_core::progress::Progress;
-use raft_storage::{AccessMode, Disk, DiskFile, MappedRegion, RealDisk};
-use rustix::fs::statfs;
+use raft_storage::{AccessMode, Disk, DiskFile, FileSystemType, MappedRegion, RealDisk};
 use serde::Serialize;
 
 use crate::limits::{latency_histogram, quantile_us, record_latency};
@@ -65,12 +64,12 @@ pub fn run(command: &CheckCommand, out: &mut Output) -> Result<Exit, CliError> {
     let CheckCommand::Disk { dir, time } = command;
     let io_error = |error: io::Error| CliError::file_io(dir, "measured", &error);
     let free_bytes = RealDisk.free_bytes(dir).map_err(io_error)?;
-    let fs_magic = statfs(dir).map_err(|error| io_error(error.into()))?.f_type as u32;
+    let file_system = FileSystemType::of(dir).map_err(io_error)?;
     let mut progress = Progress::spinner("measuring the disk");
     let result = measure_disk(dir, *time);
     progress.clear();
     let (preallocates, histograms) = result.map_err(io_error)?;
-    let report = build_report(dir, free_bytes, (fs_magic, preallocates), &histograms);
+    let report = build_report(dir, free_bytes, (file_system, preallocates), &histograms);
     if out.is_json() {
         out.print_json(&report)?
     } else {
@@ -80,20 +79,23 @@ pub fn run(command: &CheckCommand, out: &mut Output) -> Result<Exit, CliError> {
 }
 
 /// Creates a scratch file and unlinks it immediately, so that nothing is left behind however the
-/// process exits. The second handle is for querying the allocated size.
-fn create_scratch_file(directory: &Path) -> io::Result<(impl DiskFile, fs::File)> {
+/// process exits. The handles are for writes, for direct reads, and for querying the allocated size.
+fn create_scratch_file(directory: &Path) -> io::Result<(impl DiskFile, impl DiskFile, fs::File)> {
     let path = directory.join(format!(".raft-ctl-check-{}", std::process::id()));
     let std_file = fs::File::options().write(true).create_new(true).open(&path)?;
     let disk_file = RealDisk.open(&path, AccessMode::Write);
+    let direct_file = RealDisk.open(&path, AccessMode::ReadDirect);
     fs::remove_file(&path)?;
-    Ok((disk_file?, std_file))
+    Ok((disk_file?, direct_file?, std_file))
 }
 
 /// Returns whether the file system preallocates space, and a latency histogram for each block size.
 fn measure_disk(directory: &Path, duration: Duration) -> io::Result<(bool, Vec<Histogram<u64>>)> {
-    let (file, std_file) = create_scratch_file(directory)?;
+    let (file, direct_file, std_file) = create_scratch_file(directory)?;
     file.allocate(SEGMENT_BYTES)?;
     file.sync()?;
+    // A node can't start unless this works.
+    direct_file.read_at(0, &mut [0; BLOCK_ALIGNMENT])?;
     // `st_blocks` is in units of 512 bytes, regardless of the file system's block size.
     let preallocates = std_file.metadata()?.blocks() * 512 >= SEGMENT_BYTES;
     let mut region = file.map(SEGMENT_BYTES as usize)?;
@@ -118,39 +120,13 @@ fn measure_disk(directory: &Path, duration: Duration) -> io::Result<(bool, Vec<H
     Ok((preallocates, histograms))
 }
 
-/// Why a node can't rely on a file system of this type, if it can't. This covers requirements of
-/// docs/file-formats.md and docs/containers.md that can't be measured.
-fn unsupported_reason(fs_magic: u32) -> Option<String> {
-    // The magic numbers are those that `statfs(2)` lists.
-    let (name, reason) = match fs_magic {
-        0xca45_1a4e => ("bcachefs", COPY_ON_WRITE_REASON),
-        0x9123_683e => ("btrfs", COPY_ON_WRITE_REASON),
-        0x2fc1_2fc1 => ("ZFS", COPY_ON_WRITE_REASON),
-        0x00c3_6400 => ("Ceph", NETWORK_REASON),
-        // CIFS, SMB and SMB2.
-        0xff53_4d42 | 0x517b | 0xfe53_4d42 => ("SMB", NETWORK_REASON),
-        0x6969 => ("NFS", NETWORK_REASON),
-        0x8584_58f6 => ("ramfs", IN_MEMORY_REASON),
-        0x0102_1994 => ("tmpfs", IN_MEMORY_REASON),
-        _ => return None,
-    };
-    Some(format!("{name} isn't supported: {reason}"))
-}
-
-const COPY_ON_WRITE_REASON: &str = "it doesn't write to the blocks that it has preallocated, so a \
-                               full disk would kill the node in the middle of a write. Use ext4 or \
-                               XFS";
-const NETWORK_REASON: &str = "a network file system can't promise that synced data is on the disk. \
-                            Use a local disk";
-const IN_MEMORY_REASON: &str = "it keeps files in memory, and a restart of the host loses them";
-
 fn build_report<'a>(
     directory: &'a Path,
     free_bytes: u64,
-    (fs_magic, preallocates): (u32, bool),
+    (file_system, preallocates): (FileSystemType, bool),
     histograms: &[Histogram<u64>],
 ) -> DiskReport<'a> {
-    let mut reasons = Vec::from_iter(unsupported_reason(fs_magic));
+    let mut reasons = Vec::from_iter(file_system.warning());
     if !preallocates {
         reasons.push(
             "the file system doesn't preallocate space: a full disk would kill the node in the \
@@ -244,8 +220,14 @@ mod tests {
     #[test]
     fn unsupported_file_system_is_unfit_even_if_fast() {
         let histograms = [histogram_from_millis(&[1]), histogram_from_millis(&[1])];
-        let report_for =
-            |fs_magic| build_report(Path::new("/data"), u64::MAX, (fs_magic, true), &histograms);
+        let report_for = |fs_magic| {
+            build_report(
+                Path::new("/data"),
+                u64::MAX,
+                (FileSystemType(fs_magic), true),
+                &histograms,
+            )
+        };
         for (fs_magic, name) in [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0x6969, "NFS")] {
             let report = report_for(fs_magic);
             assert!(!report.fit && report.reasons[0].starts_with(name), "{:?}", report.reasons);

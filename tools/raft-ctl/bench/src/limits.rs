@@ -10,7 +10,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use rustix::fs::FallocateFlags;
 use serde::Serialize;
 
 /// The latency of a durable write, and the throughput of such writes.
@@ -130,7 +129,7 @@ fn create_scratch_file(directory: &Path, writer_id: u16) -> io::Result<File> {
     let path = directory.join(format!(".raft-ctl-bench-{}-{writer_id}", std::process::id()));
     let file = OpenOptions::new().write(true).create_new(true).open(&path)?;
     std::fs::remove_file(&path)?;
-    rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, SCRATCH_FILE_BYTES)?;
+    raft_storage::preallocate(&file, SCRATCH_FILE_BYTES)?;
     file.sync_all()?;
     Ok(file)
 }

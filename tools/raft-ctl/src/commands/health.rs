@@ -16,6 +16,7 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{
     self, DIM, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, WARNING_STYLE, styled,
 };
+use raft_storage::FileSystemType;
 use raft_wire::StatusRole;
 use serde::Serialize;
 
@@ -125,10 +126,22 @@ pub(super) fn print_reminders(cluster: &ClusterStatus, out: &mut Output) -> Resu
         );
         out.print_wrapped(&styled(WARNING_STYLE, reminder), 0)?;
     }
+    for node in &cluster.nodes {
+        if let Some(warning) = file_system_warning(node) {
+            out.print_wrapped(&styled(WARNING_STYLE, format!("{}: {warning}", node.name())), 0)?;
+        }
+    }
     if !uses_tls(cluster) {
         out.print_wrapped(&styled(DIM, NO_TLS_REMINDER), 0)?;
     }
     Ok(())
+}
+
+pub(super) fn file_system_warning(node: &QueriedNode) -> Option<String> {
+    let magic = node.info.unsupported_file_system?;
+    // A newer node may know more file systems.
+    let unknown = || format!("the file system of type {magic:#x} isn't supported");
+    Some(FileSystemType(magic).warning().unwrap_or_else(unknown))
 }
 
 /// The lowest `MaxFeatureLevel` setting that keeps the cluster from enabling newer features.

@@ -76,6 +76,8 @@ struct NodeJson {
     sync_p99_seconds: Option<Seconds>,
     feature_level: Option<u32>,
     storage: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file_system_warning: Option<String>,
     uptime_seconds: Option<Seconds>,
     keys: Option<u64>,
     state_bytes: Option<u64>,
@@ -272,6 +274,7 @@ fn node_json(cluster: &ClusterStatus, node: &QueriedNode) -> NodeJson {
         address: node.endpoint.address.to_string(),
         up: node.status().is_some(),
         error: node.down_reason(),
+        file_system_warning: health::file_system_warning(node),
         matched: match_index(cluster, node).map(|matched| matched.0),
         round_trip_seconds: round_trip_time(cluster, node).map(Seconds),
         ..NodeJson::default()

@@ -1,0 +1,166 @@
+//! Tests nodes on unusual file systems, at their limits, and on copied directories.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, NO_LOG_RETENTION, TestVolume, assert_contains, copy_directory,
+    data_files, run, wait_until,
+};
+
+/// `mkfs.xfs` rejects smaller volumes.
+const XFS_MIB: u64 = 320;
+
+fn start_on(mount: fn(&Path, u64) -> TestVolume) -> (Cluster, TestVolume) {
+    let (cluster, volume) = Cluster::start_on_volume(&ClusterSpec::SINGLE_NODE, mount);
+    cluster.client().put_until_acked("greeting", "hello");
+    (cluster, volume)
+}
+
+fn mount_xfs(path: &Path, _: u64) -> TestVolume {
+    TestVolume::mount_with(path, XFS_MIB, &["mkfs.xfs"])
+}
+
+fn assert_restarts_with_its_data(cluster: &mut Cluster) {
+    cluster.node(1).kill();
+    cluster.start_node(1);
+    cluster.wait_for_leader();
+    assert_eq!(cluster.client().get("greeting").as_deref(), Some("hello"));
+    cluster.node(1).kill();
+}
+
+/// Short writes go through the mapping, and share a file system block with earlier ones.
+fn assert_survives_full_disk(cluster: &mut Cluster, volume: &TestVolume) {
+    let mut client = cluster.client();
+    for _ in 0..20 {
+        volume.fill();
+        client.put_until_acked("short", "value");
+    }
+    cluster.fill_volume(volume);
+    volume.release_space();
+    client.put_until_acked("short", "value");
+    assert_restarts_with_its_data(cluster);
+}
+
+#[test]
+fn node_starts_on_directory_that_was_copied_twice_without_deleting() {
+    let mut cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, NO_LOG_RETENTION);
+    let mut client = cluster.client();
+    client.put_until_acked("greeting", "hello");
+    let first_segment = data_files(&cluster, 1, "log", "seg").remove(0);
+    let early_copy = fs::read(&first_segment).unwrap();
+    wait_until("a compaction", || {
+        client.put_until_acked("large", &"v".repeat(900_000));
+        cluster.ctl("snapshot trigger");
+        !first_segment.exists()
+    });
+    cluster.node(1).shut_down();
+    fs::write(&first_segment, early_copy).unwrap();
+
+    let name = first_segment.file_name().unwrap().to_str().unwrap();
+    assert_contains(
+        &cluster.ctl(&format!("log verify {}", cluster.data_directory(1).display())),
+        &[name],
+    );
+    cluster.start_node(1);
+    cluster.node(1).wait_for_outputs(&[name, "it was removed"]);
+    assert_restarts_with_its_data(&mut cluster);
+}
+
+#[test]
+fn file_size_limit_is_named_at_exit() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    cluster.start_node_with_wrapper(1, &["sh", "-c", r#"ulimit -f 1024 && exec "$0" "$@""#]);
+    cluster.node(1).expect_exit(74, &["ulimit -f"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn node_reserves_space_without_fallocate() {
+    let (mut cluster, volume) =
+        start_on(|path, mib| TestVolume::mount_with(path, mib, &["mkfs.ext3", "-F", "-m", "0"]));
+    assert_survives_full_disk(&mut cluster, &volume);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn banner_and_status_warn_of_unsupported_file_system() {
+    let (mut cluster, _volume) = start_on(TestVolume::mount_tmpfs);
+    let warning = "tmpfs isn't supported";
+    for command in ["status", "status --json", "health"] {
+        assert_contains(&cluster.ctl(command), &[warning]);
+    }
+    cluster.node(1).wait_for_output(warning);
+    cluster.node(1).kill();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn exhausted_inodes_are_named_and_survived() {
+    let (mut cluster, _volume) =
+        start_on(|path, _| TestVolume::mount_with(path, 512, &["mkfs.ext4", "-F", "-N", "64"]));
+    let clutter = cluster.data_directory(1).join("clutter");
+    fs::create_dir(&clutter).unwrap();
+    let (mut client, mut file_count) = (cluster.client(), 0);
+    wait_until("the spare segments to be used up", || {
+        while File::create(clutter.join(file_count.to_string())).is_ok() {
+            file_count += 1;
+        }
+        client.put("large", &"v".repeat(900_000));
+        cluster.node(1).output().contains("disk_full")
+    });
+    assert_contains(&cluster.node(1).output(), &["no free inodes"]);
+    wait_until("health to name the cause", || {
+        cluster.try_ctl("health --json").stdout.contains("no free inodes")
+    });
+    fs::remove_dir_all(clutter).unwrap();
+    client.put_until_acked("short", "value");
+    cluster.node(1).kill();
+}
+
+#[test]
+#[ignore = "needs root, mkfs.xfs and --full"]
+fn node_runs_on_sectors_of_16_kib() {
+    let (mut cluster, _volume) =
+        start_on(|path, _| TestVolume::mount_with_large_sectors(path, XFS_MIB));
+    cluster.ctl("snapshot trigger");
+    assert_restarts_with_its_data(&mut cluster);
+}
+
+#[test]
+#[ignore = "needs root, mkfs.xfs and --full"]
+fn start_on_shut_down_xfs_reports_disk_failure() {
+    let (mut cluster, volume) = start_on(mount_xfs);
+    cluster.node(1).kill();
+    TestVolume::simulate_power_loss(std::slice::from_ref(&volume));
+    cluster.start_node(1);
+    cluster.node(1).expect_exit(74, &["the disk failed"]);
+}
+
+#[test]
+#[ignore = "needs root, mkfs.xfs and --full"]
+fn node_survives_full_xfs_after_its_files_were_cloned() {
+    let (mut cluster, volume) = start_on(mount_xfs);
+    let directory = cluster.data_directory(1);
+    for name in ["hardstate", "log"] {
+        copy_directory(&directory.join(name), &directory.join(format!("copy-of-{name}")));
+    }
+    wait_until("the node to unshare its blocks", || {
+        let mut filefrag = Command::new("filefrag");
+        filefrag.arg("-v").arg(directory.join("hardstate"));
+        filefrag
+            .args(data_files(&cluster, 1, "log", "seg").last())
+            .args(data_files(&cluster, 1, "log", "tmp"));
+        !run(&mut filefrag).expect_code(0).contains("shared")
+    });
+    assert_survives_full_disk(&mut cluster, &volume);
+}
+
+#[test]
+#[ignore = "needs root, mkfs.btrfs and --full"]
+fn node_survives_full_btrfs() {
+    let (mut cluster, volume) =
+        start_on(|path, _| TestVolume::mount_with(path, 256, &["mkfs.btrfs"]));
+    assert_survives_full_disk(&mut cluster, &volume);
+}
