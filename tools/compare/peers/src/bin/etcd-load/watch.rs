@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::{Error, LoadPlan, PUT, PutRequest, RangeRequest, RunStats, call};
+use crate::{Error, Latencies, LoadPlan, PUT, PutRequest, RangeRequest, VALUE_BYTES, call};
 
 const KEY: Bytes = Bytes::from_static(b"bench:watched");
 
@@ -106,19 +106,17 @@ impl Watchers {
         mut self,
         connection: Channel,
         plan: &LoadPlan,
-    ) -> Result<RunStats, Error> {
+    ) -> Result<Latencies, Error> {
         let mut client = Grpc::new(connection);
-        let put = PutRequest { key: KEY, value: vec![b'v'; plan.args.value_size].into() };
-        let mut stats = RunStats::default();
+        let put = PutRequest { key: KEY, value: vec![b'v'; VALUE_BYTES].into() };
+        let mut latencies = Vec::new();
         while Instant::now() < plan.end {
             let start = Instant::now();
             call(&mut client, PUT, put.clone()).await?;
             let delivered_at = timeout(EVENT_TIMEOUT, self.reached.recv()).await.ok().flatten();
             let delivered_at = delivered_at.ok_or("a put hasn't reached all watches")?;
-            if plan.is_measured(delivered_at) {
-                stats.latencies.push((delivered_at - start).as_micros() as u32);
-            }
+            latencies.push(delivered_at - start);
         }
-        Ok(stats)
+        Ok(latencies)
     }
 }
