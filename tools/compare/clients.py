@@ -4,8 +4,6 @@ import base64
 import http.client
 import json
 import socket
-import subprocess
-from collections.abc import Iterable
 from contextlib import closing
 from typing import Any
 
@@ -70,12 +68,6 @@ def redis_call(port: int, *words: object, timeout_s: float = 60) -> Any:
     """One command on a connection of its own."""
     with closing(RedisClient(port, timeout_s)) as client:
         return client.call(*words)
-
-
-def redis_pipe(port: int, commands: Iterable[bytes]) -> None:
-    """Sends many commands at once. All must succeed."""
-    command = ["redis-cli", "-p", str(port), "--pipe"]
-    subprocess.run(command, input=b"".join(commands), stdout=subprocess.DEVNULL, check=True)
 
 
 def etcd_call(port: int, path: str, timeout_s: float = 60, **fields: str | int) -> Any:

@@ -1,5 +1,5 @@
 //! A node whose custom state machine is a hash map, with the hasher and the allocator of the
-//! servers in `peers/`. library.py measures it.
+//! servers in `peers/`. `run libraries` measures it.
 //!
 //! A command is a 16-byte key followed by the value. A query is a key.
 

@@ -1,4 +1,4 @@
-//! Runs a scaled-down version of the soak test in `tools/compare/long_run.py`.
+//! Runs a scaled-down version of the soak test in `tools/checks/long_run.py`.
 
 use std::fs;
 use std::process::Command;
@@ -15,7 +15,7 @@ fn long_run_restarts_each_node_three_times_and_plots_results() {
     let directory = tempfile::tempdir().unwrap();
     let plot = directory.path().join("plot.svg");
     let mut command = Command::new("python3");
-    command.arg(repo_path("tools/compare/long_run.py"));
+    command.arg(repo_path("tools/checks/long_run.py"));
     command.args(["--gib", "0.005", "--minutes", "0.1", "--no-limit"]);
     command.arg("--programs").arg(gate_binary.parent().unwrap());
     command.arg("--directory").arg(directory.path());

@@ -1,9 +1,9 @@
-//! Tests of `tools/compare/instructions.py`, which compares instruction counts with the last
+//! Tests of `tools/checks/instructions.py`, which compares instruction counts with the last
 //! release, and of the check in `tools/packaging/release` that requires it to pass.
 
 use crate::checkout::{MockCheckout, assert_contains};
 
-const COMPARE_SCRIPT: &str = "tools/compare/instructions.py";
+const COMPARE_SCRIPT: &str = "tools/checks/instructions.py";
 const RELEASE_SCRIPT: &str = "tools/packaging/release";
 
 /// The exit code of the mock package build. It shows that the release script passed its checks.
@@ -31,12 +31,10 @@ const RELEASE_PROFILE: &str =
 /// Returns a checkout in whose head commit `HSET` takes `cost` instructions. The commit follows two
 /// releases, of which the later one takes 1,000.
 fn checkout_with_cost(cost: &str) -> MockCheckout {
-    let modules = ["tools/compare/pairs.py", "tools/compare/systems.py"];
-    let checkout = MockCheckout::with_scripts(
-        &[&modules[..], &[COMPARE_SCRIPT, RELEASE_SCRIPT, ".gitignore"]].concat(),
-    );
+    let scripts = [COMPARE_SCRIPT, RELEASE_SCRIPT, "tools/compare/processes.py", ".gitignore"];
+    let checkout = MockCheckout::with_scripts(&scripts);
     checkout.write("bin/cargo", MOCK_CARGO);
-    checkout.write("tools/compare/instruction_counts.py", MOCK_COUNTS);
+    checkout.write("tools/checks/instruction_counts.py", MOCK_COUNTS);
     checkout.write("tools/checks/soak", "#!/bin/sh\n");
     checkout.write(
         "tools/packaging/build-for-packages",

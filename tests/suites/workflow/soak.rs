@@ -42,7 +42,7 @@ fn soak_checkout() -> MockCheckout {
     checkout.write("target/instead", "");
     checkout.write("tools/setup/install-test-tools", "#!/bin/sh\n");
     checkout.write("tools/packaging/build-for-packages", "#!/bin/sh\necho builds \"$@\"\nexit 42");
-    checkout.write("tools/compare/instructions.py", "#!/bin/sh\n");
+    checkout.write("tools/checks/instructions.py", "#!/bin/sh\n");
     checkout.write("tools/raft-sim/mutants/C1-vote.patch", "");
     checkout.write("tools/raft-sim/mutants/G1-retry.patch", "");
     checkout.write("fuzz/fuzz_targets/wire.rs", "");

@@ -1,0 +1,28 @@
+"""The README's table, which quotes cells of the other tables."""
+
+from results import Table, ratio
+
+from sections.libraries import RS_BTREE, STORE
+
+# The title, the quoted table and row, and the other system.
+ROWS = [
+    ("etcd puts/s, 256 in flight", "etcd-clients", "Puts/s, 256x1", "etcd"),
+    ("Redis `SET`s/s, 2,048 in flight", "redis-clients", "`SET`/s, 64x32", "Redis"),
+    ("Fail-over, leader killed, ms", "failover", "Killed (SIGKILL)", "etcd"),
+    ("Fail-over, leader silent, ms", "failover", "Silent (SIGSTOP)", "etcd"),
+    ("A node's memory for 500,000 keys, MiB", "memory", "500,000 keys", "Redis"),
+]
+
+
+def summarize(tables: dict[str, Table]) -> Table:
+    """Omits the rows whose tables weren't measured."""
+    rows = []
+    if "libraries" in tables:
+        for size in (16, 256):
+            cells = [tables["libraries"].cell(system, f"{size} B: writes/s") for system in (STORE, RS_BTREE)]
+            rows.append([f"Native puts/s, {size} bytes, 2,048 in flight", RS_BTREE, *cells, ratio(*cells)])
+    for title, name, row, other in ROWS:
+        if name in tables:
+            cells = [tables[name].cell(row, system) for system in ("raft", other)]
+            rows.append([title, other, *cells, ratio(*cells)])
+    return Table("headline", ["", "Other system", "raft", "Other", "Ratio"], rows, text_columns=2)

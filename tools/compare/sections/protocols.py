@@ -1,0 +1,103 @@
+"""Throughput and latency compared with etcd and Redis: own protocols, etcd clients, Redis clients."""
+
+import math
+from collections.abc import Iterator
+
+from clusters import EtcdCluster, RaftCluster, RedisServer
+from loads import KEYS, RANDOM, VALUE, bench_puts, etcd_load, redis_benchmark
+from options import Options
+from results import Metrics, Table, comparison_header, measure_rounds
+
+# The clients, the requests in flight of each, and the total requests for raft and Redis.
+PUTS = [(64, 32, 307_200), (64, 1, 25_600), (1, 1, 1000)]
+# etcd would take too long to write all `KEYS` before each round.
+READ_KEYS = 5000
+SET = ("SET", f"key:{RANDOM}", VALUE)
+COMMANDS = [(SET, 307_200), (("GET", f"key:{RANDOM}"), 307_200), (("HSET", "hash", f"key:{RANDOM}", VALUE), 102_400)]
+
+# The systems of each table, and the metric of each row.
+TABLES = {
+    "own-protocols": (
+        ["raft", "etcd", "Redis"],
+        {"Puts/s, 64x32": "64x32.rate", "Puts/s, 64x1": "64x1.rate", "One client's put, median µs": "1x1.p50_us"},
+    ),
+    "etcd-clients": (
+        ["raft", "etcd"],
+        {
+            "Puts/s, 256x1": "grpc.puts",
+            "Linearizable reads/s, 256x1": "grpc.reads",
+            "One client's put, median µs": "grpc.put_us",
+            "A put reaches 1,000 watch streams, median µs": "grpc.watch_us",
+        },
+    ),
+    "redis-clients": (["raft", "Redis"], {f"`{name}`/s, 64x32": name for (name, *_), _ in COMMANDS}),
+}
+
+
+def put_metrics(clients: int, depth: int, rate: float, p50_us: float) -> Metrics:
+    return {f"{clients}x{depth}.rate": rate, f"{clients}x{depth}.p50_us": p50_us}
+
+
+def measure_etcd_clients(options: Options, port: int) -> Metrics:
+    def load(operation: str, clients: int, seconds: float, keys: int = KEYS) -> Metrics:
+        keys = math.ceil(options.scaled(keys))
+        return etcd_load(options.peer("etcd-load"), operation, port, clients, 1, keys, options.scaled(seconds))
+
+    load("fill", 256, 0, READ_KEYS)
+    return {
+        "grpc.reads": load("get", 256, 1, READ_KEYS)["rate"],
+        "grpc.puts": load("put", 256, 1.5)["rate"],
+        "grpc.put_us": load("put", 1, 0.5)["p50_us"],
+        "grpc.watch_us": load("watch", 1000, 0.5)["p50_us"],
+    }
+
+
+def measure_redis_clients(options: Options, port: int) -> Metrics:
+    return {
+        command[0]: redis_benchmark(port, 64, 32, round(options.scaled(requests)), KEYS, command)["rate"]
+        for command, requests in COMMANDS
+    }
+
+
+def measure_raft(options: Options) -> Metrics:
+    metrics: Metrics = {}
+    with RaftCluster(options.directory, options.build()) as cluster:
+        for clients, depth, requests in PUTS:
+            report = bench_puts(cluster, clients, depth, "--requests", round(options.scaled(requests)))
+            metrics |= put_metrics(clients, depth, report["ops_per_second"], report["p50_us"])
+            cluster.settle()
+        cluster.start_gate()
+        metrics |= measure_etcd_clients(options, cluster.etcd_port)
+    # Like Redis, the store is empty when the Redis clients start.
+    with RaftCluster(options.directory, options.build()) as cluster:
+        cluster.start_gate()
+        return metrics | measure_redis_clients(options, cluster.redis_port)
+
+
+def measure_etcd(options: Options) -> Metrics:
+    with EtcdCluster(options.directory) as cluster:
+        port = cluster.ports[cluster.leader()]
+        metrics = measure_etcd_clients(options, port)
+        for clients, depth, seconds in [(64, 1, 1), (64, 32, 2)]:
+            report = etcd_load(options.peer("etcd-load"), "put", port, clients, depth, KEYS, options.scaled(seconds))
+            metrics |= put_metrics(clients, depth, **report)
+    return metrics | {"1x1.p50_us": metrics["grpc.put_us"]}
+
+
+def measure_redis(options: Options) -> Metrics:
+    with RedisServer(options.directory) as server:
+        metrics = measure_redis_clients(options, server.ports[0])
+        for clients, depth, requests in PUTS[1:]:
+            server.settle()
+            report = redis_benchmark(server.ports[0], clients, depth, round(options.scaled(requests)), KEYS, SET)
+            metrics |= put_metrics(clients, depth, **report)
+    return metrics | {"64x32.rate": metrics["SET"]}
+
+
+def measure(options: Options) -> Iterator[Table]:
+    systems = {"raft": measure_raft, "etcd": measure_etcd, "Redis": measure_redis}
+    options.peer("etcd-load")
+    results = measure_rounds("protocols", systems, options.rounds, lambda system: systems[system](options))
+    for name, (columns, metrics) in TABLES.items():
+        rows = [[title, *results.compare(columns, metric)] for title, metric in metrics.items()]
+        yield Table(name, ["Load", *comparison_header(columns)], rows)
