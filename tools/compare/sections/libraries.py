@@ -52,8 +52,8 @@ class WriteLoad:
     clients: int = 64
     depth: int = 32
     warm_up_s: float = 2
-    # Long enough to include a snapshot.
-    seconds: float = 4
+    # Long enough to include snapshots.
+    seconds: float = 6
     # The writes per second of an open loop.
     rate: int | None = None
 
@@ -76,8 +76,11 @@ def measure_round(options: Options, load: WriteLoad, system: str) -> Metrics:
         # Keeps preallocation, and the deletion of the previous cluster, out of the measured time.
         os.sync()
         run([*command, options.scaled(load.warm_up_s)])
+        cluster.settle()
         snapshots, before = cluster.snapshots_per_node(), cluster.cpu_times_ns(leader)
         metrics: Metrics = json.loads(run([*command, options.scaled(load.seconds), *filter(None, [load.rate])]))
+        # Counts the work that followers and snapshots still have to do.
+        cluster.settle()
         after = cluster.cpu_times_ns(leader)
         metrics["snapshots"] = cluster.snapshots_per_node() - snapshots
     for key in (f"{role}.{thread}" for role in ROLES for thread in THREADS):

@@ -13,7 +13,14 @@ PUTS = [(64, 32, 307_200), (64, 1, 25_600), (1, 1, 1000)]
 # etcd would take too long to write all `KEYS` before each round.
 READ_KEYS = 5000
 SET = ("SET", f"key:{RANDOM}", VALUE)
-COMMANDS = [(SET, 307_200), (("GET", f"key:{RANDOM}"), 307_200), (("HSET", "hash", f"key:{RANDOM}", VALUE), 102_400)]
+COMMANDS = [
+    (SET, 307_200),
+    (("GET", f"key:{RANDOM}"), 307_200),
+    (("HSET", "hash", f"key:{RANDOM}", VALUE), 102_400),
+    (("INCR", f"counter:{RANDOM}"), 102_400),
+    (("ZADD", "set", RANDOM, f"member:{RANDOM}"), 51_200),
+    (("LPUSH", "list", VALUE), 51_200),
+]
 
 # The systems of each table, and the metric of each row.
 TABLES = {
@@ -66,9 +73,10 @@ def measure_raft(options: Options) -> Metrics:
             report = bench_puts(cluster, clients, depth, "--requests", round(options.scaled(requests)))
             metrics |= put_metrics(clients, depth, report["ops_per_second"], report["p50_us"])
             cluster.settle()
+    # Like the other systems, the store is empty when their clients start.
+    with RaftCluster(options.directory, options.build()) as cluster:
         cluster.start_gate()
         metrics |= measure_etcd_clients(options, cluster.etcd_port)
-    # Like Redis, the store is empty when the Redis clients start.
     with RaftCluster(options.directory, options.build()) as cluster:
         cluster.start_gate()
         return metrics | measure_redis_clients(options, cluster.redis_port)
@@ -76,8 +84,9 @@ def measure_raft(options: Options) -> Metrics:
 
 def measure_etcd(options: Options) -> Metrics:
     with EtcdCluster(options.directory) as cluster:
+        metrics = measure_etcd_clients(options, cluster.ports[cluster.leader()])
+    with EtcdCluster(options.directory) as cluster:
         port = cluster.ports[cluster.leader()]
-        metrics = measure_etcd_clients(options, port)
         for clients, depth, seconds in [(64, 1, 1), (64, 32, 2)]:
             report = etcd_load(options.peer("etcd-load"), "put", port, clients, depth, KEYS, options.scaled(seconds))
             metrics |= put_metrics(clients, depth, **report)
