@@ -13,7 +13,7 @@ pub(crate) const DESCRIPTIONS: [(u8, &str); 13] = [
     (65, "the data is corrupt"),
     (70, "the node's state differs from that of the others"),
     (71, "the state was damaged in memory"),
-    (74, "the disk failed, or is too full to start"),
+    (74, "a file operation failed, or the disk is too full to start"),
     (UNAVAILABLE, "directory or port in use, a resource refused, or a restart needed"),
     (76, "the disk didn't respond for too long"),
     (CONFIGURATION, "the configuration is wrong, or the data needs another version or user"),

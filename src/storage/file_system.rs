@@ -43,6 +43,7 @@ impl FileSystemType {
             // CIFS, SMB and SMB2.
             FileSystemType(0xff53_4d42 | 0x517b | 0xfe53_4d42) => ("SMB", NETWORK_REASON),
             FileSystemType(0x6969) => ("NFS", NETWORK_REASON),
+            FileSystemType(0x0102_1997) => ("9P", NETWORK_REASON),
             FileSystemType(0x8584_58f6) => ("ramfs", IN_MEMORY_REASON),
             FileSystemType(0x0102_1994) => ("tmpfs", IN_MEMORY_REASON),
             _ => return None,

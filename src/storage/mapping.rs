@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 use rustix::event::{PollFd, PollFlags, Timespec};
-use rustix::io::{pwritev, retry_on_intr};
+use rustix::io::{Errno, pwritev, retry_on_intr};
 use signal_hook::consts::SIGBUS;
 
 use super::MappedRegion;
@@ -32,7 +32,13 @@ const PWRITE_THRESHOLD: usize = 16_384;
 impl FileMapping {
     /// Maps the first `length` bytes of `file`.
     pub(super) fn new(file: File, length: usize) -> io::Result<FileMapping> {
-        let map = MmapOptions::new().len(length).map_raw(&file)?;
+        let map = MmapOptions::new().len(length).map_raw(&file).map_err(|error| {
+            match Errno::from_io_error(&error) {
+                // `mmap` uses this code for a file system that has no shared mappings.
+                Some(Errno::NODEV) => Errno::OPNOTSUPP.into(),
+                _ => error,
+            }
+        })?;
         // Disable readahead. Otherwise touching a page loads its neighbours into the page cache, in
         // folios of up to 2 MiB. One store then dirties an entire folio, and each sync writes all
         // of it.

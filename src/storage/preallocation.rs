@@ -16,6 +16,9 @@ use super::{Disk, FileSystemType, IoCause, RealDisk};
 /// Larger writes create larger folios, and a small store then dirties an entire folio.
 const ZERO_PAGE: [u8; 4096] = [0; 4096];
 
+/// Writes to a file wait while XFS copies this much of it.
+const UNSHARE_STEP_BYTES: u64 = 4 << 20;
+
 /// Extends `file` with zeros to `length` bytes, and reserves its blocks.
 pub fn preallocate(file: &File, length: u64) -> io::Result<()> {
     // If this fails, the file still works until the disk is full.
@@ -68,7 +71,10 @@ fn unshare(path: &Path) -> io::Result<()> {
     if FileSystemType::of(path)? == FileSystemType::XFS {
         let file = File::options().write(true).open(path)?;
         let flags = FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE;
-        fallocate(&file, flags, 0, file.metadata()?.len())?;
+        let length = file.metadata()?.len();
+        for offset in (0..length).step_by(UNSHARE_STEP_BYTES as usize) {
+            fallocate(&file, flags, offset, UNSHARE_STEP_BYTES.min(length - offset))?;
+        }
     }
     Ok(())
 }

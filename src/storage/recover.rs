@@ -228,6 +228,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
             && let Some(outline) = outline::read(self.disk, self.layout, &header)
             && Some(outline.location.last) == expected_last
             && outline.location.header.end() <= window.length()
+            && surplus::has_data_up_to(&file, outline.location.header.end())
         {
             self.log.lost_segment = None;
             return Ok(self.add_blocks(segment, header, window.length(), vec![outline]));
@@ -254,8 +255,7 @@ impl<'a, D: Disk> LogReader<'a, D> {
         }
         self.log.lost_segment = segment.to_lost_segment();
         if live_block_count.is_none() {
-            // A copy that was made while the segment was still growing ends early, but cleanly.
-            if scan.tail_state(&header, file_bytes, self.record.floor) == TailState::Clean {
+            if surplus::is_unfinished_copy(&mut window, &header, &scan)? {
                 self.log.gap_after = Some(segment.ordinal);
             }
             let last = expected_last.map(|id| id.index);

@@ -74,7 +74,7 @@ rejection_codes! {
     NoTarget 12 "no_target" true
         "No other voter can take over leadership, because none can be reached, or the named one declines."
     TransferFailed 13 "transfer_failed" true
-        "The other node didn't take over leadership in time; this node still leads."
+        "The other node didn't take over leadership in time."
     NotYet 14 "not_yet" true
         "A membership or permission change, the leader's first entry or a disputed state is \
          still pending."

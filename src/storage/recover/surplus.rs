@@ -5,8 +5,12 @@
 //! The second pass neither removes the compacted segments nor completes the last of them.
 
 use super::{LogReader, ScannedLog};
+use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use crate::hard_state::DurableFloor;
 use crate::listing::SegmentFile;
-use crate::{Disk, StorageError, snapshot};
+use crate::scan::{ReadWindow, SegmentScan, TailState};
+use crate::segment::{BLOCK_ALIGNMENT, SegmentHeader};
+use crate::{Disk, DiskFile, StorageError, snapshot};
 
 impl<D: Disk> LogReader<'_, D> {
     /// Reads the log from the last gap that a snapshot covers, or else from the first segment.
@@ -49,4 +53,33 @@ impl<D: Disk> LogReader<'_, D> {
         }
         Ok(false)
     }
+}
+
+/// Whether a segment that ends too early looks like a copy that was made while it was growing: only
+/// zeros follow its intact blocks, or the first part of one more block.
+pub(super) fn is_unfinished_copy(
+    window: &mut ReadWindow<'_, impl DiskFile>,
+    header: &SegmentHeader,
+    scan: &SegmentScan,
+) -> Result<bool, StorageError> {
+    Ok(match scan.tail_state(header, window.length(), DurableFloor::default()) {
+        TailState::Clean => true,
+        TailState::Torn => {
+            let offset = header.align_up(scan.end);
+            let block =
+                BlockHeader::decode(window.get(offset, BLOCK_HEADER_BYTES)?, header.salt, offset);
+            // An entry may itself end in a few zeros.
+            block.is_some_and(|block| header.align_up(scan.written_end) < block.end())
+        }
+        TailState::Lost | TailState::Truncated(_) => false,
+    })
+}
+
+/// Whether the last sector before `end` has been written. If not, the segment may be an unfinished
+/// copy, which the outline of the complete segment must not hide.
+pub(super) fn has_data_up_to(file: &impl DiskFile, end: u64) -> bool {
+    let start = end.saturating_sub(1) / u64::from(BLOCK_ALIGNMENT) * u64::from(BLOCK_ALIGNMENT);
+    let mut bytes = vec![0; (end - start) as usize];
+    // The caller then scans the segment, which reports a read error.
+    file.read_at(start, &mut bytes).is_ok() && bytes.iter().any(|byte| *byte != 0)
 }

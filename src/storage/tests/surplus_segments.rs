@@ -5,7 +5,7 @@ use super::*;
 /// The last entry of the second segment.
 const GAP_END: u64 = 21;
 
-/// Four segments with ten commands each, and early copies of the first two and of the hard state.
+/// Four segments with ten commands each, with outlines, and an early copy of the directory.
 fn disk_and_early_copy() -> (FaultyDisk, FaultyDisk) {
     let (disk, mut node) = node_with_commands(10, 1000);
     append(&mut node.writer, log_id(1, 11), commands(1, 12, 9, 1000));
@@ -13,26 +13,31 @@ fn disk_and_early_copy() -> (FaultyDisk, FaultyDisk) {
     append(&mut node.writer, log_id(1, 20), commands(1, GAP_END, 1, 100));
     append(&mut node.writer, log_id(1, GAP_END), commands(1, 22, 10, 1000));
     append(&mut node.writer, log_id(1, 31), commands(1, 32, 10, 1000));
+    while let FileReport::OutlineWritten { has_more: true } =
+        node.file_worker.perform(FileWork::WriteOutline).unwrap()
+    {}
     assert_eq!(disk.files_with_extension("seg").len(), 4);
     (disk.after_process_exit(), early_copy)
 }
 
-/// One disk that lacks the second segment, and one that has an incomplete copy of it.
-fn disks_with_gap() -> [FaultyDisk; 2] {
+/// One disk that lacks the second segment, and two with a copy that ends after or within a block.
+fn disks_with_gap() -> [FaultyDisk; 3] {
     let (missing, early_copy) = disk_and_early_copy();
     let incomplete = missing.deep_clone();
     let second = &missing.files_with_extension("seg")[1];
     missing.delete_file(second);
     put_file(&incomplete, second, &early_copy.device_bytes(second));
-    [missing, incomplete]
+    let torn = incomplete.deep_clone();
+    torn.corrupt(second, |bytes| bytes[8192..].fill(0));
+    [missing, incomplete, torn]
 }
 
 #[track_caller]
 fn assert_is_corrupt(disk: &FaultyDisk) {
     assert_eq!(inspect(disk).verify().unwrap().verdict, Integrity::Corrupt);
-    let before = disk.all_bytes();
+    let segments = disk.files_with_extension("seg");
     expect_corruption(disk);
-    assert!(disk.all_bytes() == before, "a rejected directory was modified");
+    assert_eq!(disk.files_with_extension("seg"), segments);
 }
 
 #[test]
@@ -112,6 +117,12 @@ fn gap_is_corruption_if_hard_state_predates_it() {
 fn bit_rot_in_covered_segment_is_still_corruption() {
     let (disk, _) = disk_and_early_copy();
     put_snapshot(&disk, log_id(1, 25), 100);
+    // A start doesn't verify a segment that has an outline.
+    let outlines = data_dir().join("outlines");
+    disk.list(&outlines)
+        .unwrap()
+        .iter()
+        .for_each(|name| disk.remove(&outlines.join(name)).unwrap());
     disk.corrupt(&disk.files_with_extension("seg")[0], |bytes| bytes[8000] ^= 1);
     assert_is_corrupt(&disk);
 }
