@@ -1,10 +1,13 @@
 //! The reasons for which a node exits, with their messages and exit codes.
 
+mod storage_errors;
+
 use std::io;
 use std::time::Duration;
 
 use raft_ops::daemon::exit;
 
+pub(crate) use self::storage_errors::storage_error_to_exit;
 use super::connections::sockets::RESOLVE_TIMEOUT;
 use super::driver::FatalError;
 

@@ -15,9 +15,8 @@ use raft_state::machine::custom::MachineError;
 use raft_state::machine::snapshot::BookmarkManifest;
 use raft_storage::{Disk, OpenOutcome, empty_hash};
 
-use crate::advice::storage_error_to_exit;
 use crate::driver::{MachineInstance, MachineState};
-use crate::exit::ExitReason;
+use crate::exit::{ExitReason, storage_error_to_exit};
 
 /// The reason given for a rebuild that is the state machine's fault.
 pub const INCONSISTENT_MACHINE_REASON: &str = "its state doesn't match its bookmark: `commit` \

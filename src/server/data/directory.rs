@@ -28,9 +28,8 @@ use raft_wire::RetainedSnapshot;
 
 use super::custom_machine::{self, ResumeDecision};
 use super::restore::{BackupFile, RestoreInfo, initial_snapshot};
-use crate::advice::storage_error_to_exit;
 use crate::driver::{MachineState, MachineType, SnapshotLoader, check_last_applied};
-use crate::exit::ExitReason;
+use crate::exit::{ExitReason, storage_error_to_exit};
 use crate::identity::advice::describe_quarantine;
 use crate::io_trait::DiskWorkers;
 

@@ -12,9 +12,8 @@ use raft_storage::{FileReport, FileWork, SnapshotHeader, SnapshotSource};
 
 use super::continuation::continuation_index;
 use super::directory::BootstrappedDirectory;
-use crate::advice::storage_error_to_exit;
 use crate::driver::MachineState;
-use crate::exit::ExitReason;
+use crate::exit::{ExitReason, storage_error_to_exit};
 use crate::io_trait::DiskWorkers;
 
 /// The number of bytes that one step reads from the log or writes to the snapshot.

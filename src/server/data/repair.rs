@@ -13,9 +13,8 @@ use raft_storage::{
 };
 
 use super::directory::pluralize;
-use crate::advice::storage_error_to_exit;
 use crate::driver::{MachineType, SnapshotLoader};
-use crate::exit::ExitReason;
+use crate::exit::{ExitReason, storage_error_to_exit};
 use crate::identity::foreign_nodes::shares_members;
 use crate::monitoring::event_log::EventLogger;
 use crate::repair::{RepairClient, describe_client_error};

@@ -16,11 +16,10 @@ use raft_wire::{BootstrapReply, DecodedFrame, encode_bootstrap};
 
 use super::Server;
 use super::parts::phase::{CompetingBootstrap, NodePhase, RebootstrapState, ServingState};
-use crate::advice::storage_error_to_exit;
 use crate::bootstrap::{absent_voters_warning, check_cluster_switch, may_be_undecided};
 use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::connections::handshake::PeerRelation;
-use crate::exit::ExitReason;
+use crate::exit::{ExitReason, storage_error_to_exit};
 use crate::io_trait::Io;
 
 impl<I: Io> Server<I> {

@@ -50,7 +50,6 @@ use self::parts::priority::LeaderPriority;
 use self::parts::settings::NodeSettings;
 use self::parts::timers::TimerKind;
 use self::parts::tls::TlsState;
-use crate::advice::storage_error_to_exit;
 use crate::bootstrap::{BootstrapMode, Bootstrapper};
 use crate::connections::connection::{ConnectionId, ConnectionStage};
 use crate::connections::deadlines::Deadlines;
@@ -59,7 +58,7 @@ use crate::connections::handshake::{Handshaker, LocalNode};
 use crate::connections::links::PeerLinks;
 use crate::data::directory::DataDirectory;
 use crate::driver::{Driver, DriverInput, MachineType};
-use crate::exit::ExitReason;
+use crate::exit::{ExitReason, storage_error_to_exit};
 use crate::io_trait::{Io, Readiness, WorkerReport};
 use crate::monitoring::event_log::EventLogger;
 
