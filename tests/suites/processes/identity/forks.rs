@@ -187,7 +187,7 @@ fn recover_continues_one_side_when_neither_has_a_majority() {
 fn log_on_separate_ext4_volume_can_be_quarantined() {
     let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
     let _volume = TestVolume::mount(&cluster.data_directory(1).join("log"), 96);
-    fs::rename(cluster.data_directory(1).join("log.ext4"), cluster.directory().join("log.ext4"))
+    fs::rename(cluster.data_directory(1).join("log.img"), cluster.directory().join("log.img"))
         .unwrap();
     cluster.start_all();
     roll_back_node_3(&mut cluster, 1);
