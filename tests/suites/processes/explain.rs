@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, DropRule, Process, TestVolume, make_leader, raft_ctl, run, wait_for,
+    Cluster, ClusterSpec, DropRule, Process, TestVolume, data_files, make_leader, raft_ctl, run,
+    wait_for,
 };
 use rustix::process::Signal;
 
@@ -107,10 +108,26 @@ fn explains_slow_disk_with_sync_duration() {
 #[test]
 #[ignore = "needs root"]
 fn explains_full_disk_of_leader() {
+    assert_explains_full_disk(Cluster::fill_volume);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn explains_full_volume_of_idle_leader() {
+    assert_explains_full_disk(|cluster, volume| {
+        cluster.client().put_until_acked("key", &"v".repeat(900_000));
+        let spare_count = || data_files(cluster, 1, "log", "tmp").len();
+        wait_for("both spare segments", || (spare_count() == 2).then_some(()));
+        // The log can still grow, but snapshots no longer fit.
+        volume.fill_except(4 << 20);
+    });
+}
+
+fn assert_explains_full_disk(fill: fn(&mut Cluster, &TestVolume)) {
     let (mut cluster, volume) =
         Cluster::start_on_volume(&ClusterSpec::STABLE_LEADER, TestVolume::mount_tmpfs);
     make_leader(&cluster, 1);
-    cluster.fill_volume(&volume);
+    fill(&mut cluster, &volume);
     wait_for_cause(&cluster, &[], "the disk of node 1, the leader, has been full since ");
     volume.release_space();
     wait_for_cause(&cluster, &[], "the disk of node 1, the leader, was full from ");

@@ -120,6 +120,13 @@ impl TestVolume {
         }
     }
 
+    /// Fills the volume until only `free_bytes` are left.
+    pub fn fill_except(&self, free_bytes: u64) {
+        let stats = rustix::fs::statvfs(&self.mount_point).expect("the volume is mounted");
+        let zeros = vec![0; (stats.f_bavail * stats.f_frsize - free_bytes) as usize];
+        fs::write(self.filler_path(), zeros).expect("failed to write the filler file");
+    }
+
     /// Removes the file that fills the free space.
     pub fn release_space(&self) {
         fs::remove_file(self.filler_path()).expect("failed to remove the filler file");

@@ -103,6 +103,15 @@ impl<'a> Timeline<'a> {
         None
     }
 
+    /// The fault of a node whose volume had no space for more data at `at`.
+    pub(super) fn full_volume_fault(&self, node: u16, at: i64) -> NodeFault<'a> {
+        let events = self.node_events(node);
+        let (earlier, later) = events.split_at(events.partition_point(|event| event.at <= at));
+        let report = earlier.iter().rfind(|event| event.has_name("volume_full"));
+        let start = report.map_or(at, |report| report.at);
+        NodeFault::FullDisk(TimeSpan { start, end: shortage_end(later, "volume_has_room") })
+    }
+
     /// The node's disk fault during `period`, if any.
     pub(super) fn disk_fault(&self, node: u16, period: TimeSpan) -> Option<NodeFault<'a>> {
         let events = self.node_events(node);

@@ -26,6 +26,7 @@ enum ResignationReason<'a> {
     ShuttingDown,
     Removed,
     DiskStalled,
+    VolumeFull,
     /// The leader hit an error, such as corrupt data.
     Failure,
     Other(&'a str),
@@ -40,6 +41,7 @@ impl ResignationReason<'_> {
             "the node shuts down" => ResignationReason::ShuttingDown,
             REASON_NO_LONGER_VOTER => ResignationReason::Removed,
             REASON_DISK_STALLED => ResignationReason::DiskStalled,
+            "the node's volume has no room for more data" => ResignationReason::VolumeFull,
             "the node can't go on" | "the node can't read all of its data" => {
                 ResignationReason::Failure
             }
@@ -150,6 +152,10 @@ impl LeaderChange<'_> {
                     Some(fault) => return fault.to_leader_cause(leader, started_at),
                     None => (CauseCode::SlowDisk, format!("the disk of {leader_name} was stuck")),
                 }
+            }
+            ResignationReason::VolumeFull => {
+                let fault = self.timeline.full_volume_fault(leader, started_at);
+                return fault.to_leader_cause(leader, started_at);
             }
             ResignationReason::Failure => {
                 let failure = self.describe_failure(leader, started_at);
