@@ -57,6 +57,9 @@ fn disable_copy_on_write(file: &File) -> io::Result<()> {
 /// needs a new one. Nothing notifies the node of that, so it calls this function periodically.
 pub fn unshare_preallocated_files(directory: &Path) {
     let layout = DirectoryLayout::new(directory);
+    if !FileSystemType::of(&layout.log).is_ok_and(|kind| kind == FileSystemType::XFS) {
+        return;
+    }
     let names = RealDisk.list(&layout.log).unwrap_or_default();
     let open_segment = names.iter().rfind(|name| parse_segment_name(name).is_some());
     let spares = names.iter().filter(|name| name.starts_with(SPARE_PREFIX));
@@ -68,13 +71,11 @@ pub fn unshare_preallocated_files(directory: &Path) {
 }
 
 fn unshare(path: &Path) -> io::Result<()> {
-    if FileSystemType::of(path)? == FileSystemType::XFS {
-        let file = File::options().write(true).open(path)?;
-        let flags = FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE;
-        let length = file.metadata()?.len();
-        for offset in (0..length).step_by(UNSHARE_STEP_BYTES as usize) {
-            fallocate(&file, flags, offset, UNSHARE_STEP_BYTES.min(length - offset))?;
-        }
+    let file = File::options().write(true).open(path)?;
+    let flags = FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE;
+    let length = file.metadata()?.len();
+    for offset in (0..length).step_by(UNSHARE_STEP_BYTES as usize) {
+        fallocate(&file, flags, offset, UNSHARE_STEP_BYTES.min(length - offset))?;
     }
     Ok(())
 }

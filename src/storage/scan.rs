@@ -174,6 +174,15 @@ impl<'a, F: DiskFile> ReadWindow<'a, F> {
         ReadWindow { after_read, ..self }
     }
 
+    /// The intact block header at `offset` of this segment, if there is one.
+    pub(super) fn block_header_at(
+        &mut self,
+        segment: &SegmentHeader,
+        offset: u64,
+    ) -> Result<Option<BlockHeader>, StorageError> {
+        Ok(BlockHeader::decode(self.get(offset, BLOCK_HEADER_BYTES)?, segment.salt, offset))
+    }
+
     /// Limits reads to the first `end` bytes, because a starting node may truncate the file there.
     pub(super) fn with_limit(self, end: u64) -> ReadWindow<'a, F> {
         ReadWindow { length: self.length.min(end), ..self }
@@ -248,8 +257,7 @@ fn scan_from<F: DiskFile>(
     let mut end = from;
     let error = loop {
         let offset = header.align_up(end);
-        let bytes = window.get(offset, BLOCK_HEADER_BYTES)?;
-        let Some(block) = BlockHeader::decode(bytes, header.salt, offset) else {
+        let Some(block) = window.block_header_at(header, offset)? else {
             break BlockError::NoHeader;
         };
         match read_block(window, header.ordinal, block, |_| {})? {

@@ -5,7 +5,6 @@
 //! The second pass neither removes the compacted segments nor completes the last of them.
 
 use super::{LogReader, ScannedLog};
-use crate::block::{BLOCK_HEADER_BYTES, BlockHeader};
 use crate::hard_state::DurableFloor;
 use crate::listing::SegmentFile;
 use crate::scan::{ReadWindow, SegmentScan, TailState};
@@ -65,9 +64,7 @@ pub(super) fn is_unfinished_copy(
     Ok(match scan.tail_state(header, window.length(), DurableFloor::default()) {
         TailState::Clean => true,
         TailState::Torn => {
-            let offset = header.align_up(scan.end);
-            let block =
-                BlockHeader::decode(window.get(offset, BLOCK_HEADER_BYTES)?, header.salt, offset);
+            let block = window.block_header_at(header, header.align_up(scan.end))?;
             // An entry may itself end in a few zeros.
             block.is_some_and(|block| header.align_up(scan.written_end) < block.end())
         }

@@ -105,8 +105,7 @@ impl<D: Disk> BlockReader<'_, D> {
         &mut self,
         offset: u64,
     ) -> Result<Option<BlockHeader>, StorageError> {
-        let bytes = self.window.get(offset, BLOCK_HEADER_BYTES)?;
-        Ok(BlockHeader::decode(bytes, self.header.salt, offset))
+        self.window.block_header_at(&self.header, offset)
     }
 
     fn add_block(&mut self, block: &BlockLocation) {
