@@ -20,6 +20,7 @@ use super::log_clock::{LeaderTimestamp, LogClock};
 use super::log_view::LogView;
 use super::membership::ConfigurationStack;
 use super::output_queue::OutputQueue;
+use super::peer_health::RepeatedSilences;
 use super::random::TimeoutRng;
 use super::read_index::FollowerReads;
 use super::replication::LeaderState;
@@ -109,6 +110,7 @@ pub(super) struct PeerConnectionState {
     pub(super) is_connected: bool,
     /// See [`Input::SnapshotWindow`].
     pub(super) snapshot_window: Option<u64>,
+    pub(super) silences: RepeatedSilences,
 }
 
 /// The role of the node, with the state that only matters in that role.
@@ -198,6 +200,7 @@ impl Raft {
             Input::Tick => self.tick(),
             Input::ClockUpdate => {}
             Input::Message(message) => self.step(message),
+            Input::PartialMessage(peer) => self.on_partial_message(peer),
             Input::Connected { peer, boot } => self.on_connected(peer, boot),
             Input::SnapshotWindow { peer, bytes } => self.set_snapshot_window(peer, bytes),
             Input::Disconnected(peer) => self.on_disconnected(peer),

@@ -43,6 +43,9 @@ pub enum Event {
         /// Whether the peer is still connected.
         is_connected: bool,
     },
+    /// A peer responds to the leader, but has repeatedly fallen silent when it was sent the data
+    /// that it lacks.
+    LargeMessagesLost { peer: Member },
     /// The leader steps down because no quorum responds to it.
     QuorumLost {
         /// The time since a quorum last responded.

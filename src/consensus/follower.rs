@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_model::{
     AppendEntries, AppendEntriesReply, Batch, Configuration, EntryKind, Index, LogId, LogTime,
-    Member, MessageBody, Round,
+    Member, MessageBody, Round, Time,
 };
 
 use super::apply_backlog::EarlyPreVote;
@@ -14,6 +14,13 @@ use super::event::Event;
 use super::interface::Output;
 use super::membership::decode_configuration;
 use super::snapshot_receiver::OfferedSnapshot;
+
+/// For how many election timeouts one incomplete message keeps the leader in office. If its link is
+/// slower than that, another node may be a better leader.
+const MAX_TIMEOUTS_PER_MESSAGE: u32 = 10;
+
+/// How many times per election timeout a follower responds while a message is incomplete.
+const PARTIAL_ACKS_PER_TIMEOUT: u32 = 4;
 
 /// The state of a follower: how far its log matches the leader's, and its pending replies.
 #[derive(Clone, Debug)]
@@ -32,6 +39,8 @@ pub(super) struct FollowerState {
     /// The PreVote request to respond to again when this node defers its campaign.
     pub(super) early_pre_vote: Option<EarlyPreVote>,
     pending_replies: PendingReplies,
+    /// When this node last responded to an incomplete message.
+    partial_ack_at: Option<Time>,
 }
 
 /// Replies that are sent once the current batch of inputs has been handled. Their content is
@@ -58,6 +67,7 @@ impl FollowerState {
             deferred_failover_from: None,
             early_pre_vote: None,
             pending_replies: PendingReplies::default(),
+            partial_ack_at: None,
         }
     }
 }
@@ -128,6 +138,25 @@ impl Raft {
         // A heartbeat doesn't prove a log match, so it only commits entries that have already
         // matched.
         self.advance_match_and_commit(Index::ZERO, leader_commit);
+    }
+
+    /// Keeps both ends from timing out while a large message arrives on a slow link, since the
+    /// leader's heartbeats wait behind it. The response acknowledges no heartbeat round, so it
+    /// neither confirms a read nor extends a lease.
+    pub(super) fn on_partial_message(&mut self, from: Member) {
+        let (now, timeout) = (self.now, self.config.election_timeout);
+        let Role::Follower(follower_state) = &mut self.role else { return };
+        let Some(last_contact) = self.last_leader_contact else { return };
+        let last_response = follower_state.partial_ack_at.unwrap_or(Time::ZERO).max(last_contact);
+        if follower_state.leader == Some(from)
+            && self.leader_down_reason.is_none()
+            && now >= last_response + timeout / PARTIAL_ACKS_PER_TIMEOUT
+            && now < last_contact + timeout * MAX_TIMEOUTS_PER_MESSAGE
+        {
+            follower_state.partial_ack_at = Some(now);
+            follower_state.pending_replies.needs_ack = true;
+            self.reset_leader_timeout(from);
+        }
     }
 
     /// Accepts `from` as the leader, after a message that only a leader sends. Returns `false` if

@@ -90,6 +90,8 @@ pub enum Input {
     /// How many bytes of snapshot chunks a member buffers, if its handshake says so. This follows
     /// the [`Input::Connected`] of that handshake.
     SnapshotWindow { peer: Member, bytes: Option<u64> },
+    /// More bytes have arrived from this member, but its message is still incomplete.
+    PartialMessage(Member),
     /// The connection to this member was closed.
     Disconnected(Member),
     /// A connection attempt to the given node's last working address was refused.

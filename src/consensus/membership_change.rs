@@ -63,6 +63,9 @@ pub enum MembershipChangeError {
     /// There would be no voters.
     #[error("there would be no voters")]
     NoVoters,
+    /// A majority of the future voters is live, but writes would have to wait for some to catch up.
+    #[error("only {in_sync} of the {voters} future voters are in sync, so writes would stop")]
+    OutOfSync { in_sync: usize, voters: usize },
     /// Too few of the future voters are live. Members that aren't in the cluster yet count as live,
     /// because the change waits for them.
     #[error("only {live} of the {voters} future voters can be reached, and {needed} are needed")]
@@ -174,8 +177,8 @@ impl Raft {
         }
     }
 
-    /// Checks that a majority of the future voters is live. New members count as live, because the
-    /// change waits for them.
+    /// Checks that a majority of the future voters is live and keeps up with the commits. New
+    /// members count as such, because the change waits for them.
     fn check_live_quorum(
         &self,
         leader_state: &LeaderState,
@@ -183,11 +186,20 @@ impl Raft {
     ) -> Result<(), MembershipChangeError> {
         let election_timeout = self.config.election_timeout;
         let (mut live, mut unknown, mut voters) = (0, 0, 0);
+        let mut lagging = 0;
         for info in target.iter().filter(|info| info.standing == MemberRole::Voter) {
             voters += 1;
             let Some(member) = info.identity() else { continue };
             match leader_state.peer(member) {
-                Some(progress) if progress.is_live(self.now, election_timeout) => live += 1,
+                Some(progress) if progress.is_live(self.now, election_timeout) => {
+                    live += 1;
+                    // The change waits for a learner that it promotes.
+                    lagging += usize::from(
+                        self.configurations.voters().contains(member)
+                            && progress.match_index < self.commit_index
+                            && self.is_lagging(progress),
+                    );
+                }
                 Some(progress)
                     if progress.is_awaiting_first_response(self.now, election_timeout) =>
                 {
@@ -199,8 +211,10 @@ impl Raft {
             }
         }
         let needed = voters / 2 + 1;
-        if live >= needed {
+        if live - lagging >= needed {
             Ok(())
+        } else if live >= needed {
+            Err(MembershipChangeError::OutOfSync { in_sync: live - lagging, voters })
         } else if live + unknown >= needed {
             Err(MembershipChangeError::LivenessUnknown { live, voters })
         } else {

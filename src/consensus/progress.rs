@@ -31,6 +31,8 @@ pub(super) struct Progress {
     /// response before it started abstaining.
     pub(super) abstaining_since: Option<Time>,
     pub(super) has_responded_in_term: bool,
+    /// Whether the peer last reported entries that it has received, but not made durable.
+    pub(super) has_unsynced_entries: bool,
     /// Whether the peer has disconnected since its last response.
     pub(super) is_disconnected: bool,
     /// Whether an event has reported that the peer hasn't responded for an election timeout.
@@ -95,6 +97,7 @@ impl Progress {
             last_contact: now,
             abstaining_since: None,
             has_responded_in_term: false,
+            has_unsynced_entries: false,
             is_disconnected: false,
             is_silence_reported: false,
             round: Round::ZERO,
@@ -145,6 +148,11 @@ impl Progress {
         was_fast && now < started_at + timeout && self.is_live(now, timeout)
     }
 
+    /// How long the peer has been working on its current catch-up round.
+    pub(super) fn catch_up_time(&self, now: Time) -> Duration {
+        now.since(self.catch_up_round.started_at)
+    }
+
     pub(super) const fn record_contact(&mut self, now: Time) {
         self.last_contact = now;
         self.has_responded_in_term = true;
@@ -156,6 +164,7 @@ impl Progress {
     /// `durable`. Returns whether `match_index` advanced.
     pub(super) fn on_ack(&mut self, matched: Index, durable: Index, now: Time) -> bool {
         let has_advanced = durable > self.match_index;
+        self.has_unsynced_entries = matched > durable;
         // Only durable entries count towards a commit, and a delayed response must not decrease the
         // index.
         self.match_index = self.match_index.max(durable);
@@ -273,6 +282,10 @@ impl Inflights {
             self.last_advanced_at = now;
             self.messages.pop_front();
         }
+    }
+
+    pub(super) const fn restart_timeout(&mut self, now: Time) {
+        self.last_advanced_at = now;
     }
 
     fn clear(&mut self) {

@@ -110,24 +110,6 @@ impl Raft {
         self.maybe_hand_off_leadership();
     }
 
-    /// Emits one event for each peer that hasn't responded for an election timeout.
-    fn report_silent_peers(&mut self) {
-        let (now, election_timeout) = (self.now, self.config.election_timeout);
-        let Role::Leader(leader_state) = &mut self.role else { return };
-        let is_silent = |progress: &&mut Progress| {
-            !progress.is_silence_reported && progress.last_contact + election_timeout <= now
-        };
-        let mut silent_peers = Vec::new();
-        for progress in leader_state.peers.iter_mut().filter(is_silent) {
-            progress.is_silence_reported = true;
-            silent_peers.push((progress.member, now.since(progress.last_contact)));
-        }
-        for (peer, since_last_contact) in silent_peers {
-            let is_connected = self.is_connected(peer);
-            self.emit_event(Event::PeerSilent { peer, since_last_contact, is_connected });
-        }
-    }
-
     /// Starts a heartbeat round if one is due, or if reads are pending and no round is in progress.
     /// Reads that arrive during a round share the next one.
     pub(super) fn maybe_broadcast_heartbeat(&mut self) {
@@ -215,7 +197,13 @@ impl Raft {
     pub(super) fn on_append_entries_reply(&mut self, from: Member, reply: AppendEntriesReply) {
         match reply {
             AppendEntriesReply::Accepted { matched, durable } => {
-                self.on_ack(from, matched, durable)
+                self.on_ack(from, matched, durable);
+                // The next message may be large, and still arriving; see `on_partial_message`.
+                if let Role::Leader(leader_state) = &mut self.role
+                    && let Some(progress) = leader_state.peer_mut(from)
+                {
+                    progress.inflights.restart_timeout(self.now);
+                }
             }
             AppendEntriesReply::Busy { matched, durable } => {
                 self.on_ack(from, matched, durable);
@@ -367,6 +355,7 @@ impl Raft {
         if deadline <= self.now {
             let term = self.durability.current_term();
             self.report_lost_quorum(self.now.since(self.quorum_contact_time(leader_state)));
+            self.detect_silences();
             self.become_follower(term, None, "no quorum was heard for an election timeout");
         } else {
             self.timers.set(Timer::CheckQuorum, deadline);

@@ -9,6 +9,7 @@ use raft_model::{
 
 use super::core::{Raft, Role};
 use super::interface::RoleKind;
+use super::peer_health::SyncProblem;
 use super::progress::Progress;
 
 /// How many bytes of encoded entries are in memory. Entries that are durable and committed remain
@@ -57,6 +58,10 @@ pub struct PeerStatus {
     pub lag_entries: u64,
     /// Whether the peer has caught up enough to become a voter.
     pub is_caught_up: bool,
+    /// Why the peer wouldn't count towards a commit now, or `None` if it would.
+    pub sync_problem: Option<SyncProblem>,
+    /// The duration of the peer's current catch-up round so far (dissertation, section 4.2.1).
+    pub catch_up_time: Duration,
 }
 
 /// The state of a core, for monitoring.
@@ -327,6 +332,8 @@ impl Raft {
             round_trip: progress.round_trip,
             lag_entries: self.log.last_index().0 - progress.match_index.0,
             is_caught_up: progress.has_caught_up(self.now, self.config.election_timeout),
+            sync_problem: self.sync_problem(progress),
+            catch_up_time: progress.catch_up_time(self.now),
         }
     }
 }

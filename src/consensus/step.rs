@@ -9,6 +9,7 @@ use raft_model::{
 };
 
 use super::core::{PeerConnectionState, Raft, Role};
+use super::peer_health::RepeatedSilences;
 
 /// How far a message's term may exceed the current term. The limit keeps a corrupt or foreign
 /// message from exhausting the term space. It must not lock out a node that is new or was offline
@@ -138,6 +139,9 @@ impl Raft {
             is_connected: true,
             ..*connection
         };
+        if was_restarted {
+            connection.silences = RepeatedSilences::default();
+        }
         let base = self.log.base().index;
         if let Role::Leader(leader_state) = &mut self.role {
             if let Some(progress) = leader_state.peer_mut(peer) {

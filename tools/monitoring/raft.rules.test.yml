@@ -228,6 +228,22 @@ tests:
       - {eval_time: 40m, alertname: RaftRequestsDenied}
       - {eval_time: 40m, alertname: RaftAdminChange}
 
+  - name: one node is out of sync although it runs, and another because it is down
+    interval: 1m
+    input_series:
+      - {series: 'raft_problem{job="raft", code="out_of_sync", node="3"}', values: '1x20'}
+      - {series: 'raft_problem{job="raft", code="out_of_sync", node="4"}', values: '1x20'}
+      - {series: 'raft_up{job="raft", node="3"}', values: '1x20'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: RaftProblem}
+      - eval_time: 10m
+        alertname: RaftNodeUnreliable
+        exp_alerts:
+          - exp_labels: {job: raft, code: out_of_sync, node: '3', severity: warning}
+            exp_annotations:
+              summary: "Node 3 of raft is running, but can't be relied on: out_of_sync"
+              description: 'Restart no other node now. "raft-ctl health" names the cause.'
+
   - name: a cluster has used up its reserve, and a gate can't write
     interval: 1m
     input_series:

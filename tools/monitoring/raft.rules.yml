@@ -30,6 +30,14 @@ groups:
         annotations:
           summary: 'Writes to {{ $labels.job }} stop if one more node fails.'
           description: 'Restart no node now. "raft-ctl health" says which ones are missing.'
+      - alert: RaftNodeUnreliable
+        # Other nodes report these problems for a node that is down, too. It has its own alert.
+        expr: max by (job, code, node) (raft_problem{code=~"out_of_sync|link_down"}) and on (job, node) raft_up == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} of {{ $labels.job }} is running, but can't be relied on: {{ $labels.code }}"
+          description: 'Restart no other node now. "raft-ctl health" names the cause.'
       - alert: RaftGateCannotWrite
         expr: raft_gate_writable == 0
         for: 1m
@@ -38,7 +46,7 @@ groups:
           summary: 'Writes through the gate {{ $labels.instance }} fail.'
           description: 'Its page /readyz says why, and so does its answer to PING.'
       - alert: RaftProblem
-        expr: max by (job, code, node) (raft_problem{code!="no_leader", code!="archive_old", code!="entries_set_aside"})
+        expr: max by (job, code, node) (raft_problem{code!="no_leader", code!="archive_old", code!="entries_set_aside", code!~"out_of_sync|link_down"})
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -4,7 +4,7 @@
 #![allow(missing_docs, reason = "not part of the stable API")]
 
 mod histogram;
-mod quorum;
+pub mod quorum;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -127,7 +127,7 @@ pub const NODE_METRICS: &[StatusMetric] = &[
     status_metric(
         "raft_tolerated_failures",
         "How many more voters may fail before writes stop. Only on the leader.",
-        |node| quorum::tolerated_failures(node.status).map(MetricValue::Integer),
+        |node| quorum::tolerated_failures(node.status, |_| true).map(MetricValue::Integer),
     ),
     status_metric("raft_term", "The term the node is in.", |node| integer(node.status.term.0)),
     status_metric("raft_first_index", "The first entry of the log.", |node| {

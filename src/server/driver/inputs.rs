@@ -40,6 +40,8 @@ pub enum DriverInput {
     },
     /// A member's window for receiving snapshots, from its latest hello.
     SnapshotWindow { peer: Member, bytes: Option<u64> },
+    /// More bytes have arrived from a member, but its message is still incomplete.
+    PartialMessage(Member),
     /// The last connection to a member has closed.
     PeerDisconnected(Member),
     /// The address at which a node was last reached has refused a connection.
@@ -123,6 +125,7 @@ impl Driver {
                 consensus.handle(Input::SnapshotWindow { peer, bytes })
             }
             DriverInput::PeerDisconnected(peer) => self.on_peer_disconnected(peer),
+            DriverInput::PartialMessage(peer) => consensus.handle(Input::PartialMessage(peer)),
             DriverInput::PortClosed(node) => consensus.handle(Input::PortClosed(node)),
             DriverInput::Priority { node, priority } => {
                 members.set_priority(consensus, node, priority)

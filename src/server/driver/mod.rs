@@ -59,7 +59,7 @@ use self::iteration::IterationBudget;
 pub use self::log::ArchiveMonitor;
 use self::log::Log;
 use self::members::MembershipManager;
-pub(crate) use self::members::{DataLoss, JoiningNode};
+pub(crate) use self::members::{DataLoss, JoiningNode, LinkFailureKind};
 use self::replica::Replica;
 pub(crate) use self::replica::entries_to_replay;
 pub use self::service::{

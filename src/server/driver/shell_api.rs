@@ -13,7 +13,7 @@ use raft_wire::HealthReason;
 
 use super::Driver;
 use super::consensus::{ClientId, NodeLimits};
-use super::members::{DataLoss, JoinError, JoiningNode};
+use super::members::{DataLoss, JoinError, JoiningNode, LinkFailureKind};
 use super::replica::ReplayProgress;
 use super::service::MachineType;
 use crate::identity::conflicts::IdConflictKind;
@@ -204,6 +204,15 @@ impl Driver {
 
     pub(crate) fn record_data_loss(&mut self, node: NodeId, address: &str, loss: DataLoss) {
         self.members.record_data_loss(&self.consensus, node, address, loss);
+    }
+
+    pub(crate) fn record_link_failure(
+        &mut self,
+        node: NodeId,
+        kind: LinkFailureKind,
+        reason: &str,
+    ) {
+        self.members.record_link_failure(&self.consensus, node, kind, reason);
     }
 
     /// Gives [`RollbackProtection`](crate::identity::RollbackProtection) access to the core.

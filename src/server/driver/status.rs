@@ -184,6 +184,7 @@ impl Driver {
         }
         reasons.extend(members.identity_health_reasons(consensus));
         reasons.extend(log.archive_health_reasons(consensus));
+        reasons.extend(members.peer_health_reasons(consensus));
         reasons
     }
 

@@ -432,6 +432,7 @@ impl EventLogger {
             | Event::VoteRejected { .. }
             | Event::LeaderSilent { .. }
             | Event::PeerSilent { .. }
+            | Event::LargeMessagesLost { .. }
             | Event::QuorumLost { .. }
             | Event::LeaderReady { .. }
             | Event::LeadershipTransfer { .. } => self.log_election_event(now, event),

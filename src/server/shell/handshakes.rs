@@ -31,7 +31,7 @@ use super::{Server, WRITE_STALL_TIMEOUT};
 use crate::connections::connection::{ConnectionId, ConnectionStage, DialTarget};
 use crate::connections::handshake::{HandshakeError, PeerRelation, reject};
 use crate::connections::links::PeerLink;
-use crate::driver::{ClientIdentity, Driver, DriverInput};
+use crate::driver::{ClientIdentity, Driver, DriverInput, LinkFailureKind};
 use crate::exit::ExitReason;
 use crate::io_trait::Io;
 
@@ -316,7 +316,7 @@ impl<I: Io> Server<I> {
         if let Some(node) = node
             && rejection.code != HelloRejection::AUTHENTICATION
         {
-            self.record_missing_node(Some(node), &rejection.message);
+            self.record_link_failure(Some(node), failure_kind(rejection.code), &rejection.message);
         }
         self.close_after_sending(id);
     }
@@ -356,6 +356,9 @@ impl<I: Io> Server<I> {
                 // `raft-ctl explain` matches the start of this text.
                 let reason = format!("this node refuses the other one, {code_name}: {message}");
                 self.close_with_level(rejection_log_level(code), id, &reason);
+                if self.phase.is_serving() {
+                    self.record_link_failure(target.node_id(), failure_kind(code), &message);
+                }
                 if shares_history && code != HelloRejection::AUTHENTICATION {
                     self.stop_if_superseded(&reply.party)?;
                 }
@@ -550,6 +553,15 @@ fn peer_connected_input(
     PeerLink { boot, address, max_feature_level, max_memory, .. }: PeerLink,
 ) -> DriverInput {
     DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory }
+}
+
+/// A rejection that warrants no warning isn't the peer's fault.
+fn failure_kind(code: HelloRejection) -> LinkFailureKind {
+    if rejection_log_level(code) == Level::Warn {
+        LinkFailureKind::Rejected
+    } else {
+        LinkFailureKind::Down
+    }
 }
 
 /// Returns the log level for a rejection. Neither a shutdown nor a hello that must be retried

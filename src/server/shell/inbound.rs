@@ -52,8 +52,10 @@ impl<I: Io> Server<I> {
     pub(super) fn read_ready_connections(&mut self) -> Result<(), ExitReason> {
         let mut ready = self.connections.take_ready();
         for id in &ready {
-            if self.connections.is_peer(*id) {
-                self.read_connection(*id, CONNECTION_READ_BUDGET)?;
+            if self.connections.is_peer(*id)
+                && self.read_connection(*id, CONNECTION_READ_BUDGET)? > 0
+            {
+                self.report_partial_message(*id);
             }
         }
         self.budget.start_iteration();
@@ -73,6 +75,17 @@ impl<I: Io> Server<I> {
         ready.drain(..next);
         self.connections.requeue_ready(ready);
         Ok(())
+    }
+
+    /// Notifies the driver if a read from a member has ended in the middle of a frame.
+    fn report_partial_message(&mut self, id: ConnectionId) {
+        if let Some(connection) = self.connections.get(id)
+            && let ConnectionStage::Peer { member, relation: PeerRelation::SameCluster, .. } =
+                connection.stage
+            && connection.reader.check_eof().is_err()
+        {
+            self.notify_driver(DriverInput::PartialMessage(member));
+        }
     }
 
     /// Defers a new connection to the next iteration if the TLS handshake budget is exhausted.

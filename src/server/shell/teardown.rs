@@ -14,10 +14,11 @@ use raft_model::{NodeId, Time};
 use raft_wire::{WireError, encode_goodbye};
 
 use super::Server;
+use super::parts::phase::NodePhase;
 use super::parts::timers::TimerKind;
 use crate::connections::connection::{ConnectionId, ConnectionStage, DialTarget};
 use crate::connections::handshake::PeerRelation;
-use crate::driver::{ClientId, DriverInput};
+use crate::driver::{ClientId, DriverInput, LinkFailureKind};
 use crate::io_trait::Io;
 
 /// The time limit for the final frames to be sent and read.
@@ -133,12 +134,25 @@ impl<I: Io> Server<I> {
 
     /// Records why a node isn't connected, unless it has another connection.
     pub(super) fn record_missing_node(&mut self, id: Option<NodeId>, reason: &str) {
+        self.record_link_failure(id, LinkFailureKind::Down, reason);
+    }
+
+    pub(super) fn record_link_failure(
+        &mut self,
+        id: Option<NodeId>,
+        kind: LinkFailureKind,
+        reason: &str,
+    ) {
         let Some(id) = id else { return };
         let is_connected = self.connections.values().any(
             |connection| matches!(connection.stage, ConnectionStage::Peer { member, .. } if member.id == id),
         );
-        if !is_connected {
-            self.phase.record_missing_node(id, reason, self.now);
+        if is_connected {
+            return;
+        }
+        match &mut self.phase {
+            NodePhase::Serving(serving) => serving.driver.record_link_failure(id, kind, reason),
+            phase => phase.record_missing_node(id, reason, self.now),
         }
     }
 

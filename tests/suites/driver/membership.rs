@@ -14,7 +14,7 @@ use super::permissions::transaction;
 
 /// A request that makes exactly these nodes the voters. `expected_index` is the index of the
 /// configuration to replace.
-fn set_voters(expected_index: u64, voters: &[u16]) -> RequestBody {
+pub(super) fn set_voters(expected_index: u64, voters: &[u16]) -> RequestBody {
     let members = Configuration::new(voters.iter().map(|node_id| voter(*node_id)).collect());
     RequestBody::ChangeMembers { expected: Index(expected_index), members }
 }

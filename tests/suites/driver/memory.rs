@@ -108,7 +108,7 @@ fn lowest_member_limit_applies_even_while_that_member_is_disconnected() {
     assert!(rejection.contains(&format!("node {small_node} is limited to 28 MiB")), "{rejection}");
     assert_eq!(
         health_codes(&mut cluster, leader),
-        Vec::<String>::new(),
+        ["out_of_sync"],
         "the leader itself has enough memory"
     );
     cluster.advertised_memory.insert(small_node, 1 << 30);

@@ -53,6 +53,7 @@ mod recorder;
 mod recovery;
 mod redis_migration;
 mod reload;
+mod replica_health;
 mod report;
 mod restore;
 mod revisions;

@@ -304,6 +304,7 @@ impl From<InvalidCommandError> for RequestError {
 const fn membership_error_code(reason: MembershipChangeError) -> RejectionCode {
     match reason {
         MembershipChangeError::NoCommitInTerm { .. }
+        | MembershipChangeError::OutOfSync { .. }
         | MembershipChangeError::LivenessUnknown { .. } => RejectionCode::NotYet,
         MembershipChangeError::InProgress { .. } => RejectionCode::ChangeUnderWay,
         MembershipChangeError::StaleConfiguration { .. } => RejectionCode::MembersChanged,

@@ -7,6 +7,7 @@
 mod auto_join;
 mod changes;
 mod feature_level;
+mod health;
 mod identity;
 mod leadership;
 mod preferred_leader;
@@ -17,6 +18,8 @@ use raft_model::{Member, Time};
 
 pub(crate) use self::auto_join::{JoinError, JoiningNode};
 use self::feature_level::FeatureLevels;
+pub(crate) use self::health::LinkFailureKind;
+use self::health::LinkFailures;
 use self::identity::IdentityProblems;
 pub(crate) use self::identity::{DataLoss, is_still_joining};
 use self::leadership::LeadershipState;
@@ -29,6 +32,7 @@ pub(crate) struct MembershipManager {
     preference: LeaderPreference,
     levels: FeatureLevels,
     identity: IdentityProblems,
+    link_failures: LinkFailures,
     /// The clients whose membership changes the core hasn't accepted or rejected yet.
     pending_changes: WaiterMap,
     /// When to next check whether the configuration must be updated for newly connected members.
@@ -44,6 +48,7 @@ impl MembershipManager {
             preference: LeaderPreference::default(),
             levels: FeatureLevels::new(consensus.bootstrap_entry()),
             identity: IdentityProblems::default(),
+            link_failures: LinkFailures::new(),
             pending_changes: WaiterMap::default(),
             next_reconcile_at: None,
             last_auto_join_at: Time::ZERO,
@@ -52,6 +57,7 @@ impl MembershipManager {
 
     pub(crate) fn on_peer_connected(&mut self, consensus: &mut RaftHandle, peer: Member) {
         self.clear_data_loss(peer);
+        self.link_failures.remove(&peer.id);
         self.announce_leader(consensus, Some(peer));
         self.schedule_reconcile();
     }

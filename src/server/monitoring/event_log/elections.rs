@@ -39,6 +39,12 @@ impl EventLogger {
                 event!(self, target, Info, peer = peer, seconds = since_last_contact.as_secs_f64(),
                     connected = is_connected, repeated = suppressed; "peer_silent");
             }
+            Event::LargeMessagesLost { peer } => {
+                let peer = peer.id.number();
+                let allowed = self.limiter.allow(now, "large_messages_lost", &peer.to_string());
+                let Some(suppressed) = allowed else { return };
+                event!(self, RAFT, Warn, peer = peer, repeated = suppressed; "large_messages_lost");
+            }
             Event::QuorumLost { since_last_contact, silent_voters } => {
                 event!(self, RAFT, Warn, seconds = since_last_contact.as_secs_f64(), silent = format_node_ids(silent_voters);
                     "quorum_lost");

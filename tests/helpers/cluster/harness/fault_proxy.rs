@@ -14,6 +14,11 @@ use raft_wire::{
     ConnectionKind, DecodedFrame, FrameReader, Hello, HelloReply, TrafficKind, WireError,
 };
 
+const ETHERNET_MTU: usize = 1500;
+
+/// How long the kernel retransmits a node's data before it drops the connection.
+const ACK_TIMEOUT: Duration = Duration::from_millis(2500);
+
 /// Selects the messages that a proxy drops. Everything after a match on the same connection is
 /// dropped too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,6 +31,9 @@ pub enum DropRule {
     FinalConfig,
     /// Any entry for this node.
     EntriesFor(u16),
+    /// Entries for this node that don't fit into one Ethernet frame, as on a path with too small an
+    /// MTU. The connection then times out.
+    LargeEntriesFor(u16),
     /// Everything that this node sends to other members.
     From(u16),
     /// Everything that these two members send to each other.
@@ -111,6 +119,10 @@ impl FaultInjector {
                 return Ok(());
             }
             if self.should_drop(&mut decoder, &chunk[..length]) {
+                if matches!(self.state().drop_rule, Some(DropRule::LargeEntriesFor(_))) {
+                    thread::sleep(ACK_TIMEOUT); // delays a link
+                    return Ok(());
+                }
                 // The connection stays open, as if the network had lost the messages.
                 return io::copy(&mut from, &mut io::sink()).map(drop);
             }
@@ -216,6 +228,9 @@ impl DropRule {
         let mut entries = append.batch.iter().flat_map(|batch| batch.iter());
         match self {
             DropRule::EntriesFor(node) => recipient == Some(node) && entries.next().is_some(),
+            DropRule::LargeEntriesFor(node) => {
+                recipient == Some(node) && entries.any(|entry| entry.payload().len() > ETHERNET_MTU)
+            }
             rule => entries.any(|entry| DropRule::for_config_entry(entry) == Some(rule)),
         }
     }

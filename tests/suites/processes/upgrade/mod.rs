@@ -17,6 +17,7 @@ use raft_wire::RejectionCode;
 
 use crate::bootstrap::wait_for_feature_level;
 use crate::collections::{self, ALL_TYPES_EXPORT, export, import};
+use crate::identity::wait_for_health;
 use crate::load::Load;
 
 /// A transaction that needs a higher feature level than version 0.1 has.
@@ -250,6 +251,20 @@ fn node_that_does_not_support_feature_level_is_not_added() {
         assert_contains(&output, &[r#""code":"unsupported""#, "node 3 supports"]);
         assert_eq!(cluster.wait_for_leader_status().configuration.members().len(), 2);
     }
+}
+
+#[test]
+#[ignore = "needs the git history and --full"]
+fn health_names_the_rejection_of_a_node_that_was_downgraded_too_late() {
+    let build = ReleaseCheckout::built(Release::V0_9);
+    let mut cluster = Cluster::start(&ClusterSpec::default());
+    wait_for_feature_level(&cluster, FEATURE_LEVEL);
+    cluster.wait_for_convergence();
+    // Without a snapshot, the old release doesn't find the feature level at startup.
+    cluster.node(3).kill();
+    cluster.start_node_with_binary(3, &build.raft_binary());
+    let health = wait_for_health(&cluster, &[r#""code":"rejected","node":3"#, "feature level is"]);
+    assert!(!health.contains("replaying"), "{health}");
 }
 
 #[test]

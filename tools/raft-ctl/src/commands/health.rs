@@ -1,5 +1,7 @@
 //! `health`: report whether anything in the cluster needs attention.
 
+mod peers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -17,7 +19,7 @@ use raft_ctl_core::output::{
     self, DIM, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, WARNING_STYLE, styled,
 };
 use raft_storage::FileSystemType;
-use raft_wire::StatusRole;
+use raft_wire::{HealthReason, StatusReply, StatusRole};
 use serde::Serialize;
 
 /// Slower syncs delay every write, and come close to an election timeout.
@@ -70,7 +72,7 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let cluster = ClusterStatus::query_reachable(context)?;
+    let cluster = ClusterStatus::query_settled(context)?;
     let mut issues = all_issues(&cluster, context);
     issues.extend(args.backups.as_deref().and_then(check_backups));
     let is_healthy = issues.is_empty();
@@ -170,6 +172,7 @@ pub(super) fn cluster_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
     let mut issues = Vec::new();
     check_quorum_and_members(cluster, &mut issues);
     check_state_hashes(cluster, &mut issues);
+    issues.extend(peers::peer_issues(cluster));
     for node in &cluster.nodes {
         let mut add_issue =
             |code, message| issues.push(HealthIssue::new(code, node.raw_id(), message));
@@ -301,9 +304,21 @@ fn check_state_hashes(cluster: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
     }
 }
 
+fn relevant_reasons(status: &StatusReply, has_leader: bool) -> impl Iterator<Item = &HealthReason> {
+    // A restarted node can't replay its log until a leader tells it what is committed.
+    let is_replay_blocked = status.leader.is_none() && status.applied >= status.commit;
+    status.reasons.iter().filter(move |reason| match reason.code.as_str() {
+        "replaying" => !is_replay_blocked,
+        // Its advice, to consider `recover`, is wrong for a node that is merely cut off.
+        "entries_missing" => !has_leader,
+        code => !peers::PEER_CODES.contains(&code),
+    })
+}
+
 /// Adds the issues that the nodes report themselves, skipping duplicates.
 fn add_node_reported_issues(cluster: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
-    for reason in cluster.live_statuses().flat_map(|status| &status.reasons) {
+    let has_leader = cluster.has_quorum();
+    for reason in cluster.live_statuses().flat_map(|status| relevant_reasons(status, has_leader)) {
         let node = reason.node.map(|node| node.number());
         // A cluster-wide issue subsumes a per-node issue with the same code.
         let is_duplicate = |issue: &HealthIssue| {

@@ -51,6 +51,7 @@ struct NodeJson {
     label: Option<String>,
     address: String,
     up: bool,
+    in_sync: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     role: Option<&'static str>,
@@ -98,7 +99,7 @@ pub(crate) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let Some(interval) = args.watch else {
-        print_status(&ClusterStatus::query_reachable(context)?, None, context, out)?;
+        print_status(&ClusterStatus::query_settled(context)?, None, context, out)?;
         return Ok(Exit::Success);
     };
     signals::exit_successfully_on_signal()?;
@@ -215,8 +216,16 @@ pub(super) fn heading_lines(
         }),
     }
     let (voters, voters_up) = cluster.voters();
-    let up_text = format!("voters {}/{} up", voters_up.len(), voters.len());
-    parts.push(if voters_up.len() == voters.len() {
+    let mut up_text = format!("voters {}/{} up", voters_up.len(), voters.len());
+    let is_out_of_sync = |node: &&QueriedNode| {
+        node.id().is_some_and(|id| voters_up.contains(&id))
+            && cluster.is_in_sync(node) == Some(false)
+    };
+    let out_of_sync_count = cluster.nodes.iter().filter(is_out_of_sync).count();
+    if out_of_sync_count > 0 {
+        up_text += &format!(", {out_of_sync_count} out of sync");
+    }
+    parts.push(if voters_up.len() == voters.len() && out_of_sync_count == 0 {
         up_text
     } else {
         styled(WARNING_STYLE, up_text)
@@ -273,6 +282,7 @@ fn node_json(cluster: &ClusterStatus, node: &QueriedNode) -> NodeJson {
         label: node.label().map(str::to_owned),
         address: node.endpoint.address.to_string(),
         up: node.status().is_some(),
+        in_sync: cluster.is_in_sync(node),
         error: node.down_reason(),
         file_system_warning: health::file_system_warning(node),
         matched: match_index(cluster, node).map(|matched| matched.0),

@@ -22,6 +22,7 @@ use crate::script::{PendingWrite, ScriptDisk, ScriptHost, StoredEntry};
 const ALWAYS_IGNORED_FIELDS: &[&str] = &[
     "clock",
     "config",
+    "has_unsynced_entries",
     "is_silence_reported",
     "last_seq",
     "last_ticket",
@@ -31,6 +32,7 @@ const ALWAYS_IGNORED_FIELDS: &[&str] = &[
     "reason",
     "round_trip",
     "seq",
+    "silences",
     "window",
 ];
 

@@ -229,6 +229,9 @@ fn format_event(event: &Event) -> String {
         Event::PeerSilent { peer, since_last_contact, .. } => {
             format!("has heard nothing from {peer} for {since_last_contact:?}")
         }
+        Event::LargeMessagesLost { peer } => {
+            format!("finds that large messages to {peer} are lost")
+        }
         Event::QuorumLost { since_last_contact, silent_voters } => {
             let silent_voters: Vec<String> =
                 silent_voters.iter().map(ToString::to_string).collect();

@@ -10,6 +10,7 @@ use raft_client::{
     AttemptResult, Client, ClientError, Endpoint, NodeInfo, Options, query_each_node,
 };
 use raft_model::{Index, LogTime, MemberInfo, NodeId};
+use raft_ops::metrics::quorum;
 use raft_wire::{PeerReport, StatusReply, StatusRole};
 
 use super::exclusion::ExclusionReason;
@@ -31,6 +32,9 @@ const WAIT_MESSAGE_DELAY: Duration = Duration::from_secs(1);
 
 /// The timeout of each status request while polling.
 pub const STATUS_POLL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// For this long after an election or its own start, a node may still be making contact.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
 
 /// The status of all known nodes, sorted by node id.
 pub struct ClusterStatus {
@@ -140,6 +144,29 @@ impl ClusterStatus {
         let cluster = ClusterStatus::query(context);
         cluster.require_reachable()?;
         Ok(cluster)
+    }
+
+    /// Like `query_reachable`, but gives the nodes a moment to show that they are in sync, if one has
+    /// only just started or been elected.
+    pub fn query_settled(context: &Context) -> Result<ClusterStatus, CliError> {
+        let deadline = Instant::now() + SETTLING_TIME.min(context.timeout());
+        loop {
+            let cluster = ClusterStatus::query_reachable(context)?;
+            if !cluster.is_settling() || Instant::now() >= deadline {
+                return Ok(cluster);
+            }
+            thread::sleep(LEADER_POLL_INTERVAL);
+        }
+    }
+
+    fn is_settling(&self) -> bool {
+        let is_up = |id| self.live_statuses().any(|status| status.node.id == id);
+        let mut reasons = self.live_statuses().flat_map(|status| &status.reasons);
+        self.live_statuses().any(|status| status.role_for < SETTLING_TIME)
+            && reasons.any(|reason| {
+                [quorum::OUT_OF_SYNC, quorum::LINK_DOWN].contains(&reason.code.as_str())
+                    && reason.node.is_some_and(is_up)
+            })
     }
 
     /// Returns the leader's status. Waits for a leader until the command's timeout.
@@ -278,6 +305,21 @@ impl ClusterStatus {
     /// What the leader knows about a node.
     pub fn peer_report(&self, id: Option<NodeId>) -> Option<&PeerReport> {
         self.leader()?.peers.iter().find(|peer| Some(peer.member.id) == id)
+    }
+
+    /// Whether a node is a member that keeps up with the leader. `None` without a leader.
+    pub fn is_in_sync(&self, node: &QueriedNode) -> Option<bool> {
+        let leader = self.leader()?;
+        Some(node.status().is_some_and(|status| {
+            leader.configuration.member(status.node).is_some()
+                && quorum::is_in_sync(leader, status.node)
+        }))
+    }
+
+    /// How many more voters may fail before writes stop.
+    pub fn tolerated_failures(&self) -> u64 {
+        let is_up = |member| self.live_statuses().any(|status| status.node == member);
+        self.leader().and_then(|leader| quorum::tolerated_failures(leader, is_up)).unwrap_or(0)
     }
 
     /// Returns all voters of the configuration, and the subset that is up.

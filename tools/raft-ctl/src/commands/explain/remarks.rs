@@ -1,11 +1,19 @@
 //! The remarks of `explain`: warnings and caveats that belong to no single election or write pause.
 
+use std::collections::BTreeMap;
+
+use raft_ops::metrics::quorum::LARGE_MESSAGES_ADVICE;
+
 use super::formatting::{format_millis, format_time_of_day};
 use super::time_span::TimeSpan;
 use super::timeline::Timeline;
 
 /// Smaller clock offsets aren't mentioned.
 const MIN_NOTABLE_OFFSET_MILLIS: i64 = 100;
+
+/// Lost messages can cause elections more often than a node reports them, so a report from this
+/// long before an election is still relevant.
+const LOSS_REPORT_MARGIN_MILLIS: i64 = 60_000;
 
 /// Describes the problems from `since` onwards, whether or not they stopped writes.
 pub(super) fn collect_warnings(timeline: &Timeline<'_>, since: i64) -> Vec<String> {
@@ -14,10 +22,29 @@ pub(super) fn collect_warnings(timeline: &Timeline<'_>, since: i64) -> Vec<Strin
     for node in nodes {
         warnings.extend(stuck_disk_warning(timeline, node, since));
     }
+    warnings.extend(large_message_warnings(timeline, since));
     warnings.extend(timeline.heartbeat_warnings());
     warnings.extend(timeline.identity_warnings());
     warnings.extend(timeline.describe_identity_events());
     warnings
+}
+
+/// Returns a warning for each link on which a leader has found that large messages are lost.
+fn large_message_warnings(timeline: &Timeline<'_>, since: i64) -> impl Iterator<Item = String> {
+    let since = since.saturating_sub(LOSS_REPORT_MARGIN_MILLIS);
+    let mut last_reports = BTreeMap::new();
+    for event in timeline.all_events().filter(|event| event.has_name("large_messages_lost")) {
+        if let Some(peer) = event.node_detail("peer").filter(|_| event.at >= since) {
+            last_reports.insert((event.node_id(), peer), event.at);
+        }
+    }
+    last_reports.into_iter().map(|((leader, peer), at)| {
+        format!(
+            "As of {}, small messages from node {leader} arrive at node {peer}, and large ones \
+             don't, so node {peer} stores nothing. {LARGE_MESSAGES_ADVICE}.",
+            format_time_of_day(at)
+        )
+    })
 }
 
 /// Returns a warning if the node reported a stuck sync, followed by neither its completion nor a

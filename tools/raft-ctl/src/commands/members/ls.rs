@@ -34,7 +34,7 @@ struct MemberListJson<'a> {
     voters: usize,
     voters_up: usize,
     /// How many more voters can fail without the loss of quorum.
-    tolerated: usize,
+    tolerated: u64,
     members: Vec<MemberJson<'a>>,
     removed: Vec<RemovedMemberJson>,
 }
@@ -50,6 +50,7 @@ struct MemberJson<'a> {
     /// The member's role once the change in progress is complete, or `None` if it is being removed.
     goal: Option<&'static str>,
     up: bool,
+    in_sync: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     matched: Option<u64>,
@@ -66,7 +67,7 @@ struct RemovedMemberJson {
 }
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let cluster = ClusterStatus::query_reachable(context)?;
+    let cluster = ClusterStatus::query_settled(context)?;
     let status = cluster.most_up_to_date().expect("at least one node has responded");
     let listing = member_list_json(&cluster, status);
     if out.is_json() {
@@ -98,6 +99,7 @@ fn member_json<'a>(info: &'a MemberInfo, cluster: &'a ClusterStatus) -> MemberJs
         None => node.id() == Some(info.id),
     });
     let up = node.is_some_and(|node| node.status().is_some());
+    let in_sync = node.and_then(|node| cluster.is_in_sync(node));
     let is_leader = cluster.leader().is_some_and(|leader| info.identity() == Some(leader.node));
     // The member's match index, and its lag in entries.
     let progress = cluster.leader().and_then(|leader| {
@@ -111,11 +113,14 @@ fn member_json<'a>(info: &'a MemberInfo, cluster: &'a ClusterStatus) -> MemberJs
         standing: member_role_name(info.standing),
         goal: info.standing.target_role().map(member_role_name),
         up,
+        in_sync,
         error: node.and_then(QueriedNode::down_reason),
         matched: progress.map(|(matched, _)| matched),
         behind: progress.map(|(_, behind)| behind),
         state: if up && is_leader {
             ("LEADER", Some(SUCCESS_STYLE))
+        } else if up && in_sync == Some(false) {
+            ("OUT OF SYNC", Some(WARNING_STYLE))
         } else if up {
             ("up", None)
         } else if info.standing == MemberRole::Learner {
@@ -144,7 +149,7 @@ fn member_list_json<'a>(cluster: &'a ClusterStatus, status: &'a StatusReply) -> 
         change: change_stage(status),
         voters,
         voters_up,
-        tolerated: voters_up.saturating_sub(voters / 2 + 1),
+        tolerated: cluster.tolerated_failures(),
         members: members.iter().map(|info| member_json(info, cluster)).collect(),
         removed: removed.collect(),
     }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
-use raft_ctl_core::output::{self, ERROR_STYLE, SUCCESS_STYLE, Table, node_cell, or_dash};
+use raft_ctl_core::output::{
+    self, ERROR_STYLE, SUCCESS_STYLE, Table, WARNING_STYLE, node_cell, or_dash,
+};
 use raft_model::Index;
 use raft_wire::{StatusReply, StatusRole};
 
@@ -42,6 +44,9 @@ pub(super) fn build_table(cluster: &ClusterStatus, width: usize) -> (Table, Opti
         let status = node.status();
         let (role, style) = match status.map(|status| status.role) {
             Some(StatusRole::Leader) => ("LEADER", Some(SUCCESS_STYLE)),
+            Some(role) if cluster.is_in_sync(node) == Some(false) => {
+                (role.name(), Some(WARNING_STYLE))
+            }
             Some(role) => (role.name(), None),
             None => ("DOWN", Some(ERROR_STYLE)),
         };

@@ -1,0 +1,93 @@
+//! Tests that `health`, `status`, `members` and the metrics show members that run, but can't be
+//! relied on.
+
+use std::time::Duration;
+
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, DropRule, assert_contains, assert_healthy, make_leader, wait_until,
+};
+
+use crate::identity::wait_for_health;
+use crate::membership_failover::ProxiedCluster;
+
+const SPEC: ClusterSpec = ClusterSpec { election_timeout: "1s", ..ClusterSpec::DEFAULT };
+
+/// Starts a healthy cluster whose leader is node 1.
+fn start_cluster() -> ProxiedCluster {
+    let proxied = ProxiedCluster::start(SPEC);
+    assert_healthy(&proxied.cluster);
+    make_leader(&proxied.cluster, 1);
+    assert_healthy(&proxied.cluster);
+    proxied
+}
+
+fn wait_for_mtu_explanation(cluster: &Cluster) {
+    let expected = "arrive at node 3, and large ones don't";
+    wait_until(expected, || cluster.try_ctl("explain --json").stdout.contains(expected));
+}
+
+#[test]
+fn follower_that_gets_only_small_messages_never_counts() {
+    let ProxiedCluster { faults, cluster, .. } = &start_cluster();
+    faults.set_drop_rule(Some(DropRule::LargeEntriesFor(3)));
+    cluster.client().put_until_acked("large", &"v".repeat(4000));
+    wait_for_health(cluster, &[r#""code":"out_of_sync","node":3"#]);
+    // The diagnosis takes several connections, on each of which the follower responds.
+    wait_until("the diagnosis", || {
+        cluster.client().put_until_acked("small", "v");
+        assert_contains(&cluster.ctl("members ls"), &["OUT OF SYNC", "tolerates no failure"]);
+        assert_contains(&cluster.ctl("status --json"), &[r#""in_sync":false"#]);
+        assert_contains(&cluster.ctl("metrics"), &[r#"raft_tolerated_failures{node="1"} 0"#]);
+        cluster.try_ctl("health --json").expect_code(1).contains("large ones don't")
+    });
+    wait_for_mtu_explanation(cluster);
+
+    faults.set_drop_rule(None);
+    assert_healthy(cluster);
+}
+
+#[test]
+#[ignore = "needs tools/test"]
+fn lost_large_messages_are_explained_although_they_depose_each_leader() {
+    let ProxiedCluster { faults, cluster, .. } = &mut start_cluster();
+    faults.set_drop_rule(Some(DropRule::LargeEntriesFor(3)));
+    cluster.client().put_until_acked("large", &"v".repeat(4000));
+    cluster.node(2).kill();
+    wait_for_mtu_explanation(cluster);
+}
+
+#[test]
+fn one_way_partition_is_named() {
+    let ProxiedCluster { faults, cluster, .. } = &start_cluster();
+    faults.set_drop_rule(Some(DropRule::From(3)));
+    wait_for_health(cluster, &[r#""code":"out_of_sync","node":3"#, "in one direction only"]);
+}
+
+#[test]
+fn missing_link_between_followers_is_named_before_and_after_the_leader_stops() {
+    let mut proxied = start_cluster();
+    proxied.faults.set_drop_rule(Some(DropRule::Between(2, 3)));
+    // The proxy acknowledges keepalive probes, so the idle connections wouldn't time out.
+    proxied.cluster.node(3).kill();
+    proxied.start_node(3, &[]);
+    let link = r#""code":"link_down","node":3,"message":"node 3: node 2 has no connection to it"#;
+    wait_until("node 3 to be in sync", || {
+        proxied.cluster.ctl("members ls").contains("failure of 1")
+    });
+    wait_for_health(&proxied.cluster, &[link]);
+    proxied.cluster.node(1).kill();
+    let health = wait_for_health(&proxied.cluster, &["there is no leader", link]);
+    assert_eq!(health.matches("link_down").count(), 1, "{health}");
+}
+
+#[test]
+fn large_entry_on_a_slow_link_causes_no_election() {
+    let ProxiedCluster { faults, cluster, .. } = &start_cluster();
+    let term = cluster.wait_for_leader_status().term;
+    // The proxy forwards at most 64 KiB at a time, so the entry takes over two election timeouts.
+    faults.set_delay(Duration::from_millis(150));
+    std::fs::write(cluster.directory().join("value"), vec![b'v'; 1_000_000]).expect("a file");
+    cluster.ctl(&format!("put --timeout 60s large @{}/value", cluster.directory().display()));
+    faults.set_delay(Duration::ZERO);
+    assert_eq!(cluster.wait_for_leader_status().term, term);
+}
