@@ -38,6 +38,9 @@ pub(crate) enum HealthError {
     DiskFull,
     #[error("on the leader, {0}")]
     LeaderStalled(String),
+    /// The probe timed out. This is the message of the client library.
+    #[error("{0}")]
+    NoResponse(String),
     /// An error message from a node or from the client library.
     #[error("{0}")]
     Other(String),
@@ -52,10 +55,11 @@ impl HealthError {
     /// Finds out why a request to the leader has failed.
     pub(super) fn diagnose(error: &ClientError, client: &mut Client) -> HealthError {
         let ClientError::Refused(rejection) = error else {
-            return HealthError::Other(error.to_string());
+            return HealthError::NoResponse(error.to_string());
         };
         match rejection.reason {
             RejectionReason::CannotConnect => HealthError::NodesUnreachable,
+            RejectionReason::TimedOut(_) => HealthError::NoResponse(error.to_string()),
             RejectionReason::NoLeader => {
                 // If a node still reports a leader, the fault lies between the gate and that
                 // leader.
@@ -132,6 +136,17 @@ impl ClusterHealth {
     /// Succeeds if the gate reaches the leader, so that no other gate would serve a client better.
     pub(crate) fn check_leader_contact(&self) -> Result<(), HealthError> {
         self.check_outage(|outage| outage.contact_lost_at)
+    }
+
+    /// Whether a request would only wait for its timeout. A follower can serve a read, even if the
+    /// gate can't reach its leader.
+    pub(crate) fn is_isolated(&self, is_write: bool) -> bool {
+        use HealthError::{LeaderUnreachable, NoLeader, NoResponse, NodesUnreachable};
+        match self.check_leader_contact() {
+            Err(NodesUnreachable | NoLeader | NoResponse(_)) => true,
+            Err(LeaderUnreachable(_)) => is_write,
+            _ => false,
+        }
     }
 
     /// Returns the error of the current outage once the time that `fails_at` picks for it has

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use prost::Message;
 use raft_client::{
-    AsyncClient, ClientError, ClientRequest, RejectionReason, SequenceGuard, UnknownOutcomeReason,
+    AsyncClient, ClientError, ClientRequest, RejectedError, RejectionReason, SequenceGuard,
+    UnknownOutcomeReason,
 };
 use raft_commands::etcd::{Request, TxnLimit};
 use raft_wire::{RejectionCode, ReplyBody};
@@ -29,6 +30,9 @@ const MAX_RETRY_TIME: Duration = Duration::from_secs(7);
 
 /// How long a large write is retried once a leader may be working on it.
 const LARGE_WRITE_RETRY_TIME: Duration = Duration::from_secs(60);
+
+/// An isolated gate gives its prober this long to find a leader that has only just been elected.
+const RECOVERY_GRACE_PERIOD: Duration = Duration::from_millis(150);
 
 /// A write above this size counts as large.
 const MAX_SMALL_WRITE_BYTES: usize = 64 << 10;
@@ -143,6 +147,22 @@ fn is_leader_unreachable(error: &ClientError) -> bool {
 }
 
 impl CallContext {
+    /// Fails if the gate is known to reach no leader, so that the client soon tries another one.
+    async fn reject_if_isolated(&self, is_write: bool) -> Result<(), ClientError> {
+        let health = &self.api.cluster.health;
+        if !health.is_isolated(is_write) {
+            return Ok(());
+        }
+        if !self.requires_leader {
+            Box::pin(sleep(RECOVERY_GRACE_PERIOD)).await;
+            if !health.is_isolated(is_write) {
+                return Ok(());
+            }
+        }
+        let rejection = RejectedError { reason: RejectionReason::NoLeader, tried: Vec::new() };
+        Err(ClientError::Refused(Box::new(rejection)))
+    }
+
     /// Sends a request that is safe to resend unchanged: a read or an idempotent write.
     /// `build_request` is called for each attempt.
     pub(super) async fn send_with_retry(
@@ -162,6 +182,8 @@ impl CallContext {
         attempt: impl Fn(ClientRequest) -> F,
         size: RequestSize,
     ) -> Result<T, ClientError> {
+        let is_write = false;
+        self.reject_if_isolated(is_write).await?;
         let mut retry_state = RetryState::new(self, client, size);
         loop {
             let error = match attempt(build_request()?).await {
@@ -181,6 +203,8 @@ impl CallContext {
         seq: &mut Option<SequenceGuard>,
         size: RequestSize,
     ) -> Result<ReplyBody, ClientError> {
+        let is_write = true;
+        self.reject_if_isolated(is_write).await?;
         let mut retry_state = RetryState::new(self, &upstream.client, size);
         loop {
             let result = match seq.as_ref() {

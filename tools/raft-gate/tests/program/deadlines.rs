@@ -132,3 +132,19 @@ async fn isolated_gate_returns_unavailable_before_deadline() {
     let status = read_response(response).await.1;
     assert!(status.starts_with("14 "), "{status}");
 }
+
+#[tokio::test]
+async fn isolated_gate_rejects_calls_before_their_deadline() {
+    let mut gate = GateProcess::start_for_etcd(&config_text(free_port(), "", ""));
+    gate.wait_for_output("cluster_waits");
+    let mut client = GrpcClient::connect(&mut gate).await;
+    // An attempt to reach the nodes would take 2.4 s, and end with another error.
+    for header in [("hasleader", "true"), ("grpc-timeout", "2S")] {
+        for method in [grpc::PUT, grpc::RANGE] {
+            let (response, mut request) = client.open_stream_with_header(method, header).await;
+            // The gate may already have ended the call.
+            let _ = request.send_data(grpc::put_request("b", 1).into(), true);
+            assert_eq!(read_response(response).await.1, "14 etcdserver: no leader");
+        }
+    }
+}

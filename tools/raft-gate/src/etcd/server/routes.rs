@@ -22,7 +22,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, EXPECT, HOST, HeaderName, Heade
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Version};
 use prost::Message;
-use raft_commands::etcd::error::{Code, EtcdError, TOO_MANY_REQUESTS};
+use raft_commands::etcd::error::{Code, EtcdError, NO_LEADER, TOO_MANY_REQUESTS};
 use tokio::time::timeout;
 
 use self::probes::{HealthProbe, handle_health_watch};
@@ -169,6 +169,11 @@ pub(super) fn handle_request(
             }
             _ => reject(requests, responder, TOO_MANY_REQUESTS).boxed(),
         };
+    }
+    // As in etcd, `hasleader` applies to every call, also to those that need no leader.
+    let is_write = true;
+    if is_grpc && call.requires_leader && call.api.cluster.health.is_isolated(is_write) {
+        return reject(requests, responder, NO_LEADER).boxed();
     }
     match route {
         Ok(Route::Handler(handler)) => handler(CallParts { call, requests, responder }),
