@@ -23,6 +23,7 @@ HERE = Path(__file__).resolve().parent
 LIBRARIES = {
     "redis-py": [sys.executable, str(HERE / "with_redis_py.py")],
     "ioredis": ["node", str(HERE / "with_ioredis.js")],
+    "node-redis": ["node", str(HERE / "with_node_redis.js")],
     "sidekiq": ["ruby", str(HERE / "with_sidekiq.rb")],
     "celery": [sys.executable, str(HERE / "with_celery.py")],
     "predis": ["php", str(HERE / "with_predis.php")],

@@ -41,6 +41,8 @@ struct Registration {
     group_active_since: Time,
     /// The gate's position in the previous leader's roster, or `GateAnnouncement::UNRANKED`.
     rank: u8,
+    is_restarting: bool,
+    is_stopping: bool,
     last_seen: Time,
     gate: GateInfo,
 }
@@ -48,7 +50,8 @@ struct Registration {
 impl GateRegistry {
     fn remove_stale(&mut self, now: Time, is_connected: impl Fn(ClientId) -> bool) {
         self.0.retain(|entry| {
-            is_connected(entry.client) && now.since(entry.last_seen) < GATE_TIMEOUT
+            (entry.is_restarting || is_connected(entry.client))
+                && now.since(entry.last_seen) < GATE_TIMEOUT
         });
     }
 
@@ -68,19 +71,29 @@ impl GateRegistry {
             self.group_members(&group).next().map_or(now, |entry| entry.group_active_since);
         // The roster is complete once every live gate has had time to announce itself.
         let is_complete = now.since(group_active_since) >= GATE_TIMEOUT;
-        // After that, a new gate goes last: a former master that reconnects must not take the
+        let is_restarting = announcement.rank == GateAnnouncement::RESTARTING_MASTER;
+        let is_stopping = announcement.rank == GateAnnouncement::STOPPING_MASTER;
+        let last_rank = if is_restarting || is_stopping { 0 } else { announcement.rank };
+        // Once it is complete, a new gate goes last: a former master that reconnects must not take the
         // clients back.
-        let rank = if is_complete { GateAnnouncement::UNRANKED } else { announcement.rank };
+        let rank = if is_complete { GateAnnouncement::UNRANKED } else { last_rank };
         let gate = announcement.gate;
         self.upsert(Registration {
             client,
             group: group.clone(),
             group_active_since,
             rank,
+            is_restarting,
+            is_stopping,
             last_seen: now,
             gate,
         });
-        let members = self.group_members(&group).take(GateRoster::MAX_GATES);
+        // Gates neither replace nor vouch for a master that is missing from an incomplete roster.
+        let is_complete = is_complete && !self.group_members(&group).any(|entry| entry.is_stopping);
+        let members = self
+            .group_members(&group)
+            .filter(|entry| !entry.is_stopping)
+            .take(GateRoster::MAX_GATES);
         GateRoster { is_complete, gates: members.map(|entry| entry.gate.clone()).collect() }
     }
 

@@ -17,7 +17,7 @@ pub struct GateEndpoint {
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GateInfo {
-    /// A random id that the gate picks at each start.
+    /// A random id that the gate picks at each start. A master keeps it across a graceful restart.
     pub id: u64,
     /// The endpoint for Redis commands.
     pub data: GateEndpoint,
@@ -78,6 +78,11 @@ impl GateInfo {
 impl GateAnnouncement {
     /// The rank of a gate that has no position in a roster yet. It sorts last.
     pub const UNRANKED: u8 = u8::MAX;
+    /// Replaces rank 0 while the master restarts. It keeps its position when its connection ends.
+    pub const RESTARTING_MASTER: u8 = 128;
+    /// Replaces rank 0 while the master finishes its last commands. No other gate takes over yet,
+    /// but clients should no longer be sent to it.
+    pub const STOPPING_MASTER: u8 = 129;
 
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
         out.put_u64_le(self.group);

@@ -23,6 +23,14 @@ use signal_hook::iterator::Signals;
 const CONFIG_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const CONFIG_CHECK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The variable in which a Sentinel master passes its id to the new binary.
+const MASTER_ID_VARIABLE: &str = "RESTARTED_SENTINEL_MASTER";
+
+/// The id under which this process was the Sentinel master before its restart, if it was.
+pub(crate) fn inherited_master_id() -> Option<u64> {
+    env::var(MASTER_ID_VARIABLE).ok()?.parse().ok()
+}
+
 /// The state needed for a restart. Dropping it closes its duplicates of the sockets.
 pub(crate) struct RestartHandle {
     /// Duplicates of the listening sockets, with consecutive file descriptors.
@@ -30,6 +38,8 @@ pub(crate) struct RestartHandle {
     is_requested: Arc<AtomicBool>,
     /// Whether a shutdown signal was received. It may arrive after the event loop has exited.
     is_cancelled: Arc<AtomicBool>,
+    /// The gate's id, if it is the Sentinel master and must remain so.
+    pub(crate) sentinel_master_id: Option<u64>,
 }
 
 impl RestartHandle {
@@ -40,6 +50,7 @@ impl RestartHandle {
             sockets: Vec::new(),
             is_requested: Arc::default(),
             is_cancelled: Arc::default(),
+            sentinel_master_id: None,
         };
         for signal in [SIGTERM, SIGINT] {
             signal_hook::flag::register(signal, Arc::clone(&restart.is_cancelled))?;
@@ -92,6 +103,10 @@ impl RestartHandle {
         command.env("LISTEN_PID", process::id().to_string());
         command.env("LISTEN_FDS", self.sockets.len().to_string());
         command.env("LISTEN_FDS_FIRST_FD", first_fd.to_string());
+        match self.sentinel_master_id {
+            Some(id) => command.env(MASTER_ID_VARIABLE, id.to_string()),
+            None => command.env_remove(MASTER_ID_VARIABLE),
+        };
         if self.is_cancelled.load(Ordering::Relaxed) { Ok(()) } else { Err(command.exec()) }
     }
 }

@@ -14,7 +14,6 @@ mod shutdown;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mio::event::Event;
@@ -30,7 +29,7 @@ use signal_hook_mio::v1_0::Signals;
 pub(crate) use self::listener::{LISTEN_BACKLOG, Listener};
 use self::poller::Poller;
 use self::shutdown::SHUTDOWN_CHECK_INTERVAL;
-use crate::cluster::{ANNOUNCE_INTERVAL, ClusterInfo, RosterUpdate, spawn_announcer};
+use crate::cluster::{ANNOUNCE_INTERVAL, AnnouncerHandle, ClusterInfo, spawn_announcer};
 use crate::etcd::EtcdServer;
 use crate::exit::ExitReason;
 use crate::redis::gate::{Client, ClockReading, Gate, GateSettings};
@@ -90,9 +89,9 @@ pub(crate) struct Server {
     handshake_error_logged_at: Option<Time>,
     options: Options,
     cluster: Arc<ClusterInfo>,
-    /// Receives the *roster*, the list of live gates. `None` without a Sentinel port, and during
-    /// shutdown.
-    roster_rx: Option<Receiver<RosterUpdate>>,
+    /// Receives the *roster*, the list of live gates. `None` without a Sentinel port, and while a
+    /// gate other than the master stops.
+    announcer: Option<AnnouncerHandle>,
     dialer: Dialer,
     upstreams: UpstreamPool,
     links: LinkManager,
@@ -139,7 +138,7 @@ impl Server {
         let handshake =
             HandshakeOptions::new(options.cluster.as_deref(), StartNumber(rand::random()));
         let announcement = settings.sentinel.announcement.clone();
-        let roster_rx = announcement
+        let announcer = announcement
             .map(|local_gate| spawn_announcer(local_gate, options, auth))
             .transpose()?;
         let now = now();
@@ -156,7 +155,7 @@ impl Server {
             options: options.clone(),
             gate: Gate::new(settings, now).with_health(Arc::clone(&cluster.health)),
             cluster,
-            roster_rx,
+            announcer,
             dialer,
             upstreams: UpstreamPool::new(options, &handshake, auth, Token(FIRST_UPSTREAM_TOKEN)),
             links: LinkManager::new(options, &handshake),
@@ -195,7 +194,7 @@ impl Server {
                 self.handle_event(event, now)?;
             }
             self.advance_restart(now);
-            self.poll_roster();
+            self.poll_roster(now);
             self.accept_connections();
             self.links.read(&mut self.gate, now.time);
             self.handle_timeouts(now);
@@ -217,15 +216,11 @@ impl Server {
         }
         let upstream_deadlines = self.upstreams.iter().filter_map(Upstream::deadline);
         let now = now().time;
-        let roster_deadline = self.roster_rx.as_ref().map(|_| now + ANNOUNCE_INTERVAL);
-        let other_deadlines = [
-            self.gate.next_deadline(),
-            self.links.deadline(&self.gate),
-            self.stop_deadline(),
-            roster_deadline,
-        ]
-        .into_iter()
-        .flatten();
+        let roster_deadline = self.announcer.as_ref().map(|_| now + ANNOUNCE_INTERVAL);
+        let other_deadlines =
+            [self.gate.next_deadline(), self.links.deadline(&self.gate), roster_deadline]
+                .into_iter()
+                .flatten();
         upstream_deadlines.chain(other_deadlines).fold(self.next_check_at, Time::min).since(now)
     }
 
@@ -256,7 +251,7 @@ impl Server {
                     socket.is_read_closed |= event.is_read_closed();
                     socket.is_readable |= event.is_readable() || socket.is_read_closed;
                     if socket.is_read_closed {
-                        self.gate.on_hangup(slot);
+                        self.gate.on_input_closed(slot, now.time);
                     }
                     self.schedule_client(slot);
                 }
@@ -324,13 +319,12 @@ impl Server {
         }
     }
 
-    fn poll_roster(&mut self) {
-        if let Some(Ok(update)) = self.roster_rx.as_ref().map(Receiver::try_recv) {
+    fn poll_roster(&mut self, now: ClockReading) {
+        let Some(announcer) = &mut self.announcer else { return };
+        announcer.request_refresh(self.gate.requested_refresh());
+        while let Some(update) = announcer.poll_update() {
             self.has_pending_accepts |= self.gate.is_awaiting_roster();
-            match update {
-                Some(gates) => self.gate.update_roster(&gates),
-                None => self.gate.on_roster_lost(),
-            }
+            self.gate.on_roster_update(&update, now.time);
         }
     }
 
@@ -338,7 +332,7 @@ impl Server {
     fn read_clients(&mut self, now: ClockReading) {
         self.schedule_woken_clients();
         let has_timed_out = |since| now.time.since(since) >= self.gate.timeout();
-        // See `stop_deadline`: during shutdown, the gate keeps reading requests for one more
+        // See `has_stopped`: during shutdown, the gate keeps reading requests for one more
         // timeout.
         let has_stopped_reading = self.stopping_since.is_some_and(has_timed_out);
         let started_at = Instant::now();
@@ -391,7 +385,7 @@ impl Server {
             // Requests that arrived earlier are still executed.
             Ok(ReadStatus::Closed) | Err(_) => {
                 self.gate.clients[slot].is_closing = true;
-                self.gate.on_hangup(slot);
+                self.gate.on_input_closed(slot, now.time);
             }
         }
         Ok(())

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, Release, ReleaseCheckout, binary_path, wait_for, wait_until,
+    Cluster, ClusterSpec, Release, ReleaseCheckout, binary_path, repo_path, wait_for, wait_until,
 };
 use redis::{Commands, Connection, Value};
 use rustix::process::Signal;
@@ -18,6 +19,7 @@ const GET_MASTER_COMMAND: &str = "SENTINEL get-master-addr-by-name mymaster";
 /// A gate, and a connection to its Sentinel port.
 struct Sentinel {
     gate: Gate,
+    port: u16,
     client: Connection,
 }
 
@@ -29,7 +31,8 @@ impl Sentinel {
 
     /// Like [`Sentinel::start`], with the gate program at `path`.
     fn start_binary(cluster: &Cluster, path: &Path, flags: &[&str]) -> Sentinel {
-        let address = format!("{}:{}", cluster.address(1).0, cluster.allocate_port());
+        let port = cluster.allocate_port();
+        let address = format!("{}:{port}", cluster.address(1).0);
         let gate = Gate::start_binary(cluster, path, &[&["--sentinel", &address], flags].concat());
         let redis_client =
             redis::Client::open(format!("redis://{address}")).expect("the URL should be valid");
@@ -37,7 +40,7 @@ impl Sentinel {
             let mut client = redis_client.get_connection().ok()?;
             redis_query::<()>(&mut client, "RESET").is_ok().then_some(client)
         });
-        Sentinel { gate, client }
+        Sentinel { gate, port, client }
     }
 
     /// The port of the master, and the number of other sentinels.
@@ -71,6 +74,78 @@ fn master_survives_election_and_former_master_is_not_reinstated() {
     for sentinel in [first, second] {
         assert_eq!(sentinel.gate.output().matches("master_switched").count(), 1);
     }
+}
+
+/// Sends `signal` to the master of two gates while it waits for a script, which runs for longer than
+/// two timeouts of the gate. Returns the gates once the script has its reply.
+fn signal_master_during_slow_script(cluster: &mut Cluster, signal: Signal) -> [Sentinel; 2] {
+    cluster.start_node_with(1, &["--set", "Client.MaxScriptTime=8s"]);
+    let [mut first, mut second] = [(); 2].map(|()| Sentinel::start(cluster, &["--timeout", "2s"]));
+    let mut client = first.gate.connect();
+    wait_until("a script", || redis_query::<()>(&mut client, "EVAL return 0").is_ok());
+    let script = redis::cmd("EVAL").arg("while true do end").arg(0).get_packed_command();
+    client.send_packed_command(&script).expect("the connection is open");
+    first.gate.process.signal(signal);
+    if signal == Signal::TERM {
+        wait_until("the other gate to stop vouching for the master", || {
+            let master = redis_query::<BTreeMap<String, String>>(
+                &mut second.client,
+                "SENTINEL MASTER mymaster",
+            );
+            master.expect("the gate should report a master")["flags"] == "master,disconnected"
+        });
+    }
+    // go-redis would close its connection after `+switch-master`, and repeat the script.
+    let reply = format!("{:?}", client.recv_response().expect("the gate should reply"));
+    assert!(reply.contains("MaxScriptTime"), "{reply}");
+    assert!(!second.gate.output().contains("master_switched"));
+    [first, second]
+}
+
+#[test]
+#[ignore = "needs tools/test"]
+fn stopping_master_is_replaced_only_after_its_last_reply() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let [_first, mut second] = signal_master_during_slow_script(&mut cluster, Signal::TERM);
+    wait_until("the next master", || second.master_and_peer_count() == (second.gate.redis_port, 0));
+}
+
+#[test]
+#[ignore = "needs tools/test"]
+fn upgraded_master_stays_the_master() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let [first, _second] = signal_master_during_slow_script(&mut cluster, Signal::USR2);
+    wait_until("the restart", || first.gate.output().matches("cluster_serves").count() >= 2);
+    let mut third = Sentinel::start(&cluster, &[]);
+    wait_until("the same master", || third.master_and_peer_count() == (first.gate.redis_port, 2));
+}
+
+#[test]
+#[ignore = "needs node-redis"]
+fn node_redis_fails_over_when_master_and_leader_die_together() {
+    const PROGRAM: &str = "
+        const [host, ...ports] = process.argv.slice(1);
+        const sentinelRootNodes = ports.map((port) => ({ host, port: Number(port) }));
+        const client = require('redis').createSentinel({ name: 'mymaster', sentinelRootNodes });
+        client.on('error', console.error).connect().then(async () => {
+          for (;;) await client.incr('n').catch(console.error);
+        });";
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::DEFAULT);
+    let [mut first, second] = [(); 2].map(|()| Sentinel::start(&cluster, &[]));
+    let mut node = Command::new("node");
+    node.env("NODE_PATH", repo_path("examples/queues/node_modules")).args(["-e", PROGRAM]);
+    node.args([first.gate.host.to_string(), first.port.to_string(), second.port.to_string()]);
+    let _program = cluster.launch(node, "node-redis");
+    let wait_for_writes = || {
+        let count = || wait_for("the counter", || second.gate.connect().get::<_, u64>("n").ok());
+        let goal = count() + 10;
+        wait_until("more writes", || count() >= goal);
+    };
+    wait_for_writes();
+    let leader = cluster.wait_for_leader();
+    cluster.node(leader).kill();
+    first.gate.process.kill();
+    wait_for_writes();
 }
 
 #[test]

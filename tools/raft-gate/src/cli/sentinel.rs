@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 
 use crate::exit::ExitReason;
 use crate::redis::gate::SentinelSettings;
+use crate::restart::inherited_master_id;
 
 const MAX_PASSWORD_FILE_BYTES: usize = 1024;
 
@@ -55,8 +56,9 @@ fn build_announcement(
     let data_address = config.sentinel_address.clone();
     let default_sentinel_address =
         data_address.clone().map(|data| Address { port: sentinel_addr.port(), ..data });
+    let master_id = inherited_master_id();
     let local_gate = GateInfo {
-        id: rand::random(),
+        id: master_id.unwrap_or_else(rand::random),
         data: announced_endpoint(data_address, redis_addr),
         sentinel: announced_endpoint(
             config.sentinel_announce.clone().or(default_sentinel_address),
@@ -72,7 +74,8 @@ fn build_announcement(
     }
     let hash = Sha256::digest(group_name);
     let group = u64::from_le_bytes(*hash.first_chunk().expect("a SHA-256 hash has 32 bytes"));
-    GateAnnouncement { group, rank: GateAnnouncement::UNRANKED, gate: local_gate }
+    let rank = if master_id.is_some() { 0 } else { GateAnnouncement::UNRANKED };
+    GateAnnouncement { group, rank, gate: local_gate }
 }
 
 /// Whether only clients on the gate's own host can reach its Redis port.

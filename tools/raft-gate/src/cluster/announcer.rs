@@ -2,7 +2,7 @@
 //! leader. The leader responds with the *roster*: the list of live gates, the first of which is the
 //! Sentinel master.
 
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -11,31 +11,85 @@ use raft_wire::{AdminRequest, Consistency, GateAnnouncement, GateInfo, GateRoste
 
 pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Clients can make the gate announce itself early, but not more often than this.
+const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(5);
+
+/// How long a master waits until the leader knows that it stops or restarts.
+const DEPARTURE_TIMEOUT: Duration = Duration::from_millis(500);
+
 const OLD_LEADER_REASON: &str = "the leader is too old to list gates: upgrade the nodes";
 const UNAUTHENTICATED_REASON: &str =
     "permissions are on, and the gate has neither a certificate nor a valid token";
 
-/// The live gates, with the master first. `None` if no leader has responded within the timeout.
-pub(crate) type RosterUpdate = Option<Vec<GateInfo>>;
+/// The result of one announcement.
+pub(crate) struct RosterUpdate {
+    /// The live gates, with the master first. `None` if no leader has responded within the timeout.
+    pub(crate) gates: Option<Vec<GateInfo>>,
+    /// Whether the leader's response to this announcement listed the master.
+    pub(crate) is_master_confirmed: bool,
+    /// The number of the last refresh that was requested before the announcement was sent.
+    pub(crate) refresh: u64,
+}
+
+/// Makes the thread announce the gate now.
+#[derive(Clone, Copy, Default)]
+struct RefreshRequest {
+    number: u64,
+    /// Replaces the gate's rank from now on.
+    departure_rank: Option<u8>,
+}
+
+/// The event loop's end of the announcer thread.
+pub(crate) struct AnnouncerHandle {
+    updates: Receiver<RosterUpdate>,
+    requests: Sender<RefreshRequest>,
+    last_request: RefreshRequest,
+}
+
+impl AnnouncerHandle {
+    pub(crate) fn poll_update(&self) -> Option<RosterUpdate> {
+        self.updates.try_recv().ok()
+    }
+
+    /// Requests the refresh with this number, unless that has been done.
+    pub(crate) fn request_refresh(&mut self, number: u64) {
+        if number > self.last_request.number {
+            self.last_request.number = number;
+            // The thread runs for as long as this handle exists.
+            let _ = self.requests.send(self.last_request);
+        }
+    }
+
+    /// Tells the leader with the new refresh `number` that this master stops or restarts. Blocks for
+    /// the round trip, because clients ask the other gates as soon as this one disconnects them.
+    pub(crate) fn announce_departure(&mut self, rank: u8, number: u64) {
+        self.last_request.departure_rank = Some(rank);
+        self.request_refresh(number);
+        let deadline = Instant::now() + DEPARTURE_TIMEOUT;
+        let next = || self.updates.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+        while next().is_ok_and(|update| update.refresh < number) {}
+    }
+}
 
 /// Spawns the announcer thread.
 ///
 /// The thread announces the gate only while its updates are being received. So a gate whose event
-/// loop hangs, or has dropped the receiver, stops being the master.
+/// loop hangs, or has dropped the handle, stops being the master.
 pub(crate) fn spawn_announcer(
     announcement: GateAnnouncement,
     options: &Options,
     auth: &ClientAuth,
-) -> io::Result<Receiver<RosterUpdate>> {
+) -> io::Result<AnnouncerHandle> {
     // `patient: false` fails fast if no node can serve a request.
     let options = Options { patient: false, consistency: Consistency::Lease, ..options.clone() };
     let timeout = options.timeout;
     let setup = options.with_auth(auth);
-    let (sender, receiver) = sync_channel(1);
+    let (update_tx, updates) = sync_channel(1);
+    let (requests, request_rx) = channel();
     let announcer = Announcer { announcement, known_gates: Vec::new(), is_standalone: false };
-    let run = move || announcer.run(Client::from_setup(setup), timeout, &sender);
+    let run = move || announcer.run(Client::from_setup(setup), timeout, &update_tx, &request_rx);
     thread::Builder::new().name("announcer".to_owned()).spawn(run)?;
-    Ok(receiver)
+    Ok(AnnouncerHandle { updates, requests, last_request: RefreshRequest::default() })
 }
 
 struct Announcer {
@@ -47,22 +101,43 @@ struct Announcer {
 }
 
 impl Announcer {
-    fn run(mut self, mut client: Client, timeout: Duration, sender: &SyncSender<RosterUpdate>) {
+    fn run(
+        mut self,
+        mut client: Client,
+        timeout: Duration,
+        updates: &SyncSender<RosterUpdate>,
+        requests: &Receiver<RefreshRequest>,
+    ) {
+        let mut request = RefreshRequest::default();
         let mut failing_since = None;
         loop {
             let first_attempt_at = failing_since.take().unwrap_or_else(Instant::now);
-            match self.fetch_roster(&mut client) {
+            self.announcement.rank = request.departure_rank.unwrap_or(self.announcement.rank);
+            let is_master_confirmed = match self.fetch_roster(&mut client) {
                 Ok(roster) => self.apply_roster(roster),
                 Err(error) if is_permanent_error(&error) => {
-                    self.become_standalone(OLD_LEADER_REASON)
+                    self.become_standalone(OLD_LEADER_REASON);
+                    true
                 }
-                Err(_) => failing_since = Some(first_attempt_at),
-            }
+                Err(_) => {
+                    failing_since = Some(first_attempt_at);
+                    false
+                }
+            };
             let is_current = failing_since.is_none_or(|since| since.elapsed() < timeout);
-            if sender.send(is_current.then(|| self.known_gates.clone())).is_err() {
+            let gates = is_current.then(|| self.known_gates.clone());
+            if updates
+                .send(RosterUpdate { gates, is_master_confirmed, refresh: request.number })
+                .is_err()
+            {
                 return;
             }
-            thread::sleep(ANNOUNCE_INTERVAL);
+            thread::sleep(MIN_ANNOUNCE_INTERVAL);
+            match requests.recv_timeout(ANNOUNCE_INTERVAL - MIN_ANNOUNCE_INTERVAL) {
+                Ok(first) => request = requests.try_iter().last().unwrap_or(first),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
         }
     }
 
@@ -75,21 +150,24 @@ impl Announcer {
         Ok(GateRoster::decode(&response).unwrap_or_default())
     }
 
-    fn apply_roster(&mut self, GateRoster { is_complete, gates }: GateRoster) {
+    /// Returns whether the leader vouches for the first of `known_gates`.
+    fn apply_roster(&mut self, GateRoster { is_complete, gates }: GateRoster) -> bool {
         if is_complete && gates.is_empty() {
-            return self.become_standalone(UNAUTHENTICATED_REASON);
+            self.become_standalone(UNAUTHENTICATED_REASON);
+            return true;
         }
         let position = |target: &GateInfo| gates.iter().position(|gate| gate.id == target.id);
         // A roster is incomplete until every gate has had time to announce itself to a new leader.
         // If a known gate is missing from such a roster, keep the previous one.
         if !is_complete && self.known_gates.iter().any(|gate| position(gate).is_none()) {
-            return;
+            return self.known_gates.first().and_then(position).is_some();
         }
         // A new leader restores the order of the gates from their ranks.
         self.announcement.rank = position(&self.announcement.gate)
             .map_or(GateAnnouncement::UNRANKED, |index| index as u8);
         self.known_gates = gates;
         self.is_standalone = false;
+        !self.known_gates.is_empty()
     }
 
     fn become_standalone(&mut self, reason: &str) {

@@ -7,8 +7,8 @@
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
-use raft_model::Time;
 use raft_ops::daemon::SIGNAL_DEBOUNCE;
+use raft_wire::GateAnnouncement;
 
 use super::{Listener, Server, drain, now};
 use crate::cluster;
@@ -25,6 +25,10 @@ pub(super) const SHUTDOWN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the connections that were accepted just before a restart have to send their first
 /// commands.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_millis(250);
+
+/// How much longer a stopping gate waits for commands that the leader is still executing. A script
+/// may exceed the timeout by as much.
+const SLOW_COMMAND_TIME: Duration = Duration::from_secs(60);
 
 impl Server {
     /// The first signal starts a graceful shutdown. A later one makes the process exit immediately.
@@ -47,6 +51,7 @@ impl Server {
         self.restart = None;
         log::info!(clients = self.gate.clients.len(); "stopping");
         self.service_manager.notify_stopping();
+        self.announce_departure(GateAnnouncement::STOPPING_MASTER);
         // The kernel has already accepted some connections, and their clients may have sent
         // requests.
         self.has_pending_accepts = true;
@@ -76,9 +81,21 @@ impl Server {
                 self.next_check_at = now.time + RESTART_GRACE_PERIOD;
             }
             Some(since) if now.time.since(since) >= RESTART_GRACE_PERIOD => {
-                self.start_draining(now)
+                self.announce_departure(GateAnnouncement::RESTARTING_MASTER);
+                self.start_draining(now);
             }
             Some(_) => {}
+        }
+    }
+
+    /// Keeps a Sentinel master in office until it has replied, and through a restart. When the master
+    /// changes, clients close even their busy connections to the old one, and repeat the commands.
+    fn announce_departure(&mut self, rank: u8) {
+        match (&mut self.announcer, self.gate.id_if_master()) {
+            (Some(announcer), Some(_)) => {
+                announcer.announce_departure(rank, self.gate.next_refresh())
+            }
+            _ => self.announcer = None,
         }
     }
 
@@ -87,8 +104,6 @@ impl Server {
         for (_, client) in &mut self.gate.clients {
             client.must_reconnect |= self.restart.is_some();
         }
-        // This stops the gate's announcements, so that another gate becomes the Sentinel master.
-        self.roster_rx = None;
         self.gate.unblock_all();
         self.etcd.iter().for_each(EtcdServer::start_shutdown);
         self.stopping_since = Some(now.time);
@@ -101,26 +116,30 @@ impl Server {
         }
     }
 
-    /// When the gate stops even if some requests have no reply: two timeouts after draining
-    /// started. The gate reads client input during the first timeout, and a command that was read
-    /// completes within the second.
-    pub(super) fn stop_deadline(&self) -> Option<Time> {
-        self.stopping_since.map(|since| since + self.gate.timeout() * 2)
-    }
-
-    /// Whether the gate is stopping, and all requests have completed or the deadline has passed.
+    /// Whether the gate is stopping, and all requests have completed or its time is up.
+    ///
+    /// The gate reads client input for one timeout, and a command that was read usually completes
+    /// within a second one. After that, it only waits for the leader, not for slow clients.
     pub(super) fn has_stopped(&self) -> bool {
-        let is_done = || {
-            self.gate.clients.is_empty()
-                && self.upstreams.iter().all(Upstream::is_idle)
-                && self.etcd.as_ref().is_none_or(EtcdServer::has_stopped)
-        };
-        self.stop_deadline().is_some_and(|deadline| is_done() || now().time >= deadline)
+        let Some(since) = self.stopping_since else { return false };
+        let (deadline, now) = (since + self.gate.timeout() * 2, now().time);
+        let is_idle = self.upstreams.iter().all(Upstream::is_idle);
+        if now >= deadline {
+            return is_idle && self.ready_slots.is_empty() || now >= deadline + SLOW_COMMAND_TIME;
+        }
+        is_idle
+            && self.gate.clients.is_empty()
+            && self.etcd.as_ref().is_none_or(EtcdServer::has_stopped)
     }
 
     /// Cleans up after the event loop. Returns the restart, if that is why the loop stopped.
     pub(super) fn finish(mut self) -> Result<Option<RestartHandle>, ExitReason> {
         drain::discard_input(std::mem::take(&mut self.draining_sockets));
+        match &mut self.restart {
+            Some(restart) => restart.sentinel_master_id = self.gate.id_if_master(),
+            // The clients have their replies, so the next master can take over.
+            None => self.announcer = None,
+        }
         self.close_sessions()?;
         // Keep the socket files for the restarted gate. After a shutdown, no listeners remain.
         self.listeners.iter_mut().for_each(Listener::keep_socket_file);
@@ -133,6 +152,7 @@ impl Server {
         let sessions = sessions.chain(self.etcd.iter().flat_map(EtcdServer::sessions)).collect();
         let done_rx = cluster::close_sessions(self.options.clone(), sessions);
         while done_rx.recv_timeout(SHUTDOWN_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            self.poll_roster(now());
             self.handle_signals(now())?;
         }
         Ok(())

@@ -13,6 +13,8 @@ mod large_ranges;
 #[cfg(test)]
 mod lifecycle;
 #[cfg(test)]
+mod like_redis;
+#[cfg(test)]
 mod load;
 #[cfg(test)]
 mod locks;

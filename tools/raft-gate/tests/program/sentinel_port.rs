@@ -127,6 +127,9 @@ fn lettuce_is_notified_of_frozen_master_but_gets_no_application_messages() {
     let topology = "HELLO 3\nCLIENT SETINFO lib-name Lettuce\nSENTINEL MASTER mymaster";
     second.assert_reply_contains(topology, &[" proto :3 ", "+OK", &master]);
     let mut listener = second.subscribe("HELLO 3\nPSUBSCRIBE *");
+    // This makes Lettuce ask again, in case it has missed a fail-over while it was reconnecting.
+    let prompt = read_until(&mut listener, &format!(" @ mymaster {}", first.master_addr()));
+    assert!(prompt.starts_with(">4 pmessage * +sdown sentinel "), "{prompt}");
     assert_eq!(
         run_commands(second.gate.connect(), "PUBLISH news a\nPUBLISH +switch-master b"),
         ":0 :0"
@@ -135,6 +138,27 @@ fn lettuce_is_notified_of_frozen_master_but_gets_no_application_messages() {
     let mut next_message = || read_until(&mut listener, &second.master_addr());
     assert!(next_message().starts_with(">4 pmessage * +switch-master mymaster "));
     assert!(next_message().starts_with(">4 pmessage * +sdown sentinel "));
+}
+
+#[test]
+fn node_redis_is_never_sent_to_a_master_that_has_just_exited() {
+    let [mut first, second] = start_pair(&[]);
+    let vouched_for = |gate: &SentinelGate| format!(" port {} flags master ", gate.data_port);
+    let query = || second.query("SENTINEL MASTER mymaster");
+    wait_for("the first master", || query().contains(&vouched_for(&first)).then_some(()));
+    first.gate.kill();
+    wait_for("the second master", || {
+        let reply = query();
+        assert!(!reply.contains(&vouched_for(&first)), "{reply}");
+        reply.contains(&vouched_for(&second)).then_some(())
+    });
+}
+
+#[test]
+fn unknown_master_name_is_logged_with_the_setting() {
+    let mut sentinel = SentinelGate::start(&start_cluster().0, &[]);
+    sentinel.query(&format!("{GET_MASTER_ADDR}\nSENTINEL get-master-addr-by-name old-name"));
+    sentinel.gate.wait_for_outputs(&["sentinel_name_unknown", "old-name", "SentinelNames"]);
 }
 
 #[test]

@@ -69,6 +69,19 @@ impl DirectCommand {
         }
     }
 
+    /// Predicts cheaply whether `parse` returns a command, provided that the arguments are valid.
+    pub(crate) fn accepts(name: &str, args: &[&[u8]]) -> bool {
+        let reads_old_value = |option: &&[u8]| {
+            ["get", "ifeq", "ifne"].iter().any(|name| option.eq_ignore_ascii_case(name.as_bytes()))
+        };
+        match name {
+            "set" => !args.iter().skip(2).any(reads_old_value),
+            "incr" | "incrby" | "del" | "unlink" => args.len() <= MAX_STEPS,
+            "expire" | "pexpire" | "expireat" | "pexpireat" => args.len() == 2,
+            _ => false,
+        }
+    }
+
     /// Like `parse`, but fails if an argument exceeds a limit of the cluster.
     fn parse_strict(
         name: &'static str,

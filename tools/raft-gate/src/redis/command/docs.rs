@@ -3,10 +3,13 @@
 
 use bytes::Bytes;
 use raft_commands::redis::table::{CommandSpec, KeySpec};
-use raft_commands::redis::{ArgError, Args, Reply};
+use raft_commands::redis::{ArgError, Args, Reply, glob};
 
 use super::subcommand::{help_reply, parse_subcommand, subcommands_for};
 use super::table::{all_commands, find};
+
+/// Each pattern is matched against all names, on the event loop.
+const MAX_PATTERN_BYTES: usize = 256;
 
 /// Handles `COMMAND [subcommand [argument ...]]`. The default subcommand is `INFO`.
 pub(crate) fn handle_command_query(args: &mut Args<'_>) -> Result<Reply, ArgError> {
@@ -15,7 +18,7 @@ pub(crate) fn handle_command_query(args: &mut Args<'_>) -> Result<Reply, ArgErro
     let requested = args.remaining();
     Ok(match name {
         "command|count" => Reply::count(specs.count()),
-        "command|list" => Reply::Array(specs.map(|spec| Reply::bulk(spec.name)).collect()),
+        "command|list" => handle_list(requested)?,
         "command|info" if requested.is_empty() => Reply::Array(specs.map(command_info).collect()),
         "command|info" => {
             let matches =
@@ -37,13 +40,51 @@ pub(crate) fn handle_command_query(args: &mut Args<'_>) -> Result<Reply, ArgErro
     })
 }
 
+/// Handles `COMMAND LIST [FILTERBY filter value]`.
+fn handle_list(args: &[Bytes]) -> Result<Reply, ArgError> {
+    let pattern = match args {
+        [] => b"*".to_vec(),
+        [keyword, filter, value] if keyword.eq_ignore_ascii_case(b"filterby") => {
+            match &filter.to_ascii_lowercase()[..] {
+                b"pattern" if value.len() <= MAX_PATTERN_BYTES => value.to_ascii_lowercase(),
+                b"pattern" => return Err(ArgError::Other("the pattern is too long")),
+                b"module" => return Ok(Reply::Array(Vec::new())),
+                b"aclcat" => return Err(ArgError::Other("this server has no ACL categories")),
+                _ => return Err(ArgError::Syntax),
+            }
+        }
+        _ => return Err(ArgError::Syntax),
+    };
+    let names = all_commands().map(|(_, spec)| spec.name);
+    let matches = names.filter(|name| glob::matches(&pattern, name.as_bytes()));
+    Ok(Reply::Array(matches.map(Reply::bulk).collect()))
+}
+
+/// The key after the last `STORE` among the options of `SORT`.
+fn sort_destination(options: &[Bytes]) -> Option<Bytes> {
+    let (mut options, mut destination) = (options.iter(), None);
+    while let Some(option) = options.next() {
+        match &option.to_ascii_lowercase()[..] {
+            b"store" => destination = options.next().or(destination),
+            // The value of another option may be the word `STORE`.
+            b"by" | b"get" => _ = options.next(),
+            b"limit" => _ = options.nth(1),
+            _ => {}
+        }
+    }
+    destination.cloned()
+}
+
 /// Handles `COMMAND GETKEYS command [argument ...]`. `args` starts with the name of that command.
 fn handle_getkeys(args: &[Bytes]) -> Result<Reply, ArgError> {
     let spec = find(&args[0]).ok_or(ArgError::Other("Invalid command specified"))?;
     if !spec.accepts_arg_count(args.len()) {
         return Err(ArgError::Other("Invalid number of arguments specified for command"));
     }
-    let keys = spec.extract_keys(args);
+    let mut keys = spec.extract_keys(args);
+    if spec.name == "sort" {
+        keys.extend(sort_destination(&args[2..]));
+    }
     if keys.is_empty() {
         return Err(ArgError::Other("The command has no key arguments"));
     }

@@ -33,6 +33,10 @@ use crate::redis::resp::RequestReader;
 /// The delay before the next attempt after the cluster has rejected one.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// A client that closes its side this soon after sending hasn't given up. Like `nc`, it has merely
+/// nothing more to send.
+const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(100);
+
 /// Timeouts are capped at about 100 years, so that deadlines don't overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
@@ -63,11 +67,6 @@ impl BlockedState {
 }
 
 impl Client {
-    /// Whether an attempt has found nothing, so that the client has a ticket.
-    pub(super) fn is_blocked(&self) -> bool {
-        self.waiter().is_some()
-    }
-
     /// Whether the client is blocked and has no attempt in flight.
     pub(super) fn is_parked(&self) -> bool {
         self.blocked.as_ref().is_some_and(|blocked| blocked.job.is_some())
@@ -91,6 +90,15 @@ impl Client {
             self.input = RequestReader::default();
             self.is_closing = true;
         }
+    }
+
+    /// Whether the client may no longer read the element that its next attempt would pop. As in
+    /// Redis, a half-closed connection gets a first attempt, but doesn't wait.
+    fn has_abandoned_attempt(&self) -> bool {
+        let is_half_closed = self
+            .input_closed_at
+            .is_some_and(|closed_at| closed_at < self.pipeline.last_input_at + HALF_CLOSE_WINDOW);
+        self.has_hung_up && (!is_half_closed || self.blocked.is_some())
     }
 
     /// If the client has hung up during its blocking command, discards the requests after that command.
@@ -297,7 +305,7 @@ impl Gate {
     pub(crate) fn withdraw_abandoned_attempts(&mut self, batch: &mut Batch) -> bool {
         let old_call_count = batch.calls.calls.len();
         for id in batch.blocking_clients() {
-            if self.client_mut(id).is_some_and(|client| !client.has_hung_up) {
+            if self.client_mut(id).is_some_and(|client| !client.has_abandoned_attempt()) {
                 continue;
             }
             batch.remove_last_call(id);
@@ -315,7 +323,13 @@ impl Gate {
     }
 
     /// The client has closed its side of the connection.
-    pub(crate) fn on_hangup(&mut self, slot: usize) {
+    pub(crate) fn on_input_closed(&mut self, slot: usize, now: Time) {
+        self.clients[slot].input_closed_at.get_or_insert(now);
+        self.on_hangup(slot);
+    }
+
+    /// Ends the wait of a client whose connection is about to close.
+    pub(super) fn on_hangup(&mut self, slot: usize) {
         self.clients[slot].has_hung_up = true;
         self.unblock(slot, Reply::NullArray);
     }

@@ -16,6 +16,7 @@ use super::blocking::BlockedState;
 use super::login::PendingLogin;
 use super::pipeline::PipelineState;
 use super::pubsub::Subscriber;
+use super::sentinel::AwaitedRefresh;
 use super::statistics::PendingRequest;
 use super::tracking::TrackingState;
 use super::transactions::{TransactionQueue, WatchedKeys};
@@ -53,6 +54,7 @@ pub(crate) struct Client {
     /// The host name that the client requested in its TLS handshake (SNI).
     pub(crate) server_name: Option<String>,
     pub(super) is_on_sentinel_port: bool,
+    pub(super) awaited_refresh: Option<AwaitedRefresh>,
     /// Whether any of the client's commands has needed the cluster.
     pub(super) uses_cluster: bool,
     /// The user that the client acts as.
@@ -97,6 +99,8 @@ pub(crate) struct Client {
     /// Whether the client has closed its side of the connection. Some of its input may still be
     /// unread.
     pub(super) has_hung_up: bool,
+    /// When the socket first reported the end of the input.
+    pub(super) input_closed_at: Option<Time>,
     /// A parsed request that must wait for the earlier ones to complete. It starts before the
     /// requests in `input`.
     pub(super) deferred_request: Option<Request>,

@@ -10,7 +10,7 @@ use raft_model::Time;
 
 use super::Gate;
 
-/// How often a gate that has just started checks whether it knows the size of its cluster.
+/// How often the commands in `Gate::deferred_waits` are retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Gate {

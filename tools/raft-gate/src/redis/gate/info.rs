@@ -13,10 +13,11 @@ use super::batch::BatchKind;
 use super::calls::{CallJob, Continuation};
 use super::clients::Client;
 use super::requests::Disposition;
+use super::tracking::TrackingMode;
 use super::{ClockReading, Gate};
 use crate::audit;
 use crate::credentials::certificate_metrics;
-use crate::metrics::format_prometheus;
+use crate::metrics::{cpu_times, format_prometheus};
 
 /// The internal command that returns the nodes' key counts and memory usage.
 pub(super) const KEYSPACE_COMMAND: &str = "raft.keyspace";
@@ -122,6 +123,7 @@ impl Gate {
                     + &self.tracking_stats_info(),
             ),
             ("Replication", self.replication_info()),
+            ("CPU", cpu_info()),
             ("Commandstats", self.statistics.command_stats_info()),
             ("Errorstats", self.statistics.error_stats_info()),
             ("Cluster", "cluster_enabled:0\r\n".to_owned()),
@@ -172,6 +174,12 @@ impl Gate {
     }
 }
 
+/// The `CPU` section of `INFO`: the CPU time of the gate, in seconds.
+fn cpu_info() -> String {
+    let [user, system] = cpu_times().unwrap_or_default().map(|time| time.as_secs_f64());
+    format!("used_cpu_sys:{system:.6}\r\nused_cpu_user:{user:.6}\r\n")
+}
+
 /// Builds the reply to `INFO` from the `requested` sections. Each section is a name and its lines.
 pub(super) fn render_sections(
     sections: impl IntoIterator<Item = (&'static str, String)>,
@@ -219,12 +227,16 @@ pub(super) fn format_client_line(client: &Client, user: &str) -> String {
     // The number of queued commands. Redis shows -1 outside a transaction.
     let multi = client.transaction.as_ref().map_or(-1, |transaction| transaction.len() as i64);
     let [sub, psub, ssub] = TopicKind::PUBSUB.map(|kind| client.subscriber.topic_count(kind));
-    // Redis' flags: `P` subscribed, `x` inside `MULTI`, `b` blocked, `t` tracking, and `N` for none of these.
+    // Redis' flags: `P` subscribed, `x` inside `MULTI`, `b` blocked, `t` tracking, `R` with a closed
+    // `REDIRECT` connection, `B` with `BCAST`, and `N` for none of these.
+    let tracker = client.tracker.as_ref();
     let flags = [
         (client.subscriber.is_subscribed(), 'P'),
         (multi >= 0, 'x'),
-        (client.is_blocked(), 'b'),
-        (client.tracker.is_some(), 't'),
+        (client.blocked.is_some(), 'b'),
+        (tracker.is_some(), 't'),
+        (tracker.is_some_and(|tracker| tracker.is_redirect_broken), 'R'),
+        (tracker.is_some_and(|tracker| tracker.options.mode == TrackingMode::Broadcast), 'B'),
     ];
     let flags: String =
         flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();

@@ -70,6 +70,9 @@ impl Gate {
                 set_reply_mode(&mut self.clients[slot], args).map(Disposition::Reply)
             }
             "wait" | "waitaof" if self.defer_wait_if_probing(slot) => Ok(Disposition::Deferred),
+            "sentinel" if self.defer_until_refreshed(slot, args.remaining()) => {
+                Ok(Disposition::Deferred)
+            }
             "raft.once" => self.start_once(slot, args, now),
             _ => match subscription_command(name) {
                 Some(command) => self.start_subscription_change(slot, command, args.remaining()),
@@ -120,7 +123,8 @@ impl Gate {
             "slowlog" => self.slow_log.handle_command(args)?,
             // These are the replies of a Redis whose latency monitor is off. redis_exporter logs any error.
             "latency" => match parse_subcommand("latency", args)? {
-                "latency|latest" => Reply::Array(Vec::new()),
+                "latency|latest" | "latency|history" => Reply::Array(Vec::new()),
+                "latency|reset" => Reply::Integer(0),
                 "latency|histogram" => Reply::Map(Vec::new()),
                 _ => help_reply("latency"),
             },

@@ -12,6 +12,8 @@ use super::Gate;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClusterMemory {
     used_bytes: u64,
+    /// The highest `used_bytes` that this gate has seen.
+    peak_bytes: u64,
     /// 0 means no limit.
     max_bytes: u64,
 }
@@ -24,7 +26,9 @@ impl Gate {
             && let Some(Reply::Array(stats)) = items.last()
             && let [Reply::Integer(used_bytes), Reply::Integer(max_bytes), ..] = stats[..]
         {
+            let old_peak = self.cluster_memory.map_or(0, |memory| memory.peak_bytes);
             self.cluster_memory = Some(ClusterMemory {
+                peak_bytes: old_peak.max(used_bytes.cast_unsigned()),
                 used_bytes: used_bytes.cast_unsigned(),
                 max_bytes: max_bytes.cast_unsigned(),
             });
@@ -41,12 +45,15 @@ impl Gate {
         let gate_rss = daemon::resident_bytes().unwrap_or(0);
         // Dashboards fail without this field.
         let used_bytes = self.cluster_memory.map_or(gate_rss, |memory| memory.used_bytes);
+        let peak_bytes = self.cluster_memory.map_or(gate_rss, |memory| memory.peak_bytes);
         let max_bytes = self.max_memory();
         let dataset_line = dataset_bytes.map(|bytes| format!("used_memory_dataset:{bytes}\r\n"));
         format!(
-            "used_memory:{used_bytes}\r\nused_memory_human:{}\r\n{}maxmemory:{max_bytes}\r\nmaxmemory_human:{}\r\n\
+            "used_memory:{used_bytes}\r\nused_memory_human:{}\r\nused_memory_peak:{peak_bytes}\r\n\
+             used_memory_peak_human:{}\r\n{}maxmemory:{max_bytes}\r\nmaxmemory_human:{}\r\n\
              maxmemory_policy:noeviction\r\nraft_gate_memory:{gate_rss}\r\n",
             format_bytes(used_bytes),
+            format_bytes(peak_bytes),
             dataset_line.unwrap_or_default(),
             format_bytes(max_bytes),
         )

@@ -31,6 +31,7 @@ mod invalidations;
 mod links;
 mod local_commands;
 mod login;
+mod lookahead;
 mod memory;
 mod once;
 mod outbox;
@@ -159,6 +160,11 @@ pub(crate) struct Gate {
     roster: Vec<GateInfo>,
     /// Whether no leader has confirmed `roster` within the timeout.
     is_roster_stale: bool,
+    confirmation: sentinel::MasterConfirmation,
+    /// The Sentinel clients that `prompt_new_subscribers` has yet to notify.
+    new_pattern_subscribers: BTreeSet<ClientId>,
+    /// When an unknown master name may be logged again.
+    next_name_warning_at: Time,
     /// How many of the clients are on the Sentinel port.
     sentinel_client_count: usize,
     /// Whether all nodes are known to support the feature level [`REPORTS_LEVEL`], from which they
@@ -166,7 +172,8 @@ pub(crate) struct Gate {
     nodes_support_reports: bool,
     /// The number of voters that form a majority, once known.
     quorum_size: Option<usize>,
-    /// The clients whose `WAIT` is deferred until `quorum_size` is known.
+    /// The clients whose command waits for another thread: `WAIT` for `quorum_size`, and
+    /// `SENTINEL MASTER` for a roster.
     deferred_waits: BTreeSet<ClientId>,
     pub(crate) clients: Slab<Client>,
     next_client_serial: u64,
@@ -214,6 +221,9 @@ impl Gate {
             sentinel_hosts: LruCache::sparse(sentinel::MAX_HOSTS),
             roster: Vec::new(),
             is_roster_stale: false,
+            confirmation: sentinel::MasterConfirmation::default(),
+            new_pattern_subscribers: BTreeSet::new(),
+            next_name_warning_at: Time::ZERO,
             sentinel_client_count: 0,
             nodes_support_reports: false,
             quorum_size: None,
@@ -291,6 +301,7 @@ impl Gate {
         let client = self.clients.remove(slot);
         self.client_memory -= client.memory_bytes;
         self.sentinel_client_count -= usize::from(client.is_on_sentinel_port);
+        self.new_pattern_subscribers.remove(&client.id);
         // The client had commands in progress. Drop any unsent batch that has no connected client
         // left.
         if !client.is_idle() {

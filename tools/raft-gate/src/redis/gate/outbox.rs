@@ -15,6 +15,7 @@ use raft_model::Time;
 
 use super::batch::{Batch, BatchKind};
 use super::clients::{ClientId, ClientState};
+use super::lookahead::{SMALL_PIPELINE_BYTES, needs_other_kind};
 use super::registry::UnconfirmedRange;
 use super::{ClockReading, Gate};
 
@@ -163,11 +164,18 @@ impl Gate {
     /// batch accepts all commands, so the rest of a pipeline of mixed kinds goes there, in one
     /// round trip.
     pub(super) fn choose_batch_kind(&mut self, slot: usize, preferred: BatchKind) -> BatchKind {
+        let batch_kind = self.unsent_batch(slot).map(|batch| batch.kind);
         let client = &self.clients[slot];
-        // The client's last command had to wait for another kind of batch, and more commands follow.
-        let is_mixed = client.needs_other_batch_kind && client.input.buffered_len() > 0;
-        let is_executed =
-            self.unsent_batch(slot).map_or(is_mixed, |batch| batch.kind == BatchKind::Executed);
+        let is_executed = match (batch_kind, client.input.buffered()) {
+            (Some(kind), _) => kind == BatchKind::Executed,
+            (None, []) => false,
+            // A long pipeline shows that it is mixed when a command has to wait for another kind.
+            (None, rest) => {
+                preferred == BatchKind::Executed
+                    || client.needs_other_batch_kind
+                    || needs_other_kind(rest, preferred)
+            }
+        };
         if is_executed { BatchKind::Executed } else { preferred }
     }
 
@@ -206,7 +214,10 @@ impl Gate {
             .iter()
             .rposition(|batch| batch.kind == kind && !batch.is_closed && !batch.is_exclusive);
         // A pipelining client needs space for its next commands too.
-        let can_join = |batch: &Batch| fits(batch) && !(has_more_input && batch.is_half_full());
+        let fits_pipeline = |batch: &Batch| {
+            !batch.is_half_full() && batch.has_capacity_for_call(4 * SMALL_PIPELINE_BYTES)
+        };
+        let can_join = |batch: &Batch| fits(batch) && (!has_more_input || fits_pipeline(batch));
         let Some(index) = last_open.filter(|index| can_join(&queue[*index])) else {
             return Some(self.new_batch(slot, kind, now));
         };

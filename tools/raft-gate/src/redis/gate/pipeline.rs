@@ -43,7 +43,7 @@ pub(super) struct PipelineState {
     has_pipelined_writes: bool,
     /// Whether a `WATCH` has failed, so that its transaction would run unprotected.
     pub(super) has_failed_watch: bool,
-    last_input_at: Time,
+    pub(super) last_input_at: Time,
     /// When [`PACKET_BYTES`] or more last arrived at once, in this or an earlier pipeline. More may
     /// follow such a read, whereas a shorter one is taken to be complete.
     last_full_packet_at: Option<Time>,

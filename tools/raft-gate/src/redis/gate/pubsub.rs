@@ -313,6 +313,12 @@ impl Gate {
                 ));
             }
         }
+        if client.is_on_sentinel_port
+            && change.action == SubscriptionAction::Subscribe
+            && matches!(change.purpose, SubscriptionPurpose::Messages(TopicKind::Pattern))
+        {
+            self.new_pattern_subscribers.insert(id);
+        }
         match change.purpose {
             // As in Redis, an `UNSUBSCRIBE` of a client without subscriptions still gets one reply.
             SubscriptionPurpose::Messages(kind) if change.topics.is_empty() => {

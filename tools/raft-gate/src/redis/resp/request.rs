@@ -126,6 +126,11 @@ impl RequestReader {
         self.input.len()
     }
 
+    /// The buffered bytes. Between two requests, they start with the next one.
+    pub(crate) fn buffered(&self) -> &[u8] {
+        &self.input
+    }
+
     /// The stream offset of the first buffered byte.
     pub(crate) fn position(&self) -> u64 {
         self.received_bytes - self.input.len() as u64

@@ -1,6 +1,6 @@
 //! The event channels of Redis Sentinel, which the gate (the Redis proxy) emulates.
 //!
-//! Events are published only when the *roster*, the leader's list of gates, changes. The first gate
+//! Events are published when the *roster*, the leader's list of gates, changes. The first gate
 //! in the roster is presented to clients as the master. Each gate has a `data` endpoint for Redis
 //! commands, and a `sentinel` endpoint for Sentinel commands.
 
@@ -11,7 +11,7 @@ use raft_wire::{GateEndpoint, GateInfo};
 
 use super::{SentinelSettings, run_id};
 use crate::redis::gate::Gate;
-use crate::redis::gate::clients::Client;
+use crate::redis::gate::clients::{Client, ClientId};
 
 /// The channels on which clients listen for Sentinel's events.
 const EVENT_CHANNELS: [&str; 8] = [
@@ -43,7 +43,7 @@ impl SentinelSettings {
 
 impl Gate {
     /// Replaces the roster, and notifies subscribers of the changes.
-    pub(crate) fn update_roster(&mut self, gates: &[GateInfo]) {
+    pub(super) fn update_roster(&mut self, gates: &[GateInfo]) {
         let Some(master) = gates.first() else { return };
         self.is_roster_stale = false;
         let old_roster = std::mem::replace(&mut self.roster, gates.to_vec());
@@ -59,10 +59,31 @@ impl Gate {
         }
     }
 
+    /// Makes each new pattern subscriber ask for the master. Lettuce does so only after an event,
+    /// and may have missed one while it was reconnecting.
+    ///
+    /// The event is about a sentinel that doesn't exist, since `+switch-master` would make ioredis
+    /// reconnect. It waits for a confirmed master, since Lettuce ignores the events just after one.
+    pub(super) fn prompt_new_subscribers(&mut self) {
+        let Some(master) = self.roster.first().cloned() else { return };
+        let sentinel = GateEndpoint { host: "0.0.0.0".to_owned(), port: 0 };
+        let placeholder = GateInfo { sentinel, ..GateInfo::default() };
+        let subscribers = Vec::from_iter(std::mem::take(&mut self.new_pattern_subscribers));
+        self.send_event(&SentinelEvent::GateLeft(&placeholder), &master, &subscribers);
+    }
+
     fn publish_event(&mut self, event: &SentinelEvent<'_>, master: &GateInfo) {
-        let sentinel_clients = self.clients_on_sentinel_port();
+        self.send_event(event, master, &self.clients_on_sentinel_port());
+    }
+
+    fn send_event(
+        &mut self,
+        event: &SentinelEvent<'_>,
+        master: &GateInfo,
+        recipients: &[ClientId],
+    ) {
         for name in self.settings.sentinel.master_names.clone() {
-            for id in &sentinel_clients {
+            for id in recipients {
                 let client = &self.clients[id.slot];
                 let (channel, payload) = event.to_message(&name, master, client);
                 for message in subscription_messages(client, channel, &payload) {

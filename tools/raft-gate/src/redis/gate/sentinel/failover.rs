@@ -30,7 +30,7 @@ impl Gate {
 
     /// Closes the Sentinel port until the next *roster* (the leader's list of gates) arrives, since
     /// the stale roster might name a failed master.
-    pub(crate) fn on_roster_lost(&mut self) {
+    pub(super) fn on_roster_lost(&mut self) {
         self.is_roster_stale = true;
         for id in self.clients_on_sentinel_port() {
             self.force_reconnect(id);

@@ -7,6 +7,7 @@
 //!
 //! A client's *slot* is its index in `Gate::clients`.
 
+mod confirmation;
 mod events;
 mod failover;
 mod port;
@@ -18,6 +19,7 @@ use raft_ops::config::Address;
 use raft_state::kv::TokenHash;
 use raft_wire::{GateAnnouncement, GateEndpoint, GateInfo};
 
+pub(super) use self::confirmation::{AwaitedRefresh, MasterConfirmation};
 pub(super) use self::failover::MAX_HOSTS;
 use super::clients::Client;
 

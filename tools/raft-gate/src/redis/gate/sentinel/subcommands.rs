@@ -5,8 +5,10 @@
 //! gate of the roster as the master. On the data port, a gate reports itself. A client's *slot* is
 //! its index in `Gate::clients`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use raft_commands::redis::{ArgError, Args, Reply};
+use raft_commands::redis::{ArgError, Args, Reply, truncate_for_error};
 use raft_ops::config::Address;
 use raft_wire::GateInfo;
 
@@ -15,14 +17,22 @@ use crate::redis::command::{help_reply, parse_subcommand};
 use crate::redis::gate::Gate;
 use crate::redis::gate::clients::Client;
 
+const NAME_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 impl Gate {
     pub(crate) fn handle_sentinel_command(
         &mut self,
         slot: usize,
         args: &mut Args<'_>,
     ) -> Result<Reply, ArgError> {
+        let subcommand = parse_subcommand("sentinel", args)?;
+        if let ("sentinel|get-master-addr-by-name" | "sentinel|master", [name]) =
+            (subcommand, args.remaining())
+        {
+            self.warn_of_unknown_name(slot, name);
+        }
         let client = &self.clients[slot];
-        Ok(match parse_subcommand("sentinel", args)? {
+        Ok(match subcommand {
             "sentinel|get-master-addr-by-name" => match self.look_up_master(slot)? {
                 Some(Address { host, port }) => {
                     Reply::Array(vec![Reply::bulk(host), Reply::bulk(port.to_string())])
@@ -30,14 +40,16 @@ impl Gate {
                 None => Reply::NullArray,
             },
             "sentinel|master" => match self.look_up_master(slot)? {
-                Some(address) => self.describe_master(args.next()?, &address),
+                Some(address) => self.describe_master(slot, args.next()?, &address),
                 None => Reply::error("No such master with that name"),
             },
             "sentinel|masters" => match self.look_up_master(slot)? {
                 Some(address) => {
                     let names =
                         self.settings.sentinel.master_names.iter().cloned().map(Bytes::from);
-                    Reply::Array(names.map(|name| self.describe_master(name, &address)).collect())
+                    Reply::Array(
+                        names.map(|name| self.describe_master(slot, name, &address)).collect(),
+                    )
                 }
                 None => Reply::Array(Vec::new()),
             },
@@ -49,6 +61,21 @@ impl Gate {
             // There are no replicas, and the data port lists no other sentinels.
             _ => Reply::Array(Vec::new()),
         })
+    }
+
+    /// The Sentinel port replies for any master name, but its events carry only the configured ones.
+    fn warn_of_unknown_name(&mut self, slot: usize, name: &[u8]) {
+        let client = &self.clients[slot];
+        if client.is_on_sentinel_port
+            && self.now.time >= self.next_name_warning_at
+            && self.settings.sentinel.master_names.iter().all(|known| known.as_bytes() != name)
+        {
+            self.next_name_warning_at = self.now.time + NAME_WARNING_INTERVAL;
+            let detail =
+                "the client will miss fail-overs: add its master name to SentinelNames in [Gate]";
+            let (client, name) = (client.address.as_str(), truncate_for_error(name));
+            log::warn!(client, name = name.as_str(), detail; "sentinel_name_unknown");
+        }
     }
 
     /// Returns the master's address, and records that the client's host uses Sentinel.
@@ -77,17 +104,18 @@ impl Gate {
         self.roster.iter().filter(|gate| self.settings.sentinel.is_other_gate(gate))
     }
 
-    fn describe_master(&self, name: Bytes, address: &Address) -> Reply {
+    fn describe_master(&self, slot: usize, name: Bytes, address: &Address) -> Reply {
         // Clients may require a minimum number of sentinels to monitor a master. The voters fill
         // that role, even if only one gate remains.
         let quorum = self.quorum_size.unwrap_or(1);
         let other_voter_count = 2 * (quorum - 1);
         let other_sentinel_count = self.other_gates().count().max(other_voter_count);
+        let is_doubtful = self.clients[slot].is_on_sentinel_port && !self.is_master_confirmed();
         Reply::map([
             ("name", Reply::Bulk(name)),
             ("ip", Reply::bulk(address.host.clone())),
             ("port", Reply::bulk(address.port.to_string())),
-            ("flags", Reply::bulk("master")),
+            ("flags", Reply::bulk(if is_doubtful { "master,disconnected" } else { "master" })),
             ("role-reported", Reply::bulk("master")),
             ("config-epoch", Reply::bulk("0")),
             ("num-slaves", Reply::bulk("0")),

@@ -293,3 +293,14 @@ fn write_waits_only_for_earlier_subscriptions() {
     harness.feed(late, &encode_pipeline("SUBSCRIBE other"));
     harness.assert_replies(writer, ":1");
 }
+
+#[test]
+fn first_attempt_is_sent_only_if_input_ends_right_after_the_command() {
+    for (delay_ms, replies) in [(1, ":1 *2 $1 l $1 x :1"), (500, ":1 *-1")] {
+        let (mut harness, client) = Harness::with_client();
+        harness.feed(client, &encode_pipeline("RPUSH l x; BLPOP l 1; INCR n"));
+        harness.advance_time(Duration::from_millis(delay_ms));
+        harness.gate.on_input_closed(client.slot, harness.now.time);
+        harness.assert_replies(client, replies);
+    }
+}

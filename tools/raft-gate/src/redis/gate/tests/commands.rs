@@ -361,14 +361,14 @@ fn each_command_uses_cheapest_batch_kind() {
 }
 
 #[test]
-fn mixed_pipeline_takes_two_round_trips() {
+fn long_mixed_pipeline_takes_two_round_trips() {
     let (mut harness, client) = Harness::with_client();
     for (commands, kinds) in [
         ("SET k v; GET k; LPUSH l v", &[BatchKind::Direct, BatchKind::Executed][..]),
         ("GET k; INCR n", &[BatchKind::Read, BatchKind::Executed]),
         ("LPUSH l v; GET k; SET k v", &[BatchKind::Executed]),
     ] {
-        harness.feed(client, &encode_pipeline(commands).repeat(20));
+        harness.serve_once(client, &encode_pipeline(commands).repeat(200));
         assert_eq!(harness.run_batches(), kinds, "{commands}");
     }
 }

@@ -12,6 +12,8 @@ const PIPELINE_PARTS: &[&str] = &[
     "EXISTS x",
     "SCAN 0",
     "PING",
+    // This splits a pipeline into two batches.
+    "UNWATCH",
     "INCR N",
     "APPEND N 1",
     "EVAL INCR,N 0",
@@ -206,7 +208,8 @@ fn command_arriving_before_write_reply_counts_as_pipelined() {
 #[test]
 fn rest_of_pipeline_fails_fast_after_lost_response() {
     let (mut harness, client) = Harness::with_client();
-    harness.feed(client, &encode_pipeline("INCR n; GET x; INCR n"));
+    harness.feed(client, &encode_pipeline("INCR n"));
+    harness.feed(client, &encode_pipeline("GET x; INCR n"));
     assert!(harness.inject_fault(Fault::ResponseLost));
     assert!(harness.next_work().is_none());
     assert_eq!(harness.reply_codes(client), "-UNKNOWN -NOTREADY -NOTREADY");
@@ -251,4 +254,26 @@ fn transaction_aborts_if_pipelined_watch_failed() {
     harness.send(client, &encode_pipeline("WATCH cat"));
     harness.feed(client, &encode_pipeline("MULTI; INCR bot; EXEC"));
     assert_eq!(harness.reply_codes(client), "+OK +QUEUED *1 :1");
+}
+
+#[test]
+fn small_pipeline_is_one_batch_of_the_fastest_kind_that_fits_all_commands() {
+    for (pipeline, kind) in [
+        ("LRANGE q 0 19; LTRIM q 20 -1", BatchKind::Executed),
+        ("GET a; PING; GET b; DEL a", BatchKind::Executed),
+        ("INCR a; GET a", BatchKind::Executed),
+        ("SET a 1; SET a 2 GET", BatchKind::Executed),
+        ("INCR a; EXPIRE a 9 NX", BatchKind::Executed),
+        ("SET a 1; MULTI; SET a 2; EXEC", BatchKind::Executed),
+        ("GET a; EVAL return 0", BatchKind::Executed),
+        ("GET a; SELECT 1; llen q", BatchKind::Read),
+        ("SET a 1; SET b get EX 9; INCR a; INCRBY a 2; PEXPIRE a 9; UNLINK a", BatchKind::Direct),
+    ] {
+        let inline = pipeline.replace("; ", "\n") + "\n";
+        for bytes in [encode_pipeline(pipeline), inline.into_bytes()] {
+            let (mut harness, client) = Harness::with_client();
+            harness.feed(client, &bytes);
+            assert_eq!(harness.run_batches(), [kind], "{pipeline}");
+        }
+    }
 }
