@@ -1,7 +1,9 @@
 //! Tests of `raft-ctl bench` against real nodes.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, Process, assert_contains, binary_path, isolated_command, wait_until,
@@ -98,7 +100,26 @@ fn unsent_requests_are_included_in_latency_histogram() {
     let report =
         run_bench(&cluster, "put --rate 100M --seconds 3 --warm-up 0 --histogram all.hgrm");
     assert_ne!(report["unsent"], 0);
+    assert_ne!(report["generator"]["max_queue_wait_us"], 0);
     assert_eq!(latency_count(&cluster), 300_000_000);
+}
+
+#[test]
+fn pause_of_the_load_generator_is_reported_as_its_own_delay() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    for workload in ["put --rate 500", "put"] {
+        let mut benchmark = start_bench(&cluster, workload);
+        benchmark.freeze();
+        let resume_at = Instant::now() + Duration::from_millis(500);
+        wait_until("the pause to end", || Instant::now() >= resume_at);
+        benchmark.signal(Signal::CONT);
+        wait_for_writes(&cluster);
+        let report = interrupt(benchmark);
+        assert_eq!(report["generator"]["delayed"], true);
+        // A busy host can only lengthen the pause.
+        assert!(report["generator"]["max_stall_us"].as_u64() > Some(400_000), "{report}");
+        assert_contains(&report["warnings"].to_string(), &["the load generator itself stalled"]);
+    }
 }
 
 #[test]
@@ -163,6 +184,10 @@ fn txn_scan_and_watch_workloads_report_expected_counts() {
     let report = run_bench(&cluster, "watch --watchers 4 --requests 200 --histogram all.hgrm");
     assert_has_fields(&report, &json!({"ops": 200, "watch": {"watchers": 4, "events": 800}}));
     assert_eq!(latency_count(&cluster), 800);
+    let export = cluster.ctl("export");
+    let values: HashSet<_> =
+        export.lines().map(|line| parse_report(line)["value"].to_string()).collect();
+    assert_eq!(values.len(), export.lines().count(), "all values should differ");
 }
 
 #[test]

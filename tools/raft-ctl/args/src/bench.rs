@@ -62,25 +62,27 @@ pub struct BenchArgs {
     /// Size of a value, for example 256, 4KiB or 1MiB
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = parse::size)]
     pub value_size: usize,
-    /// Number of distinct keys
-    #[arg(long, value_name = "N", default_value = "100k", value_parser = parse::count)]
-    pub keys: u64,
+    /// Number of distinct keys [default: 100k]
+    #[arg(long, value_name = "N", value_parser = parse::count)]
+    pub keys: Option<u64>,
+    /// Use the keys in order, starting over after --keys; with --requests, --keys defaults to one
+    /// key per put
+    #[arg(long, conflicts_with = "zipf")]
+    pub sequential: bool,
     /// Choose keys from a Zipf distribution with this exponent (default: uniform)
     #[arg(long, value_name = "S", value_parser = parse::zipf_exponent)]
     pub zipf: Option<f64>,
-    /// Measure for this many seconds
-    #[arg(long, value_name = "N", default_value_t = 10,
-          value_parser = clap::value_parser!(u32).range(1..=86_400))]
-    pub seconds: u32,
+    /// Measure for this long, for example 30s or 5m; a bare number means seconds
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse::run_time)]
+    pub seconds: Duration,
     /// Measure this many requests instead, for example 100k; --warm-up then defaults to 0
     #[arg(long, value_name = "N", value_parser = parse::count,
           conflicts_with_all = ["seconds", "max_p99"])]
     pub requests: Option<u64>,
-    /// Run for this many seconds first, without measuring
-    #[arg(long, value_name = "N", default_value_t = 1,
-          default_value_if("requests", ArgPredicate::IsPresent, "0"),
-          value_parser = clap::value_parser!(u32).range(0..=3600))]
-    pub warm_up: u32,
+    /// Run for this long first, without measuring
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse::warm_up_time,
+          default_value_if("requests", ArgPredicate::IsPresent, "0"))]
+    pub warm_up: Duration,
     /// Send this many requests per second (open loop)
     #[arg(long, value_name = "N", value_parser = parse::rate)]
     pub rate: Option<f64>,

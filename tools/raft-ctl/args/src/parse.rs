@@ -26,6 +26,23 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Like [`duration`], but a bare number means seconds.
+pub(super) fn run_time(text: &str) -> Result<Duration, String> {
+    duration(&default_to_seconds(text))
+}
+
+/// Parses a duration from 0 to 1 hour. A bare number means seconds.
+pub(super) fn warm_up_time(text: &str) -> Result<Duration, String> {
+    match duration_with_unit(&default_to_seconds(text))? {
+        time if time > Duration::from_secs(3600) => Err("must be at most 1 hour".to_owned()),
+        time => Ok(time),
+    }
+}
+
+fn default_to_seconds(text: &str) -> String {
+    text.parse::<u64>().map_or_else(|_| text.to_owned(), |seconds| format!("{seconds}s"))
+}
+
 /// Like [`duration`], but also accepts microseconds: `500us`.
 pub(super) fn latency(text: &str) -> Result<Duration, String> {
     match text.strip_suffix("us") {
@@ -142,6 +159,17 @@ mod tests {
         for invalid in ["", "s", "-1s", "0s", "25h", "1 fortnight", "1m30s"] {
             assert!(duration(invalid).is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn benchmark_times_accept_a_unit_and_default_to_seconds() {
+        for (text, millis) in [("2", 2000), ("2s", 2000), ("500ms", 500), ("1m", 60_000)] {
+            assert_eq!(run_time(text), Ok(Duration::from_millis(millis)));
+            assert_eq!(warm_up_time(text), Ok(Duration::from_millis(millis)));
+        }
+        assert_eq!(warm_up_time("0"), Ok(Duration::ZERO));
+        assert!(run_time("0").is_err() && run_time("86401").is_err());
+        assert!(warm_up_time("61m").is_err());
     }
 
     #[test]

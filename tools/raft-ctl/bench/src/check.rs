@@ -16,6 +16,7 @@ use raft_storage::{AccessMode, Disk, DiskFile, FileSystemType, MappedRegion, Rea
 use serde::Serialize;
 
 use crate::limits::{latency_histogram, quantile_us, record_latency};
+use crate::values::{ValueGenerator, ValueTag};
 
 /// The size of a log segment. A node needs free space for at least one open segment and two spares.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -102,15 +103,16 @@ fn measure_disk(directory: &Path, duration: Duration) -> io::Result<(bool, Vec<H
     let mut histograms = Vec::new();
     let mut offset = 0;
     for (_, block_size) in BLOCK_SIZES {
-        let block = vec![0xa5; block_size];
+        let mut blocks = ValueGenerator::new(block_size);
         let mut latencies = latency_histogram();
         let phase_start = Instant::now();
         while phase_start.elapsed() < duration / BLOCK_SIZES.len() as u32 {
             if offset + block_size > SEGMENT_BYTES as usize {
                 offset = 0;
             }
+            let block = blocks.value(ValueTag(latencies.len()));
             let start = Instant::now();
-            region.store(offset, &block)?;
+            region.store(offset, block)?;
             region.sync(offset, block_size)?;
             record_latency(&mut latencies, start.elapsed());
             offset = (offset + block_size).next_multiple_of(BLOCK_ALIGNMENT);

@@ -12,7 +12,8 @@ use raft_state::kv::MAX_KEYS;
 use raft_wire::Consistency;
 use serde::Serialize;
 
-use super::plan::{BenchPlan, DataGenerator, ValueTag};
+use super::plan::{BenchPlan, DataGenerator};
+use super::values::ValueTag;
 
 /// The maximum number of violations that are printed individually.
 const MAX_REPORTED_VIOLATIONS: usize = 10;
@@ -109,9 +110,7 @@ impl WriteLedger {
         let mut remaining = &written_keys[..];
         while !remaining.is_empty() {
             let batch = &remaining[..remaining.len().min(MAX_KEYS as usize)];
-            // Only the key is needed, so the tag doesn't matter.
-            let keys: Vec<Vec<u8>> =
-                batch.iter().map(|key| generator.key_value(*key, ValueTag(0)).0.to_vec()).collect();
+            let keys: Vec<Vec<u8>> = batch.iter().map(|key| generator.key(*key).to_vec()).collect();
             let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
             let values = client.get(&keys)?.answer;
             for (key, value) in batch.iter().zip(&values) {
@@ -131,7 +130,7 @@ impl WriteLedger {
         generator: &mut DataGenerator,
     ) -> Option<Violation> {
         let (acked_index, tag) = self.last_acked_puts[key_number as usize];
-        let quoted_key = output::quote(generator.key_value(key_number, tag).0);
+        let quoted_key = output::quote(generator.key(key_number));
         let Some(value) = value else {
             return Some(Violation::Lost(format!(
                 "{quoted_key} is gone; entry {acked_index} wrote it"

@@ -16,6 +16,7 @@ mod latency;
 mod ledger;
 pub(crate) mod limits;
 mod observer;
+mod overhead;
 mod plan;
 mod plot;
 mod print;
@@ -29,6 +30,7 @@ mod shared;
 mod sparkline;
 mod targets;
 mod timeline;
+mod values;
 mod watchers;
 mod worker;
 
@@ -80,12 +82,16 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
     };
     let cleanup_hint = format!("`{}` deletes the keys", clean::command_line(context));
     if measurement.totals.op_count == 0 {
-        let exit =
-            interrupt.exit_code().ok_or_else(|| runner::all_failed_error(&measurement.totals))?;
+        let exit = interrupt.exit_code().ok_or_else(|| {
+            // Without errors, the generator may never have got to run.
+            let has_errors = measurement.totals.error_count() > 0;
+            let delays = measurement.generator_stats().warnings.into_iter().filter(|_| !has_errors);
+            runner::all_failed_error(&measurement.totals).details(delays)
+        })?;
         output::print_note(&format!("interrupted before anything was measured; {cleanup_hint}"));
         return Ok(exit);
     }
-    let report = BenchReport {
+    let mut report = BenchReport {
         interrupted: interrupt.is_triggered(),
         search,
         per_second: args.per_second.then(|| measurement.second_summaries.clone()),
@@ -95,6 +101,7 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
             .transpose()?,
         ..BenchReport::new(&measurement, &cluster, limits)
     };
+    report.warnings.extend(report.search.as_ref().and_then(RateSearch::warning));
     if out.is_json() {
         out.print_json(&report)?;
     } else {
@@ -102,7 +109,12 @@ pub fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit
         out.print_line(cleanup_hint)?;
     }
     write_histogram_and_plot(args, &report, &measurement)?;
-    Ok(exit_code(&report, &interrupt))
+    let exit = exit_code(&report, &interrupt);
+    let Some(error) = runner::mostly_failed_error(&measurement.totals) else { return Ok(exit) };
+    out.flush()?;
+    // The report remains the only JSON object.
+    error.report(false);
+    Ok(if exit == Exit::Success { error.exit_code() } else { exit })
 }
 
 fn exit_code(report: &BenchReport, interrupt: &InterruptHandler) -> Exit {

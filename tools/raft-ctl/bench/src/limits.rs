@@ -10,6 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 
 /// The latency of a durable write, and the throughput of such writes.
@@ -95,12 +97,15 @@ fn run_writers(
 ) -> io::Result<Vec<(Histogram<u64>, Duration)>> {
     let run_writer = |writer_id| {
         let file = create_scratch_file(directory, writer_id)?;
-        let bytes = vec![0xa5; size];
+        // Repeated bytes would flatter a disk that compresses.
+        let mut noise = vec![0_u8; LARGE_WRITE_BYTES];
+        SmallRng::seed_from_u64(u64::from(writer_id)).fill(&mut noise[..]);
         let mut latencies = latency_histogram();
         let run_start = Instant::now();
         while run_start.elapsed() < MEASUREMENT_DURATION {
+            let offset = latencies.len() * size as u64 % SCRATCH_FILE_BYTES;
             let start = Instant::now();
-            file.write_all_at(&bytes, latencies.len() * size as u64 % SCRATCH_FILE_BYTES)?;
+            file.write_all_at(&noise[offset as usize % LARGE_WRITE_BYTES..][..size], offset)?;
             file.sync_data()?;
             record_latency(&mut latencies, start.elapsed());
         }

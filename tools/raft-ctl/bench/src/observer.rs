@@ -190,7 +190,12 @@ impl ClusterObserver {
             let view = Arc::downgrade(&view);
             thread::Builder::new().name("observer".to_owned()).spawn(move || {
                 loop {
-                    let status = client.status().ok();
+                    let sent_at = Instant::now();
+                    let mut status = client.status().ok();
+                    // A timeout that is noticed this late means that this process was paused.
+                    if status.is_none() && sent_at.elapsed() > STATUS_TIMEOUT * 3 / 2 {
+                        status = client.status().ok();
+                    }
                     let Some(view) = view.upgrade() else { return };
                     ClusterObserver { view }.record_status(position, status);
                     thread::sleep(POLL_INTERVAL);

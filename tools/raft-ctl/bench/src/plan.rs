@@ -11,9 +11,12 @@ use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
 use super::timeline::LatencyKind;
+use super::values::{ValueGenerator, ValueTag};
 
 /// The prefix of all keys.
 pub(super) const KEY_PREFIX: &[u8] = b"bench:";
+
+const DEFAULT_KEY_COUNT: u64 = 100_000;
 
 /// A prime far larger than any key count. Multiplying by it scatters the hot keys across the key
 /// space.
@@ -41,6 +44,8 @@ pub(super) struct BenchPlan {
     pub(super) zipf: Option<f64>,
     /// Whether keys are used in order instead of at random.
     pub(super) is_sequential: bool,
+    /// Whether the run only writes the keys for a later run.
+    pub(super) is_preload: bool,
     pub(super) keys_per_request: u32,
     pub(super) watcher_count: u16,
     /// Whether each connection writes in a session.
@@ -67,7 +72,8 @@ impl BenchPlan {
         consistency: Consistency,
         timeout: Duration,
     ) -> Result<BenchPlan, CliError> {
-        check_sizes(args)?;
+        let key_count = args.keys.unwrap_or_else(|| default_key_count(args));
+        check_sizes(args, key_count)?;
         let read_ratio = match args.operation {
             Workload::Put | Workload::Txn | Workload::Watch | Workload::Clean => 0.0,
             Workload::Get | Workload::Scan => 1.0,
@@ -80,7 +86,7 @@ impl BenchPlan {
         };
         let duration = match args.requests {
             Some(_) => MAX_RUN_DURATION,
-            None => Duration::from_secs(u64::from(args.seconds)),
+            None => args.seconds,
         };
         let plan = BenchPlan {
             workload: args.operation,
@@ -88,15 +94,16 @@ impl BenchPlan {
             pipeline_depth: args.depth,
             key_bytes: args.key_size,
             value_bytes: args.value_size,
-            key_count: args.keys,
+            key_count,
             zipf: args.zipf,
-            is_sequential: false,
-            keys_per_request: u64::from(keys_per_request).min(args.keys) as u32,
+            is_sequential: args.sequential,
+            is_preload: false,
+            keys_per_request: u64::from(keys_per_request).min(key_count) as u32,
             watcher_count: if args.operation == Workload::Watch { args.watchers } else { 0 },
             uses_sessions: args.session,
             request_count: args.requests,
             duration,
-            warm_up: Duration::from_secs(u64::from(args.warm_up)),
+            warm_up: args.warm_up,
             rate: args.rate,
             read_ratio,
             thread_count: args.threads.min(args.clients),
@@ -139,6 +146,7 @@ impl BenchPlan {
             read_ratio: 0.0,
             rate: None,
             is_sequential: true,
+            is_preload: true,
             keys_per_request: 1,
             uses_sessions: false,
             request_count: Some(self.key_count),
@@ -195,12 +203,21 @@ fn key_digits(key_count: u64) -> usize {
     (key_count - 1).to_string().len()
 }
 
-fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
-    let min_key_size = KEY_PREFIX.len() + key_digits(args.keys);
+/// Without `--keys`, a fixed number of sequential writes gets one key per put.
+fn default_key_count(args: &BenchArgs) -> u64 {
+    match (args.requests.filter(|_| args.sequential), args.operation) {
+        (Some(requests), Workload::Put | Workload::Watch) => requests,
+        (Some(requests), Workload::Txn) => requests.saturating_mul(args.txn_keys.into()),
+        _ => DEFAULT_KEY_COUNT,
+    }
+}
+
+fn check_sizes(args: &BenchArgs, key_count: u64) -> Result<(), CliError> {
+    let min_key_size = KEY_PREFIX.len() + key_digits(key_count);
     if args.key_size < min_key_size {
         let message = format!("--key-size {} is too small", args.key_size);
         return Err(CliError::usage(message)
-            .hint(format!("{} keys need at least {min_key_size} bytes each", args.keys)));
+            .hint(format!("{key_count} keys need at least {min_key_size} bytes each")));
     }
     let max_key_size = MAX_KEY_BYTES as usize;
     if args.key_size > max_key_size {
@@ -210,7 +227,7 @@ fn check_sizes(args: &BenchArgs) -> Result<(), CliError> {
         let max_value_size = MAX_COMMAND_BYTES / 2;
         return Err(CliError::usage(format!("--value-size may be at most {max_value_size}")));
     }
-    if args.check && args.keys > MAX_CHECKED_KEYS {
+    if args.check && key_count > MAX_CHECKED_KEYS {
         return Err(CliError::usage(format!("--check supports at most {MAX_CHECKED_KEYS} keys")));
     }
     Ok(())
@@ -226,19 +243,6 @@ pub(super) enum RoutingPolicy {
     RoundRobin,
 }
 
-/// The leading bytes of a value, which identify the write. The remaining bytes are the same in all
-/// values.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct ValueTag(pub(super) u64);
-
-impl ValueTag {
-    const BYTES: usize = size_of::<u64>();
-
-    pub(super) fn from_value(value: &[u8]) -> Option<ValueTag> {
-        value.first_chunk().map(|bytes| ValueTag(u64::from_le_bytes(*bytes)))
-    }
-}
-
 /// Generates keys, values and random choices. It is deterministic for a given seed.
 pub(super) struct DataGenerator {
     rng: SmallRng,
@@ -247,16 +251,13 @@ pub(super) struct DataGenerator {
     key: Vec<u8>,
     /// The offset in `key` at which the zero padding ends and the key number starts.
     number_offset: usize,
-    value: Vec<u8>,
+    values: ValueGenerator,
 }
 
 impl DataGenerator {
     pub(super) fn new(plan: &BenchPlan, seed: u64) -> DataGenerator {
         let mut key = vec![b'0'; plan.key_bytes];
         key[..KEY_PREFIX.len()].copy_from_slice(KEY_PREFIX);
-        // Use a fixed seed, so that all threads generate the same values.
-        let mut value = vec![0; plan.value_bytes];
-        SmallRng::seed_from_u64(0).fill(&mut value[..]);
         let zipf = plan.zipf.map(|exponent| {
             Zipf::new(plan.key_count as f64, exponent)
                 .expect("the key count is positive and the exponent is not negative")
@@ -268,7 +269,7 @@ impl DataGenerator {
             zipf,
             key,
             number_offset,
-            value,
+            values: ValueGenerator::new(plan.value_bytes),
         }
     }
 
@@ -289,17 +290,20 @@ impl DataGenerator {
         ValueTag(self.rng.random())
     }
 
-    /// Returns the key with the given number and the value with the given tag.
-    pub(super) fn key_value(&mut self, number: u64, tag: ValueTag) -> (&[u8], &[u8]) {
+    /// Returns the key with the given number.
+    pub(super) fn key(&mut self, number: u64) -> &[u8] {
         let mut rest = number;
         for digit in self.key[self.number_offset..].iter_mut().rev() {
             *digit = b'0' + (rest % 10) as u8;
             rest /= 10;
         }
-        let tag = tag.0.to_le_bytes();
-        let tag_len = self.value.len().min(tag.len());
-        self.value[..tag_len].copy_from_slice(&tag[..tag_len]);
-        (&self.key, &self.value)
+        &self.key
+    }
+
+    /// Returns the key with the given number and the value with the given tag.
+    pub(super) fn key_value(&mut self, number: u64, tag: ValueTag) -> (&[u8], &[u8]) {
+        self.key(number);
+        (&self.key, self.values.value(tag))
     }
 }
 

@@ -20,6 +20,9 @@ const MAX_LISTED_EVENTS: usize = 8;
 /// The column at which the values start.
 const VALUE_COLUMN: usize = 14;
 
+const CLOSED_LOOP_NOTE: &str = "closed loop: clients wait for replies, so the percentiles hide \
+                                stalls of the cluster (coordinated omission); --rate shows them";
+
 impl LatencySummary {
     fn describe(&self) -> String {
         format!(
@@ -64,11 +67,12 @@ pub(super) fn print_step(step: &SearchStep, out: &mut Output) -> Result<(), CliE
         StepVerdict::Errors => styled(WARNING_STYLE, "errors"),
         StepVerdict::FellBehind => styled(WARNING_STYLE, "fell behind"),
     };
+    let cause = if step.generator_delayed { " (generator delayed)" } else { "" };
     let target_rate = format_rounded(step.rate);
     let actual_rate = format_rounded(step.ops_per_second);
     let p99 = format_micros(step.p99_us);
     out.print_line(format!(
-        "{target_rate:>9}/s requested  {actual_rate:>9}/s done  p99 {p99:>7}  {verdict}"
+        "{target_rate:>9}/s requested  {actual_rate:>9}/s done  p99 {p99:>7}  {verdict}{cause}"
     ))?;
     out.flush()
 }
@@ -104,6 +108,9 @@ impl BenchReport {
         self.print_readback_check(out)?;
         self.print_per_second(out)?;
         self.print_limits(out)?;
+        if self.closed_loop {
+            out.print_wrapped(&format!("note: {CLOSED_LOOP_NOTE}"), 2)?;
+        }
         for warning in &self.warnings {
             out.print_wrapped(&format!("{} {warning}", styled(WARNING_STYLE, "warning:")), 2)?;
         }
@@ -132,7 +139,10 @@ impl BenchReport {
     /// Other conditions that influence the result.
     pub(super) fn format_conditions(&self) -> String {
         let zipf = self.zipf.map_or(String::new(), |exponent| format!(" by Zipf ({exponent})"));
-        let mut parts = vec![format!("{}{zipf}", output::pluralize(self.keys, "key", "keys"))];
+        let order = if self.sequential { " in order" } else { "" };
+        let load = if self.closed_loop { "closed loop" } else { "open loop" };
+        let keys = output::pluralize(self.keys, "key", "keys");
+        let mut parts = vec![format!("{load}, {keys}{zipf}{order}")];
         let reads = match (self.consistency, self.lease_reads) {
             ("lease", Some(false)) => "linearizable reads".to_owned(),
             ("lease", None) => "lease or linearizable reads".to_owned(),
@@ -147,7 +157,7 @@ impl BenchReport {
         }
         parts.extend(self.session.then(|| "with sessions".to_owned()));
         parts.extend(self.storage.map(|storage| format!("log {storage}")));
-        parts.push(format!("{:.0} s of warm-up before", self.warm_up_seconds));
+        parts.push(format!("{} s of warm-up before", self.warm_up_seconds));
         parts.join(", ")
     }
 
@@ -155,6 +165,9 @@ impl BenchReport {
         let suffix =
             if self.interrupted && self.search.is_none() { ", then interrupted" } else { "" };
         out.print_line(format!("  requests    {}{suffix}", output::format_count(self.ops)))?;
+        if self.read_ratio > 0.0 {
+            out.print_line(format!("  misses      {}", output::format_count(self.misses)))?;
+        }
         let rate = styled(BOLD, format_rounded(self.ops_per_second));
         let key_rate = match self.keys_per_request {
             1 => String::new(),

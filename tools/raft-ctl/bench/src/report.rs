@@ -12,13 +12,11 @@ use super::latency::LatencySummary;
 use super::ledger::VerificationResult;
 use super::limits::{DiskLimits, LoopbackLimits, round_to_tenth};
 use super::observer::ClusterEvent;
+use super::overhead::GeneratorStats;
 use super::plan::BenchPlan;
 use super::runner::Measurement;
 use super::search::RateSearch;
 use super::timeline::{LatencyKind, SecondSummary};
-
-/// Above this CPU utilization, a worker thread is considered the bottleneck.
-const BOTTLENECK_UTILIZATION: f64 = 0.9;
 
 /// The result, as `--json` prints it.
 #[derive(Clone, Debug, Serialize)]
@@ -67,6 +65,13 @@ pub(super) struct BenchReport {
     pub(super) generator: GeneratorStats,
     pub(super) requests: Option<u64>,
     pub(super) session: bool,
+    pub(super) sequential: bool,
+    /// Whether each request waited for the reply to an earlier one, instead of following a schedule.
+    pub(super) closed_loop: bool,
+    /// The reads that found no key. They are included in `ops`.
+    pub(super) misses: u64,
+    /// The requests that never succeeded. They aren't included in `ops`.
+    pub(super) failed: u64,
     pub(super) keys_per_request: u32,
     pub(super) keys_per_second: f64,
     /// The number of failed attempts that were retried.
@@ -109,16 +114,6 @@ pub(super) struct LimitRatios {
     pub(super) bandwidth: f64,
 }
 
-/// The resource usage of the load generator itself.
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct GeneratorStats {
-    pub(super) threads: u16,
-    /// The CPU utilization of the busiest thread, from 0 to 1.
-    pub(super) busy_share: f64,
-    pub(super) bottleneck: bool,
-    pub(super) debug_build: bool,
-}
-
 impl LimitRatios {
     pub(super) fn compute(
         latency: &LatencySummary,
@@ -136,18 +131,6 @@ impl LimitRatios {
     }
 }
 
-impl GeneratorStats {
-    pub(super) fn new(threads: u16, cpu_utilization: f64) -> GeneratorStats {
-        let cpu_utilization = (cpu_utilization * 1000.0).round() / 1000.0;
-        GeneratorStats {
-            threads,
-            busy_share: cpu_utilization,
-            bottleneck: cpu_utilization > BOTTLENECK_UTILIZATION,
-            debug_build: cfg!(debug_assertions),
-        }
-    }
-}
-
 impl BenchReport {
     pub(super) fn new(
         measurement: &Measurement,
@@ -159,7 +142,7 @@ impl BenchReport {
         let has_watchers = plan.watcher_count > 0;
         let latency = LatencySummary::from_histogram(&measurement.latencies());
         let keys_per_second = measurement.per_second(totals.key_count);
-        let value_bytes_per_second = round_to_tenth(keys_per_second * plan.value_bytes as f64);
+        let value_bytes_per_second = round_to_tenth(measurement.per_second(totals.value_bytes));
         let ratios = LimitRatios::compute(&latency, value_bytes_per_second, &limits);
         let report = BenchReport {
             v: output::JSON_VERSION,
@@ -195,9 +178,13 @@ impl BenchReport {
             check: None,
             limits,
             shares: ratios.filter(|_| matches!(plan.workload, Workload::Put | Workload::Txn)),
-            generator: GeneratorStats::new(plan.thread_count, worker_stats.cpu_utilization),
+            generator: measurement.generator_stats(),
             requests: plan.request_count,
             session: plan.uses_sessions,
+            sequential: plan.is_sequential,
+            closed_loop: plan.rate.is_none(),
+            misses: totals.miss_count,
+            failed: totals.failed_count,
             keys_per_request: plan.keys_per_request,
             keys_per_second: round_to_tenth(keys_per_second),
             retries: worker_stats.retry_count,
@@ -226,14 +213,20 @@ impl BenchReport {
         if plan.consistency == Consistency::Lease && plan.read_ratio > 0.0 {
             warnings.extend(self.lease_warning().map(str::to_owned));
         }
-        if self.generator.bottleneck {
+        if self.failed > 0 {
             warnings.push(format!(
-                "the load generator was busy {:.0} % of the time and limited the result: use \
-                 --threads {}",
-                self.generator.busy_share * 100.0,
-                self.generator.threads + 1
+                "{} of {} requests failed; the throughput counts only the others",
+                output::format_count(self.failed),
+                output::format_count(self.failed + self.ops)
             ));
         }
+        if self.misses > 0 {
+            warnings.push(format!(
+                "{} found no key, which is cheaper than reading a value",
+                output::pluralize(self.misses, "read", "reads")
+            ));
+        }
+        warnings.extend_from_slice(&self.generator.warnings);
         if self.unsent > 0 {
             warnings.push(format!(
                 "{} requests were due and couldn't be sent: more than --clients x --depth would \
@@ -271,12 +264,6 @@ impl BenchReport {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-
-    #[test]
-    fn busy_generator_is_reported_as_bottleneck() {
-        assert!(GeneratorStats::new(1, 0.95).bottleneck);
-        assert!(!GeneratorStats::new(1, 0.5).bottleneck);
-    }
 
     #[test]
     fn ratios_compare_result_with_host_limits() {

@@ -13,8 +13,13 @@ use raft_state::kv::{
 use raft_wire::{LeaderHint, RejectionCode, ReplyBody};
 
 use super::ledger::PutRecord;
-use super::plan::{BenchPlan, DataGenerator, KEY_PREFIX, ValueTag};
+use super::plan::{BenchPlan, DataGenerator, KEY_PREFIX};
 use super::timeline::LatencyKind;
+use super::values::ValueTag;
+
+/// The size of the response to a get of one existing key, without the value: tag, count, presence
+/// flag, version, modification index and value length. The response for a missing key is shorter.
+const GET_OVERHEAD_BYTES: usize = 1 + 4 + 1 + 8 + 8 + 4;
 
 /// The parameters from which a request is encoded, both initially and for retries.
 #[derive(Clone, Copy)]
@@ -35,6 +40,8 @@ pub(super) struct Completion {
     pub(super) index: Index,
     /// The number of keys read or written.
     pub(super) key_count: u64,
+    /// The size of the values written or received. `None` for a miss: a read that found no key.
+    pub(super) value_bytes: Option<usize>,
 }
 
 /// The error of a failed attempt.
@@ -98,16 +105,16 @@ impl BenchRequest {
         }
     }
 
-    /// Builds a get or a scan. Only the generated key is used, so the value tag is arbitrary.
+    /// Builds a get or a scan.
     fn build_query<'a>(&self, plan: &BenchPlan, generator: &'a mut DataGenerator) -> Query<'a> {
         if plan.workload != Workload::Scan {
-            let (key, _) = generator.key_value(self.key_number, ValueTag(0));
+            let key = generator.key(self.key_number);
             return Query::Get { keys: vec![key] };
         }
         let limit = plan.keys_per_request;
         // Limit the start key, so that the scan doesn't run out of keys.
         let start_key_count = plan.key_count - u64::from(limit) + 1;
-        let (from, _) = generator.key_value(self.key_number % start_key_count, ValueTag(0));
+        let from = generator.key(self.key_number % start_key_count);
         Query::Scan(Scan { prefix: KEY_PREFIX, from, limit, ..Scan::ALL })
     }
 
@@ -131,7 +138,9 @@ impl BenchRequest {
     /// The puts that the request performs.
     pub(super) fn puts(&self, plan: &BenchPlan) -> impl Iterator<Item = PutRecord> + use<> {
         let tag = self.value_tag;
-        plan.written_keys(self.key_number).map_while(move |key| Some(PutRecord { key, tag: tag? }))
+        plan.written_keys(self.key_number)
+            .zip(0..)
+            .map_while(move |(key, step)| Some(PutRecord { key, tag: tag?.for_step(step) }))
     }
 }
 
@@ -141,6 +150,13 @@ pub(super) fn interpret_reply(
 ) -> Result<Completion, AttemptError> {
     let (index, response) = match reply {
         ReplyBody::Done { at: log_id, answer: response } => (log_id.index, response),
+        // Decoding the response to a get would cost an allocation.
+        ReplyBody::Answer { read_index, answer: response, .. }
+            if plan.workload != Workload::Scan =>
+        {
+            let value_bytes = response.len().checked_sub(GET_OVERHEAD_BYTES);
+            return Ok(Completion { index: *read_index, key_count: 1, value_bytes });
+        }
         ReplyBody::Answer { read_index, answer: response, .. } => (*read_index, response),
         ReplyBody::Refused { code, leader, text } => {
             return Err(AttemptError {
@@ -153,17 +169,21 @@ pub(super) fn interpret_reply(
         }
         _ => return Err(AttemptError::unknown_outcome("unknown")),
     };
-    // The state machine never rejects a plain put or get, so there is no need to decode the
-    // response.
+    // The state machine never rejects a plain put, so there is no need to decode the response.
     if !plan.uses_sessions && !matches!(plan.workload, Workload::Txn | Workload::Scan) {
-        return Ok(Completion { index, key_count: 1 });
+        return Ok(Completion { index, key_count: 1, value_bytes: Some(plan.value_bytes) });
     }
-    let key_count = match Response::decode(response) {
+    let (key_count, value_bytes) = match Response::decode(response) {
         Ok(Response::Refused(rejection)) => return Err(AttemptError::permanent(rejection.name())),
-        Ok(Response::Page { items, .. }) => items.len(),
-        Ok(Response::Transacted { answers, .. }) => answers.len(),
-        Ok(_) => 1,
+        Ok(Response::Page { items, .. }) => {
+            let sizes = items.iter().map(|item| item.value.map_or(0, <[u8]>::len));
+            (items.len(), sizes.reduce(|sum, size| sum + size))
+        }
+        Ok(Response::Transacted { answers, .. }) => {
+            (answers.len(), Some(answers.len() * plan.value_bytes))
+        }
+        Ok(_) => (1, Some(plan.value_bytes)),
         Err(_) => return Err(AttemptError::permanent("unknown")),
     };
-    Ok(Completion { index, key_count: key_count as u64 })
+    Ok(Completion { index, key_count: key_count as u64, value_bytes })
 }

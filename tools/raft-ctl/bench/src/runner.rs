@@ -19,6 +19,7 @@ use super::cluster::{TargetCluster, read_log_time};
 use super::interrupt::InterruptHandler;
 use super::ledger::WriteLedger;
 use super::observer::ClusterEvent;
+use super::overhead::{CpuSample, GeneratorStats};
 use super::plan::BenchPlan;
 use super::shared::SharedState;
 use super::timeline::{IntervalStats, SecondSummary, Timeline};
@@ -49,6 +50,11 @@ pub(super) struct Measurement {
 impl Measurement {
     pub(super) fn latencies(&self) -> Histogram<u64> {
         self.totals.latencies(self.plan.latency_kinds())
+    }
+
+    pub(super) fn generator_stats(&self) -> GeneratorStats {
+        let WorkerStats { overhead, duration, .. } = &self.worker_stats;
+        GeneratorStats::new(overhead, self.plan.thread_count, *duration, &self.latencies())
     }
 
     /// Converts a count into a rate over the measured period.
@@ -142,8 +148,12 @@ impl BenchRunner<'_> {
         }
         let recorder = &Mutex::new(timeline.new_recorder(shared.window));
         thread::scope(|scope| {
-            let spawn_watcher =
-                |watcher: Watcher| spawn(scope, "watcher", || watcher.run(shared, recorder));
+            let spawn_watcher = |watcher: Watcher| {
+                spawn(scope, "watcher", || {
+                    let cpu_before = CpuSample::now();
+                    (watcher.run(shared, recorder), cpu_before.usage_since())
+                })
+            };
             let threads: io::Result<Vec<_>> = watchers.into_iter().map(spawn_watcher).collect();
             let result = threads
                 .and_then(|threads| Ok((threads, self.run_workers(plan, shared, timeline)?)));
@@ -151,8 +161,12 @@ impl BenchRunner<'_> {
             let last_index =
                 result.as_ref().map_or(Index::ZERO, |(_, outcome)| outcome.worker_stats.last_index);
             shared.load_end.get_or_init(|| (Instant::now(), last_index));
-            let (threads, outcome) = result?;
-            Ok(RunOutcome { watch_event_count: threads.into_iter().map(join).sum(), ..outcome })
+            let (threads, mut outcome) = result?;
+            for (event_count, cpu_usage) in threads.into_iter().map(join) {
+                outcome.watch_event_count += event_count;
+                outcome.worker_stats.overhead.cpu.merge(cpu_usage);
+            }
+            Ok(outcome)
         })
     }
 
@@ -191,17 +205,21 @@ impl BenchRunner<'_> {
     ) -> RunOutcome {
         let window = shared.window;
         let mut progress = match plan.request_count {
-            Some(key_count) if plan.is_sequential => Progress::preload(key_count),
+            Some(key_count) if plan.is_preload => Progress::preload(key_count),
             Some(request_count) => Progress::steps(request_count),
             None => Progress::time(window.end - window.start),
         };
         let mut prev_completed = 0;
         let mut last_response_at = window.start;
         let mut has_stalled = false;
+        let mut checked_at = window.start;
         while !is_finished() {
             thread::sleep(PROGRESS_INTERVAL);
             timeline.merge_received();
             let now = Instant::now();
+            // A pause of this process isn't silence of the cluster.
+            last_response_at += (now - checked_at).saturating_sub(2 * PROGRESS_INTERVAL);
+            checked_at = now;
             let completed_count = shared.completed_count.load(Ordering::Relaxed);
             let rate = (completed_count - prev_completed) as f64 / PROGRESS_INTERVAL.as_secs_f64();
             let phase = if now < window.warm_up_end { "  warming up" } else { "" };
@@ -268,11 +286,17 @@ fn check_for_stall(
 }
 
 fn stalled_error(completed_count: u64, elapsed: Duration, totals: &IntervalStats) -> CliError {
+    let (code, problem) = match most_frequent_code(totals) {
+        Some(
+            code @ (ErrorCode::DiskFull | ErrorCode::MemoryFull | ErrorCode::PermissionDenied),
+        ) => (code, "began to reject all requests"),
+        _ => (ErrorCode::TimedOut, "stopped responding"),
+    };
     let message = format!(
-        "the cluster stopped responding {} after the start; there is no result",
+        "the cluster {problem} {} after the start; there is no result",
         output::format_duration(elapsed)
     );
-    CliError::new(ErrorCode::TimedOut, message)
+    CliError::new(code, message)
         .detail(format!("{} requests had completed by then", output::format_count(completed_count)))
         .details(format_error_counts(totals))
         .hint("`raft-ctl health` shows what is wrong; `raft-ctl bench clean` deletes the keys")
@@ -283,13 +307,24 @@ fn generator_error(error: &io::Error) -> CliError {
         .hint("each connection needs a file descriptor: see `ulimit -n`")
 }
 
+/// Returns an error if more requests have failed than succeeded.
+pub(super) fn mostly_failed_error(totals: &IntervalStats) -> Option<CliError> {
+    (totals.failed_count > totals.op_count).then(|| {
+        let code = most_frequent_code(totals).unwrap_or(ErrorCode::TimedOut);
+        CliError::new(code, "most requests failed, so the result isn't valid")
+            .details(format_error_counts(totals))
+            .hint("`raft-ctl health` shows what is wrong")
+    })
+}
+
+fn most_frequent_code(totals: &IntervalStats) -> Option<ErrorCode> {
+    let (name, _) = totals.errors_by_code.iter().max_by_key(|(_, count)| **count)?;
+    ErrorCode::from_name(name)
+}
+
 pub(super) fn all_failed_error(totals: &IntervalStats) -> CliError {
     // If all requests failed with the same code, report that code.
-    let mut names = totals.errors_by_code.keys();
-    let code = names
-        .next()
-        .filter(|_| totals.errors_by_code.len() == 1)
-        .and_then(|name| ErrorCode::from_name(name));
+    let code = most_frequent_code(totals).filter(|_| totals.errors_by_code.len() == 1);
     let hint = match code {
         Some(ErrorCode::TooLarge) => "see --value-size, and MaxValueSize in raft.ini",
         _ => "`raft-ctl health` shows what is wrong",

@@ -40,6 +40,8 @@ pub(super) struct SearchStep {
     pub(super) ops_per_second: f64,
     pub(super) p99_us: f64,
     pub(super) verdict: StepVerdict,
+    /// Whether the load generator itself has distorted this step.
+    pub(super) generator_delayed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -111,6 +113,7 @@ impl RateSearch {
             ops_per_second: round_to_tenth(measurement.per_second(total.op_count)),
             p99_us,
             verdict,
+            generator_delayed: measurement.generator_stats().delayed,
         }
     }
 
@@ -125,6 +128,14 @@ impl RateSearch {
     /// rates below a failed one.
     pub(super) fn lowest_failed_rate(&self) -> Option<f64> {
         self.steps.iter().rfind(|step| step.verdict != StepVerdict::Ok).map(|step| step.rate)
+    }
+
+    /// Returns a warning if the load generator may have caused the failure that limits the result.
+    pub(super) fn warning(&self) -> Option<String> {
+        let step = self.steps.iter().rfind(|step| step.verdict != StepVerdict::Ok)?;
+        let text = "the load generator itself was delayed at the lowest rate that failed, so \
+                    the cluster may sustain more";
+        step.generator_delayed.then(|| text.to_owned())
     }
 
     /// Raises or halves the rate until one has passed and one has failed, and then bisects. Returns
@@ -152,7 +163,13 @@ mod tests {
         let mut next = Some(initial_rate);
         while let Some(rate) = next {
             let verdict = if rate <= capacity { StepVerdict::Ok } else { StepVerdict::TooSlow };
-            search.record_step(SearchStep { rate, ops_per_second: rate, p99_us: 0.0, verdict });
+            search.record_step(SearchStep {
+                rate,
+                ops_per_second: rate,
+                p99_us: 0.0,
+                verdict,
+                generator_delayed: false,
+            });
             next = search.next_rate();
         }
         (search.steps.iter().map(|step| step.rate as u64).collect(), search.rate)

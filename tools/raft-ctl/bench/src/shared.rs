@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use raft_model::{Index, LogTime};
 
-use super::plan::{BenchPlan, ValueTag};
+use super::plan::BenchPlan;
 use super::timeline::RunWindow;
+use super::values::ValueTag;
 
 /// How long to wait for in-flight requests and watch events at the end of a run.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,7 +23,8 @@ pub(super) struct SharedState {
     pub(super) should_stop: AtomicBool,
     /// The time at which the load ended, and the index of its last acknowledged write.
     pub(super) load_end: OnceLock<(Instant, Index)>,
-    /// The number of requests that the threads have claimed, if the plan has a fixed request count.
+    /// The number of requests that the threads have claimed, if the plan has a fixed request count
+    /// or sequential keys.
     claimed_count: AtomicU64,
     /// Distinguishes the timestamps of this run from other values.
     salt: u64,

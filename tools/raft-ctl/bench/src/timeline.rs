@@ -44,6 +44,13 @@ pub(super) struct IntervalStats {
     pub(super) op_count: u64,
     /// The number of keys read or written.
     pub(super) key_count: u64,
+    /// The size of the values written or received.
+    pub(super) value_bytes: u64,
+    /// The number of reads that found no key. They are included in `op_count`.
+    pub(super) miss_count: u64,
+    /// The number of requests that never succeeded.
+    pub(super) failed_count: u64,
+    /// The failed attempts, including retried ones.
     pub(super) errors_by_code: BTreeMap<&'static str, u64>,
 }
 
@@ -54,6 +61,9 @@ impl IntervalStats {
         }
         self.op_count += other.op_count;
         self.key_count += other.key_count;
+        self.value_bytes += other.value_bytes;
+        self.miss_count += other.miss_count;
+        self.failed_count += other.failed_count;
         for (code, count) in other.errors_by_code {
             *self.errors_by_code.entry(code).or_default() += count;
         }
@@ -120,11 +130,20 @@ impl StatsRecorder {
         }
     }
 
-    /// Counts a request that has read or written this many keys.
-    pub(super) fn record_completion(&mut self, key_count: u64) {
+    /// Counts a request that has read or written this many keys. A miss has no `value_bytes`.
+    pub(super) fn record_completion(&mut self, key_count: u64, value_bytes: Option<usize>) {
         if self.second != WARM_UP_SECOND && !self.is_past_end {
             self.stats.op_count += 1;
             self.stats.key_count += key_count;
+            self.stats.value_bytes += value_bytes.unwrap_or(0) as u64;
+            self.stats.miss_count += u64::from(value_bytes.is_none());
+        }
+    }
+
+    /// Counts a request that hasn't succeeded and won't be retried.
+    pub(super) fn record_failure(&mut self) {
+        if self.second != WARM_UP_SECOND {
+            self.stats.failed_count += 1;
         }
     }
 
@@ -234,7 +253,7 @@ mod tests {
             for &end in end_times {
                 recorder.advance(start + Duration::from_millis(end));
                 recorder.record_latency(LatencyKind::Write, Duration::from_micros(end / 100), 1);
-                recorder.record_completion(2);
+                recorder.record_completion(2, Some(0));
                 timeline.merge_received();
             }
         }

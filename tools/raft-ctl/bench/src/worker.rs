@@ -13,11 +13,11 @@ use std::{io, thread};
 use mio::{Events, Poll, Token};
 use raft_client::{HandshakeOptions, ReplyReader};
 use raft_model::{Index, StartNumber};
-use rustix::time::{ClockId, clock_gettime};
 
 use super::cluster::TargetCluster;
 use super::connection::BenchConnection;
 use super::ledger::WriteLedger;
+use super::overhead::{CpuSample, GeneratorOverhead, MIN_DELAY};
 use super::plan::{BenchPlan, DataGenerator};
 use super::request::{self, AttemptError, BenchRequest, Completion};
 use super::schedule::Schedule;
@@ -44,8 +44,7 @@ pub(super) struct WorkerStats {
     pub(super) retry_count: u64,
     /// The number of open-loop requests that were due, but hadn't been sent when the run ended.
     pub(super) unsent_count: u64,
-    /// The fraction of the measured period in which the thread was on a CPU.
-    pub(super) cpu_utilization: f64,
+    pub(super) overhead: GeneratorOverhead,
     /// The last entry that was acknowledged, if watchers must reach it.
     pub(super) last_index: Index,
     /// The writes, if they are to be checked.
@@ -59,7 +58,7 @@ impl WorkerStats {
         self.reconnect_count += other.reconnect_count;
         self.retry_count += other.retry_count;
         self.unsent_count += other.unsent_count;
-        self.cpu_utilization = self.cpu_utilization.max(other.cpu_utilization);
+        self.overhead.merge(other.overhead);
         self.last_index = self.last_index.max(other.last_index);
         self.ledger.merge(other.ledger);
     }
@@ -83,6 +82,10 @@ pub(super) struct Worker<'a> {
     round_robin_pos: usize,
     /// Whether the run has ended, so that nothing more is sent.
     is_draining: bool,
+    /// When the last poll returned.
+    woke_at: Instant,
+    /// The time in the last value that was written for watchers.
+    last_timestamp: Instant,
 }
 
 impl<'a> Worker<'a> {
@@ -126,6 +129,8 @@ impl<'a> Worker<'a> {
                 .map(|rate| Schedule::new(shared.window.start, rate * rate_fraction, phase)),
             round_robin_pos: 0,
             is_draining: false,
+            woke_at: shared.window.start,
+            last_timestamp: shared.window.start,
         })
     }
 
@@ -137,7 +142,7 @@ impl<'a> Worker<'a> {
         let end = loop {
             let now = Instant::now();
             if cpu_before.is_none() && now >= window.warm_up_end {
-                cpu_before = Some((thread_cpu_time(), now));
+                cpu_before = Some(CpuSample::now());
             }
             if now >= window.end || self.is_finished() {
                 break now.min(window.end);
@@ -150,11 +155,8 @@ impl<'a> Worker<'a> {
             self.issue_scheduled(now);
             self.poll_once(&mut events, self.poll_timeout(now))?;
         };
-        if let Some((cpu, started_at)) = cpu_before {
-            let wall_seconds = started_at.elapsed().as_secs_f64().max(1e-9);
-            self.stats.cpu_utilization =
-                thread_cpu_time().saturating_sub(cpu).as_secs_f64() / wall_seconds;
-        }
+        self.record_wakeup(Instant::now(), Duration::ZERO);
+        self.stats.overhead.cpu = cpu_before.map(|sample| sample.usage_since()).unwrap_or_default();
         self.stats.duration = end.saturating_duration_since(window.warm_up_end);
         self.recorder.end = end;
         self.recorder.advance(end);
@@ -170,14 +172,16 @@ impl<'a> Worker<'a> {
     /// elapsed time as a lower bound of their latency.
     fn drain(&mut self, events: &mut Events) -> io::Result<()> {
         self.is_draining = true;
-        let deadline = Instant::now() + DRAIN_TIMEOUT;
-        while self.in_flight_count() > 0 && Instant::now() < deadline {
-            self.poll_once(events, MAX_POLL_TIMEOUT)?;
+        let mut deadline = self.woke_at + DRAIN_TIMEOUT;
+        while self.in_flight_count() > 0 && self.woke_at < deadline {
+            // A stall of this thread doesn't count against the cluster.
+            deadline += self.poll_once(events, MAX_POLL_TIMEOUT)?;
         }
         let now = Instant::now();
         for index in 0..self.connections.len() {
             self.close_connection(index, "unanswered");
             for request in self.connections[index].take_retries() {
+                self.recorder.record_failure();
                 self.record_unfinished(request.kind(), now - request.started_at, 1);
             }
         }
@@ -223,32 +227,53 @@ impl<'a> Worker<'a> {
         let is_idle = |connection: &BenchConnection| {
             connection.in_flight_count() == 0 && !connection.has_retries()
         };
-        let all_started =
-            self.plan.request_count.is_some_and(|total| self.shared.claimed_count() >= total);
         let is_stopped = self.shared.should_stop.load(Ordering::Relaxed);
-        is_stopped || (all_started && self.connections.iter().all(is_idle))
+        is_stopped || (self.has_started_all() && self.connections.iter().all(is_idle))
+    }
+
+    fn has_started_all(&self) -> bool {
+        self.plan.request_count.is_some_and(|total| self.shared.claimed_count() >= total)
     }
 
     fn in_flight_count(&self) -> usize {
         self.connections.iter().map(BenchConnection::in_flight_count).sum()
     }
 
-    /// Polls once, and handles every connection that is ready.
-    fn poll_once(&mut self, events: &mut Events, timeout: Duration) -> io::Result<()> {
+    /// Polls once, and handles every connection that is ready. Returns the preceding stall.
+    fn poll_once(&mut self, events: &mut Events, timeout: Duration) -> io::Result<Duration> {
         // The poll timeout has millisecond resolution and would be rounded up. Requests would then
         // start late and appear slower.
         let truncated = Duration::from_millis(timeout.as_millis() as u64);
+        let polled_at = Instant::now();
         match self.poll.poll(events, Some(truncated)) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => events.clear(),
             result => result?,
         }
         if truncated.is_zero() && events.is_empty() {
             thread::sleep(timeout.min(BUSY_POLL_INTERVAL));
         }
+        let stall = self.record_wakeup(polled_at, timeout);
         for event in events.iter() {
             self.handle_readiness(event.token().0, event.is_read_closed() || event.is_error());
         }
-        Ok(())
+        Ok(stall)
+    }
+
+    /// Records and returns the stall since the last wakeup: all the time that the thread didn't
+    /// spend in an intended wait.
+    fn record_wakeup(&mut self, polled_at: Instant, timeout: Duration) -> Duration {
+        let now = Instant::now();
+        let stall = (polled_at - self.woke_at) + (now - polled_at).saturating_sub(timeout);
+        self.woke_at = now;
+        let is_due = |schedule: &Schedule| schedule.backlog(now) > 0;
+        // The backlog of a stall shortly before the end of the warm-up reaches into the measurement.
+        if stall >= MIN_DELAY
+            && now + stall >= self.shared.window.warm_up_end
+            && (self.schedule.as_ref().is_none_or(is_due) || self.in_flight_count() > 0)
+        {
+            self.stats.overhead.record_stall(stall);
+        }
+        stall
     }
 
     /// Reads the available replies, starts as many requests as fit, and flushes once.
@@ -306,7 +331,7 @@ impl<'a> Worker<'a> {
         now: Instant,
     ) {
         self.recorder.record_latency(request.kind(), now - request.started_at, 1);
-        self.recorder.record_completion(completion.key_count);
+        self.recorder.record_completion(completion.key_count, completion.value_bytes);
         if self.plan.uses_sessions {
             self.connections[index].finish_request(request);
         }
@@ -326,6 +351,7 @@ impl<'a> Worker<'a> {
             request.puts(self.plan).for_each(|put| self.stats.ledger.record_unknown_outcome(put));
         }
         if error.is_permanent {
+            self.recorder.record_failure();
             self.connections[index].finish_request(&request);
         } else {
             self.connections[index].retry_later(request);
@@ -408,12 +434,13 @@ impl<'a> Worker<'a> {
 
     /// Returns the key of the next request, or `None` if all requests have started.
     fn next_key(&mut self) -> Option<u64> {
-        let Some(request_count) = self.plan.request_count else {
+        if self.plan.request_count.is_none() && !self.plan.is_sequential {
             return Some(self.generator.random_key());
-        };
+        }
+        let request_count = self.plan.request_count.unwrap_or(u64::MAX);
         match self.shared.claim_requests(1) {
             request_index if request_index >= request_count => None,
-            request_index if self.plan.is_sequential => Some(request_index),
+            request_index if self.plan.is_sequential => Some(request_index % self.plan.key_count),
             _ => Some(self.generator.random_key()),
         }
     }
@@ -424,7 +451,9 @@ impl<'a> Worker<'a> {
         let value_tag = if self.generator.random_bool(self.plan.read_ratio) {
             None
         } else if self.plan.watcher_count > 0 {
-            Some(self.shared.timestamp_tag(started_at))
+            // Requests that start together need distinct tags, or their values would be equal.
+            self.last_timestamp = started_at.max(self.last_timestamp + Duration::from_nanos(1));
+            Some(self.shared.timestamp_tag(self.last_timestamp))
         } else {
             Some(self.generator.random_tag())
         };
@@ -439,7 +468,13 @@ impl<'a> Worker<'a> {
         let connection_count = self.connections.len();
         let first_pos = self.round_robin_pos + 1;
         for _ in 0..schedule.backlog(now) {
-            let Some(index) = self.next_available_connection(now) else { break };
+            let Some(index) = self.next_available_connection(now) else {
+                if now >= self.shared.window.warm_up_end && !self.has_started_all() {
+                    let max_wait = &mut self.stats.overhead.max_queue_wait;
+                    *max_wait = (now - schedule.next_time()).max(*max_wait);
+                }
+                break;
+            };
             let Some(key) = self.next_key() else { break };
             self.start_request(index, key, schedule.issue(1));
         }
@@ -468,10 +503,4 @@ impl<'a> Worker<'a> {
             None => remaining,
         }
     }
-}
-
-/// The CPU time that this thread has used.
-fn thread_cpu_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }

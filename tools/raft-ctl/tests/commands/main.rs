@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may panic too")]
 
+mod benchmark;
 mod command_line;
 mod console;
 mod coordination;

@@ -103,7 +103,7 @@ fn saves_newest_snapshot_from_leader() {
     assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(fs::read(&target.path).unwrap(), snapshot.1);
     assert_eq!(target.file_names(), ["backup.snap"]);
-    assert_eq!(follower.requested_offsets(), []);
+    assert_eq!(follower.requested_offsets(), [0_u64; 0]);
     let prefix = format!(
         "{{\"v\":1,\"outcome\":\"ok\",\"dry_run\":false,\"file\":\"{}\",\"index\":200,\"term\":4,\
          \"time\":\"2026-11-23T11:08:37.000Z\",\"time_nanoseconds\":1795432117000000000,\
@@ -309,7 +309,7 @@ fn existing_file_is_replaced_only_with_force() {
     target.assert_save_fails(&[&leader], &[], 6, "file_exists");
     target.assert_save_fails(&[&leader], &["--dry-run"], 6, "file_exists");
     assert_eq!(fs::read(&target.path).unwrap(), b"before");
-    assert_eq!(leader.requested_offsets(), []);
+    assert_eq!(leader.requested_offsets(), [0_u64; 0]);
     assert_eq!(target.save(&[&leader], &["--force"]).code, 0);
     assert_eq!(fs::read(&target.path).unwrap(), snapshot.1);
     assert_eq!(target.file_names(), ["backup.snap"]);

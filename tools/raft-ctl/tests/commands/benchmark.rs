@@ -1,0 +1,75 @@
+//! Tests that the report of `bench` describes what has happened.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+
+use crate::support::{FakeCluster, NodeBehavior, ProcessOutput};
+
+fn bench(cluster: &FakeCluster, args: &str) -> ProcessOutput {
+    cluster.run_line(&format!("bench {args} --clients 2 --no-limits"))
+}
+
+/// Returns a number from the report, which must be the only JSON object.
+fn number(output: &ProcessOutput, key: &str) -> f64 {
+    serde_json::from_str::<Value>(&output.stdout).unwrap()[key].as_f64().expect(key)
+}
+
+#[test]
+fn reads_count_received_bytes_and_misses() {
+    for (behavior, args, misses, bytes_per_read) in [
+        (NodeBehavior::MemoryFull, "get", 20.0, 0.0),
+        (NodeBehavior::MemoryFull, "scan", 20.0, 0.0),
+        (NodeBehavior::Healthy, "get --value-size 0", 0.0, 0.0),
+        (NodeBehavior::Healthy, "get --value-size 7", 0.0, 7.0),
+        (NodeBehavior::Healthy, "scan --value-size 7 --scan-keys 2", 0.0, 14.0),
+    ] {
+        let cluster = FakeCluster::start(behavior);
+        let output = bench(&cluster, &format!("{args} --keys 5 --requests 20 --json"));
+        let bytes = number(&output, "value_bytes_per_second") * number(&output, "seconds");
+        assert_eq!(((bytes / 20.0).round(), number(&output, "misses")), (bytes_per_read, misses));
+        assert_eq!(output.stdout.contains("20 reads found no key"), misses > 0.0);
+    }
+}
+
+#[test]
+fn failed_requests_cause_a_warning_and_fail_the_run_if_they_are_the_majority() {
+    for (accepted_count, code) in [(20, 4), (80, 0)] {
+        let cluster = FakeCluster::start(NodeBehavior::DiskFullAfter(accepted_count));
+        let output = bench(&cluster, "put --requests 100 --json").expect_code(code);
+        assert_eq!(number(&output, "ops") + number(&output, "failed"), 100.0);
+        output.expect_stdout("of 100 requests failed");
+    }
+    let cluster = FakeCluster::start(NodeBehavior::DiskFullAfter(20));
+    bench(&cluster, "put --seconds 10m -t 2s --json")
+        .expect_code(4)
+        .expect_stdout("\"code\":\"disk_full\"");
+}
+
+#[test]
+fn sequential_puts_write_distinct_keys_and_values() {
+    for args in [
+        "put --requests 60 --threads 2",
+        "txn --requests 20 --txn-keys 3",
+        "put --requests 90 --keys 60",
+    ] {
+        let cluster = FakeCluster::start(NodeBehavior::Healthy);
+        bench(&cluster, &format!("{args} --sequential --check"))
+            .expect_code(0)
+            .expect_stdout("60 keys in order");
+        let value_end = |line| {
+            let record: Value = serde_json::from_str(line).unwrap();
+            record["value"]["b64"].as_str().unwrap()[300..].to_owned()
+        };
+        let export = cluster.run_ok("export");
+        assert_eq!(export.lines().map(value_end).collect::<HashSet<_>>().len(), 60, "{args}");
+    }
+}
+
+#[test]
+fn only_a_closed_loop_mentions_coordinated_omission() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    bench(&cluster, "put --requests 5").expect_stdout("closed loop").expect_stdout("omission");
+    let output = bench(&cluster, "put --requests 5 --rate 100").expect_stdout("open loop");
+    assert!(!output.stdout.contains("omission"), "{output:?}");
+}
