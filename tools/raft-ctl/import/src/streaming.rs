@@ -25,7 +25,9 @@ pub struct ImportReport {
     pub(crate) lines_read: u64,
     /// Lines that the cluster has acknowledged.
     pub(crate) lines_written: u64,
-    /// The total size of the values in those lines.
+    /// Lines whose expiry has passed, which delete their key. `lines_written` includes them.
+    pub(crate) lines_expired: u64,
+    /// The total size of the imported values.
     pub(crate) value_bytes: u64,
     /// Lines that can't be imported, in input order.
     pub(crate) errors: Vec<LineError>,
@@ -97,17 +99,18 @@ pub fn check_lines<R: BufRead>(
         {
             parsed = Err(LineError { number: line.number, reason });
         }
-        if let Some(line) = report.add_line(parsed) {
-            report.value_bytes += line.record.value_bytes();
-            // Look up the line's lease, only to count the lines that an import would skip. The
-            // validator is `None` if the cluster doesn't respond.
-            if let (Some(lease_resolver), Some(context), Some(_)) =
-                (&mut lease_resolver, context, &validator)
-            {
-                lease_resolver
-                    .resolve(line)
-                    .map_err(|client_error| diagnose::to_cli_error(&client_error, context))?;
-            }
+        // Look up the line's lease, only to count the lines that an import would skip. The
+        // validator is `None` if the cluster doesn't respond.
+        let line = match (report.add_line(parsed), &mut lease_resolver, context, &validator) {
+            (Some(line), Some(lease_resolver), Some(context), Some(_)) => lease_resolver
+                .resolve(line)
+                .map_err(|client_error| diagnose::to_cli_error(&client_error, context))?,
+            (line, ..) => line,
+        };
+        match line {
+            Some(line) if line.record.expiry.is_expired() => report.lines_expired += 1,
+            Some(line) => report.value_bytes += line.record.value_bytes(),
+            None => {}
         }
         on_progress(lines.bytes_read());
     };
@@ -186,6 +189,7 @@ pub fn import_lines<R: BufRead>(
     report.warning = lease_resolver.warning();
     report.is_splittable = lines.is_splittable();
     report.lines_written = stats.lines_written();
+    report.lines_expired = stats.lines_expired();
     report.value_bytes = stats.value_bytes();
     report.errors.extend(stats.rejected_lines().drain(..).map(|rejected| rejected.error));
     report.errors.sort_by_key(|line_error| line_error.number);

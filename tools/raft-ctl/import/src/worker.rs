@@ -24,6 +24,7 @@ use super::source::{CollectionPart, ImportRecord, RecordExpiry, RecordValue};
 #[derive(Default)]
 pub(super) struct ImportStats {
     lines_written: AtomicU64,
+    lines_expired: AtomicU64,
     value_bytes: AtomicU64,
     rejected_lines: Mutex<Vec<RejectedLine>>,
 }
@@ -39,7 +40,12 @@ impl ImportStats {
         self.lines_written.load(Ordering::Relaxed)
     }
 
-    /// The total size of the values written.
+    /// How many of the written lines had expired, and so left their key deleted.
+    pub(super) fn lines_expired(&self) -> u64 {
+        self.lines_expired.load(Ordering::Relaxed)
+    }
+
+    /// The total size of the values written, without expired ones.
     pub(super) fn value_bytes(&self) -> u64 {
         self.value_bytes.load(Ordering::Relaxed)
     }
@@ -240,7 +246,12 @@ impl ImportWorker {
             self.record_rejection(&write.line, reason);
         } else if write.batches.is_empty() {
             self.stats.lines_written.fetch_add(1, Ordering::Relaxed);
-            self.stats.value_bytes.fetch_add(write.line.record.value_bytes(), Ordering::Relaxed);
+            let record = &write.line.record;
+            if record.expiry.is_expired() {
+                self.stats.lines_expired.fetch_add(1, Ordering::Relaxed);
+            } else {
+                self.stats.value_bytes.fetch_add(record.value_bytes(), Ordering::Relaxed);
+            }
         } else {
             // The next batch of this write must precede any later line with the same key.
             self.pending.push_front(write);

@@ -306,3 +306,17 @@ fn dry_run_sends_nothing() {
     );
     assert_eq!(cluster.run_ok("scan"), "");
 }
+
+#[test]
+fn import_counts_expired_lines_separately() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    cluster.run_ok("put old v");
+    let lines = br#"{"key":"old","value":"12345","expires_at_ms":1}
+        {"key":"new","value":"12","expires_at_ms":4102444800000}"#;
+    let import = |option| cluster.run_with_input(&["import", "-", option], lines).expect_code(0);
+    import("--dry-run").expect_stdout("would import 1 lines, 2 B of values, without 1 expired");
+    import("--json")
+        .expect_stdout(r#""lines":2,"imported":1,"expired":1,"value_bytes":2,"#)
+        .expect_stderr("1 line has expired: such keys were deleted");
+    cluster.run_line("get old").expect_code(1);
+}

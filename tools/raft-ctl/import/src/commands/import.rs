@@ -29,6 +29,7 @@ struct ImportJson {
     dry_run: bool,
     lines: u64,
     imported: u64,
+    expired: u64,
     value_bytes: u64,
     seconds: Seconds,
     lines_per_second: f64,
@@ -75,6 +76,11 @@ pub fn run(args: &ImportArgs, context: &Context, out: &mut Output) -> Result<Exi
     if let Some(warning) = &report.warning {
         log::warn!("{warning}");
     }
+    if report.lines_expired > 0 {
+        let lines = output::pluralize(report.lines_expired, "line has", "lines have");
+        let verb = if context.global.dry_run { "would be" } else { "were" };
+        log::warn!("{lines} expired: such keys {verb} deleted if present, not imported");
+    }
     if let Some(interruption) = &report.interruption {
         return Err(interrupted_error(interruption, &report, args, context));
     }
@@ -92,30 +98,37 @@ fn print_report(
     out: &mut Output,
 ) -> Result<(), CliError> {
     let lines_per_second = report.lines_read as f64 / elapsed.as_secs_f64().max(1e-9);
+    // A dry run writes no lines.
+    let imported_count = report.lines_written.saturating_sub(report.lines_expired);
     if out.is_json() {
         return out.print_json(&ImportJson {
             v: JSON_VERSION,
             outcome: "ok",
             dry_run,
             lines: report.lines_read,
-            imported: report.lines_written,
+            imported: imported_count,
+            expired: report.lines_expired,
             value_bytes: report.value_bytes,
             seconds: Seconds(elapsed),
             lines_per_second: (lines_per_second * 10.0).round() / 10.0,
         });
     }
     let bytes = output::format_bytes(report.value_bytes);
+    let expired = match report.lines_expired {
+        0 => String::new(),
+        count => format!(", without {} expired", output::format_count(count)),
+    };
     if dry_run {
-        let line_count = output::format_count(report.lines_read);
+        let line_count = output::format_count(report.lines_read - report.lines_expired);
         return out.print_line(format!(
-            "{} {line_count} lines, {bytes} of values",
+            "{} {line_count} lines, {bytes} of values{expired}",
             styled(SUCCESS_STYLE, "would import")
         ));
     }
     out.print_line(format!(
-        "{} {} lines, {bytes} of values, in {} ({}/s)",
+        "{} {} lines, {bytes} of values{expired}, in {} ({}/s)",
         styled(SUCCESS_STYLE, "imported"),
-        output::format_count(report.lines_written),
+        output::format_count(imported_count),
         output::format_duration(elapsed),
         output::format_count(lines_per_second as u64)
     ))
