@@ -9,31 +9,102 @@ use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
-use raft_ctl_args::{Cli, command};
+use raft_ctl_args::{Cli, command, help_command};
+use raft_ctl_core::output::{self, WARNING_STYLE, styled};
 
-use crate::key_escapes;
+use crate::{ignored_options, key_escapes, tips};
 
 /// Two options that are valid only together.
 const PAIRED_OPTIONS: [&str; 2] = ["client_id", "seq"];
 
-/// Parses the arguments, the first of which is the program's name.
-pub(crate) fn parse(mut args: Vec<OsString>) -> Result<Cli, clap::Error> {
-    match parse_with_env(&args) {
-        // Treat a `help` subcommand as `--help`.
-        Err(error) if is_help_subcommand(&error) => {
-            if let Some(index) = args.iter().position(|arg| arg == "help") {
-                args.remove(index);
-                args.push("--help".into());
-            }
-            parse_with_env(&args)
+/// A valid command line.
+pub(crate) struct ParsedArgs {
+    pub(crate) cli: Cli,
+    /// A warning for each option that the command ignores.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl ParsedArgs {
+    /// Prints the warnings, and returns the command to run.
+    pub(crate) fn print_warnings(self) -> Cli {
+        for warning in &self.warnings {
+            output::print_note(&format!("{} {warning}", styled(WARNING_STYLE, "warning:")));
         }
-        result => result,
+        self.cli
     }
+}
+
+/// Enough for `HELP MEMBER LIST`.
+const MAX_REWRITES: usize = 3;
+
+/// Parses the arguments, the first of which is the program's name.
+pub(crate) fn parse(args: Vec<OsString>) -> Result<ParsedArgs, clap::Error> {
+    let (args, result) = normalize(args);
+    result.map_err(|error| match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            let result = help_command().try_get_matches_from(&args);
+            result.err().filter(|help| help.kind() == error.kind()).unwrap_or(error)
+        }
+        _ => {
+            let partial =
+                command().mut_args(without_env).ignore_errors(true).try_get_matches_from(&args);
+            tips::add_tip(error, &selected_command(&partial.unwrap_or_default()).0)
+        }
+    })
+}
+
+/// Rewrites unknown commands where possible. Returns the new arguments, and the result of parsing
+/// them.
+fn normalize(mut args: Vec<OsString>) -> (Vec<OsString>, Result<ParsedArgs, clap::Error>) {
+    let mut result = parse_with_env(&args);
+    for _ in 0..MAX_REWRITES {
+        let Err(error) = &result else { break };
+        let Some(rewritten) = rewrite_unknown_command(&args, error) else { break };
+        args = rewritten;
+        result = parse_with_env(&args);
+    }
+    (args, result)
+}
+
+/// Accepts command names in upper case, and `help` and `version` for the options of those names.
+fn rewrite_unknown_command(args: &[OsString], error: &clap::Error) -> Option<Vec<OsString>> {
+    let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand) else {
+        return None;
+    };
+    // The same word may also be the value of an earlier option.
+    let candidates: Vec<usize> = (1..args.len()).filter(|index| args[*index] == **name).collect();
+    let is_value = |index: &usize| {
+        !parse_with_env(&args[..=*index])
+            .is_err_and(|error| error.kind() == ErrorKind::InvalidSubcommand)
+    };
+    let index = *candidates.get(candidates.partition_point(is_value))?;
+    let mut args = args.to_vec();
+    match name.to_ascii_lowercase().as_str() {
+        "help" => {
+            args.remove(index);
+            args.push("--help".into());
+        }
+        "version" => args[index] = "--version".into(),
+        lower_case if lower_case != name => args[index] = lower_case.into(),
+        _ => return None,
+    }
+    Some(args)
+}
+
+/// Returns the full name of the selected command, such as `log tail`, and its matches.
+fn selected_command(mut matches: &ArgMatches) -> (String, &ArgMatches) {
+    let mut names = Vec::new();
+    while let Some((name, sub_matches)) = matches.subcommand() {
+        names.push(name);
+        matches = sub_matches;
+    }
+    (names.join(" "), matches)
 }
 
 /// Converts the global options on the command line into environment variables. An option that
 /// conflicts with the command line has the value `None`.
 pub(crate) fn to_env_vars(args: &[OsString]) -> Vec<(OsString, Option<OsString>)> {
+    let args = &normalize(args.to_vec()).0;
     let mut cli_only = command().mut_args(without_env);
     let cli_matches = cli_only
         .try_get_matches_from_mut(args)
@@ -52,16 +123,10 @@ pub(crate) fn to_env_vars(args: &[OsString]) -> Vec<(OsString, Option<OsString>)
     env_vars.collect()
 }
 
-fn is_help_subcommand(error: &clap::Error) -> bool {
-    error.kind() == ErrorKind::InvalidSubcommand
-        && matches!(error.get(ContextKind::InvalidSubcommand),
-            Some(ContextValue::String(name)) if name == "help")
-}
-
 /// clap treats an environment variable like an explicit option, so it would reject a variable that
 /// conflicts with the command line. Therefore the command line is first parsed on its own, and then
 /// again with only the non-conflicting variables.
-fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
+fn parse_with_env(args: &[OsString]) -> Result<ParsedArgs, clap::Error> {
     let mut cli_only = command().mut_args(without_env);
     let cli_matches = cli_only.try_get_matches_from_mut(args)?;
     let overridden = overridden_options(&cli_only, &cli_matches);
@@ -102,7 +167,10 @@ fn parse_with_env(args: &[OsString]) -> Result<Cli, clap::Error> {
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut with_env))?;
     key_escapes::unescape_keys(&mut cli)
         .map_err(|message| with_env.error(ErrorKind::InvalidValue, message))?;
-    Ok(cli)
+    let (name, given) = selected_command(&cli_matches);
+    let is_given = |id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
+    let warnings = ignored_options::warnings(&mut cli, &name, is_given);
+    Ok(ParsedArgs { cli, warnings })
 }
 
 /// Adds the name of the offending environment variable to `error`. The command line is valid on its

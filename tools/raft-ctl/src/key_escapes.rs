@@ -60,7 +60,7 @@ fn looks_escaped(key: &OsStr) -> bool {
 
 /// The arguments that are keys or key prefixes. Transactions are excluded, since they have their
 /// own quoting.
-fn key_args_mut(command: &mut Command) -> Vec<&mut OsString> {
+pub(super) fn key_args_mut(command: &mut Command) -> Vec<&mut OsString> {
     match command {
         Command::Get(args) => args.keys.iter_mut().collect(),
         Command::Delete(args) => args.keys.iter_mut().collect(),
@@ -130,7 +130,8 @@ mod tests {
             let command_line = format!("raft-ctl --escaped {}", line.replace('K', "\\x4bey"));
             let cli =
                 crate::arguments::parse(command_line.split(' ').map(OsString::from).collect())
-                    .unwrap();
+                    .unwrap()
+                    .cli;
             let key_count = format!("{:?}", cli.command).matches("\"Key\"").count();
             assert_eq!(key_count, line.matches('K').count(), "{line}");
         }

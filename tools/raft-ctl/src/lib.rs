@@ -7,7 +7,9 @@
 
 mod arguments;
 mod commands;
+mod ignored_options;
 mod key_escapes;
+mod tips;
 mod tls;
 
 use std::ffi::OsString;
@@ -36,7 +38,7 @@ pub fn run() -> ExitCode {
     }
     let args: Vec<OsString> = std::env::args_os().collect();
     let cli = match arguments::parse(args.clone()) {
-        Ok(cli) => cli,
+        Ok(parsed) => parsed.print_warnings(),
         Err(error) => return report_parse_error(&error, &args).into(),
     };
     let format = cli.global.format();
@@ -57,7 +59,7 @@ pub fn run() -> ExitCode {
 
 /// Prints the help, the version, or a usage error.
 fn report_parse_error(error: &clap::Error, args: &[OsString]) -> Exit {
-    if error.use_stderr() && args.iter().any(|arg| arg == "report") {
+    if error.use_stderr() && args.iter().any(|arg| arg.eq_ignore_ascii_case("report")) {
         // `report` must not print secrets, but clap mistakes a PEM private key for an unknown
         // option, and quotes it in the error.
         let unredacted = CliError::from_clap(error);

@@ -78,7 +78,8 @@ pub fn raft_ctl(cluster: &Cluster) -> Command {
 /// Like `raft_ctl`, but runs the binary at `path`.
 pub(super) fn raft_ctl_with_binary(cluster: &Cluster, path: &Path) -> Command {
     let mut command = isolated_command(path);
-    command.current_dir(cluster.directory()).arg("--config").arg(cluster.config_path());
+    // Commands that read no configuration would warn about `--config`.
+    command.current_dir(cluster.directory()).env("RAFT_CONFIG", cluster.config_path());
     command
 }
 

@@ -95,6 +95,10 @@ fn parse_options(help: &str) -> BTreeSet<&str> {
     let lines = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
     let words = lines.flat_map(|line| line.trim_start().split([' ', ',']).take(3));
     let variables = help.split("[env: ").skip(1).filter_map(|rest| rest.split('=').next());
+    // A subcommand of raft-ctl names several global options on each line.
+    let summary = help.lines().skip_while(|line| *line != "Global options:");
+    let summary = summary.filter(|line| line.starts_with("  -") && !line.contains('<'));
+    let words = words.chain(summary.flat_map(|line| line.split([' ', ','])));
     words.filter(|word| word.starts_with('-')).chain(variables).collect()
 }
 

@@ -1,22 +1,61 @@
-//! Groups the commands in `--help` under headings.
+//! Lays out `--help`: the program's help groups the commands and describes the global options, and
+//! a command's help only names them.
 
 use clap::Command;
 
+use super::examples::{append_section, command_with_examples};
+
+const HELP_WIDTH: usize = 80;
+
 /// Each heading with its commands, the most commonly used first.
 const GROUPS: &[(&str, &str)] = &[
-    ("Keys", "get put del scan du watch history incr cas txn ttl lock elect session outcome"),
+    ("Requests", "get put del scan watch incr cas txn ttl"),
     (
-        "Cluster",
-        "status health events explain top ui members user role transfer-leader wait ping metrics \
-         log-level report bench check tls",
+        "Inspect and measure",
+        "status log bench health events explain top ui history du meta ping metrics report check",
     ),
+    ("Locks and sessions", "lock elect session outcome"),
+    ("Manage", "members transfer-leader wait user role tls log-level"),
     ("Backup", "snapshot backup export import"),
-    ("Repair", "hash log meta repair recover"),
+    ("Repair", "hash repair recover"),
     ("Shell", "shell completions man"),
 ];
 
+/// Builds the clap command that renders `--help`.
+pub fn help_command() -> Command {
+    let mut command =
+        group_subcommands(command_with_examples()).mut_args(|option| option.env(None));
+    // This copies the global options into the subcommands.
+    command.build();
+    let summary = global_options_summary(&command);
+    command.mut_subcommands(|subcommand| summarize_global_options(subcommand, &summary))
+}
+
+fn global_options_summary(command: &Command) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for option in command.get_arguments().filter(|option| option.is_global_set()) {
+        let short = option.get_short().map_or(String::new(), |short| format!("-{short}, "));
+        let name = format!("{short}--{}", option.get_long().unwrap_or_default());
+        match lines.last_mut() {
+            // The indentation and the separator take 4 columns.
+            Some(line) if line.len() + name.len() + 4 <= HELP_WIDTH => {
+                *line += &format!("  {name}")
+            }
+            _ => lines.push(name),
+        }
+    }
+    lines.push("`raft-ctl --help` describes them.".to_owned());
+    lines
+}
+
+fn summarize_global_options(command: Command, summary: &[String]) -> Command {
+    append_section(command, "Global options", summary)
+        .mut_args(|option| if option.is_global_set() { option.hide(true) } else { option })
+        .mut_subcommands(|subcommand| summarize_global_options(subcommand, summary))
+}
+
 /// Lists the commands in groups, since clap itself supports only one heading for all of them.
-pub(super) fn group_subcommands(command: Command) -> Command {
+fn group_subcommands(command: Command) -> Command {
     let styles = command.get_styles();
     let header = *styles.get_header();
     let literal = *styles.get_literal();
@@ -62,12 +101,35 @@ mod tests {
 
     #[test]
     fn common_commands_come_first() {
-        let help = super::super::command().render_help().to_string();
+        let help = help_command().render_help().to_string();
         let position = |text: &str| help.find(text).unwrap_or_else(|| panic!("{text:?} in {help}"));
-        assert!(position("\nKeys:\n  get  ") < position("\n  put  "), "{help}");
-        assert!(position("\n  put  ") < position("\nCluster:\n  status  "), "{help}");
-        assert!(position("\nCluster:\n") < position("\nBackup:\n  snapshot  "), "{help}");
-        assert!(position("\nBackup:\n") < position("\nRepair:\n"), "{help}");
-        assert!(position("\nRepair:\n") < position("--endpoints"), "{help}");
+        let order = [
+            "\n  get ",
+            "\n  put ",
+            "\n  status ",
+            "\n  log ",
+            "\n  bench ",
+            "\n  members ",
+            "\nBackup:",
+            "\nRepair:",
+            "--endpoints",
+        ];
+        assert!(order.map(position).is_sorted(), "{help}");
+    }
+
+    #[test]
+    fn each_command_has_an_example_and_only_names_the_global_options() {
+        fn check_subcommands(command: &mut Command) {
+            for subcommand in command.get_subcommands_mut() {
+                for help in [subcommand.render_help(), subcommand.render_long_help()] {
+                    let help = help.to_string();
+                    assert_eq!(help.matches("\nExample").count(), 1, "{help}");
+                    assert_eq!(help.matches("--node-names").count(), 1, "{help}");
+                    assert!(!help.contains("--token-file <FILE>"), "{help}");
+                }
+                check_subcommands(subcommand);
+            }
+        }
+        check_subcommands(&mut help_command());
     }
 }

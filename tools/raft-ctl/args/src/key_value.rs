@@ -13,6 +13,9 @@ pub struct GetArgs {
     /// The keys
     #[arg(required = true, value_name = "KEY")]
     pub keys: Vec<OsString>,
+    /// List all keys that start with KEY, like `scan KEY`
+    #[arg(long)]
+    pub prefix: bool,
     /// Print only the raw bytes of the value (single key only)
     #[arg(long, conflicts_with = "json")]
     pub raw: bool,
@@ -113,6 +116,9 @@ pub struct DeleteArgs {
     /// The keys
     #[arg(required = true, value_name = "KEY")]
     pub keys: Vec<OsString>,
+    /// Delete all keys that start with KEY, in several transactions; --dry-run counts them
+    #[arg(long)]
+    pub prefix: bool,
 }
 
 #[derive(Args, Debug)]

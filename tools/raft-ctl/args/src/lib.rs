@@ -13,6 +13,7 @@ mod datetime;
 mod du;
 mod entries;
 mod events;
+mod examples;
 mod explain;
 mod global;
 mod help;
@@ -47,8 +48,10 @@ pub use cluster::{
 pub use du::{DuArgs, GroupingArgs};
 pub use entries::{FilterArgs, ListingArgs, RestorePoint, unix_time_hint, warn_if_out_of_range};
 pub use events::EventsArgs;
+pub use examples::{EXAMPLES, command_with_examples};
 pub use explain::ExplainArgs;
 pub use global::{Consistency, GlobalArgs, OutputFormat};
+pub use help::help_command;
 pub use import_export::{ExportArgs, ExportFormat, ImportArgs};
 pub use key_value::{
     CasArgs, DeleteArgs, GetArgs, HistoryArgs, IncrementArgs, KeyRangeArgs, PutArgs, ScanArgs,
@@ -72,11 +75,12 @@ pub use ui::UiArgs;
 pub use watch::WatchArgs;
 pub use wire::WireArgs;
 
-/// Use and inspect a cluster of raft nodes.
+/// Send requests to a raft cluster, see its status, read its log and benchmark it.
 ///
 /// Node addresses are read from raft.ini (./raft.ini, else /etc/raft/raft.ini) or from --endpoints.
 /// Each global option can also be set in the environment, for example RAFT_TIMEOUT=10s for
-/// --timeout. The command line takes precedence, and an empty variable counts as unset.
+/// --timeout. The command line takes precedence, and an empty variable counts as unset. A command
+/// warns about options on the command line that it ignores.
 #[derive(Parser, Debug)]
 #[command(
     name = "raft-ctl",
@@ -93,9 +97,9 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Builds the clap command that is used for `--help`, the man pages and shell completion.
+/// Builds the clap command that parses arguments. [`help_command`] renders `--help`.
 pub fn command() -> clap::Command {
-    help::group_subcommands(Cli::command())
+    Cli::command()
 }
 
 const AFTER_HELP: &str = "\
@@ -273,7 +277,7 @@ pub enum Command {
     /// HOST:PORT. Commands wait until the membership change is complete, for up to an hour or
     /// --timeout. It is safe to repeat a command: if its change has already started, it only waits.
     /// --dry-run shows the result and changes nothing.
-    #[command(subcommand)]
+    #[command(subcommand, alias = "member")]
     Members(MembersCommand),
     /// List, add and remove users, and enable permissions
     ///
@@ -325,7 +329,8 @@ pub enum Command {
     /// with "bench:", and remain until you run `raft-ctl bench clean`.
     ///
     /// Ctrl-C prints the result so far, and exits with 130. --max-p99 measures several rates for
-    /// --seconds each, and exits with 1 if none is within the limit.
+    /// --seconds each, and exits with 1 if none is within the limit. If most requests fail, the
+    /// exit code is that of their error.
     ///
     /// --check uses 16 bytes of memory per key and thread, and requires that no other client writes
     /// these keys during the run. Exit code 1 if it finds a wrong value.
@@ -335,7 +340,8 @@ pub enum Command {
     Check(CheckCommand),
     /// Run commands from a prompt, a file or a pipe
     ///
-    /// Type commands without `raft-ctl`, using shell-style quoting. Requests share one connection.
+    /// Type commands without `raft-ctl`, in upper or lower case, using shell-style quoting.
+    /// Requests share one connection.
     /// The options given here apply to all commands. At the prompt, Tab completes commands, options
     /// and keys, and Ctrl-C cancels a command. When reading from a file or pipe, the shell stops at
     /// the first command that fails, and exits with its exit code.
@@ -373,9 +379,7 @@ mod tests {
 
     #[test]
     fn all_help_texts_fit_in_80_columns() {
-        let mut command = command();
-        command.build();
-        assert_no_shadowing(&mut command, "raft-ctl");
+        assert_no_shadowing(&mut help_command(), "raft-ctl");
     }
 
     #[test]

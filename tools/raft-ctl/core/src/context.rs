@@ -220,7 +220,12 @@ fn select_endpoint(
     }
     match endpoints {
         // A single endpoint is unambiguous.
-        [single] => Ok(single.clone()),
+        [single] => {
+            if single.node.is_some() {
+                log::warn!("--node {name} is ignored: --endpoints selects {single}");
+            }
+            Ok(single.clone())
+        }
         _ => Err(CliError::usage(format!("--node {name}: none of the --endpoints has this name"))
             .hint("add --config FILE, or give only the endpoint of that node")),
     }

@@ -21,7 +21,7 @@ pub(super) fn run_completions(args: &CompletionsArgs, out: &mut Output) -> Resul
 }
 
 pub(super) fn run_man(args: &ManArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let mut command = Cli::command();
+    let mut command = raft_ctl_args::command_with_examples();
     command.build();
     match &args.dir {
         Some(directory) => {

@@ -14,6 +14,7 @@ mod members;
 mod metrics;
 mod permissions;
 mod ping;
+mod prefix;
 pub(crate) mod report;
 mod session;
 mod shell;
@@ -48,9 +49,11 @@ pub(crate) fn run(
     // Only commands that use the nodes need a configuration.
     let context = || Context::new(cli.global.clone()).map(|context| client_cache.attach(context));
     match &cli.command {
+        Command::Get(args) if args.prefix => prefix::get(args, &context()?, out),
         Command::Get(args) => get::run(args, &context()?, out),
         Command::History(args) => history::run(args, &context()?, out),
         Command::Put(args) => write::put(args, &context()?, out),
+        Command::Delete(args) if args.prefix => prefix::delete(args, &context()?, out),
         Command::Delete(args) => write::delete(args, &context()?, out),
         Command::Cas(args) => write::cas(args, &context()?, out),
         Command::Increment(args) => write::increment(args, &context()?, out),

@@ -125,3 +125,64 @@ fn bash_completes_commands_and_options_at_every_depth() {
     assert_eq!(bash_completions(&["raft-ctl", "members", "add", "--lea"]), ["--learner-only"]);
     assert_eq!(bash_completions(&["raft-ctl", "get", "--output", "j"]), ["json"]);
 }
+
+#[test]
+fn ignored_option_warns_once_unless_it_is_a_default() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let warning = |name| format!("warning: `{name}` ignores --yes: it asks for no confirmation\n");
+    assert_eq!(cluster.run_line("put k v -y").expect_code(0).stderr, warning("put"));
+    cluster.run_line("-y get missing").expect_code(1).expect_stderr(&warning("get"));
+    // The shell passes its own options on as environment variables.
+    let output = cluster.run_with_input(&["-y", "shell"], b"get k\nget k -y\nping -y\n");
+    assert_eq!(output.expect_code(0).stderr, warning("get") + &warning("ping"));
+    raft_ctl(&["log", "tail", "-n", "20", "/nowhere"], b"").expect_stderr("use --lines");
+}
+
+#[test]
+fn command_help_is_short_and_has_an_example() {
+    let help =
+        raft_ctl(&["get", "--help"], b"").expect_stdout("\n  raft-ctl get greeting\n").stdout;
+    assert!(help.lines().count() <= 40, "{help}");
+    raft_ctl(&[], b"").expect_code(2).expect_stderr("\nRequests:\n");
+}
+
+#[test]
+fn etcdctl_and_redis_commands_work_or_get_a_tip() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    assert_eq!(cluster.run_ok("version"), cluster.run_ok("--version"));
+    assert_eq!(cluster.run_ok("member list"), cluster.run_ok("members ls"));
+    let script = b"SET GET Value\n-n GET GET GET\nMEMBER LIST\nQUIT\nnonsense\n";
+    cluster.run_with_input(&["SHELL"], script).expect_code(0).expect_stdout("\nValue\n");
+    for (line, tip) in [
+        ("snapshot restore backup.snap", "--restore FILE"),
+        ("KEYS *", "scan PREFIX"),
+        ("SET k v EX 10", "--ttl 30s"),
+        ("get k --prefix --keys-only", "scan PREFIX"),
+        ("watch --prefix k", "watch PREFIX"),
+        ("endpoint health", "raft-ctl health"),
+    ] {
+        cluster
+            .run_line(&format!("{line} --json"))
+            .expect_code(2)
+            .expect_stderr(tip)
+            .expect_stdout(tip);
+    }
+}
+
+#[test]
+fn prefix_option_reads_and_deletes_only_matching_keys() {
+    let cluster = FakeCluster::start(NodeBehavior::Healthy);
+    let keys = (0..300).map(|number| format!("a/{number}")).chain(["a", "a0"].map(String::from));
+    let lines: Vec<_> = keys.map(|key| format!(r#"{{"key":"{key}","value":"v"}}"#)).collect();
+    cluster.run_with_input(&["import", "-"], lines.join("\n").as_bytes()).expect_code(0);
+    assert_eq!(cluster.run_ok("get --prefix a/"), cluster.run_ok("scan a/"));
+    cluster.run(&["del", "--prefix", ""]).expect_code(2);
+    for line in
+        ["del --prefix a b", "del --prefix a --client-id c --seq 1", "get --prefix a --at 1"]
+    {
+        cluster.run_line(line).expect_code(2);
+    }
+    assert_eq!(cluster.run_ok("del --prefix a/ --dry-run"), "would delete 300 keys\n");
+    assert_eq!(cluster.run_ok("del a/ --prefix"), "deleted 300 keys\n");
+    cluster.run_line("del --prefix a --json").expect_stdout("\"keys\":2");
+}

@@ -213,7 +213,7 @@ fn prompt_history_omits_commands_with_values() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     let directory = tempfile::tempdir().unwrap();
     let state_dir = directory.path().display().to_string();
-    let keystrokes = "put a 'two\nlines'\nget a\n get b\nhealth\nexit\n";
+    let keystrokes = "put a 'two\nlines'\nSET c secret\nget a\n get b\nhealth\nexit\n";
     let (code, screen) = run_interactive(&cluster, "shell", keystrokes, &state_dir);
     assert_eq!(code, 0, "{screen}");
     assert!(screen.contains("two\r\nlines\r\n"), "{screen}");

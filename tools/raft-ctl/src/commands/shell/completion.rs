@@ -58,7 +58,7 @@ impl PromptHelper {
         let mut command = &self.command;
         let mut positional_count = 0;
         for arg in preceding.iter().filter(|arg| !arg.starts_with('-')) {
-            match command.find_subcommand(arg) {
+            match command.find_subcommand(arg.to_ascii_lowercase()) {
                 Some(subcommand) => command = subcommand,
                 None => positional_count += 1,
             }

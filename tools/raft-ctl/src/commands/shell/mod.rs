@@ -96,14 +96,14 @@ impl Shell {
         let mut argv: Vec<OsString> = vec!["raft-ctl".into()];
         // Skip a leading `raft-ctl`, so that examples can be pasted verbatim.
         argv.extend(args.into_iter().skip_while(|arg| arg == "raft-ctl"));
-        let cli = match crate::arguments::parse(argv.clone()) {
-            Ok(cli) => cli,
+        let parsed = match crate::arguments::parse(argv.clone()) {
+            Ok(parsed) => parsed,
             Err(error) => return crate::report_parse_error(&error, &argv),
         };
-        let format = cli.global.format();
-        let result = match &cli.command {
+        let format = parsed.cli.global.format();
+        let result = match &parsed.cli.command {
             Command::Shell(_) => Err(CliError::usage("this is a shell already")),
-            command if is_client_request(command) => self.run_in_thread(cli),
+            command if is_client_request(command) => self.run_in_thread(parsed.print_warnings()),
             _ => self.run_in_subprocess(&argv[1..]),
         };
         result.unwrap_or_else(|error| {
@@ -161,7 +161,8 @@ impl Shell {
 }
 
 fn is_exit_command(args: &[OsString]) -> bool {
-    args.first().is_some_and(|name| name == "exit" || name == "quit")
+    args.first()
+        .is_some_and(|name| name.eq_ignore_ascii_case("exit") || name.eq_ignore_ascii_case("quit"))
 }
 
 /// Whether the command only sends requests with the client of its context.

@@ -61,9 +61,9 @@ pub(super) fn run(shell: &mut Shell, global: &GlobalArgs) -> Result<Exit, CliErr
         loop {
             match reader.next_command(Path::new("the command")) {
                 Ok(Some((_, args))) => {
-                    is_sensitive |= args
-                        .iter()
-                        .any(|arg| SENSITIVE_COMMANDS.iter().any(|command| arg == command));
+                    is_sensitive |= args.iter().any(|arg| {
+                        SENSITIVE_COMMANDS.iter().any(|command| arg.eq_ignore_ascii_case(command))
+                    });
                     commands.push(args);
                 }
                 Ok(None) => break,

@@ -1,0 +1,99 @@
+//! `get --prefix` and `del --prefix`: read or delete all keys with a prefix.
+
+use std::ffi::OsString;
+
+use raft_client::WriteResult;
+use raft_ctl_args::{DeleteArgs, GetArgs, KeyRangeArgs, ScanArgs};
+use raft_ctl_core::commands::scan;
+use raft_ctl_core::context::Context;
+use raft_ctl_core::error::CliError;
+use raft_ctl_core::exit::Exit;
+use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output};
+use raft_ctl_core::progress::Progress;
+use raft_ctl_core::{dry_run, input};
+use raft_state::kv::{Action, Command, MAX_STEPS, Operation, Scan, TransactionBuilder};
+use serde_json::json;
+
+fn single_prefix(keys: &[OsString]) -> Result<&OsString, CliError> {
+    match keys {
+        [prefix] => Ok(prefix),
+        _ => Err(CliError::usage("--prefix takes one prefix, not several")),
+    }
+}
+
+pub(super) fn get(args: &GetArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+    if args.raw || args.at.is_some() {
+        return Err(CliError::usage("--prefix can't be combined with --raw or --at"));
+    }
+    let prefix = single_prefix(&args.keys)?.clone();
+    let keys = KeyRangeArgs { prefix, from: OsString::new(), to: OsString::new(), reverse: false };
+    scan::run(&ScanArgs { keys, limit: None, keys_only: false, full: args.full }, context, out)
+}
+
+pub(super) fn delete(
+    args: &DeleteArgs,
+    context: &Context,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let prefix = single_prefix(&args.keys)?;
+    // This is more likely an unset variable in a script than a wish to delete everything.
+    if prefix.is_empty() {
+        return Err(CliError::usage("an empty prefix would delete all keys; nothing was sent"));
+    }
+    let prefix = input::parse_key(prefix)?;
+    if context.global.client_id.is_some() {
+        return Err(CliError::usage(
+            "--seq applies to a single request, but --prefix sends several",
+        ));
+    }
+    // A stale scan would miss keys.
+    let mut context = context.clone();
+    context.global.consistency = None;
+    let dry_run = context.global.dry_run;
+    let mut count = 0;
+    let result = delete_pages(prefix, &context, &mut count);
+    let keys = output::pluralize(count, "key", "keys");
+    let partial_progress = (count > 0 && !dry_run)
+        .then(|| format!("deleted {keys} before that; run the command again for the rest"));
+    result.map_err(|error| error.details(partial_progress))?;
+    if out.is_json() {
+        out.print_json(&json!({
+            "v": JSON_VERSION, "outcome": "ok", "dry_run": dry_run, "prefix": Blob(prefix),
+            "keys": count,
+        }))?;
+    } else {
+        out.print_line(format!("{} {keys}", if dry_run { "would delete" } else { "deleted" }))?;
+    }
+    Ok(Exit::Success)
+}
+
+/// Deletes each page of a scan with one transaction. Unlike a range deletion, that gives an exact
+/// count, and names the keys in the log.
+fn delete_pages(prefix: &[u8], context: &Context, count: &mut u64) -> Result<(), CliError> {
+    let mut progress = Progress::counter("keys");
+    let scan = Scan { prefix, limit: MAX_STEPS as u32, keys_only: true, ..Scan::ALL };
+    let mut cursor = Some(Vec::new());
+    while let Some(from) = cursor {
+        let page = context.request(|client| client.scan(&scan.next_page(&from)))?.answer;
+        for records in page.records.chunks(MAX_STEPS) {
+            let mut builder = TransactionBuilder::default();
+            for record in records {
+                builder.then_do(&Action::Change(Operation::Delete { key: &record.key }));
+            }
+            let transaction = builder.transaction().expect("a scan returns valid keys");
+            if context.global.dry_run {
+                let command = Command::Transact { session: None, transaction };
+                dry_run::check_command_permissions(&[command], context)?;
+                *count += records.len() as u64;
+            } else {
+                let results =
+                    context.request(|client| client.transact(&transaction))?.answer.answers;
+                let deleted = WriteResult::Deleted { existed: true };
+                *count += results.iter().filter(|result| **result == deleted).count() as u64;
+            }
+        }
+        progress.set_position(*count);
+        cursor = page.cursor;
+    }
+    Ok(())
+}
