@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use prost::Message;
 use raft_model::Index;
 use raft_state::etcd::messages::{Event, EventType, KeyValue};
-use raft_state::etcd::{KeySpan, PollRequest, PollResponse};
+use raft_state::etcd::{ChangeOrigin, KeySpan, PollRequest, PollResponse};
 use raft_state::kv::Query;
 use raft_wire::{Consistency, ReplyBody};
 
@@ -44,6 +45,12 @@ pub struct KeyChange {
     pub index: Index,
     /// The new value; `None` if the key was deleted or has expired.
     pub value: Option<Value>,
+    /// The leader's wall clock at the change; `None` if the leader no longer knows it, or runs
+    /// release 0.10 or earlier.
+    pub date: Option<SystemTime>,
+    /// The user who made the change, if the leader knows one. An expiry has none, and neither has a
+    /// change that was made while permissions were off.
+    pub user: Option<String>,
 }
 
 /// The state of a key as of some log entry.
@@ -192,6 +199,7 @@ impl<'a> HistoryCollector<'a> {
             // With this flag, a compaction by an etcd client doesn't hide changes that the node
             // still retains.
             is_synced: true,
+            with_origins: self.target_index.is_none(),
         }))
     }
 
@@ -232,8 +240,15 @@ impl<'a> HistoryCollector<'a> {
 
     /// Handles a poll response, which has the changes of the entries `from..=through`.
     fn handle_poll(&mut self, response: PollResponse) {
-        let PollResponse { events, from, through, compact_revision, permissions_index, .. } =
-            response;
+        let PollResponse {
+            events,
+            origins,
+            from,
+            through,
+            compact_revision,
+            permissions_index,
+            ..
+        } = response;
         // The node no longer has the entry at which the poll should have started.
         let is_compacted = compact_revision != 0;
         let permissions_changed =
@@ -247,16 +262,22 @@ impl<'a> HistoryCollector<'a> {
             self.known_since = Index(from.saturating_sub(1));
         }
         self.last_poll = Some(PollPosition { through, permissions_index });
+        let mut origins = origins.into_iter();
         for event in events {
-            self.handle_event(event);
+            self.handle_event(event, origins.next().unwrap_or_default());
         }
     }
 
     /// Adds one polled change. The first one also decides how far back the key is known.
-    fn handle_event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event, origin: ChangeOrigin) {
         let is_put = event.r#type() == EventType::Put;
         let new_value = value_from_etcd(event.kv.unwrap_or_default());
-        let change = KeyChange { index: new_value.mod_index, value: is_put.then_some(new_value) };
+        let change = KeyChange {
+            index: new_value.mod_index,
+            value: is_put.then_some(new_value),
+            date: origin.unix_nanos.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos)),
+            user: origin.user,
+        };
         // The history ends at the read index.
         if self.current.as_ref().is_some_and(|current| change.index > current.read_index) {
             return;
@@ -278,7 +299,7 @@ impl<'a> HistoryCollector<'a> {
     /// Adds the value that the key had before the polled entries.
     fn push_initial_value(&mut self, value: Value) {
         self.known_since = value.mod_index;
-        self.push(KeyChange { index: value.mod_index, value: Some(value) });
+        self.push(KeyChange { index: value.mod_index, value: Some(value), date: None, user: None });
     }
 
     /// Adds a change, and drops the oldest ones that aren't needed or don't fit.
@@ -304,5 +325,7 @@ fn value_from_etcd(KeyValue { value, version, mod_revision, .. }: KeyValue) -> V
 }
 
 fn memory_size(change: &KeyChange) -> usize {
-    size_of::<KeyChange>() + change.value.as_ref().map_or(0, |value| value.value.len())
+    size_of::<KeyChange>()
+        + change.value.as_ref().map_or(0, |value| value.value.len())
+        + change.user.as_ref().map_or(0, String::len)
 }

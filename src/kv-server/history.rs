@@ -11,11 +11,12 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
+use raft_commands::etcd::ChangeOrigin;
 use raft_commands::redis::notifications::NotificationFlags;
-use raft_model::{Batch, EntryRef, Index};
+use raft_model::{Batch, ClockOffsets, EntryKind, EntryRef, Index};
 use raft_state::kv::{
     ApplyError, ApplyResult, BatchChanges, Change, ChangeBuffer, ChangeKind, DetailedEvent,
-    ExecutedCommand, Machine,
+    ExecutedCommand, Machine, UserCommand,
 };
 use raft_state::machine::users::extract_command;
 
@@ -35,6 +36,8 @@ pub(crate) struct ChangeHistory {
     /// The Redis keyspace notification setting before the batch that is being applied. `None`
     /// between batches.
     keyspace_flags: Option<NotificationFlags>,
+    /// Dates the entries in `batches`.
+    clock_offsets: ClockOffsets,
 }
 
 /// Consecutive entries that were applied together.
@@ -55,6 +58,7 @@ impl ChangeHistory {
             last_index,
             pending_changes: ChangeBuffer::default(),
             keyspace_flags: None,
+            clock_offsets: ClockOffsets::default(),
         }
     }
 
@@ -69,11 +73,51 @@ impl ChangeHistory {
     ) -> Result<ApplyResult, ApplyError> {
         self.keyspace_flags
             .get_or_insert_with(|| NotificationFlags::from_store(state_machine.store_mut()));
+        if matches!(entry.kind(), EntryKind::CLOCK | EntryKind::CHECKPOINT) {
+            self.record_clock_offset(entry);
+        }
         let result = state_machine.apply(entry, out);
         if result.is_ok() {
             self.pending_changes.append(&mut state_machine.store_mut().changes);
         }
         result
+    }
+
+    #[cold]
+    fn record_clock_offset(&mut self, entry: EntryRef<'_>) {
+        self.clock_offsets.observe(&entry);
+        if let Some(oldest) = self.batches.front() {
+            self.clock_offsets.forget_before(oldest.entries.first());
+        }
+    }
+
+    /// Returns the date and user of each change. `changes` has their indexes, in log order.
+    pub(crate) fn origins(&self, changes: &[(Index, ChangeKind)]) -> Vec<ChangeOrigin> {
+        let mut origins = Vec::with_capacity(changes.len());
+        while let Some((index, _)) = changes.get(origins.len()) {
+            let Some(batch) = self.batch_containing(*index) else {
+                origins.push(ChangeOrigin::default());
+                continue;
+            };
+            for entry in batch.entries() {
+                while let Some((index, kind)) = changes.get(origins.len())
+                    && *index == entry.id().index
+                {
+                    origins.push(self.origin(entry, *kind));
+                }
+            }
+        }
+        origins
+    }
+
+    fn origin(&self, entry: EntryRef<'_>, kind: ChangeKind) -> ChangeOrigin {
+        // Any user's entry may be the one at which a key expires.
+        let has_user = entry.kind() == EntryKind::USER_COMMAND && !kind.is_expiry();
+        let command = has_user.then(|| UserCommand::decode(entry.payload()).ok()).flatten();
+        ChangeOrigin {
+            unix_nanos: self.clock_offsets.unix_nanos(entry.header()),
+            user: command.map(|command| command.user.to_owned()),
+        }
     }
 
     /// Adds `entries`, which must all have been applied. Evicts the oldest batches while the

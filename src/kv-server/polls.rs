@@ -73,6 +73,8 @@ struct PendingPoll {
     /// Whether the watches behind this poll are up to date. If so, compactions don't apply to the
     /// poll.
     is_synced: bool,
+    /// Whether the response has the date and user of each event.
+    with_origins: bool,
 }
 
 impl PollQueue {
@@ -83,7 +85,7 @@ impl PollQueue {
     pub(super) fn enqueue(&mut self, context: &mut StreamContext<'_>, read: &ClientRead) {
         let ClientRead { client, request_id, .. } = *read;
         // The request follows the query's tag byte.
-        let Some(PollRequest { from, spans, prev_kv, is_synced }) =
+        let Some(PollRequest { from, spans, prev_kv, is_synced, with_origins }) =
             PollRequest::parse(read.query.slice(1..))
         else {
             return context.clients.reject(client, request_id, &RequestError::MalformedPoll);
@@ -104,6 +106,7 @@ impl PollQueue {
             ranges,
             prev_kv,
             is_synced,
+            with_origins,
         });
     }
 
@@ -141,6 +144,7 @@ impl PollQueue {
             store: &state.machine,
             requester,
             events: Vec::new(),
+            event_changes: Vec::new(),
             work_bytes: 0,
             oversized_entry: None,
         };
@@ -217,6 +221,8 @@ struct EventCollector<'a> {
     /// `None` if the client may read everything.
     requester: Option<Arc<Requester>>,
     events: Vec<Event>,
+    /// The change behind each event, if the poll asks for origins.
+    event_changes: Vec<(Index, ChangeKind)>,
     /// The work so far: the encoded size of the events, plus [`WORK_PER_CHANGE`] for each inspected
     /// change.
     work_bytes: usize,
@@ -253,12 +259,14 @@ impl EventCollector<'_> {
             // can never be sent, and counts as compacted.
             through = oversized_entry.previous();
             self.events.retain(|event| event_index(event) <= through);
+            self.event_changes.truncate(self.events.len());
             if oversized_entry == from {
                 first_available = from.next();
             }
         }
         PollResponse {
             events: std::mem::take(&mut self.events),
+            origins: history.origins(&self.event_changes),
             from: from.0,
             through: through.0,
             compact_revision: if from < first_available { first_available.0 } else { 0 },
@@ -338,6 +346,8 @@ impl EventCollector<'_> {
         self.work_bytes += event.encoded_len();
         if self.work_bytes <= MAX_ENTRY_EVENT_BYTES {
             self.events.push(event);
+            self.event_changes
+                .extend(self.poll.with_origins.then_some((change.id.index, change.kind)));
         } else {
             self.oversized_entry = Some(change.id.index);
         }

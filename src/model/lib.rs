@@ -17,6 +17,7 @@ mod audit;
 mod batch;
 mod bootstrap;
 mod clock_offset;
+mod clock_offsets;
 mod codec;
 #[doc(hidden)]
 pub mod compat;
@@ -44,6 +45,7 @@ pub use batch::BatchError;
 pub use batch::{Batch, BatchBuilder, EntryMeta};
 pub use bootstrap::{Bootstrap, BootstrapEntry, HistoryId};
 pub use clock_offset::ClockOffset;
+pub use clock_offsets::ClockOffsets;
 pub use codec::{ByteReader, DecodeError, PutBytes, decode_printable};
 pub use configuration::{
     Configuration, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REMOVED, MemberInfo, MemberRole,

@@ -12,8 +12,9 @@ mod txn_limit;
 
 pub use leases::{Lease, LeaseQuery};
 pub use request::{
-    EtcdResponse, KeySpan, MAX_INLINE_REQUEST_BYTES, MAX_POLL_SPANS, MAX_REQUEST_BYTES,
-    PollRequest, PollResponse, RESPONSE_RANGE_TAG, RESPONSE_TXN_TAG, RESPONSES_TAG,
-    RangeResponsePrefix, Request, attached_lease_id, lease_session_name, to_key_range,
+    ChangeOrigin, EtcdResponse, KeySpan, MAX_INLINE_REQUEST_BYTES, MAX_POLL_SPANS,
+    MAX_REQUEST_BYTES, PollRequest, PollResponse, RESPONSE_RANGE_TAG, RESPONSE_TXN_TAG,
+    RESPONSES_TAG, RangeResponsePrefix, Request, attached_lease_id, lease_session_name,
+    to_key_range,
 };
 pub use txn_limit::TxnLimit;

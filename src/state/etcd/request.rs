@@ -106,6 +106,8 @@ crate::messages! {
         /// Whether the watches served by this poll are caught up. If so, the node ignores
         /// compactions, because a compaction between two polls must not cancel such watches.
         4 is_synced: bool [bool],
+        /// Whether the response should have `origins`. Release 0.10 and earlier ignore this.
+        5 with_origins: bool [bool],
     }
 
     /// A key range in etcd's notation; see [`to_key_range`].
@@ -131,6 +133,16 @@ crate::messages! {
         /// The log index since which users and roles are unchanged. When it increases, the gate
         /// rechecks the permissions of its watches.
         6 permissions_index: u64 [uint64],
+        /// One for each of the `events`, if the poll has asked for them.
+        7 origins: Vec<ChangeOrigin> [message, repeated],
+    }
+
+    /// When a change was made and by whom, as far as the node still knows.
+    ChangeOrigin {
+        /// The leader's wall clock.
+        1 unix_nanos: Option<u64> [uint64, optional],
+        /// Absent for an expiry, and while permissions are off.
+        2 user: Option<String> [string, optional],
     }
 }
 

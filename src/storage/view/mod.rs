@@ -4,10 +4,9 @@
 //! The log consists of segment files, which hold *blocks* of entries. A later block can overwrite
 //! earlier entries, so reading takes two passes. The first verifies all segments (`segments`,
 //! `blocks`, `salvage`), and records the entries' locations (`runs`) and wall-clock times
-//! (`clock_offsets`). The second (`entries`) streams the requested entries.
+//! ([`ClockOffsets`]). The second (`entries`) streams the requested entries.
 
 mod blocks;
-mod clock_offsets;
 mod entries;
 mod runs;
 mod salvage;
@@ -17,9 +16,9 @@ use std::io::ErrorKind::{NotFound, UnexpectedEof};
 use std::path::Path;
 use std::sync::Arc;
 
+pub use raft_model::ClockOffsets;
 use raft_model::{EntryHeader, Index, LogId};
 
-pub use self::clock_offsets::ClockOffsets;
 pub use self::entries::{LocatedEntry, LogItem};
 use self::runs::RunIndex;
 use super::hard_state::HardStateRecord;
@@ -39,13 +38,16 @@ const MAX_READ_ATTEMPTS: usize = 100;
 /// place.
 const MAX_CORRUPT_READS: usize = 4;
 
+const PARTIAL_COPY_NOTE: &str =
+    "only the whole directory can show that nothing is missing at the end";
+
 /// A read-only, point-in-time view of a log.
 #[derive(Debug)]
 pub struct LogView<D: Disk> {
     disk: D,
     layout: DirectoryLayout,
     access: AccessMode,
-    /// The hard state; `None` for a single segment.
+    /// The hard state; `None` for segments outside a data directory.
     hard_state_record: Option<HardStateRecord>,
     segments: Vec<ViewSegment<D>>,
     runs: RunIndex,
@@ -107,22 +109,7 @@ impl<D: Disk> Inspector<D> {
         // Read the hard state first, so that the log is at least as recent as what the hard state
         // records about it.
         view.hard_state_record = Some(self.hard_state_record()?);
-        let mut listing = LogListing::read(&self.disk, &self.layout, self.access_mode())?;
-        let obsolete = listing.take_obsolete();
-        view.add_file_notes(&listing.unknown_files, "isn't a file of the log");
-        view.add_file_notes(&obsolete, "is obsolete: a later segment resets the log");
-        view.add_file_notes(surplus, SURPLUS_NOTE);
-        listing.segments.retain(|segment| !surplus.contains(&segment.name));
-        view.add_segments(&listing.segments, self.is_live())?;
-        view.check_last_segment(listing.segments.last());
-        if view.base() != LogId::ORIGIN {
-            let note = format!("the log begins after {}: a snapshot holds the rest", view.base());
-            view.notes.push(note);
-        }
-        view.add_file_notes(
-            &listing.corrupt_backups,
-            "is the copy of a damaged segment, and isn't part of the log",
-        );
+        view.add_log_directory(surplus, self.is_live())?;
         if self.is_live() {
             // On a running node, an incomplete block is just a write in progress.
             view.torn_tail = None;
@@ -145,10 +132,38 @@ impl<D: Disk> LogView<D> {
             &[SegmentFile { name, ordinal, first_index: Index::ZERO, header }],
             false,
         )?;
-        view.notes.push(
-            "only the whole directory can show that nothing is missing at the end".to_owned(),
-        );
+        view.notes.push(PARTIAL_COPY_NOTE.to_owned());
         Ok(view)
+    }
+
+    /// Reads and verifies a copy of the `log` directory. Returns `None` if `path` has no segments.
+    pub fn open_segments(disk: D, path: &Path) -> Result<Option<LogView<D>>, StorageError> {
+        let layout = DirectoryLayout { log: path.to_owned(), ..DirectoryLayout::new(path) };
+        let mut view = LogView::empty(disk, layout, AccessMode::Read);
+        view.add_log_directory(&[], false)?;
+        view.notes.push(PARTIAL_COPY_NOTE.to_owned());
+        Ok((!view.segments.is_empty() || !view.corruptions.is_empty()).then_some(view))
+    }
+
+    /// Reads all segments but the `surplus` ones.
+    fn add_log_directory(&mut self, surplus: &[String], is_live: bool) -> Result<(), StorageError> {
+        let mut listing = LogListing::read(&self.disk, &self.layout, self.access)?;
+        let obsolete = listing.take_obsolete();
+        self.add_file_notes(&listing.unknown_files, "isn't a file of the log");
+        self.add_file_notes(&obsolete, "is obsolete: a later segment resets the log");
+        self.add_file_notes(surplus, SURPLUS_NOTE);
+        listing.segments.retain(|segment| !surplus.contains(&segment.name));
+        self.add_segments(&listing.segments, is_live)?;
+        self.check_last_segment(listing.segments.last());
+        if self.base() != LogId::ORIGIN {
+            let note = format!("the log begins after {}: a snapshot holds the rest", self.base());
+            self.notes.push(note);
+        }
+        self.add_file_notes(
+            &listing.corrupt_backups,
+            "is the copy of a damaged segment, and isn't part of the log",
+        );
+        Ok(())
     }
 
     fn empty(disk: D, layout: DirectoryLayout, access: AccessMode) -> LogView<D> {
@@ -201,6 +216,11 @@ impl<D: Disk> LogView<D> {
     pub fn range(&self) -> Option<(Index, Index)> {
         let first = self.base().index.next();
         (first <= self.runs.last).then_some((first, self.runs.last))
+    }
+
+    /// The last readable entry of each term in each segment, in log order.
+    pub fn run_ends(&self) -> impl Iterator<Item = LogId> {
+        self.runs.runs_from(Index::ZERO).iter().map(|run| LogId::new(run.term, run.last))
     }
 
     /// The wall-clock time at which an entry was created, in nanoseconds since the Unix epoch, if

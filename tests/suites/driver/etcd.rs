@@ -87,7 +87,13 @@ pub(super) fn request_body(request: &Request, session: Option<SessionHeader<'_>>
 fn poll_request(keys: &str, from_revision: i64, is_synced: bool) -> RequestBody {
     let (key, range_end) = parse_range(keys);
     let spans = vec![KeySpan { key, range_end }];
-    let poll = PollRequest { from: from_revision.cast_unsigned(), spans, prev_kv: true, is_synced };
+    let poll = PollRequest {
+        from: from_revision.cast_unsigned(),
+        spans,
+        prev_kv: true,
+        is_synced,
+        with_origins: false,
+    };
     let query = [&[EXECUTE_ETCD_TAG][..], &poll.encode_to_vec()].concat().into();
     RequestBody::Scan { consistency: Consistency::Lease, query }
 }

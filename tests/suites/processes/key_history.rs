@@ -19,10 +19,20 @@ fn history_and_get_at_work_after_failover() {
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
 
-    let expected =
-        format!("{ann:<8} \"ann\"  version 1\n{ben:<8} \"ben\"  version 2\n{deleted:<8} deleted\n");
+    let leader = cluster.wait_for_leader();
+    let [ann_date, ben_date, deleted_date] = [ann, ben, deleted].map(|index| {
+        let entry = cluster.ctl(&format!("-n {leader} log show {index} --json"));
+        let entry: serde_json::Value = serde_json::from_str(&entry).unwrap();
+        entry["date"].as_str().unwrap().to_owned()
+    });
+    let expected = format!(
+        "{ann:<8} {ann_date} \"ann\"  version 1\n{ben:<8} {ben_date} \"ben\"  version 2\n\
+         {deleted:<8} {deleted_date} deleted\n"
+    );
     assert_eq!(cluster.ctl("history k"), expected);
-    let put = format!(r#"{{"index":{ben},"key":"k","type":"put","value":"ben","version":2}}"#);
+    let put = format!(
+        r#"{{"index":{ben},"key":"k","type":"put","value":"ben","version":2,"date":"{ben_date}","user":null}}"#
+    );
     let trailer = r#"{"v":1,"end":true,"changes":3,"known_since":"#;
     assert_contains(&cluster.ctl("history k --json"), &[&put, "\"type\":\"deleted\"", trailer]);
     assert_eq!(cluster.try_ctl("history nothing").expect_code(1), "");

@@ -13,6 +13,15 @@ use raft_ctl_core::output::{self, Blob, DIM, JSON_VERSION, Output, styled};
 use raft_model::Index;
 use serde::Serialize;
 
+/// A change, as `--json` prints it.
+#[derive(Serialize)]
+struct ChangeJson<'a> {
+    #[serde(flatten)]
+    event: EventObject<'a>,
+    date: Option<String>,
+    user: Option<&'a str>,
+}
+
 /// The last line of the `--json` output.
 #[derive(Serialize)]
 struct SummaryJson {
@@ -48,6 +57,11 @@ pub(crate) fn run(
         if changes.is_empty() {
             output::print_note(&format!("no such key: {}", output::quote(key)));
         }
+        if changes.iter().any(|change| change.date.is_none()) {
+            output::print_note(
+                "note: - marks a date that the leader doesn't have; try `raft-ctl log dump --key`",
+            );
+        }
         // The log starts at index 1, so history is missing only if `known_since` is higher.
         if known_since > Index(1) {
             output::print_note(&format!("note: the key isn't known before entry {known_since}"));
@@ -63,26 +77,30 @@ fn print_change(
     out: &mut Output,
 ) -> Result<(), CliError> {
     let value = change.value.as_ref();
+    let date = change.date.map(|date| humantime::format_rfc3339_millis(date).to_string());
+    let user = change.user.as_deref();
     if out.is_json() {
-        return out.print_json(&EventObject {
+        let event = EventObject {
             index: change.index.0,
             key: Blob(key),
             kind: if value.is_some() { "put" } else { "deleted" },
             value: value.map(|versioned| Blob(&versioned.value)),
             version: value.map(|versioned| versioned.version),
-        });
+        };
+        return out.print_json(&ChangeJson { event, date, user });
     }
-    let index = format!("{:<8}", change.index.0);
+    let columns = format!("{:<8} {:<24}", change.index.0, date.as_deref().unwrap_or("-"));
+    let user = user.map(|user| output::escape_bytes(user.as_bytes()) + ": ").unwrap_or_default();
     let description = match value {
         None => "deleted".to_owned(),
         Some(Value { value, version, .. }) => {
             let version = format!("  version {version}");
-            let reserved_width = index.len() + " ".len() + version.len();
+            let reserved_width = columns.len() + " ".len() + user.len() + version.len();
             let max_width = kv_format::line_width(args.full, out).saturating_sub(reserved_width);
             output::quote_truncated(value, max_width) + &version
         }
     };
-    out.print_line(format!("{} {description}", styled(DIM, index)))
+    out.print_line(format!("{} {user}{description}", styled(DIM, columns)))
 }
 
 /// Reads a key as of log index `index`. Fails if its history doesn't cover that index.

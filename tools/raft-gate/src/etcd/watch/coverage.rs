@@ -86,7 +86,13 @@ impl PollCoverage {
         }
         let prev_kv = self.previous_values.is_polled;
         // The flag tells the node that these watches are up to date, so no compaction cancels them.
-        PollRequest { from, spans: self.polled_spans(), prev_kv, is_synced: true }
+        PollRequest {
+            from,
+            spans: self.polled_spans(),
+            prev_kv,
+            is_synced: true,
+            with_origins: false,
+        }
     }
 
     /// A span for each run of consecutive first bytes.

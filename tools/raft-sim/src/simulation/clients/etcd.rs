@@ -303,6 +303,7 @@ impl EtcdWorker {
             spans,
             prev_kv: self.rng.permille(800),
             is_synced: self.rng.flip_coin(),
+            with_origins: false,
         }
     }
 

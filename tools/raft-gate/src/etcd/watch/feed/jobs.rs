@@ -171,5 +171,6 @@ fn build_catch_up_poll(oldest: &Watch, watches: &[(Serial, &Watch)]) -> PollRequ
         prev_kv: watches.iter().any(|(_, watch)| watch.prev_kv),
         // Unlike the shared poll, this one is subject to etcd's compactions.
         is_synced: false,
+        with_origins: false,
     }
 }

@@ -111,7 +111,7 @@ impl ModelCluster {
 
     /// Responds to a poll with the events of at most `max_entries` revisions.
     fn poll(&self, poll: &etcd::PollRequest, max_entries: u64) -> PollResponse {
-        let etcd::PollRequest { from, spans, prev_kv, is_synced } = poll;
+        let etcd::PollRequest { from, spans, prev_kv, is_synced, .. } = poll;
         let history_starts =
             spans.iter().map(|span| self.history_start(&span.key, &span.range_end));
         // A compaction doesn't affect the poll with which a feed follows the leader.
@@ -144,6 +144,7 @@ impl ModelCluster {
             through,
             compact_revision,
             permissions_index: self.permissions_revision,
+            origins: Vec::new(),
         }
     }
 

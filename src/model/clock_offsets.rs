@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_model::{Bootstrap, ClockOffset, EntryHeader, EntryKind, EntryRef, Index, Term};
+use super::{Bootstrap, ClockOffset, EntryHeader, EntryKind, EntryRef, Index, LogId, Term};
 
 /// The clock offsets in a log, keyed by term and by the first index that they apply to. Each term
 /// has only a few.
@@ -22,6 +22,13 @@ impl ClockOffsets {
         };
         if let Some(offset) = offset {
             self.0.insert((entry.id().term, offset.first_index), offset);
+        }
+    }
+
+    /// Drops the offsets that apply only to entries before `first`.
+    pub fn forget_before(&mut self, first: LogId) {
+        if let Some((&key, _)) = self.0.range(..=(first.term, first.index)).next_back() {
+            self.0 = self.0.split_off(&key);
         }
     }
 
