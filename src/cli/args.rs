@@ -76,7 +76,8 @@ pub(crate) struct CliArgs {
     pub(crate) set: Vec<String>,
 
     /// Set the log level (off, error, warn, info, debug, trace), optionally per module (node, raft,
-    /// storage, wire), for example info,wire=trace, which logs every message
+    /// storage, wire, heartbeat). For example, wire=trace logs every message, and
+    /// wire=trace,heartbeat=off all but heartbeats
     #[arg(long, value_name = "SPEC", env = "RAFT_LOG")]
     pub(crate) log: Option<LogFilter>,
 

@@ -20,6 +20,7 @@ use super::log_clock::{LeaderTimestamp, LogClock};
 use super::log_view::LogView;
 use super::membership::ConfigurationStack;
 use super::output_queue::OutputQueue;
+use super::quorum::VoterCount;
 use super::random::TimeoutRng;
 use super::read_index::FollowerReads;
 use super::replication::LeaderState;
@@ -436,7 +437,7 @@ impl Raft {
         }
         let role = Role::Follower(FollowerState::new(leader));
         let Role::Leader(leader_state) = std::mem::replace(&mut self.role, role) else {
-            self.report_role_change(old_role, old_term, old_leader, reason);
+            self.report_role_change(old_role, old_term, old_leader, reason, None);
             return;
         };
         self.last_quorum_contact = Some(self.quorum_contact_time(&leader_state));
@@ -444,7 +445,7 @@ impl Raft {
             self.timers.stop(timer);
         }
         self.reset_election_timer();
-        self.report_role_change(old_role, old_term, old_leader, reason);
+        self.report_role_change(old_role, old_term, old_leader, reason, None);
         self.resolve_leader_requests(*leader_state, term > old_term);
     }
 
@@ -465,10 +466,11 @@ impl Raft {
         old_term: Term,
         old_leader: Option<Member>,
         reason: &'static str,
+        votes: Option<VoterCount>,
     ) {
         let (role, term) = (self.role.kind(), self.durability.current_term());
         if role != old_role || term != old_term {
-            self.emit_event(Event::RoleChanged { role, term, reason });
+            self.emit_event(Event::RoleChanged { role, term, reason, votes });
         }
         let leader = self.leader();
         if leader != old_leader {

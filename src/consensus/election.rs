@@ -17,7 +17,7 @@ use super::event::Event;
 use super::failover::FailoverRound;
 use super::follower::FollowerState;
 use super::interface::RoleKind;
-use super::quorum::VoteResult;
+use super::quorum::{VoteResult, VoterCount};
 use super::replication::LeaderState;
 use super::timers::Timer;
 
@@ -144,7 +144,7 @@ impl Raft {
         // previous leader.
         self.last_followed_leader = None;
         self.role = Role::Candidate(CandidateState { is_transfer, ..CandidateState::default() });
-        self.report_role_change(old_role, old_term, old_leader, reason);
+        self.report_role_change(old_role, old_term, old_leader, reason, None);
         self.broadcast_request_vote();
     }
 
@@ -175,8 +175,23 @@ impl Raft {
 
     pub(super) fn change_role(&mut self, role: Role, reason: &'static str) {
         let (old_role, old_leader) = (self.role.kind(), self.leader());
+        let votes = match (&self.role, &role) {
+            (Role::Candidate(candidate_state), Role::Leader(_)) => {
+                Some(VoterCount::new(self.configurations.current(), |voter| {
+                    voter == self.config.local_member
+                        || candidate_state.vote_from(voter) == Some(true)
+                }))
+            }
+            _ => None,
+        };
         self.role = role;
-        self.report_role_change(old_role, self.durability.current_term(), old_leader, reason);
+        self.report_role_change(
+            old_role,
+            self.durability.current_term(),
+            old_leader,
+            reason,
+            votes,
+        );
     }
 
     pub(super) fn tally_votes(&mut self) {

@@ -5,12 +5,13 @@ use std::time::Duration;
 use raft_model::{Configuration, Index, LogId, Member, SnapshotId, Term};
 
 use super::interface::RoleKind;
+use super::quorum::VoterCount;
 
 /// An event to be logged or counted. The protocol doesn't depend on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The node's role or its term has changed.
-    RoleChanged { role: RoleKind, term: Term, reason: &'static str },
+    /// The node's role or its term has changed. `votes` are those that have elected a new leader.
+    RoleChanged { role: RoleKind, term: Term, reason: &'static str, votes: Option<VoterCount> },
     /// The known leader has changed. `None`: no leader is known.
     LeaderChanged { leader: Option<Member>, term: Term },
     /// This node voted for another node.

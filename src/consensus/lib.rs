@@ -179,5 +179,5 @@ pub use self::event::Event;
 pub use self::interface::{Config, Input, Output, RaftError, RequestToken, RoleKind, WriteRequest};
 pub use self::invariants::InvariantBaseline;
 pub use self::membership_change::MembershipChangeError;
-pub use self::quorum::is_quorum;
+pub use self::quorum::{VoterCount, is_quorum};
 pub use self::status::{MembershipChangeStage, MemoryUsage, PeerStatus, Status};

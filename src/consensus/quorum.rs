@@ -1,6 +1,8 @@
 //! Quorum calculations: a majority of one voter set, or of both sets in a joint configuration
 //! (paper, section 6).
 
+use std::fmt;
+
 use raft_model::{Configuration, MAX_MEMBERS, Member};
 
 /// The voter sets of a configuration.
@@ -25,6 +27,38 @@ pub(super) enum VoteResult {
 /// Whether `predicate` is true for a quorum of this configuration.
 pub fn is_quorum(configuration: &Configuration, predicate: impl Fn(Member) -> bool) -> bool {
     VoterSets::new(configuration).has_quorum(predicate)
+}
+
+/// How many voters of each set meet some condition. It displays as `3 of 5`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct VoterCount {
+    /// The count and the size of each voter set.
+    sets: Vec<(usize, usize)>,
+}
+
+impl VoterCount {
+    /// Counts the voters for which `predicate` is true.
+    pub fn new(configuration: &Configuration, predicate: impl Fn(Member) -> bool) -> VoterCount {
+        let count = |set: &Vec<Option<Member>>| {
+            (set.iter().flatten().filter(|voter| predicate(**voter)).count(), set.len())
+        };
+        VoterCount { sets: VoterSets::new(configuration).sets().map(count).collect() }
+    }
+
+    /// Formats the majority of each set: `3`, or `2 and 3`.
+    #[must_use]
+    pub fn format_majority(&self) -> String {
+        let majorities = self.sets.iter().map(|(_, size)| (size / 2 + 1).to_string());
+        majorities.collect::<Vec<_>>().join(" and ")
+    }
+}
+
+impl fmt::Display for VoterCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let labels = if self.sets.len() == 1 { ["", ""] } else { [" old and ", " new"] };
+        let mut sets = self.sets.iter().zip(labels);
+        sets.try_for_each(|((count, size), label)| write!(f, "{count} of {size}{label}"))
+    }
 }
 
 impl VoterSets {
@@ -108,6 +142,17 @@ mod tests {
 
     fn member(id: u16) -> Member {
         Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(u128::from(id)) }
+    }
+
+    #[test]
+    fn voter_count_lists_both_sets_of_a_joint_configuration() {
+        use MemberRole::{Incoming, Learner, Outgoing, Voter};
+        let roles = [Outgoing, Voter, Voter, Incoming, Incoming, Learner];
+        let members = (1..).zip(roles).map(|(id, role)| member_info(id, id == 5, role));
+        let count =
+            VoterCount::new(&Configuration::new(members.collect()), |voter| voter != member(1));
+        assert_eq!(count.to_string(), "2 of 3 old and 3 of 4 new");
+        assert_eq!(count.format_majority(), "2 and 3");
     }
 
     /// Up to nine members, each as (index into `MemberRole::ALL`, whether it is vacant, value).

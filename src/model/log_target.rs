@@ -8,6 +8,7 @@ pub const CLI: &str = "raft_node::cli";
 pub const CLIENT: &str = "raft_node::client";
 pub const DAEMON: &str = "raft_node::daemon";
 pub const EMBEDDED: &str = "raft_node::embedded";
+pub const HEARTBEAT: &str = "raft_node::wire::heartbeat";
 pub const LUA: &str = "raft_node::lua";
 pub const NODE: &str = "raft_node::node";
 pub const RAFT: &str = "raft_node::raft";

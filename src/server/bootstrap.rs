@@ -234,20 +234,25 @@ impl Bootstrapper {
             .then(|| self.peers_changed_at + SETTLE_DELAY)
     }
 
-    /// The nodes that this node is waiting for, and why. An empty list means that it is waiting for
-    /// a cluster member to offer the bootstrap entry.
+    /// The initial members that aren't connected, or reject this node.
+    pub(crate) fn absent_peers(&self) -> impl Iterator<Item = &InitialMember> {
+        let peers =
+            self.plan.initial_members.iter().filter(|member| member.id != self.local_member.id);
+        peers.filter(|member| {
+            !self.connected_peers.contains_key(&member.id)
+                || self.rejections.contains_key(&member.id)
+        })
+    }
+
+    /// The nodes that this node is waiting for, and why: the absent peers, and then possibly the
+    /// running node that is to bootstrap the cluster. An empty list means that this node is waiting
+    /// for a cluster member to offer the bootstrap entry.
     pub(crate) fn missing_nodes(&self) -> Vec<MissingNode> {
         let missing_node = |member: &InitialMember, reason: &str| MissingNode {
             id: member.id,
             address: member.address.clone(),
             why: reason.to_owned(),
         };
-        let peers =
-            self.plan.initial_members.iter().filter(|member| member.id != self.local_member.id);
-        let missing_peers = peers.filter(|member| {
-            !self.connected_peers.contains_key(&member.id)
-                || self.rejections.contains_key(&member.id)
-        });
         let rejection = |id| self.rejections.get(&id).map(|(_, reason)| reason);
         let reason = |id| {
             rejection(id)
@@ -255,7 +260,7 @@ impl Bootstrapper {
                 .map_or("not reached yet", String::as_str)
         };
         let mut nodes: Vec<MissingNode> =
-            missing_peers.map(|member| missing_node(member, reason(member.id))).collect();
+            self.absent_peers().map(|member| missing_node(member, reason(member.id))).collect();
         let lowest_voter = self.plan.initial_members.iter().find(|member| {
             member.is_voter
                 && (member.id == self.local_member.id

@@ -102,6 +102,12 @@ impl MessageSummary {
         Ok(describe(summary, &decoded).count("bytes", frame.length()))
     }
 
+    /// Whether the message is a heartbeat or the reply to one.
+    #[must_use]
+    pub fn is_heartbeat(&self) -> bool {
+        matches!(self.kind, "heartbeat" | "heartbeat_reply")
+    }
+
     const fn new(kind: &'static str) -> MessageSummary {
         MessageSummary { kind, fields: Vec::new() }
     }

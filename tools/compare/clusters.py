@@ -169,7 +169,7 @@ class Cluster:
     def snapshots_per_node(self) -> float:
         """Counts the completed snapshots in raft's logs."""
         logs = "".join(map(self.read_log, range(self.nodes)))
-        return len(re.findall(r"\ssnapshot\s+index=", logs)) / self.nodes
+        return len(re.findall(r"\[snapshot\]|\ssnapshot\s+index=", logs)) / self.nodes
 
 
 class RaftCluster(Cluster):

@@ -4,11 +4,18 @@ use std::fmt;
 use std::str::FromStr;
 
 use log::LevelFilter;
+use raft_model::log_target;
 
 use super::{RECORDER_TARGET, TERMINAL_TARGET};
 
-/// The modules that log events. Their names are the log targets.
-const LOG_MODULES: [&str; 4] = ["node", "raft", "storage", "wire"];
+/// The modules that log events, with their log targets. `heartbeat` is a part of `wire`.
+const LOG_MODULES: [(&str, &str); 5] = [
+    ("node", log_target::NODE),
+    ("raft", log_target::RAFT),
+    ("storage", log_target::STORAGE),
+    ("wire", log_target::WIRE),
+    ("heartbeat", log_target::HEARTBEAT),
+];
 
 /// A default log level with per-module overrides.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,8 +52,10 @@ impl LogFilter {
     pub(super) fn to_env_filter(&self) -> env_filter::Filter {
         let mut builder = env_filter::Builder::new();
         builder.filter_level(self.default_level());
-        for (module, level) in &self.module_levels {
-            builder.filter_module(&format!("raft_node::{module}"), *level);
+        for (module, target) in LOG_MODULES {
+            if let Some((_, level)) = self.module_levels.iter().find(|(name, _)| *name == module) {
+                builder.filter_module(target, *level);
+            }
         }
         builder.filter_module(TERMINAL_TARGET, LevelFilter::Info);
         builder.filter_module(RECORDER_TARGET, LevelFilter::Off);
@@ -79,12 +88,10 @@ impl FromStr for LogFilter {
             match part.split_once('=') {
                 None => filter.default_level = Some(parse_level(part)?),
                 Some((name, level_text)) => {
-                    let module = LOG_MODULES.into_iter().find(|module| *module == name.trim());
+                    let modules = LOG_MODULES.map(|(module, _)| module);
+                    let module = modules.into_iter().find(|module| *module == name.trim());
                     let module = module.ok_or_else(|| {
-                        format!(
-                            "there is no module \"{name}\"; there are {}",
-                            LOG_MODULES.join(", ")
-                        )
+                        format!("there is no module \"{name}\"; there are {}", modules.join(", "))
                     })?;
                     let level = parse_level(level_text.trim())?;
                     filter.module_levels.retain(|(other, _)| *other != module);

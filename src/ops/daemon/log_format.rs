@@ -13,6 +13,15 @@ use log::Record;
 use log::kv::{self, Error, Key, Value, VisitSource, VisitValue};
 use raft_model::NodeId;
 
+use super::readable::strip_os_error_codes;
+use super::sentences::describe_event;
+
+/// A field with this prefix exists only for the event's sentence, and is left out of JSON.
+const TEXT_FIELD_PREFIX: &str = "text_";
+
+/// The fields that may quote an I/O error.
+const ERROR_FIELDS: [&str; 4] = ["reason", "detail", "error", "cause"];
+
 /// In JSON, this is prepended to the key of an event field that collides with a standard key, such
 /// as `time`.
 pub const DETAIL_PREFIX: &str = "detail_";
@@ -42,7 +51,8 @@ pub(super) fn timestamp() -> impl Display {
     humantime::format_rfc3339_millis(SystemTime::now())
 }
 
-/// Writes a human-readable line: time, level, node, term, role, event, then `key=value` for each
+/// Writes a human-readable line: time, level, node, term and role, then a sentence with the
+/// event's name in brackets. An event without a sentence has its name, then `key=value` for each
 /// field. Unknown values are written as `-`.
 pub fn write_text_event(
     out: &mut impl Write,
@@ -51,7 +61,7 @@ pub fn write_text_event(
     source: &EventSource,
     record: &Record<'_>,
 ) -> io::Result<()> {
-    let fields = EventFields::from_record(record);
+    let fields = EventFields::from_record(record).without_os_error_codes();
     let level = record.level().as_str().to_lowercase();
     let label = match source {
         EventSource::Node { label, .. } => label,
@@ -62,21 +72,30 @@ pub fn write_text_event(
     // An empty style means that colors are disabled.
     let bold = if style == Style::new() { style } else { Style::new().effects(Effects::BOLD) };
     write!(out, "{time} {style}{level:<5}{style:#} {label} {term} {role:<9} ")?;
-    write!(out, "{bold}{}{bold:#}", EscapeControl(&record.args().to_string()))?;
-    fields.write(out)
+    let event = record.args().to_string();
+    let is_node = matches!(source, EventSource::Node { .. });
+    if is_node && let Some(sentence) = describe_event(&event, &|name| fields.get(name)) {
+        write!(out, "{bold}{}{bold:#}", EscapeControl(&sentence.text))?;
+        write!(out, " [{}]", EscapeControl(&event))?;
+        return fields.write_except(&sentence.covered_fields, out);
+    }
+    write!(out, "{bold}{}{bold:#}", EscapeControl(&event))?;
+    fields.write_except(&[], out)
 }
 
 /// Writes a short line for interactive use: only the event name and its fields.
 pub(super) fn write_brief(out: &mut impl Write, record: &Record<'_>) -> io::Result<()> {
     write!(out, "{}", EscapeControl(&record.args().to_string()))?;
-    EventFields::from_record(record).write(out)
+    EventFields::from_record(record).without_os_error_codes().write_except(&[], out)
 }
 
-/// Whether the event only repeats what the startup banner or the following events show. `founding`
+/// Whether the event only repeats what the startup banner or the adjacent events show. `founding`
 /// in an event name means the cluster's bootstrap entry.
 pub(super) fn is_routine(record: &Record<'_>) -> bool {
     let event = record.args().to_string();
+    let is_leader = || EventFields::from_record(record).get("role") == Some("leader");
     ["listening", "founding_accepted", "founding_stored"].contains(&event.as_str())
+        || (event == "leader" && is_leader())
 }
 
 /// Writes a machine-readable line: one JSON object.
@@ -102,6 +121,9 @@ pub(super) fn write_json(
     fields.extend(event_fields.role.map(|role| ("role".to_owned(), role)));
     fields.push(("event".to_owned(), FieldValue::Text(record.args().to_string())));
     for (mut key, value) in event_fields.extra {
+        if key.starts_with(TEXT_FIELD_PREFIX) {
+            continue;
+        }
         // Avoid duplicate keys: most parsers keep only the last one, and some reject the line.
         while fields.iter().any(|(existing, _)| *existing == key) {
             key.insert_str(0, DETAIL_PREFIX);
@@ -139,14 +161,43 @@ impl EventFields {
         fields
     }
 
-    /// Finishes a text line with the fields that have no dedicated column.
-    fn write(&self, out: &mut impl Write) -> io::Result<()> {
+    fn without_os_error_codes(mut self) -> EventFields {
+        for (key, value) in &mut self.extra {
+            if let FieldValue::Text(text) = value
+                && ERROR_FIELDS.contains(&key.as_str())
+            {
+                *text = strip_os_error_codes(text);
+            }
+        }
+        self
+    }
+
+    /// Returns a field's value, unless it is empty or null.
+    fn get(&self, name: &str) -> Option<&str> {
+        let value = match name {
+            "term" => self.term.as_ref(),
+            "role" => self.role.as_ref(),
+            _ => self.extra.iter().find(|(key, _)| key == name).map(|(_, value)| value),
+        };
+        value.map(FieldValue::as_str).filter(|text| !["", "null"].contains(text))
+    }
+
+    /// Finishes a text line with the fields that have no dedicated column, and aren't `covered`.
+    fn write_except(&self, covered: &[&str], out: &mut impl Write) -> io::Result<()> {
         for (key, value) in &self.extra {
-            // `repeated=0` is noise in the text format.
-            if (key.as_ref(), value.as_str()) == ("repeated", "0") {
+            let (key, text) = (key.as_str(), value.as_str());
+            let is_noise = (key, text) == ("repeated", "0")
+                || matches!(value, FieldValue::Unquoted(text) if text == "null");
+            if is_noise || covered.contains(&key) || key.starts_with(TEXT_FIELD_PREFIX) {
                 continue;
             }
-            write!(out, " {key}={}", QuotedValue(value.as_str()))?;
+            if key.ends_with("seconds")
+                && let Ok(seconds) = text.parse::<f64>()
+            {
+                write!(out, " {key}={}", (seconds * 1e3).round() / 1e3)?;
+            } else {
+                write!(out, " {key}={}", QuotedValue(text))?;
+            }
         }
         writeln!(out)
     }
@@ -324,9 +375,40 @@ mod tests {
     fn term_and_role_have_dedicated_columns() {
         let fields =
             [("candidate", Value::from("B")), ("term", 7_u64.into()), ("role", "follower".into())];
-        assert_text("voted", &fields, "info  C 7 follower  voted candidate=B");
+        assert_text("voted", &fields, "info  C 7 follower  voted for node B in term 7 [voted]");
         let expected = r#""term":7,"role":"follower","event":"voted","candidate":"B""#;
         assert_json("voted", &fields, expected);
+    }
+
+    #[test]
+    fn text_fields_appear_only_in_the_sentence() {
+        let fields = [
+            ("term", Value::from(3)),
+            ("role", "leader".into()),
+            ("reason", "won the vote".into()),
+            ("text_votes", "3 of 5".into()),
+        ];
+        let elected = "info  C 3 leader    elected leader in term 3";
+        assert_text("role", &fields, &format!("{elected} with 3 of 5 votes [role]"));
+        assert_text("role", &fields[..3], &format!("{elected}: won the vote [role]"));
+        let expected = r#""term":3,"role":"leader","event":"role","reason":"won the vote""#;
+        assert_json("role", &fields, expected);
+    }
+
+    #[test]
+    fn only_text_rounds_seconds_and_omits_os_error_codes() {
+        let fields = [("seconds", Value::from(1.500_848)), ("reason", "Gone (os error 2)".into())];
+        assert_text("odd", &fields, "info  C - -         odd seconds=1.501 reason=Gone");
+        let expected = "info  C - -         stalled for 1.5 s [was_away] reason=Gone";
+        assert_text("was_away", &fields, expected);
+        let expected = r#""event":"odd","seconds":1.500848,"reason":"Gone (os error 2)""#;
+        assert_json("odd", &fields, expected);
+    }
+
+    #[test]
+    fn sentence_escapes_values_and_does_not_expand_them() {
+        let fields = [("detail", Value::from("{term}\n\x1b (os error x)"))];
+        assert_text("odd", &fields, r"info  C - -         {term}\n\u{1b} (os error x) [odd]");
     }
 
     #[test]

@@ -17,8 +17,9 @@ use raft_model::log_target;
 use super::filter::LogFilter;
 use super::line_queue::LineQueue;
 use super::log_format::{self, EventSource, LogFormat};
+use super::readable::strip_os_error_codes;
 use super::recorder::EventRecorder;
-use super::{RECORDER_TARGET, TERMINAL_TARGET, exit, journald, levels, terminal};
+use super::{RECORDER_TARGET, TERMINAL_TARGET, TEXT_ONLY_TARGET, exit, journald, levels, terminal};
 
 /// The ANSI colors for node labels.
 const LABEL_COLORS: [&str; 6] =
@@ -68,6 +69,9 @@ impl LogHandle {
         let formatter_queue = queue.clone();
         builder.format(move |out, record| {
             if is_terse && is_node && log_format::is_routine(record) {
+                return Ok(());
+            }
+            if format == LogFormat::Json && record.target() == TEXT_ONLY_TARGET {
                 return Ok(());
             }
             let time = log_format::timestamp();
@@ -130,7 +134,8 @@ impl LogHandle {
             LogFormat::Text => {
                 // The operator gets a plain line, so the structured event only goes to the
                 // recorder.
-                self.queue.print_with_level(Level::Error, &format!("error: {cause}\n"));
+                let line = strip_os_error_codes(&format!("error: {cause}\n"));
+                self.queue.print_with_level(Level::Error, &line);
                 log::error!(target: RECORDER_TARGET, code, reason:% = cause; "stopped");
             }
         }

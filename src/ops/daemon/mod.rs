@@ -15,8 +15,10 @@ mod logging;
 mod man_pages;
 mod memory;
 mod panic_context;
+mod readable;
 mod recorder;
 mod secrets;
+mod sentences;
 mod supervised;
 mod systemd;
 mod terminal;
@@ -37,6 +39,7 @@ pub use logging::{LogHandle, LogOptions};
 pub use man_pages::{render_man_page, write_man_and_completions};
 pub use memory::{parse_proc_size, resident_bytes};
 pub use panic_context::{explain_apply_panic, with_apply_context};
+pub use readable::{format_nodes, strip_os_error_codes};
 pub use recorder::EventRecorder;
 pub use secrets::disable_core_dumps;
 pub use supervised::supervisor_history_id;
@@ -51,6 +54,10 @@ pub const TERMINAL_TARGET: &str = "raft_node::terminal";
 /// events for diagnosis), because the log prints the same information in another form, or has just
 /// printed it.
 pub const RECORDER_TARGET: &str = "raft_node::record";
+
+/// The log target for lines of the module `raft` that only the text log has. They sum up what the
+/// JSON events already show.
+pub const TEXT_ONLY_TARGET: &str = "raft_node::raft::text";
 
 /// A second signal within this window is part of the same shutdown request: `timeout`, for example,
 /// signals both the process and its group.

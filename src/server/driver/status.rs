@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_consensus::RoleKind;
+use raft_consensus::{RoleKind, VoterCount, is_quorum};
 use raft_model::{Index, NodeId};
 use raft_ops::metrics::Histogram;
 use raft_wire::{HealthReason, PeerReport, StatusReply, StatusRole};
@@ -196,6 +196,16 @@ impl Driver {
             member == self.consensus.local_member() || self.consensus.peers().is_connected(member)
         };
         leader.is_none().then(|| describe_missing_votes(members, is_up)).flatten()
+    }
+
+    /// The voters that this node is connected to, if it has no leader and they are no quorum.
+    pub(crate) fn reachable_minority(&self) -> Option<VoterCount> {
+        let (_, None) = self.consensus.raft().term_and_leader() else { return None };
+        let (_, members) = self.consensus.raft().configuration();
+        let is_up = |member| {
+            member == self.consensus.local_member() || self.consensus.peers().is_connected(member)
+        };
+        (!is_quorum(members, is_up)).then(|| VoterCount::new(members, is_up))
     }
 
     /// Why new clients should use another node for now, if there is a reason.

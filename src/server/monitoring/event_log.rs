@@ -30,11 +30,11 @@ use std::time::Duration;
 
 use log::Level::{self, Debug, Error, Info, Warn};
 use log::{info, log};
-use raft_consensus::{Event, RoleKind};
+use raft_consensus::{Event, RoleKind, VoterCount};
 use raft_model::log_target::{NODE, RAFT, STORAGE, WIRE};
 use raft_model::{Configuration, Member, NodeId, Term, Time};
 use raft_ops::config::Config;
-use raft_ops::daemon::RECORDER_TARGET;
+use raft_ops::daemon::{RECORDER_TARGET, format_nodes};
 use raft_wire::MissingNode;
 
 use self::rate_limit::{EventRateLimiter, REPEAT_INTERVAL};
@@ -78,6 +78,8 @@ pub(crate) struct EventLogger {
     waiting_logged_at: Option<Time>,
     /// Since when the current election has lacked votes.
     votes_missing_since: Option<Time>,
+    /// The reachable voters while they are no quorum, and when to log them next.
+    minority: Option<(VoterCount, Time)>,
 }
 
 impl EventLogger {
@@ -356,11 +358,12 @@ impl EventLogger {
 
     /// Logs the nodes that a node without a cluster is waiting for: after an initial delay, when
     /// the list changes, and every ten seconds. `is_joining` means that the node is waiting to be
-    /// added to an existing cluster.
+    /// added to an existing cluster. Only the first `absent_count` of the nodes are absent.
     pub(crate) fn log_missing_nodes(
         &mut self,
         now: Time,
         missing_nodes: Vec<MissingNode>,
+        absent_count: usize,
         is_joining: bool,
     ) {
         let waiting_since = *self.waiting_since.get_or_insert(now);
@@ -387,7 +390,13 @@ impl EventLogger {
         // counts as untrusted.
         if self.untrusted_limiter.allow(now, "waiting", &detail).is_some() || is_due {
             self.waiting_logged_at = Some(now);
-            self.info(if is_joining { "waiting_to_join" } else { "waiting_to_form" }, &detail);
+            let absent_ids = self.missing_nodes.iter().take(absent_count).map(|node| node.id);
+            if is_joining {
+                self.info("waiting_to_join", &detail);
+            } else {
+                let absent = (absent_count > 0).then(|| format_nodes(absent_ids));
+                event!(self, NODE, Info, detail = detail.as_str(), text_nodes = absent; "waiting_to_form");
+            }
         }
     }
 
@@ -414,10 +423,15 @@ impl EventLogger {
 
     fn log_raft_event(&mut self, now: Time, event: &Event) {
         match event {
-            Event::RoleChanged { role, term, reason } => {
+            Event::RoleChanged { role, term, reason, votes } => {
                 self.role = role_name(*role);
                 self.term = *term;
-                event!(self, RAFT, Info, reason = reason; "role");
+                match votes.as_ref().map(VoterCount::to_string) {
+                    Some(votes) => {
+                        event!(self, RAFT, Info, reason = reason, text_votes = votes; "role")
+                    }
+                    None => event!(self, RAFT, Info, reason = reason; "role"),
+                }
             }
             Event::LeaderChanged { leader, term } => {
                 self.term = *term;
@@ -511,12 +525,12 @@ mod tests {
     fn missing_nodes_are_not_logged_right_after_startup() {
         let mut logger = EventLogger::new();
         let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
-        logger.log_missing_nodes(at(1), Vec::new(), false);
+        logger.log_missing_nodes(at(1), Vec::new(), 0, false);
         assert_eq!(
             (logger.waiting_logged_at, logger.missing_nodes_deadline()),
             (None, Some(at(3)))
         );
-        logger.log_missing_nodes(at(3), Vec::new(), false);
+        logger.log_missing_nodes(at(3), Vec::new(), 0, false);
         assert_eq!(
             (logger.waiting_logged_at, logger.missing_nodes_deadline()),
             (Some(at(3)), Some(at(13)))
@@ -533,6 +547,7 @@ mod tests {
             logger.log_missing_nodes(
                 at(second),
                 vec![MissingNode { id, address: String::new(), why: reason }],
+                1,
                 false,
             );
         }
@@ -548,7 +563,7 @@ mod tests {
             let missing_node =
                 MissingNode { id: NodeId::new(2).unwrap(), address: String::new(), why: reason };
             let now = Time::ZERO + Duration::from_millis(5 * attempt);
-            logger.log_missing_nodes(now, vec![missing_node], false);
+            logger.log_missing_nodes(now, vec![missing_node], 1, false);
         }
         assert_eq!(logger.limiter.allow(Time::ZERO, "no_spare", ""), Some(0));
     }

@@ -32,6 +32,7 @@ impl<I: Io> Server<I> {
             self.logger.log_missing_nodes(
                 self.now,
                 state.bootstrapper.missing_nodes(),
+                state.bootstrapper.absent_peers().count(),
                 state.bootstrapper.is_waiting_to_join(),
             );
             return Ok(());
@@ -50,11 +51,12 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
-    /// Logs why no leader can be elected, if the reason is that initial members were absent.
+    /// Logs why no leader can be elected: initial members were absent, or voters are unreachable.
     pub(super) fn log_missing_votes(&mut self) {
         let NodePhase::Serving(serving) = &self.phase else { return };
         let reason = serving.driver.missing_votes_reason();
         self.logger.log_missing_votes(self.now, reason.as_deref());
+        self.logger.log_minority(self.now, serving.driver.reachable_minority());
     }
 
     /// Stores the bootstrap entry and starts serving. `epoch` is the cluster's current generation,

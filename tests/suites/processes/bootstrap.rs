@@ -255,7 +255,7 @@ fn renumbered_node_reports_where_its_data_is() {
          data",
         disk.join("1").display()
     );
-    assert!(output.contains(&format!("data_elsewhere detail=\"{hint}\"")), "{output}");
+    assert!(output.contains(&format!(" {hint} [data_elsewhere]")), "{output}");
     assert!(output.contains("node 3 rejected this node: node 2 is"), "{output}");
     assert!(output.contains(&format!(". But {hint}")), "{output}");
     // Follow the advice in the message.

@@ -124,7 +124,7 @@ fn log_level_can_be_set_per_module() {
     cluster.wait_for_leader();
     cluster.node(1).wait_for_output("client_gone");
     let output = cluster.node(1).output();
-    assert!(!output.contains("won the vote"), "{output}");
+    assert!(!output.contains("elected leader"), "{output}");
 }
 
 #[test]

@@ -212,7 +212,7 @@ fn leader_that_reads_corrupt_entry_transfers_leadership_and_repairs_on_restart()
     let segment = data_files(&cluster, 1, "log", "seg")[0].clone();
     flip_file_bit(&segment, find_in_file(&segment, "one-17"));
     cluster.start_node(3);
-    cluster.node(1).expect_exit(65, &["bad_read", " transfer ", "raft-ctl log verify"]);
+    cluster.node(1).expect_exit(65, &["bad_read", "[transfer]", "raft-ctl log verify"]);
     write_keys(&cluster, "two");
     cluster.start_node(1);
     assert_node_2_in_quorum(&mut cluster);

@@ -60,7 +60,7 @@ fn leader_on_full_ext4_transfers_leadership_and_resumes_with_free_space() {
         wait_until("node 1 to vote", || {
             make_leader(&cluster, 2);
             make_leader(&cluster, 3);
-            cluster.node(1).output().contains(" voted candidate=")
+            cluster.node(1).output().contains(" voted for node ")
         });
     }
     client.put_until_acked("greeting", "hello to two");

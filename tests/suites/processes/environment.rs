@@ -49,5 +49,5 @@ fn nodes_gate_and_ctl_run_without_config_file() {
     assert_eq!(value, "hello");
 
     nodes[0].signal(Signal::HUP);
-    nodes[0].wait_for_output(" reloaded");
+    nodes[0].wait_for_output("[reloaded]");
 }

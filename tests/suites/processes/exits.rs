@@ -135,7 +135,7 @@ fn sighup_while_reading_configuration_is_not_fatal() {
     fifo.write_all(&text).expect("failed to write to the FIFO");
     drop(fifo);
     cluster.wait_for_leader();
-    cluster.node(1).wait_for_output(" reloaded ");
+    cluster.node(1).wait_for_output("[reloaded]");
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn start_with_debug_log(mut cluster: Cluster) -> Cluster {
 fn kill_leader(cluster: &mut Cluster) {
     let leader = cluster.wait_for_leader();
     let (leader_event, peer_field) =
-        (format!(" leader leader={leader}"), format!(" peer={leader} "));
+        (format!(" following node {leader},"), format!(" peer={leader} "));
     for id in cluster.ids().filter(|id| *id != leader) {
         wait_until("a follower to dial its leader", || {
             let output = cluster.node(id).output();

@@ -99,7 +99,7 @@ fn shut_down_leader(cluster: &mut Cluster, signals: &[Signal]) {
             cluster.start_node(leader);
             return None;
         }
-        assert!(output.contains(" transfer "), "no leadership transfer: {output}");
+        assert!(output.contains("[transfer]"), "no leadership transfer: {output}");
         Some(())
     });
 }

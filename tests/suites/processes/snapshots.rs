@@ -206,8 +206,8 @@ fn snapshot_transfer_resumes_after_receiver_is_killed() {
     cluster.node(offline).wait_for_output("snapshot_installed");
     cluster.wait_for_convergence();
     let output = cluster.node(offline).output();
-    assert!(output.contains("what=\"goes on\""), "{output}");
-    assert!(!output.contains("what=begins"), "{output}");
+    assert!(output.contains("the transfer goes on"), "{output}");
+    assert!(!output.contains("the transfer begins"), "{output}");
     assert!(!partial_file.exists());
 }
 

@@ -109,7 +109,8 @@ fn node_and_gate_reload_and_gate_stops_first() {
     // The children may not have installed their signal handlers yet.
     supervisor.wait_for_output("gate_started");
     supervisor.signal(Signal::HUP);
-    wait_until("both to reload", || supervisor.output().matches(" reloaded").count() == 2);
+    // The first is the node's event, and the second the gate's.
+    supervisor.wait_for_outputs(&["[reloaded]", " reloaded"]);
     host.wait_for_reply("SET greeting hello", "OK");
     supervisor.shut_down();
     let output = supervisor.output();

@@ -120,10 +120,11 @@ fn slow_sync_is_logged_with_duration() {
         client.put_until_acked("key", "value");
         let output = cluster.node(1).output();
         let mut slow_syncs =
-            output.lines().filter_map(|line| line.split_once(" slow_sync took_seconds="));
+            output.lines().filter_map(|line| line.split_once(" and recently up to "));
         slow_syncs.find_map(|(_, rest)| {
-            let seconds: f64 = rest.split(' ').next()?.parse().ok()?;
-            (seconds >= 0.3).then_some(())
+            let (number, unit) = rest.split_once(' ')?;
+            let per_second = if unit.starts_with("ms") { 1e3 } else { 1.0 };
+            (number.parse::<f64>().ok()? / per_second >= 0.3).then_some(())
         })
     });
 }

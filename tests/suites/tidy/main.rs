@@ -405,6 +405,8 @@ fn every_documented_event_is_logged_somewhere() {
         let sources: Vec<SourceFile> = load_sources()
             .into_iter()
             .filter(|source| crate_dirs.contains(&source.crate_dir.as_str()))
+            // This file names events without logging them.
+            .filter(|source| !source.path.ends_with("daemon/sentences.rs"))
             .collect();
         for event in events {
             if !sources.iter().any(|source| source.text.contains(&format!("\"{event}\""))) {

@@ -23,8 +23,8 @@ use raft_model::log_target;
 use self::files::EventFiles;
 use self::quota::QuotaClass;
 use self::repeats::RepeatFilter;
-use super::TERMINAL_TARGET;
 use super::log_format::{self, EventSource};
+use super::{TERMINAL_TARGET, TEXT_ONLY_TARGET};
 
 /// The maximum total size of the events in memory.
 const MAX_BUFFER_BYTES: usize = 1 << 20;
@@ -57,7 +57,7 @@ fn should_record(record: &Record<'_>) -> bool {
     }
     let is_recorded_debug_event =
         || RECORDED_DEBUG_EVENTS.contains(&record.args().to_string().as_str());
-    record.target() != TERMINAL_TARGET
+    ![TERMINAL_TARGET, TEXT_ONLY_TARGET].contains(&record.target())
         && (record.level() <= Level::Info || is_recorded_debug_event())
 }
 

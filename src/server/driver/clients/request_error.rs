@@ -101,7 +101,7 @@ pub enum RequestError {
     LeadershipLost,
     #[error("another leader has replaced this write, which has no effect")]
     Replaced,
-    #[error("no other voter that can take over is reachable")]
+    #[error("leadership can only go to another voter that is reachable and ready to take over")]
     NoTransferTarget,
     #[error("the other node didn't catch up or take over in time")]
     TransferFailed,

@@ -1,13 +1,34 @@
 //! The log events that explain elections. The parent module describes `event!` and rate limiting.
 
+use std::time::Duration;
+
 use log::Level::{Info, Warn};
 use log::info;
-use raft_consensus::Event;
+use raft_consensus::{Event, VoterCount};
 use raft_model::{Member, Time};
+use raft_ops::daemon::TEXT_ONLY_TARGET;
 
-use super::{EventLogger, RAFT};
+use super::{EventLogger, RAFT, REPEAT_INTERVAL};
+
+/// How long the number of reachable voters must be stable before it is logged. A starting node
+/// connects to its peers sooner.
+const MINORITY_LOG_DELAY: Duration = Duration::from_secs(1);
 
 impl EventLogger {
+    /// Logs that too few voters are reachable: after each change, and then every ten seconds.
+    pub(crate) fn log_minority(&mut self, now: Time, reachable: Option<VoterCount>) {
+        let previous = self.minority.take();
+        let Some(reachable) = reachable else { return };
+        let unchanged = previous.filter(|(previous, _)| *previous == reachable);
+        let mut due_at = unchanged.map_or(now + MINORITY_LOG_DELAY, |(_, due_at)| due_at);
+        if due_at <= now {
+            event!(self, TEXT_ONLY_TARGET, Warn, reachable = reachable.to_string(),
+                needed = reachable.format_majority(); "no_quorum");
+            due_at = now + REPEAT_INTERVAL;
+        }
+        self.minority = Some((reachable, due_at));
+    }
+
     /// Logs a Raft event that explains why a leader was lost or who was elected.
     pub(super) fn log_election_event(&mut self, now: Time, event: &Event) {
         match event {

@@ -5,6 +5,7 @@ use raft_model::{
     BootstrapEntry, ClusterId, Epoch, HardState, HistoryId, Index, LogId, Member, NodeId, Term,
     Time,
 };
+use raft_ops::daemon::strip_os_error_codes;
 use raft_state::machine::users::TokenHash;
 use raft_wire::{HealthReason, MissingNode, PeerInfo};
 
@@ -154,8 +155,16 @@ impl NodePhase {
 
     /// Describes why the node has no cluster yet.
     pub(crate) fn describe_missing_nodes(&self) -> String {
-        let missing = self.missing_nodes().into_iter();
-        let missing = missing.map(|node| format!("node {} ({})", node.id, node.why));
+        let mut missing = self.missing_nodes();
+        // While peers are absent, the running node that is to bootstrap the cluster isn't the cause.
+        if let NodePhase::Bootstrapping(state) = self
+            && let absent_count @ 1.. = state.bootstrapper.absent_peers().count()
+        {
+            missing.truncate(absent_count);
+        }
+        let missing = missing
+            .iter()
+            .map(|node| format!("node {} ({})", node.id, strip_os_error_codes(&node.why)));
         let missing: Vec<String> = missing.collect();
         if missing.is_empty() {
             "the cluster is forming".to_owned()

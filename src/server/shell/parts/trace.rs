@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 
 use log::kv::Value;
 use log::{Level, Record, log_enabled};
-use raft_model::log_target::WIRE;
+use raft_model::log_target::{HEARTBEAT, WIRE};
 use raft_wire::{CaptureReader, DescribeFn, Frame, MessageSummary, SummaryValue, WireError};
 
 use crate::connections::connection::Connection;
@@ -19,7 +19,7 @@ const RECEIVED_EVENT: &str = "received";
 
 #[inline]
 pub(crate) fn is_enabled() -> bool {
-    log_enabled!(target: WIRE, Level::Trace)
+    log_enabled!(target: WIRE, Level::Trace) || log_enabled!(target: HEARTBEAT, Level::Trace)
 }
 
 /// Takes the next frame that has arrived on a connection, and traces it.
@@ -80,6 +80,10 @@ fn log_message<S: Read + Write>(
     connection: &Connection<S>,
     summary: &MessageSummary,
 ) {
+    let target = if summary.is_heartbeat() { HEARTBEAT } else { WIRE };
+    if !log_enabled!(target: target, Level::Trace) {
+        return;
+    }
     let (role, term) = logger.role_and_term();
     let remote_field = match connection.node_id() {
         Some(node) => ("peer", Value::from(node.number())),
@@ -95,7 +99,7 @@ fn log_message<S: Read + Write>(
     // The `log` macros accept only a fixed list of key-value pairs.
     log::logger().log(
         &Record::builder()
-            .target(WIRE)
+            .target(target)
             .level(Level::Trace)
             .args(format_args!("{event}"))
             .key_values(&pairs.as_slice())

@@ -164,6 +164,6 @@ fn leadership_returns_to_the_preferred_node_without_a_failed_request() {
     wait_until("node 1 to lead", || cluster.wait_for_leader() == 1);
     clients.wait_for_progress();
     clients.stop();
-    cluster.node(3).wait_for_output("reason=\"the other node has a higher priority\"");
+    cluster.node(3).wait_for_output("the other node has a higher priority [transfer]");
     assert_contains(&cluster.ctl("explain"), &["to node 1, which has a higher Priority"]);
 }

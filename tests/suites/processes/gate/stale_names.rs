@@ -85,7 +85,10 @@ impl PodCluster {
         // Each cluster has an address that no other test uses.
         let (ip, _) = Cluster::new(&ClusterSpec::SINGLE_NODE).address(1);
         self.start_node(id, ip);
-        self.cluster.node(id).wait_for_output("leader leader=");
+        wait_until("the node to know a leader", || {
+            let output = self.cluster.node(id).output();
+            output.contains(" following node ") || output.contains(" elected leader ")
+        });
         ip
     }
 }

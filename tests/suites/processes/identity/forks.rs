@@ -153,7 +153,7 @@ fn both_holders_of_the_lost_branch_rejoin_a_cluster_of_five() {
     for id in [1, 2] {
         make_leader(&cluster, id);
         assert_holds_lost_writes(&cluster, &quarantine_dir(&cluster, id));
-        assert!(!cluster.node(id).output().contains(" regressed detail"));
+        assert!(!cluster.node(id).output().contains("[regressed]"));
     }
     assert_eq!([count_keys(&cluster, "late"), count_keys(&cluster, "other")], [0, 1]);
 }

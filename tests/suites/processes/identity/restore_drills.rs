@@ -48,7 +48,7 @@ fn rejected_clones_do_not_disturb_the_real_cluster() {
     write_keys(&real, "later");
     for id in real.ids() {
         let output = real.node(id).output();
-        assert!(!output.contains(" regressed ") && !output.contains(" suspended "), "{output}");
+        assert!(!output.contains("[regressed]") && !output.contains("[suspended]"), "{output}");
         make_leader(&real, id);
     }
     assert_eq!(count_keys(&real, ""), 2 * KEY_COUNT);

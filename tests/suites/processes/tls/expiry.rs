@@ -42,7 +42,7 @@ fn expiring_intermediate_ca_warns_then_fails_readiness() {
     let (code, health) = try_ctl(&cluster, "health --json");
     assert!(code == 1 && health.contains("\"certificate_ends\""), "{health}");
     assert!(health.contains("node-1.pem: its intermediate CA expires in 9 days"), "{health}");
-    cluster.node(1).wait_for_output(" certificate_ends ");
+    cluster.node(1).wait_for_output("[certificate_ends]");
     let metric =
         format!("raft_certificate_end_timestamp_seconds{{node=\"1\"}} {}\n", unix_seconds(expiry));
     for metrics in [http_request(http_addr, "GET /metrics", ""), ctl(&cluster, "metrics")] {
@@ -104,5 +104,5 @@ fn client_and_node_both_warn_of_expiring_client_certificate() {
     client.put("key", "value").expect("the write failed");
     cluster
         .node(1)
-        .wait_for_output("client_certificate_ends detail=\"user-alice.test.raft.internal");
+        .wait_for_outputs(&[" user-alice.test.raft.internal", "[client_certificate_ends]"]);
 }

@@ -139,8 +139,11 @@ fn http_request(address: (IpAddr, u16), request: &str, body: &str) -> String {
 /// Makes node `id` reload raft.ini. Returns whether the node accepted the new configuration.
 fn try_reload(cluster: &mut Cluster, id: u16) -> bool {
     let node = cluster.node(id);
-    let count_reloads =
-        |text: &str| [" reloaded ", " not_reloaded "].map(|event| text.matches(event).count());
+    // Older releases print an event's name without brackets.
+    let count_reloads = |text: &str| {
+        let text = text.replace(['[', ']'], " ");
+        [" reloaded ", " not_reloaded "].map(|event| text.matches(event).count())
+    };
     // SIGHUP would kill a process that hasn't installed its signal handlers yet.
     node.wait_for_output("listening on");
     let before = count_reloads(&node.output());
@@ -261,7 +264,7 @@ fn nodes_enable_tls_while_waiting_to_bootstrap() {
     let mut cluster = tls_cluster(&BASE_SPEC, &TestCa::new("CA"), "allow");
     (1..=2).for_each(|id| cluster.start_node(id));
     // Once both nodes wait only for node 3, they are connected to each other.
-    (1..=2).for_each(|id| cluster.node(id).wait_for_output("waiting_to_form detail=\"node 3 at "));
+    (1..=2).for_each(|id| cluster.node(id).wait_for_output("to bootstrap: node 3 at "));
     change_mode_on(&mut cluster, 1..=2, "prefer");
     change_mode_on(&mut cluster, 1..=2, "require");
     cluster.start_node(3);

@@ -78,6 +78,8 @@ fn upgrade_and_downgrade(old_build: &ReleaseCheckout) {
             node.shut_down();
             let output = node.output();
             // A node logs these events if it suspects that its data directory was rolled back.
+            // Older releases print their names without brackets.
+            let output = output.replace(['[', ']'], " ");
             assert!(!output.contains(" regressed ") && !output.contains(" suspended "), "{output}");
             *node = start_node(&binary, id);
             make_leader(&cluster, id);

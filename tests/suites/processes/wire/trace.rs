@@ -58,3 +58,17 @@ fn trace_logs_peer_and_client_messages_without_tokens_or_values() {
     cluster.ctl("-n 3 log-level wire=trace");
     wait_for_line(&mut cluster, 3, &[" trace ", "kind=heartbeat"]);
 }
+
+#[test]
+fn trace_can_omit_heartbeats() {
+    let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
+    cluster.start_node_with(1, &["--log", "wire=trace,heartbeat=off"]);
+    cluster.start_node_with(2, &["--log", "heartbeat=trace"]);
+    cluster.start_node(3);
+    make_leader(&cluster, 1);
+    wait_for_line(&mut cluster, 2, &["received peer=1 kind=heartbeat "]);
+    cluster.ctl("put marker value");
+    wait_for_line(&mut cluster, 1, &["key=marker"]);
+    assert!(!cluster.node(1).output().contains("kind=heartbeat"));
+    assert!(!cluster.node(2).output().contains("kind=append"));
+}

@@ -71,7 +71,7 @@ pub struct LogLevelArgs {
     /// New levels, for example info,wire=debug
     #[arg(
         long_help = "New levels: off, error, warn, info, debug or trace, optionally per component \
-                     (node, raft, storage, wire), as in info,wire=debug"
+                     (node, raft, storage, wire, heartbeat), as in wire=trace,heartbeat=off"
     )]
     pub spec: Option<LogFilter>,
     /// Restore the log levels that the nodes were started with

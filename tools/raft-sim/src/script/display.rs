@@ -211,7 +211,7 @@ fn format_error(reason: RaftError) -> String {
 
 fn format_event(event: &Event) -> String {
     match event {
-        Event::RoleChanged { role, term, reason } => {
+        Event::RoleChanged { role, term, reason, .. } => {
             format!("{} of t{term}: {reason}", role_name(*role))
         }
         Event::LeaderChanged { leader: Some(leader), term } => {

@@ -151,7 +151,8 @@ impl Event {
             Level::Debug | Level::Trace => return line,
         };
         // Add the styles afterwards, because the output escapes any that don't come from `styled`.
-        let name = format!(" {}", self.name);
+        let tag = format!("[{}]", self.name);
+        let name = if line.contains(&tag) { tag } else { format!(" {}", self.name) };
         let level = self.level.as_str().to_lowercase();
         let line = line.replacen(&name, &styled(BOLD, &name), 1);
         line.replacen(&level, &styled(level_style, &level), 1)
@@ -241,8 +242,8 @@ mod tests {
         assert_eq!((event.node.number(), event.term, &event.name[..]), (3, Some(7), "voted"));
         assert_eq!(serde_json::to_string(&event).unwrap(), VOTED_LINE);
         let text = anstream::adapter::strip_str(&event.to_styled_text()).to_string();
-        let expected = "2026-11-23T13:05:17.204Z info  C 7 follower  voted candidate=2 a=\"b c\" \
-                        seconds=0.25";
+        let expected = "2026-11-23T13:05:17.204Z info  C 7 follower  voted for node 2 in term 7 \
+                        [voted] a=\"b c\" seconds=0.25";
         assert_eq!(text, expected);
         let minimal = "{\"v\":1,\"time\":\"2026-11-23T13:05:17.204Z\",\"level\":\"warn\",\"node\":3,\"label\":\"C\",\"event\":\"http_off\",\"cluster_id\":null,\"warnings\":\"\"}";
         let text = anstream::adapter::strip_str(&Event::parse(minimal).unwrap().to_styled_text())
@@ -259,7 +260,7 @@ mod tests {
         );
         assert_eq!(legacy_event.level, Level::Info);
         assert!(
-            legacy_event.to_styled_text().ends_with(" level=9"),
+            legacy_event.to_styled_text().ends_with(" feature level 9 [feature_level]"),
             "{}",
             legacy_event.to_styled_text()
         );

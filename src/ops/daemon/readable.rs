@@ -1,0 +1,33 @@
+//! Formats values for messages that people read.
+
+use std::fmt::Display;
+
+/// Formats node ids: `node 4`, or `nodes 3, 4 and 5`.
+pub fn format_nodes(ids: impl IntoIterator<Item = impl Display>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
+    match &ids[..] {
+        [] => "no node".to_owned(),
+        [id] => format!("node {id}"),
+        [rest @ .., last] => format!("nodes {} and {last}", rest.join(", ")),
+    }
+}
+
+/// Formats a duration, which may be negative: `27 ms`, `1.5 s`.
+pub(super) fn format_seconds(seconds: f64) -> String {
+    if seconds.abs() < 1.0 { format!("{:.0} ms", seconds * 1e3) } else { format!("{seconds:.1} s") }
+}
+
+/// Removes each ` (os error 111)`, which follows the description of an I/O error.
+#[must_use]
+pub fn strip_os_error_codes(text: &str) -> String {
+    const PREFIX: &str = " (os error ";
+    let mut parts = text.split(PREFIX);
+    let mut stripped = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.split_once(')') {
+            Some((code, rest)) if code.parse::<u32>().is_ok() => stripped += rest,
+            _ => stripped.extend([PREFIX, part]),
+        }
+    }
+    stripped
+}
