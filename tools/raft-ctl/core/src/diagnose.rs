@@ -1,13 +1,15 @@
 //! Converts client errors into user-facing errors that state the cause, what happened to the data,
 //! and what to do next.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_client::{
     Attempt, AttemptResult, ClientError, Options, RejectedError, RejectionReason,
     UnknownOutcomeError, UnknownOutcomeReason, survey_with,
 };
-use raft_model::{Configuration, Member, MemberRole};
+use raft_model::{Configuration, Member, MemberRole, NodeId};
+use raft_ops::daemon::{format_nodes, strip_os_error_codes};
 use raft_state::kv::CommandRejection;
 use raft_wire::{HelloRejection, RejectionCause, RejectionCode, StatusReply, StatusRole};
 
@@ -231,20 +233,49 @@ impl RespondingVoters {
     }
 }
 
-fn not_bootstrapped_error(statuses: &[&StatusReply]) -> CliError {
-    let mut details: Vec<String> = Vec::new();
+/// Describes what the nodes of a new cluster are waiting for: a summary, and a line for each node.
+pub fn describe_bootstrap_wait(statuses: &[&StatusReply]) -> (String, Vec<String>) {
+    let mut lines: Vec<String> = Vec::new();
     for missing in statuses.iter().flat_map(|status| &status.waits_for) {
-        let line = format!("node {} {}  {}", missing.id, missing.address, missing.why);
-        if !details.contains(&line) {
-            details.push(line);
+        let state = if has_responded(missing.id, statuses) { " (running)" } else { "" };
+        let reason = strip_os_error_codes(&missing.why);
+        let line = format!("node {} at {}{state}: {reason}", missing.id, missing.address);
+        if !lines.contains(&line) {
+            lines.push(line);
         }
     }
-    CliError::new(
-        ErrorCode::NotFormed,
-        "the cluster hasn't been bootstrapped yet; its nodes are waiting for their peers",
-    )
-    .details(details)
-    .hint("start raft on them, then `raft-ctl wait --leader`; nothing was written")
+    let mut summary = "the cluster hasn't been bootstrapped yet".to_owned();
+    let stopped = stopped_nodes(statuses);
+    if !stopped.is_empty() {
+        summary += &format!("; it is waiting for {}", format_nodes(stopped));
+    }
+    (summary, lines)
+}
+
+fn has_responded(id: NodeId, statuses: &[&StatusReply]) -> bool {
+    statuses.iter().any(|status| status.node.id == id)
+}
+
+/// Returns the awaited nodes that nobody could connect to. The other awaited nodes are running: they
+/// have rejected a peer, or are to bootstrap the cluster.
+fn stopped_nodes(statuses: &[&StatusReply]) -> BTreeSet<NodeId> {
+    let awaited = statuses.iter().flat_map(|status| &status.waits_for);
+    let unreached =
+        awaited.filter(|node| node.why.contains("(os error ") || node.why == "not reached yet");
+    unreached.map(|node| node.id).filter(|id| !has_responded(*id, statuses)).collect()
+}
+
+fn not_bootstrapped_error(statuses: &[&StatusReply]) -> CliError {
+    let (summary, details) = describe_bootstrap_wait(statuses);
+    let stopped = stopped_nodes(statuses);
+    let advice = if stopped.is_empty() {
+        "check that all nodes run and accept each other".to_owned()
+    } else {
+        format!("start raft on {}", format_nodes(stopped))
+    };
+    CliError::new(ErrorCode::NotFormed, summary)
+        .details(details)
+        .hint(format!("{advice}, then `raft-ctl wait --leader`; nothing was written"))
 }
 
 /// Returns a short description of why a request to a node failed.
@@ -403,7 +434,7 @@ fn unknown_outcome_error(error: &UnknownOutcomeError, context: &Context) -> CliE
 
 #[cfg(test)]
 mod tests {
-    use raft_model::{Incarnation, MemberInfo, NodeId};
+    use raft_model::{Incarnation, MemberInfo};
 
     use super::*;
 

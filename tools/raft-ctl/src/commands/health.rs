@@ -1,6 +1,6 @@
 //! `health`: report whether anything in the cluster needs attention.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -11,6 +11,7 @@ use raft_ctl_core::commands::backup::archive_age;
 use raft_ctl_core::commands::cluster_status::{ClusterStatus, QueriedNode};
 use raft_ctl_core::commands::exclusion::ExclusionReason;
 use raft_ctl_core::context::Context;
+use raft_ctl_core::diagnose::describe_bootstrap_wait;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{
@@ -214,14 +215,9 @@ fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
     if cluster.live_statuses().next().is_some()
         && cluster.live_statuses().all(|status| status.role == StatusRole::Forming)
     {
-        let missing_nodes = cluster.live_statuses().flat_map(|status| &status.waits_for);
-        let missing_list: BTreeSet<_> =
-            missing_nodes.map(|member| format!("node {} ({})", member.id, member.why)).collect();
-        let missing_list = Vec::from_iter(missing_list).join(", ");
-        return add_issue(
-            "not_formed",
-            format!("the cluster hasn't been bootstrapped yet; it is waiting for {missing_list}"),
-        );
+        let statuses: Vec<_> = cluster.live_statuses().collect();
+        let (summary, details) = describe_bootstrap_wait(&statuses);
+        return add_issue("not_formed", [vec![summary], details].concat().join("; "));
     }
     let (voters, voters_up) = cluster.voters();
     match cluster.leader().map(|leader| leader.node.id) {

@@ -1,7 +1,7 @@
 //! `transfer-leader`: transfer leadership to another node.
 
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raft_client::{Client, ClientError, Options};
 use raft_ctl_args::TransferArgs;
@@ -14,10 +14,13 @@ use raft_ctl_core::diagnose;
 use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
-use raft_ctl_core::output::{JSON_VERSION, Output, SUCCESS_STYLE, styled};
+use raft_ctl_core::output::{JSON_VERSION, Output, SUCCESS_STYLE, print_note, styled};
 use raft_model::{MemberRole, NodeId, Term};
 use raft_wire::{IntendedAction, StatusReply};
 use serde::Serialize;
+
+/// A peer that the leader has heard from within this time counts as reachable.
+const MAX_PEER_SILENCE: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
 struct TransferJson {
@@ -88,6 +91,9 @@ fn transfer_leadership(
         let leader = cluster.nodes.iter().filter(|node| node.id() == old_leader);
         options.endpoints = leader.map(|node| node.endpoint.clone()).collect();
     }
+    if let Some(target) = target.filter(|target| is_unreachable(*target, &cluster)) {
+        print_note(&format!("waiting for node {target}, which is unreachable"));
+    }
     match Client::from_setup(options.with_auth(&context.auth)).transfer_leadership(target) {
         Ok(new_leader) => Ok(new_leader),
         // The target is already the leader.
@@ -106,9 +112,45 @@ fn transfer_leadership(
         }
         Err(error) => {
             let cli_error = diagnose::to_cli_error(&error, context);
-            Err(target.and_then(|target| non_member_error(target, &cluster)).unwrap_or(cli_error))
+            let Some(target) = target else { return Err(cli_error) };
+            let specific_error = non_member_error(target, &cluster).or_else(|| {
+                (cli_error.code() == ErrorCode::NoTarget)
+                    .then(|| rejected_target_error(target, context))
+            });
+            Err(specific_error.unwrap_or(cli_error))
         }
     }
+}
+
+/// Explains why the leader has rejected `target`, which its response doesn't say.
+fn rejected_target_error(target: NodeId, context: &Context) -> CliError {
+    let cluster = ClusterStatus::query_with_timeout(context, STATUS_POLL_TIMEOUT);
+    ineligible_target_error(target, &cluster).unwrap_or_else(|| {
+        let message = format!("node {target} isn't ready to lead, or is cut off from the leader");
+        CliError::new(ErrorCode::NoTarget, message)
+            .hint("`raft-ctl status` shows its state; nothing was changed")
+    })
+}
+
+/// Returns an error if the member `target` has no vote or is unreachable.
+fn ineligible_target_error(target: NodeId, cluster: &ClusterStatus) -> Option<CliError> {
+    let (problem, advice) = if !can_lead(target, cluster.leader()?) {
+        ("doesn't vote", "`raft-ctl members ls` shows the voters")
+    } else if is_unreachable(target, cluster) {
+        ("is unreachable", "start it, or choose a voter that `raft-ctl status` shows as up")
+    } else {
+        return None;
+    };
+    let message = format!("node {target} {problem}, so it can't lead");
+    Some(CliError::new(ErrorCode::NoTarget, message).hint(format!("{advice}; nothing was changed")))
+}
+
+/// Whether `target` responds neither to the leader nor to this client.
+fn is_unreachable(target: NodeId, cluster: &ClusterStatus) -> bool {
+    let is_silent = cluster.peer_report(Some(target)).is_some_and(|peer| {
+        !peer.connected || peer.heard_ago.is_none_or(|silence| silence > MAX_PEER_SILENCE)
+    });
+    is_silent && cluster.live_statuses().all(|status| status.node.id != target)
 }
 
 /// Returns an error if `target` isn't a member of the cluster.
@@ -168,10 +210,8 @@ fn check_transfer(target: Option<NodeId>, context: &Context) -> Result<(NodeId, 
     if let Some(error) = target.and_then(|target| non_member_error(target, &cluster)) {
         return Err(error);
     }
-    if let Some(target) = target.filter(|target| !can_lead(*target, leader)) {
-        let message = format!("node {target} doesn't vote, so it can't lead");
-        return Err(CliError::new(ErrorCode::NoTarget, message)
-            .hint("`raft-ctl members ls` shows the voters; nothing was changed"));
+    if let Some(error) = target.and_then(|target| ineligible_target_error(target, &cluster)) {
+        return Err(error);
     }
     Ok((leader.node.id, leader.term))
 }
