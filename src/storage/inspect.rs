@@ -11,6 +11,7 @@ use raft_model::{Boot, EntryHeader, HardState, Index, LogId, Term};
 use super::hard_state::{self, HardStateRecord, LoadedHardState};
 use super::identity::{self, LoadedIdentity};
 use super::layout::DirectoryLayout;
+use super::lineage::load_provenance;
 use super::{
     AccessMode, Corruption, DirectoryIdentity, Disk, DurableFloor, LogItem, LogView, StorageError,
     TornTail,
@@ -151,6 +152,18 @@ impl<D: Disk> Inspector<D> {
             hard_state_copies: loaded.valid_copies,
             identity_copies: identity.valid_copies,
         })
+    }
+
+    /// The entries that the directory records as committed: the one at the node's stored commit
+    /// index, and the last one of each snapshot. Unreadable files contribute nothing.
+    #[must_use]
+    pub fn known_commits(&self) -> Vec<LogId> {
+        let stored = self
+            .hard_state_record()
+            .map(|record| load_provenance(&self.disk, &self.layout, &record).committed);
+        let snapshots = self.snapshots().into_iter().flatten();
+        let intact = snapshots.filter(|snapshot| snapshot.metadata.is_ok());
+        intact.map(|snapshot| snapshot.last).chain(stored).collect()
     }
 
     /// Verifies everything except the snapshots. Corruption is reported as an issue, not as an

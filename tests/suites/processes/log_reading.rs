@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, NO_LOG_RETENTION, assert_contains, copy_directory, data_files,
-    find_in_file, flip_file_bit, number_after, wait_until,
+    find_in_file, flip_file_bit, number_after, run, wait_until,
 };
 use serde_json::Value;
 
@@ -45,7 +45,7 @@ fn parse_listing(listing: &str, skipped_columns: usize) -> Vec<String> {
 
 /// Runs `raft-ctl log` for node 1, and returns the type and data of each listed entry.
 fn list_entries(cluster: &Cluster, line: &str) -> Vec<String> {
-    parse_listing(&cluster.ctl(&format!("-n 1 log {line}")), 6)
+    parse_listing(&cluster.ctl(&format!("-n 1 log {line}")), 3)
 }
 
 /// Writes and takes snapshots until the node has removed all segments that it has now.
@@ -174,7 +174,11 @@ fn log_readers_survive_compaction_and_restart() {
     cluster.start_node(1);
     put(&cluster, "mark after");
     tail.wait_for_output("after");
-    assert_eq!(parse_listing(&tail.output(), 9), ["\"before\"", "\"between\"", "\"after\""]);
+    // The node may be killed before it has recorded the commit of an entry.
+    assert_eq!(
+        parse_listing(&tail.output().replace("UNCOMMITTED? ", ""), 6),
+        ["\"before\"", "\"between\"", "\"after\""]
+    );
 }
 
 /// Writes `key`, and checks that the entry's date matches the wall clock. Returns a time just
@@ -289,6 +293,7 @@ fn failed_writes_and_expiries_appear_in_log_and_archive() {
         ("--key k", &as_logged[..]),
         ("--key k --replay", &replayed),
         (&format!("--key k --replay --from {incr_index}"), &replayed[5..]),
+        (&format!("--key k --from 2020-01-01 --to {put_index}"), &as_logged[..4]),
         ("--type expired --replay", &replayed[7..]),
     ] {
         assert_eq!(list_entries(&cluster, &format!("dump {options}")), expected);
@@ -305,6 +310,22 @@ fn failed_writes_and_expiries_appear_in_log_and_archive() {
     cluster.ctl("session close job");
     cluster.try_ctl("put late v --client-id job --seq 2").expect_code(5);
     assert_eq!(list_entries(&cluster, "dump --key late"), [r#"put? "late" = "v""#]);
+}
+
+#[test]
+fn replay_shows_ttls() {
+    let cluster = start_single_node();
+    let gate = Gate::start(&cluster);
+    let mut client = gate.connect();
+    for command in ["SET k 1 EX 3600", "EXPIRE k 7200", "INCR k", "SET k 5"] {
+        redis_query::<redis::Value>(&mut client, command).expect("the command should succeed");
+    }
+    let lines = list_entries(&cluster, "dump --key k --replay");
+    assert_eq!(lines[..2], [r#"txn put "k" "1" for 1h"#, r#"txn ttl "k" 2h"#]);
+    assert_contains(&lines[2], &[r#"put "k" "2" for "#]);
+    assert_eq!(lines[3], r#"txn put "k" "5""#);
+    let entries = parse_json_lines(&cluster.ctl("-n 1 log dump --key k --replay --json"));
+    assert_eq!(entries[0]["changes"][0]["ttl_seconds"], 3600.0);
 }
 
 #[test]
@@ -332,6 +353,14 @@ fn log_displays_filters_and_aggregates_users_and_prefixes() {
         { "prefix": "job/", "writes": 1, "bytes": 6 },
     ]);
     assert_eq!(stat["prefixes"], prefixes);
+
+    // The key expires at an entry of bob's, but bob doesn't delete it.
+    let txn = "txn --token-file bob --client-id job --seq 1";
+    run(cluster.ctl_command(txn).arg("put user:1 d for session")).expect_code(0);
+    cluster.ctl("session close job --token-file bob");
+    wait_until("the expiry", || cluster.try_ctl("get user:1 --token-file ann").code == 1);
+    let text = cluster.ctl("history user:1 --token-file ann");
+    assert_contains(&text, &[r#"Z ann: "a""#, r#"Z bob: "d""#, "Z deleted"]);
 }
 
 #[test]

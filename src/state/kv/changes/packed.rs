@@ -175,7 +175,7 @@ impl EntryChanges {
     }
 
     /// Iterates over all changes in order. `payload` must be the entry's payload.
-    pub(in crate::kv) fn iter<'a>(&'a self, payload: &'a [u8]) -> impl Iterator<Item = Change<'a>> {
+    pub fn iter<'a>(&'a self, payload: &'a [u8]) -> impl Iterator<Item = Change<'a>> {
         let resolver = SpanResolver { payload, copied: &self.copied };
         let unpack = move |(packed, position): (&PackedChange, u32)| {
             resolver.unpack(*packed, ChangeId { index: self.index, position })

@@ -7,6 +7,7 @@ use std::{env, fs};
 
 use raft_commands::redis::{Batch, Call};
 use raft_test_cluster::harness::{assert_contains, binary_path, isolated_command, repo_path};
+use raft_wire::{RejectionCode, Reply, ReplyBody};
 
 use super::{decode_capture, ping_frame, request_frame};
 
@@ -130,4 +131,25 @@ fn piped_message_is_printed_before_next_one_arrives() {
         assert_contains(&lines.next().unwrap().unwrap(), &["operation=ping"]);
     }
     assert!(child.wait().unwrap().success());
+}
+
+#[test]
+fn bad_request_is_printed_with_its_reason() {
+    let text = "no such query".to_owned();
+    let body = ReplyBody::Refused { code: RejectionCode::BadRequest, leader: None, text };
+    let mut frame = bytes::BytesMut::new();
+    Reply { id: 1, body }.encode(&mut frame);
+    let output = decode_capture(&frame, &[]).expect_code(0);
+    assert_contains(&output, &[r#"code=bad_request reason="no such query""#]);
+}
+
+#[test]
+fn heartbeats_can_be_omitted() {
+    let messages = vectors()
+        .filter(|(name, _)| ["heartbeat", "heartbeat_reply", "timeout_now"].contains(name));
+    let capture: Vec<u8> = messages.flat_map(|(_, bytes)| bytes).collect();
+    let all = decode_capture(&capture, &[]).expect_code(0);
+    assert_contains(&all, &[" heartbeat ", " heartbeat_reply "]);
+    let filtered = decode_capture(&capture, &["--no-heartbeats"]).expect_code(0);
+    assert!(filtered.lines().eq(all.lines().last()), "{filtered}");
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use clap::{Args, Subcommand};
 use raft_state::kv::ExpiryPolicy;
 
-use super::entries::{ListingArgs, RestorePoint, parse_restore_point};
+use super::entries::{ListingArgs, RestorePoint, parse_end_point, parse_restore_point};
 use super::{KeyRangeArgs, datetime, parse};
 
 /// Keep a continuous backup for point-in-time recovery.
@@ -81,7 +81,7 @@ pub struct ArchiveReadArgs {
 #[derive(Args, Debug)]
 pub struct UntilArgs {
     /// Stop at this entry or time, such as 2026-12-28T14:05:00Z [default: the newest]
-    #[arg(long, value_name = "TIME|INDEX", value_parser = parse_restore_point)]
+    #[arg(long, value_name = "TIME|INDEX", value_parser = parse_end_point)]
     pub until: Option<RestorePoint>,
 }
 
@@ -144,8 +144,9 @@ pub struct BackupLogArgs {
     /// Start at this entry or time [default: the oldest]
     #[arg(long, value_name = "TIME|INDEX", value_parser = parse_restore_point)]
     pub from: Option<RestorePoint>,
-    #[command(flatten)]
-    pub end: UntilArgs,
+    /// Stop at this entry or time, or at the end of this day in UTC [default: the newest]
+    #[arg(long, visible_alias = "to", value_name = "TIME|INDEX", value_parser = parse_end_point)]
+    pub until: Option<RestorePoint>,
     #[command(flatten)]
     pub listing: ListingArgs,
 }

@@ -1,9 +1,9 @@
-//! Parses timestamps in the formats that other programs print. The time zone is required, since
-//! guessing it could restore a backup to the wrong hour.
+//! Parses timestamps in the formats that other programs print. A time of day needs a zone, since
+//! guessing it could restore a backup to the wrong hour. A plain date is a day in UTC.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use jiff::civil::DateTime;
+use jiff::civil::{Date, DateTime, Time};
 use jiff::{SignedDuration, Timestamp};
 use raft_archive::WallTime;
 
@@ -11,8 +11,8 @@ use super::parse;
 
 /// Describes the accepted formats. Error messages append it to "expected ..., or".
 pub(super) const EXPECTED_FORMATS: &str = "a time in UTC or with a numeric offset: \
-                                           2026-12-28T14:05:00Z, '2026-12-28 15:05 +0100', or \
-                                           Unix seconds as @1798466700";
+                                           2026-12-28T14:05:00Z, '2026-12-28 15:05 +0100', \
+                                           2026-12-28, or Unix seconds as @1798466700";
 
 /// The only accepted zone names. Other abbreviations are ambiguous: CST is used in both America and
 /// China.
@@ -38,12 +38,25 @@ const LAYOUTS: [&str; 10] = [
     "%a %d %b %Y %I:%M:%S %p",
 ];
 
-/// Parses a timestamp from 1970 or later, and rounds it down to milliseconds.
+/// Parses a timestamp from 1970 or later, and rounds it down to milliseconds. A plain date means
+/// the start of that day.
 pub(super) fn parse_timestamp(text: &str) -> Option<WallTime> {
+    parse_with_default_time(text, Time::MIN)
+}
+
+/// Parses the inclusive end of a range, where a plain date means the end of that day.
+pub(super) fn parse_end_timestamp(text: &str) -> Option<WallTime> {
+    parse_with_default_time(text, Time::MAX)
+}
+
+fn parse_with_default_time(text: &str, time_of_day: Time) -> Option<WallTime> {
     let text = text.trim();
     let timestamp = match text.strip_prefix('@') {
         Some(seconds) => parse_unix_seconds(seconds)?,
-        None => text.parse().ok().or_else(|| parse_with_separate_zone(text))?,
+        None => text.parse().ok().or_else(|| parse_with_separate_zone(text)).or_else(|| {
+            let date = Date::strptime("%Y-%m-%d", text).ok()?;
+            format!("{date}T{time_of_day}Z").parse().ok()
+        })?,
     };
     u64::try_from(timestamp.as_millisecond()).ok().map(WallTime)
 }
@@ -134,6 +147,15 @@ mod tests {
     fn parses_timestamps_of_other_programs() {
         for text in EQUIVALENT_TIMESTAMPS {
             assert_eq!(parse_timestamp(text), Some(WallTime(1_798_576_012_000)), "{text}");
+        }
+    }
+
+    #[test]
+    fn plain_date_covers_its_day_in_utc() {
+        assert_eq!(parse_timestamp("2026-12-27"), Some(WallTime(1_798_329_600_000)));
+        assert_eq!(parse_end_timestamp("2026-12-26"), Some(WallTime(1_798_329_599_999)));
+        for text in ["2026-02-30", "26-12-27", "2026-12", "9999-12-31"] {
+            assert_eq!(parse_end_timestamp(text), None, "{text}");
         }
     }
 

@@ -64,7 +64,7 @@ pub struct FilterArgs {
     #[arg(long = "type", value_name = "LIST", value_delimiter = ',', value_parser = ENTRY_TYPES)]
     #[arg(hide_possible_values = true)]
     pub types: Vec<String>,
-    /// Only entries since this time, such as 10m, 2d or 2026-12-28T14:05Z
+    /// Only entries since this time, such as 10m, 2d, 2026-12-28 or 2026-12-28T14:05Z
     #[arg(long, value_name = "TIME", value_parser = datetime::parse_since)]
     pub since: Option<SystemTime>,
 }
@@ -78,7 +78,7 @@ pub struct ListingArgs {
     /// Replays the entries on a snapshot, which needs as much memory as the data uses on a node.
     #[arg(long)]
     pub replay: bool,
-    /// Don't truncate values or omit columns to fit the terminal
+    /// Print all columns, and don't truncate values to fit the terminal
     #[arg(long)]
     pub full: bool,
 }
@@ -91,11 +91,23 @@ impl FilterArgs {
 }
 
 pub(super) fn parse_restore_point(text: &str) -> Result<RestorePoint, String> {
+    parse_point(text, datetime::parse_timestamp)
+}
+
+/// Parses the inclusive end of a range.
+pub(super) fn parse_end_point(text: &str) -> Result<RestorePoint, String> {
+    parse_point(text, datetime::parse_end_timestamp)
+}
+
+fn parse_point(
+    text: &str,
+    parse_time: fn(&str) -> Option<WallTime>,
+) -> Result<RestorePoint, String> {
     if let Ok(index) = text.parse() {
         return Ok(RestorePoint::Entry(Index(index)));
     }
-    let time = datetime::parse_timestamp(text);
-    time.map(RestorePoint::Time)
+    parse_time(text)
+        .map(RestorePoint::Time)
         .ok_or_else(|| format!("expected an index, or {}", datetime::EXPECTED_FORMATS))
 }
 

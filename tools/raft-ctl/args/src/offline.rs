@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
-use super::entries::{FilterArgs, ListingArgs, RestorePoint, parse_restore_point};
+use super::entries::{FilterArgs, ListingArgs, RestorePoint, parse_end_point, parse_restore_point};
 use super::{GroupingArgs, parse};
 
 /// Inspect a log on disk, even while its node is running. Read-only.
@@ -39,7 +39,8 @@ pub enum LogCommand {
 }
 
 const LOG_HELP: &str = "\
-DIR is the data directory of one node, such as datasets/raft/3, or one of its .seg files. \
+DIR is the data directory of one node, such as datasets/raft/3, a copy of its log directory, or \
+one of its .seg files. Entries that DIR doesn't record as committed are marked UNCOMMITTED?. \
 Without DIR, --node selects a node from the configuration. Entries that a running node writes after \
 the command has started are omitted. Each command continues past corruption, reports it, and exits \
 with 7.";
@@ -53,11 +54,11 @@ pub struct DataDirArgs {
 
 #[derive(Args, Debug)]
 pub struct EntryRangeArgs {
-    /// Start at this entry or time, such as 2026-12-28T14:05:00Z
+    /// Start at this entry or time, such as 2026-12-28 or 2026-12-28T14:05:00Z
     #[arg(long, value_name = "TIME|INDEX", value_parser = parse_restore_point)]
     pub from: Option<RestorePoint>,
-    /// Stop at this entry or time
-    #[arg(long, alias = "until", value_name = "TIME|INDEX", value_parser = parse_restore_point)]
+    /// Stop at this entry or time, or at the end of this day in UTC
+    #[arg(long, alias = "until", value_name = "TIME|INDEX", value_parser = parse_end_point)]
     pub to: Option<RestorePoint>,
 }
 
@@ -70,6 +71,9 @@ pub struct DumpArgs {
     pub range: EntryRangeArgs,
     #[command(flatten)]
     pub listing: ListingArgs,
+    /// Also print the size, CRC, segment and offset of each entry
+    #[arg(long)]
+    pub offsets: bool,
 }
 
 /// `log stat`
@@ -133,12 +137,15 @@ pub struct TailArgs {
     pub follow: bool,
     #[command(flatten)]
     pub listing: ListingArgs,
+    /// Also print the size, CRC, segment and offset of each entry
+    #[arg(long)]
+    pub offsets: bool,
 }
 
 /// Read the identity, term and vote of a node on disk.
 #[derive(Subcommand, Debug)]
 pub enum MetaCommand {
-    /// Print identity, term and vote
+    /// Print identity, term, vote and commit index
     Show(MetaShowArgs),
 }
 

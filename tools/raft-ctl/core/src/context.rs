@@ -186,11 +186,32 @@ pub(crate) fn data_directory(
     path: Option<&Path>,
     global: &GlobalArgs,
 ) -> Result<PathBuf, CliError> {
+    let is_in_memory = |config: &Config| config.cluster.storage_class != config::StorageClass::File;
+    let in_memory_error = || {
+        CliError::usage("with InMemoryStorage, the nodes keep their logs only in memory").hint(
+            "`raft-ctl watch` and `history` show the writes; for a log on disk, set StorageClass = \
+             FileStorage in raft.ini",
+        )
+    };
     match (path, &global.node) {
-        (Some(path), _) => Ok(path.to_owned()),
+        (Some(path), _) => {
+            if !path.exists()
+                && load_config(global).is_ok_and(|loaded| is_in_memory(&loaded.config))
+            {
+                return Err(in_memory_error().detail(format!("{} doesn't exist", path.display())));
+            }
+            Ok(path.to_owned())
+        }
         (None, Some(name)) => {
             let config = load_config(global)?.config;
-            Ok(config.data_directory(find_node(name, &config)?))
+            let path = config.data_directory(find_node(name, &config)?);
+            if is_in_memory(&config) {
+                if !path.exists() {
+                    return Err(in_memory_error());
+                }
+                log::warn!("a node with InMemoryStorage doesn't use {}", path.display());
+            }
+            Ok(path)
         }
         (None, None) => Err(CliError::usage("the data directory <DIR> is missing")
             .hint("give one, such as datasets/raft/3, or name a node of the configuration: -n 3")),

@@ -119,7 +119,10 @@ fn log_dump_prints_decoded_entries() {
     let output = run_with_path(&["log", "dump"], &path);
     assert_eq!(output.code, 0, "{output:?}");
     let lines: Vec<&str> = output.stdout.lines().collect();
-    assert_eq!(lines[0], "# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 4");
+    assert_eq!(
+        lines[0],
+        "# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 4  commit unknown"
+    );
     assert!(lines[1].starts_with("index    term  date "), "{}", output.stdout);
     assert!(
         lines[2].contains("founding") && lines[2].contains("2 10.0.0.2:3111"),
@@ -127,9 +130,9 @@ fn log_dump_prints_decoded_entries() {
         output.stdout
     );
     assert!(lines[3].starts_with("2        7     2026-11-23T13:05:19.000Z"), "{}", output.stdout);
-    assert!(lines[3].ends_with("put   \"user:1\" = \"ann\""), "{}", output.stdout);
-    assert!(lines[4].ends_with("cas?  \"cfg\" \"v1\" -> \"v2\""), "{}", output.stdout);
-    assert!(lines[5].ends_with("incr? \"n\" -2"), "{}", output.stdout);
+    assert!(lines[3].ends_with("put   UNCOMMITTED? \"user:1\" = \"ann\""), "{}", output.stdout);
+    assert!(lines[4].ends_with("cas?  UNCOMMITTED? \"cfg\" \"v1\" -> \"v2\""), "{}", output.stdout);
+    assert!(lines[5].ends_with("incr? UNCOMMITTED? \"n\" -2"), "{}", output.stdout);
     assert_eq!(lines.len(), 6);
 }
 
@@ -187,6 +190,15 @@ fn log_dump_json_has_documented_keys() {
         "{}",
         lines[1]
     );
+}
+
+#[test]
+fn plain_dates_select_whole_days() {
+    let (_parent, path) = create_data_dir();
+    for (day, count) in [("2026-11-22", 0), ("2026-11-23", 4), ("2026-11-24", 0)] {
+        let output = run_with_path(&["log", "dump", "--json", "--from", day, "--to", day], &path);
+        assert_eq!((output.code, output.stdout.lines().count()), (0, count), "{output:?}");
+    }
 }
 
 #[test]
@@ -264,7 +276,8 @@ fn log_diff_compares_overlapping_entries() {
         (
             1,
             "{\"v\":1,\"agree\":false,\"first\":1,\"last\":5,\"difference\":{\"index\":5,\
-             \"terms\":[9,8]},\"logs\":[{\"first\":1,\"last\":5},{\"first\":1,\"last\":5}]}\n"
+             \"terms\":[9,8]},\"logs\":[{\"first\":1,\"last\":5,\"commit\":null},\
+             {\"first\":1,\"last\":5,\"commit\":null}]}\n"
         )
     );
     let output = diff(&[]);

@@ -284,8 +284,8 @@ fn log_dump_and_meta_show_list_snapshots() {
     let data_dir = snapshot.path.parent().unwrap().parent().unwrap();
     let output = run_with_path(&["log", "dump"], data_dir);
     assert_eq!(output.code, 0, "{output:?}");
-    let heading =
-        "# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 4  snapshot 200@4\n";
+    let heading = "# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 4  commit unknown  \
+         snapshot 200@4\n";
     assert!(output.stdout.starts_with(heading), "{}", output.stdout);
     let output = run_with_path(&["meta", "show"], data_dir);
     assert!(output.stdout.contains("\n  snapshots    200@4\n"), "{}", output.stdout);

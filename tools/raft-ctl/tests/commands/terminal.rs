@@ -60,13 +60,16 @@ fn log_entries_fit_terminal() {
     let path = path.display().to_string();
     let screen = terminal_output(80, &["log", "dump", &path]);
     assert_fits_terminal(&screen, 80);
-    assert!(screen.contains("index    term  date                      type  data\n"), "{screen}");
-    assert!(screen.contains("put   \"user:1\" = \"ann\"\n"), "{screen}");
+    assert!(screen.contains("index term time      type  data\n# 2026-11-23 UTC\n"), "{screen}");
+    let line = "\n2     7    13:05:19~ put   UNCOMMITTED? \"user:1\" = \"ann\"\n";
+    assert!(screen.contains(line), "{screen}");
     let wide_screen = terminal_output(160, &["log", "tail", &path]);
+    assert!(wide_screen.contains("2026-11-23T13:05:19.000Z~ put "), "{wide_screen}");
+    let wide_screen = terminal_output(160, &["log", "tail", "--offsets", &path]);
     assert!(wide_screen.contains("segment:offset") && wide_screen.contains("crc"), "{wide_screen}");
     for full_output in [
         terminal_output(80, &["log", "dump", "--full", &path]),
-        raft_ctl(&["log", "dump", &path], b"").stdout,
+        raft_ctl(&["log", "dump", "--offsets", &path], b"").stdout,
     ] {
         assert!(full_output.contains("segment:offset"), "{full_output}");
         assert!(full_output.contains("1 10.0.0.1:3111, 2 10.0.0.2:3111"), "{full_output}");

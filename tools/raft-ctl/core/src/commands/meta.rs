@@ -1,4 +1,4 @@
-//! `meta show`: prints the identity, term and vote stored in a data directory.
+//! `meta show`: prints the identity, term, vote and commit index stored in a data directory.
 
 use raft_ctl_args::{GlobalArgs, MetaCommand};
 use raft_model::LogId;
@@ -36,6 +36,8 @@ struct MetaObject {
     /// The hard state and the identity are each stored twice. Whether each copy is intact.
     hard_state_copies_ok: [bool; 2],
     identity_copies_ok: [bool; 2],
+    /// The highest index that is known to be committed.
+    commit: Option<u64>,
     snapshots: Vec<SnapshotLogId>,
 }
 
@@ -53,15 +55,22 @@ pub fn run(command: &MetaCommand, global: &GlobalArgs, out: &mut Output) -> Resu
     let snapshots = inspector.snapshots().map_err(|error| storage_error(&error))?;
     let snapshots: Vec<LogId> = snapshots.iter().map(|snapshot| snapshot.last).collect();
     let is_live = inspector.is_live();
+    let commit =
+        inspector.known_commits().iter().map(|id| id.index.0).max().filter(|index| *index > 0);
     if out.is_json() {
-        out.print_json(&to_json_object(&meta, &snapshots, is_live))?;
+        out.print_json(&to_json_object(&meta, &snapshots, commit, is_live))?;
     } else {
-        print_text(&meta, &snapshots, is_live, out)?;
+        print_text(&meta, &snapshots, commit, is_live, out)?;
     }
     Ok(Exit::Success)
 }
 
-fn to_json_object(meta: &DirectoryMetadata, snapshots: &[LogId], is_live: bool) -> MetaObject {
+fn to_json_object(
+    meta: &DirectoryMetadata,
+    snapshots: &[LogId],
+    commit: Option<u64>,
+    is_live: bool,
+) -> MetaObject {
     let vote = meta.hard_state.vote;
     MetaObject {
         v: JSON_VERSION,
@@ -79,6 +88,7 @@ fn to_json_object(meta: &DirectoryMetadata, snapshots: &[LogId], is_live: bool) 
         floor_offset: meta.floor.offset,
         hard_state_copies_ok: meta.hard_state_copies,
         identity_copies_ok: meta.identity_copies,
+        commit,
         snapshots: snapshots
             .iter()
             .map(|last| SnapshotLogId { index: last.index.0, term: last.term.0 })
@@ -89,6 +99,7 @@ fn to_json_object(meta: &DirectoryMetadata, snapshots: &[LogId], is_live: bool) 
 fn print_text(
     meta: &DirectoryMetadata,
     snapshots: &[LogId],
+    commit: Option<u64>,
     is_live: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
@@ -107,6 +118,12 @@ fn print_text(
             out.print_line(format!("  voted for    node {} ({})", vote.id, vote.incarnation))?
         }
         None => out.print_line("  voted for    no node in this term")?,
+    }
+    match commit {
+        Some(index) => out.print_line(format!(
+            "  committed    up to entry {index}; any later entries may be uncommitted"
+        ))?,
+        None => out.print_line("  committed    unknown")?,
     }
     let shutdown = match (is_live, meta.clean) {
         (true, _) => "",

@@ -10,7 +10,8 @@ use raft_ctl_args::WireArgs;
 use raft_kv_server::describe;
 use raft_ops::daemon::QuotedValue;
 use raft_wire::{
-    CaptureError, CaptureReader, ForeignProtocol, MessageSummary, SummaryValue, WireError,
+    CaptureError, CaptureReader, DecodedFrame, ForeignProtocol, MessageSummary, RejectionCode,
+    Reply, ReplyBody, SummaryValue, WireError,
 };
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
@@ -26,13 +27,30 @@ const PCAP_MAGICS: [u32; 3] = [0xa1b2_c3d4, 0xa1b2_3c4d, 0x0a0d_0d0a];
 pub(super) fn run(args: &WireArgs, out: &mut Output) -> Result<Exit, CliError> {
     let path = args.file.as_path();
     if path == Path::new("-") {
-        return print_messages(io::stdin().lock(), Path::new("standard input"), out);
+        return print_messages(io::stdin().lock(), Path::new("standard input"), args, out);
     }
     let file = File::open(path).map_err(|error| CliError::file_io(path, "read", &error))?;
-    print_messages(BufReader::new(file), path, out)
+    print_messages(BufReader::new(file), path, args, out)
 }
 
-fn print_messages(source: impl BufRead, path: &Path, out: &mut Output) -> Result<Exit, CliError> {
+/// Adds the reason for a `bad_request`. A node's trace omits it, since it may quote a value, but the
+/// reader of a capture has the values anyway.
+fn describe_with_reason(summary: MessageSummary, frame: &DecodedFrame) -> MessageSummary {
+    match frame {
+        DecodedFrame::Reply(Reply {
+            body: ReplyBody::Refused { code: RejectionCode::BadRequest, text, .. },
+            ..
+        }) => summary.text("reason", text),
+        _ => describe(summary, frame),
+    }
+}
+
+fn print_messages(
+    source: impl BufRead,
+    path: &Path,
+    args: &WireArgs,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
     let to_cli_error = |error| match error {
         CaptureError::Io(error) => CliError::file_io(path, "read", &error),
         CaptureError::Wire(error) => invalid_capture_error(path, &error),
@@ -40,11 +58,14 @@ fn print_messages(source: impl BufRead, path: &Path, out: &mut Output) -> Result
     };
     // A pipe may deliver messages as they are captured, so each line is flushed.
     let is_stream = !path.is_file();
-    let mut capture =
-        CaptureReader::open(source, describe).map_err(|error| to_cli_error(error.into()))?;
+    let mut capture = CaptureReader::open(source, describe_with_reason)
+        .map_err(|error| to_cli_error(error.into()))?;
     let mut is_empty = true;
     while let Some((offset, summary)) = capture.next_message().map_err(to_cli_error)? {
         is_empty = false;
+        if args.no_heartbeats && summary.is_heartbeat() {
+            continue;
+        }
         let line = MessageLine { offset, summary };
         if out.is_json() {
             out.print_json(&line)?

@@ -27,13 +27,14 @@ pub(super) fn run(args: &BackupLogArgs, out: &mut Output) -> Result<Exit, CliErr
     let Archive { timelines, identities } = Archive::open(&args.archive)?;
     let timeline = select_timeline(&timelines, args)?;
     warn_if_outside_archive(&timeline.catalog, args);
-    let filter = EntryFilter::new(&args.listing.filter, args.from, args.end.until);
+    let filter = EntryFilter::new(&args.listing.filter, args.from, args.until);
     let replayer =
         args.listing.replay.then(|| start_replay(timeline, &identities, &filter)).transpose()?;
     let file_names = required_files(&timeline.catalog, &filter, replayer.is_some());
     let mut reader = LogFileReader::new(&timeline.target, &identities, &file_names);
     let mut selector = EntrySelector::new(filter.clone(), replayer)?;
-    let mut printer = EntryPrinter::new(ColumnLayout::new(out, args.listing.full), filter.clone());
+    let layout = ColumnLayout::new(out, args.listing.full, last_index(&timeline.catalog));
+    let mut printer = EntryPrinter::new(layout, filter.clone());
     let mut time_resolver = EntryTimeResolver::default();
     let mut exit = Exit::Success;
     let mut last_seen: Option<Index> = None;
@@ -62,8 +63,10 @@ pub(super) fn run(args: &BackupLogArgs, out: &mut Output) -> Result<Exit, CliErr
             {
                 log::warn!("the archive lacks entries {expected} to {}", index.previous());
             }
+            // The archiver fetches only committed entries.
+            let is_committed = true;
             if let Some(selected) =
-                selector.select(entry, EntryDate::WallClock(time_bounds.latest))?
+                selector.select(entry, EntryDate::WallClock(time_bounds.latest), is_committed)?
             {
                 printer.print(&selected, None, out)?;
             }
@@ -86,22 +89,25 @@ fn select_timeline<'a>(
     timelines: &'a [Timeline],
     args: &BackupLogArgs,
 ) -> Result<&'a Timeline, ArchiveError> {
-    let time = [args.end.until, args.from]
+    let time = [args.until, args.from]
         .into_iter()
         .flatten()
         .find(|point| matches!(point, RestorePoint::Time(_)));
     let newest = timelines.last().expect("an archive has at least one timeline");
     let selected = Timeline::select(timelines, time).unwrap_or(newest);
     warn_if_multiple_timelines(timelines, selected.number());
-    args.end.until.into_iter().try_for_each(|point| selected.check_unambiguous(point))?;
+    args.until.into_iter().try_for_each(|point| selected.check_unambiguous(point))?;
     Ok(selected)
 }
 
 /// Warns about indexes outside the archive, which the user may have meant as timestamps.
 fn warn_if_outside_archive(catalog: &Catalog, args: &BackupLogArgs) {
     let base_index = catalog.logs.first().map_or(Index::ZERO, |log| log.after);
-    let last_index = catalog.logs.iter().map(|log| log.last.index).max().unwrap_or_default();
-    warn_if_out_of_range([args.from, args.end.until], base_index, last_index);
+    warn_if_out_of_range([args.from, args.until], base_index, last_index(catalog));
+}
+
+fn last_index(catalog: &Catalog) -> Index {
+    catalog.logs.iter().map(|log| log.last.index).max().unwrap_or_default()
 }
 
 /// Returns the log files that contain the requested entries. A replay needs every file since the

@@ -1,7 +1,9 @@
 //! The column layout of an entry listing.
 
+use raft_model::Index;
 use raft_storage::LocatedEntry;
 
+use super::filter::EntryDate;
 use super::selected::SelectedEntry;
 use crate::output::{self, Output};
 
@@ -11,26 +13,52 @@ const MIN_DATA_WIDTH: usize = 24;
 /// The width of the `type` column. A longer name takes space from the `data` column.
 const TYPE_WIDTH: usize = 5;
 
-/// A narrower terminal omits the size, checksum and location, to leave more space for the data.
-const WIDE_LAYOUT_MIN_WIDTH: usize = 160;
+/// A narrower terminal gets only the time of day in each line, and the date in a line of its own.
+const FULL_DATE_MIN_WIDTH: usize = 120;
+
+/// Precedes the data of an entry that isn't known to be committed.
+const UNCOMMITTED_MARKER: &str = "UNCOMMITTED? ";
 
 /// How many trailing digits of a segment's name are displayed.
 const SEGMENT_DIGITS: usize = 6;
 
 #[derive(Clone, Copy)]
 pub(in crate::commands) struct ColumnLayout {
-    /// The line width, or `None` to print all columns and untruncated values.
+    /// The line width, or `None` to print untruncated values.
     width: Option<usize>,
+    index_width: usize,
+    is_narrow: bool,
+    /// Whether to print each entry's size, checksum and location.
+    has_offsets: bool,
 }
 
 impl ColumnLayout {
-    pub(in crate::commands) fn new(out: &Output, full: bool) -> ColumnLayout {
-        ColumnLayout { width: (out.is_terminal() && !full).then(|| out.width()) }
+    pub(in crate::commands) fn new(out: &Output, full: bool, last_index: Index) -> ColumnLayout {
+        let width = (out.is_terminal() && !full).then(|| out.width());
+        let is_narrow = width.is_some_and(|width| width < FULL_DATE_MIN_WIDTH);
+        let index_width = last_index.to_string().len().max(if is_narrow { 5 } else { 8 });
+        ColumnLayout { width, index_width, is_narrow, has_offsets: full }
+    }
+
+    pub(in crate::commands) const fn with_offsets(self, offsets: bool) -> ColumnLayout {
+        ColumnLayout { has_offsets: self.has_offsets || offsets, ..self }
     }
 
     pub(in crate::commands) fn header(self) -> String {
-        self.join_columns(["index", "term", "date", "bytes", "crc", "segment:offset", "type"])
+        let date = if self.is_narrow { "time" } else { "date" };
+        self.join_columns(["index", "term", date, "bytes", "crc", "segment:offset", "type"])
             + "data"
+    }
+
+    /// Returns the line that names an entry's day, unless the entry's own line does.
+    pub(super) fn day_heading(self, date: EntryDate) -> Option<String> {
+        self.is_narrow.then(|| format!("# {:.10} UTC", date.to_string()))
+    }
+
+    fn format_date(self, date: EntryDate) -> String {
+        let text = date.to_string();
+        let Some((_, time)) = text.split_once('T').filter(|_| self.is_narrow) else { return text };
+        format!("{time:.8}{}", if date.wall_clock().is_some() { "" } else { "~" })
     }
 
     /// Formats the columns before `data`. `located` is `None` for an archived entry.
@@ -42,13 +70,15 @@ impl ColumnLayout {
     ) -> String {
         let entry = selected.decoded.entry;
         let index = entry.id().index.to_string();
-        let date = selected.date.to_string();
+        let date = self.format_date(selected.date);
         let Some(located) = located else {
-            return format!("{index:<8} {date} {type_name:<TYPE_WIDTH$} ");
+            let index_width = self.index_width;
+            return format!("{index:<index_width$} {date} {type_name:<TYPE_WIDTH$} ");
         };
         let term = entry.id().term.to_string();
         let bytes = entry.bytes().len().to_string();
         let crc = format!("{:08x}", entry.checksum());
+        let marker = if selected.is_committed { "" } else { UNCOMMITTED_MARKER };
         self.join_columns([
             &index,
             &term,
@@ -57,7 +87,7 @@ impl ColumnLayout {
             &crc,
             &format_location(located),
             type_name,
-        ])
+        ]) + marker
     }
 
     /// Returns the width that remains for the data after `prefix`.
@@ -70,11 +100,17 @@ impl ColumnLayout {
         self,
         [index, term, date, bytes, crc, location, type_name]: [&str; 7],
     ) -> String {
-        let storage_columns = match self.width {
-            Some(..WIDE_LAYOUT_MIN_WIDTH) => String::new(),
-            _ => format!("{bytes:>7}  {crc:<8}  {location:<19}  "),
+        let storage_columns = if self.has_offsets {
+            format!("{bytes:>7}  {crc:<8}  {location:<19}  ")
+        } else {
+            String::new()
         };
-        format!("{index:<8} {term:<5} {date:<25} {storage_columns}{type_name:<TYPE_WIDTH$} ")
+        let index_width = self.index_width;
+        let (term_width, date_width) = if self.is_narrow { (4, 9) } else { (5, 25) };
+        format!(
+            "{index:<index_width$} {term:<term_width$} {date:<date_width$} \
+             {storage_columns}{type_name:<TYPE_WIDTH$} "
+        )
     }
 }
 

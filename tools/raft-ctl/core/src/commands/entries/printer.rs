@@ -11,13 +11,16 @@ use super::layout::ColumnLayout;
 use super::selected::SelectedEntry;
 use super::style::LineStyle;
 use crate::error::CliError;
-use crate::output::{self, Output, WARNING_STYLE, styled};
+use crate::output::{self, DIM, Output, WARNING_STYLE, styled};
 
 pub(in crate::commands) const UNDATED_NOTE: &str =
     "note: ~ marks log time, which may be far too early: the log has no date there";
 
 const UNCERTAIN_NOTE: &str =
     "note: ? marks a write that may have failed; --replay shows the outcome";
+
+const UNCOMMITTED_NOTE: &str =
+    "note: UNCOMMITTED? marks an entry that these files don't record as committed";
 
 /// A `FLUSHALL` or `FLUSHDB` deletes keys a page at a time, and is printed as one line. This is the
 /// maximum time between two pages of the same flush.
@@ -30,6 +33,9 @@ pub(in crate::commands) struct EntryPrinter {
     layout: ColumnLayout,
     filter: EntryFilter,
     pending_flush: Option<PendingFlush>,
+    day_heading: Option<String>,
+    /// The first and last of the printed entries that still aren't known to be committed.
+    uncommitted: Option<(Index, Index)>,
     /// The notes required by the lines printed so far.
     notes: Vec<&'static str>,
     printed_note_count: usize,
@@ -56,6 +62,8 @@ impl EntryPrinter {
             layout,
             filter,
             pending_flush: None,
+            day_heading: None,
+            uncommitted: None,
             notes: Vec::new(),
             printed_note_count: 0,
         }
@@ -75,6 +83,22 @@ impl EntryPrinter {
         if selected.date.wall_clock().is_none() {
             self.add_note(UNDATED_NOTE);
         }
+        if let Some(heading) = self.layout.day_heading(selected.date)
+            && self.day_heading.as_ref() != Some(&heading)
+        {
+            self.print_pending_flush(out)?;
+            out.print_line(styled(DIM, &heading))?;
+            self.day_heading = Some(heading);
+        }
+        if !selected.is_committed {
+            if self.uncommitted.is_none() {
+                // The line of a committed flush must not include uncommitted pages.
+                self.print_pending_flush(out)?;
+            }
+            let index = selected.decoded.entry.id().index;
+            self.uncommitted = Some((self.uncommitted.map_or(index, |(first, _)| first), index));
+            self.add_note(UNCOMMITTED_NOTE);
+        }
         let Some(result) = &selected.replay_result else {
             return self.print_entry(selected, located, out);
         };
@@ -87,7 +111,20 @@ impl EntryPrinter {
         self.print_expired(&prefix, expired_after, out)
     }
 
-    /// Prints why a range of entries can't be displayed, in place of those entries.
+    /// Reports the entries up to `commit` that were printed as uncommitted.
+    pub(in crate::commands) fn print_late_commits(
+        &mut self,
+        commit: Index,
+        out: &mut Output,
+    ) -> Result<(), CliError> {
+        let Some((first, last)) = self.uncommitted.filter(|(first, _)| *first <= commit) else {
+            return Ok(());
+        };
+        self.uncommitted = (commit < last).then(|| (commit.next(), last));
+        self.print_gap((first, last.min(commit)), "now committed", out)
+    }
+
+    /// Prints what has happened to a range of entries, such as why they can't be displayed.
     pub(in crate::commands) fn print_gap(
         &mut self,
         (first, last): (Index, Index),

@@ -1,9 +1,13 @@
 //! Replays entries against the store to determine their outcomes.
 
+use std::collections::HashSet;
+use std::time::Duration;
+
 use bytes::BytesMut;
-use raft_model::{EntryKind, Index, LogId};
+use raft_model::{EntryKind, EntryRef, Index, LogId, LogTime};
 use raft_state::kv::{
-    ApplyResult, EventKind, FOREIGN_SESSION_RESPONSE, Machine, PermissionChange, Response,
+    ApplyResult, ChangeKind, EventKind, Expiry, FOREIGN_SESSION_RESPONSE, Machine,
+    PermissionChange, Response,
 };
 
 use super::decoded::{DecodedEntry, EntryBody};
@@ -41,6 +45,15 @@ pub(super) struct KeyChange {
     pub(super) type_name: &'static str,
     pub(super) key: Vec<u8>,
     pub(super) value: Option<Vec<u8>>,
+    /// `None` for a deletion, and possibly if the same entry replaces the expiry.
+    pub(super) expiry: Option<KeyExpiry>,
+}
+
+/// When a key expires after a change.
+pub(super) enum KeyExpiry {
+    Never,
+    After(Duration),
+    WithSession(Vec<u8>),
 }
 
 impl EntryReplayer {
@@ -64,9 +77,7 @@ impl EntryReplayer {
                     .hint("use the raft-ctl of the version that the nodes run")
             })?;
         let changes = match decoded.body {
-            EntryBody::Command(_) => {
-                self.machine.changes(decoded.entry).filter_map(KeyChange::from_event).collect()
-            }
+            EntryBody::Command(_) => self.key_changes(decoded.entry),
             _ => Vec::new(),
         };
         let mut has_writes = false;
@@ -85,6 +96,36 @@ impl EntryReplayer {
         let expired_keys =
             [before.map(<[u8]>::to_vec).collect(), after.map(<[u8]>::to_vec).collect()];
         Ok(ReplayResult { outcome, changes, expired_keys })
+    }
+
+    /// Returns the changes of the entry that was just applied, without the expired keys.
+    fn key_changes(&self, entry: EntryRef<'_>) -> Vec<KeyChange> {
+        let store = &self.machine.machine;
+        let recorded: Vec<_> = store.changes.iter(entry.payload()).collect();
+        // Only a put records its expiry. That of another change is still in the store, unless a
+        // later change has replaced it.
+        let mut replaced_later = HashSet::new();
+        let mut changes = Vec::new();
+        for change in recorded.iter().rev() {
+            let expiry = match change.kind {
+                ChangeKind::Put => change.new_version.map(|version| version.expiry),
+                kind if kind.is_removal() || replaced_later.contains(change.key) => None,
+                _ => Some(store.expiry(change.key)),
+            };
+            if change.kind != ChangeKind::Replaced {
+                replaced_later.insert(change.key);
+            }
+            let (type_name, value) = match change.to_event().map(|detailed| detailed.event.kind) {
+                Some(EventKind::Put { value, .. }) => ("put", Some(value.into_owned())),
+                Some(EventKind::Deleted) => ("del", None),
+                Some(EventKind::Expired) => continue,
+                None => ("ttl", None),
+            };
+            let expiry = expiry.map(|expiry| KeyExpiry::new(expiry, self.machine.log_time()));
+            changes.push(KeyChange { type_name, key: change.key.to_vec(), value, expiry });
+        }
+        changes.reverse();
+        changes
     }
 
     fn rejection_reason(
@@ -118,16 +159,15 @@ fn find_rejection(response: &Response<'_>) -> Option<&'static str> {
     }
 }
 
-impl KeyChange {
-    /// An `event` of `None` means that only the key's expiry changed. Expired keys yield no change,
-    /// since `expired_keys` lists them.
-    fn from_event((key, event): (&[u8], Option<EventKind<'_>>)) -> Option<KeyChange> {
-        let (type_name, value) = match event {
-            Some(EventKind::Put { value, .. }) => ("put", Some(value.into_owned())),
-            Some(EventKind::Deleted) => ("del", None),
-            Some(EventKind::Expired) => return None,
-            None => ("ttl", None),
-        };
-        Some(KeyChange { type_name, key: key.to_vec(), value })
+impl KeyExpiry {
+    fn new(expiry: Expiry<'_>, now: LogTime) -> KeyExpiry {
+        match expiry {
+            Expiry::Never => KeyExpiry::Never,
+            Expiry::At(time) => {
+                let milliseconds = time.0.saturating_sub(now.0).div_ceil(1_000_000);
+                KeyExpiry::After(Duration::from_millis(milliseconds))
+            }
+            Expiry::WithSession(name) => KeyExpiry::WithSession(name.to_vec()),
+        }
     }
 }

@@ -2,7 +2,7 @@
 //! outcome.
 
 use raft_model::{EntryRef, Index};
-use raft_state::kv::{Command, Operation};
+use raft_state::kv::{Command, ExpiryPolicy, Operation};
 use raft_storage::LocatedEntry;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -10,15 +10,18 @@ use serde_json::{Map, Value, json};
 use super::decoded::{DecodedEntry, EntryBody};
 use super::filter::EntryDate;
 use super::internal::EntryDescription;
-use super::replay::{EntryOutcome, KeyChange, ReplayResult};
+use super::replay::{EntryOutcome, KeyChange, KeyExpiry, ReplayResult};
 use super::style::LineStyle;
 use super::{command, executed};
 use crate::archive::WallTime;
 use crate::output::{self, Blob};
+use crate::transaction::format_expiry_policy;
 
 pub(in crate::commands) struct SelectedEntry<'a> {
     pub(in crate::commands) decoded: DecodedEntry<'a>,
     pub(in crate::commands) date: EntryDate,
+    /// Whether the entry is known to be committed. If not, its outcome is hypothetical.
+    pub(in crate::commands) is_committed: bool,
     /// The index of an earlier entry with the same request.
     pub(super) duplicate_of: Option<Index>,
     /// Whether an earlier entry requested to close this entry's session.
@@ -56,6 +59,7 @@ struct StorageJson<'a> {
     offset: u64,
     ends_block: bool,
     date: Option<WallTime>,
+    committed: bool,
 }
 
 impl<'a> SelectedEntry<'a> {
@@ -63,10 +67,12 @@ impl<'a> SelectedEntry<'a> {
     pub(in crate::commands) fn without_outcome(
         entry: EntryRef<'a>,
         date: EntryDate,
+        is_committed: bool,
     ) -> SelectedEntry<'a> {
         SelectedEntry {
             decoded: DecodedEntry::new(entry),
             date,
+            is_committed,
             duplicate_of: None,
             is_session_closed: false,
             replay_result: None,
@@ -99,6 +105,7 @@ impl<'a> SelectedEntry<'a> {
                 offset: located.offset,
                 ends_block: located.ends_block,
                 date: self.date.wall_clock(),
+                committed: self.is_committed,
             }),
             fields: self.json_fields(),
         }
@@ -125,7 +132,15 @@ impl<'a> SelectedEntry<'a> {
             fields["repeats"] = json!(first_index.0);
         }
         if let Some(result) = &self.replay_result {
-            add_outcome_fields(result, &mut fields);
+            if self.is_committed {
+                fields["result"] = json!(outcome_name(result.outcome));
+                add_effect_fields(result, &mut fields);
+            } else {
+                fields["result"] = json!("uncommitted");
+                fields["changes"] = json!([]);
+                fields["expired"] = json!([]);
+                add_effect_fields(result, &mut fields["if_committed"]);
+            }
         }
         let Value::Object(fields) = fields else { unreachable!("fields are an object") };
         fields
@@ -176,9 +191,9 @@ impl<'a> SelectedEntry<'a> {
         let first_change = self.matching_changes(style).next();
         match (&self.decoded.body, first_change) {
             // Some steps of the transaction may have failed, so display the resulting changes.
-            (EntryBody::Command(Command::Transact { .. }), Some(_)) => style.join(
-                self.matching_changes(style).map(|change| change_text(change, style.half_width())),
-            ),
+            (EntryBody::Command(Command::Transact { .. }), Some(_)) => {
+                style.join(self.matching_changes(style).map(|change| change_text(change, style)))
+            }
             (
                 EntryBody::Command(
                     command @ Command::Change { operation: Operation::Increment { .. }, .. },
@@ -198,26 +213,45 @@ impl<'a> SelectedEntry<'a> {
 }
 
 fn change_text(change: &KeyChange, style: LineStyle<'_>) -> String {
-    let text = format!("{} {}", change.type_name, style.quote(&change.key));
-    match &change.value {
-        Some(value) => format!("{text} {}", style.quote(value)),
-        None => text,
-    }
+    let text = format!("{} {}", change.type_name, style.half_width().quote(&change.key));
+    let expiry = change.expiry.as_ref().map(|expiry| match expiry {
+        KeyExpiry::Never => format_expiry_policy(ExpiryPolicy::Permanent),
+        KeyExpiry::After(ttl) => format_expiry_policy(ExpiryPolicy::TimeToLive(*ttl)),
+        KeyExpiry::WithSession(name) => format!("session {}", output::quote(name)),
+    });
+    let Some(value) = &change.value else {
+        return text + &expiry.map(|expiry| format!(" {expiry}")).unwrap_or_default();
+    };
+    let expiry = expiry.filter(|_| !matches!(change.expiry, Some(KeyExpiry::Never)));
+    let suffix = expiry.map(|expiry| format!(" for {expiry}")).unwrap_or_default();
+    let value = style.reserve_for(&text).reserve_for(" ").reserve_for(&suffix).quote(value);
+    format!("{text} {value}{suffix}")
 }
 
-fn add_outcome_fields(result: &ReplayResult, fields: &mut Value) {
-    fields["result"] = json!(match result.outcome {
+const fn outcome_name(outcome: EntryOutcome) -> &'static str {
+    match outcome {
         EntryOutcome::Applied => "applied",
         EntryOutcome::Unchanged => "unchanged",
         EntryOutcome::Rejected(_) => "refused",
         EntryOutcome::DuplicateOf(_) => "repeated",
-    });
+    }
+}
+
+fn add_effect_fields(result: &ReplayResult, fields: &mut Value) {
     if let EntryOutcome::Rejected(reason) = result.outcome {
         fields["reason"] = json!(reason);
     }
     let change_json = |change: &KeyChange| {
         let value = change.value.as_deref().map(Blob);
-        json!({ "type": change.type_name, "key": Blob(&change.key), "value": value })
+        let mut object =
+            json!({ "type": change.type_name, "key": Blob(&change.key), "value": value });
+        match &change.expiry {
+            Some(KeyExpiry::Never) => object["ttl_seconds"] = Value::Null,
+            Some(KeyExpiry::After(ttl)) => object["ttl_seconds"] = json!(ttl.as_secs_f64()),
+            Some(KeyExpiry::WithSession(name)) => object["session"] = json!(Blob(name)),
+            None => {}
+        }
+        object
     };
     fields["changes"] = result.changes.iter().map(change_json).collect();
     fields["expired"] = result.expired_keys.iter().flatten().map(|key| json!(Blob(key))).collect();

@@ -55,6 +55,7 @@ impl EntrySelector {
         &mut self,
         entry: EntryRef<'a>,
         date: EntryDate,
+        is_committed: bool,
     ) -> Result<Option<SelectedEntry<'a>>, CliError> {
         let index = entry.id().index;
         let decoded = DecodedEntry::new(entry);
@@ -86,6 +87,7 @@ impl EntrySelector {
             decoded.session().is_some_and(|header| self.duplicates.is_closed(header.id));
         let selected = SelectedEntry {
             is_session_closed,
+            is_committed,
             decoded,
             date,
             duplicate_of,

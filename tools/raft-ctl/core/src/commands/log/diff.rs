@@ -29,9 +29,22 @@ struct DiffJson {
     #[serde(flatten)]
     common: RangeJson,
     difference: Option<Divergence>,
-    logs: [RangeJson; 2],
+    logs: [LogJson; 2],
     #[serde(skip_serializing_if = "Option::is_none")]
     different_clusters: Option<[String; 2]>,
+}
+
+#[derive(Serialize)]
+struct LogJson {
+    #[serde(flatten)]
+    range: RangeJson,
+    commit: Option<u64>,
+}
+
+impl LogJson {
+    fn new(source: &LogSource) -> LogJson {
+        LogJson { range: RangeJson::new(source.view.range()), commit: source.commit_index() }
+    }
 }
 
 /// The first entry that differs.
@@ -54,8 +67,10 @@ pub(super) fn run(
     global: &GlobalArgs,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let sources =
-        [LogSource::from_path(args.dir.clone())?, LogSource::open(args.other.as_deref(), global)?];
+    let sources = [
+        LogSource::open(Some(&args.dir), global)?,
+        LogSource::open(args.other.as_deref(), global)?,
+    ];
     let log_ranges = sources.each_ref().map(|source| source.view.range());
     let common_range = log_ranges[0]
         .zip(log_ranges[1])
@@ -78,19 +93,19 @@ pub(super) fn run(
         let is_known = logs_differ || (common_range.is_some() && outcome.is_ok());
         let agree = is_known.then_some(!logs_differ);
         let common_range = RangeJson::new(common_range);
-        let log_ranges = log_ranges.map(RangeJson::new);
         let report = DiffJson {
             v: JSON_VERSION,
             agree,
             common: common_range,
             difference: divergence,
-            logs: log_ranges,
+            logs: sources.each_ref().map(LogJson::new),
             different_clusters,
         };
         return print_json_result(&report, outcome, out);
     }
     for (source, log_range) in sources.iter().zip(log_ranges) {
         out.print_line(format!("{}  {}", format_range(log_range), source.path.display()))?;
+        out.print_line(format!("  {}", source.describe_commit()))?;
         source.warn_if_live(out)?;
     }
     let label = styled(ERROR_STYLE, "different clusters");
@@ -231,7 +246,7 @@ fn print_divergence(
         styled(ERROR_STYLE, "different"),
         output::format_count(index)
     ))?;
-    let layout = ColumnLayout::new(out, false);
+    let layout = ColumnLayout::new(out, false, Index(index));
     out.print_line(layout.header())?;
     let mut printer = EntryPrinter::new(layout, EntryFilter::ALL);
     for source in sources {
@@ -240,6 +255,7 @@ fn print_divergence(
             let selected = SelectedEntry::without_outcome(
                 located.entry,
                 source.entry_date(located.entry.header()),
+                source.is_committed(located.entry),
             );
             printer.print(&selected, Some(located), out)
         })?;

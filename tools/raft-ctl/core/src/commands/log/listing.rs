@@ -12,7 +12,7 @@ use crate::commands::entries::{
 };
 use crate::commands::snapshot::state;
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::{DIM, Output, or_dash, styled, wrap_parts};
 
 pub(super) const COMPACTED_MESSAGE: &str = "the node has compacted its log before they were read";
 
@@ -30,13 +30,13 @@ impl EntryLister {
         source: &LogSource,
         filter: &EntryFilter,
         args: &ListingArgs,
-        out: &Output,
+        layout: ColumnLayout,
     ) -> Result<EntryLister, CliError> {
         let selector = build_selector(source, filter, args)?;
         Ok(EntryLister {
             next_index: selector.first_required_index(),
             selector,
-            printer: EntryPrinter::new(ColumnLayout::new(out, args.full), filter.clone()),
+            printer: EntryPrinter::new(layout, filter.clone()),
             first_requested: *filter.indexes.start(),
         })
     }
@@ -48,10 +48,15 @@ impl EntryLister {
         last: Index,
         out: &mut Output,
     ) -> Result<(), CliError> {
+        self.printer.print_late_commits(source.commit_index().map_or(Index::ZERO, Index), out)?;
         let result = source.read(self.next_index..=last, |item| match item {
             LogItem::Entry(located) => {
                 let date = source.entry_date(located.entry.header());
-                match self.selector.select(located.entry, date)? {
+                match self.selector.select(
+                    located.entry,
+                    date,
+                    source.is_committed(located.entry),
+                )? {
                     Some(selected) => self.printer.print(&selected, Some(located), out),
                     None => Ok(()),
                 }
@@ -129,4 +134,44 @@ fn load_state_before(source: &LogSource, first: Index) -> Result<Machine, CliErr
         }
     }
     if base == LogId::ORIGIN { Ok(Machine::new()) } else { Err(last_error) }
+}
+
+/// Prints `# node 3  cluster 6f1d2c00  term 7  voted_for 2  first 1  last 83  commit 82`, and the
+/// names of the columns.
+pub(super) fn print_header(
+    source: &LogSource,
+    layout: ColumnLayout,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    if out.is_json() {
+        return Ok(());
+    }
+    let meta = source.directory.as_ref().and_then(|directory| directory.metadata().ok());
+    let mut parts = Vec::new();
+    if let Some(identity) = meta.as_ref().map(|meta| meta.identity).or(source.view.identity()) {
+        let cluster =
+            identity.cluster.map_or_else(|| "none yet".to_owned(), |(id, _)| id.to_string());
+        parts.push(format!("node {}  cluster {cluster:.8}", identity.node));
+    }
+    if let Some(meta) = meta {
+        let vote =
+            meta.hard_state.vote.map_or_else(|| "nobody".to_owned(), |vote| vote.to_string());
+        parts.push(format!("term {}  voted_for {vote}", meta.hard_state.term));
+    }
+    let range = source.view.range();
+    parts.push(format!("first {}", or_dash(range, |(first, _)| first.to_string())));
+    parts.push(format!("last {}", or_dash(range, |(_, last)| last.to_string())));
+    let commit =
+        source.commit_index().map_or_else(|| "unknown".to_owned(), |index| index.to_string());
+    parts.push(format!("commit {commit}"));
+    if let Some(directory) = &source.directory
+        && let Some(newest) = directory.snapshots()?.first()
+    {
+        parts.push(format!("snapshot {}", newest.last));
+    }
+    let width = if out.is_terminal() { out.width().saturating_sub("# ".len()) } else { usize::MAX };
+    for line in wrap_parts(&parts, width) {
+        out.print_line(styled(DIM, format!("# {line}")))?;
+    }
+    out.print_line(layout.header())
 }

@@ -57,6 +57,7 @@ struct ListJson<'a> {
     /// Whether a running node is using the directory.
     live: bool,
     segments: Vec<SegmentJson<'a>>,
+    commit: Option<u64>,
 }
 
 pub(super) fn run(
@@ -69,7 +70,12 @@ pub(super) fn run(
     if out.is_json() {
         let segments = source.view.segments().map(SegmentJson::from).collect();
         return print_json_result(
-            &ListJson { v: JSON_VERSION, live: source.is_live(), segments },
+            &ListJson {
+                v: JSON_VERSION,
+                live: source.is_live(),
+                segments,
+                commit: source.commit_index(),
+            },
             outcome,
             out,
         );
@@ -101,6 +107,7 @@ pub(super) fn run(
         table.add_row(cells, None);
     }
     out.print_table(&table)?;
+    out.print_line(source.describe_commit())?;
     source.warn_if_live(out)?;
     outcome
 }

@@ -1,5 +1,6 @@
 //! Commands that inspect a log on disk. They are read-only, so the node may be running.
 
+mod commit;
 mod diff;
 mod dump;
 mod listing;
@@ -76,7 +77,7 @@ pub(super) fn storage_error(error: &StorageError) -> CliError {
     match error {
         StorageError::NoDirectory { .. } => cli_error.hint(
             "give the directory of one node. It is named after the node id, below \
-             DataDirectory, as in datasets/raft/3",
+             DataDirectory, as in datasets/raft/3. A node with InMemoryStorage has none",
         ),
         StorageError::Disk { source, .. } => cli_error.hint(io_error_hint(source.kind())),
         StorageError::UnsupportedFormat { .. } => {

@@ -34,11 +34,12 @@ pub(super) fn run(
         let selected = SelectedEntry::without_outcome(
             located.entry,
             source.entry_date(located.entry.header()),
+            source.is_committed(located.entry),
         );
         result = Some(if out.is_json() {
             print_json_result(&selected.to_json(Some(located)), integrity.clone(), out)
         } else {
-            print_text(&selected, located, args.full, out).and(integrity.clone())
+            print_text(&selected, located, &source, args.full, out).and(integrity.clone())
         });
         Ok(())
     })?;
@@ -56,6 +57,7 @@ fn not_found_error(index: Index, source: &LogSource) -> CliError {
 fn print_text(
     selected: &SelectedEntry<'_>,
     located: LocatedEntry<'_>,
+    source: &LogSource,
     full: bool,
     out: &mut Output,
 ) -> Result<(), CliError> {
@@ -69,6 +71,12 @@ fn print_text(
         format!("entry {}  {}", entry.id().index, selected.decoded.type_name()),
     ))?;
     out.print_line(format!("  term      {}", entry.id().term))?;
+    let committed = match source.commit_index() {
+        _ if selected.is_committed => "yes".to_owned(),
+        Some(index) => format!("possibly not: the known commit index is {index}"),
+        None => "possibly not: these files have no commit index".to_owned(),
+    };
+    out.print_line(format!("  committed {committed}"))?;
     out.print_line(format!("  date      {date}"))?;
     out.print_line(format!("  log time  {}", output::format_wall_time(entry.time().0)))?;
     out.print_line(format!("  bytes     {}", entry.bytes().len()))?;

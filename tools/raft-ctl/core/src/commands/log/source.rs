@@ -1,15 +1,19 @@
-//! The log that a `log` subcommand reads: a data directory or a single segment. Reads skip corrupt
-//! entries, so every subcommand finishes with this module's integrity check.
+//! The log that a `log` subcommand reads: a data directory, a copy of its `log` directory, or a
+//! single segment. Reads skip corrupt entries, so every subcommand finishes with this module's
+//! integrity check.
 
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use raft_ctl_args::{GlobalArgs, RestorePoint, warn_if_out_of_range};
-use raft_model::{EntryHeader, Index};
-use raft_storage::{Corruption, Inspector, LogItem, LogView, RealDisk, VerifyIssue};
+use raft_model::{EntryHeader, EntryRef, Index};
+use raft_storage::{Corruption, Inspector, LogItem, LogView, RealDisk, StorageError, VerifyIssue};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use super::commit::CommitTracker;
 use crate::archive::WallTime;
 use crate::codes::ErrorCode;
 use crate::commands::entries::{EntryDate, EntryFilter};
@@ -21,13 +25,19 @@ use crate::output::{self, DIM, Output, WARNING_STYLE, styled};
 /// The maximum number of corrupt locations that an error lists.
 const MAX_LISTED_CORRUPTIONS: usize = 10;
 
+/// How long to wait for a running node to record its last entries as committed, which usually takes
+/// a tenth of this.
+const COMMIT_WAIT: Duration = Duration::from_secs(1);
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 pub(super) struct LogSource {
     pub(super) path: PathBuf,
-    /// `None` for a single segment.
+    /// `None` for segments outside a data directory.
     pub(super) directory: Option<Inspector<RealDisk>>,
     pub(super) view: LogView<RealDisk>,
     /// Problems with the directory's identity and hard state.
     pub(super) meta_issues: Vec<VerifyIssue>,
+    commit: CommitTracker,
 }
 
 impl LogSource {
@@ -37,17 +47,84 @@ impl LogSource {
 
     pub(super) fn from_path(path: PathBuf) -> Result<LogSource, CliError> {
         if !path.is_file() {
-            let directory = super::open_directory(&path)?;
-            let meta_issues = directory.verify_metadata()?;
-            let view = directory.view()?;
-            return Ok(LogSource { path, directory: Some(directory), view, meta_issues });
+            return LogSource::from_directory(path);
         }
         if path.extension().is_some_and(|extension| extension == "snap") {
             return Err(CliError::usage(format!("{} isn't a log segment", path.display()))
                 .hint("`raft-ctl snapshot show` and `snapshot verify` read snapshots"));
         }
         let view = LogView::open_segment(RealDisk, &path)?;
-        Ok(LogSource { path, directory: None, view, meta_issues: Vec::new() })
+        Ok(LogSource::from_view(path, view))
+    }
+
+    fn from_directory(path: PathBuf) -> Result<LogSource, CliError> {
+        let directory = match Inspector::open(RealDisk, &path) {
+            Err(error @ StorageError::NoDirectory { .. }) => {
+                if let Some(parent) = enclosing_data_directory(&path) {
+                    return LogSource::from_directory(parent);
+                }
+                let view = LogView::open_segments(RealDisk, &path)?.ok_or(error)?;
+                return Ok(LogSource::from_view(path, view));
+            }
+            result => result?,
+        };
+        let meta_issues = directory.verify_metadata()?;
+        let view = directory.view()?;
+        let mut source = LogSource {
+            directory: Some(directory),
+            meta_issues,
+            ..LogSource::from_view(path, view)
+        };
+        source.commit.record_entries([source.view.base()]);
+        source.update_commit(source.is_live());
+        Ok(source)
+    }
+
+    fn from_view(path: PathBuf, view: LogView<RealDisk>) -> LogSource {
+        LogSource {
+            path,
+            directory: None,
+            view,
+            meta_issues: Vec::new(),
+            commit: CommitTracker::default(),
+        }
+    }
+
+    /// Reads the directory's commit index. With `should_wait`, a running node gets a moment to
+    /// record the commit of the view's last entries.
+    pub(super) fn update_commit(&mut self, should_wait: bool) {
+        // Lost blocks may have replaced entries before the commit index.
+        let directory = self.directory.as_ref().filter(|_| !self.view.may_have_stale_entries());
+        let Some(directory) = directory else { return };
+        self.commit.record_entries(self.view.run_ends());
+        let deadline = Instant::now() + COMMIT_WAIT;
+        while self.commit.index < self.last_index() {
+            self.commit.record_commits(&directory.known_commits());
+            if !should_wait || self.commit.index >= self.last_index() || Instant::now() >= deadline
+            {
+                break;
+            }
+            thread::sleep(COMMIT_POLL_INTERVAL);
+        }
+    }
+
+    /// Returns the highest index that is known to be committed.
+    pub(super) fn commit_index(&self) -> Option<u64> {
+        Some(self.commit.index.0).filter(|index| *index > 0)
+    }
+
+    pub(super) fn is_committed(&self, entry: EntryRef<'_>) -> bool {
+        entry.id().index <= self.commit.index
+    }
+
+    pub(super) fn describe_commit(&self) -> String {
+        match self.commit_index() {
+            None => "these files don't show which entries are committed".to_owned(),
+            Some(index) if index < self.last_index().0 => {
+                format!("committed up to entry {index}; later entries may be uncommitted")
+            }
+            Some(index) => format!("committed up to entry {index}, the last one"),
+        }
     }
 
     /// Whether a running node is using the directory.
@@ -149,14 +226,20 @@ impl LogSource {
         warn_if_out_of_range(points, self.view.base().index, self.last_index());
     }
 
-    /// Warns that the last entries of a running node may not be committed yet.
+    /// Warns that the log of a running node may have grown.
     pub(super) fn warn_if_live(&self, out: &mut Output) -> Result<(), CliError> {
         if !self.is_live() || out.is_json() {
             return Ok(());
         }
-        let text = "a node uses this directory; the last entries may not be committed yet";
+        let text = "a node uses this directory, so its log may have grown since";
         out.print_wrapped(&format!("{} {}", styled(WARNING_STYLE, "live"), styled(DIM, text)), 2)
     }
+}
+
+/// Returns the data directory whose `log` directory is `path`.
+fn enclosing_data_directory(path: &Path) -> Option<PathBuf> {
+    let path = path.canonicalize().ok().filter(|path| path.ends_with("log"))?;
+    path.parent().filter(|parent| Inspector::open(RealDisk, parent).is_ok()).map(Path::to_owned)
 }
 
 fn describe_corruption(corruption: &Corruption) -> String {

@@ -45,6 +45,7 @@ struct StatJson<'a> {
     prefixes: Vec<PrefixJson<'a>>,
     /// Whether there were too many prefixes to count all, so that their sums may be too low.
     approximate: bool,
+    commit: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -185,6 +186,7 @@ impl LogStats {
                 })
                 .collect(),
             approximate: self.prefixes.is_approximate,
+            commit: source.commit_index(),
         }
     }
 
@@ -210,6 +212,7 @@ impl LogStats {
             "terms {}..{}  {first_date} .. {last_date}",
             first.id.term, last.id.term
         ))?;
+        out.print_line(source.describe_commit())?;
         let escape_name = |(name, stats)| (output::escape_bytes(name), stats);
         let quote_prefix =
             |(prefix, stats)| (output::quote_truncated(prefix, MAX_PREFIX_WIDTH), stats);

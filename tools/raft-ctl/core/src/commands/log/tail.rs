@@ -7,7 +7,7 @@ use raft_ctl_args::{GlobalArgs, TailArgs};
 use raft_model::Index;
 use raft_storage::LogItem;
 
-use super::listing::{COMPACTED_MESSAGE, EntryLister, build_selector};
+use super::listing::{COMPACTED_MESSAGE, EntryLister, build_selector, print_header};
 use super::source::LogSource;
 use crate::commands::entries::{ColumnLayout, EntryFilter};
 use crate::error::CliError;
@@ -38,10 +38,10 @@ pub(super) fn run(
     }
     let mut filter = EntryFilter::new(&args.listing.filter, None, None);
     filter.indexes = tail_start_index(&source, &filter, args)?..=MAX_INDEX;
-    let mut lister = EntryLister::new(&source, &filter, &args.listing, out)?;
-    if !out.is_json() {
-        out.print_line(ColumnLayout::new(out, args.listing.full).header())?;
-    }
+    let layout =
+        ColumnLayout::new(out, args.listing.full, source.last_index()).with_offsets(args.offsets);
+    let mut lister = EntryLister::new(&source, &filter, &args.listing, layout)?;
+    print_header(&source, layout, out)?;
     lister.print_up_to(&source, MAX_INDEX, out)?;
     lister.print_warnings();
     source.check_integrity()?;
@@ -53,6 +53,9 @@ pub(super) fn run(
             // Printed entries were overwritten, or unread ones were compacted. A replay can neither
             // rewind nor skip entries, so start over.
             source = LogSource::from_path(source.path)?;
+            let last_kept = first_new_index.previous();
+            let commit = source.commit_index().map_or(Index::ZERO, Index);
+            lister.printer.print_late_commits(commit.min(last_kept), out)?;
             for (last, reason) in
                 [(last_seen_index, REPLACED_MESSAGE), (source.view.base().index, COMPACTED_MESSAGE)]
             {
@@ -62,7 +65,9 @@ pub(super) fn run(
             }
             drop(lister);
             filter.indexes = first_new_index..=MAX_INDEX;
-            lister = EntryLister::new(&source, &filter, &args.listing, out)?;
+            lister = EntryLister::new(&source, &filter, &args.listing, layout)?;
+        } else {
+            source.update_commit(source.last_index() > last_seen_index);
         }
         lister.print_up_to(&source, MAX_INDEX, out)?;
         source.check_integrity()?;
@@ -84,7 +89,8 @@ fn tail_start_index(
     let mut recent_matches = VecDeque::new();
     source.read(Index::ZERO..=MAX_INDEX, |item| {
         if let LogItem::Entry(located) = item
-            && selector.select(located.entry, source.entry_date(located.entry.header()))?.is_some()
+            && let date = source.entry_date(located.entry.header())
+            && selector.select(located.entry, date, source.is_committed(located.entry))?.is_some()
         {
             if recent_matches.len() as u64 == args.lines {
                 recent_matches.pop_front();

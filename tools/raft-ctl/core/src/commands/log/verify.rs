@@ -24,6 +24,7 @@ struct VerifyJson<'a> {
     range: RangeJson,
     segments: Vec<SegmentJson<'a>>,
     findings: Vec<IssueJson>,
+    commit: Option<u64>,
 }
 
 #[derive(Default, Serialize)]
@@ -63,9 +64,11 @@ pub(super) fn run(
             range,
             segments: report.segments.iter().map(SegmentJson::from).collect(),
             findings: report.findings.iter().map(issue_json).collect(),
+            commit: source.commit_index(),
         })?;
     } else {
         print_details(&report, out)?;
+        out.print_line(source.describe_commit())?;
         print_summary(&report, &source, out)?;
         source.warn_if_live(out)?;
     }
