@@ -181,5 +181,5 @@ pub use self::interface::{Config, Input, Output, RaftError, RequestToken, RoleKi
 pub use self::invariants::InvariantBaseline;
 pub use self::membership_change::MembershipChangeError;
 pub use self::peer_health::SyncProblem;
-pub use self::quorum::is_quorum;
+pub use self::quorum::{VoterCount, is_quorum};
 pub use self::status::{MembershipChangeStage, MemoryUsage, PeerStatus, Status};
