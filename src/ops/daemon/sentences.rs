@@ -37,6 +37,7 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("leader_silent connected=false", "lost leader {leader} after {seconds} of silence: {reason}"),
     ("peer_silent connected=true", "node {peer} is connected, but hasn't responded for {seconds}"),
     ("peer_silent connected=false", "node {peer} is disconnected, and hasn't responded for {seconds}"),
+    ("large_messages_lost", "small messages reach node {peer}, and large ones don't: check the MTU"),
     ("quorum_lost", "stepping down: no majority for {seconds}, with no response from {silent}"),
     ("no_quorum", "{reachable} voters reachable, need {needed}"),
     ("transfer what=begins", "transferring leadership to node {to}: {reason}"),
