@@ -249,7 +249,11 @@ impl Raft {
     pub(super) fn has_active_leader(&self) -> bool {
         let last_contact = match &self.role {
             Role::Leader(leader_state) => Some(self.quorum_contact_time(leader_state)),
-            _ => self.last_leader_contact.filter(|_| self.leader_down_reason.is_none()),
+            _ if self.leader_down_reason.is_some() => None,
+            Role::Follower(follower_state) => {
+                self.last_leader_contact.max(follower_state.partial_ack_at)
+            }
+            _ => self.last_leader_contact,
         };
         last_contact
             .is_some_and(|last_contact| self.now < last_contact + self.config.election_timeout)

@@ -40,7 +40,7 @@ pub(super) struct FollowerState {
     pub(super) early_pre_vote: Option<EarlyPreVote>,
     pending_replies: PendingReplies,
     /// When this node last responded to an incomplete message.
-    partial_ack_at: Option<Time>,
+    pub(super) partial_ack_at: Option<Time>,
 }
 
 /// Replies that are sent once the current batch of inputs has been handled. Their content is

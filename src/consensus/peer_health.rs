@@ -58,7 +58,7 @@ fn stored_position(progress: &Progress) -> StoredPosition {
 impl Raft {
     /// Why a peer is out of sync, or `None` if it is in sync.
     pub(super) fn sync_problem(&self, progress: &Progress) -> Option<SyncProblem> {
-        if self.loses_large_messages(progress) {
+        if !progress.is_disconnected && self.loses_large_messages(progress) {
             Some(SyncProblem::LargeMessagesLost)
         } else if progress.abstaining_since.is_some() && !progress.is_disconnected {
             Some(SyncProblem::Abstaining)

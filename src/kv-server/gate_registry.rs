@@ -89,11 +89,10 @@ impl GateRegistry {
             gate,
         });
         // Gates neither replace nor vouch for a master that is missing from an incomplete roster.
-        let is_complete = is_complete && !self.group_members(&group).any(|entry| entry.is_stopping);
-        let members = self
-            .group_members(&group)
-            .filter(|entry| !entry.is_stopping)
-            .take(GateRoster::MAX_GATES);
+        if self.group_members(&group).any(|entry| entry.is_stopping) {
+            return GateRoster { is_complete: false, gates: Vec::new() };
+        }
+        let members = self.group_members(&group).take(GateRoster::MAX_GATES);
         GateRoster { is_complete, gates: members.map(|entry| entry.gate.clone()).collect() }
     }
 

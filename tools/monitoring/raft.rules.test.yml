@@ -233,16 +233,26 @@ tests:
     input_series:
       - {series: 'raft_problem{job="raft", code="out_of_sync", node="3"}', values: '1x20'}
       - {series: 'raft_problem{job="raft", code="out_of_sync", node="4"}', values: '1x20'}
+      - {series: 'raft_problem{job="raft", code="link_down", node="4"}', values: '1x20'}
+      - {series: 'raft_problem{job="raft", code="link_down", node="3"}', values: '_x10 1x10'}
       - {series: 'raft_up{job="raft", node="3"}', values: '1x20'}
     alert_rule_test:
       - {eval_time: 10m, alertname: RaftProblem}
       - eval_time: 10m
-        alertname: RaftNodeUnreliable
+        alertname: RaftNodeOutOfSync
         exp_alerts:
-          - exp_labels: {job: raft, code: out_of_sync, node: '3', severity: warning}
+          - exp_labels: {job: raft, node: '3', severity: warning}
             exp_annotations:
-              summary: "Node 3 of raft is running, but can't be relied on: out_of_sync"
+              summary: "Node 3 of raft is running, but doesn't keep up with the leader."
               description: 'Restart no other node now. "raft-ctl health" names the cause.'
+      - {eval_time: 10m, alertname: RaftLinkDown}
+      - eval_time: 18m
+        alertname: RaftLinkDown
+        exp_alerts:
+          - exp_labels: {job: raft, severity: warning}
+            exp_annotations:
+              summary: "Running nodes of raft can't connect to each other."
+              description: 'Restart no node now. "raft-ctl health" names the links.'
 
   - name: a cluster has used up its reserve, and a gate can't write
     interval: 1m

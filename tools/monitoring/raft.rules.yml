@@ -30,14 +30,22 @@ groups:
         annotations:
           summary: 'Writes to {{ $labels.job }} stop if one more node fails.'
           description: 'Restart no node now. "raft-ctl health" says which ones are missing.'
-      - alert: RaftNodeUnreliable
-        # Other nodes report these problems for a node that is down, too. It has its own alert.
-        expr: max by (job, code, node) (raft_problem{code=~"out_of_sync|link_down"}) and on (job, node) raft_up == 1
+      - alert: RaftNodeOutOfSync
+        # A node that is down is out of sync too, but has its own alert.
+        expr: max by (job, node) (raft_problem{code="out_of_sync"}) and on (job, node) raft_up == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} of {{ $labels.job }} is running, but can't be relied on: {{ $labels.code }}"
+          summary: "Node {{ $labels.node }} of {{ $labels.job }} is running, but doesn't keep up with the leader."
           description: 'Restart no other node now. "raft-ctl health" names the cause.'
+      - alert: RaftLinkDown
+        # Both ends report each other, so neither is named.
+        expr: max by (job) (raft_problem{code="link_down"} and on (job, node) raft_up == 1)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Running nodes of {{ $labels.job }} can't connect to each other."
+          description: 'Restart no node now. "raft-ctl health" names the links.'
       - alert: RaftGateCannotWrite
         expr: raft_gate_writable == 0
         for: 1m

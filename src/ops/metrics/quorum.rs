@@ -35,7 +35,10 @@ fn evident_problem(leader: &StatusReply, peer: &PeerReport) -> Option<&'static s
     // Both times are on the clock with which the leader timestamps entries.
     let since_last_entry =
         Duration::from_nanos(leader.log_time.0.saturating_sub(leader.applied_time.0));
-    if !peer.connected || peer.heard_ago.unwrap_or(leader.role_for) >= EVIDENT_DELAY {
+    // With a long heartbeat interval, all peers are equally silent.
+    let silence = |peer: &PeerReport| peer.heard_ago.unwrap_or(leader.role_for);
+    let shortest_silence = leader.peers.iter().map(silence).min().unwrap_or_default();
+    if !peer.connected || silence(peer) - shortest_silence >= EVIDENT_DELAY {
         Some("the leader gets no response from it")
     } else {
         (peer.matched < leader.applied && since_last_entry >= EVIDENT_DELAY)

@@ -114,6 +114,8 @@ pub(crate) struct Server {
     restarting_since: Option<Time>,
     /// When the gate started closing its connections for a shutdown or a restart.
     stopping_since: Option<Time>,
+    /// Since when a stopping gate has owed no client the reply to a write.
+    writes_answered_since: Option<Time>,
     /// The connections that were half-closed during shutdown. [`drain`] closes them.
     draining_sockets: Vec<socket2::Socket>,
 }
@@ -168,6 +170,7 @@ impl Server {
             signalled_at: None,
             restarting_since: None,
             stopping_since: None,
+            writes_answered_since: None,
             draining_sockets: Vec::new(),
         })
     }
@@ -250,7 +253,9 @@ impl Server {
                 if let Some(Some(socket)) = self.sockets.get_mut(slot) {
                     socket.is_read_closed |= event.is_read_closed();
                     socket.is_readable |= event.is_readable() || socket.is_read_closed;
-                    if socket.is_read_closed {
+                    if event.is_error() {
+                        self.gate.on_hangup(slot);
+                    } else if socket.is_read_closed {
                         self.gate.on_input_closed(slot, now.time);
                     }
                     self.schedule_client(slot);
@@ -383,7 +388,11 @@ impl Server {
             Ok(ReadStatus::WouldBlock) => socket.is_readable = socket.is_read_closed,
             Err(error) if socket.is_in_handshake() => return Err(error),
             // Requests that arrived earlier are still executed.
-            Ok(ReadStatus::Closed) | Err(_) => {
+            Err(_) => {
+                self.gate.clients[slot].is_closing = true;
+                self.gate.on_hangup(slot);
+            }
+            Ok(ReadStatus::Closed) => {
                 self.gate.clients[slot].is_closing = true;
                 self.gate.on_input_closed(slot, now.time);
             }
@@ -422,6 +431,7 @@ impl Server {
             self.has_pending_accepts = true;
             self.check_clients(now.time);
             self.gate.fail_over_sentinel_clients();
+            self.resign_once_writes_are_answered(now.time);
             self.upstreams.close_idle(now.time);
         }
         for index in 0..UPSTREAM_COUNT {

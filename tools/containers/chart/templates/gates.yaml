@@ -36,7 +36,7 @@ spec:
     metadata:
       {{- include "raft.podMetadata" $component | nindent 6 }}
     spec:
-      terminationGracePeriodSeconds: {{ add .Values.gate.drainSeconds 30 }}
+      terminationGracePeriodSeconds: {{ add .Values.gate.drainSeconds 75 }}
       {{- include "raft.podSpec" $component | nindent 6 }}
         {{- if $hasTls }}
         - name: gate-tls

@@ -189,6 +189,10 @@ impl CallContext {
     ) -> Result<Result<Header, ClientError>, EtcdError> {
         let upstream = self.upstream().await?;
         let command = command.map_err(|error| self.map_error(error))?;
+        let is_write = true;
+        if let Err(error) = self.reject_if_isolated(is_write).await {
+            return Ok(Err(error));
+        }
         let reply = self.send_with_retry(&upstream.client, || Ok(command.clone()), size).await;
         Ok(reply.map(|reply| match reply {
             ReplyBody::Done { at: position, .. } => {

@@ -148,7 +148,7 @@ fn is_leader_unreachable(error: &ClientError) -> bool {
 
 impl CallContext {
     /// Fails if the gate is known to reach no leader, so that the client soon tries another one.
-    async fn reject_if_isolated(&self, is_write: bool) -> Result<(), ClientError> {
+    pub(super) async fn reject_if_isolated(&self, is_write: bool) -> Result<(), ClientError> {
         let health = &self.api.cluster.health;
         if !health.is_isolated(is_write) {
             return Ok(());

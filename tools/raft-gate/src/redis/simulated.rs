@@ -87,7 +87,6 @@ pub struct DialRequest {
 enum SocketEvent<S> {
     Dialed(DialResult<S>),
     Ready { upstream: usize },
-    ClientHungUp { client_id: u64 },
 }
 
 /// The bytes that a client has sent and the gate hasn't read yet.
@@ -168,11 +167,11 @@ impl<S: Read + Write + Debug> RedisGate<S> {
         self.ready_clients.insert(client_id);
     }
 
-    /// Reports that a client has closed its connection.
+    /// Reports that a client has reset its connection.
     pub fn on_hangup(&mut self, client_id: u64) {
         let Some(inbox) = self.inboxes.get_mut(&client_id) else { return };
         inbox.has_hung_up = true;
-        self.events.push(SocketEvent::ClientHungUp { client_id });
+        self.gate.on_hangup(inbox.slot);
         self.ready_clients.insert(client_id);
     }
 
@@ -251,11 +250,6 @@ impl<S: Read + Write + Debug> RedisGate<S> {
 
     fn handle_event(&mut self, event: SocketEvent<S>, now: ClockReading) {
         match event {
-            SocketEvent::ClientHungUp { client_id } => {
-                if let Some(inbox) = self.inboxes.get(&client_id) {
-                    self.gate.on_input_closed(inbox.slot, now.time);
-                }
-            }
             SocketEvent::Dialed(dial_result) if dial_result.upstream >= FIRST_LINK_TOKEN => {
                 self.links.on_dial_result(dial_result, &());
             }
@@ -321,7 +315,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
             let read_result = self.gate.receive(slot, inbox, &mut [0; MAX_READ_BYTES], now);
             if matches!(read_result, Ok(ReadStatus::Closed)) {
                 self.gate.clients[slot].is_closing = true;
-                self.gate.on_input_closed(slot, now.time);
+                self.gate.on_hangup(slot);
             }
         }
         self.gate.serve(slot, now);

@@ -7,6 +7,7 @@
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
+use raft_model::Time;
 use raft_ops::daemon::SIGNAL_DEBOUNCE;
 use raft_wire::GateAnnouncement;
 
@@ -29,6 +30,9 @@ const RESTART_GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// How much longer a stopping gate waits for commands that the leader is still executing. A script
 /// may exceed the timeout by as much.
 const SLOW_COMMAND_TIME: Duration = Duration::from_secs(60);
+
+/// How long clients get to read their last replies before the Sentinel master changes.
+const RESIGN_DELAY: Duration = Duration::from_millis(200);
 
 impl Server {
     /// The first signal starts a graceful shutdown. A later one makes the process exit immediately.
@@ -96,6 +100,18 @@ impl Server {
                 announcer.announce_departure(rank, self.gate.next_refresh())
             }
             _ => self.announcer = None,
+        }
+    }
+
+    /// Lets the next Sentinel master take over during a shutdown, without waiting for slow readers.
+    pub(super) fn resign_once_writes_are_answered(&mut self, now: Time) {
+        if self.signalled_at.is_none() {
+            return;
+        }
+        if self.gate.clients.iter().any(|(_, client)| client.may_await_write()) {
+            self.writes_answered_since = None;
+        } else if now.since(*self.writes_answered_since.get_or_insert(now)) >= RESIGN_DELAY {
+            self.announcer = None;
         }
     }
 

@@ -37,6 +37,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// nothing more to send.
 const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(100);
 
+/// After this long, a client that seemed to half-close has more likely exited.
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Timeouts are capped at about 100 years, so that deadlines don't overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
@@ -94,10 +97,11 @@ impl Client {
 
     /// Whether the client may no longer read the element that its next attempt would pop. As in
     /// Redis, a half-closed connection gets a first attempt, but doesn't wait.
-    fn has_abandoned_attempt(&self) -> bool {
-        let is_half_closed = self
-            .input_closed_at
-            .is_some_and(|closed_at| closed_at < self.pipeline.last_input_at + HALF_CLOSE_WINDOW);
+    fn has_abandoned_attempt(&self, now: Time) -> bool {
+        let is_half_closed = self.input_closed_at.is_some_and(|closed_at| {
+            closed_at < self.pipeline.last_input_at + HALF_CLOSE_WINDOW
+                && now < closed_at + HALF_CLOSE_TIMEOUT
+        });
         self.has_hung_up && (!is_half_closed || self.blocked.is_some())
     }
 
@@ -303,9 +307,10 @@ impl Gate {
     /// for them. The batch must be known to have had no effect. Returns whether any attempt was
     /// removed.
     pub(crate) fn withdraw_abandoned_attempts(&mut self, batch: &mut Batch) -> bool {
+        let now = self.now.time;
         let old_call_count = batch.calls.calls.len();
         for id in batch.blocking_clients() {
-            if self.client_mut(id).is_some_and(|client| !client.has_abandoned_attempt()) {
+            if self.client_mut(id).is_some_and(|client| !client.has_abandoned_attempt(now)) {
                 continue;
             }
             batch.remove_last_call(id);
@@ -324,12 +329,15 @@ impl Gate {
 
     /// The client has closed its side of the connection.
     pub(crate) fn on_input_closed(&mut self, slot: usize, now: Time) {
-        self.clients[slot].input_closed_at.get_or_insert(now);
-        self.on_hangup(slot);
+        if !self.clients[slot].has_hung_up {
+            self.on_hangup(slot);
+            self.clients[slot].input_closed_at = Some(now);
+        }
     }
 
-    /// Ends the wait of a client whose connection is about to close.
-    pub(super) fn on_hangup(&mut self, slot: usize) {
+    /// The client's connection has failed, or is about to be closed.
+    pub(crate) fn on_hangup(&mut self, slot: usize) {
+        self.clients[slot].input_closed_at = None;
         self.clients[slot].has_hung_up = true;
         self.unblock(slot, Reply::NullArray);
     }

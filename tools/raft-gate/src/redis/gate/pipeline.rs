@@ -111,6 +111,11 @@ fn make_non_retryable(reply: &Reply) -> Cow<'_, Reply> {
 }
 
 impl Client {
+    /// Whether the client's current pipeline has a write, or requests that haven't started.
+    pub(crate) fn may_await_write(&self) -> bool {
+        self.pipeline.has_write || self.deferred_request.is_some() || !self.input.is_empty()
+    }
+
     /// Rejects all requests that the client sends before it sees the current error.
     pub(super) fn reject_rest_of_pipeline(&mut self, reply: Reply) {
         self.pipeline.rejection = Some(PipelineRejection { reply, end_offset: None });

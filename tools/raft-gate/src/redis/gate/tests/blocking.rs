@@ -296,11 +296,14 @@ fn write_waits_only_for_earlier_subscriptions() {
 
 #[test]
 fn first_attempt_is_sent_only_if_input_ends_right_after_the_command() {
-    for (delay_ms, replies) in [(1, ":1 *2 $1 l $1 x :1"), (500, ":1 *-1")] {
+    for (delay_ms, wait_ms, replies) in
+        [(1, 1, ":1 *2 $1 l $1 x :1"), (500, 1, ":1 *-1"), (1, 2000, ":1 *-1")]
+    {
         let (mut harness, client) = Harness::with_client();
         harness.feed(client, &encode_pipeline("RPUSH l x; BLPOP l 1; INCR n"));
         harness.advance_time(Duration::from_millis(delay_ms));
         harness.gate.on_input_closed(client.slot, harness.now.time);
+        harness.advance_time(Duration::from_millis(wait_ms));
         harness.assert_replies(client, replies);
     }
 }
