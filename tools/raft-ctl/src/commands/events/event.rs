@@ -260,9 +260,9 @@ mod tests {
         );
         assert_eq!(legacy_event.level, Level::Info);
         assert!(
-            legacy_event.to_styled_text().ends_with(" feature level 9 [feature_level]"),
+            legacy_event.to_plain_text().ends_with(" feature level 9 [feature_level]"),
             "{}",
-            legacy_event.to_styled_text()
+            legacy_event.to_plain_text()
         );
     }
 
