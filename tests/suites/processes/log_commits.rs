@@ -19,7 +19,7 @@ fn write_without_quorum_is_never_shown_as_applied() {
     assert_contains(kept, &[r#""committed":true"#, r#""result":"applied""#]);
     assert_contains(
         lost,
-        &[r#""committed":false"#, r#""result":"uncommitted""#, r#""changes":[]"#],
+        &[r#""committed":false"#, r#""result":"possibly_uncommitted""#, r#""would_apply":true"#],
     );
     assert!(!lost.contains("applied"), "{lost}");
     let lost_index = number_after(lost, "\"index\":");

@@ -80,7 +80,7 @@ pub struct ArchiveReadArgs {
 
 #[derive(Args, Debug)]
 pub struct UntilArgs {
-    /// Stop at this entry or time, such as 2026-12-28T14:05:00Z [default: the newest]
+    /// Stop at this entry or time, such as 2026-12-28T14:05:00Z, or at the end of this day in UTC [default: the newest]
     #[arg(long, value_name = "TIME|INDEX", value_parser = parse_end_point)]
     pub until: Option<RestorePoint>,
 }

@@ -204,7 +204,9 @@ pub(crate) fn data_directory(
         }
         (None, Some(name)) => {
             let config = load_config(global)?.config;
-            let path = config.data_directory(find_node(name, &config)?);
+            let tip = "-n selects a node; `log tail` takes the number of entries as --lines";
+            let node = find_node(name, &config).map_err(|error| error.detail(tip))?;
+            let path = config.data_directory(node);
             if is_in_memory(&config) {
                 if !path.exists() {
                     return Err(in_memory_error());

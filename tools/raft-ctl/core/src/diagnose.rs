@@ -259,9 +259,11 @@ fn has_responded(id: NodeId, statuses: &[&StatusReply]) -> bool {
 /// Returns the awaited nodes that nobody could connect to. The other awaited nodes are running: they
 /// have rejected a peer, or are to bootstrap the cluster.
 fn stopped_nodes(statuses: &[&StatusReply]) -> BTreeSet<NodeId> {
+    // Nodes report the reason only as text.
+    const UNREACHED_MARKERS: [&str; 3] = ["(os error ", "not reached yet", "didn't send its hello"];
     let awaited = statuses.iter().flat_map(|status| &status.waits_for);
     let unreached =
-        awaited.filter(|node| node.why.contains("(os error ") || node.why == "not reached yet");
+        awaited.filter(|node| UNREACHED_MARKERS.iter().any(|text| node.why.contains(text)));
     unreached.map(|node| node.id).filter(|id| !has_responded(*id, statuses)).collect()
 }
 

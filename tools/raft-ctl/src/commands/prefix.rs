@@ -53,9 +53,15 @@ pub(super) fn delete(
     let mut count = 0;
     let result = delete_pages(prefix, &context, &mut count);
     let keys = output::pluralize(count, "key", "keys");
-    let partial_progress = (count > 0 && !dry_run)
-        .then(|| format!("deleted {keys} before that; run the command again for the rest"));
-    result.map_err(|error| error.details(partial_progress))?;
+    match result {
+        // The usual hint says that nothing was written.
+        Err(error) if count > 0 && !dry_run => {
+            return Err(error.hint(format!(
+                "deleted at least {keys} before that; run the command again for the rest"
+            )));
+        }
+        result => result?,
+    }
     if out.is_json() {
         out.print_json(&json!({
             "v": JSON_VERSION, "outcome": "ok", "dry_run": dry_run, "prefix": Blob(prefix),

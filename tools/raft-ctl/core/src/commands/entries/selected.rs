@@ -134,13 +134,11 @@ impl<'a> SelectedEntry<'a> {
         if let Some(result) = &self.replay_result {
             if self.is_committed {
                 fields["result"] = json!(outcome_name(result.outcome));
-                add_effect_fields(result, &mut fields);
             } else {
-                fields["result"] = json!("uncommitted");
-                fields["changes"] = json!([]);
-                fields["expired"] = json!([]);
-                add_effect_fields(result, &mut fields["if_committed"]);
+                fields["result"] = json!("possibly_uncommitted");
+                fields["would_apply"] = json!(result.outcome == EntryOutcome::Applied);
             }
+            add_effect_fields(result, &mut fields);
         }
         let Value::Object(fields) = fields else { unreachable!("fields are an object") };
         fields
