@@ -11,6 +11,7 @@ use log::Level;
 use rustix::event::{PollFd, PollFlags, poll};
 
 use super::journald;
+use super::log_format::{self, LogFormat};
 
 /// The capacity of the queue.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
@@ -41,6 +42,14 @@ struct QueueState {
 }
 
 impl LineQueue {
+    /// Starts a queue for `output` that reports dropped lines in `format`.
+    pub fn with_format(
+        output: impl Write + AsFd + Send + 'static,
+        format: LogFormat,
+    ) -> io::Result<LineQueue> {
+        LineQueue::start(output, move |count| log_format::format_drop_warning(format, count))
+    }
+
     /// Spawns a thread that writes the queued lines to `output`. `format_drop_warning` formats the
     /// line that reports how many lines were dropped.
     pub(super) fn start(

@@ -62,9 +62,7 @@ pub fn run(format: LogFormat, program: impl FnOnce(&LineQueue) -> u8) -> ExitCod
     if is_supervised() && !supervised::exit_with_supervisor() {
         return ExitCode::from(exit::CLEAN);
     }
-    let queue = match LineQueue::start(io::stderr(), move |count| {
-        log_format::format_drop_warning(format, count)
-    }) {
+    let queue = match LineQueue::with_format(io::stderr(), format) {
         Ok(queue) => queue,
         Err(error) => {
             let message = format!("error: can't start the logging thread: {error}");

@@ -2,12 +2,13 @@
 //! error.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant, SystemTime};
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use raft_ctl_args::OutputFormat;
 use raft_model::log_target;
+use raft_ops::daemon::{LineQueue, supports_color};
 
 use crate::output::{self, WARNING_STYLE, styled};
 
@@ -23,6 +24,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 static LOGGER: StderrLogger = StderrLogger { last_printed: Mutex::new(BTreeMap::new()) };
 
+static QUEUE: OnceLock<LineQueue> = OnceLock::new();
+
 /// Installs the logger.
 pub fn init(format: OutputFormat) {
     log::set_logger(&LOGGER).expect("this is the only logger");
@@ -35,6 +38,27 @@ pub fn set_level_for(format: OutputFormat) {
         OutputFormat::Text => LevelFilter::Info,
         OutputFormat::Json => LevelFilter::Warn,
     });
+}
+
+/// Sends all further messages to `queue`, with timestamps. This is for a service, which must not wait
+/// for the reader of its log.
+pub(crate) fn redirect(queue: LineQueue) {
+    QUEUE.get_or_init(|| queue);
+}
+
+/// Whether writing directly to standard error, which may block, must be avoided.
+pub(crate) fn is_redirected() -> bool {
+    QUEUE.get().is_some()
+}
+
+fn print(level: Level, text: &str) {
+    let Some(queue) = QUEUE.get() else { return output::print_note(text) };
+    let time = humantime::format_rfc3339_millis(SystemTime::now());
+    let mut text = output::sanitize(text);
+    if !supports_color() {
+        text = anstream::adapter::strip_str(&text).to_string();
+    }
+    queue.print_with_level(level, &format!("{time} {text}\n"));
 }
 
 impl Log for StderrLogger {
@@ -53,12 +77,13 @@ impl Log for StderrLogger {
         last_printed.retain(|_, printed_at| printed_at.elapsed() < REPEAT_INTERVAL);
         if !last_printed.contains_key(&message) {
             last_printed.insert(message.clone(), Instant::now());
-            output::print_note(&match record.level() {
+            let text = match record.level() {
                 Level::Error | Level::Warn => {
                     format!("{} {message}", styled(WARNING_STYLE, "warning:"))
                 }
                 _ => message,
-            });
+            };
+            print(record.level(), &text);
         }
     }
 

@@ -79,7 +79,7 @@ impl Progress {
     }
 
     fn new(bar: ProgressBar, template: &str) -> Progress {
-        let target = if io::stderr().is_terminal() {
+        let target = if io::stderr().is_terminal() && !crate::logger::is_redirected() {
             ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND)
         } else {
             ProgressDrawTarget::hidden()

@@ -52,7 +52,7 @@ pub struct Output {
     format: OutputFormat,
     is_terminal: bool,
     width: usize,
-    writer: BufWriter<io::Stdout>,
+    writer: BufWriter<Box<dyn Write + Send + Sync>>,
 }
 
 impl Output {
@@ -61,7 +61,12 @@ impl Output {
         let width = if is_terminal { terminal_width(io::stdout()) } else { DEFAULT_WIDTH };
         // Values must pass through byte for byte, so styles are stripped per line of text, not by
         // the writer.
-        Output { format, is_terminal, width, writer: BufWriter::new(io::stdout()) }
+        Output { format, is_terminal, width, writer: BufWriter::new(Box::new(io::stdout())) }
+    }
+
+    /// Sends all further output to `writer`, which passes it on to standard output.
+    pub(crate) fn redirect(&mut self, writer: impl Write + Send + Sync + 'static) {
+        self.writer = BufWriter::new(Box::new(writer));
     }
 
     pub fn is_json(&self) -> bool {

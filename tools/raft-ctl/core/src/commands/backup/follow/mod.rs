@@ -5,8 +5,10 @@ mod cluster_io;
 mod events;
 mod followers;
 mod leader;
+mod queued_output;
 mod status;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -19,6 +21,7 @@ use raft_ctl_args::{ArchiveWriteArgs, FollowArgs};
 use self::cluster_io::ClusterIo;
 use self::events::EventPrinter;
 use self::leader::LeaderClient;
+use self::queued_output::QueuedOutput;
 pub use self::status::archive_age;
 use crate::archive::{Recipients, open_target};
 use crate::commands::cluster_status::ClusterStatus;
@@ -49,6 +52,16 @@ struct ArchiverHandle {
 }
 
 pub(super) fn run(args: &FollowArgs, context: Context, out: &mut Output) -> Result<Exit, CliError> {
+    let queued_output = QueuedOutput::start(out)?;
+    let Err(error) = run_archiver(args, context, out);
+    queued_output.exit_with(error)
+}
+
+fn run_archiver(
+    args: &FollowArgs,
+    context: Context,
+    out: &mut Output,
+) -> Result<Infallible, CliError> {
     let config = ArchiverConfig {
         shipping_interval: args.interval,
         full_backup_interval: args.base_interval,
@@ -78,8 +91,7 @@ pub(super) fn run(args: &FollowArgs, context: Context, out: &mut Output) -> Resu
     }
     let mut event = first_event;
     loop {
-        // The backup must keep running even if nobody reads its output.
-        let _ = EventPrinter(&config).print(event, out);
+        EventPrinter(&config).print(event, out)?;
         event = handle.next_event()?;
     }
 }
