@@ -9,6 +9,7 @@
 //! is a range that is missing without such a marker.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use raft_model::Index;
@@ -16,7 +17,6 @@ use raft_model::Index;
 use super::error::ArchiveError;
 use super::file_name::{ClusterHash, FileKind, FileName};
 use super::target::ArchiveTarget;
-use super::timestamp::WallTime;
 
 /// How far the clocks of two archivers may differ before a time counts as ambiguous.
 pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5);
@@ -34,6 +34,8 @@ pub struct Catalog {
     pub full_backups: Vec<FileName>,
     pub logs: Vec<FileName>,
     pub gaps: Vec<FileName>,
+    /// The markers for steps of the leader's clock.
+    pub(super) step_markers: Vec<FileName>,
     /// The marker that exists while the archiver is failing to store the next full backup.
     pub overdue_marker: Option<FileName>,
     /// The paths of files that belong to other clusters.
@@ -42,14 +44,18 @@ pub struct Catalog {
     pub unknown_paths: Vec<String>,
 }
 
-/// A full backup and the contiguous entries after it. Any point in the window can be restored.
+/// A full backup and the contiguous entries after it. Any entry in the window can be restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecoveryWindow {
-    pub first_index: Index,
-    pub start_time: WallTime,
+    pub backup: FileName,
     /// The file with the window's last entry.
     pub last_file: FileName,
-    pub end_time: WallTime,
+}
+
+impl RecoveryWindow {
+    pub(super) const fn indexes(&self) -> RangeInclusive<Index> {
+        self.backup.last.index..=self.last_file.last.index
+    }
 }
 
 impl Catalog {
@@ -89,10 +95,13 @@ impl Catalog {
             full_backups.first().map_or(horizon, |oldest| oldest.last.index.min(horizon));
         let is_needed = |name: &FileName| name.last.index >= first_needed_index;
         let newest_backup_index = full_backups.last().map(|backup| backup.last.index);
+        let (step_markers, gaps) =
+            with_kind(FileKind::Gap).filter(is_needed).partition(FileName::is_step_marker);
         Catalog {
             horizon,
             logs: with_kind(FileKind::Log).filter(is_needed).collect(),
-            gaps: with_kind(FileKind::Gap).filter(is_needed).collect(),
+            gaps,
+            step_markers,
             overdue_marker: with_kind(FileKind::Overdue)
                 .find(|marker| Some(marker.last.index) >= newest_backup_index),
             full_backups,
@@ -101,13 +110,8 @@ impl Catalog {
         }
     }
 
-    /// Removes the files that aren't needed for a restore to `time` or later.
-    pub fn remove_before(&mut self, time: WallTime) {
-        let Some(backup) = self.full_backups.iter().rfind(|backup| backup.timestamp.wall <= time)
-        else {
-            return;
-        };
-        let first_needed_index = backup.last.index;
+    /// Removes the files that aren't needed for a restore from the full backup at this index.
+    pub fn remove_before(&mut self, first_needed_index: Index) {
         self.horizon = self.horizon.max(first_needed_index);
         for names in [&mut self.full_backups, &mut self.logs, &mut self.gaps] {
             names.retain(|name| name.last.index >= first_needed_index);
@@ -127,23 +131,14 @@ impl Catalog {
 
     /// Returns the recovery window that starts at `backup`.
     pub fn window_from(&self, backup: &FileName) -> RecoveryWindow {
-        let start_time = backup.timestamp.wall;
-        let mut window = RecoveryWindow {
-            first_index: backup.last.index,
-            start_time,
-            last_file: *backup,
-            end_time: start_time,
-        };
+        let mut window = RecoveryWindow { backup: *backup, last_file: *backup };
         for log in self.logs_from(backup.last.index) {
             if log.after > window.last_file.last.index {
                 break;
             }
             // A merged file comes before its originals, but ends after them.
-            if (log.last.index, log.timestamp.wall)
-                >= (window.last_file.last.index, window.end_time)
-            {
+            if log.end_position() >= window.last_file.end_position() {
                 window.last_file = *log;
-                window.end_time = start_time.max(log.timestamp.wall);
             }
         }
         window
@@ -152,16 +147,6 @@ impl Catalog {
     /// The log files that end with this entry or a later one.
     pub fn logs_from(&self, index: Index) -> impl Iterator<Item = &FileName> {
         self.logs.iter().filter(move |log| log.last.index >= index)
-    }
-
-    /// Detects whether the clock was set back across `time`. If so, returns the entry at which
-    /// `time` was first reached, and a later entry whose timestamp is before `time`.
-    pub fn find_time_ambiguity(&self, time: WallTime) -> Option<(Index, Index)> {
-        let later_logs = self.logs.iter().filter(|log| log.timestamp.wall >= time);
-        let reached_index = later_logs.map(|log| log.last.index).min()?;
-        let is_earlier = |log: &&FileName| time.since(log.timestamp.wall) > MAX_CLOCK_SKEW;
-        let repeated_index = self.logs.iter().rfind(is_earlier)?.last.index;
-        (repeated_index > reached_index).then_some((reached_index, repeated_index))
     }
 
     /// Returns the ranges of entries that were archived but are no longer in any file, each as its
@@ -217,7 +202,7 @@ mod tests {
         catalog
             .recovery_windows()
             .iter()
-            .map(|window| (window.first_index.0, window.last_file.last.index.0))
+            .map(|window| (window.backup.last.index.0, window.last_file.last.index.0))
             .collect()
     }
 
@@ -269,21 +254,6 @@ mod tests {
         let half_deleted = build_catalog(&files[2..]);
         assert_eq!(window_ranges(&half_deleted), [(22, 30)]);
         assert_eq!(half_deleted.holes(), []);
-    }
-
-    #[test]
-    fn only_times_repeated_after_clock_step_are_ambiguous() {
-        let seconds = [10, 20, 90, 40, 50, 100, 99, 110];
-        let log =
-            |(after, second): (u64, u64)| FileName::example(Log, after, after + 1, second * 1000);
-        let stepped = Catalog::from_names((0..).zip(seconds).map(log).collect());
-        assert_eq!(stepped.find_time_ambiguity(WallTime(20_000)), None);
-        assert_eq!(stepped.find_time_ambiguity(WallTime(60_000)), Some((Index(3), Index(5))));
-        assert_eq!(
-            stepped.find_time_ambiguity(WallTime(100_000)),
-            None,
-            "one second is within the allowed skew"
-        );
     }
 
     #[test]

@@ -5,8 +5,10 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 
 use raft_model::Index;
+use raft_storage::IoCause;
 
-use super::catalog::RecoveryWindow;
+use super::chronology::RestorablePeriod;
+use super::clock_step::ClockStep;
 use super::file_name::FileName;
 use super::timestamp::{RestorePoint, WallTime};
 
@@ -38,15 +40,13 @@ pub enum ArchiveError {
     #[error("{0} has no snapshot, so nothing can be restored")]
     Empty(String),
     #[error("the archive doesn't have {point}")]
-    NotArchived { point: RestorePoint, windows: Vec<RecoveryWindow> },
+    NotArchived { point: RestorePoint, periods: Vec<RestorablePeriod> },
     /// Each rollback of all nodes starts a new *timeline*, a separate set of files.
     #[error("the nodes were rolled back, so timelines {} and {} both have {point}", .timelines[0], .timelines[1])]
     AmbiguousTimeline { point: RestorePoint, timelines: [u32; 2] },
-    #[error(
-        "the archiver's clock was changed: it had passed {time} at entry {first}, and was before \
-         that time again at entry {again}"
-    )]
-    AmbiguousTime { time: WallTime, first: Index, again: Index },
+    /// The clock has skipped or repeated `time`.
+    #[error("{time} identifies no single state, because {step}")]
+    AmbiguousTime { time: WallTime, step: ClockStep },
     /// `last_restorable` is the index and time of the last entry before `point` that can be
     /// restored.
     #[error("{point} can't be restored")]
@@ -99,8 +99,7 @@ impl ArchiveError {
     }
 
     pub(super) fn is_storage_full(&self) -> bool {
-        self.is_storage_error(ErrorKind::StorageFull)
-            || self.is_storage_error(ErrorKind::QuotaExceeded)
+        matches!(self, ArchiveError::Storage { source, .. } if IoCause::of(source) == IoCause::NoSpace)
     }
 }
 

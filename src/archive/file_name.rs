@@ -26,7 +26,8 @@ pub enum FileKind {
     FullBackup,
     /// The entries in the range `(after, last]`.
     Log,
-    /// An empty marker: the archiver skipped the entries in `(after, last]`.
+    /// An empty marker: the archiver skipped the entries in `(after, last]`. If there are none, it
+    /// is a *step marker*: the leader's clock was stepped after the entry `last`.
     Gap,
     /// An empty marker: everything before the full backup at `last` has expired.
     Horizon,
@@ -52,7 +53,7 @@ pub struct FileName {
 }
 
 /// Identifies the public keys for which a file is encrypted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct KeySetId(pub u32);
 
 /// Part of an entry's checksum. Term and index don't identify an entry once all nodes have been
@@ -221,6 +222,15 @@ impl FileName {
         (self.after, self.last.index, self.timestamp.wall)
     }
 
+    /// Orders files by their ends, regardless of the wall clock.
+    pub(super) const fn end_position(&self) -> (Index, u64) {
+        (self.last.index, self.timestamp.log_ms)
+    }
+
+    pub(super) fn is_step_marker(&self) -> bool {
+        self.kind == FileKind::Gap && self.after == self.last.index
+    }
+
     pub(super) fn has_entries(&self) -> bool {
         self.kind == FileKind::Log && self.after < self.last.index
     }
@@ -241,6 +251,7 @@ impl FileName {
             FileKind::FullBackup | FileKind::Horizon | FileKind::Overdue => {
                 self.last.index < horizon
             }
+            FileKind::Gap if self.is_step_marker() => self.last.index < horizon,
             FileKind::Log | FileKind::Gap => self.last.index <= horizon,
         }
     }

@@ -20,6 +20,10 @@ pub(super) const TARGET_FILE_BYTES: usize = 4 << 20;
 /// An upper bound on the file size, even if the last entries have the maximum size.
 pub(super) const MAX_FILE_BYTES: usize = TARGET_FILE_BYTES + 2 * MAX_ENTRY_BYTES;
 
+/// The size of a file without its paths and entries: magic, version, the lengths of three paths, the
+/// checkpoint and the checksum.
+pub(super) const MIN_OVERHEAD_BYTES: usize = MAGIC.len() + 2 + 3 + 24 + 4;
+
 #[derive(Debug)]
 pub struct LogFile {
     /// The file's own name, stored to detect a renamed file.
@@ -134,7 +138,7 @@ fn encode_header(version: u16) -> Vec<u8> {
     out
 }
 
-fn append_checksum(mut out: Vec<u8>) -> Vec<u8> {
+pub(super) fn append_checksum(mut out: Vec<u8>) -> Vec<u8> {
     let checksum = crc32fast::hash(&out);
     out.put_u32_le(checksum);
     out

@@ -18,6 +18,9 @@ const LARGE_FILE_WEIGHT: usize = 4;
 
 /// Decrypts archive files with the private keys.
 pub trait Decrypt: Sync {
+    /// Whether there is any private key.
+    fn has_keys(&self) -> bool;
+
     fn decrypt(&self, name: &FileName, content: Bytes) -> FileReadResult<Bytes>;
 }
 
@@ -152,7 +155,7 @@ impl<'a> LogFileReader<'a> {
 pub(super) fn take_read_batch<'a>(names: &mut &'a [FileName]) -> &'a [FileName] {
     let mut weight = 0;
     let fits = |name: &&FileName| {
-        weight += if name.tag.is_small() { 1 } else { LARGE_FILE_WEIGHT };
+        weight += read_weight(name);
         weight <= PARALLEL_REQUESTS
     };
     let count = names.iter().take_while(fits).count();
@@ -161,7 +164,19 @@ pub(super) fn take_read_batch<'a>(names: &mut &'a [FileName]) -> &'a [FileName] 
     batch
 }
 
-pub(super) fn decode_plaintext(name: &FileName, content: &Bytes) -> FileReadResult<LogFile> {
+pub(super) const fn read_weight(name: &FileName) -> usize {
+    if name.tag.is_small() { 1 } else { LARGE_FILE_WEIGHT }
+}
+
+/// Whether a log file is corrupt, as far as that shows without the private key.
+pub(super) fn is_corrupt(name: &FileName, content: &Bytes) -> bool {
+    if MergedFile::matches_header(content) {
+        return matches!(decode_merged(name, content), Ok(Err(_)));
+    }
+    !name.is_encrypted() && matches!(decode_plaintext(name, content), Ok(Err(_)))
+}
+
+fn decode_plaintext(name: &FileName, content: &Bytes) -> FileReadResult<LogFile> {
     verify_decoded(name, LogFile::decode(content), |file| file.name)
 }
 

@@ -15,6 +15,9 @@ use super::log_file::MAX_FILE_BYTES;
 pub const FIRST_TIMELINE: u32 = 1;
 const TIMELINES_DIR: &str = "timelines/";
 
+/// The file in which archivers keep the sizes of the other files, at the root of the archive.
+const SIZES_FILE: &str = "sizes";
+
 /// The number of small requests that are sent in parallel. Their cost is dominated by latency, not
 /// size.
 pub(super) const PARALLEL_REQUESTS: usize = 32;
@@ -26,11 +29,11 @@ pub(super) const PARALLEL_REQUESTS: usize = 32;
 /// - `NotFound`: the file is missing.
 /// - `PermissionDenied`: a policy forbids the operation.
 /// - `StorageFull`: deleting files may help.
-/// - `InvalidInput`: this process's credentials have expired.
+/// - `InvalidInput`: this process's credentials have expired, and it can't get new ones.
 pub trait ObjectStore: Send + Sync {
     /// Lists the files and subdirectories directly in `directory`, in any order. A missing
     /// directory is empty.
-    fn list(&self, directory: &str) -> io::Result<Vec<String>>;
+    fn list(&self, directory: &str) -> io::Result<Vec<ListedObject>>;
 
     fn open(&self, path: &str) -> io::Result<Box<dyn Read>>;
 
@@ -40,10 +43,25 @@ pub trait ObjectStore: Send + Sync {
     fn delete(&self, path: &str) -> io::Result<()>;
 }
 
+/// A file or subdirectory in a listing.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ListedObject {
+    pub path: String,
+    /// The size. `None` for a directory, or if the listing shows that this user can't read the file.
+    pub bytes: Option<u64>,
+}
+
+/// A [`ListedObject`] with the name of an archive file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ListedFile {
+    pub(super) name: FileName,
+    pub(super) bytes: Option<u64>,
+}
+
 /// A file that is being written. If it is dropped before `finish`, it never becomes visible.
 pub trait Upload: Write {
-    /// Makes the file durable, and publishes it atomically.
-    fn finish(self: Box<Self>) -> io::Result<()>;
+    /// Makes the file durable, and publishes it atomically. Returns its stored size.
+    fn finish(self: Box<Self>) -> io::Result<u64>;
 }
 
 /// Calls a job for each index in `0..count`, possibly in parallel.
@@ -100,23 +118,33 @@ impl ArchiveTarget {
 
     /// Lists the paths directly in `directory`, sorted.
     fn list(&self, directory: &str) -> Result<Vec<String>, ArchiveError> {
-        let full_paths = self.storage.list(&self.full_path(directory));
-        let full_paths =
-            full_paths.map_err(|error| self.storage_error(directory, "listed", error))?;
+        Ok(self.list_objects(directory)?.into_iter().map(|object| object.path).collect())
+    }
+
+    fn list_objects(&self, directory: &str) -> Result<Vec<ListedObject>, ArchiveError> {
+        let listing = self.storage.list(&self.full_path(directory));
+        let listing = listing.map_err(|error| self.storage_error(directory, "listed", error))?;
         let prefix = self.full_path("");
-        let relative_paths = full_paths.iter().filter_map(|path| path.strip_prefix(&prefix));
-        let mut paths: Vec<String> = relative_paths.map(str::to_owned).collect();
-        paths.sort_unstable();
-        Ok(paths)
+        let to_relative = |ListedObject { path, bytes }| {
+            Some(ListedObject { path: path.strip_prefix(&prefix)?.to_owned(), bytes })
+        };
+        let mut objects: Vec<ListedObject> = listing.into_iter().filter_map(to_relative).collect();
+        objects.sort_unstable();
+        Ok(objects)
     }
 
     /// Lists the archive files of any cluster in `directory`, sorted by log index.
     pub fn list_files(&self, directory: &str) -> Result<Vec<FileName>, ArchiveError> {
-        let paths = self.list(directory)?;
-        let mut names: Vec<FileName> =
-            paths.iter().filter_map(|path| FileName::parse(path)).collect();
-        names.sort_by_key(FileName::sort_key);
-        Ok(names)
+        Ok(self.list_with_sizes(directory)?.into_iter().map(|file| file.name).collect())
+    }
+
+    pub(super) fn list_with_sizes(&self, directory: &str) -> Result<Vec<ListedFile>, ArchiveError> {
+        let parse = |ListedObject { path, bytes }| {
+            Some(ListedFile { name: FileName::parse(&path)?, bytes })
+        };
+        let mut files = Vec::from_iter(self.list_objects(directory)?.into_iter().filter_map(parse));
+        files.sort_by_key(|file| file.name.sort_key());
+        Ok(files)
     }
 
     /// Lists the hourly log directories, oldest first.
@@ -152,6 +180,28 @@ impl ArchiveTarget {
         let result = reader.take(MAX_FILE_BYTES as u64).read_to_end(&mut bytes);
         result.map_err(|error| self.read_error(name, error))?;
         Ok(Some(bytes.into()))
+    }
+
+    /// Reads the file of sizes. A missing one is empty.
+    pub(super) fn read_sizes(&self) -> Result<Vec<u8>, ArchiveError> {
+        let mut content = Vec::new();
+        let reader = self.storage.open(SIZES_FILE);
+        match reader.and_then(|file| file.take(MAX_FILE_BYTES as u64).read_to_end(&mut content)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(self.with_timeline(FIRST_TIMELINE).storage_error(SIZES_FILE, "read", error))
+            }
+            _ => Ok(content),
+        }
+    }
+
+    pub(super) fn write_sizes(&self, content: &[u8]) -> Result<(), ArchiveError> {
+        let write = || {
+            let mut upload = self.storage.create(SIZES_FILE)?;
+            upload.write_all(content)?;
+            upload.finish()
+        };
+        let root = self.with_timeline(FIRST_TIMELINE);
+        write().map(drop).map_err(|error| root.storage_error(SIZES_FILE, "written", error))
     }
 
     pub(super) fn create(&self, name: &FileName) -> io::Result<Box<dyn Upload + '_>> {

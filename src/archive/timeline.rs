@@ -2,8 +2,11 @@
 //! indexes for different entries. The archiver then starts a new *timeline*, which shares no file
 //! with the earlier ones.
 
-use super::catalog::{Catalog, RecoveryWindow};
+use super::catalog::Catalog;
+use super::chronology::{Chronology, LocatedPoint, RestorablePeriod};
 use super::error::ArchiveError;
+use super::log_dates::LogDates;
+use super::reader::Decrypt;
 use super::target::ArchiveTarget;
 use super::timestamp::RestorePoint;
 
@@ -11,6 +14,7 @@ use super::timestamp::RestorePoint;
 pub struct Timeline {
     pub target: ArchiveTarget,
     pub catalog: Catalog,
+    pub chronology: Chronology,
 }
 
 impl Timeline {
@@ -20,13 +24,21 @@ impl Timeline {
         for target in archive.list_timelines()? {
             let catalog = Catalog::read(&target)?;
             if !catalog.full_backups.is_empty() || !catalog.logs.is_empty() {
-                timelines.push(Timeline { target, catalog });
+                let chronology = Chronology::new(&catalog, LogDates::default());
+                timelines.push(Timeline { target, catalog, chronology });
             }
         }
         if timelines.is_empty() {
             return Err(ArchiveError::Empty(archive.to_string()));
         }
         Ok(timelines)
+    }
+
+    /// Reads the log's dates. Until then, all times come from file names.
+    pub fn read_dates(&mut self, decryptor: &dyn Decrypt) -> Result<(), ArchiveError> {
+        let dates = LogDates::read(&self.target, decryptor, &self.catalog.logs)?;
+        self.chronology = Chronology::new(&self.catalog, dates);
+        Ok(())
     }
 
     /// Selects the timeline that contains `point` or, without a point, the newest timeline with a
@@ -38,20 +50,17 @@ impl Timeline {
         let newest = timelines.iter().rfind(|timeline| !timeline.catalog.full_backups.is_empty());
         let newest = newest.ok_or_else(|| ArchiveError::Empty(timelines[0].target.to_string()))?;
         let Some(point) = point else { return Ok(newest) };
-        timelines.iter().try_for_each(|timeline| timeline.check_unambiguous(point))?;
-        let mut candidates =
-            timelines.iter().filter(|timeline| timeline.window_containing(point).is_some());
-        match (candidates.next(), candidates.next()) {
-            (Some(selected), None) => Ok(selected),
-            (Some(first), Some(second)) => Err(ArchiveError::AmbiguousTimeline {
+        let mut candidates = Vec::new();
+        for timeline in timelines {
+            candidates.extend(timeline.locate(point)?.map(|_| timeline));
+        }
+        match candidates[..] {
+            [] => Err(not_found_error(timelines, point)),
+            [selected] => Ok(selected),
+            [first, second, ..] => Err(ArchiveError::AmbiguousTimeline {
                 point,
                 timelines: [first.number(), second.number()],
             }),
-            (None, _) => {
-                let windows =
-                    timelines.iter().flat_map(|timeline| timeline.catalog.recovery_windows());
-                Err(ArchiveError::NotArchived { point, windows: windows.collect() })
-            }
         }
     }
 
@@ -59,22 +68,28 @@ impl Timeline {
         self.target.timeline()
     }
 
-    /// Returns the recovery window (a full backup and the contiguous entries after it) that
-    /// contains `point`.
-    pub(super) fn window_containing(&self, point: RestorePoint) -> Option<RecoveryWindow> {
-        self.catalog.recovery_windows().into_iter().find(|window| {
-            point.cmp_entry(window.first_index, window.start_time).is_ge()
-                && point.cmp_entry(window.last_file.last.index, window.end_time).is_le()
-        })
+    pub fn periods(&self) -> Vec<RestorablePeriod> {
+        self.chronology.periods(&self.catalog)
     }
 
-    /// Rejects a time that the archiver's clock has passed twice, since a guess could restore the
-    /// wrong state.
+    pub(super) fn locate(&self, point: RestorePoint) -> Result<Option<LocatedPoint>, ArchiveError> {
+        self.chronology.locate(&self.catalog, point)
+    }
+
+    /// Rejects a time across which the clock was set back.
     pub fn check_unambiguous(&self, point: RestorePoint) -> Result<(), ArchiveError> {
         let RestorePoint::Time(time) = point else { return Ok(()) };
-        match self.catalog.find_time_ambiguity(time) {
-            Some((first, again)) => Err(ArchiveError::AmbiguousTime { time, first, again }),
-            None => Ok(()),
-        }
+        self.chronology.check_not_repeated(time)
     }
+}
+
+fn not_found_error(timelines: &[Timeline], point: RestorePoint) -> ArchiveError {
+    let mut steps = timelines.iter().flat_map(|timeline| timeline.chronology.steps());
+    if let RestorePoint::Time(time) = point
+        && let Some(&step) = steps.find(|step| step.affects(time))
+    {
+        return ArchiveError::AmbiguousTime { time, step };
+    }
+    let periods = timelines.iter().flat_map(Timeline::periods).collect();
+    ArchiveError::NotArchived { point, periods }
 }

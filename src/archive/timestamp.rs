@@ -1,13 +1,16 @@
-//! Timestamps on an archive's two clocks: the archiver's wall clock, and log time (the leader's
-//! timestamp in each entry).
+//! Timestamps on an archive's two clocks: wall-clock time, and log time (the leader's timestamp in
+//! each entry).
 
 use std::cmp::Ordering;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use raft_model::{Index, LogTime};
+use raft_model::{ClockOffset, Index, LogTime};
 
 const NANOS_PER_MILLISECOND: u64 = 1_000_000;
+
+/// Slightly more than the precision of the dates in the log.
+pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_millis(300);
 
 /// A wall-clock time, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -31,6 +34,19 @@ pub enum RestorePoint {
 impl WallTime {
     pub const fn from_nanos(nanoseconds: u64) -> WallTime {
         WallTime(nanoseconds / NANOS_PER_MILLISECOND)
+    }
+
+    /// Returns the date of an entry with the log time `time`.
+    pub(super) const fn from_log(offset: ClockOffset, time: LogTime) -> WallTime {
+        WallTime::from_nanos(offset.to_unix_nanos(time))
+    }
+
+    pub(super) const fn abs_diff(self, other: WallTime) -> Duration {
+        Duration::from_millis(self.0.abs_diff(other.0))
+    }
+
+    pub(super) fn saturating_add(self, duration: Duration) -> WallTime {
+        WallTime(self.0.saturating_add(saturating_ms(duration)))
     }
 
     pub fn saturating_sub(self, duration: Duration) -> WallTime {
@@ -80,6 +96,18 @@ impl DualTimestamp {
         let log_ms = log_time_ms(log_time);
         let wall = WallTime(self.wall.0.saturating_add(log_ms).saturating_sub(self.log_ms));
         DualTimestamp { wall, log_ms }
+    }
+
+    /// Replaces the wall-clock time with the log's date. No entry from the same millisecond of log
+    /// time has a later date.
+    pub(super) const fn dated_by(self, offset: ClockOffset) -> DualTimestamp {
+        let latest = LogTime(self.log_time().0.saturating_add(NANOS_PER_MILLISECOND - 1));
+        DualTimestamp { wall: WallTime::from_log(offset, latest), ..self }
+    }
+
+    /// Returns the log time elapsed since `earlier`, or zero if `earlier` is later.
+    pub(super) const fn log_time_since(self, earlier: DualTimestamp) -> Duration {
+        Duration::from_millis(self.log_ms.saturating_sub(earlier.log_ms))
     }
 
     pub fn saturating_sub(self, duration: Duration) -> DualTimestamp {

@@ -1,5 +1,6 @@
 //! Periodically checks that the target (the backup storage) still has a full backup and all entries
-//! after it, and re-fetches lost entries.
+//! after it, and re-fetches lost entries. A damaged file counts as lost, and is deleted once it has
+//! been replaced.
 //!
 //! A *gap* is a range of entries that an archiver skipped and marked as such. A *hole* is a range
 //! that is missing without a marker. A file covers the entries in `(after, last]`. A new *timeline*
@@ -8,13 +9,16 @@
 
 use std::time::Duration;
 
-use super::Archiver;
+use raft_model::log_target;
+
 use super::copier::LogCopier;
 use super::environment::ArchiverEvent;
 use super::source::LogSource;
 use super::state::{ArchiverState, AuditResult, AuditStatus};
+use super::{Archiver, file_sizes};
 use crate::catalog::MAX_CLOCK_SKEW;
-use crate::{ArchiveError, ArchiveTarget, Catalog, FileName};
+use crate::target::ListedFile;
+use crate::{ArchiveError, ArchiveTarget, Catalog, FileKind, FileName, WallTime};
 
 /// The audit interval is `min(ROUNDS_PER_AUDIT * log shipping interval, MAX_AUDIT_INTERVAL)`.
 const ROUNDS_PER_AUDIT: u32 = 20;
@@ -26,7 +30,11 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A listing of the files from the newest full backup onward.
 struct AuditListing {
     audit: AuditResult,
+    /// All listed files, and the catalog of the intact log files among them.
+    files: Vec<ListedFile>,
     catalog: Catalog,
+    /// The damaged files that a restore of the current state would read, with their damage.
+    damaged: Vec<(FileName, String)>,
     /// The last file that follows the full backup without a gap or hole.
     last_contiguous: Option<FileName>,
 }
@@ -43,15 +51,14 @@ pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
         archiver.lock_state().needs_tail_refresh = true;
     }
     match listing.audit.full_backup.filter(|_| has_lost_files) {
-        None => record_audit(archiver, &target, listing.audit),
+        None => finish_audit(archiver, &target, &listing),
         Some(backup) => {
             record_audit(
                 archiver,
                 &target,
                 AuditResult { status: AuditStatus::Repairing, ..listing.audit },
             );
-            let repair_result =
-                repair_holes(archiver, &target, &backup, &last_file, listing.catalog);
+            let repair_result = repair_holes(archiver, &target, &backup, &last_file, &listing);
             if let Err(error) = repair_result.and_then(|()| refresh(archiver)) {
                 record_audit(archiver, &target, listing.audit);
                 return Err(error);
@@ -67,9 +74,29 @@ pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
 pub(super) fn refresh(archiver: &Archiver) -> Result<(), ArchiveError> {
     let (target, state) = archiver.current_timeline();
     if let Some(last_file) = state.last_file {
-        record_audit(archiver, &target, list_with_retry(archiver, &target, &last_file)?.audit);
+        finish_audit(archiver, &target, &list_with_retry(archiver, &target, &last_file)?);
     }
     Ok(())
+}
+
+/// Records the result, deletes the damaged log files that have been replaced, and saves the sizes.
+fn finish_audit(archiver: &Archiver, target: &ArchiveTarget, listing: &AuditListing) {
+    record_audit(archiver, target, listing.audit);
+    archiver.lock_sizes().retain_listed(&listing.files, listing.audit.started_at);
+    let Some((backup, end)) = listing.audit.full_backup.zip(listing.last_contiguous) else {
+        return;
+    };
+    for (name, _) in listing.damaged.iter().filter(|(name, _)| name.kind == FileKind::Log) {
+        // Another archiver's newest file isn't replaced yet.
+        if name.last.index > end.last.index {
+            continue;
+        }
+        // If the file has to stay, a new full backup keeps restores from reading it.
+        if name.after < backup.last.index || target.delete(&[*name]).is_err() {
+            archiver.update_state(target, |state| state.require_backup_from(name.last.index));
+        }
+    }
+    file_sizes::save(archiver);
 }
 
 fn record_audit(archiver: &Archiver, target: &ArchiveTarget, audit: AuditResult) {
@@ -94,32 +121,56 @@ fn list_with_retry(
         archiver.lock_state().needs_tail_refresh = true;
         return Err(ArchiveError::Transient("another archiver has started a new timeline"));
     }
-    let listing = list_once(archiver, target, last_file)?;
+    let previous = archiver.state().audit;
+    let last_time = last_file.timestamp.wall;
+    let earliest = previous.and_then(|audit| audit.earliest_log_time);
+    let since = Some(earliest.map_or(last_time, |earliest| earliest.min(last_time)));
+    let mut listing = list_once(archiver, target, last_file, since)?;
     // A listing may miss files that are being merged, or that expire after another archiver's full
-    // backup.
-    match listing.audit.status {
-        AuditStatus::Complete => Ok(listing),
-        _ => list_once(archiver, target, last_file),
+    // backup. If a clock was set back, they may be in any hour.
+    if listing.audit.status != AuditStatus::Complete {
+        let was_broken = previous.is_some_and(|audit| audit.status == AuditStatus::NeedsFullBackup);
+        listing = list_once(archiver, target, last_file, since.filter(|_| was_broken))?;
     }
+    for (name, damage) in &listing.damaged {
+        let path = target.full_path(&name.path());
+        log::warn!(target: log_target::ARCHIVE, "{path}: {damage}; replacing it");
+        if name.kind == FileKind::FullBackup {
+            archiver.update_state(target, |state| {
+                state.had_full_backup = true;
+                state.require_backup_from(name.last.index);
+            });
+        }
+    }
+    Ok(listing)
 }
 
+/// Lists the hours from the newest full backup or from `since` onward, whichever is earlier. Without
+/// `since`, lists all hours.
 fn list_once(
     archiver: &Archiver,
     target: &ArchiveTarget,
     last_file: &FileName,
+    since: Option<WallTime>,
 ) -> Result<AuditListing, ArchiveError> {
     let started_at = archiver.io.now();
     // Files that are encrypted with other keys than this archiver's don't count.
     let is_readable =
         |name: &FileName| name.key_set.is_none() || name.key_set == archiver.config.key_set;
-    let Catalog { full_backups, overdue_marker, .. } = archiver.list_full_backups(target)?;
+    let mut files = archiver.list_backup_files(target)?;
+    file_sizes::learn(archiver, target, &files);
+    let Catalog { full_backups, overdue_marker, .. } =
+        Catalog::from_names(archiver.intact_names(&files));
     let backup = full_backups.into_iter().rfind(|backup| backup.key_set == archiver.config.key_set);
     let mut names = Vec::new();
     if let Some(backup) = backup.filter(|backup| backup.last.index < last_file.last.index) {
         let since =
-            backup.timestamp.wall.min(last_file.timestamp.wall).saturating_sub(MAX_CLOCK_SKEW);
-        names = archiver.list_logs(target, since)?;
-        names.retain(|name| is_readable(name) && name.last.index > backup.last.index);
+            since.map(|since| since.min(backup.timestamp.wall).saturating_sub(MAX_CLOCK_SKEW));
+        let mut logs = archiver.list_logs(target, since, backup.last.index.next())?;
+        logs.retain(|file| is_readable(&file.name));
+        file_sizes::learn(archiver, target, &logs);
+        names = archiver.intact_names(&logs);
+        files.extend(logs);
     }
     let catalog = Catalog::from_names(names);
     let last_contiguous = backup.map(|backup| catalog.window_from(&backup).last_file);
@@ -128,11 +179,19 @@ fn list_once(
         started_at,
         status: if is_complete { AuditStatus::Complete } else { AuditStatus::NeedsFullBackup },
         full_backup: backup,
-        first_write_at: catalog.logs.first().map(|log| log.timestamp.wall),
+        first_write_at: catalog.logs.first().map(|log| log.timestamp),
         log_file_count: catalog.logs.len(),
+        earliest_log_time: catalog.logs.iter().map(|log| log.timestamp.wall).min(),
         is_marked_overdue: overdue_marker.is_some(),
     };
-    Ok(AuditListing { audit, catalog, last_contiguous })
+    let is_needed = |file: &&ListedFile| {
+        is_readable(&file.name)
+            && backup.is_none_or(|backup| backup.last.index < file.name.last.index)
+    };
+    let with_damage =
+        |file: &ListedFile| Some((file.name, archiver.lock_sizes().find_damage(file)?));
+    let damaged = files.iter().filter(is_needed).filter_map(with_damage).collect();
+    Ok(AuditListing { audit, files, catalog, damaged, last_contiguous })
 }
 
 impl AuditListing {
@@ -160,9 +219,10 @@ fn repair_holes(
     target: &ArchiveTarget,
     backup: &FileName,
     last_file: &FileName,
-    catalog: Catalog,
+    listing: &AuditListing,
 ) -> Result<(), ArchiveError> {
-    let source = LogSource::new(archiver.find_leader()?)?;
+    let catalog = &listing.catalog;
+    let source = LogSource::connect(archiver)?;
     let mut copier = LogCopier { archiver, target: target.clone(), source };
     let mut last_contiguous = catalog.window_from(backup).last_file;
     while last_contiguous.last.index < last_file.last.index {
@@ -185,5 +245,29 @@ fn repair_holes(
         archiver.io.emit_event(ArchiverEvent::Repaired { first, last });
         last_contiguous = catalog.window_from(&last_contiguous).last_file;
     }
-    Ok(())
+    let mut damaged_names = listing.damaged.iter().map(|(name, _)| name);
+    let straddling = damaged_names
+        .find(|name| name.after < backup.last.index && name.last.index <= last_file.last.index);
+    straddling.map_or(Ok(()), |damaged| replace_before_backup(&mut copier, damaged, backup))
+}
+
+/// Completes the replacement of a damaged file that starts before `backup`, if the nodes still have
+/// those entries.
+fn replace_before_backup(
+    copier: &mut LogCopier<'_>,
+    damaged: &FileName,
+    backup: &FileName,
+) -> Result<(), ArchiveError> {
+    let files = copier.archiver.list_logs(&copier.target, None, damaged.after)?;
+    let predecessors =
+        files.iter().map(|file| file.name).filter(|name| name.last.index == damaged.after);
+    let Some(mut previous) = predecessors.max_by_key(FileName::end_position) else { return Ok(()) };
+    while previous.last.index < backup.last.index {
+        copier.source.find_last_entry(backup)?.ensure_not_rolled_back()?;
+        if copier.source.find_last_entry(&previous)?.ensure_not_rolled_back()?.is_none() {
+            return Ok(());
+        }
+        (previous, _) = copier.copy_one_file(previous, backup.last.index, backup.timestamp)?;
+    }
+    copier.target.delete(&[*damaged]).map(drop)
 }

@@ -6,11 +6,12 @@
 
 use raft_model::{Batch, Index};
 
-use super::Archiver;
 use super::environment::{ArchiverEvent, LogHead};
 use super::merge::SMALL_FILE_BYTES;
 use super::source::LogSource;
+use super::{Archiver, dating};
 use crate::file_name::{EntryFingerprint, FileTag};
+use crate::log_dates::clock_offset;
 use crate::{ArchiveError, ArchiveTarget, DualTimestamp, FileKind, FileName, LogFile};
 
 /// Copies entries from one leader to one timeline: the set of files since a rollback of all nodes
@@ -25,7 +26,7 @@ impl LogCopier<'_> {
     /// Stores the entries after `last_file`, up to the head of the leader's log. Returns the number
     /// of bytes written.
     pub(super) fn catch_up(&mut self, mut last_file: FileName) -> Result<usize, ArchiveError> {
-        let LogHead { last, timestamp, .. } = self.source.head;
+        let LogHead { last, last_time, timestamp, .. } = self.source.head;
         let mut total_bytes = 0;
         loop {
             let (name, file_bytes) = self.copy_one_file(last_file, last.index, timestamp)?;
@@ -36,7 +37,7 @@ impl LogCopier<'_> {
                 return Ok(total_bytes);
             }
             // The nodes may have been rolled back during a slow upload.
-            self.source.find_head_entry()?.ensure_not_rolled_back()?;
+            self.source.confirm_entry(last, last_time)?;
         }
     }
 
@@ -47,8 +48,9 @@ impl LogCopier<'_> {
         last_file: FileName,
         fingerprint: Option<EntryFingerprint>,
     ) -> Result<usize, ArchiveError> {
-        let (name, file_bytes) =
-            self.store_log_file(last_file, None, self.source.head.timestamp, fingerprint)?;
+        let timestamp = dating::current_date(self.archiver, &self.source);
+        dating::record_head_date(self.archiver, &self.source, timestamp, true);
+        let (name, file_bytes) = self.store_log_file(last_file, None, timestamp, fingerprint)?;
         self.archiver.lock_state().record_stored_file(name, file_bytes);
         Ok(file_bytes)
     }
@@ -56,8 +58,11 @@ impl LogCopier<'_> {
     /// Stores a gap marker so that the archive continues at the log head, because it is new or
     /// can't get the earlier entries.
     pub(super) fn skip_to_head(&mut self, last_file: Option<FileName>) -> Result<(), ArchiveError> {
-        let LogHead { last, timestamp, .. } = self.source.head;
-        let tag = FileTag::standalone(self.source.find_head_entry()?.ensure_not_rolled_back()?);
+        let LogHead { last, last_time, timestamp, .. } = self.source.head;
+        let (fingerprint, offset) = self.source.confirm_entry(last, last_time)?;
+        let tag = FileTag::standalone(fingerprint);
+        let moment = (last.term, timestamp.log_time());
+        let timestamp = dating::timestamp_at(self.archiver, &self.source, moment, offset, None);
         let after = last_file.map_or(Index::ZERO, |last_file| last_file.last.index);
         let gap = self.archiver.file_name(FileKind::Gap, after, last, timestamp, tag);
         self.archiver.store_file(&self.target, &gap, |_| Ok(()))?;
@@ -75,20 +80,33 @@ impl LogCopier<'_> {
         Ok(())
     }
 
-    /// Stores the file that follows `previous`, with entries up to at most `last`. Their timestamp
-    /// is derived from the later `reference_time`. Returns the file's name and size.
+    /// Stores the file that follows `previous`, with entries up to at most `last`. In a log without
+    /// dates, their timestamp is derived from the later `reference_time`. Returns the file's name
+    /// and size.
     pub(super) fn copy_one_file(
         &mut self,
         previous: FileName,
         last: Index,
         reference_time: DualTimestamp,
     ) -> Result<(FileName, usize), ArchiveError> {
-        let entries = self.source.fetch_entries(previous.last, last)?;
+        let entries =
+            dating::truncate_at_new_offset(self.source.fetch_entries(previous.last, last)?);
         let entry = entries.entry(entries.last().index).expect("a batch has its last entry");
         let fingerprint = EntryFingerprint::from_entry(entry);
         let is_latest = entry.id() == self.source.head.last;
-        let timestamp =
+        let mut timestamp =
             if is_latest { reference_time } else { reference_time.at_log_time(entry.time()) };
+        let LogCopier { archiver, target, source } = &*self;
+        let offset = entries.iter().filter_map(clock_offset).last();
+        if source.head.has_dates {
+            dating::mark_clock_step(archiver, target, source, &previous, &entries)?;
+            let moment = (entry.id().term, timestamp.log_time());
+            timestamp = dating::timestamp_at(archiver, source, moment, offset, Some(previous));
+        }
+        if is_latest {
+            let date = timestamp.at_log_time(source.head.timestamp.log_time());
+            dating::record_head_date(archiver, source, date, offset.is_none());
+        }
         self.store_log_file(previous, Some(entries), timestamp, Some(fingerprint))
     }
 

@@ -19,8 +19,6 @@ pub trait ArchiverIo: Send + Sync {
     /// The monotonic clock.
     fn now(&self) -> Time;
 
-    fn wall_time(&self) -> WallTime;
-
     /// Sleeps for `duration`. Fails if the archiver should stop.
     fn sleep(&self, duration: Duration) -> Result<(), ArchiveError>;
 
@@ -58,7 +56,10 @@ pub struct LogHead {
     pub last: LogId,
     /// The log time (the leader's timestamp) of that entry.
     pub last_time: LogTime,
+    /// The current log time, and the archiver's own wall clock.
     pub timestamp: DualTimestamp,
+    /// Whether the leader records its wall clock in the log.
+    pub has_dates: bool,
     /// The leader's state hash at a recent entry, against which a restore is verified.
     pub checkpoint: CheckpointReport,
     /// The leader has only the entries after this one.

@@ -14,7 +14,7 @@ use raft_wire::RetainedSnapshot;
 use super::environment::ArchiverEvent;
 use super::source::{LogSource, ROLLED_BACK};
 use super::state::{ArchiverState, AuditStatus};
-use super::{Archiver, SHORT_BACKOFF, audit, with_retries};
+use super::{Archiver, SHORT_BACKOFF, audit, dating, with_retries};
 use crate::file_name::FileTag;
 use crate::{ArchiveError, FileKind, FileName};
 
@@ -97,8 +97,7 @@ impl FullBackupScheduler {
         let Some(backup) = state.usable_backup() else {
             return audit.status != AuditStatus::Repairing;
         };
-        // The wall clock may have been set back.
-        let age = Duration::from_millis(now.wall.0.abs_diff(backup.timestamp.wall.0));
+        let age = now.log_time_since(backup.timestamp);
         let max_log_bytes =
             EARLY_BACKUP_LOG_BYTES.max(LOG_TO_BACKUP_RATIO * self.last_backup_bytes);
         let is_log_long =
@@ -117,10 +116,11 @@ pub(super) fn store(
     let (target, _) = archiver.current_timeline();
     let RetainedSnapshot { id, log_time } = archiver.io.take_snapshot()?;
     let index = id.last.index;
-    let mut source = LogSource::new(archiver.find_leader()?)?;
-    let fingerprint =
-        source.find_entry(id.last, |_, time| time == log_time)?.ensure_not_rolled_back()?;
-    let timestamp = source.head.timestamp.at_log_time(log_time);
+    let mut source = LogSource::connect(archiver)?;
+    let (fingerprint, offset) = source.confirm_entry(id.last, log_time)?;
+    let last_file = archiver.state().last_file;
+    let timestamp =
+        dating::timestamp_at(archiver, &source, (id.last.term, log_time), offset, last_file);
     let name = archiver.file_name(
         FileKind::FullBackup,
         index,
@@ -179,7 +179,7 @@ pub(super) fn wait_until(
 /// doesn't waste the upload.
 fn check_not_rolled_back(archiver: &Archiver, backup: &FileName) -> Result<(), ArchiveError> {
     let deadline = archiver.io.now() + MAX_SHIPPING_LAG;
-    let find_entry = || LogSource::new(archiver.find_leader()?)?.find_last_entry(backup);
+    let find_entry = || LogSource::connect(archiver)?.find_last_entry(backup);
     loop {
         match find_entry() {
             Err(error) if !error.is_fatal() && archiver.io.now() < deadline => {

@@ -143,7 +143,7 @@ impl LogShipper {
                 ResumePoint::ListedTail(ArchiveTail::list(archiver)?.map(Box::new)),
             ),
         };
-        Ok((LogSource::new(leader)?, resume_point))
+        Ok((LogSource::new(archiver, leader)?, resume_point))
     }
 }
 

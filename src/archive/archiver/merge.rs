@@ -19,7 +19,8 @@ use super::Archiver;
 use crate::catalog::MAX_CLOCK_SKEW;
 use crate::file_name::{FileTag, hour_directory};
 use crate::log_file::MergedFile;
-use crate::reader::{decode_plaintext, take_read_batch};
+use crate::reader::{is_corrupt, take_read_batch};
+use crate::target::ListedFile;
 use crate::{ArchiveError, ArchiveTarget, FileKind, FileName};
 
 /// A file with more entry bytes isn't worth downloading and uploading again.
@@ -42,7 +43,7 @@ const IDLE_DELAY: Duration = Duration::from_secs(3600);
 pub(super) struct LogMerger {
     /// The full paths of the past hours' directories that are completely merged.
     finished_hours: BTreeSet<String>,
-    /// The paths of the files that are skipped because they turned out to be large or corrupt.
+    /// The paths of the files that are skipped because they turned out to be large.
     unmergeable_paths: BTreeSet<String>,
 }
 
@@ -68,7 +69,10 @@ impl LogMerger {
     fn merge_current_and_backlog(&mut self, archiver: &Archiver) -> Result<Duration, ArchiveError> {
         let config = &archiver.config;
         let (target, state) = archiver.current_timeline();
-        let Some(last_file) = state.last_file else { return Ok(config.shipping_interval) };
+        // Before the first audit, the expected sizes of the files are unknown.
+        let Some((last_file, _)) = state.last_file.zip(state.audit) else {
+            return Ok(config.shipping_interval);
+        };
         let current_hour = hour_directory(last_file.timestamp.wall);
         self.merge_hour(archiver, &target, &current_hour, &last_file)?;
 
@@ -76,8 +80,10 @@ impl LogMerger {
         let existing_hours: BTreeSet<String> =
             hours.iter().map(|hour| target.full_path(hour)).collect();
         self.finished_hours.retain(|hour| existing_hours.contains(hour));
+        // If a clock is set back, an hour becomes current again, and later hours are past.
+        self.finished_hours.remove(&target.full_path(&current_hour));
         let is_pending = |hour: &&String| {
-            **hour < current_hour && !self.finished_hours.contains(&target.full_path(hour))
+            **hour != current_hour && !self.finished_hours.contains(&target.full_path(hour))
         };
         let Some(past_hour) = hours.iter().rfind(is_pending) else {
             let delay =
@@ -97,10 +103,10 @@ impl LogMerger {
         hour: &str,
         last_file: &FileName,
     ) -> Result<(), ArchiveError> {
-        let mut names = archiver.list_files(target, hour)?;
+        let mut names = archiver.intact_names(&archiver.list_files(target, hour)?);
         // The newest file stays, since its name has the fingerprint (partial checksum) of the last
         // entry, which the next start needs.
-        names.retain(|name| name.timestamp.wall < last_file.timestamp.wall);
+        names.retain(|name| name.end_position() < last_file.end_position());
         names.retain(|name| !self.unmergeable_paths.contains(&name.path()));
         let group_size = archiver.config.files_per_merge;
         let runs = split_into_runs(&names);
@@ -130,7 +136,10 @@ impl LogMerger {
             {
                 // Another archiver has already merged this file.
                 let Some(content) = content else { return Ok(()) };
-                if !check_mergeable(archiver, target, name, &content)? {
+                if !check_intact(archiver, name, &content) {
+                    continue;
+                }
+                if content.len() > MAX_MERGED_BYTES / 2 {
                     self.unmergeable_paths.insert(name.path());
                     continue;
                 }
@@ -187,22 +196,14 @@ fn is_small(name: &FileName) -> bool {
         && (name.tag.is_small() || name.tag.is_unclassified() && has_few_entries)
 }
 
-/// Whether the file is intact and small enough. A corrupt file keeps its own name, and the archive
-/// needs a full backup after it.
-fn check_mergeable(
-    archiver: &Archiver,
-    target: &ArchiveTarget,
-    name: &FileName,
-    content: &Bytes,
-) -> Result<bool, ArchiveError> {
-    if !name.is_encrypted()
-        && let Err(error) = decode_plaintext(name, content)?
-    {
-        log::warn!(target: log_target::ARCHIVE, "{error}");
-        archiver.update_state(target, |state| state.require_backup_from(name.last.index));
-        return Ok(false);
+/// Whether the file is intact. A damaged file keeps its own name, so that the audit replaces it.
+fn check_intact(archiver: &Archiver, name: &FileName, content: &Bytes) -> bool {
+    if is_corrupt(name, content) {
+        log::warn!(target: log_target::ARCHIVE, "{}: it is corrupt", name.path());
+        archiver.lock_sizes().record_corrupt(name, archiver.io.now());
     }
-    Ok(content.len() <= MAX_MERGED_BYTES / 2)
+    let file = ListedFile { name: *name, bytes: Some(content.len() as u64) };
+    archiver.lock_sizes().find_damage(&file).is_none()
 }
 
 /// Replaces `originals` with one merged file.
@@ -213,8 +214,7 @@ fn replace_with_merged(
 ) -> Result<(), ArchiveError> {
     let names: Vec<FileName> = originals.iter().map(|(name, _)| *name).collect();
     let [first, _, ..] = names[..] else { return Ok(()) };
-    let last =
-        names.iter().max_by_key(|name| (name.last.index, name.timestamp.wall)).unwrap_or(&first);
+    let last = names.iter().max_by_key(|name| name.end_position()).unwrap_or(&first);
     let paths: String = names.iter().map(FileName::path).collect();
     let name = FileName { after: first.after, tag: FileTag::merged(paths.as_bytes()), ..*last };
     let content = MergedFile { name, originals }.encode();

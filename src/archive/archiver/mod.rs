@@ -1,5 +1,5 @@
 //! The archiver, which continuously copies a cluster's data to an archive on a *target* (the backup
-//! storage). It has no persistent state: the file names in the archive show where to resume. When
+//! storage). It has no local state: the file names in the archive show where to resume. When
 //! all nodes are rolled back, it starts a new *timeline*, a separate set of files.
 //!
 //! Each task has its own thread, so that no task delays the newest entries:
@@ -13,7 +13,9 @@
 
 mod audit;
 mod copier;
+mod dating;
 mod environment;
+mod file_sizes;
 mod full_backups;
 mod log_shipper;
 mod merge;
@@ -30,11 +32,13 @@ use raft_model::log_target;
 use raft_model::{Index, LogId};
 
 pub use self::environment::{ArchiverEvent, ArchiverIo, ByteSink, LeaderConnection, LogHead};
+use self::file_sizes::FileSizes;
 use self::full_backups::FullBackupScheduler;
 use self::log_shipper::LogShipper;
 use self::merge::LogMerger;
 use self::state::ArchiverState;
 use super::file_name::{FileTag, hour_directory};
+use super::target::ListedFile;
 use super::{
     ArchiveError, ArchiveTarget, Catalog, ClusterHash, DualTimestamp, FULL_BACKUP_DIR, FileKind,
     FileName, KeySetId, WallTime,
@@ -48,6 +52,9 @@ const SHORT_BACKOFF: Backoff = (Duration::from_millis(100), Duration::from_secs(
 
 /// For expensive tasks: each full backup attempt, for example, makes all nodes take a snapshot.
 const LONG_BACKOFF: Backoff = (Duration::from_secs(2), Duration::from_secs(300));
+
+/// How many hourly directories are listed in parallel. Each may have thousands of files.
+const PARALLEL_LISTINGS: usize = 8;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -78,6 +85,7 @@ pub struct Archiver {
     config: ArchiverConfig,
     cluster_hash: ClusterHash,
     state: Mutex<ArchiverState>,
+    sizes: Mutex<FileSizes>,
 }
 
 impl Archiver {
@@ -97,7 +105,14 @@ impl Archiver {
         config: ArchiverConfig,
     ) -> Result<Archiver, ArchiveError> {
         let cluster_hash = with_retries(&*io, SHORT_BACKOFF, || io.find_leader())?.cluster_hash();
-        let archiver = Archiver { io, archive, config, cluster_hash, state: Mutex::default() };
+        let archiver = Archiver {
+            io,
+            archive,
+            config,
+            cluster_hash,
+            state: Mutex::default(),
+            sizes: Mutex::default(),
+        };
         let last_index =
             with_retries(&*archiver.io, SHORT_BACKOFF, || tail::check_archive(&archiver))?;
         archiver.io.emit_event(ArchiverEvent::Started { after: last_index });
@@ -153,6 +168,10 @@ impl Archiver {
 
     fn lock_state(&self) -> MutexGuard<'_, ArchiverState> {
         self.state.lock().expect("the state mutex isn't poisoned")
+    }
+
+    fn lock_sizes(&self) -> MutexGuard<'_, FileSizes> {
+        self.sizes.lock().expect("the sizes mutex isn't poisoned")
     }
 
     /// Returns a copy of the shared state.
@@ -219,7 +238,9 @@ impl Archiver {
             upload = self.io.encrypt(upload).map_err(write_error)?;
         }
         produce(&mut |bytes| upload.write_all(bytes).map_err(write_error))?;
-        upload.finish().map_err(write_error)
+        let bytes = upload.finish().map_err(write_error)?;
+        self.lock_sizes().record(name, bytes, self.io.now());
+        Ok(())
     }
 
     /// Stores an empty marker file that refers to a full backup.
@@ -239,41 +260,55 @@ impl Archiver {
         &self,
         target: &ArchiveTarget,
         directory: &str,
-    ) -> Result<Vec<FileName>, ArchiveError> {
-        let mut names = target.list_files(directory)?;
-        names.retain(|name| name.cluster_hash == self.cluster_hash);
-        Ok(names)
+    ) -> Result<Vec<ListedFile>, ArchiveError> {
+        let mut files = target.list_with_sizes(directory)?;
+        files.retain(|file| file.name.cluster_hash == self.cluster_hash);
+        Ok(files)
     }
 
-    /// Lists only the full backup directory. Fails if the backups belong to another cluster.
-    fn list_full_backups(&self, target: &ArchiveTarget) -> Result<Catalog, ArchiveError> {
-        let catalog = Catalog::from_names(target.list_files(FULL_BACKUP_DIR)?);
-        catalog
-            .full_backups
-            .iter()
-            .try_for_each(|backup| self.check_cluster(backup.cluster_hash))?;
-        Ok(catalog)
+    /// Lists the full backups and their markers. Fails if the archive belongs to another cluster.
+    fn list_backup_files(&self, target: &ArchiveTarget) -> Result<Vec<ListedFile>, ArchiveError> {
+        let mut files = target.list_with_sizes(FULL_BACKUP_DIR)?;
+        let backups = Catalog::from_names(names_of(&files)).full_backups;
+        backups.iter().try_for_each(|backup| self.check_cluster(backup.cluster_hash))?;
+        files.retain(|file| file.name.cluster_hash == self.cluster_hash);
+        Ok(files)
     }
 
-    /// Lists the log files and gap markers from the hour of `since` onward. If that hour is empty,
-    /// the listing starts at the last non-empty hour before it.
+    /// Lists the log files and gaps that end with the entry `min_index` or later, in the hours from
+    /// `since` onward. If a clock was set back, only a listing without `since` finds all of them.
     fn list_logs(
         &self,
         target: &ArchiveTarget,
-        since: WallTime,
-    ) -> Result<Vec<FileName>, ArchiveError> {
-        let first_hour = hour_directory(since);
-        let mut names = Vec::new();
-        for hour in target.list_hour_directories()?.iter().rev() {
-            let hour_files = self.list_files(target, hour)?;
-            let has_reached_start = *hour <= first_hour && !hour_files.is_empty();
-            names.extend(hour_files);
-            if has_reached_start {
-                break;
-            }
+        since: Option<WallTime>,
+        min_index: Index,
+    ) -> Result<Vec<ListedFile>, ArchiveError> {
+        let first_hour = since.map(hour_directory).unwrap_or_default();
+        let mut hours = target.list_hour_directories()?;
+        hours.retain(|hour| *hour >= first_hour);
+        let is_wanted =
+            |file: &ListedFile| file.name.last.index >= min_index && !file.name.is_step_marker();
+        let mut files = Vec::new();
+        for hours in hours.chunks(PARALLEL_LISTINGS) {
+            let listings = target.parallel_map(hours, |hour| self.list_files(target, hour))?;
+            files.extend(listings.into_iter().flatten().filter(is_wanted));
         }
-        Ok(names)
+        Ok(files)
     }
+
+    /// Returns the names of the files that aren't known to be damaged.
+    fn intact_names(&self, files: &[ListedFile]) -> Vec<FileName> {
+        let sizes = self.lock_sizes();
+        files
+            .iter()
+            .filter(|file| sizes.find_damage(file).is_none())
+            .map(|file| file.name)
+            .collect()
+    }
+}
+
+fn names_of(files: &[ListedFile]) -> Vec<FileName> {
+    files.iter().map(|file| file.name).collect()
 }
 
 /// Retries `attempt` with backoff until it succeeds or fails with a fatal error.

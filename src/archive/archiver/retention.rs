@@ -2,17 +2,23 @@
 //!
 //! The *horizon* is the index of the oldest full backup that is still needed. The *target* is the
 //! backup storage.
+//!
+//! A file must have expired by the archiver's clock, by the log's dates, and by log time. The full
+//! backup at the horizon must be intact, so that the remaining files can be restored.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use raft_model::log_target;
+use raft_model::{Index, log_target};
 
 use super::copier::LogCopier;
 use super::environment::ArchiverEvent;
-use super::{Archiver, REPORT_INTERVAL};
+use super::source::LogSource;
+use super::{Archiver, REPORT_INTERVAL, dating, file_sizes, names_of};
 use crate::file_name::hour_directory;
-use crate::{ArchiveError, ArchiveTarget, DualTimestamp, FULL_BACKUP_DIR, FileKind, FileName};
+use crate::{
+    ArchiveError, ArchiveTarget, Catalog, DualTimestamp, FULL_BACKUP_DIR, FileKind, FileName,
+};
 
 /// The delay between passes is the retention period, clamped to these bounds.
 const MIN_PASS_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,11 +31,27 @@ const MAX_WARNING_TIME: Duration = Duration::from_secs(3600);
 /// Runs one retention pass. Returns the delay until the next call.
 pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
     let (target, _) = archiver.current_timeline();
-    // Only the cluster's own time counts, so nothing expires once the cluster is lost.
-    let now = archiver.find_leader()?.log_head()?.timestamp;
-    let retention_period = archiver.config.retention_period;
-    delete_expired(archiver, &target, now.saturating_sub(retention_period))?;
-    Ok(retention_period.clamp(MIN_PASS_INTERVAL, MAX_PASS_INTERVAL))
+    // This needs the leader, so nothing expires once the cluster is lost.
+    let cutoff = retention_cutoff(archiver, &LogSource::connect(archiver)?);
+    delete_expired(archiver, &target, cutoff)?;
+    Ok(archiver.config.retention_period.clamp(MIN_PASS_INTERVAL, MAX_PASS_INTERVAL))
+}
+
+/// Returns the start of the retention period, by the clock that puts it earlier.
+fn retention_cutoff(archiver: &Archiver, source: &LogSource) -> DualTimestamp {
+    let own_time = source.head.timestamp;
+    let wall = own_time.wall.min(dating::current_date(archiver, source).wall);
+    DualTimestamp { wall, ..own_time }.saturating_sub(archiver.config.retention_period)
+}
+
+/// Lists the full backups that aren't damaged, and all markers beside them.
+fn list_intact_backups(
+    archiver: &Archiver,
+    target: &ArchiveTarget,
+) -> Result<Vec<FileName>, ArchiveError> {
+    let files = archiver.list_backup_files(target)?;
+    file_sizes::learn(archiver, target, &files);
+    Ok(archiver.intact_names(&files))
 }
 
 /// Raises the alarm for a full target, and tries to free space. Entries normally expire only
@@ -41,7 +63,7 @@ pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveErr
     let retention_period = archiver.config.retention_period;
     let now = archiver.io.now();
     let full_since = *archiver.lock_state().target_full_since.get_or_insert(now);
-    let cutoff = copier.source.head.timestamp.saturating_sub(retention_period);
+    let cutoff = retention_cutoff(archiver, &copier.source);
     let has_expired = |name: &FileName| name.timestamp.is_certainly_before(cutoff);
     if !archiver.state().last_file.as_ref().is_some_and(has_expired) {
         log::warn!(target: log_target::ARCHIVE,
@@ -54,10 +76,12 @@ pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveErr
     if !has_warned_long_enough || delete_expired(archiver, target, cutoff)? > 0 {
         return Ok(());
     }
-    let Some(backup) = archiver.list_full_backups(target)?.full_backups.pop() else {
+    let Some(backup) =
+        Catalog::from_names(list_intact_backups(archiver, target)?).full_backups.pop()
+    else {
         return Ok(());
     };
-    let mut later_logs = archiver.list_logs(target, backup.timestamp.wall)?;
+    let mut later_logs = names_of(&archiver.list_logs(target, None, backup.last.index)?);
     later_logs.retain(|name| name.after >= backup.last.index);
     if !later_logs.iter().any(FileName::has_entries) || !later_logs.iter().all(has_expired) {
         return Ok(());
@@ -83,7 +107,7 @@ fn delete_expired(
     target: &ArchiveTarget,
     cutoff: DualTimestamp,
 ) -> Result<u64, ArchiveError> {
-    let backup_files = archiver.list_files(target, FULL_BACKUP_DIR)?;
+    let backup_files = list_intact_backups(archiver, target)?;
     let Some(oldest_backup) = oldest_needed_backup(&backup_files, cutoff) else { return Ok(0) };
     let horizon = oldest_backup.last.index;
     // Store the horizon marker first, so that readers don't report the deleted files as missing.
@@ -127,9 +151,9 @@ fn delete_timeline(
     cutoff: DualTimestamp,
 ) -> Result<u64, ArchiveError> {
     if archiver
-        .list_logs(old_timeline, cutoff.wall)?
+        .list_logs(old_timeline, Some(cutoff.wall), Index::ZERO)?
         .iter()
-        .any(|name| name.timestamp.wall > cutoff.wall)
+        .any(|file| file.name.timestamp.wall > cutoff.wall)
     {
         log::warn!(target: log_target::ARCHIVE,
             "timeline {} has files from after the rollback: stop old archivers",
@@ -159,7 +183,7 @@ fn delete_where(
     let hours = target.list_hour_directories()?.into_iter().filter(|hour| *hour <= last_hour);
     let mut deleted_count = 0;
     for directory in [FULL_BACKUP_DIR.to_owned()].into_iter().chain(hours) {
-        let mut names = archiver.list_files(target, &directory)?;
+        let mut names = names_of(&archiver.list_files(target, &directory)?);
         names.retain(&should_delete);
         deleted_count += target.delete(&names)?;
     }

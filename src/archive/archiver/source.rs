@@ -4,12 +4,16 @@
 //! committed entry by index and term, and the node only sends the entries leading up to that exact
 //! entry.
 
+use std::ops::Range;
+
 use bytes::BytesMut;
-use raft_model::{Batch, Index, LogId, LogTime, Term};
+use raft_model::{Batch, ClockOffset, EntryRef, Index, LogId, LogTime, Term, Time};
 use raft_wire::{LogPage, LogRequest, MAX_LOG_ANCHORS};
 
+use super::Archiver;
 use super::environment::{LeaderConnection, LogHead};
 use crate::file_name::EntryFingerprint;
+use crate::log_dates::clock_offset;
 use crate::log_file::TARGET_FILE_BYTES;
 use crate::timestamp::log_time_ms;
 use crate::{ArchiveError, FileKind, FileName};
@@ -24,6 +28,8 @@ pub(super) const ROLLED_BACK: ArchiveError =
 pub(super) struct LogSource {
     pub(super) leader: Box<dyn LeaderConnection>,
     pub(super) head: LogHead,
+    /// The leader reported the head within this time on the monotonic clock.
+    pub(super) head_read: Range<Time>,
 }
 
 /// Whether the cluster has a given entry.
@@ -49,26 +55,44 @@ impl EntryLookup {
 }
 
 impl LogSource {
-    pub(super) fn new(mut leader: Box<dyn LeaderConnection>) -> Result<LogSource, ArchiveError> {
+    pub(super) fn connect(archiver: &Archiver) -> Result<LogSource, ArchiveError> {
+        LogSource::new(archiver, archiver.find_leader()?)
+    }
+
+    pub(super) fn new(
+        archiver: &Archiver,
+        mut leader: Box<dyn LeaderConnection>,
+    ) -> Result<LogSource, ArchiveError> {
+        let requested_at = archiver.io.now();
         let head = leader.log_head()?;
-        Ok(LogSource { leader, head })
+        Ok(LogSource { leader, head, head_read: requested_at..archiver.io.now() })
     }
 
     /// Looks up the last entry of a file. Without a fingerprint, only the log time (the entry's
     /// timestamp) distinguishes it from another entry.
     pub(super) fn find_last_entry(&mut self, file: &FileName) -> Result<EntryLookup, ArchiveError> {
-        self.find_entry(file.last, |actual, time| match file.tag.fingerprint() {
+        self.find_entry(file.last, |actual, entry| match file.tag.fingerprint() {
             Some(archived) => actual == archived,
-            None if file.kind == FileKind::FullBackup => log_time_ms(time) == file.timestamp.log_ms,
-            None => log_time_ms(time) <= file.timestamp.log_ms,
+            None if file.kind == FileKind::FullBackup => {
+                log_time_ms(entry.time()) == file.timestamp.log_ms
+            }
+            None => log_time_ms(entry.time()) <= file.timestamp.log_ms,
         })
     }
 
-    /// Looks up the head entry. It is absent if the nodes have been rolled back since the leader
-    /// reported it.
-    pub(super) fn find_head_entry(&mut self) -> Result<EntryLookup, ArchiveError> {
-        let LogHead { last, last_time, .. } = self.head;
-        self.find_entry(last, |_, time| time == last_time)
+    /// Fails if the nodes have been rolled back since they reported the entry `id` with this log
+    /// time. Returns its fingerprint and the clock offset that it records, unless it is compacted.
+    pub(super) fn confirm_entry(
+        &mut self,
+        id: LogId,
+        time: LogTime,
+    ) -> Result<(Option<EntryFingerprint>, Option<ClockOffset>), ArchiveError> {
+        let mut offset = None;
+        let lookup = self.find_entry(id, |_, entry| {
+            offset = clock_offset(entry);
+            entry.time() == time
+        })?;
+        Ok((lookup.ensure_not_rolled_back()?, offset))
     }
 
     /// Looks up the entry `id`. It only counts as found if `is_match` accepts it, since terms and
@@ -76,7 +100,7 @@ impl LogSource {
     pub(super) fn find_entry(
         &mut self,
         id: LogId,
-        is_match: impl Fn(EntryFingerprint, LogTime) -> bool,
+        is_match: impl FnOnce(EntryFingerprint, EntryRef<'_>) -> bool,
     ) -> Result<EntryLookup, ArchiveError> {
         if id.index <= self.head.compacted.index {
             return Ok(EntryLookup::Compacted);
@@ -95,7 +119,7 @@ impl LogSource {
                 let entries = Batch::parse(page.entries).map_err(|_| ENTRIES_UNAVAILABLE)?;
                 let entry = entries.entry(id.index).ok_or(ENTRIES_UNAVAILABLE)?;
                 let fingerprint = EntryFingerprint::from_entry(entry);
-                return Ok(if is_match(fingerprint, entry.time()) {
+                return Ok(if is_match(fingerprint, entry) {
                     EntryLookup::Found(fingerprint)
                 } else {
                     EntryLookup::Absent

@@ -36,6 +36,10 @@ pub(super) struct ArchiverState {
     /// When the archive last had all committed entries: on the monotonic clock, and as wall and log
     /// time.
     pub(super) complete_at: Option<(Time, DualTimestamp)>,
+    /// A reading of the monotonic clock, and the log's date at that time.
+    pub(super) last_date: Option<(Time, WallTime)>,
+    /// Whether the archiver has warned that its wall clock differs from the log's dates.
+    pub(super) do_clocks_differ: bool,
 }
 
 /// The result of an audit, which lists the target's files to check that the newest state can be
@@ -44,12 +48,16 @@ pub(super) struct ArchiverState {
 pub(super) struct AuditResult {
     pub(super) started_at: Time,
     pub(super) status: AuditStatus,
-    /// The newest full backup that uses this archiver's keys. Earlier keys may have been lost.
+    /// The newest intact full backup that uses this archiver's keys. Earlier keys may have been
+    /// lost.
     pub(super) full_backup: Option<FileName>,
     /// When the first entry after that backup was archived, and the number of log files after the
     /// backup.
-    pub(super) first_write_at: Option<WallTime>,
+    pub(super) first_write_at: Option<DualTimestamp>,
     pub(super) log_file_count: usize,
+    /// The earliest time in the names of those files. It precedes the backup's if a clock was set
+    /// back.
+    pub(super) earliest_log_time: Option<WallTime>,
     /// Whether the archive has a marker file that reports failing full backups.
     pub(super) is_marked_overdue: bool,
 }
@@ -98,8 +106,8 @@ impl ArchiverState {
     fn backup_lateness(&self, interval: Duration) -> Option<Duration> {
         let (audit, (_, now)) = self.audit.zip(self.complete_at)?;
         let beyond_interval =
-            now.wall.since(audit.full_backup?.timestamp.wall).saturating_sub(interval);
-        Some(beyond_interval.min(now.wall.since(audit.first_write_at?)))
+            now.log_time_since(audit.full_backup?.timestamp).saturating_sub(interval);
+        Some(beyond_interval.min(now.log_time_since(audit.first_write_at?)))
     }
 
     /// Returns true once after each recovery from a failure or alarm.

@@ -9,12 +9,12 @@ use std::io::ErrorKind;
 
 use raft_model::Index;
 
-use super::Archiver;
 use super::source::{EntryLookup, LogSource};
 use super::state::ArchiverState;
+use super::{Archiver, names_of};
 use crate::file_name::EntryFingerprint;
 use crate::log_file::{LogFile, MergedFile};
-use crate::{ArchiveError, ArchiveTarget, FileName};
+use crate::{ArchiveError, ArchiveTarget, FileKind, FileName};
 
 /// The newest files of a timeline (the files since a rollback of all nodes).
 pub(super) struct ArchiveTail {
@@ -36,8 +36,7 @@ pub(super) fn check_archive(archiver: &Archiver) -> Result<Option<Index>, Archiv
     for target in archiver.archive.list_timelines()? {
         let names = list_recent_files(archiver, &target)?;
         let with_content = names.iter().filter(|name| name.kind.has_content());
-        if let Some(newest) = with_content.max_by_key(|name| (name.last.index, name.timestamp.wall))
-        {
+        if let Some(newest) = with_content.max_by_key(|name| name.end_position()) {
             last_index = Some(newest.last.index);
             is_encrypted = newest.is_encrypted();
         }
@@ -66,7 +65,7 @@ impl ArchiveTail {
         // Among files with the same last entry, prefer one that can be verified against the
         // cluster's log.
         names.sort_by_key(|name| {
-            (name.last.index, has_fingerprint(name), is_verifiable(name), name.timestamp.wall)
+            (name.last.index, has_fingerprint(name), is_verifiable(name), name.timestamp.log_ms)
         });
         let Some(last_file) = names.last().copied() else { return Ok(None) };
         let last_fingerprinted = names.into_iter().rfind(has_fingerprint);
@@ -121,16 +120,17 @@ impl ArchiveTail {
     }
 }
 
-/// Lists the full backups, and the log files of the most recent hours.
+/// Lists the full backups, and the log files that may end the archive.
 fn list_recent_files(
     archiver: &Archiver,
     target: &ArchiveTarget,
 ) -> Result<Vec<FileName>, ArchiveError> {
-    let now = archiver.io.wall_time();
-    let since =
-        archiver.state().last_file.map_or(now, |last_file| last_file.timestamp.wall.min(now));
-    let mut names = archiver.list_full_backups(target)?.full_backups;
-    names.extend(archiver.list_logs(target, since)?);
+    let since = archiver.state().last_file.map(|last_file| last_file.timestamp.wall);
+    let mut names = names_of(&archiver.list_backup_files(target)?);
+    names.retain(|name| name.kind == FileKind::FullBackup);
+    let verifiable_backup = names.iter().rfind(|name| name.tag.fingerprint().is_some());
+    let min_index = verifiable_backup.map_or(Index::ZERO, |backup| backup.last.index);
+    names.extend(names_of(&archiver.list_logs(target, since, min_index)?));
     Ok(names)
 }
 

@@ -66,7 +66,7 @@ fn fault_free_runs_serve_clients_and_commit_entries() {
 #[test]
 fn archive_reported_as_healthy_can_be_restored() {
     /// Seeds in which the backup target is full for longer than the retention period.
-    const FULL_TARGET_SEEDS: [u64; 3] = [243, 289, 350];
+    const FULL_TARGET_SEEDS: [u64; 3] = [21, 1012, 1028];
     let overrides =
         ScenarioOverrides { faults: Some(vec![Fault::Archives]), ..ScenarioOverrides::default() };
     let run_seed = |seed| run(&Scenario::generate(seed, &overrides), false);

@@ -137,6 +137,9 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("archive", "gap", "has a gap in its archive"),
     ("archive", "expired", "deletes expired archived files"),
     ("archive", "mended", "archives lost entries again"),
+    ("archive", "wrong clock", "restores an archive by time despite a wrong clock"),
+    ("archive", "stepped", "rejects a time that the archived log skips or repeats"),
+    ("archive", "damaged", "restores an archive that had damaged files"),
     ("archive", "rolled back", "begins another timeline"),
 ];
 

@@ -79,7 +79,7 @@ impl Identities {
 
     /// Fails if the file is encrypted and no private key was given.
     pub(super) fn require_key_for(&self, name: &FileName) -> Result<(), CliError> {
-        if name.is_encrypted() && self.0.is_empty() {
+        if name.is_encrypted() && !self.has_keys() {
             return Err(CliError::usage("the archive is encrypted")
                 .hint("name the file with the private key: --identity FILE"));
         }
@@ -105,6 +105,10 @@ impl Identities {
 }
 
 impl Decrypt for Identities {
+    fn has_keys(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     fn decrypt(&self, name: &FileName, content: Bytes) -> FileReadResult<Bytes> {
         self.require_key_for(name)?;
         let mut plaintext = Vec::new();
@@ -127,7 +131,7 @@ impl Write for EncryptedUpload<'_> {
 }
 
 impl Upload for EncryptedUpload<'_> {
-    fn finish(self: Box<Self>) -> io::Result<()> {
+    fn finish(self: Box<Self>) -> io::Result<u64> {
         self.0.finish()?.finish()
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::ErrorKind;
 
-use raft_archive::{ArchiveError, FileError, FileErrorKind, RecoveryWindow};
+use raft_archive::{ArchiveError, FileError, FileErrorKind, RestorablePeriod};
 use raft_ctl_args::unix_time_hint;
 
 use super::encryption::MISSING_KEY_HINT;
@@ -38,7 +38,7 @@ impl From<ArchiveError> for CliError {
             },
             ArchiveError::Storage { .. } if error.is_storage_error(ErrorKind::InvalidInput) => {
                 with_code(ErrorCode::TargetFailed)
-                    .hint("start this command again with new credentials")
+                    .hint("start this command again with new credentials; those of an AWS profile need no restart")
             }
             ArchiveError::Storage { .. } => with_code(ErrorCode::TargetFailed),
             ArchiveError::NoLeader => with_code(ErrorCode::NoLeader),
@@ -52,17 +52,17 @@ impl From<ArchiveError> for CliError {
                 .hint("use the version of raft-ctl that wrote the archive"),
             ArchiveError::Empty(_) => with_code(ErrorCode::NotArchived)
                 .hint("check TARGET; `raft-ctl backup follow` fills it"),
-            ArchiveError::NotArchived { point, windows } => {
+            ArchiveError::NotArchived { point, periods } => {
                 let hint =
                     unix_time_hint(*point).unwrap_or_else(|| "nothing was written".to_owned());
                 with_code(ErrorCode::NotArchived)
-                    .details(windows.iter().map(describe_window))
+                    .details(periods.iter().map(describe_period))
                     .hint(hint)
             }
             ArchiveError::AmbiguousTimeline { .. } => with_code(ErrorCode::Usage)
                 .hint("choose one with --timeline; `raft-ctl backup ls` shows them"),
             ArchiveError::AmbiguousTime { .. } => with_code(ErrorCode::Usage)
-                .hint("give an index; `raft-ctl backup log` shows the entries"),
+                .hint("give an index from `raft-ctl backup log`, or a time from `raft-ctl backup ls`"),
             ArchiveError::Unrestorable { file_errors, last_restorable, .. } => {
                 let is_key_missing = file_errors
                     .iter()
@@ -83,8 +83,9 @@ impl From<ArchiveError> for CliError {
     }
 }
 
-fn describe_window(
-    RecoveryWindow { first_index, start_time, last_file, end_time }: &RecoveryWindow,
+fn describe_period(
+    RestorablePeriod { first_index, last_index, times }: &RestorablePeriod,
 ) -> String {
-    format!("it has {start_time} to {end_time}, entries {first_index} to {}", last_file.last.index)
+    let times = times.map(|(from, until)| format!("{from} to {until}, ")).unwrap_or_default();
+    format!("it has {times}entries {first_index} to {last_index}")
 }

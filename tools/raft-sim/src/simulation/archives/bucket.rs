@@ -1,11 +1,11 @@
-//! A simulated object store that can lose files, and delay or reject requests.
+//! A simulated object store that can lose or damage files, and delay or reject requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_archive::{FULL_BACKUP_DIR, FileName, ObjectStore, Upload};
+use raft_archive::{FULL_BACKUP_DIR, FileName, ListedObject, ObjectStore, Upload};
 use raft_model::Time;
 
 use super::process::SimProcess;
@@ -18,8 +18,9 @@ pub(super) struct Bucket {
     pub(super) files: BTreeMap<String, Bytes>,
     pub(super) fault: Option<BucketFault>,
     pub(super) max_files: Option<usize>,
-    /// When the bucket last lost a file.
+    /// When the bucket last lost or damaged a file.
     pub(super) last_loss_at: Option<Time>,
+    pub(super) has_damaged_files: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,15 +80,17 @@ impl SimProcess {
 impl Bucket {
     /// Returns one page of the files and subdirectories directly in `directory` that sort after
     /// `start_after`.
-    fn list_page(&self, directory: &str, start_after: &str) -> BTreeSet<String> {
-        let mut page = BTreeSet::new();
-        let candidates = self.files.range(start_after.to_owned()..).map(|(path, _)| path);
-        for path in candidates.take_while(|path| path.starts_with(directory)) {
+    fn list_page(&self, directory: &str, start_after: &str) -> Vec<ListedObject> {
+        let mut page: Vec<ListedObject> = Vec::new();
+        let candidates = self.files.range(start_after.to_owned()..);
+        for (path, content) in candidates.take_while(|(path, _)| path.starts_with(directory)) {
             let end = path[directory.len()..]
                 .find('/')
                 .map_or(path.len(), |slash| directory.len() + slash + 1);
-            if &path[..end] > start_after && !page.contains(&path[..end]) {
-                page.insert(path[..end].to_owned());
+            if &path[..end] > start_after && page.last().is_none_or(|last| last.path != path[..end])
+            {
+                let bytes = (end == path.len()).then_some(content.len() as u64);
+                page.push(ListedObject { path: path[..end].to_owned(), bytes });
             }
             if page.len() == LIST_PAGE_SIZE {
                 break;
@@ -98,10 +101,10 @@ impl Bucket {
 }
 
 impl ObjectStore for SimProcess {
-    fn list(&self, directory: &str) -> io::Result<Vec<String>> {
-        let mut paths: Vec<String> = Vec::new();
+    fn list(&self, directory: &str) -> io::Result<Vec<ListedObject>> {
+        let mut paths: Vec<ListedObject> = Vec::new();
         loop {
-            let start_after = paths.last().map_or(directory, String::as_str);
+            let start_after = paths.last().map_or(directory, |object| &object.path);
             let page = self.access_bucket(BucketOp::List, |bucket| {
                 Ok(bucket.list_page(directory, start_after))
             })?;
@@ -141,8 +144,9 @@ impl Write for PendingUpload<'_> {
 }
 
 impl Upload for PendingUpload<'_> {
-    fn finish(self: Box<Self>) -> io::Result<()> {
+    fn finish(self: Box<Self>) -> io::Result<u64> {
         let PendingUpload { process, path, content } = *self;
+        let bytes = content.len() as u64;
         let is_full_backup = path.contains(FULL_BACKUP_DIR) && !content.is_empty();
         let log_file = path.find("log/").and_then(|start| FileName::parse(&path[start..]));
         let is_merged = log_file.is_some_and(|name| name.tag.is_merged());
@@ -155,7 +159,7 @@ impl Upload for PendingUpload<'_> {
                 if !is_merged || bucket.fault != Some(BucketFault::DropsMergedFiles) {
                     bucket.files.insert(path.clone(), content.into());
                 }
-                Ok(())
+                Ok(bytes)
             },
         );
         let mut sim = process.sim();

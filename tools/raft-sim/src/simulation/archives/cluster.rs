@@ -37,6 +37,10 @@ pub(super) struct ClusterModel {
     /// When the leader was elected, and the log time (the clock that timestamps entries) at that
     /// moment. `None` if there is no leader.
     leader_since: Option<(Time, LogTime)>,
+    /// How far the leader's wall clock is ahead, and the offset that it has last recorded.
+    pub(super) skew_ms: i64,
+    clock_offset: Option<ClockOffset>,
+    pub(super) clock_step_count: u32,
     /// The number of outages so far. An outage breaks all connections.
     pub(super) outage_count: u64,
     pub(super) max_archive_age: Duration,
@@ -56,6 +60,12 @@ struct ModelEntry {
 pub(super) struct ValidityPeriod {
     pub(super) from: WallTime,
     pub(super) until: Option<WallTime>,
+    /// How far the leader's wall clock was ahead of those true times.
+    pub(super) skew_ms: i64,
+}
+
+pub(super) const fn shift(time: WallTime, skew_ms: i64) -> WallTime {
+    WallTime(time.0.saturating_add_signed(skew_ms))
 }
 
 pub(super) const fn wall_time(now: Time) -> WallTime {
@@ -79,6 +89,9 @@ impl ClusterModel {
             checkpoint_index: Index::ZERO,
             max_lag_entries,
             leader_since: None,
+            skew_ms: 0,
+            clock_offset: None,
+            clock_step_count: 0,
             outage_count: 0,
             max_archive_age,
             archive_monitor: ArchiveMonitor::default(),
@@ -120,7 +133,14 @@ impl ClusterModel {
         self.archive_monitor = ArchiveMonitor::new(MaxArchiveAge::Limit(self.max_archive_age));
         self.leader_since = Some((now, self.last_entry().header.time));
         let term = Term(self.last_id().term.0 + 1);
-        self.append(term, EntryKind::CLOCK, &self.encode_clock_offset(now), now);
+        self.record_clock_offset(term, now);
+    }
+
+    /// Sets the running leader's wall clock, just before a write.
+    pub(super) fn step_clock(&mut self, skew_ms: i64, now: Time) {
+        self.skew_ms = skew_ms;
+        self.clock_step_count += 1;
+        self.record_clock_offset(self.last_id().term, now);
     }
 
     pub(super) fn write(&mut self, command: &[u8], now: Time) {
@@ -130,7 +150,9 @@ impl ClusterModel {
     /// Takes a snapshot and compacts the log. Like a real checkpoint, the snapshot's entry repeats
     /// the offset between log time and the wall clock.
     pub(super) fn take_snapshot(&mut self, now: Time) -> RetainedSnapshot {
-        self.append(self.last_id().term, EntryKind::CLOCK, &self.encode_clock_offset(now), now);
+        let mut payload = vec![0];
+        self.clock_offset.expect("the cluster is running").encode(&mut payload);
+        self.append(self.last_id().term, EntryKind::CHECKPOINT, &payload, now);
         let last = self.last_id();
         let before_last = |count: u64| Index(last.index.0.saturating_sub(count));
         // Retain the entries that the archiver still needs, up to `max_lag_entries`, and all
@@ -161,6 +183,7 @@ impl ClusterModel {
             last: self.last_id(),
             last_time: self.last_entry().header.time,
             timestamp: DualTimestamp::new(wall_time(now), self.log_time(now)),
+            has_dates: true,
             checkpoint: CheckpointReport {
                 index: self.checkpoint_index,
                 hash: self.entry(self.checkpoint_index).state_hash,
@@ -205,7 +228,10 @@ impl ClusterModel {
         let mut bytes = BytesMut::new();
         header.encode(payload, &mut bytes);
         let state_hash = next_hash(self.last_entry().state_hash, &bytes);
-        self.states.insert(state_hash, ValidityPeriod { from: wall_time(now), until: None });
+        self.states.insert(
+            state_hash,
+            ValidityPeriod { from: wall_time(now), until: None, skew_ms: self.skew_ms },
+        );
         self.log.push(ModelEntry { header, bytes: bytes.freeze(), state_hash });
     }
 
@@ -216,15 +242,19 @@ impl ClusterModel {
         }
     }
 
-    fn encode_clock_offset(&self, now: Time) -> BytesMut {
+    /// Appends an entry, and then the clock offset that applies to it, as a real leader does.
+    fn record_clock_offset(&mut self, term: Term, now: Time) {
         let offset = ClockOffset::new(
             self.last_id().index.next(),
             self.log_time(now),
-            INITIAL_WALL_TIME_NANOS + now.as_nanos(),
+            (INITIAL_WALL_TIME_NANOS + now.as_nanos())
+                .saturating_add_signed(self.skew_ms * 1_000_000),
         );
         let mut payload = BytesMut::new();
         offset.encode(&mut payload);
-        payload
+        self.clock_offset = Some(offset);
+        self.append(term, EntryKind::NOOP, &[], now);
+        self.append(term, EntryKind::CLOCK, &payload, now);
     }
 
     fn log_time(&self, now: Time) -> LogTime {

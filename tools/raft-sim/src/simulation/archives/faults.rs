@@ -16,14 +16,10 @@ use super::process::SimProcess;
 /// Runs one cycle of a fault: waits, injects the fault, and clears it.
 pub(super) type FaultFn = fn(&SimProcess) -> Result<(), ArchiveError>;
 
-pub(super) const FAULTS: [FaultFn; 6] = [
-    inject_bucket_fault,
-    lose_files,
-    unmount_bucket,
-    fill_bucket,
-    restart_cluster,
-    roll_back_cluster,
-];
+/// The faults that lose files or responses.
+pub(super) const LOSSY_FAULTS: [FaultFn; 3] = [inject_bucket_fault, lose_files, unmount_bucket];
+pub(super) const OTHER_FAULTS: [FaultFn; 3] = [fill_bucket, restart_cluster, roll_back_cluster];
+pub(super) const CLOCK_FAULTS: [FaultFn; 2] = [skew_archiver_clock, skew_leader_clock];
 
 const BUCKET_FAULTS: [BucketFault; 8] = [
     BucketFault::Slow,
@@ -40,6 +36,13 @@ const BUCKET_FAULTS: [BucketFault; 8] = [
 const LARGE_COMMAND_BYTES: usize = 300 << 10;
 
 impl SimProcess {
+    /// Returns a clock error of ten seconds to a day, in either direction.
+    fn random_skew_ms(&self) -> i64 {
+        let rng = &mut self.sim().rng;
+        let skew_ms = 10_000 * rng.log_uniform(1, 8640).cast_signed();
+        if rng.flip_coin() { skew_ms } else { -skew_ms }
+    }
+
     fn wait_random_secs(&self, min: u64, max: u64) -> Result<(), ArchiveError> {
         let millis = self.sim().rng.log_uniform(min * 1000, max * 1000);
         self.wait(Duration::from_millis(millis))
@@ -100,6 +103,47 @@ fn lose_files(process: &SimProcess) -> Result<(), ArchiveError> {
     sim.bucket.files.retain(|_, _| !sim.rng.permille(loss_permille));
     sim.bucket.last_loss_at = Some(process.scheduler.now());
     sim.log_event(|| format!("the bucket loses {loss_permille} of 1000 files"));
+    Ok(())
+}
+
+/// Empties some files or, if the archiver must know their sizes, cuts them at any length.
+pub(super) fn truncate_files(
+    process: &SimProcess,
+    are_sizes_known: bool,
+) -> Result<(), ArchiveError> {
+    process.wait_random_secs(50, 250)?;
+    let sim = &mut *process.sim();
+    let damage_permille = sim.rng.log_uniform(20, 500);
+    for content in sim.bucket.files.values_mut().filter(|content| !content.is_empty()) {
+        if sim.rng.permille(damage_permille) {
+            let max_length = if are_sizes_known { content.len() as u64 - 1 } else { 0 };
+            content.truncate(sim.rng.between(0, max_length) as usize);
+            sim.bucket.has_damaged_files = true;
+        }
+    }
+    sim.bucket.last_loss_at = Some(process.scheduler.now());
+    sim.log_event(|| format!("the bucket truncates {damage_permille} of 1000 files"));
+    Ok(())
+}
+
+fn skew_archiver_clock(process: &SimProcess) -> Result<(), ArchiveError> {
+    let skew_ms = if process.sim().rng.flip_coin() { 0 } else { process.random_skew_ms() };
+    process.sim().log_event(|| format!("the archivers' clock is off by {skew_ms} ms"));
+    process.sim().archiver_skew_ms = skew_ms;
+    let result = process.wait_random_secs(2, 300);
+    process.sim().archiver_skew_ms = 0;
+    result
+}
+
+/// Steps the leader's clock. It stays wrong after the faults end, which must not prevent a recovery.
+fn skew_leader_clock(process: &SimProcess) -> Result<(), ArchiveError> {
+    process.wait_random_secs(2, 400)?;
+    let skew_ms = if process.sim().cluster.skew_ms == 0 { process.random_skew_ms() } else { 0 };
+    let mut sim = process.sim();
+    if sim.cluster.is_up() {
+        sim.log_event(|| format!("the leader's clock is off by {skew_ms} ms"));
+        sim.cluster.step_clock(skew_ms, process.scheduler.now());
+    }
     Ok(())
 }
 

@@ -20,6 +20,7 @@ use raft_model::Time;
 use self::bucket::Bucket;
 use self::checks::RestoreChecker;
 use self::cluster::ClusterModel;
+use self::faults::FaultFn;
 use self::process::SimProcess;
 use self::scheduler::Scheduler;
 use super::random::Random;
@@ -41,6 +42,8 @@ struct ArchiveSimulation {
     rng: Random,
     cluster: ClusterModel,
     rollback_count: u32,
+    /// How far the archivers' wall clock is ahead.
+    archiver_skew_ms: i64,
     bucket: Bucket,
     retention_period: Duration,
     violation: Option<Violation>,
@@ -63,16 +66,26 @@ pub(super) fn run(scenario: &Scenario, is_verbose: bool) -> RunReport {
     let start_archiver = || main.spawn(move |process| process.run_archiver(config));
     let mut background =
         vec![spawn_loop(&main, faults::write_burst), main.spawn(checks::run_concurrent_restores)];
-    let enabled_faults = faults::FAULTS.into_iter().filter(|_| rng.permille(400));
-    let mut fault_processes: Vec<SimProcess> =
-        enabled_faults.map(|fault| spawn_loop(&main, fault)).collect();
+    let mut spawn_some = |faults: &[FaultFn]| spawn_faults(&main, faults, &mut rng);
+    let mut fault_processes = spawn_some(&faults::LOSSY_FAULTS);
+    let has_bucket_faults = !fault_processes.is_empty();
+    fault_processes.extend(spawn_some(&faults::OTHER_FAULTS));
     // A stable archiver never crashes, so it must repair the archive without the help of a restart.
     let has_stable_archiver = rng.flip_coin();
     background.extend(has_stable_archiver.then(start_archiver));
     // Add archivers that keep crashing, for a total of one or two archivers.
-    for _ in u64::from(has_stable_archiver)..rng.between(1, 2) {
+    let crashing_count = rng.between(1, 2) - u64::from(has_stable_archiver);
+    for _ in 0..crashing_count {
         fault_processes
             .push(spawn_loop(&main, move |process| faults::run_and_kill_archiver(process, config)));
+    }
+    fault_processes.extend(spawn_faults(&main, &faults::CLOCK_FAULTS, &mut rng));
+    // An archiver knows the size of each file whose upload it has seen succeed.
+    let are_sizes_known = crashing_count == 0 && !has_bucket_faults;
+    if rng.permille(300) {
+        fault_processes.push(spawn_loop(&main, move |process| {
+            faults::truncate_files(process, are_sizes_known)
+        }));
     }
 
     let mut checker = RestoreChecker::default();
@@ -97,6 +110,11 @@ fn random_config(rng: &mut Random) -> ArchiverConfig {
         allows_plaintext: false,
         id: 1,
     }
+}
+
+/// Starts a random subset of `faults`.
+fn spawn_faults(main: &SimProcess, faults: &[FaultFn], rng: &mut Random) -> Vec<SimProcess> {
+    faults.iter().filter(|_| rng.permille(400)).map(|fault| spawn_loop(main, *fault)).collect()
 }
 
 /// Spawns a process that calls `body` repeatedly until the process is killed.
@@ -148,6 +166,7 @@ impl ArchiveSimulation {
             rng,
             cluster,
             rollback_count: 0,
+            archiver_skew_ms: 0,
             bucket: Bucket::default(),
             retention_period,
             violation: None,

@@ -9,13 +9,16 @@ use std::time::Duration;
 use raft_archive::archiver::{
     Archiver, ArchiverConfig, ArchiverEvent, ArchiverIo, ByteSink, LeaderConnection, LogHead,
 };
-use raft_archive::{ArchiveError, ArchiveTarget, ClusterHash, Upload, WallTime};
+use raft_archive::{ArchiveError, ArchiveTarget, ClusterHash, Upload};
 use raft_model::{SnapshotId, Time};
 use raft_wire::{ArchiverStatus, LogPage, LogRequest, RetainedSnapshot};
 
 use super::ArchiveSimulation;
-use super::cluster::{ClusterModel, wall_time};
+use super::cluster::{ClusterModel, shift};
 use super::scheduler::Scheduler;
+
+/// Stands in for what encryption adds to the size of a file.
+pub(super) const ENCRYPTION_HEADER: [u8; 200] = [0; 200];
 
 const ROUND_TRIP_TIME: Duration = Duration::from_millis(2);
 
@@ -111,10 +114,6 @@ impl ArchiverIo for SimProcess {
         self.scheduler.now()
     }
 
-    fn wall_time(&self) -> WallTime {
-        wall_time(self.now())
-    }
-
     fn sleep(&self, duration: Duration) -> Result<(), ArchiveError> {
         self.wait(duration)
     }
@@ -143,7 +142,8 @@ impl ArchiverIo for SimProcess {
             self.call_cluster(|cluster, now| cluster.archive_monitor.record_report(now, status()));
     }
 
-    fn encrypt<'a>(&self, upload: Box<dyn Upload + 'a>) -> io::Result<Box<dyn Upload + 'a>> {
+    fn encrypt<'a>(&self, mut upload: Box<dyn Upload + 'a>) -> io::Result<Box<dyn Upload + 'a>> {
+        upload.write_all(&ENCRYPTION_HEADER)?;
         Ok(upload)
     }
 
@@ -187,7 +187,9 @@ impl LeaderConnection for SimConnection {
     }
 
     fn log_head(&mut self) -> Result<LogHead, ArchiveError> {
-        self.call_leader(ClusterModel::log_head)
+        let mut head = self.call_leader(ClusterModel::log_head)?;
+        head.timestamp.wall = shift(head.timestamp.wall, self.process.sim().archiver_skew_ms);
+        Ok(head)
     }
 
     fn read_log(&mut self, request: LogRequest) -> Result<LogPage, ArchiveError> {

@@ -1,16 +1,19 @@
 //! Stores an archive in a directory. Each file is written to a staging directory, synced, and then
 //! renamed into place.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, DirEntry, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{self, Path, PathBuf};
 use std::sync::Once;
 
 use raft_archive::FULL_BACKUP_DIR;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 use tempfile::NamedTempFile;
 
-use super::{ObjectStore, Upload};
+use super::owner::ArchiveOwner;
+use super::{ListedObject, ObjectStore, Upload};
 
 /// The directory and name prefix of files that are still being written. Each writer locks its file.
 const STAGING_DIR: &str = "unfinished";
@@ -29,6 +32,7 @@ pub(super) struct DirectoryStore {
 struct StagedFile {
     file: NamedTempFile,
     destination: PathBuf,
+    owner: Option<ArchiveOwner>,
 }
 
 impl DirectoryStore {
@@ -38,18 +42,20 @@ impl DirectoryStore {
 }
 
 impl ObjectStore for DirectoryStore {
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+    fn list(&self, dir: &str) -> io::Result<Vec<ListedObject>> {
         let entries = match fs::read_dir(self.root.join(dir)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
-        let mut paths = Vec::new();
+        let mut objects = Vec::new();
         for entry in entries {
-            let entry = entry?;
-            let slash = if entry.file_type().is_ok_and(|kind| kind.is_dir()) { "/" } else { "" };
-            paths.push(format!("{dir}{}{slash}", entry.file_name().display()));
+            match describe_entry(dir, &entry?) {
+                // The file has just been deleted.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                object => objects.push(object?),
+            }
         }
-        Ok(paths)
+        Ok(objects)
     }
 
     fn open(&self, path: &str) -> io::Result<Box<dyn Read>> {
@@ -64,7 +70,9 @@ impl ObjectStore for DirectoryStore {
         if self.cleanup.is_completed() {
             check_archive_exists(&root)?;
         }
-        create_dir_durably(&staging_dir)?;
+        let owner =
+            ArchiveOwner::find(&[root.join(FULL_BACKUP_DIR), staging_dir.clone(), root.clone()]);
+        create_dir_durably(&staging_dir, owner)?;
         self.cleanup.call_once(|| remove_abandoned(&staging_dir));
         let file = tempfile::Builder::new()
             .prefix(STAGING_PREFIX)
@@ -73,10 +81,13 @@ impl ObjectStore for DirectoryStore {
             // Keep only the kind: the message contains the random file name, so a persistent error
             // would look new each time.
             .map_err(|error| error.kind())?;
+        if let Some(owner) = owner {
+            owner.adopt_file(file.as_file(), FILE_MODE);
+        }
         // Failure is harmless: on a file system without locks, `remove_abandoned` can't lock the
         // file either.
         let _ = file.as_file().try_lock();
-        Ok(Box::new(StagedFile { file, destination: root.join(path) }))
+        Ok(Box::new(StagedFile { file, destination: root.join(path), owner }))
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {
@@ -104,15 +115,26 @@ impl Write for StagedFile {
 }
 
 impl Upload for StagedFile {
-    fn finish(self: Box<Self>) -> io::Result<()> {
+    fn finish(self: Box<Self>) -> io::Result<u64> {
         self.file.as_file().sync_all()?;
         // If the archive has vanished in the meantime, don't recreate its directories.
-        self.file.path().metadata()?;
+        let bytes = self.file.path().metadata()?.len();
         let dir = parent_dir(&self.destination);
-        create_dir_durably(dir)?;
+        create_dir_durably(dir, self.owner)?;
         self.file.persist(&self.destination)?;
-        File::open(dir)?.sync_all()
+        File::open(dir)?.sync_all()?;
+        Ok(bytes)
     }
+}
+
+fn describe_entry(dir: &str, entry: &DirEntry) -> io::Result<ListedObject> {
+    let path = format!("{dir}{}", entry.file_name().display());
+    if entry.file_type()?.is_dir() {
+        return Ok(ListedObject { path: path + "/", bytes: None });
+    }
+    let is_readable = access(entry.path(), Access::READ_OK) != Err(Errno::ACCESS);
+    let metadata = is_readable.then(|| entry.path().metadata()).transpose()?;
+    Ok(ListedObject { path, bytes: metadata.map(|metadata| metadata.len()) })
 }
 
 /// Fails if the archive has vanished. Files written while its volume is unmounted would be hidden
@@ -131,14 +153,17 @@ fn parent_dir(path: &Path) -> &Path {
 }
 
 /// Durably creates a directory and its ancestors. The path must be absolute.
-fn create_dir_durably(dir: &Path) -> io::Result<()> {
+fn create_dir_durably(dir: &Path, owner: Option<ArchiveOwner>) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
     let parent = parent_dir(dir);
-    create_dir_durably(parent)?;
+    create_dir_durably(parent, owner)?;
     // `recursive` avoids an error if another thread creates the directory first.
     DirBuilder::new().mode(DIR_MODE).recursive(true).create(dir)?;
+    if let Some(owner) = owner {
+        owner.adopt_dir(dir)?;
+    }
     File::open(parent)?.sync_all()
 }
 
@@ -167,16 +192,17 @@ mod tests {
         let mut upload = first.create("log/hour/kept").unwrap();
         upload.write_all(b"entries").unwrap();
         drop(second.create("log/hour/dropped").unwrap());
-        assert_eq!(second.list("log/").unwrap(), [""; 0]);
+        assert_eq!(second.list("log/").unwrap(), []);
 
-        upload.finish().unwrap();
-        assert_eq!(second.list("log/").unwrap(), ["log/hour/"]);
-        assert_eq!(second.list("log/hour/").unwrap(), ["log/hour/kept"]);
-        assert_eq!(second.list("unfinished/").unwrap(), [""; 0]);
+        let object = |path: &str, bytes| ListedObject { path: path.to_owned(), bytes };
+        assert_eq!(upload.finish().unwrap(), 7);
+        assert_eq!(second.list("log/").unwrap(), [object("log/hour/", None)]);
+        assert_eq!(second.list("log/hour/").unwrap(), [object("log/hour/kept", Some(7))]);
+        assert_eq!(second.list("unfinished/").unwrap(), []);
         assert_eq!(io::read_to_string(second.open("log/hour/kept").unwrap()).unwrap(), "entries");
 
         first.delete("log/hour/kept").unwrap();
         second.delete("log/hour/kept").unwrap();
-        assert_eq!(second.list("log/").unwrap(), [""; 0]);
+        assert_eq!(second.list("log/").unwrap(), []);
     }
 }

@@ -1,11 +1,12 @@
 //! The storage backends of an archive: a local directory or an S3 bucket.
 
 mod directory;
+mod owner;
 mod s3;
 
 use std::sync::Arc;
 
-use raft_archive::{ArchiveTarget, ObjectStore, Upload};
+use raft_archive::{ArchiveTarget, ListedObject, ObjectStore, Upload};
 
 use self::directory::DirectoryStore;
 use self::s3::S3Store;

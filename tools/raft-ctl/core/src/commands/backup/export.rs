@@ -61,7 +61,7 @@ struct ExportCounts {
 
 pub(super) fn run(args: &BackupExportArgs, out: &mut Output) -> Result<Exit, CliError> {
     let scan = scan_from_args(&args.keys)?;
-    let archive = Archive::open(&args.archive)?;
+    let archive = Archive::open_for_restore(&args.archive, args.end.until)?;
     let (replayer, RestoreOutcome { timestamp: restore_time, .. }) =
         replay_archive(&archive, args.end.until, None)?;
     let state =

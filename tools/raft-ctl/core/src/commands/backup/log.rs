@@ -30,11 +30,11 @@ pub(super) fn run(args: &BackupLogArgs, out: &mut Output) -> Result<Exit, CliErr
     let filter = EntryFilter::new(&args.listing.filter, args.from, args.end.until);
     let replayer =
         args.listing.replay.then(|| start_replay(timeline, &identities, &filter)).transpose()?;
-    let file_names = required_files(&timeline.catalog, &filter, replayer.is_some());
+    let file_names = required_files(timeline, &filter, replayer.is_some());
     let mut reader = LogFileReader::new(&timeline.target, &identities, &file_names);
     let mut selector = EntrySelector::new(filter.clone(), replayer)?;
     let mut printer = EntryPrinter::new(ColumnLayout::new(out, args.listing.full), filter.clone());
-    let mut time_resolver = EntryTimeResolver::default();
+    let mut time_resolver = EntryTimeResolver::new(&timeline.chronology);
     let mut exit = Exit::Success;
     let mut last_seen: Option<Index> = None;
     let mut has_uncertain_times = false;
@@ -106,22 +106,23 @@ fn warn_if_outside_archive(catalog: &Catalog, args: &BackupLogArgs) {
 
 /// Returns the log files that contain the requested entries. A replay needs every file since the
 /// preceding full backup, and so does resolving entry times after an outage.
-fn required_files(catalog: &Catalog, filter: &EntryFilter, with_replay: bool) -> Vec<FileName> {
+fn required_files(timeline: &Timeline, filter: &EntryFilter, with_replay: bool) -> Vec<FileName> {
+    let Timeline { catalog, chronology, .. } = timeline;
     let backup_index =
-        full_backup_before(catalog, filter).map_or(Index::ZERO, |backup| backup.last.index);
+        full_backup_before(timeline, filter).map_or(Index::ZERO, |backup| backup.last.index);
     let mut names: Vec<FileName> = catalog.logs_from(backup_index).copied().collect();
     let has_outage = names.windows(2).any(|pair| crosses_outage(&pair[0], &pair[1]));
     if !with_replay && !has_outage {
-        names.retain(|name| !filter.is_before_range(name.last.index, name.timestamp.wall));
+        names.retain(|name| !filter.is_before_range(name.last.index, chronology.time_of(name)));
     }
     names
 }
 
-fn full_backup_before<'a>(catalog: &'a Catalog, filter: &EntryFilter) -> Option<&'a FileName> {
-    catalog
-        .full_backups
-        .iter()
-        .rfind(|backup| filter.is_before_range(backup.last.index, backup.timestamp.wall))
+fn full_backup_before<'a>(timeline: &'a Timeline, filter: &EntryFilter) -> Option<&'a FileName> {
+    let is_before = |backup: &&FileName| {
+        filter.is_before_range(backup.last.index, timeline.chronology.time_of(backup))
+    };
+    timeline.catalog.full_backups.iter().take_while(is_before).last()
 }
 
 /// Loads the newest full backup before the requested entries, or else the oldest one.
@@ -131,7 +132,7 @@ fn start_replay(
     filter: &EntryFilter,
 ) -> Result<EntryReplayer, CliError> {
     let Timeline { target, catalog, .. } = timeline;
-    let name = full_backup_before(catalog, filter).or(catalog.full_backups.first());
+    let name = full_backup_before(timeline, filter).or(catalog.full_backups.first());
     let name = name.ok_or_else(|| ArchiveError::Empty(target.to_string()))?;
     let backup =
         FullBackupFile::download(target, name, identities, &mut |_| {})?.map_err(|error| {

@@ -1,14 +1,18 @@
-//! `backup ls`: list the recovery windows, the time ranges that can be restored. Only file names
-//! are read.
+//! `backup ls`: list the recovery windows, the time ranges that can be restored. Besides the file
+//! names, it reads only the few files with the log's dates, unless they are encrypted.
 
 use raft_archive::{ArchiveError, Catalog, FIRST_TIMELINE, Timeline, WallTime};
 use raft_ctl_args::TargetArgs;
 use serde::Serialize;
 
-use super::list_timelines;
+use super::{Archive, list_timelines};
+use crate::archive::Identities;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{JSON_VERSION, Output, Table};
+use crate::output::{JSON_VERSION, Output, Table, or_dash};
+
+/// Limits the warnings about a clock that keeps jumping.
+const MAX_PRINTED_STEPS: usize = 10;
 
 #[derive(Serialize)]
 struct ListJson {
@@ -18,8 +22,9 @@ struct ListJson {
 
 #[derive(Serialize)]
 pub(super) struct RecoveryWindowJson {
-    from: WallTime,
-    until: WallTime,
+    /// Both times are `None` if a step of the clock has left only indexes to restore by.
+    from: Option<WallTime>,
+    until: Option<WallTime>,
     first_index: u64,
     last_index: u64,
     /// The number of full backups.
@@ -29,9 +34,11 @@ pub(super) struct RecoveryWindowJson {
 }
 
 pub(super) fn run(args: &TargetArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let timelines = list_timelines(args)?;
-    let timeline_windows =
-        |timeline: &Timeline| recovery_windows(&timeline.catalog, timeline.number());
+    let mut archive =
+        Archive { timelines: list_timelines(args)?, identities: Identities::default() };
+    archive.read_dates_or_warn();
+    let timelines = archive.timelines;
+    let timeline_windows = |timeline: &Timeline| recovery_windows(&timeline.catalog, timeline);
     let windows: Vec<RecoveryWindowJson> = timelines.iter().flat_map(timeline_windows).collect();
     if windows.is_empty() {
         return Err(ArchiveError::Empty(args.target.clone()).into());
@@ -42,17 +49,25 @@ pub(super) fn run(args: &TargetArgs, out: &mut Output) -> Result<Exit, CliError>
         out.print_table(&windows_table(&windows))?
     }
     out.flush()?;
-    for Timeline { catalog, .. } in &timelines {
-        warn_about_gaps(catalog);
+    for timeline in &timelines {
+        warn_about_gaps(timeline);
+        warn_about_clock_steps(timeline);
         // A gap is a range that the archiver skipped, whereas a hole is left by a missing file.
-        if !catalog.holes().is_empty() {
+        if !timeline.catalog.holes().is_empty() {
             log::warn!("files are missing: `raft-ctl backup verify` names them");
         }
     }
     Ok(Exit::Success)
 }
 
-pub(super) fn warn_about_gaps(catalog: &Catalog) {
+pub(super) fn warn_about_clock_steps(timeline: &Timeline) {
+    let steps = timeline.chronology.steps();
+    for step in &steps[steps.len().saturating_sub(MAX_PRINTED_STEPS)..] {
+        log::warn!("{step}, so the times on one side of that entry may be wrong");
+    }
+}
+
+pub(super) fn warn_about_gaps(Timeline { catalog, chronology, .. }: &Timeline) {
     let windows = catalog.recovery_windows();
     for (i, window) in windows.iter().enumerate() {
         let last_index = window.last_file.last.index;
@@ -60,19 +75,24 @@ pub(super) fn warn_about_gaps(catalog: &Catalog) {
             let next_window = windows.get(i + 1);
             let end = next_window.map_or_else(
                 || "the next full backup".to_owned(),
-                |next_window| next_window.start_time.to_string(),
+                |next_window| chronology.time_of(&next_window.backup).to_string(),
             );
-            log::warn!("the archive has a gap from {} to {end}", window.end_time);
+            log::warn!(
+                "the archive has a gap from {} to {end}",
+                chronology.time_of(&window.last_file)
+            );
         }
     }
 }
 
-pub(super) fn recovery_windows(catalog: &Catalog, timeline_number: u32) -> Vec<RecoveryWindowJson> {
-    let windows = catalog.recovery_windows().into_iter().map(|window| {
-        let index_range = window.first_index..=window.last_file.last.index;
+/// Describes what can be restored from `catalog`, which has some or all of the timeline's files.
+pub(super) fn recovery_windows(catalog: &Catalog, timeline: &Timeline) -> Vec<RecoveryWindowJson> {
+    let windows = timeline.chronology.periods(catalog).into_iter().map(|period| {
+        let index_range = period.first_index..=period.last_index;
+        let (from, until) = period.times.unzip();
         RecoveryWindowJson {
-            from: window.start_time,
-            until: window.end_time,
+            from,
+            until,
             first_index: index_range.start().0,
             last_index: index_range.end().0,
             bases: catalog
@@ -80,7 +100,7 @@ pub(super) fn recovery_windows(catalog: &Catalog, timeline_number: u32) -> Vec<R
                 .iter()
                 .filter(|backup| index_range.contains(&backup.last.index))
                 .count(),
-            timeline: timeline_number,
+            timeline: timeline.number(),
         }
     });
     windows.collect()
@@ -94,8 +114,8 @@ pub(super) fn windows_table(windows: &[RecoveryWindowJson]) -> Table {
     let mut table = Table::new(&columns);
     for window in windows {
         let mut cells = vec![
-            window.from.to_string(),
-            window.until.to_string(),
+            or_dash(window.from, |time| time.to_string()),
+            or_dash(window.until, |time| time.to_string()),
             window.first_index.to_string(),
             window.last_index.to_string(),
             window.bases.to_string(),

@@ -11,7 +11,7 @@ mod replay_machine;
 mod restore;
 mod verify;
 
-use raft_archive::Timeline;
+use raft_archive::{ArchiveError, RestorePoint, Timeline};
 use raft_ctl_args::{ArchiveReadArgs, BackupCommand, GlobalArgs, TargetArgs};
 
 pub use self::follow::archive_age;
@@ -48,6 +48,36 @@ pub fn run(
 
 impl Archive {
     fn open(args: &ArchiveReadArgs) -> Result<Archive, CliError> {
+        let mut archive = Archive::list(args)?;
+        archive.read_dates()?;
+        Ok(archive)
+    }
+
+    /// Unless a restore goes by time, it must not fail for a file that only the dates need.
+    fn open_for_restore(
+        args: &ArchiveReadArgs,
+        until: Option<RestorePoint>,
+    ) -> Result<Archive, CliError> {
+        if matches!(until, Some(RestorePoint::Time(_))) {
+            return Archive::open(args);
+        }
+        let mut archive = Archive::list(args)?;
+        archive.read_dates_or_warn();
+        Ok(archive)
+    }
+
+    fn read_dates(&mut self) -> Result<(), ArchiveError> {
+        let _progress = Progress::spinner("reading the log's dates");
+        self.timelines.iter_mut().try_for_each(|timeline| timeline.read_dates(&self.identities))
+    }
+
+    fn read_dates_or_warn(&mut self) {
+        if let Err(error) = self.read_dates() {
+            ::log::warn!("{error}; so times are taken from file names");
+        }
+    }
+
+    fn list(args: &ArchiveReadArgs) -> Result<Archive, CliError> {
         let identities = args.identity.as_deref().map(Identities::load).transpose()?;
         let mut timelines = list_timelines(&args.location)?;
         timelines.retain(|timeline| {

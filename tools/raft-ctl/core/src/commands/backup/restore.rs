@@ -8,6 +8,7 @@ use raft_archive::{Replayable as _, Replayer, RestoreOutcome, RestorePoint, Wall
 use raft_ctl_args::{GlobalArgs, RestoreArgs};
 use serde::Serialize;
 
+use super::ls::warn_about_clock_steps;
 use super::replay_machine::ReplayMachine;
 use super::{Archive, warn_if_multiple_timelines};
 use crate::codes::ErrorCode;
@@ -41,7 +42,7 @@ pub(super) fn run(
     let target = SaveTarget::new(&args.file, args.force)?;
     // Create the file first, to fail before a possibly long replay.
     let file = (!global.dry_run).then(|| TempSnapshotFile::create(target)).transpose()?;
-    let archive = Archive::open(&args.archive)?;
+    let archive = Archive::open_for_restore(&args.archive, args.end.until)?;
     let (mut replayer, outcome) =
         replay_archive(&archive, args.end.until, args.replay.program.as_deref())?;
     // If the restore point is later than the last entry, TTLs must count down until that point.
@@ -107,6 +108,9 @@ pub(super) fn replay_archive<'a>(
         raft_archive::restore(timelines, until, identities, &mut replayer, &mut on_progress)?;
     drop(progress);
     warn_if_multiple_timelines(timelines, outcome.timeline);
+    if matches!(until, Some(RestorePoint::Time(_))) {
+        timelines.iter().for_each(warn_about_clock_steps);
+    }
     if outcome.may_lack_entries {
         log::warn!(
             "the entries after {} have no reliable timestamps, so this state may lack writes from \

@@ -12,6 +12,7 @@ use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnector};
 use ureq::{Agent, AsSendBody, Body, ProxyProtocol};
 
+use super::credentials::CredentialProvider;
 use super::error::{ErrorClass, S3Error};
 use super::request::{AttemptMode, IDLE_TIMEOUT, S3Request};
 use super::retry::Backoff;
@@ -33,7 +34,7 @@ pub(super) type Response = http::Response<Body>;
 pub(super) struct S3Client {
     agent: Agent,
     bucket: Bucket,
-    credentials: Credentials,
+    credentials: CredentialProvider,
     /// Whether any request has received a valid S3 response.
     has_responded: AtomicBool,
 }
@@ -45,7 +46,11 @@ pub(super) struct ParsedResponse<'a> {
 }
 
 impl S3Client {
-    pub(super) fn new(bucket: Bucket, credentials: Credentials, tls: ClientConfig) -> S3Client {
+    pub(super) fn new(
+        bucket: Bucket,
+        credentials: CredentialProvider,
+        tls: ClientConfig,
+    ) -> S3Client {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             // A signature is valid for only one host.
@@ -96,7 +101,7 @@ impl S3Client {
         let mut backoff = Backoff::new(request.retry_budget);
         let mut mode = AttemptMode::Normal;
         loop {
-            let result = self.send_once(request, mode).and_then(&mut receive);
+            let result = self.send_with_renewal(request, mode).and_then(&mut receive);
             match &result {
                 Err(S3Error { class: ErrorClass::NoResponse, .. }) => mode = AttemptMode::Cautious,
                 _ => self.has_responded.store(true, Ordering::Relaxed),
@@ -113,10 +118,31 @@ impl S3Client {
         }
     }
 
+    /// Makes an attempt, and a second one if it is rejected and there are newer credentials.
+    fn send_with_renewal(
+        &self,
+        request: &S3Request<'_>,
+        mode: AttemptMode,
+    ) -> Result<Response, S3Error> {
+        let credentials = self.credentials.current();
+        let result = self.send_once(request, &credentials, mode);
+        if result.as_ref().is_err_and(S3Error::may_be_due_to_credentials)
+            && let Some(renewed) = self.credentials.replace(&credentials)
+        {
+            return self.send_once(request, &renewed, mode);
+        }
+        result
+    }
+
     /// Makes one signed attempt. A `Cautious` attempt allows for a slower transfer, and sends
     /// `Expect: 100-continue` before a body.
-    fn send_once(&self, request: &S3Request<'_>, mode: AttemptMode) -> Result<Response, S3Error> {
-        let builder = request.signed_builder(&self.bucket, &self.credentials, mode);
+    fn send_once(
+        &self,
+        request: &S3Request<'_>,
+        credentials: &Credentials,
+        mode: AttemptMode,
+    ) -> Result<Response, S3Error> {
+        let builder = request.signed_builder(&self.bucket, credentials, mode);
         let idle_timeout = request.idle_timeout(mode);
         let mut response = match request.body {
             Some(body) => self.run_with_timeouts(builder, body, idle_timeout)?,
@@ -146,12 +172,23 @@ impl S3Client {
     }
 
     fn response_error(&self, status: StatusCode, document: Option<Document<'_>>) -> S3Error {
-        S3Error::from_response(status, document.as_ref(), self.credentials.token().is_some())
+        S3Error::from_response(
+            status,
+            document.as_ref(),
+            self.credentials.current().token().is_some(),
+        )
     }
 
     fn to_io_error(&self, error: &S3Error) -> io::Error {
         let note = self.proxy_note().unwrap_or_default();
-        io::Error::new(error.kind(), format!("{}{note}", error.message))
+        let kind = match error.kind() {
+            // The profile may get new credentials, so this isn't fatal.
+            io::ErrorKind::InvalidInput if self.credentials.profile.is_some() => {
+                io::ErrorKind::Other
+            }
+            kind => kind,
+        };
+        io::Error::new(kind, format!("{}{note}", error.message))
     }
 
     /// Describes the proxy for error messages, without its user name and password.

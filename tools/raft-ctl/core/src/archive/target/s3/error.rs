@@ -92,6 +92,12 @@ impl S3Error {
         S3Error { class, message: format!("the server returned {} {truncated}", status.as_u16()) }
     }
 
+    /// Whether other credentials may help. Servers have no common code for expired or revoked keys.
+    pub(super) const fn may_be_due_to_credentials(&self) -> bool {
+        use ErrorKind::{InvalidInput, Other, PermissionDenied};
+        matches!(self.class, ErrorClass::Permanent(InvalidInput | PermissionDenied | Other))
+    }
+
     pub(super) fn kind(&self) -> ErrorKind {
         match self.class {
             ErrorClass::Permanent(kind) => kind,
@@ -148,11 +154,12 @@ fn is_transient(status: StatusCode) -> bool {
         || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED)
 }
 
-/// Only the message distinguishes a policy denial from a Backblaze spending cap or from clock skew.
+/// Only the message distinguishes a policy denial from a Backblaze spending cap, a Garage quota or
+/// clock skew.
 fn classify_access_denied(message: &str) -> ErrorKind {
     const OTHER_REASONS: [&str; 4] =
         ["cap exceeded", "has expired", "not valid yet", "not yet valid"];
-    if message.contains("storage cap exceeded") {
+    if message.contains("storage cap exceeded") || message.contains("quota is reached") {
         ErrorKind::StorageFull
     } else if OTHER_REASONS.iter().any(|reason| message.contains(reason)) {
         ErrorKind::Other
@@ -199,6 +206,13 @@ mod tests {
                 "Cannot upload files, storage cap exceeded.",
                 ErrorKind::StorageFull,
             ),
+            (
+                403,
+                "AccessDenied",
+                "Forbidden: Bucket size quota is reached",
+                ErrorKind::StorageFull,
+            ),
+            (403, "AccessDenied", "Forbidden: Object quota is reached", ErrorKind::StorageFull),
             (403, "QuotaExceeded", "", ErrorKind::StorageFull),
             (400, "XMinioAdminBucketQuotaExceeded", "", ErrorKind::StorageFull),
             (507, "XMinioStorageFull", "", ErrorKind::StorageFull),

@@ -3,6 +3,7 @@
 
 use std::io;
 
+use raft_archive::ListedObject;
 use rusty_s3::Method;
 
 use super::client::S3Client;
@@ -14,7 +15,7 @@ const MAX_PAGES: usize = 1000;
 const MAX_LISTING_BYTES: usize = 256 << 20;
 
 struct ListPage {
-    keys: Vec<String>,
+    keys: Vec<ListedObject>,
     next_token: Option<String>,
 }
 
@@ -30,20 +31,26 @@ impl ListPage {
             Some(_) => Some(token?),
             None => token,
         };
-        let files = document.texts("Contents", "Key");
+        let mut sizes = document.texts("Contents", "Size");
+        let files = document.texts("Contents", "Key").map(|key| {
+            let bytes = sizes.next()?.trim().parse().ok()?;
+            Some(ListedObject { path: key.to_owned(), bytes: Some(bytes) })
+        });
         let dirs = document.texts("CommonPrefixes", "Prefix");
-        Some(ListPage { keys: files.chain(dirs).map(str::to_owned).collect(), next_token })
+        let dirs = dirs.map(|key| Some(ListedObject { path: key.to_owned(), bytes: None }));
+        Some(ListPage { keys: files.chain(dirs).collect::<Option<_>>()?, next_token })
     }
 }
 
 /// Lists the keys of the files and subdirectories directly within a directory.
-pub(super) fn list_keys(client: &S3Client, dir_key: &str) -> io::Result<Vec<String>> {
+pub(super) fn list_keys(client: &S3Client, dir_key: &str) -> io::Result<Vec<ListedObject>> {
     let mut request = list_request(dir_key);
     let mut keys = Vec::new();
     let mut listing_bytes = 0;
     for _ in 0..MAX_PAGES {
         let page = client.fetch(&request, |response| ListPage::parse(&response.document?))?;
-        listing_bytes += page.keys.iter().map(|key| size_of::<String>() + key.len()).sum::<usize>();
+        listing_bytes +=
+            page.keys.iter().map(|key| size_of_val(key) + key.path.len()).sum::<usize>();
         if listing_bytes > MAX_LISTING_BYTES {
             return Err(io::Error::other(format!(
                 "the listing has more than {MAX_LISTING_BYTES} bytes"

@@ -1,9 +1,12 @@
 //! Stores an archive in an S3 bucket. The `error` module documents the meaning of each error kind.
 
 mod client;
+mod credential_process;
+mod credentials;
 mod download;
 mod error;
 mod listing;
+mod profile;
 mod request;
 mod retry;
 mod settings;
@@ -18,10 +21,11 @@ use std::sync::Arc;
 use rusty_s3::Method;
 
 use self::client::S3Client;
+use self::credentials::CredentialProvider;
 use self::download::Download;
 use self::request::S3Request;
 use self::upload::ObjectUpload;
-use super::{ObjectStore, Upload};
+use super::{ListedObject, ObjectStore, Upload};
 use crate::error::CliError;
 
 pub(super) struct S3Store {
@@ -31,15 +35,17 @@ pub(super) struct S3Store {
 }
 
 impl S3Store {
-    /// Reads the endpoint and the credentials from the environment.
+    /// Reads the endpoint and the credentials from the environment, or else from a profile.
     pub(super) fn new(bucket_and_prefix: &str) -> Result<S3Store, CliError> {
         let (bucket_name, prefix) =
             bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
-        let bucket = settings::resolve_bucket(bucket_name, &settings::env_var)?;
+        let credentials = CredentialProvider::from_env(&settings::env_var);
+        let profile = credentials.as_ref().ok().and_then(|provider| provider.profile.as_ref());
+        let profile = profile.and_then(|profile| profile.read().ok()).unwrap_or_default();
+        let bucket = settings::resolve_bucket(bucket_name, &settings::env_var, &profile)?;
         let prefix = settings::normalize_prefix(prefix)?;
-        let credentials = settings::load_credentials(&settings::env_var)?;
         let trusted_certs = settings::load_trusted_certificates(&settings::env_var)?;
-        let client = S3Client::new(bucket, credentials, verifier::tls_config(trusted_certs));
+        let client = S3Client::new(bucket, credentials?, verifier::tls_config(trusted_certs));
         Ok(S3Store { client: Arc::new(client), prefix })
     }
 
@@ -49,13 +55,15 @@ impl S3Store {
 }
 
 impl ObjectStore for S3Store {
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+    fn list(&self, dir: &str) -> io::Result<Vec<ListedObject>> {
         let dir_key = self.object_key(dir);
         let keys = listing::list_keys(&self.client, &dir_key)?;
-        let names = keys.iter().filter_map(|key| key.strip_prefix(&dir_key));
-        // Some tools store a marker object for the directory itself.
-        let names = names.filter(|name| !name.is_empty());
-        Ok(names.map(|name| format!("{dir}{name}")).collect())
+        let to_relative = |ListedObject { path: key, bytes }| {
+            // Some tools store a marker object for the directory itself.
+            let name = key.strip_prefix(&dir_key).filter(|name| !name.is_empty())?;
+            Some(ListedObject { path: format!("{dir}{name}"), bytes })
+        };
+        Ok(keys.into_iter().filter_map(to_relative).collect())
     }
 
     fn open(&self, path: &str) -> io::Result<Box<dyn Read>> {

@@ -1,4 +1,4 @@
-//! Reads the S3 endpoint, region and credentials from the standard AWS environment variables.
+//! Reads the S3 endpoint and region from the standard AWS environment variables, or from a profile.
 
 use std::env;
 use std::path::Path;
@@ -6,12 +6,13 @@ use std::path::Path;
 use rustls::pki_types::CertificateDer;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 
+use super::profile::ProfileSettings;
 use crate::error::CliError;
 
 /// The signing region that most servers without regions expect.
 const DEFAULT_REGION: &str = "us-east-1";
 
-type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(super) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Reads and trims a variable, and treats an empty value as unset. Kubernetes Secrets often end
 /// with a newline, and systemd environment files contain empty values.
@@ -20,14 +21,20 @@ pub(super) fn env_var(name: &str) -> Option<String> {
     (!value.is_empty()).then_some(value)
 }
 
-pub(super) fn resolve_bucket(name: &str, get_env: EnvLookup<'_>) -> Result<Bucket, CliError> {
+pub(super) fn resolve_bucket(
+    name: &str,
+    get_env: EnvLookup<'_>,
+    profile: &ProfileSettings,
+) -> Result<Bucket, CliError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     if name.is_empty() || !name.bytes().all(is_allowed) {
         // Don't echo the name, since it may contain a password.
         return Err(CliError::usage("the name of a bucket must follow s3://"));
     }
     let region = get_env("AWS_REGION").or_else(|| get_env("AWS_DEFAULT_REGION"));
+    let region = region.or_else(|| profile.get("region").cloned());
     let endpoint = get_env("AWS_ENDPOINT_URL_S3").or_else(|| get_env("AWS_ENDPOINT_URL"));
+    let endpoint = endpoint.or_else(|| profile.get("endpoint_url").cloned());
     let style = url_style(name, endpoint.is_some(), get_env)?;
     let default_endpoint = region.as_deref().map(aws_endpoint);
     let endpoint = endpoint.or(default_endpoint).ok_or_else(|| {
@@ -78,16 +85,15 @@ pub(super) fn normalize_prefix(text: &str) -> Result<String, CliError> {
     Ok(segments.flat_map(|segment| [segment, "/"]).collect())
 }
 
-pub(super) fn load_credentials(get_env: EnvLookup<'_>) -> Result<Credentials, CliError> {
-    let key_pair = get_env("AWS_ACCESS_KEY_ID").zip(get_env("AWS_SECRET_ACCESS_KEY"));
-    let (key_id, secret) = key_pair.ok_or_else(|| {
-        CliError::usage("there are no credentials for the bucket")
-            .hint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
-    })?;
-    Ok(match get_env("AWS_SESSION_TOKEN") {
+pub(super) fn new_credentials(
+    key_id: String,
+    secret: String,
+    token: Option<String>,
+) -> Credentials {
+    match token {
         Some(token) => Credentials::new_with_token(key_id, secret, token),
         None => Credentials::new(key_id, secret),
-    })
+    }
 }
 
 /// Loads the system's root certificates and the certificates in `AWS_CA_BUNDLE`.
@@ -112,8 +118,11 @@ mod tests {
 
     fn bucket_url(bucket_name: &str, setting: &str) -> Option<String> {
         let (var_name, value) = setting.split_once('=').unwrap();
-        let result =
-            resolve_bucket(bucket_name, &|name| (name == var_name).then(|| value.to_owned()));
+        let result = resolve_bucket(
+            bucket_name,
+            &|name| (name == var_name).then(|| value.to_owned()),
+            &ProfileSettings::new(),
+        );
         Some(result.ok()?.base_url().to_string())
     }
 

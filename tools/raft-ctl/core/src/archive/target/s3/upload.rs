@@ -108,12 +108,13 @@ impl Write for ObjectUpload<'_> {
 }
 
 impl Upload for ObjectUpload<'_> {
-    fn finish(mut self: Box<Self>) -> io::Result<()> {
+    fn finish(mut self: Box<Self>) -> io::Result<u64> {
+        let bytes = self.sent_bytes + self.buffer.len() as u64;
         if self.etags.is_empty() {
-            return self.client.execute(&S3Request::put(&self.key, &self.buffer));
+            return self.client.execute(&S3Request::put(&self.key, &self.buffer)).map(|()| bytes);
         }
         self.send_part()?;
-        self.complete_multipart_upload()
+        self.complete_multipart_upload().map(|()| bytes)
     }
 }
 

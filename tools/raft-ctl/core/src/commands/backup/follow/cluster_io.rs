@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use raft_archive::archiver::{self, ArchiverEvent, ArchiverIo, ByteSink};
-use raft_archive::{ArchiveError, Upload, WallTime};
+use raft_archive::{ArchiveError, Upload};
 use raft_model::{SnapshotId, Time};
 use raft_wire::{ArchiverStatus, RetainedSnapshot};
 
 use super::leader::LeaderClient;
 use super::status;
-use crate::archive::{Recipients, wall_time};
+use crate::archive::Recipients;
 use crate::commands::cluster_status::ClusterStatus;
 use crate::commands::snapshot::{download, inventory::SnapshotInventory, trigger};
 use crate::context::Context;
@@ -59,10 +59,6 @@ impl ClusterIo {
 impl ArchiverIo for ClusterIo {
     fn now(&self) -> Time {
         Time::ZERO + self.started_at.elapsed()
-    }
-
-    fn wall_time(&self) -> WallTime {
-        wall_time()
     }
 
     fn sleep(&self, duration: Duration) -> Result<(), ArchiveError> {

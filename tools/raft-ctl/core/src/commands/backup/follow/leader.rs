@@ -23,6 +23,9 @@ use crate::error::CliError;
 /// The default request timeout. After this long, another node may have become leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The feature level from which a leader records its wall clock in the log.
+const DATES_FEATURE_LEVEL: u32 = 11;
+
 const BOOTSTRAP_LOG_ID: LogId = LogId { term: Term::ZERO, index: Index(1) };
 
 /// A client for one specific leader.
@@ -91,6 +94,7 @@ impl archiver::LeaderConnection for LeaderClient {
             last,
             last_time: status.applied_time,
             timestamp,
+            has_dates: status.feature_level >= DATES_FEATURE_LEVEL,
             checkpoint,
             compacted: page.base,
         })

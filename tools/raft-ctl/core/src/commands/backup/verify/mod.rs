@@ -64,15 +64,13 @@ pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, Cli
             .restorable
             .full_backups
             .last()
-            .map(|backup| (timeline.number(), *backup)));
+            .map(|backup| (timeline, *backup)));
         let file_errors = timeline_report
             .file_errors
             .into_iter()
             .map(|error| file_error_json(error, timeline, newest_good_backup));
         report.findings.extend(file_errors);
-        report
-            .periods
-            .splice(..0, ls::recovery_windows(&timeline_report.restorable, timeline.number()));
+        report.periods.splice(..0, ls::recovery_windows(&timeline_report.restorable, timeline));
         report.files += timeline.catalog.full_backups.len() + timeline.catalog.logs.len();
         report.matched_hashes += timeline_report.matched_hash_count;
         print_warnings(timeline);
@@ -98,25 +96,31 @@ pub(super) fn run(args: &BackupVerifyArgs, out: &mut Output) -> Result<Exit, Cli
 
 /// Drops the files from the listing that aren't needed to restore to `time` or later.
 fn remove_before(timelines: &mut Vec<Timeline>, time: WallTime) {
-    let has_started = |timeline: &Timeline| {
-        timeline.catalog.full_backups.first().is_some_and(|backup| backup.timestamp.wall <= time)
+    // If a clock was set back, later full backups may have earlier times again.
+    let start_index = |Timeline { catalog, chronology, .. }: &Timeline| {
+        let earlier =
+            catalog.full_backups.iter().take_while(|name| chronology.time_of(name) <= time);
+        earlier.last().map(|backup| backup.last.index)
     };
-    timelines.drain(..timelines.iter().rposition(has_started).unwrap_or(0));
-    timelines[0].catalog.remove_before(time);
+    let first = timelines.iter().rposition(|timeline| start_index(timeline).is_some());
+    timelines.drain(..first.unwrap_or(0));
+    if let Some(index) = start_index(&timelines[0]) {
+        timelines[0].catalog.remove_before(index);
+    }
 }
 
 /// Describes a file error and its remedy. `newest_good_backup` is the archive's newest intact full
-/// backup, with its timeline number.
+/// backup, with its timeline.
 fn file_error_json(
     error: FileError,
     timeline: &Timeline,
-    newest_good_backup: Option<(u32, FileName)>,
+    newest_good_backup: Option<(&Timeline, FileName)>,
 ) -> FileErrorJson {
     let FileError { kind, file, message } = error;
     let name = FileName::parse(&file);
     let position = name.map(|name| (timeline.number(), name.last.index));
-    let later_backup = newest_good_backup.filter(|(timeline_number, backup)| {
-        Some((*timeline_number, backup.last.index)) >= position
+    let later_backup = newest_good_backup.filter(|(backup_timeline, backup)| {
+        Some((backup_timeline.number(), backup.last.index)) >= position
     });
     let is_log_file = name.is_some_and(|name| name.kind == FileKind::Log);
     let remedy = match later_backup {
@@ -127,10 +131,10 @@ fn file_error_json(
         _ if timeline.catalog.foreign_paths.contains(&file) => {
             "move other clusters' files out of the archive".to_owned()
         }
-        Some((_, backup)) => format!(
+        Some((backup_timeline, backup)) => format!(
             "recent restore points don't need the bad files before {time}. Put them back from a \
              copy, or verify with --since {time} until they have expired",
-            time = backup.timestamp.wall
+            time = backup_timeline.chronology.time_of(&backup)
         ),
         None if is_log_file && matches!(kind, FileErrorKind::Corrupt | FileErrorKind::Swapped) => {
             "move the bad files out of the archive, and a running archiver replaces them within a \
@@ -144,9 +148,10 @@ fn file_error_json(
     FileErrorJson { kind: kind.name(), file: timeline.target.full_path(&file), message, remedy }
 }
 
-/// Warns about gaps and unknown files, which don't count as corruption.
+/// Warns about gaps, clock steps and unknown files, which don't count as corruption.
 fn print_warnings(timeline: &Timeline) {
-    ls::warn_about_gaps(&timeline.catalog);
+    ls::warn_about_gaps(timeline);
+    ls::warn_about_clock_steps(timeline);
     // Ignore hidden files, which file managers and copy tools leave behind.
     let unknown_paths: Vec<&String> =
         timeline.catalog.unknown_paths.iter().filter(|path| !path.contains("/.")).collect();

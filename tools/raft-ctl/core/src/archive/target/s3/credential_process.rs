@@ -1,0 +1,124 @@
+//! Runs the `credential_process` of a profile. Errors quote neither the command nor its output,
+//! since both may contain secrets.
+
+use std::io::{self, Read};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::sync::mpsc::channel;
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use jiff::Timestamp;
+use rustix::process::{Pid, Signal, kill_process_group};
+use rusty_s3::Credentials;
+use serde::Deserialize;
+
+use super::settings::new_credentials;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ProcessOutput {
+    version: u32,
+    access_key_id: String,
+    secret_access_key: String,
+    session_token: Option<String>,
+    expiration: Option<String>,
+}
+
+/// Returns the credentials, and when they expire.
+pub(super) fn run(command: &str) -> Result<(Credentials, Option<SystemTime>), String> {
+    let output = capture_output(command, TIMEOUT)
+        .map_err(|error| format!("credential_process has failed: {error}"))?;
+    parse_output(&output).ok_or_else(|| {
+        "credential_process must print JSON with Version 1, AccessKeyId and SecretAccessKey, and \
+         any Expiration as in RFC 3339"
+            .to_owned()
+    })
+}
+
+fn parse_output(json: &str) -> Option<(Credentials, Option<SystemTime>)> {
+    let output: ProcessOutput = serde_json::from_str(json).ok()?;
+    let expiration = output.expiration.filter(|time| !time.is_empty());
+    let expires_at = expiration.map(|time| time.parse::<Timestamp>()).transpose().ok()?;
+    let token = output.session_token.filter(|token| !token.is_empty());
+    let credentials = new_credentials(output.access_key_id, output.secret_access_key, token);
+    (output.version == 1).then_some((credentials, expires_at.and_then(|time| time.try_into().ok())))
+}
+
+fn capture_output(command: &str, timeout: Duration) -> io::Result<String> {
+    let words = split_words(command).ok_or_else(|| io::Error::other("a quote isn't closed"))?;
+    let (program, args) = words.split_first().ok_or(io::ErrorKind::NotFound)?;
+    let mut child = Command::new(program)
+        .args(args)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()?;
+    let group = Pid::from_child(&child);
+    let stdout = child.stdout.take().expect("the output is piped");
+    let (result_tx, result_rx) = channel();
+    thread::Builder::new().spawn(move || {
+        let output = io::read_to_string(stdout.take(MAX_OUTPUT_BYTES));
+        // The receiver is gone after a timeout.
+        let _ = result_tx.send((output, child.wait()));
+    })?;
+    let Ok((output, status)) = result_rx.recv_timeout(timeout) else {
+        // This fails only if the processes have just exited.
+        let _ = kill_process_group(group, Signal::KILL);
+        return Err(io::ErrorKind::TimedOut.into());
+    };
+    let status = status?;
+    if status.success() { output } else { Err(io::Error::other(status.to_string())) }
+}
+
+/// Splits a command at unquoted spaces. As in the AWS CLI, no shell runs it; an image may have none.
+fn split_words(command: &str) -> Option<Vec<String>> {
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+    let mut chars = command.chars().peekable();
+    while let Some(ch) = chars.next() {
+        match (ch, quote) {
+            _ if quote == Some(ch) => quote = None,
+            ('"' | '\'', None) => {
+                quote = Some(ch);
+                word.get_or_insert_default();
+            }
+            (' ' | '\t', None) => words.extend(word.take()),
+            ('\\', None | Some('"')) => {
+                let escaped = chars.next_if(|next| quote.is_none() || matches!(next, '"' | '\\'));
+                word.get_or_insert_default().push(escaped.unwrap_or(ch));
+            }
+            _ => word.get_or_insert_default().push(ch),
+        }
+    }
+    words.extend(word);
+    quote.is_none().then_some(words)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_is_split_with_quotes_and_escapes() {
+        let words = split_words(r#""/a b/c"  '' d\ e "\"\n" '$F\'"#).unwrap();
+        assert_eq!(words, ["/a b/c", "", "d e", "\"\\n", "$F\\"]);
+        assert_eq!(split_words("a 'b"), None);
+    }
+
+    #[test]
+    fn hanging_endless_or_invalid_output_is_an_error_without_secrets() {
+        let error = capture_output("sleep 600", Duration::from_millis(10)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        let other_version = r#"echo '{"Version":2,"AccessKeyId":"a","SecretAccessKey":"hush"}'"#;
+        assert!(run(&other_version.replace('2', "1")).is_ok());
+        for command in ["yes hush", "echo hush", "false hush", other_version] {
+            assert!(!run(command).unwrap_err().contains("hush"), "{command}");
+        }
+    }
+}

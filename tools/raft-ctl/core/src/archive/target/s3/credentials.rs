@@ -1,0 +1,112 @@
+//! Provides the credentials for S3 requests, and renews those that come from a profile.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant, SystemTime};
+
+use rusty_s3::Credentials;
+
+use super::credential_process;
+use super::profile::Profile;
+use super::settings::{EnvLookup, new_credentials};
+use crate::error::CliError;
+
+/// How often the files are read again, and a failed renewal is repeated.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Limits the renewals while a server keeps rejecting requests.
+const MIN_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct CredentialProvider {
+    /// `None` for keys from the environment, which can't change.
+    pub(super) profile: Option<Profile>,
+    cached: Mutex<CachedCredentials>,
+    /// Held during a renewal, so that only one runs at a time.
+    last_renewal: Mutex<Option<Instant>>,
+}
+
+#[derive(Clone)]
+struct CachedCredentials {
+    credentials: Credentials,
+    renew_at: Option<Instant>,
+}
+
+impl CredentialProvider {
+    /// Takes the keys from the environment, or else from a profile.
+    pub(super) fn from_env(get_env: EnvLookup<'_>) -> Result<CredentialProvider, CliError> {
+        let usage_error = |cause: String| {
+            CliError::usage("there are no credentials for the bucket").details([cause]).hint(
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE to a profile with \
+                 keys or a credential_process",
+            )
+        };
+        let (profile, cached) = match static_keys(get_env) {
+            Some(credentials) => (None, CachedCredentials { credentials, renew_at: None }),
+            None => {
+                let profile = Profile::from_env(get_env);
+                let cached = load(&profile).map_err(usage_error)?;
+                (Some(profile), cached)
+            }
+        };
+        Ok(CredentialProvider { profile, cached: cached.into(), last_renewal: Mutex::default() })
+    }
+
+    /// Returns the credentials for a request. While another thread renews them, those are the old
+    /// ones.
+    pub(super) fn current(&self) -> Credentials {
+        let is_due = self.lock_cached().renew_at.is_some_and(|time| time <= Instant::now());
+        if is_due && let Ok(mut last_renewal) = self.last_renewal.try_lock() {
+            self.renew(&mut last_renewal);
+        }
+        self.lock_cached().credentials.clone()
+    }
+
+    /// Returns other credentials than those that the server has rejected, if there are any.
+    pub(super) fn replace(&self, rejected: &Credentials) -> Option<Credentials> {
+        self.renew(&mut self.last_renewal.lock().expect("the renewal mutex isn't poisoned"));
+        Some(self.lock_cached().credentials.clone()).filter(|current| current != rejected)
+    }
+
+    fn renew(&self, last_renewal: &mut Option<Instant>) {
+        let is_allowed = last_renewal.is_none_or(|time| time.elapsed() >= MIN_RELOAD_INTERVAL);
+        let Some(profile) = self.profile.as_ref().filter(|_| is_allowed) else { return };
+        match load(profile) {
+            Ok(renewed) => *self.lock_cached() = renewed,
+            Err(cause) => {
+                log::warn!(
+                    "the credentials can't be renewed, so the old ones stay in use: {cause}"
+                );
+                self.lock_cached().renew_at = Some(Instant::now() + RELOAD_INTERVAL);
+            }
+        }
+        *last_renewal = Some(Instant::now());
+    }
+
+    fn lock_cached(&self) -> MutexGuard<'_, CachedCredentials> {
+        self.cached.lock().expect("the credentials mutex isn't poisoned")
+    }
+}
+
+fn static_keys(lookup: EnvLookup<'_>) -> Option<Credentials> {
+    let (key_id, secret) = lookup("AWS_ACCESS_KEY_ID").zip(lookup("AWS_SECRET_ACCESS_KEY"))?;
+    Some(new_credentials(key_id, secret, lookup("AWS_SESSION_TOKEN")))
+}
+
+fn load(profile: &Profile) -> Result<CachedCredentials, String> {
+    let settings = profile.read()?;
+    let name = profile.name.escape_debug();
+    if settings.contains_key("role_arn") {
+        return Err(format!("the profile {name} has a role_arn, which isn't supported"));
+    }
+    if let Some(credentials) = static_keys(&|name| settings.get(&name.to_lowercase()).cloned()) {
+        let renew_at = Some(Instant::now() + RELOAD_INTERVAL);
+        return Ok(CachedCredentials { credentials, renew_at });
+    }
+    let command = settings.get("credential_process");
+    let command = command.ok_or_else(|| format!("the profile {name} is missing or has no keys"))?;
+    let (credentials, expires_at) = credential_process::run(command)?;
+    // Renewing after half of the remaining time leaves the other half for failed attempts.
+    let remaining =
+        expires_at.map(|time| time.duration_since(SystemTime::now()).unwrap_or_default());
+    let renew_at = remaining.and_then(|remaining| Instant::now().checked_add(remaining / 2));
+    Ok(CachedCredentials { credentials, renew_at })
+}
