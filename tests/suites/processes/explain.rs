@@ -282,7 +282,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 "#;
 
 /// Compiles [`FAKE_CLOCK_SOURCE`] to a library.
-fn build_fake_clock(directory: &Path) -> PathBuf {
+pub(crate) fn build_fake_clock(directory: &Path) -> PathBuf {
     let (source, library) = (directory.join("clock.c"), directory.join("clock.so"));
     fs::write(&source, FAKE_CLOCK_SOURCE).expect("failed to write the file");
     run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source))

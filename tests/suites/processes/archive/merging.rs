@@ -13,7 +13,7 @@ use super::{AGE_RECIPIENT, Archive, find_files, json_u64, log_file_containing};
 use crate::load::Load;
 
 /// The number of keys that `populate_unmerged` writes.
-const KEY_COUNT: usize = 12;
+pub(super) const KEY_COUNT: usize = 12;
 
 /// The exit code of `raft-ctl` for corrupt data.
 const EXIT_CORRUPT: i32 = 7;
@@ -25,7 +25,7 @@ pub(super) fn is_merged(path: &str) -> bool {
     file_name.split('-').nth(6).is_some_and(|tag| tag.starts_with("a23"))
 }
 
-fn log_files(mock: &MockS3) -> Vec<String> {
+pub(super) fn log_files(mock: &MockS3) -> Vec<String> {
     mock.with_files(|files| files.keys().filter(|path| path.contains(".log")).cloned().collect())
 }
 
@@ -38,7 +38,7 @@ fn populate_unmerged(cluster: &Cluster, archive: &Archive) {
     (0..KEY_COUNT).for_each(|key| archive.put_and_wait(cluster, &format!("key-{key}")));
 }
 
-fn populated_encrypted_archive(cluster: &Cluster) -> (MockS3, Archive) {
+pub(super) fn populated_encrypted_archive(cluster: &Cluster) -> (MockS3, Archive) {
     // Only the fixture's identity.txt is needed: the private key for `AGE_RECIPIENT`.
     unpack_fixture_archive(cluster);
     let mock = MockS3::start();
@@ -78,11 +78,11 @@ fn merged_files_keep_dates_checkpoints_and_encryption() {
 fn intact_copy_replaces_corrupt_original_inside_merged_file() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let (mock, archive) = populated_encrypted_archive(&cluster);
-    // Corrupt one of the first ten files. The archiver doesn't decrypt files, so it merges this one
-    // without noticing.
+    // Corrupt one of the first ten files. The archiver doesn't decrypt files, and the size is
+    // right, so it merges this one without noticing.
     let path = log_files(&mock)[6].clone();
     let intact_bytes =
-        mock.with_files(|files| files.insert(path.clone(), b"damaged".to_vec())).unwrap();
+        mock.with_files(|files| files.insert(path.clone(), vec![0; files[&path].len()])).unwrap();
     let mut archiver = archive.start_archiver(&cluster, "--merge 10");
     wait_until("the file to be merged", || !log_files(&mock).contains(&path));
     archiver.kill();
@@ -117,18 +117,17 @@ fn originals_stay_unless_the_merged_file_can_be_read_back() {
 }
 
 #[test]
-fn corrupt_file_is_not_merged_and_triggers_full_backup() {
+fn corrupt_file_is_replaced_instead_of_merged() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let archive = Archive::local().with_short_interval();
     populate_unmerged(&cluster, &archive);
     // Without encryption, the archiver verifies the checksums of the files that it merges.
     let file = log_file_containing(&cluster, "key-5");
     flip_file_bit(&file, find_in_file(&file, "key-5"));
-    archive
-        .start_archiver(&cluster, "--merge 10")
-        .wait_for_outputs(&["checksum is wrong", "stored a full backup"]);
+    let mut archiver = archive.start_archiver(&cluster, "--merge 10");
+    archiver.wait_for_outputs(&["it is corrupt", "stored entries"]);
+    wait_until("verify to pass", || archive.run(&cluster, "verify").code == 0);
     assert_eq!(archive.exported_keys(&cluster, "").len(), KEY_COUNT);
-    assert!(file.exists(), "the corrupt file should not have been merged and deleted");
 }
 
 #[test]

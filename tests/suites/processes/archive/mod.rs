@@ -4,6 +4,7 @@
 //! files in a target, which is a directory or an S3 bucket. The stored files are the archive. A
 //! period is a gapless range of entries that can be restored.
 
+mod clocks;
 pub(crate) mod corruption;
 mod lost_majority;
 mod merging;
@@ -12,7 +13,9 @@ mod point_in_time;
 mod repair;
 mod rollbacks;
 mod s3;
+mod service;
 mod standby;
+mod truncation;
 mod undo;
 mod upgrade;
 

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use super::{Archive, format_time, json_u64, put_keys, put_mebibytes, restore_cluster};
 
 /// Waits until the idle cluster's log time has advanced by `duration`.
-fn wait_for_log_time(cluster: &Cluster, duration: Duration) {
+pub(super) fn wait_for_log_time(cluster: &Cluster, duration: Duration) {
     let deadline = cluster.wait_for_leader_status().log_time + duration;
     wait_until("log time to pass", || cluster.wait_for_leader_status().log_time >= deadline);
 }

@@ -17,7 +17,7 @@ use super::{
     put_mebibytes, wait_for_alarm,
 };
 
-fn reject_full_backups(mock: &MockS3) {
+pub(super) fn reject_full_backups(mock: &MockS3) {
     mock.inject_faults(|request| {
         let is_full_backup = request.operation == Operation::Put && request.path.ends_with(".snap");
         is_full_backup.then_some(Fault::Reject(403, "AccessDenied"))

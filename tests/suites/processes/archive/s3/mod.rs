@@ -2,6 +2,7 @@
 //! docs/object-stores.md.
 
 mod connections;
+mod credentials;
 pub(super) mod mock;
 mod seaweedfs;
 mod transfers;

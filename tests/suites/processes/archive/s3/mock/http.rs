@@ -32,7 +32,7 @@ pub(crate) struct Request {
     pub(crate) url: String,
     /// The headers, with lowercase names.
     pub(crate) headers: BTreeMap<String, String>,
-    pub(super) query: BTreeMap<String, String>,
+    pub(crate) query: BTreeMap<String, String>,
 }
 
 pub(super) struct Response {
