@@ -57,9 +57,10 @@ pub(super) struct LocatedPoint {
 }
 
 impl Chronology {
-    pub(super) fn new(catalog: &Catalog, dates: LogDates) -> Chronology {
+    /// `originals` are names from inside merged files, which locate steps more precisely.
+    pub(super) fn new(catalog: &Catalog, dates: LogDates, originals: &[FileName]) -> Chronology {
         let mut chronology = Chronology { dates, steps: Vec::new(), ambiguous_times: Vec::new() };
-        chronology.steps = chronology.find_steps(catalog);
+        chronology.steps = chronology.find_steps(catalog, originals);
         if !chronology.steps.is_empty() {
             let windows = catalog.recovery_windows();
             let spans = windows.iter().flat_map(|window| chronology.spans(window));
@@ -112,6 +113,13 @@ impl Chronology {
         step.map_or(Ok(()), |&step| Err(ArchiveError::AmbiguousTime { time, step }))
     }
 
+    /// Whether the file contains or adjoins a step that only file names show.
+    pub(super) fn touches_undated_step(&self, name: &FileName) -> bool {
+        let first = self.steps.partition_point(|step| step.after.last.index < name.after);
+        let is_reached = |step: &&ClockStep| step.before.last.index <= name.last.index;
+        self.steps[first..].iter().take_while(is_reached).any(|step| !step.is_dated())
+    }
+
     pub(super) fn reading_of(&self, name: &FileName) -> ClockReading {
         let named = name.timestamp;
         let dated = self.dates.offset_at(name.last).map(|offset| named.dated_by(offset));
@@ -121,11 +129,11 @@ impl Chronology {
         ClockReading { last: name.last, timestamp, is_dated: dated.is_some() }
     }
 
-    fn find_steps(&self, catalog: &Catalog) -> Vec<ClockStep> {
+    fn find_steps(&self, catalog: &Catalog, originals: &[FileName]) -> Vec<ClockStep> {
         let Catalog { full_backups, logs, step_markers, .. } = catalog;
-        let names = full_backups.iter().chain(logs).chain(step_markers);
+        let names = full_backups.iter().chain(logs).chain(step_markers).chain(originals);
         let mut readings: Vec<ClockReading> = names.map(|name| self.reading_of(name)).collect();
-        let mut refuted_outages: BTreeSet<Index> =
+        let mut confirmed_steps: BTreeSet<Index> =
             step_markers.iter().map(|marker| marker.last.index).collect();
         for range in self.dates.ranges() {
             let Some(start) = &range.start else { continue };
@@ -137,7 +145,7 @@ impl Chronology {
             };
             readings.extend(start.previous_id.into_iter().chain([start.id]).filter_map(read_clock));
             if self.overtakes_names(range, start) {
-                refuted_outages.insert(start.id.index.previous());
+                confirmed_steps.insert(start.id.index.previous());
             }
         }
         // Between a gap and the next full backup, the archiver may not have known the date yet.
@@ -147,7 +155,7 @@ impl Chronology {
             windows.get(position).is_some_and(|window| window.indexes().contains(&last.index))
         });
         readings.sort_by_key(|reading| (reading.position(), reading.timestamp.wall));
-        ClockStep::find_all(&readings, &refuted_outages)
+        ClockStep::find_all(&readings, &confirmed_steps)
     }
 
     /// Whether the dates get ahead of the file names at the start of `range`. An older archiver

@@ -21,6 +21,9 @@ pub(super) const MAX_DATE_JITTER: Duration = Duration::from_secs(1);
 /// A leader that is suspended for longer can't be told from one whose clock is set forward.
 const MAX_LEADER_PAUSE: Duration = Duration::from_secs(5);
 
+/// How far a time that is computed from file names may differ from the log's date through rounding.
+const NAME_ROUNDING: Duration = Duration::from_millis(2);
+
 /// A time at which `last` was the cluster's latest entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ClockReading {
@@ -49,34 +52,33 @@ impl ClockReading {
 }
 
 impl ClockStep {
-    /// Returns the step between two consecutive readings. `is_outage_refuted` says that another
-    /// clock didn't jump forward with this one.
+    /// Returns the step between two consecutive readings. `is_confirmed` says that another
+    /// clock didn't jump with this one.
     pub(super) fn between(
         before: ClockReading,
         after: ClockReading,
-        is_outage_refuted: bool,
+        is_confirmed: bool,
     ) -> Option<ClockStep> {
         let jump = ClockStep { before, after, may_be_outage: false };
-        let is_dated = before.is_dated && after.is_dated;
-        let has_same_leader = is_dated && before.last.term == after.last.term;
+        let has_same_leader = jump.is_dated() && before.last.term == after.last.term;
         let is_step = jump.backward() > jump.tolerance()
-            || is_outage_refuted && jump.forward() > MAX_DATE_JITTER
+            || is_confirmed && jump.forward().max(jump.backward()) > MAX_DATE_JITTER
             || has_same_leader && jump.forward() > MAX_LEADER_PAUSE;
         is_step.then_some(jump)
     }
 
     /// Returns all steps between `readings`, which are sorted by position. A jump directly after one
-    /// of the entries in `refuted_outages` isn't an outage.
+    /// of the entries in `confirmed_steps` is neither an outage nor skew between archivers.
     pub(super) fn find_all(
         readings: &[ClockReading],
-        refuted_outages: &BTreeSet<Index>,
+        confirmed_steps: &BTreeSet<Index>,
     ) -> Vec<ClockStep> {
         let mut steps = Vec::new();
         let mut set_back_to = WallTime(u64::MAX);
         for (&before, &after) in readings.iter().zip(readings.iter().skip(1)).rev() {
-            let mut refuted = refuted_outages.range(before.last.index..after.last.index);
+            let mut confirmed = confirmed_steps.range(before.last.index..after.last.index);
             let jump = ClockStep { before, after, may_be_outage: true };
-            if let Some(step) = ClockStep::between(before, after, refuted.next().is_some()) {
+            if let Some(step) = ClockStep::between(before, after, confirmed.next().is_some()) {
                 if !step.backward().is_zero() {
                     set_back_to = set_back_to.min(step.earliest_after());
                 }
@@ -91,17 +93,17 @@ impl ClockStep {
 
     /// The latest time that the clock may have shown before the step.
     pub(super) fn latest_before(&self) -> WallTime {
-        if self.may_be_outage { self.earliest_after() } else { self.expected_time() }
+        if self.may_be_outage { self.earliest_after() } else { *self.repeated_times().end() }
     }
 
     /// The earliest time that the clock may have shown after the step.
     pub(super) fn earliest_after(&self) -> WallTime {
-        self.after.timestamp.wall.saturating_sub(self.log_time_between())
+        self.after.timestamp.wall.saturating_sub(self.log_time_between() + self.margin())
     }
 
     /// The times that the clock may have shown both before and after the step.
     pub(super) fn repeated_times(&self) -> RangeInclusive<WallTime> {
-        self.earliest_after()..=self.expected_time()
+        self.earliest_after()..=self.expected_time().saturating_add(self.margin())
     }
 
     /// Whether the step may have skipped or repeated `time`.
@@ -110,8 +112,17 @@ impl ClockStep {
             || self.repeated_times().contains(&time)
     }
 
+    pub(super) const fn is_dated(&self) -> bool {
+        self.before.is_dated && self.after.is_dated
+    }
+
+    /// Widens the repeated times, so that a reader without the dates offers none of them.
+    fn margin(&self) -> Duration {
+        if self.is_dated() || self.backward().is_zero() { Duration::ZERO } else { NAME_ROUNDING }
+    }
+
     const fn tolerance(&self) -> Duration {
-        if self.before.is_dated && self.after.is_dated { MAX_DATE_JITTER } else { MAX_CLOCK_SKEW }
+        if self.is_dated() { MAX_DATE_JITTER } else { MAX_CLOCK_SKEW }
     }
 
     /// Log time goes back if an idle cluster restarts, which counts as no time.
@@ -139,7 +150,7 @@ impl fmt::Display for ClockStep {
         write!(
             f,
             "the {} clock jumped {} from {} to {} after entry {}",
-            if before.is_dated && after.is_dated { "leader's" } else { "archiver's or leader's" },
+            if self.is_dated() { "leader's" } else { "archiver's or leader's" },
             if self.backward().is_zero() { "forward" } else { "back" },
             self.expected_time(),
             after.timestamp.wall,

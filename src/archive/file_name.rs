@@ -34,6 +34,8 @@ pub enum FileKind {
     /// An empty marker: the archiver is failing to store a full backup newer than the one at
     /// `last`.
     Overdue,
+    /// An empty marker: the full backup at `last` was damaged, and a later one has replaced it.
+    Replaced,
 }
 
 /// The parsed name of an archive file.
@@ -138,8 +140,14 @@ impl ClusterHash {
 }
 
 impl FileKind {
-    const ALL: [FileKind; 5] =
-        [FileKind::FullBackup, FileKind::Log, FileKind::Gap, FileKind::Horizon, FileKind::Overdue];
+    const ALL: [FileKind; 6] = [
+        FileKind::FullBackup,
+        FileKind::Log,
+        FileKind::Gap,
+        FileKind::Horizon,
+        FileKind::Overdue,
+        FileKind::Replaced,
+    ];
 
     const fn extension(self) -> &'static str {
         match self {
@@ -148,12 +156,15 @@ impl FileKind {
             FileKind::Gap => "gap",
             FileKind::Horizon => "horizon",
             FileKind::Overdue => "overdue",
+            FileKind::Replaced => "replaced",
         }
     }
 
     pub(super) const fn directory(self) -> &'static str {
         match self {
-            FileKind::FullBackup | FileKind::Horizon | FileKind::Overdue => FULL_BACKUP_DIR,
+            FileKind::FullBackup | FileKind::Horizon | FileKind::Overdue | FileKind::Replaced => {
+                FULL_BACKUP_DIR
+            }
             FileKind::Log | FileKind::Gap => LOG_DIR,
         }
     }
@@ -248,7 +259,7 @@ impl FileName {
     /// Whether the file is unneeded once the full backup at `horizon` is the oldest.
     pub fn has_expired(&self, horizon: Index) -> bool {
         match self.kind {
-            FileKind::FullBackup | FileKind::Horizon | FileKind::Overdue => {
+            FileKind::FullBackup | FileKind::Horizon | FileKind::Overdue | FileKind::Replaced => {
                 self.last.index < horizon
             }
             FileKind::Gap if self.is_step_marker() => self.last.index < horizon,

@@ -2,6 +2,7 @@
 //! *merged* files. These are unpacked here, so callers see only the originals.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io::ErrorKind;
 use std::mem;
 
 use bytes::Bytes;
@@ -149,6 +150,19 @@ impl<'a> LogFileReader<'a> {
             None => Ok(Err(FileError::deleted(name))),
         }
     }
+}
+
+/// Returns the names inside a merged file, or none if it is damaged or inaccessible.
+pub(super) fn read_original_names(
+    target: &ArchiveTarget,
+    name: &FileName,
+) -> Result<Vec<FileName>, ArchiveError> {
+    let content = match target.read(name) {
+        Err(error) if error.is_storage_error(ErrorKind::PermissionDenied) => return Ok(Vec::new()),
+        result => result?.unwrap_or_default(),
+    };
+    let originals = decode_merged(name, &content)?.map(|file| file.originals).unwrap_or_default();
+    Ok(originals.into_iter().map(|(name, _)| name).collect())
 }
 
 /// Splits off as many leading files as may be read in parallel.

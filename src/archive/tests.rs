@@ -151,6 +151,31 @@ fn log_without_dates_rejects_times_that_the_archiver_clock_repeats() {
 }
 
 #[test]
+fn times_before_a_step_inside_an_undated_merged_file_can_be_restored() {
+    let logs = build_logs(|index| if (290..=300).contains(&index) { 120 } else { 0 }, None, 0);
+    assert_restores(&logs, &[(100, Some(100)), (289, Some(289)), (350, None)]);
+}
+
+#[test]
+fn names_and_step_marker_offer_no_time_that_a_small_step_repeats() {
+    let skew: Skew = |index| if index >= 100 { -4 } else { 0 };
+    let logs = build_logs(skew, Some(skew), 0);
+    let archive = TestArchive::new(&logs, 1);
+    let mut catalog = Catalog::read(&archive.timelines[0].target).unwrap();
+    let timestamp = DualTimestamp { wall: at(100), log_ms: 100_000 };
+    let marker = FileName { kind: FileKind::Gap, after: Index(99), timestamp, ..logs[98].0 };
+    catalog.step_markers.push(marker);
+    let by_names = chronology::Chronology::new(&catalog, log_dates::LogDates::default(), &[]);
+    let periods = by_names.periods(&catalog);
+    assert_eq!(periods.len(), 2);
+    for (from, until) in periods.iter().map(|period| period.times.unwrap()) {
+        assert!(!(from..=until).contains(&at(98)));
+        archive.restore(RestorePoint::Time(from)).unwrap();
+        archive.restore(RestorePoint::Time(until)).unwrap();
+    }
+}
+
+#[test]
 fn step_of_leader_clock_gives_true_state_or_rejection() {
     let cases = [
         (BRIEFLY_AHEAD, [(20, Some(20)), (37, None), (315, Some(315))]),

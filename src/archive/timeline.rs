@@ -6,7 +6,7 @@ use super::catalog::Catalog;
 use super::chronology::{Chronology, LocatedPoint, RestorablePeriod};
 use super::error::ArchiveError;
 use super::log_dates::LogDates;
-use super::reader::Decrypt;
+use super::reader::{Decrypt, read_original_names};
 use super::target::ArchiveTarget;
 use super::timestamp::RestorePoint;
 
@@ -24,7 +24,7 @@ impl Timeline {
         for target in archive.list_timelines()? {
             let catalog = Catalog::read(&target)?;
             if !catalog.full_backups.is_empty() || !catalog.logs.is_empty() {
-                let chronology = Chronology::new(&catalog, LogDates::default());
+                let chronology = Chronology::new(&catalog, LogDates::default(), &[]);
                 timelines.push(Timeline { target, catalog, chronology });
             }
         }
@@ -37,7 +37,17 @@ impl Timeline {
     /// Reads the log's dates. Until then, all times come from file names.
     pub fn read_dates(&mut self, decryptor: &dyn Decrypt) -> Result<(), ArchiveError> {
         let dates = LogDates::read(&self.target, decryptor, &self.catalog.logs)?;
-        self.chronology = Chronology::new(&self.catalog, dates);
+        let mut chronology = Chronology::new(&self.catalog, dates, &[]);
+        let mut originals = Vec::new();
+        for name in &self.catalog.logs {
+            if name.tag.is_merged() && chronology.touches_undated_step(name) {
+                originals.extend(read_original_names(&self.target, name)?);
+            }
+        }
+        if !originals.is_empty() {
+            chronology = Chronology::new(&self.catalog, chronology.dates, &originals);
+        }
+        self.chronology = chronology;
         Ok(())
     }
 

@@ -7,6 +7,7 @@
 //! starts whenever all nodes are rolled back. Setting `needs_tail_refresh` makes the archiver look
 //! for the end of the archive again.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use raft_model::log_target;
@@ -79,7 +80,7 @@ pub(super) fn refresh(archiver: &Archiver) -> Result<(), ArchiveError> {
     Ok(())
 }
 
-/// Records the result, deletes the damaged log files that have been replaced, and saves the sizes.
+/// Records the result, deletes the damaged files that have been replaced, and saves the sizes.
 fn finish_audit(archiver: &Archiver, target: &ArchiveTarget, listing: &AuditListing) {
     record_audit(archiver, target, listing.audit);
     archiver.lock_sizes().retain_listed(&listing.files, listing.audit.started_at);
@@ -96,7 +97,35 @@ fn finish_audit(archiver: &Archiver, target: &ArchiveTarget, listing: &AuditList
             archiver.update_state(target, |state| state.require_backup_from(name.last.index));
         }
     }
+    delete_replaced_backups(archiver, target, listing);
     file_sizes::save(archiver);
+}
+
+/// Deletes the damaged full backups for which this archiver has required a new one, once that is
+/// stored. One that this user merely can't read may be intact, so it stays.
+fn delete_replaced_backups(archiver: &Archiver, target: &ArchiveTarget, listing: &AuditListing) {
+    let state = archiver.state();
+    let backup = state.usable_backup().filter(|backup| listing.audit.full_backup == Some(*backup));
+    let Some((first, backup)) = state.damaged_backup_index.zip(backup) else { return };
+    let is_replaced = |file: &&ListedFile| {
+        file.name.kind == FileKind::FullBackup
+            && (first..backup.last.index).contains(&file.name.last.index)
+            && file.bytes.is_some()
+            && archiver.lock_sizes().find_damage(file).is_some()
+    };
+    for ListedFile { name, .. } in listing.files.iter().filter(is_replaced) {
+        // Log files refer to the backup, so without the marker it would be reported as missing.
+        let marker_result = archiver.store_marker(target, FileKind::Replaced, name);
+        if let Err(error) = marker_result.and_then(|()| target.delete(&[*name])) {
+            log::warn!(target: log_target::ARCHIVE,
+                "{error}; so `raft-ctl backup verify` still reports the damaged full backup"
+            );
+            if !error.is_storage_error(ErrorKind::PermissionDenied) {
+                return;
+            }
+        }
+    }
+    archiver.update_state(target, |state| state.damaged_backup_index = None);
 }
 
 fn record_audit(archiver: &Archiver, target: &ArchiveTarget, audit: AuditResult) {
@@ -138,6 +167,7 @@ fn list_with_retry(
         if name.kind == FileKind::FullBackup {
             archiver.update_state(target, |state| {
                 state.had_full_backup = true;
+                state.damaged_backup_index.get_or_insert(name.last.index);
                 state.require_backup_from(name.last.index);
             });
         }

@@ -57,12 +57,14 @@ pub(super) fn current_date(archiver: &Archiver, source: &LogSource) -> DualTimes
 /// Returns the latest date that the log head can have, unless a clock was stepped.
 fn expected_date(archiver: &Archiver, source: &LogSource) -> DualTimestamp {
     let own_time = source.head.timestamp;
-    let Some((seen_at, date)) = archiver.state().last_date else { return own_time };
+    let state = archiver.state();
+    let Some((seen_at, date)) = state.last_date.or(state.inherited_date) else { return own_time };
     DualTimestamp { wall: date.saturating_add(source.head_read.end.since(seen_at)), ..own_time }
 }
 
 /// Remembers the date of the log head, and warns if the archiver's clock differs from it. A date that
-/// is only inherited replaces no earlier one, since log time may have paused in the meantime.
+/// is only inherited may be wrong, so it is kept separately. It replaces no earlier one, since log
+/// time may have paused in the meantime.
 pub(super) fn record_head_date(
     archiver: &Archiver,
     source: &LogSource,
@@ -70,7 +72,11 @@ pub(super) fn record_head_date(
     is_inherited: bool,
 ) {
     let mut state = archiver.lock_state();
-    if !source.head.has_dates || is_inherited && state.last_date.is_some() {
+    if !source.head.has_dates {
+        return;
+    }
+    if is_inherited {
+        state.inherited_date.get_or_insert((source.head_read.start, date.wall));
         return;
     }
     state.last_date = Some((source.head_read.start, date.wall));
@@ -107,7 +113,18 @@ pub(super) fn mark_clock_step(
     let before = ClockReading { last, timestamp: previous.timestamp, is_dated: true };
     let after = ClockReading { last: first.id(), timestamp: old_time.dated_by(offset), ..before };
     let expected = expected_date(archiver, source);
-    let is_ahead = expected.dated_by(offset).wall.since(expected.wall) > MAX_DATE_JITTER;
+    let (date, own_time) = (expected.dated_by(offset).wall, source.head.timestamp.wall);
+    let is_ahead = if archiver.state().last_date.is_some() {
+        date.since(expected.wall) > MAX_DATE_JITTER
+    } else {
+        // Either the previous name or this host's clock may be wrong, so both must disagree.
+        let is_name_wrong = date.abs_diff(own_time) <= MAX_CLOCK_SKEW
+            && old_time.wall.since(after.timestamp.wall) > MAX_CLOCK_SKEW;
+        if is_name_wrong && last.term != first.id().term {
+            return Ok(());
+        }
+        date.since(expected.wall.max(own_time)) > MAX_CLOCK_SKEW
+    };
     let Some(step) = ClockStep::between(before, after, is_ahead) else { return Ok(()) };
     log::warn!(target: log_target::ARCHIVE,
         "{step}. Times that it skipped or repeats can't be restored; indexes can"

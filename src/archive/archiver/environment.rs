@@ -8,7 +8,10 @@ use raft_model::{Index, LogId, LogTime, SnapshotId, Time};
 use raft_state::machine::checkpoint::CheckpointReport;
 use raft_wire::{ArchiverStatus, LogPage, LogRequest, RetainedSnapshot};
 
-use crate::{ArchiveError, ClusterHash, DualTimestamp, Upload, WallTime};
+use crate::{
+    ArchiveError, ArchiveTarget, ClusterHash, DualTimestamp, FileName, FileReadResult, Upload,
+    WallTime,
+};
 
 /// Receives the next bytes of a file.
 pub type ByteSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), ArchiveError>;
@@ -29,6 +32,9 @@ pub trait ArchiverIo: Send + Sync {
 
     /// Downloads a snapshot file, and passes its bytes to `write`.
     fn copy_snapshot(&self, id: SnapshotId, write: ByteSink<'_>) -> Result<(), ArchiveError>;
+
+    /// Reads an unencrypted full backup from the target, and verifies its content.
+    fn verify_full_backup(&self, target: &ArchiveTarget, name: &FileName) -> FileReadResult<()>;
 
     /// Sends the status to all nodes. `status` is evaluated at the time of sending.
     fn report_status(&self, status: &(dyn Fn() -> ArchiverStatus + Sync));
@@ -76,8 +82,7 @@ pub enum ArchiverEvent {
         index: Index,
         bytes: u64,
     },
-    /// These entries were compacted before they were archived, were skipped in a recovery, or
-    /// didn't fit on the target (the backup storage).
+    /// These entries were compacted before they were archived, or were skipped in a recovery.
     Gap {
         first: Index,
         last: Index,

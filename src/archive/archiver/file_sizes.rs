@@ -158,7 +158,7 @@ fn min_bytes(name: &FileName) -> u64 {
             .saturating_mul(ENTRY_HEADER_BYTES as u64)
             .saturating_add((MIN_OVERHEAD_BYTES + name.path().len()) as u64),
         FileKind::FullBackup => 1,
-        FileKind::Gap | FileKind::Horizon | FileKind::Overdue => return 0,
+        FileKind::Gap | FileKind::Horizon | FileKind::Overdue | FileKind::Replaced => return 0,
     };
     plaintext_bytes.saturating_add(if name.is_encrypted() { MIN_ENCRYPTION_BYTES } else { 0 })
 }

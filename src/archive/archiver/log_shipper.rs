@@ -10,14 +10,14 @@
 use std::mem;
 use std::time::Duration;
 
-use raft_model::{Index, Time};
+use raft_model::{Index, Time, log_target};
 
+use super::Archiver;
 use super::copier::LogCopier;
 use super::environment::{ArchiverEvent, LogHead};
 use super::source::{EntryLookup, LogSource};
 use super::state::ArchiverState;
 use super::tail::ArchiveTail;
-use super::{Archiver, retention};
 use crate::file_name::EntryFingerprint;
 use crate::log_file::TARGET_FILE_BYTES;
 use crate::{ArchiveError, FileName};
@@ -94,14 +94,17 @@ impl LogShipper {
         let mut copier = LogCopier { archiver, target, source };
         let stored_bytes = match continuity {
             LogContinuity::Contiguous(last_file, _) if last_file.last != head.last => {
-                write_or_reclaim(&mut copier, |copier| copier.catch_up(last_file))?
+                copier.catch_up(last_file).inspect_err(|error| report_if_full(archiver, error))?
             }
             LogContinuity::Contiguous(last_file, fingerprint) if needs_idle_file => {
                 copier.store_idle_file(last_file, fingerprint)?
             }
             LogContinuity::Contiguous(..) => 0,
             LogContinuity::Detached(last_file) => {
-                write_or_reclaim(&mut copier, |copier| copier.skip_to_head(last_file).map(|()| 0))?
+                copier
+                    .skip_to_head(last_file)
+                    .inspect_err(|error| report_if_full(archiver, error))?;
+                0
             }
             // A rollback is certain only if it is seen in two consecutive rounds, and the leader
             // has a quorum.
@@ -111,7 +114,7 @@ impl LogShipper {
             LogContinuity::Diverged(_) if was_suspected => return Err(ArchiveError::NoLeader),
             LogContinuity::Diverged(_) => return Ok(BUSY_INTERVAL),
         };
-        archiver.lock_state().target_full_since = None;
+        archiver.lock_state().is_target_full = false;
         if stored_bytes > 0 {
             self.last_stored_at = Some(started_at);
         }
@@ -183,16 +186,15 @@ fn check_continuity(
     })
 }
 
-/// Runs `write`. If the target is full, tries to free space for the next round.
-fn write_or_reclaim(
-    copier: &mut LogCopier<'_>,
-    write: impl FnOnce(&mut LogCopier<'_>) -> Result<usize, ArchiveError>,
-) -> Result<usize, ArchiveError> {
-    let result = write(copier);
-    if result.as_ref().is_err_and(ArchiveError::is_storage_full) {
-        retention::reclaim_space(copier)?;
+/// Raises the alarm if `error` says that the target is full.
+fn report_if_full(archiver: &Archiver, error: &ArchiveError) {
+    if error.is_storage_full() {
+        archiver.lock_state().is_target_full = true;
+        log::warn!(target: log_target::ARCHIVE,
+            "{} is full: add space. A lower --keep frees only files before the newest full backup",
+            archiver.archive
+        );
     }
-    result
 }
 
 /// Starts a new timeline after a rollback. Returns the delay until its first round.

@@ -179,15 +179,18 @@ fn split_into_runs(names: &[FileName]) -> Vec<Vec<FileName>> {
     runs
 }
 
-/// Returns the files whose timestamp is before their predecessor's. Readers need them to detect
-/// where a clock was set back.
+/// Returns the files whose timestamp has jumped from their predecessor's. Readers need them to detect
+/// where a clock was stepped.
 fn files_after_clock_steps(names: &[FileName]) -> Vec<&FileName> {
-    let is_set_back = |(earlier, later): &(&FileName, &FileName)| {
+    let has_jumped = |(earlier, later): &(&FileName, &FileName)| {
         let step_back = earlier.timestamp.wall.since(later.timestamp.wall);
-        earlier.last.index <= later.after && step_back > MAX_CLOCK_SKEW
+        let elapsed = later.timestamp.log_time_since(earlier.timestamp);
+        let step_forward =
+            later.timestamp.wall.since(earlier.timestamp.wall).saturating_sub(elapsed);
+        earlier.last.index <= later.after && step_back.max(step_forward) > MAX_CLOCK_SKEW
     };
     let pairs = names.iter().zip(names.iter().skip(1));
-    pairs.filter(is_set_back).map(|(_, later)| later).collect()
+    pairs.filter(has_jumped).map(|(_, later)| later).collect()
 }
 
 fn is_small(name: &FileName) -> bool {
@@ -271,5 +274,8 @@ mod tests {
             [2, 1, 2]
         );
         assert_eq!(runs_around(&[log_file(2, 3, 10)], 11), [2, 2]);
+        let mut set_forward = log_file(2, 3, 172);
+        set_forward.timestamp.log_ms = 52_000;
+        assert_eq!(runs_around(&[set_forward], 173), [2, 2]);
     }
 }

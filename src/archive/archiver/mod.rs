@@ -24,7 +24,7 @@ mod source;
 mod state;
 mod tail;
 
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -255,13 +255,28 @@ impl Archiver {
         self.store_file(target, &marker, |_| Ok(()))
     }
 
-    /// Lists this cluster's files in a directory.
+    /// Lists this cluster's files in a directory. Skips an unreadable hour before the newest full
+    /// backup, since the current state doesn't depend on it.
     fn list_files(
         &self,
         target: &ArchiveTarget,
         directory: &str,
     ) -> Result<Vec<ListedFile>, ArchiveError> {
-        let mut files = target.list_with_sizes(directory)?;
+        let mut files = match target.list_with_sizes(directory) {
+            Err(error) if error.is_storage_error(ErrorKind::PermissionDenied) => {
+                let names = names_of(&self.list_backup_files(target)?);
+                let newest = names.iter().rfind(|name| name.kind == FileKind::FullBackup);
+                let first_hour = newest.map(|backup| hour_directory(backup.timestamp.wall));
+                if first_hour.is_none_or(|hour| directory >= hour.as_str()) {
+                    return Err(error);
+                }
+                log::warn!(target: log_target::ARCHIVE,
+                    "{error}; skipping it, since it is older than the newest full backup"
+                );
+                Vec::new()
+            }
+            result => result?,
+        };
         files.retain(|file| file.name.cluster_hash == self.cluster_hash);
         Ok(files)
     }

@@ -4,29 +4,25 @@
 //! backup storage.
 //!
 //! A file must have expired by the archiver's clock, by the log's dates, and by log time. The full
-//! backup at the horizon must be intact, so that the remaining files can be restored.
+//! backup at the horizon must have its full size. If it is the only one that remains, it must also
+//! pass verification.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use raft_model::{Index, log_target};
 
-use super::copier::LogCopier;
 use super::environment::ArchiverEvent;
 use super::source::LogSource;
-use super::{Archiver, REPORT_INTERVAL, dating, file_sizes, names_of};
+use super::{Archiver, dating, file_sizes, names_of};
 use crate::file_name::hour_directory;
 use crate::{
-    ArchiveError, ArchiveTarget, Catalog, DualTimestamp, FULL_BACKUP_DIR, FileKind, FileName,
+    ArchiveError, ArchiveTarget, DualTimestamp, FIRST_TIMELINE, FULL_BACKUP_DIR, FileErrorKind,
+    FileKind, FileName,
 };
 
 /// The delay between passes is the retention period, clamped to these bounds.
 const MIN_PASS_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_PASS_INTERVAL: Duration = Duration::from_secs(600);
-
-/// Health checks fail for `min(MAX_WARNING_TIME, retention period)` before the newest entries are
-/// discarded.
-const MAX_WARNING_TIME: Duration = Duration::from_secs(3600);
 
 /// Runs one retention pass. Returns the delay until the next call.
 pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
@@ -44,84 +40,71 @@ fn retention_cutoff(archiver: &Archiver, source: &LogSource) -> DualTimestamp {
     DualTimestamp { wall, ..own_time }.saturating_sub(archiver.config.retention_period)
 }
 
-/// Lists the full backups that aren't damaged, and all markers beside them.
-fn list_intact_backups(
+/// Returns the full backup to which the horizon may move: `candidate`, unless the archive would
+/// then depend on a single unverified one.
+fn select_horizon<'a>(
     archiver: &Archiver,
     target: &ArchiveTarget,
-) -> Result<Vec<FileName>, ArchiveError> {
-    let files = archiver.list_backup_files(target)?;
-    file_sizes::learn(archiver, target, &files);
-    Ok(archiver.intact_names(&files))
+    backup_files: &'a [FileName],
+    candidate: &'a FileName,
+) -> Option<&'a FileName> {
+    let index = candidate.last.index;
+    let backups = || backup_files.iter().filter(|name| name.kind == FileKind::FullBackup);
+    let previous = backups().rfind(|name| name.last.index < index);
+    let is_first = previous.is_none() && target.timeline() == FIRST_TIMELINE;
+    let has_later = backups().any(|name| name.last.index > index);
+    if is_first || has_later || is_horizon_marked(backup_files, index) {
+        return Some(candidate);
+    }
+    if candidate.is_encrypted() {
+        return previous;
+    }
+    match archiver.io.verify_full_backup(target, candidate) {
+        Ok(Ok(())) => Some(candidate),
+        Ok(Err(error)) => {
+            log::warn!(target: log_target::ARCHIVE, "{error}; so the earlier files are kept");
+            if error.kind != FileErrorKind::Missing {
+                archiver.lock_sizes().record_corrupt(candidate, archiver.io.now());
+            }
+            None
+        }
+        Err(error) => {
+            log::warn!(target: log_target::ARCHIVE,
+                "{error}; so the newest full backup isn't verified, and the previous one is kept"
+            );
+            previous
+        }
+    }
 }
 
-/// Raises the alarm for a full target, and tries to free space. Entries normally expire only
-/// through a later full backup, which a full target can't accept. So once all entries after the
-/// newest full backup are older than the retention period, they are deleted to make space for the
-/// next full backup.
-pub(super) fn reclaim_space(copier: &mut LogCopier<'_>) -> Result<(), ArchiveError> {
-    let (archiver, target) = (copier.archiver, &copier.target.clone());
-    let retention_period = archiver.config.retention_period;
-    let now = archiver.io.now();
-    let full_since = *archiver.lock_state().target_full_since.get_or_insert(now);
-    let cutoff = retention_cutoff(archiver, &copier.source);
-    let has_expired = |name: &FileName| name.timestamp.is_certainly_before(cutoff);
-    if !archiver.state().last_file.as_ref().is_some_and(has_expired) {
-        log::warn!(target: log_target::ARCHIVE,
-            "{target} is full of files that are still kept: add space, or lower the archiver's --keep"
-        );
-        return Ok(());
-    }
-    let has_warned_long_enough =
-        now.since(full_since) > retention_period.min(MAX_WARNING_TIME) + REPORT_INTERVAL;
-    if !has_warned_long_enough || delete_expired(archiver, target, cutoff)? > 0 {
-        return Ok(());
-    }
-    let Some(backup) =
-        Catalog::from_names(list_intact_backups(archiver, target)?).full_backups.pop()
-    else {
-        return Ok(());
-    };
-    let mut later_logs = names_of(&archiver.list_logs(target, None, backup.last.index)?);
-    later_logs.retain(|name| name.after >= backup.last.index);
-    if !later_logs.iter().any(FileName::has_entries) || !later_logs.iter().all(has_expired) {
-        return Ok(());
-    }
-    archiver.lock_state().require_backup_from(backup.last.index.next());
-    later_logs.sort_by_key(|name| Reverse(name.sort_key()));
-    // Until the gap is recorded, the newest file keeps readers from mistaking the full backup for
-    // the newest state.
-    let (newest, older) = later_logs.split_at(1);
-    target.delete(older)?;
-    copier.skip_to_head(Some(backup))?;
-    target.delete(newest)?;
-    archiver.io.emit_event(ArchiverEvent::Expired {
-        files: later_logs.len() as u64,
-        oldest: backup.timestamp.wall,
-    });
-    Ok(())
+fn is_horizon_marked(backup_files: &[FileName], horizon: Index) -> bool {
+    backup_files.iter().any(|name| name.kind == FileKind::Horizon && name.last.index >= horizon)
 }
 
-/// Deletes the files that no restore to `cutoff` or later needs. Returns how many were deleted.
+/// Deletes the files that no restore to `cutoff` or later needs.
 fn delete_expired(
     archiver: &Archiver,
     target: &ArchiveTarget,
     cutoff: DualTimestamp,
-) -> Result<u64, ArchiveError> {
-    let backup_files = list_intact_backups(archiver, target)?;
-    let Some(oldest_backup) = oldest_needed_backup(&backup_files, cutoff) else { return Ok(0) };
+) -> Result<(), ArchiveError> {
+    let listed = archiver.list_backup_files(target)?;
+    file_sizes::learn(archiver, target, &listed);
+    let backup_files = archiver.intact_names(&listed);
+    let Some(candidate) = oldest_needed_backup(&backup_files, cutoff) else { return Ok(()) };
+    let Some(oldest_backup) = select_horizon(archiver, target, &backup_files, candidate) else {
+        return Ok(());
+    };
     let horizon = oldest_backup.last.index;
     // Store the horizon marker first, so that readers don't report the deleted files as missing.
-    let is_marked = backup_files
-        .iter()
-        .any(|name| name.kind == FileKind::Horizon && name.last.index >= horizon);
-    let marker_result = if is_marked {
+    let marker_result = if is_horizon_marked(&backup_files, horizon) {
         Ok(())
     } else {
         archiver.store_marker(target, FileKind::Horizon, oldest_backup)
     };
     // Keep an idle cluster's recent log files: they show how long its state stayed unchanged.
     let should_delete = |name: &FileName| {
-        name.has_expired(horizon)
+        let is_idle_file = name.kind == FileKind::Log && !name.has_entries();
+        name.has_expired(if is_idle_file { candidate.last.index } else { horizon })
             && (name.kind != FileKind::Log || name.timestamp.is_certainly_before(cutoff))
     };
     let mut deleted_count = delete_where(archiver, target, cutoff, should_delete)?;
@@ -140,7 +123,7 @@ fn delete_expired(
     if deleted_count > 0 {
         marker_result?;
     }
-    Ok(deleted_count)
+    Ok(())
 }
 
 /// Deletes an earlier timeline (the files from before a rollback of all nodes). It ended before the

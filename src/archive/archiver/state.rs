@@ -31,13 +31,17 @@ pub(super) struct ArchiverState {
     pub(super) are_backups_failing: bool,
     /// The time of the last failure or alarm. Cleared once the recovery has been reported.
     pub(super) last_failure_at: Option<Time>,
-    /// Since when the target (the backup storage) has had no free space for new entries.
-    pub(super) target_full_since: Option<Time>,
+    /// Whether the target (the backup storage) has no free space for new entries.
+    pub(super) is_target_full: bool,
+    /// The index of the first damaged full backup that is being replaced.
+    pub(super) damaged_backup_index: Option<Index>,
     /// When the archive last had all committed entries: on the monotonic clock, and as wall and log
     /// time.
     pub(super) complete_at: Option<(Time, DualTimestamp)>,
     /// A reading of the monotonic clock, and the log's date at that time.
     pub(super) last_date: Option<(Time, WallTime)>,
+    /// Like `last_date`, but from a file name, which may have an older archiver's wrong clock.
+    pub(super) inherited_date: Option<(Time, WallTime)>,
     /// Whether the archiver has warned that its wall clock differs from the log's dates.
     pub(super) do_clocks_differ: bool,
 }
@@ -123,7 +127,7 @@ impl ArchiverState {
     }
 
     pub(super) fn status(&self, config: &ArchiverConfig, now: Time) -> ArchiverStatus {
-        let is_restorable = self.usable_backup().is_some() && self.target_full_since.is_none();
+        let is_restorable = self.usable_backup().is_some() && !self.is_target_full;
         let complete_at = self.complete_at.filter(|_| is_restorable);
         ArchiverStatus {
             archiver: config.id,

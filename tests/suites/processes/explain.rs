@@ -269,6 +269,7 @@ fn explains_lost_majority_during_and_after_outage() {
 /// `ahead` exists in the working directory.
 const FAKE_CLOCK_SOURCE: &str = r#"
 #define _GNU_SOURCE
+#include <stdlib.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -276,7 +277,7 @@ const FAKE_CLOCK_SOURCE: &str = r#"
 int clock_gettime(clockid_t clock, struct timespec *time) {
     int result = syscall(SYS_clock_gettime, clock, time);
     if (clock == CLOCK_REALTIME && access("ahead", F_OK) == 0)
-        time->tv_sec += 3600;
+        time->tv_sec += getenv("AHEAD_SECONDS") ? atoi(getenv("AHEAD_SECONDS")) : 3600;
     return result;
 }
 "#;

@@ -70,7 +70,7 @@ fn archive_reported_as_healthy_can_be_restored() {
     let overrides =
         ScenarioOverrides { faults: Some(vec![Fault::Archives]), ..ScenarioOverrides::default() };
     let run_seed = |seed| run(&Scenario::generate(seed, &overrides), false);
-    let reports = Vec::from_iter((0..10).chain(FULL_TARGET_SEEDS).map(run_seed));
+    let reports = Vec::from_iter((0..11).chain(FULL_TARGET_SEEDS).map(run_seed));
     for RunReport { seed, violation, .. } in &reports {
         assert_eq!(*violation, None, "raft-sim replay --seed {seed} --faults archives");
     }

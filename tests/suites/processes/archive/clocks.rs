@@ -1,4 +1,4 @@
-//! Tests of point-in-time recovery while the archiver's or the leader's clock is an hour ahead.
+//! Tests of point-in-time recovery while the archiver's or the leader's clock is wrong.
 
 use std::fs;
 use std::time::{Duration, SystemTime};
@@ -60,6 +60,8 @@ fn wrong_archiver_clock_affects_neither_restores_nor_retention() {
     let during = put_and_get_time(&cluster, &archive, "b");
     drop(archiver);
     let archiver = skewed.start_archiver(&cluster, options);
+    // The archiver compares its clock with the date in a checkpoint.
+    cluster.ctl("snapshot trigger");
     archive.put_and_wait(&cluster, "b");
     set_clock_ahead(&cluster, false);
     let after = put_and_get_time(&cluster, &archive, "c");
@@ -116,4 +118,73 @@ fn new_leader_whose_clock_is_ahead_is_not_mistaken_for_an_outage() {
     let until = put_and_get_time(&cluster, &archive, "b");
     assert_time_is_rejected(&cluster, &archive, &until);
     archiver.wait_for_output("clock jumped forward");
+}
+
+#[test]
+fn outage_is_no_step_for_a_restarted_archiver_whose_clock_is_slightly_behind() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let archive = Archive::local().with_short_interval();
+    let skewed = Archive::local()
+        .with_env("LD_PRELOAD", &build_fake_clock(cluster.directory()).to_string_lossy())
+        .with_env("AHEAD_SECONDS", "-3");
+    set_clock_ahead(&cluster, true);
+    let archiver = archive.start_archiver(&cluster, "");
+    archive.put_and_wait(&cluster, "a");
+    drop(archiver);
+    cluster.node(1).shut_down();
+    let stopped_at = SystemTime::now();
+    wait_until("a long outage", || stopped_at.elapsed().unwrap() > Duration::from_secs(2));
+    cluster.start_all();
+    cluster.client().put_until_acked("b", "value");
+    let _archiver = skewed.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
+    let until = format!("--until {}", format_time(stopped_at + Duration::from_secs(1)));
+    assert_eq!(archive.exported_keys(&cluster, &until), ["a"]);
+}
+
+#[test]
+fn wrong_time_in_an_older_archivers_file_name_is_not_taken_for_a_date() {
+    for skew_ms in [-7_200_000, 7_200_000] {
+        let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+        let archive = Archive::local().with_short_interval();
+        let archiver = archive.start_archiver(&cluster, "");
+        archive.wait_until_caught_up(&cluster);
+        drop(archiver);
+        let target = cluster.directory().join("archive");
+        fs::remove_dir_all(target.join("log")).unwrap();
+        let backup = find_files(&target, ".snap").remove(0);
+        let name = backup.file_name().unwrap().to_str().unwrap();
+        let wall = name.split('-').nth(3).unwrap();
+        let skewed = (wall.parse::<i64>().unwrap() + skew_ms).to_string();
+        fs::rename(&backup, backup.with_file_name(name.replacen(wall, &skewed, 1))).unwrap();
+
+        let archiver = archive.start_archiver(&cluster, "");
+        archive.put_and_wait(&cluster, "a");
+        cluster.node(1).shut_down();
+        cluster.start_all();
+        archive.put_and_wait(&cluster, "b");
+        assert!(!archiver.output().contains("clock"), "{}", archiver.output());
+        assert_eq!(find_files(&target, ".gap").len(), 0);
+    }
+}
+
+#[test]
+fn period_without_unambiguous_times_is_listed_under_its_own_key() {
+    let cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    // The clock runs from second 100 to 200 twice.
+    for (directory, after, fields, extension) in [
+        ("bases", 1, "1-1-100000-100000", "snap"),
+        ("log/1970-01-01T00", 1, "2-1-200000-200000", "log"),
+        ("log/1970-01-01T00", 2, "3-1-100000-200000", "log"),
+        ("log/1970-01-01T00", 3, "4-1-200000-300000", "log"),
+    ] {
+        let directory = cluster.directory().join("archive").join(directory);
+        fs::create_dir_all(&directory).unwrap();
+        let name = format!("{after:019}-{fields}-0000000000000001-00000000.{extension}");
+        fs::write(directory.join(name), "").unwrap();
+    }
+    assert_contains(
+        &Archive::local().run(&cluster, "ls --json").expect_code(0),
+        &[r#""periods":[],"index_periods":[{"first_index":1,"last_index":4,"#],
+    );
 }

@@ -3,14 +3,16 @@
 //! finds a problem.
 
 use std::fs;
-use std::time::SystemTime;
+use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, TestVolume, assert_contains, assert_healthy, find_in_file, flip_file_bit,
-    wait_until,
+    run, wait_until,
 };
 use rustix::process::Signal;
 
+use super::point_in_time::wait_for_log_time;
 use super::s3::mock::{Fault, MockS3, Operation};
 use super::{
     Archive, FIRST_REPORT_MESSAGE, compact_log, format_time, json_u64, log_file_containing,
@@ -207,7 +209,7 @@ fn archiver_exits_on_expired_token() {
 
 #[test]
 #[ignore = "needs root"]
-fn full_target_with_one_backup_is_freed_as_far_as_retention_allows() {
+fn full_target_keeps_its_last_chain_until_space_is_added() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let _volume = TestVolume::mount_tmpfs(&cluster.directory().join("archive"), 8);
     let archive = Archive::local().with_short_interval();
@@ -220,7 +222,14 @@ fn full_target_with_one_backup_is_freed_as_far_as_retention_allows() {
     archiver.kill();
     assert_eq!(archive.exported_keys(&cluster, "kept"), ["kept"]);
 
-    let _archiver = archive.start_archiver(&cluster, "--keep 1s");
+    let mut archiver = archive.start_archiver(&cluster, "--keep 1s");
+    archiver.wait_for_output("add space");
+    // All archived entries expire several times over.
+    wait_for_log_time(&cluster, Duration::from_secs(6));
+    wait_for_alarm(&cluster, "archive_broken");
+    assert_eq!(archive.exported_keys(&cluster, "kept"), ["kept"]);
+    let directory = cluster.directory().join("archive");
+    run(Command::new("mount").args(["-o", "remount,size=64m"]).arg(directory)).expect_code(0);
     archive.put_and_wait(&cluster, "new");
     assert_eq!(archive.exported_keys(&cluster, ""), ["kept", "large-0", "new"]);
     archive.run(&cluster, "verify").expect_code(0);

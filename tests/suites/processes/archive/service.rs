@@ -2,11 +2,13 @@
 
 use std::fs::{self, Permissions};
 use std::io::Write;
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_healthy, run, wait_until};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, assert_contains, assert_healthy, run, wait_until,
+};
 use rustix::fs::{Mode, OFlags};
 
 use super::s3::mock::{Fault, MockS3};
@@ -43,8 +45,13 @@ fn root_leaves_no_files_that_the_service_cannot_read() {
     archive.run(&cluster, "base").expect_code(0);
     assert_eq!(run(Command::new("find").arg(&target).args(["-uid", "0"])).expect_code(0), "");
 
-    // The files that an older version has left are replaced.
+    // What an older version has left is skipped or replaced.
+    let old_hour = target.join("log/2001-01-01T01");
+    fs::create_dir(&old_hour).unwrap();
+    fs::set_permissions(&old_hour, Permissions::from_mode(0o750)).unwrap();
     let mut archiver = start_service();
+    archiver.wait_for_outputs(&["skipping it", "continuing after"]);
+    fs::remove_dir(old_hour).unwrap();
     archive.put_and_wait(&cluster, "second");
     let log_file = log_file_containing(&cluster, "second");
     chown(&log_file, Some(0), Some(0)).unwrap();
@@ -54,6 +61,26 @@ fn root_leaves_no_files_that_the_service_cannot_read() {
     archiver.wait_for_output("stored a full backup");
     assert_healthy(&cluster);
     assert!(run(&mut as_service("export")).expect_code(0).contains("second"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn root_writes_nothing_where_the_archive_owner_cannot() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let outside = cluster.directory().join("outside");
+    fs::create_dir(&outside).unwrap();
+    fs::set_permissions(&outside, Permissions::from_mode(0o755)).unwrap();
+    for link in ["bases", "log", "unfinished"] {
+        let archive = Archive { target: format!("linked-{link}"), ..Archive::local() };
+        let target = cluster.directory().join(&archive.target);
+        fs::create_dir(&target).unwrap();
+        chown(&target, Some(SERVICE_USER), Some(SERVICE_USER)).unwrap();
+        symlink(&outside, target.join(link)).unwrap();
+        let mut archiver = archive.with_short_interval().start_archiver(&cluster, "");
+        archiver.wait_for_output("doesn't belong to the archive's owner");
+        assert_contains(&archiver.output(), &[&format!("linked-{link}/{link}")]);
+        assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
+    }
 }
 
 #[test]

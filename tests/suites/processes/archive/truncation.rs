@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_healthy, wait_for, wait_until};
 
+use super::corruption::unpack_fixture_archive;
 use super::merging::{KEY_COUNT, is_merged, log_files, populated_encrypted_archive};
 use super::point_in_time::wait_for_log_time;
 use super::repair::reject_full_backups;
 use super::s3::mock::{Fault, MockS3, Operation};
-use super::{Archive, find_files, json_u64, log_file_containing, wait_for_alarm};
+use super::{AGE_RECIPIENT, Archive, find_files, json_u64, log_file_containing, wait_for_alarm};
 
 fn remove_last_byte(path: &Path) {
     let bytes = fs::read(path).expect("failed to read the file");
@@ -112,4 +113,52 @@ fn truncated_full_backup_fails_health_and_lets_no_earlier_one_expire() {
     mock.inject_faults(|_| None);
     assert_healthy(&cluster);
     wait_until_verified(&cluster, &archive);
+}
+
+#[test]
+fn truncated_full_backup_is_deleted_once_it_is_replaced() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let archive = Archive::local().with_short_interval();
+    let _archiver = archive.start_archiver(&cluster, "");
+    archive.wait_until_caught_up(&cluster);
+    assert_healthy(&cluster);
+    archive.put_and_wait(&cluster, "key");
+    let backup = find_files(&cluster.directory().join("archive"), ".snap").remove(0);
+    remove_last_byte(&backup);
+    wait_until_verified(&cluster, &archive);
+    assert!(!backup.exists());
+    assert_eq!(archive.exported_keys(&cluster, ""), ["key"]);
+}
+
+#[test]
+fn corrupt_full_backup_of_the_right_size_lets_no_earlier_one_expire() {
+    for is_encrypted in [false, true] {
+        let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+        unpack_fixture_archive(&cluster);
+        let mock = MockS3::start();
+        let mut archive = mock.archive().with_short_interval();
+        if is_encrypted {
+            archive = archive
+                .with_env("RAFT_ARCHIVE_RECIPIENT", AGE_RECIPIENT)
+                .with_env("RAFT_ARCHIVE_IDENTITY", "identity.txt");
+        }
+        let archiver = archive.start_archiver(&cluster, "");
+        archive.wait_until_caught_up(&cluster);
+        archive.put_and_wait(&cluster, "key");
+        drop(archiver);
+        archive.run(&cluster, "base").expect_code(0);
+        mock.with_files(|files| {
+            let (_, newest) = files.iter_mut().rfind(|(path, _)| path.contains(".snap")).unwrap();
+            *newest.last_mut().unwrap() ^= 1;
+        });
+
+        reject_full_backups(&mock);
+        wait_for_log_time(&cluster, Duration::from_secs(2));
+        let mut archiver = archive.start_archiver(&cluster, "--keep 1s");
+        archiver.wait_for_output("expired file");
+        assert_eq!(archive.exported_keys(&cluster, ""), ["key"]);
+        if !is_encrypted {
+            wait_for_alarm(&cluster, "archive_broken");
+        }
+    }
 }

@@ -74,3 +74,30 @@ fn credential_process_runs_again_on_expiry_and_on_rejection() {
     write_token("third", 2999);
     archive.put_and_wait(&cluster, "after");
 }
+
+#[test]
+fn entries_are_shipped_while_credential_process_hangs() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mock = MockS3::start();
+    let path = |name: &str| cluster.directory().join(name);
+    let keys = r#""Version":1,"AccessKeyId":"id","SecretAccessKey":"secret""#;
+    let script = format!(
+        r#"while [ -e hang ]; do touch hanging; sleep 0.1; done
+        echo '{{{keys},"Expiration":"2001-01-01T00:00:00Z"}}'"#
+    );
+    fs::write(path("keys.sh"), script).unwrap();
+    fs::write(path("config"), "[profile backup]\ncredential_process = sh keys.sh\n").unwrap();
+    // With these options, nearly all requests are the log shipper's.
+    let archiver = archive_with_profile(&mock).start_archiver(&cluster, "--merge 0 --interval 1s");
+    let archive = mock.archive();
+    archive.wait_until_caught_up(&cluster);
+    archive.put_and_wait(&cluster, "before");
+    fs::write(path("hang"), "").unwrap();
+    wait_until("the renewal to hang", || {
+        archive.put_and_wait(&cluster, "key");
+        path("hanging").exists()
+    });
+    archive.put_and_wait(&cluster, "during");
+    assert!(!archiver.output().contains("can't be renewed"), "{}", archiver.output());
+    fs::remove_file(path("hang")).unwrap();
+}

@@ -35,7 +35,7 @@ pub(super) struct RestoreChecker {
 }
 
 /// A state machine whose state is a running hash of the applied entries.
-struct HashMachine(u128);
+pub(super) struct HashMachine(pub(super) u128);
 
 struct HeaderDecryptor;
 

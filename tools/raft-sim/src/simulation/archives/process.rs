@@ -9,11 +9,14 @@ use std::time::Duration;
 use raft_archive::archiver::{
     Archiver, ArchiverConfig, ArchiverEvent, ArchiverIo, ByteSink, LeaderConnection, LogHead,
 };
-use raft_archive::{ArchiveError, ArchiveTarget, ClusterHash, Upload};
+use raft_archive::{
+    ArchiveError, ArchiveTarget, ClusterHash, FileName, FileReadResult, Replayable, Upload,
+};
 use raft_model::{SnapshotId, Time};
 use raft_wire::{ArchiverStatus, LogPage, LogRequest, RetainedSnapshot};
 
 use super::ArchiveSimulation;
+use super::checks::HashMachine;
 use super::cluster::{ClusterModel, shift};
 use super::scheduler::Scheduler;
 
@@ -135,6 +138,10 @@ impl ArchiverIo for SimProcess {
         self.wait(duration)?;
         // The hash stands in for the snapshot's content.
         write(&id.hash.to_le_bytes())
+    }
+
+    fn verify_full_backup(&self, target: &ArchiveTarget, name: &FileName) -> FileReadResult<()> {
+        HashMachine(0).load(target, name)
     }
 
     fn report_status(&self, status: &(dyn Fn() -> ArchiverStatus + Sync)) {

@@ -1,14 +1,14 @@
 //! Stores an archive in a directory. Each file is written to a staging directory, synced, and then
 //! renamed into place.
 
-use std::fs::{self, DirBuilder, DirEntry, File, Permissions};
+use std::ffi::OsStr;
+use std::fs::{self, DirEntry, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{self, Path, PathBuf};
 use std::sync::Once;
 
 use raft_archive::FULL_BACKUP_DIR;
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, CWD, Mode, OFlags, access, mkdirat, openat, renameat};
 use rustix::io::Errno;
 use tempfile::NamedTempFile;
 
@@ -70,14 +70,22 @@ impl ObjectStore for DirectoryStore {
         if self.cleanup.is_completed() {
             check_archive_exists(&root)?;
         }
-        let owner =
-            ArchiveOwner::find(&[root.join(FULL_BACKUP_DIR), staging_dir.clone(), root.clone()]);
-        create_dir_durably(&staging_dir, owner)?;
+        // A trailing slash or dot follows a link, which is safe only for the root.
+        let backup_dir = root.join(FULL_BACKUP_DIR.trim_end_matches('/'));
+        let owner = ArchiveOwner::find(&[backup_dir, staging_dir.clone(), root.join(".")]);
+        let staging = open_or_create_dir(&staging_dir, owner)?;
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         self.cleanup.call_once(|| remove_abandoned(&staging_dir));
         let file = tempfile::Builder::new()
             .prefix(STAGING_PREFIX)
-            .permissions(Permissions::from_mode(FILE_MODE))
-            .tempfile_in(staging_dir)
+            .make_in(staging_dir, |path| {
+                Ok(File::from(openat(
+                    &staging,
+                    file_name(path),
+                    flags,
+                    Mode::from_raw_mode(FILE_MODE),
+                )?))
+            })
             // Keep only the kind: the message contains the random file name, so a persistent error
             // would look new each time.
             .map_err(|error| error.kind())?;
@@ -119,10 +127,10 @@ impl Upload for StagedFile {
         self.file.as_file().sync_all()?;
         // If the archive has vanished in the meantime, don't recreate its directories.
         let bytes = self.file.path().metadata()?.len();
-        let dir = parent_dir(&self.destination);
-        create_dir_durably(dir, self.owner)?;
-        self.file.persist(&self.destination)?;
-        File::open(dir)?.sync_all()?;
+        let dir = open_or_create_dir(parent_dir(&self.destination), self.owner)?;
+        renameat(CWD, self.file.path(), &dir, file_name(&self.destination))?;
+        self.file.keep()?;
+        dir.sync_all()?;
         Ok(bytes)
     }
 }
@@ -152,19 +160,35 @@ fn parent_dir(path: &Path) -> &Path {
     path.parent().expect("the path is not the file system root")
 }
 
-/// Durably creates a directory and its ancestors. The path must be absolute.
-fn create_dir_durably(dir: &Path, owner: Option<ArchiveOwner>) -> io::Result<()> {
-    if dir.is_dir() {
-        return Ok(());
-    }
-    let parent = parent_dir(dir);
-    create_dir_durably(parent, owner)?;
-    // `recursive` avoids an error if another thread creates the directory first.
-    DirBuilder::new().mode(DIR_MODE).recursive(true).create(dir)?;
+fn file_name(path: &Path) -> &OsStr {
+    path.iter().next_back().unwrap_or_default()
+}
+
+/// Opens a directory in which `owner` may write. If it is missing, durably creates it and its
+/// ancestors. The path must be absolute.
+fn open_or_create_dir(path: &Path, owner: Option<ArchiveOwner>) -> io::Result<File> {
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let dir = match openat(CWD, path, flags, Mode::empty()) {
+        Err(Errno::NOENT) => {
+            let (parent, name) = (open_or_create_dir(parent_dir(path), owner)?, file_name(path));
+            let is_new = match mkdirat(&parent, name, Mode::from_raw_mode(DIR_MODE)) {
+                // Another thread has created it first.
+                Err(Errno::EXIST) => false,
+                result => result.map(|()| true)?,
+            };
+            let dir = File::from(openat(&parent, name, flags | OFlags::NOFOLLOW, Mode::empty())?);
+            if let Some(owner) = owner.filter(|_| is_new) {
+                owner.adopt_dir(&dir);
+            }
+            parent.sync_all()?;
+            dir
+        }
+        result => File::from(result?),
+    };
     if let Some(owner) = owner {
-        owner.adopt_dir(dir)?;
+        owner.check_may_write(&dir, path)?;
     }
-    File::open(parent)?.sync_all()
+    Ok(dir)
 }
 
 /// Removes the staging files left by killed archivers. Errors are ignored, since they only waste

@@ -1,12 +1,14 @@
 //! Gives the files that root adds to an archive directory to the archive's owner. Otherwise the
 //! archiver's user could neither read nor delete them.
+//!
+//! The owner can redirect any path in the archive with a link. So root creates files only relative to
+//! an open directory in which the owner could create them too.
 
-use std::fs::{File, Permissions};
+use std::fs::{File, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags};
 use rustix::process::geteuid;
 
 /// The permission bits of a directory, with set-group-ID.
@@ -20,12 +22,14 @@ pub(super) struct ArchiveOwner {
 }
 
 impl ArchiveOwner {
-    /// Returns the owner of the first of `dirs` that isn't root's, if this process runs as root.
+    /// Returns the owner of the first of `dirs` that is a directory and not a link, if this process
+    /// runs as root and that owner is another user.
     pub(super) fn find(dirs: &[PathBuf]) -> Option<ArchiveOwner> {
         if !geteuid().is_root() {
             return None;
         }
-        let dir = dirs.iter().filter_map(|dir| dir.metadata().ok()).find(|dir| dir.uid() != 0)?;
+        let mut existing = dirs.iter().filter_map(|dir| dir.symlink_metadata().ok());
+        let dir = existing.find(Metadata::is_dir).filter(|dir| dir.uid() != 0)?;
         Some(ArchiveOwner { uid: dir.uid(), gid: dir.gid(), dir_mode: dir.mode() & DIR_MODE_MASK })
     }
 
@@ -48,10 +52,23 @@ impl ArchiveOwner {
         }
     }
 
-    /// Hands over a new directory. The owner may have replaced it with a link, which isn't followed.
-    pub(super) fn adopt_dir(self, dir: &Path) -> io::Result<()> {
-        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        self.adopt_file(&rustix::fs::open(dir, flags, Mode::empty())?.into(), DIR_MODE_MASK);
-        Ok(())
+    /// Hands over a new directory.
+    pub(super) fn adopt_dir(self, dir: &File) {
+        self.adopt_file(dir, DIR_MODE_MASK);
+    }
+
+    /// Fails unless the owner may create files in `dir`, which was opened at `path`.
+    pub(super) fn check_may_write(self, dir: &File, path: &Path) -> io::Result<()> {
+        let dir = dir.metadata()?;
+        let write_and_search = if dir.gid() == self.gid { 0o030 } else { 0o003 };
+        if dir.uid() == self.uid || dir.mode() & write_and_search == write_and_search {
+            return Ok(());
+        }
+        let message = format!(
+            "{} doesn't belong to the archive's owner: correct that, or run this command as user {}",
+            path.to_string_lossy().escape_debug(),
+            self.uid
+        );
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
     }
 }

@@ -3,7 +3,7 @@
 
 use raft_archive::{ArchiveError, Catalog, FIRST_TIMELINE, Timeline, WallTime};
 use raft_ctl_args::TargetArgs;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::{Archive, list_timelines};
 use crate::archive::Identities;
@@ -17,13 +17,16 @@ const MAX_PRINTED_STEPS: usize = 10;
 #[derive(Serialize)]
 struct ListJson {
     v: u32,
+    #[serde(flatten, serialize_with = "serialize_windows")]
     periods: Vec<RecoveryWindowJson>,
 }
 
 #[derive(Serialize)]
 pub(super) struct RecoveryWindowJson {
     /// Both times are `None` if a step of the clock has left only indexes to restore by.
+    #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<WallTime>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     until: Option<WallTime>,
     first_index: u64,
     last_index: u64,
@@ -31,6 +34,16 @@ pub(super) struct RecoveryWindowJson {
     bases: usize,
     /// The archive starts a new timeline whenever the cluster is rolled back.
     timeline: u32,
+}
+
+/// Lists the windows without times under a separate key, so that each of `periods` has both.
+pub(super) fn serialize_windows<S: Serializer>(
+    windows: &[RecoveryWindowJson],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let (timed, index_only): (Vec<_>, Vec<_>) =
+        windows.iter().partition(|window| window.from.is_some());
+    serializer.collect_map([("periods", timed), ("index_periods", index_only)])
 }
 
 pub(super) fn run(args: &TargetArgs, out: &mut Output) -> Result<Exit, CliError> {

@@ -1,6 +1,7 @@
 //! An HTTP client for one S3 bucket, which retries transient errors.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -34,7 +35,7 @@ pub(super) type Response = http::Response<Body>;
 pub(super) struct S3Client {
     agent: Agent,
     bucket: Bucket,
-    credentials: CredentialProvider,
+    credentials: Arc<CredentialProvider>,
     /// Whether any request has received a valid S3 response.
     has_responded: AtomicBool,
 }
@@ -63,6 +64,7 @@ impl S3Client {
             .chain(TcpConnector::default())
             .chain(TlsConnector(tls.into()));
         let agent = Agent::with_parts(config, connector, DefaultResolver::default());
+        let credentials = Arc::new(credentials);
         S3Client { agent, bucket, credentials, has_responded: AtomicBool::new(false) }
     }
 

@@ -1,6 +1,7 @@
 //! Provides the credentials for S3 requests, and renews those that come from a profile.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use rusty_s3::Credentials;
@@ -13,7 +14,7 @@ use crate::error::CliError;
 /// How often the files are read again, and a failed renewal is repeated.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Limits the renewals while a server keeps rejecting requests.
+/// Limits the renewals while a server keeps rejecting requests, or the keys are about to expire.
 const MIN_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct CredentialProvider {
@@ -50,25 +51,31 @@ impl CredentialProvider {
         Ok(CredentialProvider { profile, cached: cached.into(), last_renewal: Mutex::default() })
     }
 
-    /// Returns the credentials for a request. While another thread renews them, those are the old
-    /// ones.
-    pub(super) fn current(&self) -> Credentials {
-        let is_due = self.lock_cached().renew_at.is_some_and(|time| time <= Instant::now());
-        if is_due && let Ok(mut last_renewal) = self.last_renewal.try_lock() {
-            self.renew(&mut last_renewal);
+    /// Returns the credentials for a request. A renewal that is due runs in the background, since a
+    /// `credential_process` may hang while the old ones are still valid.
+    pub(super) fn current(self: &Arc<Self>) -> Credentials {
+        let mut cached = self.lock_cached();
+        if cached.renew_at.take_if(|time| *time <= Instant::now()).is_some() {
+            let provider = Arc::clone(self);
+            let renew = move || provider.renew(&mut provider.lock_renewal());
+            if thread::Builder::new().spawn(renew).is_err() {
+                cached.renew_at = Some(Instant::now() + RELOAD_INTERVAL);
+            }
         }
-        self.lock_cached().credentials.clone()
+        cached.credentials.clone()
     }
 
     /// Returns other credentials than those that the server has rejected, if there are any.
     pub(super) fn replace(&self, rejected: &Credentials) -> Option<Credentials> {
-        self.renew(&mut self.last_renewal.lock().expect("the renewal mutex isn't poisoned"));
+        let mut last_renewal = self.lock_renewal();
+        if last_renewal.is_none_or(|time| time.elapsed() >= MIN_RELOAD_INTERVAL) {
+            self.renew(&mut last_renewal);
+        }
         Some(self.lock_cached().credentials.clone()).filter(|current| current != rejected)
     }
 
     fn renew(&self, last_renewal: &mut Option<Instant>) {
-        let is_allowed = last_renewal.is_none_or(|time| time.elapsed() >= MIN_RELOAD_INTERVAL);
-        let Some(profile) = self.profile.as_ref().filter(|_| is_allowed) else { return };
+        let Some(profile) = &self.profile else { return };
         match load(profile) {
             Ok(renewed) => *self.lock_cached() = renewed,
             Err(cause) => {
@@ -79,6 +86,10 @@ impl CredentialProvider {
             }
         }
         *last_renewal = Some(Instant::now());
+    }
+
+    fn lock_renewal(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.last_renewal.lock().expect("the renewal mutex isn't poisoned")
     }
 
     fn lock_cached(&self) -> MutexGuard<'_, CachedCredentials> {
@@ -107,6 +118,7 @@ fn load(profile: &Profile) -> Result<CachedCredentials, String> {
     // Renewing after half of the remaining time leaves the other half for failed attempts.
     let remaining =
         expires_at.map(|time| time.duration_since(SystemTime::now()).unwrap_or_default());
-    let renew_at = remaining.and_then(|remaining| Instant::now().checked_add(remaining / 2));
+    let delay = remaining.map(|remaining| MIN_RELOAD_INTERVAL.max(remaining / 2));
+    let renew_at = delay.and_then(|delay| Instant::now().checked_add(delay));
     Ok(CachedCredentials { credentials, renew_at })
 }

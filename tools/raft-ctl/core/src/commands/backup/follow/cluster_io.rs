@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use raft_archive::archiver::{self, ArchiverEvent, ArchiverIo, ByteSink};
-use raft_archive::{ArchiveError, Upload};
+use raft_archive::{ArchiveError, ArchiveTarget, FileName, FileReadResult, Upload};
 use raft_model::{SnapshotId, Time};
 use raft_wire::{ArchiverStatus, RetainedSnapshot};
 
 use super::leader::LeaderClient;
 use super::status;
-use crate::archive::Recipients;
+use crate::archive::{FullBackupFile, Identities, Recipients};
 use crate::commands::cluster_status::ClusterStatus;
 use crate::commands::snapshot::{download, inventory::SnapshotInventory, trigger};
 use crate::context::Context;
@@ -81,6 +81,10 @@ impl ArchiverIo for ClusterIo {
             return Err(ArchiveError::Transient("no reachable node has the new snapshot"));
         }
         download::download_snapshot(id, sources, write, context).map(drop)
+    }
+
+    fn verify_full_backup(&self, target: &ArchiveTarget, name: &FileName) -> FileReadResult<()> {
+        Ok(FullBackupFile::download(target, name, &Identities::default(), &mut |_| {})?.map(drop))
     }
 
     fn report_status(&self, get_status: &(dyn Fn() -> ArchiverStatus + Sync)) {

@@ -33,6 +33,7 @@ struct VerifyJson {
     matched_hashes: u64,
     findings: Vec<FileErrorJson>,
     /// The recovery windows that remain without the bad files.
+    #[serde(flatten, serialize_with = "ls::serialize_windows")]
     periods: Vec<RecoveryWindowJson>,
 }
 

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use raft_archive::{
-    ArchiveError, ArchiveTarget, Catalog, FULL_BACKUP_DIR, FileError, FileErrorKind, FileName,
-    LogFile, LogFileReader, Replayable as _, Replayer, Timeline,
+    ArchiveError, ArchiveTarget, Catalog, FULL_BACKUP_DIR, FileError, FileErrorKind, FileKind,
+    FileName, LogFile, LogFileReader, Replayable as _, Replayer, Timeline,
 };
 use raft_model::Index;
 
@@ -150,6 +150,8 @@ impl TimelineVerifier<'_> {
         // expired files.
         let mut names = self.target.list_files(FULL_BACKUP_DIR)?;
         names.retain(|name| !foreign_paths.contains(&name.path()));
+        let markers = names.iter().filter(|name| name.kind == FileKind::Replaced);
+        let replaced_backups = Vec::from_iter(markers.map(|marker| marker.last));
         let fresh_catalog = Catalog::from_names(names);
         // Entries before the horizon have expired, so they may be missing.
         let retention_horizon = fresh_catalog.horizon.max(self.catalog.horizon);
@@ -168,7 +170,9 @@ impl TimelineVerifier<'_> {
         );
         self.file_errors.retain(|path, error| {
             let is_false_alarm = |name: FileName| {
-                name.has_expired(retention_horizon) || fresh_catalog.full_backups.contains(&name)
+                name.has_expired(retention_horizon)
+                    || fresh_catalog.full_backups.contains(&name)
+                    || name.kind == FileKind::FullBackup && replaced_backups.contains(&name.last)
             };
             error.kind != FileErrorKind::Missing
                 || !FileName::parse(path).is_some_and(is_false_alarm)
