@@ -51,7 +51,6 @@ struct NodeJson {
     label: Option<String>,
     address: String,
     up: bool,
-    in_sync: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     role: Option<&'static str>,
@@ -91,6 +90,7 @@ struct NodeJson {
     round_trip_seconds: Option<Seconds>,
     /// The nodes that this node is waiting for, to bootstrap the cluster.
     waits_for: Vec<u16>,
+    in_sync: Option<bool>,
 }
 
 pub(crate) fn run(

@@ -29,7 +29,7 @@ fn status_reports_every_node() {
          \"incarnation\":\"00000000000000000000000000000001\",\"boot\":3,\"disk_ok\":true,\
          \"sync_p99_seconds\":0.00025,\"feature_level\":1,\"storage\":\"synced\",\
          \"uptime_seconds\":3600.0,\"keys\":1,\"state_bytes\":0,\"clients\":1,\"segments\":1,\"writes\":2,\
-         \"matched\":null,\"round_trip_seconds\":null,\"waits_for\":[]}],\"tls\":false}\n"
+         \"matched\":null,\"round_trip_seconds\":null,\"waits_for\":[],\"in_sync\":true}],\"tls\":false}\n"
     );
     let text = cluster.run_line("status");
     let lines: Vec<&str> = text.stdout.lines().collect();
