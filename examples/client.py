@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A client of the node's own protocol, as docs/wire-protocol.md and docs/state-machine.md specify it.
+"""A client of the node's own protocol, as docs/specs/wire-protocol.md and docs/specs/state-machine.md specify it.
 
 usage: client.py HOST:PORT[,HOST:PORT...] (put KEY VALUE | get KEY | del KEY)
 

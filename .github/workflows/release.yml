@@ -1,4 +1,4 @@
-# Publishes the tarballs, the image and the chart for a tag such as v1.2.3. docs/containers.md lists what it needs.
+# Publishes the tarballs, the image and the chart for a tag such as v1.2.3. docs/guide/how-to/containers.md lists what it needs.
 name: release
 
 on:

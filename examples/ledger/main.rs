@@ -1,4 +1,4 @@
-//! A replicated ledger, with server and client in one program. See docs/embedding.md.
+//! A replicated ledger, with server and client in one program. See docs/guide/tutorials/embedding.md.
 //!
 //! ```sh
 //! cargo run --example ledger -- --all

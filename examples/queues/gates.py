@@ -204,7 +204,7 @@ def parse_arguments() -> argparse.Namespace:
     add("way", choices=["sentinel", "redis-port", "haproxy", "name"], help="how clients find a gate")
     add("--faults", nargs="+", choices=[*FAULTS, "upgrade"], default=["kill", "cut", "upgrade"])
     add("--libraries", nargs="+", choices=list(LIBRARIES), default=list(LIBRARIES))
-    add("--timeouts", action="store_true", help="set those that docs/gates.md names")
+    add("--timeouts", action="store_true", help="set those that docs/guide/how-to/gates.md names")
     add("--channel-error-retry", action="store_true", help="let Celery's worker survive UNKNOWN")
     add("--celery-workarounds", action="store_true", help="avoid its bugs in reconnecting")
     add("--binaries", type=Path, default=HERE.parents[1] / "target/release", help="where raft is")

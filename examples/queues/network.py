@@ -18,7 +18,7 @@ SENTINEL_PORT = 26379
 NAME = "gates.example.com"
 # No interface has this address, so packets for it vanish without an error.
 NOWHERE = "02:00:00:00:00:01"
-MANUAL = Path(__file__).resolve().parents[2] / "docs/gates.md"
+MANUAL = Path(__file__).resolve().parents[2] / "docs/guide/how-to/gates.md"
 
 
 def run(line: str) -> None:

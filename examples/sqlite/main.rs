@@ -1,4 +1,4 @@
-//! A replicated SQLite, with server and client in one program. See docs/embedding.md.
+//! A replicated SQLite, with server and client in one program. See docs/guide/tutorials/embedding.md.
 //!
 //! ```sh
 //! cargo run --example sqlite -- --all

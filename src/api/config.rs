@@ -5,7 +5,7 @@
 //! [`Diagnostics`] with every error and its location. The caller passes in the environment and the
 //! flags.
 //!
-//! The format is that of Python's `configparser`; docs/raft-ini.md lists all keys.
+//! The format is that of Python's `configparser`; docs/guide/reference/raft-ini.md lists all keys.
 
 #[doc(hidden)]
 pub use raft_ops::config::compat::*;

@@ -1,7 +1,7 @@
 //! The key-value store: an ordered map that is changed only by committed entries. It is the
 //! [state machine](crate::machine) of `raft`.
 //!
-//! Commands, queries and responses each have one encoding, described in docs/state-machine.md. The
+//! Commands, queries and responses each have one encoding, described in docs/specs/state-machine.md. The
 //! session and user types are here too, although they apply to every state machine.
 
 #[doc(hidden)]

@@ -1,6 +1,6 @@
 //! Continuous backup and point-in-time recovery. An archive consists of immutable files: full
 //! backups (snapshots, called *bases* in the format) and log files with the committed entries
-//! between them. docs/archive-format.md describes the format.
+//! between them. docs/specs/archive-format.md describes the format.
 //!
 //! This crate has the logic for writing and restoring an archive. Storage, nodes, clocks and
 //! encryption keys are behind traits, which `raft-ctl` and the simulator implement.

@@ -111,7 +111,7 @@ pub(crate) struct CliArgs {
     pub(crate) no_repair: bool,
 
     /// Let all clients of this node do everything, whatever the cluster's permissions are. For an
-    /// admin who is locked out: see docs/permissions.md
+    /// admin who is locked out: see docs/guide/how-to/permissions.md
     #[arg(long)]
     pub(crate) ignore_permissions: bool,
 

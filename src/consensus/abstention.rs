@@ -1,7 +1,7 @@
 //! Keeps a node that may have lost durable state out of quorums.
 //!
 //! Raft assumes that durable state is never lost. Restoring a stale copy of a data directory breaks
-//! that assumption, and only other nodes can detect it (see docs/rollback-protocol.md). The caller
+//! that assumption, and only other nodes can detect it (see docs/internals/rollback-protocol.md). The caller
 //! evaluates their evidence and has three mechanisms:
 //!
 //! - A node that *abstains* receives entries, but doesn't count towards any election, commit, read

@@ -2,7 +2,7 @@
 //!
 //! The caller passes [`Input`]s to [`Raft::handle`], executes the [`Output`]s of [`Raft::poll`] in
 //! order, and sends [`Input::Tick`] by [`Raft::deadline`]. This state machine, the *core*, tracks
-//! only the ids and sizes of entries; the caller stores their bytes. docs/consensus.md explains the
+//! only the ids and sizes of entries; the caller stores their bytes. docs/internals/consensus.md explains the
 //! design, and how it differs from the paper.
 //!
 //! Comments cite the *paper*, "In Search of an Understandable Consensus Algorithm (Extended

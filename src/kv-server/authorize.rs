@@ -1,5 +1,5 @@
 //! Authorization of key-value requests, and detection of reads of the whole keyspace, which are
-//! audited. docs/permissions.md documents both.
+//! audited. docs/guide/how-to/permissions.md documents both.
 
 use bytes::Bytes;
 use raft_commands::etcd::messages::{RangeRequest, TxnRequest};

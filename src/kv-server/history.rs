@@ -217,7 +217,7 @@ impl AppliedBatch {
     }
 }
 
-/// Rearranges the changes of a Redis or etcd command into the form that docs/state-machine.md
+/// Rearranges the changes of a Redis or etcd command into the form that docs/specs/state-machine.md
 /// guarantees to watches: sorted by key, and without writes that the same entry deleted again.
 ///
 /// The changes of an etcd transaction are recorded in operation order, because etcd watches expect

@@ -40,7 +40,7 @@ pub struct AuditRecord {
 }
 
 impl AuditRecord {
-    /// Appends the encoding to `out`, without [`AuditActor::via`]. docs/wire-protocol.md describes it.
+    /// Appends the encoding to `out`, without [`AuditActor::via`]. docs/specs/wire-protocol.md describes it.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(self.kind as u8);
         out.put_u32_le(self.count);

@@ -2,7 +2,7 @@
 //!
 //! Raft never commits two different entries at one index. But a majority that includes a stale copy
 //! of a data directory can, and may even elect a second leader for a term. The logs have then
-//! *forked*, and comparing their lineages shows where. See docs/rollback-protocol.md.
+//! *forked*, and comparing their lineages shows where. See docs/internals/rollback-protocol.md.
 
 use super::{ByteReader, DecodeError, Index, LogId, PutBytes, StartNumber, Term};
 
@@ -136,7 +136,7 @@ impl Lineage {
         self.spans.iter().copied().find(|span| span.term == term)
     }
 
-    /// Appends the encoding that docs/file-formats.md describes. It omits the commit term, unlike
+    /// Appends the encoding that docs/specs/file-formats.md describes. It omits the commit term, unlike
     /// `to_bytes`.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u64_le(self.committed.term.0);

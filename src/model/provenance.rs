@@ -4,7 +4,7 @@
 //! A *rollback* replaces a data directory with a stale copy, and a *fork* is the divergence of logs
 //! that can result. Nodes detect a fork by comparing *lineages*, the recent terms of their logs. A
 //! node with evidence that it has lost state is *in doubt*. To *quarantine* a log is to move it to
-//! `set-aside/`. See docs/rollback-protocol.md.
+//! `set-aside/`. See docs/internals/rollback-protocol.md.
 
 use std::collections::BTreeMap;
 
@@ -140,7 +140,7 @@ impl Provenance {
         }
     }
 
-    /// Appends the encoding that docs/file-formats.md describes.
+    /// Appends the encoding that docs/specs/file-formats.md describes.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u64_le(u64::from(self.doubt == Some(DoubtReason::Suspended)));
         out.put_u64_le(self.fork_index.0);

@@ -3,7 +3,7 @@
 //! [`REPLAY_FLAG`], and sends it the same [`ReplayRequest`]s.
 //!
 //! This module is public only for the project's own programs and tests, and may change in any
-//! version. The message format is stable; see docs/archive-format.md.
+//! version. The message format is stable; see docs/specs/archive-format.md.
 
 use std::any::Any;
 use std::ffi::OsString;

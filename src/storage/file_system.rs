@@ -1,4 +1,4 @@
-//! Identifies the file systems that don't meet the assumptions in docs/file-formats.md.
+//! Identifies the file systems that don't meet the assumptions in docs/specs/file-formats.md.
 
 use std::io;
 use std::path::Path;

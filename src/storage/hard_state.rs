@@ -1,6 +1,6 @@
 //! The `hardstate` file: term, vote, boot count, the position up to which the log is durable, and
 //! the log's provenance (the state that is needed to detect a rolled-back directory; see
-//! docs/rollback-protocol.md).
+//! docs/internals/rollback-protocol.md).
 //!
 //! The file holds two copies of the record. An update is written and synced to the first copy, then
 //! to the second. One copy is therefore intact at all times, and later bit rot in a single copy

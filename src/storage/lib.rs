@@ -1,6 +1,6 @@
 //! Persistent storage of a node: the Raft log in CRC-checked, memory-mapped segment files, plus the
 //! hard state, the directory identity and snapshots. All I/O goes through the [`Disk`] trait, which
-//! the simulator also implements. docs/file-formats.md specifies the on-disk formats.
+//! the simulator also implements. docs/specs/file-formats.md specifies the on-disk formats.
 //!
 //! - [`StorageDirectory::open`] opens a data directory, formatting it if it is empty, and recovers
 //!   the log.

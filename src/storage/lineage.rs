@@ -14,7 +14,7 @@ use super::{AccessMode, Disk, DiskFile};
 const PAGE_KIND: PageKind = PageKind { magic: "RAFTLINE", format: 1 };
 
 /// Returns the provenance in `record` (the rollback protocol's persistent state; see
-/// docs/rollback-protocol.md), updated with the hint from the lineage file.
+/// docs/internals/rollback-protocol.md), updated with the hint from the lineage file.
 pub(super) fn load_provenance<D: Disk>(
     disk: &D,
     layout: &DirectoryLayout,

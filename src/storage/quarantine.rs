@@ -1,6 +1,6 @@
 //! Quarantines data in a subdirectory of `set-aside/`, which is itself a valid data directory. Data
 //! is quarantined if it is *superseded* (the cluster has moved on without this directory) or
-//! *forked* (the log has diverged from the leader's). See docs/rollback-protocol.md.
+//! *forked* (the log has diverged from the leader's). See docs/internals/rollback-protocol.md.
 //!
 //! A running node only records the [`QuarantineReason`] in its hard state. The next startup moves
 //! the data before it reads anything else, and repeats the procedure after a crash. The hard state

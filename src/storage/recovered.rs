@@ -29,7 +29,7 @@ pub struct RecoveredStorage<D: Disk> {
     pub bootstrap: BootstrapEntry,
     /// The initial state of the Raft core.
     pub initial_state: InitialState,
-    /// The state that is needed to detect a rolled-back directory; see docs/rollback-protocol.md.
+    /// The state that is needed to detect a rolled-back directory; see docs/internals/rollback-protocol.md.
     pub provenance: Provenance,
     /// Set if an earlier run has requested that data be moved to `set-aside/`.
     pub pending_quarantine: Option<QuarantineReason>,

@@ -52,7 +52,7 @@ pub enum LogWork {
 }
 
 /// An update to the metadata of the rollback protocol, which detects stale copies of a data
-/// directory (see docs/rollback-protocol.md).
+/// directory (see docs/internals/rollback-protocol.md).
 #[derive(Clone, Debug)]
 pub enum MetadataUpdate {
     /// The log's recent terms and commit index. Written without a sync.

@@ -119,7 +119,7 @@ impl IntendedAction {
 }
 
 impl AdminRequest {
-    /// Appends the encoding to `out`. docs/wire-protocol.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/specs/wire-protocol.md describes it byte by byte.
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
             AdminRequest::Events { from } => {

@@ -1,7 +1,7 @@
 //! The error codes with which a node rejects a request or a connection.
 //!
 //! An *incarnation* is the random id of a node's data directory, and the *boot count* is the number
-//! of starts on that directory. docs/rollback-protocol.md explains the checks that use them.
+//! of starts on that directory. docs/internals/rollback-protocol.md explains the checks that use them.
 
 /// Declares the codes for rejected requests. Each row has: variant, number, name, whether a retry
 /// is safe and may succeed, description.
@@ -37,7 +37,7 @@ macro_rules! rejection_codes {
                 match self { $(RejectionCode::$variant => $retry_safe),* }
             }
 
-            /// The description of the code, as it appears in docs/wire-protocol.md.
+            /// The description of the code, as it appears in docs/specs/wire-protocol.md.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self { $(RejectionCode::$variant => $meaning),* }
@@ -212,7 +212,7 @@ macro_rules! hello_rejections {
                 match self.0 { $($number => $guard,)* _ => false }
             }
 
-            /// The description of the code, as it appears in docs/wire-protocol.md.
+            /// The description of the code, as it appears in docs/specs/wire-protocol.md.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self.0 {

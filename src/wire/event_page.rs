@@ -17,7 +17,7 @@ pub struct EventPage {
 }
 
 impl EventPage {
-    /// Appends the encoding to `out`. docs/wire-protocol.md describes it.
+    /// Appends the encoding to `out`. docs/specs/wire-protocol.md describes it.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u64_le(self.first);
         out.put_u64_le(self.next);

@@ -62,7 +62,7 @@ macro_rules! frame_kinds {
                 (FRAME_HEADER_BYTES + min_len, FRAME_HEADER_BYTES + max_len)
             }
 
-            /// The description of the kind, as it appears in docs/wire-protocol.md.
+            /// The description of the kind, as it appears in docs/specs/wire-protocol.md.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self { $(FrameKind::$variant => $meaning),* }

@@ -58,7 +58,7 @@ pub struct HelloTags {
     /// The addresses at which the sender has observed other members.
     pub observed_addresses: Vec<ObservedAddress>,
     /// The fields with which nodes detect copied or rolled-back data directories; see
-    /// docs/rollback-protocol.md.
+    /// docs/internals/rollback-protocol.md.
     pub identity: IdentityTags,
     /// How many bytes of snapshot chunks the sender accepts beyond what it has stored.
     pub snapshot_window: Option<u64>,
@@ -103,7 +103,7 @@ impl VersionRange {
     }
 }
 
-/// The kind of a connection. docs/wire-protocol.md calls this field the role.
+/// The kind of a connection. docs/specs/wire-protocol.md calls this field the role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionKind {
     /// Messages between members.
@@ -119,7 +119,7 @@ pub enum ConnectionKind {
 pub struct PeerInfo {
     /// The supported protocol versions.
     pub protocol: VersionRange,
-    /// The supported feature levels; see docs/compatibility.md.
+    /// The supported feature levels; see docs/guide/reference/compatibility.md.
     pub features: VersionRange,
     /// The cluster id. `None` if the sender isn't in a cluster yet.
     pub cluster: Option<ClusterId>,

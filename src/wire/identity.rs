@@ -1,5 +1,5 @@
 //! The tagged handshake fields with which nodes detect a rolled-back or cloned data directory; see
-//! docs/rollback-protocol.md. They identify the sender's log, and report what the sender knows
+//! docs/internals/rollback-protocol.md. They identify the sender's log, and report what the sender knows
 //! about the recipient.
 //!
 //! An *incarnation* identifies a data directory, the *boot count* is the number of starts on that

@@ -3,7 +3,7 @@
 //! A connection starts with a handshake, a [`Hello`] and its [`HelloReply`], whose layout is the
 //! same in all versions. [`Frame`]s follow: either messages between peers, or a client's
 //! [`Request`]s and their [`Reply`]s. This crate only encodes and decodes; the caller owns the
-//! sockets. docs/wire-protocol.md describes every byte.
+//! sockets. docs/specs/wire-protocol.md describes every byte.
 //!
 //! # Guarantees
 //!
@@ -122,7 +122,7 @@ pub const MAX_BULK_FRAME_BYTES: usize = 64 << 10;
 /// limit, since only its effects are logged.
 pub const MAX_REDIS_BATCH_BYTES: usize = 17 << 20;
 
-/// The feature level (see docs/compatibility.md) from which all nodes accept Redis batches that
+/// The feature level (see docs/guide/reference/compatibility.md) from which all nodes accept Redis batches that
 /// exceed the entry size limit. Older nodes close the connection.
 pub const LARGE_REDIS_BATCH_LEVEL: u32 = 9;
 

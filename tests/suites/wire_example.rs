@@ -1,5 +1,5 @@
 //! Checks the worked example in tests/data/wire-vectors.md: its opaque bytes must decode to the
-//! command and the response that docs/state-machine.md describes.
+//! command and the response that docs/specs/state-machine.md describes.
 
 use raft_state::kv::{Command, Operation, Response};
 use raft_wire::{DecodedFrame, FrameReader, ReplyBody, RequestBody, TrafficKind};

@@ -1,4 +1,4 @@
-# Three nodes on one machine, each with a gate. See docs/containers.md.
+# Three nodes on one machine, each with a gate. See docs/guide/how-to/containers.md.
 # Another name makes another cluster, with volumes of its own.
 name: ${RAFT_CLUSTER_NAME:-raft}
 

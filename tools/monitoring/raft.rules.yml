@@ -1,5 +1,5 @@
 # Alerts for clusters of raft. Each cluster is a job of Prometheus whose name begins with "raft".
-# docs/monitoring.md says how to use this file.
+# docs/guide/how-to/monitoring.md says how to use this file.
 groups:
   - name: raft
     rules:
@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.job }} has a problem: {{ $labels.code }}{{ with $labels.node }} of node {{ . }}{{ end }}'
-          description: 'Run "raft-ctl health", which describes it. docs/troubleshooting.md says what to do.'
+          description: 'Run "raft-ctl health", which describes it. docs/guide/how-to/troubleshooting.md says what to do.'
       - alert: RaftWritesLost
         expr: max by (job, node) (raft_problem{code="entries_set_aside"})
         labels: {severity: critical}

@@ -1,5 +1,5 @@
 //! The Redis requests that a gate (the Redis proxy) sends to the nodes, and their responses. See
-//! docs/state-machine.md for the encodings.
+//! docs/specs/state-machine.md for the encodings.
 //!
 //! The gate collects the *calls* of many clients, each a command or a transaction, into a
 //! [`Batch`]. The node's response contains a [`CallOutcome`] for each call that it ran, followed by

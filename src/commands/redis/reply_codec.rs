@@ -20,7 +20,7 @@ const COUNT_BYTES: usize = size_of::<u32>();
 const NUMBER_BYTES: usize = size_of::<u64>();
 
 impl Reply {
-    /// Appends the encoding. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding. docs/specs/state-machine.md describes it byte by byte.
     pub fn write(&self, out: &mut impl PutBytes) {
         match self {
             Reply::Status(text) => put_bytes(b'+', text.as_bytes(), out),

@@ -1,5 +1,5 @@
 //! The statistics that a node returns to a gate (the Redis proxy) along with a batch's replies, for
-//! `INFO`, `SLOWLOG` and `CLIENT TRACKING`. See docs/state-machine.md for the encodings.
+//! `INFO`, `SLOWLOG` and `CLIENT TRACKING`. See docs/specs/state-machine.md for the encodings.
 //!
 //! A *batch* is a list of *calls*, each a client's command or transaction. The response that a
 //! session caches for retries excludes the report, so a batch that is retried after an election may

@@ -1,5 +1,5 @@
 //! A scan that returns the type and size of each key, and the [elements] of collections. See
-//! docs/state-machine.md for the encodings.
+//! docs/specs/state-machine.md for the encodings.
 //!
 //! The response is a series of *pages*, and a page is a list of *records*. A string is one record.
 //! A large collection spans many records, so a page can end in the middle of a collection.

@@ -85,7 +85,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             store: |gate, text| parse_listen_or_off(text).map(|address| gate.sentinel = address),
             format: |gate| gate.sentinel.as_ref().map(SocketAddr::to_string),
         },
-        doc: "Where the gate listens as a [Sentinel](gates.md#sentinel), usually at port 26379.",
+        doc: "Where the gate listens as a [Sentinel](../how-to/gates.md#sentinel), usually at port 26379.",
     },
     KeySpec {
         name: "SentinelNames",
@@ -134,7 +134,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         name: "SentinelOnRedisPort",
         default: KeyDefault::Text("True"),
         kind: ValueKind::Bool(|gate| &mut gate.sentinel_on_redis_port),
-        doc: "Accept `SENTINEL` [on the `Redis` port](gates.md#sentinel-on-the-redis-port) too.",
+        doc: "Accept `SENTINEL` [on the `Redis` port](../how-to/gates.md#sentinel-on-the-redis-port) too.",
     },
     KeySpec {
         name: "Etcd",
@@ -177,7 +177,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         default: KeyDefault::Absent("none"),
         kind: ValueKind::File(|gate| &mut gate.client_ca),
         doc: "The CAs whose certificates [identify etcd \
-              clients](permissions.md#certificates-of-etcd-clients) that send no token. Needs a \
+              clients](../how-to/permissions.md#certificates-of-etcd-clients) that send no token. Needs a \
               `Certificate`.",
     },
     KeySpec {
@@ -188,7 +188,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             store: |gate, text| gate.client_names.set_user_rules(text),
             format: |gate| gate.client_names.format_user_rules(),
         },
-        doc: "Maps names in those certificates to users, like [`UserNames`](security.md#names), \
+        doc: "Maps names in those certificates to users, like [`UserNames`](../how-to/security.md#names), \
               and rejects all others. Set it if the CA also signs for other purposes.",
     },
     KeySpec {
@@ -221,7 +221,7 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         name: "RequireLogin",
         default: KeyDefault::Text("False"),
         kind: ValueKind::Bool(|gate| &mut gate.require_login),
-        doc: "Serve only clients that log in as [users of the cluster](permissions.md). Otherwise, \
+        doc: "Serve only clients that log in as [users of the cluster](../how-to/permissions.md). Otherwise, \
               anyone who reaches the gate has the permissions of its own user.",
     },
 ];

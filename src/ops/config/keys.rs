@@ -26,7 +26,7 @@ pub(super) enum KeyDefault {
     /// A default value, which is parsed as if it were in the file.
     Text(&'static str),
     /// No value. The text describes the resulting behaviour for the reference page
-    /// (docs/raft-ini.md).
+    /// (docs/guide/reference/raft-ini.md).
     Absent(&'static str),
     /// The key must be set.
     Required,

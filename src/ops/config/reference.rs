@@ -22,7 +22,7 @@ pub fn reference() -> String {
         schema::SNAPSHOT_KEYS,
     );
     write_section(&mut page, "[Client]", "Limits for clients.", schema::CLIENT_KEYS);
-    let tls_description = "Encrypted connections ([security.md](security.md)).";
+    let tls_description = "Encrypted connections ([security.md](../how-to/security.md)).";
     write_section(&mut page, "[Tls]", tls_description, TLS_KEYS);
     let gate_description = "Only `raft-gate` uses these keys.";
     write_section(&mut page, "[Gate]", gate_description, GATE_KEYS);

@@ -290,7 +290,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
         default: KeyDefault::Text("0"),
         kind: ValueKind::Count(|node| &mut node.priority, 0..=1000),
         doc: "Leadership [moves to the voter with the highest \
-              priority](running.md#a-preferred-leader) once it has kept up for 10 election \
+              priority](../how-to/running.md#a-preferred-leader) once it has kept up for 10 election \
               timeouts. Each node reads only its own value.",
     },
     KeySpec {
@@ -325,7 +325,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             store: |node, text| text.parse().map(|address| node.http = Some(address)),
             format: |node| node.http.as_ref().map(Address::to_string),
         },
-        doc: "Serves [metrics and health](monitoring.md#http), without TLS or login.",
+        doc: "Serves [metrics and health](../how-to/monitoring.md#http), without TLS or login.",
     },
 ];
 

@@ -65,7 +65,7 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
             selected_index: |tls| tls.mode as usize,
         },
         doc: "`allow` and `prefer` accept connections with and without TLS, so that a running \
-              cluster can [switch](security.md#change-a-running-cluster). With `prefer`, the node \
+              cluster can [switch](../how-to/security.md#change-a-running-cluster). With `prefer`, the node \
               also connects with TLS where it can.",
     },
     KeySpec {
@@ -107,7 +107,7 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
             store: |tls, text| tls.names.set_node_rules(text),
             format: |tls| tls.names.format_node_rules(),
         },
-        doc: "Maps names in certificates of [your company's CA](security.md#your-companys-ca) to \
+        doc: "Maps names in certificates of [your company's CA](../how-to/security.md#your-companys-ca) to \
               nodes, such as `DNS:raft-{node}.example.com`. Then only these names and `UserNames` \
               are accepted.",
     },

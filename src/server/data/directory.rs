@@ -91,7 +91,7 @@ pub struct BootstrappedDirectory {
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: Epoch,
     pub(crate) initial_state: InitialState,
-    /// The durable state of the rollback protocol; see docs/rollback-protocol.md.
+    /// The durable state of the rollback protocol; see docs/internals/rollback-protocol.md.
     pub(crate) provenance: Provenance,
     pub(crate) pending_quarantine: Option<QuarantineReason>,
     /// The state of the newest snapshot, or an empty one.

@@ -147,7 +147,7 @@ impl Driver {
 }
 
 /// Support for the handshake, and for the rollback protocol, which detects nodes that have lost
-/// durable state (docs/rollback-protocol.md).
+/// durable state (docs/internals/rollback-protocol.md).
 impl Driver {
     pub(crate) fn required_feature_level(&self) -> u32 {
         self.members.required_level(&self.replica)

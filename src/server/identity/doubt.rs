@@ -1,5 +1,5 @@
 //! Decides when a node counts towards quorums, following the recovery protocol of Viewstamped
-//! Replication. See docs/rollback-protocol.md, and protection.rs for the state.
+//! Replication. See docs/internals/rollback-protocol.md, and protection.rs for the state.
 //!
 //! After startup, a node *abstains* (counts towards no quorum) until each member has had the chance
 //! to object with evidence of a rollback or a clone. After an objection the node is *in doubt*, and

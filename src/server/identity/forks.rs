@@ -3,7 +3,7 @@
 //!
 //! This module keeps the log's [`Lineage`] (its recent terms) up to date, and stops messages from
 //! peers with a forked log before they reach the Raft core. The lineage is stored in the
-//! *provenance*, the durable state of the rollback protocol. See docs/rollback-protocol.md, and
+//! *provenance*, the durable state of the rollback protocol. See docs/internals/rollback-protocol.md, and
 //! protection.rs for the fields.
 
 use raft_consensus::Raft;

@@ -2,7 +2,7 @@
 //! other clusters.
 //!
 //! This module contains only the rules and does no I/O. The server applies them to each handshake,
-//! and `raft-ctl health` and `raft-ctl explain` report the results. docs/membership-protocol.md
+//! and `raft-ctl health` and `raft-ctl explain` report the results. docs/internals/membership-protocol.md
 //! explains why they are safe.
 //!
 //! - `data_loss`: whether a data directory lacks state that its node has acknowledged.

@@ -10,7 +10,7 @@
 //!   way that Raft can't produce.
 //! - It votes for no log that ends before its *election floor*.
 //!
-//! See docs/rollback-protocol.md.
+//! See docs/internals/rollback-protocol.md.
 
 use std::collections::BTreeMap;
 use std::mem;

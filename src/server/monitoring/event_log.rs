@@ -1,4 +1,4 @@
-//! Writes the node's log events, each tagged with the current role and term. docs/monitoring.md
+//! Writes the node's log events, each tagged with the current role and term. docs/guide/how-to/monitoring.md
 //! lists the events.
 //!
 //! Repeated events are [rate-limited](rate_limit), and their `repeated` field counts the suppressed

@@ -6,7 +6,7 @@
 //! An inbound handshake runs in `handle_hello`, and an outbound one in `finish_connect` and
 //! `handle_hello_reply`. Between nodes, both end in `on_peer_connected`.
 //!
-//! Handshakes also detect a rolled-back or cloned data directory (docs/rollback-protocol.md). A
+//! Handshakes also detect a rolled-back or cloned data directory (docs/internals/rollback-protocol.md). A
 //! *safety rejection* (`is_guard`) means that the rejected node could break an earlier promise,
 //! such as a vote. A node is *in doubt* while it suspects that it has lost state.
 

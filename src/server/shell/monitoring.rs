@@ -101,7 +101,7 @@ impl<I: Io> Server<I> {
     }
 
     /// Formats the request totals, followed by the clients with the highest load since the last
-    /// call, excluding `requester`. docs/wire-protocol.md describes the format.
+    /// call, excluding `requester`. docs/specs/wire-protocol.md describes the format.
     fn format_client_stats(&mut self, requester: ClientId) -> String {
         let NodePhase::Serving(serving) = &mut self.phase else { return String::new() };
         let metrics = serving.driver.metrics();

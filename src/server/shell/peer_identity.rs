@@ -5,7 +5,7 @@
 //!
 //! - a node of another cluster with the same `ClusterId`, or a new node meant for another cluster;
 //! - a *clone*: a second process that runs on a copy of a member's data directory;
-//! - a member that reports that its data directory was rolled back (docs/rollback-protocol.md).
+//! - a member that reports that its data directory was rolled back (docs/internals/rollback-protocol.md).
 //!
 //! # Telling a clone from a restart
 //!

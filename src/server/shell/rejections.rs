@@ -47,7 +47,7 @@ impl<I: Io> Server<I> {
             HelloRejection::WIPED => is_peer_lagging,
             // The peer has sent the progress that it recorded for this node. It admits this node
             // once this node is *in doubt*, that is, aware that it may have lost state; see
-            // docs/rollback-protocol.md.
+            // docs/internals/rollback-protocol.md.
             _ => !is_id_taken && tags.known_progress.is_some(),
         };
         if is_temporary

@@ -5,7 +5,7 @@
 //! while it counts towards no quorum. An *incarnation* is the random id of a data directory, the
 //! *boot* count is the number of starts on it, and the *start* number is a random id of one
 //! process. The *lineage* is the log's recent terms and commit index, and the *provenance* is the
-//! protocol's durable state. See docs/rollback-protocol.md.
+//! protocol's durable state. See docs/internals/rollback-protocol.md.
 
 use std::time::Duration;
 

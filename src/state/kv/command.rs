@@ -128,7 +128,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     ///
     /// Lengths aren't validated here. An oversized field, or an empty one that must not be empty,
     /// is encoded as is, and [`check_command`] rejects it.

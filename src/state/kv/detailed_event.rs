@@ -57,7 +57,7 @@ pub struct WriteDetails<'a> {
 }
 
 impl WatchQuery {
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
@@ -113,7 +113,7 @@ impl<'a> DetailedEvent<'a> {
         });
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///

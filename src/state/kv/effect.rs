@@ -142,7 +142,7 @@ impl<'a> ExecutedCommand<'a> {
         ExecutedCommand::decode(command).ok()
     }
 
-    /// Encodes an executed command. docs/state-machine.md specifies the format.
+    /// Encodes an executed command. docs/specs/state-machine.md specifies the format.
     pub fn encode(
         session: Option<&SessionHeader<'_>>,
         response: &[u8],

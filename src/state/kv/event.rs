@@ -89,7 +89,7 @@ impl<'a> Event<'a> {
         });
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///

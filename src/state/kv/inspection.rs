@@ -181,7 +181,7 @@ impl<'a> RangeQuery<'a> {
 const MIN_ENCODED_RANGE_BYTES: usize = 1 + 4 * 4;
 
 impl<'a> Inspection<'a> {
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///
@@ -233,7 +233,7 @@ impl<'a> InspectedPage<'a> {
         Ok(InspectedPage { id, log_time, session_timeout, parts })
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///

@@ -57,7 +57,7 @@ pub struct KeyState<'a> {
 }
 
 impl<'a> Lookup<'a> {
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///

@@ -1,5 +1,5 @@
 //! The key-value store, and the encodings of its commands, queries and responses.
-//! docs/state-machine.md specifies the encodings.
+//! docs/specs/state-machine.md specifies the encodings.
 
 mod action;
 mod changes;

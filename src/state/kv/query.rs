@@ -155,7 +155,7 @@ impl<'a> Query<'a> {
         bytes.first() == Some(&SCAN_TAG)
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///

@@ -99,7 +99,7 @@ pub enum Response<'a> {
 }
 
 impl<'a> Response<'a> {
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     ///
     /// # Panics
     ///

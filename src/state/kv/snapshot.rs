@@ -49,7 +49,7 @@ pub(super) enum StorePart<'a> {
 }
 
 impl<'a> StorePart<'a> {
-    /// Appends the encoding to `out`. docs/state-machine.md specifies the format.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md specifies the format.
     fn encode(&self, out: &mut impl PutBytes) {
         match self {
             StorePart::Key(key, stored) => {

@@ -89,7 +89,7 @@ impl State {
         self.0.common.cached_response_bytes()
     }
 
-    /// The hash of the state; docs/state-machine.md defines it.
+    /// The hash of the state; docs/specs/state-machine.md defines it.
     #[must_use]
     pub fn state_hash(&self) -> u128 {
         self.0.state_hash()

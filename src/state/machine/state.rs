@@ -72,7 +72,7 @@ impl<M: RawMachine> ReplicatedState<M> {
         ReplicatedState { common: CommonState::default(), machine, last_apply_steps: 0 }
     }
 
-    /// The hash of the state; docs/state-machine.md defines it.
+    /// The hash of the state; docs/specs/state-machine.md defines it.
     #[must_use]
     pub fn state_hash(&self) -> u128 {
         self.machine.hash().wrapping_add(self.common_hash_sum())

@@ -1,5 +1,5 @@
 //! Prevents a repair from using a node whose log has forked from the corrupt one (see
-//! docs/rollback-protocol.md). Entries from another branch would be spliced into the log, or would
+//! docs/internals/rollback-protocol.md). Entries from another branch would be spliced into the log, or would
 //! replace the only copy of acknowledged writes.
 
 use raft_model::Lineage;

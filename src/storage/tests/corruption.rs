@@ -1,6 +1,6 @@
 //! Tests recovery from on-disk corruption of the log and the hard state.
 //!
-//! Offsets follow docs/file-formats.md: a segment has a 4096-byte header, followed by
+//! Offsets follow docs/specs/file-formats.md: a segment has a 4096-byte header, followed by
 //! 512-byte-aligned blocks with 64-byte headers.
 
 use super::*;

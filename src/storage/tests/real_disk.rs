@@ -147,7 +147,7 @@ fn cached_bytes(path: &Path) -> u64 {
 }
 
 /// If a store brings other pages into the cache, they can share a folio with its own page, and a
-/// sync writes the whole folio. See `docs/file-formats.md`, "Preallocation, alignment and how
+/// sync writes the whole folio. See `docs/specs/file-formats.md`, "Preallocation, alignment and how
 /// blocks are stored".
 #[test]
 #[ignore = "needs fincore"]

@@ -99,7 +99,7 @@ pub(super) fn snapshot_header(last: LogId) -> SnapshotHeader {
     }
 }
 
-/// Encodes a snapshot file according to docs/file-formats.md.
+/// Encodes a snapshot file according to docs/specs/file-formats.md.
 pub(super) fn encode_snapshot(header: &SnapshotHeader, payload: &[u8]) -> Vec<u8> {
     let mut bytes = b"RAFTSNAP".to_vec();
     // Format version, flags, and placeholders for the checksum and the header length.

@@ -1,5 +1,5 @@
 //! Tests the recovery rules for snapshots, as listed under "What a start finds" in
-//! docs/file-formats.md. A snapshot file has a 4096-byte header, chunks of up to 61,440 bytes, and
+//! docs/specs/file-formats.md. A snapshot file has a 4096-byte header, chunks of up to 61,440 bytes, and
 //! a footer.
 
 use super::*;

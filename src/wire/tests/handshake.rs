@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// Recomputes the length and checksum of a modified handshake message, as docs/wire-protocol.md
+/// Recomputes the length and checksum of a modified handshake message, as docs/specs/wire-protocol.md
 /// specifies them.
 fn fix_length_and_checksum(bytes: &mut [u8]) {
     let length = (bytes.len() as u32).to_le_bytes();

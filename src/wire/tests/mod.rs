@@ -1,5 +1,5 @@
 //! Black-box tests of the protocol. They check the encoders and the frame reader against each
-//! other, against hand-built bytes, and against docs/wire-protocol.md.
+//! other, against hand-built bytes, and against docs/specs/wire-protocol.md.
 
 mod corruption;
 mod frame_reader;

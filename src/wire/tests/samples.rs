@@ -437,7 +437,7 @@ pub(super) fn encode_frame(frame: &DecodedFrame) -> Bytes {
     }
 }
 
-/// Builds a frame as docs/wire-protocol.md specifies it, independently of the code under test.
+/// Builds a frame as docs/specs/wire-protocol.md specifies it, independently of the code under test.
 pub(super) fn build_raw_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut frame = (10 + body.len() as u32).to_le_bytes().to_vec();
     // For AppendEntries (kind 5), the checksum covers only the 32 bytes before the entries.

@@ -1,11 +1,11 @@
-//! Checks that the specification (docs/wire-protocol.md) and the test vectors
+//! Checks that the specification (docs/specs/wire-protocol.md) and the test vectors
 //! (tests/data/wire-vectors.md) match the code.
 
 use std::collections::BTreeMap;
 
 use super::*;
 
-const SPEC: &str = include_str!("../../../docs/wire-protocol.md");
+const SPEC: &str = include_str!("../../../docs/specs/wire-protocol.md");
 const VECTORS: &str = include_str!("../../../tests/data/wire-vectors.md");
 
 /// Parses the hex blocks of the test vectors, keyed by name. Within a line, the text after two

@@ -2,7 +2,7 @@
 //! checks.
 //!
 //! This module doesn't use the code under test. Its offsets and lengths come from
-//! docs/file-formats.md and docs/wire-protocol.md.
+//! docs/specs/file-formats.md and docs/specs/wire-protocol.md.
 
 const ENTRY_HEADER_BYTES: usize = 36;
 

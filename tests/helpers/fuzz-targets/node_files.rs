@@ -1,5 +1,5 @@
 //! Fuzzes the identity and hard state files, comparing the storage layer with a simple reference
-//! parser. Each file holds two copies of one checksummed page. See docs/file-formats.md for the
+//! parser. Each file holds two copies of one checksummed page. See docs/specs/file-formats.md for the
 //! fields and their offsets.
 
 use std::collections::BTreeMap;
@@ -114,7 +114,7 @@ struct ParsedHardState {
     /// The segment ordinal and the offset up to which the log is known to be durable.
     durable_floor: (u64, u64),
     is_clean_shutdown: bool,
-    /// This field and the following ones are described in docs/rollback-protocol.md.
+    /// This field and the following ones are described in docs/internals/rollback-protocol.md.
     rollback_status: u64,
     is_suspended: bool,
     /// The index of the fork, the election floor, and the last commit with its term.
@@ -215,7 +215,7 @@ impl Page {
     }
 }
 
-/// Parses the identity and hard state files by the rules of docs/file-formats.md.
+/// Parses the identity and hard state files by the rules of docs/specs/file-formats.md.
 fn reference_parse(files: &FileMap) -> ReferenceResult {
     let identity = match parse_copies(files, "identity", 2 * PAGE_BYTES, Page::identity) {
         PageCopies::NewerVersion => return Err(ReferenceError::NewerVersion),

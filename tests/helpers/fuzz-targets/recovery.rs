@@ -57,7 +57,7 @@ pub fn recovery(input: &[u8]) {
 }
 
 /// Returns the offsets of headers, blocks, entries, chunks and footers, as specified in
-/// docs/file-formats.md.
+/// docs/specs/file-formats.md.
 fn field_offsets(name: &str, contents: &[u8]) -> Vec<usize> {
     if name.ends_with(".seg") {
         let mut offsets = vec![0, 64];

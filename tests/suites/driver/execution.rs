@@ -357,7 +357,7 @@ fn used_percent(cluster: &mut Cluster, leader: u16) -> i64 {
     100 * used / max
 }
 
-/// Some kinds of write may exceed the limit by a reserve. See "Reserves" in docs/limits.md.
+/// Some kinds of write may exceed the limit by a reserve. See "Reserves" in docs/guide/reference/limits.md.
 #[test]
 fn memory_and_disk_keep_tiered_reserves_for_hashes_and_locks() {
     for (memory_mib, volume_mib, error) in [(28, 1024, MEMORY_FULL), (1024, 30, VOLUME_FULL)] {

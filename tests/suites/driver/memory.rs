@@ -1,5 +1,5 @@
 //! Tests nodes that reach their memory limit. They reject writes with the code `disk_full`, except
-//! for those that have a reserve; see "Reserves" in docs/limits.md.
+//! for those that have a reserve; see "Reserves" in docs/guide/reference/limits.md.
 
 use std::time::Duration;
 

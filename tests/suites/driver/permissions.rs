@@ -13,7 +13,7 @@ use raft_state::kv::{
 };
 use raft_wire::{AdminRequest, Consistency, IntendedAction, LogRequest, RequestBody};
 
-const PERMISSIONS_DOC: &str = include_str!("../../../docs/permissions.md");
+const PERMISSIONS_DOC: &str = include_str!("../../../docs/guide/how-to/permissions.md");
 
 pub(super) fn encoded(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut bytes = BytesMut::new();
@@ -168,7 +168,7 @@ fn required_permission(request: &RequestBody, machine: &Machine) -> &'static str
     if authorize(&anonymous, request, machine).is_ok() {
         return "nothing";
     }
-    // Each user, and the label of the matching row in docs/permissions.md.
+    // Each user, and the label of the matching row in docs/guide/how-to/permissions.md.
     let rows = [
         ("nobody", "being a user"),
         ("reader", "read"),
@@ -183,7 +183,7 @@ fn required_permission(request: &RequestBody, machine: &Machine) -> &'static str
     first_allowed.unwrap_or_else(|| panic!("not even an admin may {request:?}")).1
 }
 
-/// The name of the request in docs/permissions.md. A new kind of request must get its
+/// The name of the request in docs/guide/how-to/permissions.md. A new kind of request must get its
 /// own row, and an example in [`example_requests`].
 #[deny(clippy::wildcard_enum_match_arm)]
 fn doc_name(request: &RequestBody) -> &'static str {
@@ -365,7 +365,9 @@ fn required_permissions_match_the_documentation() {
         let (required, name) = (required_permission(&request, &machine), doc_name(&request));
         let row =
             PERMISSIONS_DOC.lines().find(|line| line.starts_with(&format!("| {required} | ")));
-        let row = row.unwrap_or_else(|| panic!("docs/permissions.md has no row for `{required}`"));
+        let row = row.unwrap_or_else(|| {
+            panic!("docs/guide/how-to/permissions.md has no row for `{required}`")
+        });
         let is_documented = row.contains(name) || row.contains(&format!("`{name}`"));
         assert!(is_documented, "`{name}` needs {required}, which isn't documented: {request:?}");
     }

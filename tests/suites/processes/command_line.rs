@@ -105,7 +105,7 @@ fn troubleshooting_page_lists_all_exit_codes() {
     let codes: Vec<(&str, &str)> =
         codes.lines().filter_map(|line| line.trim().split_once("  ")).collect();
     assert!(codes.len() >= 10, "{codes:?}");
-    let page = include_str!("../../../docs/troubleshooting.md");
+    let page = include_str!("../../../docs/guide/how-to/troubleshooting.md");
     let (_, rest) = page.split_once("## Exit codes").expect("the page has the section");
     let (table, _) = rest.split_once("\n## ").expect("another section follows");
     let rows: Vec<(&str, &str)> = table

@@ -1,11 +1,11 @@
-//! Runs the commands of docs/embedding.md that lead from an empty crate to a three-node cluster.
+//! Runs the commands of docs/guide/tutorials/embedding.md that lead from an empty crate to a three-node cluster.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, isolated_command, repo_path, run};
 
-const EMBEDDING_GUIDE: &str = include_str!("../../../docs/embedding.md");
+const EMBEDDING_GUIDE: &str = include_str!("../../../docs/guide/tutorials/embedding.md");
 
 /// Runs before the page's commands. It gives the crate this project's dependency versions, which
 /// are available offline, and a target directory that outlives the test. The nodes are killed when

@@ -1,5 +1,5 @@
 //! Tests of how a node exits when it can't continue, and of what the tools report about its
-//! directory afterwards. docs/troubleshooting.md lists the exit codes.
+//! directory afterwards. docs/guide/how-to/troubleshooting.md lists the exit codes.
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! Tests that add, remove, replace and move members by the procedures of docs/membership.md, while
+//! Tests that add, remove, replace and move members by the procedures of docs/guide/how-to/membership.md, while
 //! clients write.
 //!
 //! Exit code 6 means that a node was removed or rejected, or that `raft-ctl` rejected an unsafe

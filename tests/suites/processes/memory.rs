@@ -2,7 +2,7 @@
 //! proxy.
 //!
 //! So that workers can drain a full store, some writes may use a reserve beyond the limit; see
-//! docs/limits.md.
+//! docs/guide/reference/limits.md.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome, assert_contains, wait_until};
 use redis::Commands;
@@ -120,7 +120,7 @@ fn consumer_that_grows_data_is_rejected_when_reserve_is_exhausted() {
         .find_map(|_| script.exec(&mut redis).err())
         .expect("the memory limit should be reached");
     assert_eq!(error.code(), Some("OOM"), "{error}");
-    // The formula of docs/limits.md, in MiB: (`MaxMemory` + reserve - base usage) / 1.25.
+    // The formula of docs/guide/reference/limits.md, in MiB: (`MaxMemory` + reserve - base usage) / 1.25.
     let max_bytes = ((64 + 4 + 64 / 32 - 24) << 20) * 4 / 5;
     assert_eq!(redis.llen("results"), Ok(max_bytes / RESULT_BYTES));
 }

@@ -15,7 +15,7 @@ use rustix::process::{Signal, kill_process_group};
 use tempfile::TempDir;
 
 const README: &str = include_str!("../../../README.md");
-const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
+const TUTORIAL: &str = include_str!("../../../docs/guide/tutorials/tutorial.md");
 
 /// A minimal checkout with the scripts and raft.ini. Its `bin` directory holds mock programs.
 struct Checkout(TempDir);

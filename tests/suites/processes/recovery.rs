@@ -1,4 +1,4 @@
-//! Tests of recovery from a permanently lost majority, following docs/lost-majority.md.
+//! Tests of recovery from a permanently lost majority, following docs/guide/how-to/lost-majority.md.
 //!
 //! The survivors start a new epoch: a generation of the cluster that excludes the lost nodes. Exit
 //! code 6 means that a command or a node was rejected.

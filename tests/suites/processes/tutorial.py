@@ -1,4 +1,4 @@
-"""Runs the commands of docs/tutorial.md from "Three hosts" on. It needs root.
+"""Runs the commands of docs/guide/tutorials/tutorial.md from "Three hosts" on. It needs root.
 
     python3 tests/suites/processes/tutorial.py target/debug
 
@@ -14,7 +14,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/tutorial.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/guide/tutorials/tutorial.md"
 DEADLINE_SECONDS = 600
 
 BEFORE = r"""

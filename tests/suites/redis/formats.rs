@@ -1,4 +1,4 @@
-//! Pins the binary encodings that docs/state-machine.md describes, using the vectors in
+//! Pins the binary encodings that docs/specs/state-machine.md describes, using the vectors in
 //! tests/data/state-vectors.md.
 
 use std::time::Duration;

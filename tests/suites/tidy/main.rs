@@ -382,11 +382,11 @@ fn sources_are_ascii_and_have_no_todo_markers() {
     assert_no_violations(&violations);
 }
 
-/// Returns the event names in the table under `heading` in docs/monitoring.md.
+/// Returns the event names in the table under `heading` in docs/guide/how-to/monitoring.md.
 fn documented_events(heading: &str) -> Vec<String> {
     let root = repo_root();
-    let page = fs::read_to_string(root.join("docs/monitoring.md"))
-        .expect("failed to read docs/monitoring.md");
+    let page = fs::read_to_string(root.join("docs/guide/how-to/monitoring.md"))
+        .expect("failed to read docs/guide/how-to/monitoring.md");
     let (_, section) = page.split_once(heading).expect("the page has the section");
     let (table, _) = section.split_once("\n##").expect("another section follows");
     let cells = table.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
@@ -410,8 +410,9 @@ fn every_documented_event_is_logged_somewhere() {
             .collect();
         for event in events {
             if !sources.iter().any(|source| source.text.contains(&format!("\"{event}\""))) {
-                violations
-                    .push(format!("docs/monitoring.md: no source in {crate_dirs:?} logs {event}"));
+                violations.push(format!(
+                    "docs/guide/how-to/monitoring.md: no source in {crate_dirs:?} logs {event}"
+                ));
             }
         }
     }

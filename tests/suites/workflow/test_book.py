@@ -17,9 +17,9 @@ FILES = {
     ".gitignore": "/target",
     "README.md": "# Front",
     "src/lib.rs": "fn linked() {}",
-    "docs/options.md": "# Options",
+    "docs/guide/reference/options.md": "# Options",
     "docs/core.md": "# Core",
-    "docs/SUMMARY.md": "# Contents\n- [Front](../README.md)\n- [Options](options.md)\n"
+    "docs/SUMMARY.md": "# Contents\n- [Front](../README.md)\n- [Options](guide/reference/options.md)\n"
     "# Internals\n- [Core](core.md)\n",
     **{f"bin/raft{name}": PROGRAM for name in ("", "-ctl", "-gate", "-sim")},
 }
@@ -42,10 +42,10 @@ class Book(unittest.TestCase):
         return root / "target/book"
 
     def test_the_book_has_linked_sources_and_the_help_of_subcommands(self) -> None:
-        links = "[a](../src/) [`b`](options.md#raft-ctl-get) [c](../README.md#front) `[d](code)`"
+        links = "[a](../src/) [`b`](guide/reference/options.md#raft-ctl-get) [c](../README.md#front) `[d](code)`"
         book = self.build({"docs/core.md": links})
         self.assertIn("fn linked", (book / "files/src/lib.rs.html").read_text())
-        self.assertIn("--own\n\nExamples", (book / "options.html").read_text())
+        self.assertIn("--own\n\nExamples", (book / "guide/reference/options.html").read_text())
 
     def test_each_mistake_is_reported(self) -> None:
         for file, text, finding in [

@@ -25,7 +25,7 @@ node:
   storage:
     # Choose one with ext4 or XFS. If this is empty, Kubernetes uses its default class.
     className: ""
-    # To raise this later, follow docs/containers.md.
+    # To raise this later, follow docs/guide/how-to/containers.md.
     size: 10Gi
   resources:
     requests:

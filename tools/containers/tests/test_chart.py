@@ -75,7 +75,7 @@ class Chart(EngineTest):
         return True
 
     def add_tls_secret(self):
-        """Makes the files as docs/containers.md says."""
+        """Makes the files as docs/guide/how-to/containers.md says."""
         nodes = ",".join(f"raft-{number}:3111" for number in range(1, HOSTS + 1))
         variables = {"RAFT_NODES": nodes}
         run(ROOT / "usr/bin/raft-ctl", "tls", "init", env=variables, cwd=self.directory)

@@ -40,7 +40,7 @@ class Raw(NamedTuple):
 
 
 class Own(NamedTuple):
-    """A request to which the gate has an answer of its own, as docs/etcd.md says."""
+    """A request to which the gate has an answer of its own, as docs/guide/reference/etcd.md says."""
 
     request: Request
     status: int

@@ -77,7 +77,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         default: KeyDefault::Text("False"),
         kind: ValueKind::Bool(|section| &mut section.auto_join),
         doc: "A node with an empty directory [joins by \
-              itself](membership.md#nodes-that-join-by-themselves), as a new member or as a \
+              itself](../how-to/membership.md#nodes-that-join-by-themselves), as a new member or as a \
               replacement.",
     },
     KeySpec {
@@ -85,7 +85,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         default: KeyDefault::Text("True"),
         kind: ValueKind::Bool(|section| &mut section.form_cluster),
         doc: "Empty nodes may bootstrap a new cluster. Turn it off once yours exists, so that \
-              [missing volumes](copies.md#missing-volumes) can't start a second one. \
+              [missing volumes](../how-to/copies.md#missing-volumes) can't start a second one. \
               `--restore` still works.",
     },
     KeySpec {
@@ -123,7 +123,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
                 MaxArchiveAge::Off => Some("off".to_owned()),
             },
         },
-        doc: "The node reports `archive_old` when the [continuous backup](continuous-backup.md) is \
+        doc: "The node reports `archive_old` when the [continuous backup](../how-to/continuous-backup.md) is \
               this far behind. Set it if you have one.",
     },
     KeySpec {

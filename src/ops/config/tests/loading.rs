@@ -362,12 +362,15 @@ fn nodes_hash_covers_only_settings_that_peers_must_share() {
 
 #[test]
 fn reference_page_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/raft-ini.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guide/reference/raft-ini.md");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, reference()).unwrap();
     }
     let page = std::fs::read_to_string(&path).unwrap();
-    assert!(page == reference(), "docs/raft-ini.md is out of date; run with UPDATE_GOLDEN=1");
+    assert!(
+        page == reference(),
+        "docs/guide/reference/raft-ini.md is out of date; run with UPDATE_GOLDEN=1"
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Detects peers whose data directory was rolled back or cloned, by comparing each hello (handshake
 //! message) with the peer's latest known start (`starts`) and acknowledged progress
 //! (`peer_progress`). The *boot* count is the number of starts on a data directory, and a *start
-//! number* identifies one process. See docs/rollback-protocol.md.
+//! number* identifies one process. See docs/internals/rollback-protocol.md.
 //!
 //! A hello that is behind the known progress is rejected as `regressed`. If it may only have been
 //! delayed, it is first rejected as `outdated`, which makes the peer retry. `outdated_starts`

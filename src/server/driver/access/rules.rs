@@ -2,7 +2,7 @@
 //! rights that its own requests need. A write to another user's session is rejected later, when it
 //! is applied (`machine/apply.rs`).
 //!
-//! docs/permissions.md lists what each request needs.
+//! docs/guide/how-to/permissions.md lists what each request needs.
 
 use raft_state::machine::command::Envelope;
 use raft_state::machine::sessions::SessionQuery;

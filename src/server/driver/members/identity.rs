@@ -20,7 +20,7 @@ pub(super) struct IdentityProblems {
     lost_members: BTreeMap<Member, DataLoss>,
     id_conflicts: IdConflicts,
     /// This node's own problems under the rollback protocol: it may have lost state, or its log has
-    /// forked. See docs/rollback-protocol.md.
+    /// forked. See docs/internals/rollback-protocol.md.
     rollback_reasons: Vec<HealthReason>,
     /// The data that this node has moved to `set-aside/`.
     quarantines: Vec<Quarantine>,

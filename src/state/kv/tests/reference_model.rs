@@ -1,7 +1,7 @@
 //! A deliberately simple reference model of the state machine. It shares no data, maintains no
 //! running totals, and uses linear searches.
 //!
-//! Limits, tags and feature levels appear as literals; docs/state-machine.md specifies them. A
+//! Limits, tags and feature levels appear as literals; docs/specs/state-machine.md specifies them. A
 //! *lease* is a session that implements an etcd lease.
 
 mod transactions;
@@ -460,7 +460,7 @@ impl ReferenceModel {
         version
     }
 
-    /// Computes the state hash from scratch, as docs/state-machine.md defines it.
+    /// Computes the state hash from scratch, as docs/specs/state-machine.md defines it.
     pub(super) fn state_hash(&self) -> u128 {
         // The first byte of each element is the tag of its kind.
         let mut elements: Vec<Vec<u8>> = Vec::new();

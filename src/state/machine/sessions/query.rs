@@ -1,5 +1,5 @@
 //! Session queries and their responses. Their encodings are part of the protocol: each starts with
-//! a tag byte, and docs/state-machine.md describes the rest.
+//! a tag byte, and docs/specs/state-machine.md describes the rest.
 
 #![allow(missing_docs, reason = "this is not a stable API")]
 

@@ -90,7 +90,7 @@ pub(crate) struct ImageTrailer {
 }
 
 impl<'a> SnapshotPart<'a> {
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md describes it byte by byte.
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
         match self {
             SnapshotPart::Header(header) => {

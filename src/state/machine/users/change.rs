@@ -212,7 +212,7 @@ impl<'a> PermissionChange<'a> {
         }
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md describes it byte by byte.
     ///
     /// Names and counts aren't validated here: [`PermissionChange::decode`] rejects invalid ones.
     ///

@@ -205,7 +205,7 @@ impl Permissions {
         permissions_hash(&encoded)
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md describes it byte by byte.
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
         out.put_bool(self.is_enabled);
         out.put_u16_le(self.roles.len() as u16);

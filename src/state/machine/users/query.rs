@@ -34,7 +34,7 @@ pub struct UserQueryResponse {
 }
 
 impl UserQuery {
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md describes it byte by byte.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(QUERY_TAG);
         out.put_u32_le(self.tokens.len() as u32);

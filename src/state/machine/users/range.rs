@@ -80,7 +80,7 @@ impl KeyRange {
             && self.end().is_none_or(|end| other.end().is_some_and(|other_end| other_end <= end))
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md describes it byte by byte.
     ///
     /// # Panics
     ///

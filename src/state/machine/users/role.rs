@@ -159,7 +159,7 @@ impl Role {
         self.is_admin || self.prefixes(right).any(|prefix| KeyRange::prefix(prefix).covers(keys))
     }
 
-    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    /// Appends the encoding to `out`. docs/specs/state-machine.md describes it byte by byte.
     ///
     /// # Panics
     ///

@@ -1,5 +1,5 @@
 //! Tests with the archive fixtures in `tests/data/versions`, both intact and with each kind of bad
-//! file. See mod.rs for the terms, and docs/archive-format.md for the files.
+//! file. See mod.rs for the terms, and docs/specs/archive-format.md for the files.
 //!
 //! The last write in the fixture of format 1 is `value-5`. Exit code 7 means corrupt data.
 

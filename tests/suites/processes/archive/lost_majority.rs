@@ -1,4 +1,4 @@
-//! Tests the procedures of docs/lost-majority.md for an archive (a continuous backup; see mod.rs)
+//! Tests the procedures of docs/guide/how-to/lost-majority.md for an archive (a continuous backup; see mod.rs)
 //! that is ahead of the surviving node.
 
 use std::fs;

@@ -19,7 +19,7 @@ pub(super) const KEY_COUNT: usize = 12;
 const EXIT_CORRUPT: i32 = 7;
 
 /// Whether `path` is a merged file. A file's name is `AFTER-LAST-TERM-WALL-LOG-LINEAGE-TAG`, and a
-/// merged file's `TAG` starts with `a23`; see docs/archive-format.md.
+/// merged file's `TAG` starts with `a23`; see docs/specs/archive-format.md.
 pub(super) fn is_merged(path: &str) -> bool {
     let file_name = path.rsplit('/').next().unwrap_or_default();
     file_name.split('-').nth(6).is_some_and(|tag| tag.starts_with("a23"))

@@ -1,5 +1,5 @@
 //! Tests that real Redis clients fail over to another gate (Redis proxy), with each method in
-//! `docs/gates.md`. The fault `cut` is a network partition.
+//! `docs/guide/how-to/gates.md`. The fault `cut` is a network partition.
 
 use raft_test_cluster::harness::{
     ClusterSpec, assert_contains, binary_path, isolated_command, run,

@@ -1,5 +1,5 @@
 //! Tests of Redis clients on a cluster that has reached its memory limit. Some writes may still use
-//! a reserve beyond the limit; see docs/limits.md.
+//! a reserve beyond the limit; see docs/guide/reference/limits.md.
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, assert_contains, isolated_command, number_after, run,

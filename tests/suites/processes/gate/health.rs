@@ -308,7 +308,7 @@ fn maintenance_and_probe_endpoints_match_etcd_3_5_24() {
 
 /// Starts HAProxy as the manual configures it, with this gate as each of its servers.
 fn start_haproxy(cluster: &Cluster, gate: &Gate) -> (Process, redis::Client) {
-    let manual = include_str!("../../../../docs/gates.md");
+    let manual = include_str!("../../../../docs/guide/how-to/gates.md");
     let block = manual.split("```").find_map(|block| block.strip_prefix("haproxy"));
     let address = format!("{}:{}", gate.host, cluster.allocate_port());
     let localize = |line: &str| match line.trim().split(' ').collect::<Vec<_>>()[..] {

@@ -2,7 +2,7 @@
 //!
 //! Each test causes an accident, follows the advice that the node or `raft-ctl` prints, and checks
 //! which writes survive. An *image* is a copy of a node's data directory. See
-//! docs/rollback-protocol.md for the protocol under test.
+//! docs/internals/rollback-protocol.md for the protocol under test.
 
 mod clones;
 mod forks;
@@ -80,7 +80,7 @@ fn quarantine_dir(cluster: &Cluster, id: u16) -> PathBuf {
 }
 
 /// Recovers the cluster from the data directories of the nodes `ids`, as described in
-/// docs/lost-majority.md.
+/// docs/guide/how-to/lost-majority.md.
 fn recover_from(cluster: &mut Cluster, ids: &[u16]) {
     for node_id in cluster.ids() {
         if cluster.is_running(node_id) {

@@ -2,7 +2,7 @@
 //! node 1 still has the latest writes, the keys `late-*`.
 //!
 //! A node has *regressed* if its peers know that it has lost state which it had acknowledged. See
-//! docs/rollback-protocol.md.
+//! docs/internals/rollback-protocol.md.
 
 use std::net::TcpStream;
 

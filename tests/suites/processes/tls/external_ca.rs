@@ -1,4 +1,4 @@
-//! Tests with certificates from a company's own CA, created with the commands in docs/security.md.
+//! Tests with certificates from a company's own CA, created with the commands in docs/guide/how-to/security.md.
 
 use raft_client::ClientAuthFiles;
 use raft_ops::config::CertificateNames;
@@ -12,7 +12,7 @@ use crate::gate::Gate;
 
 const BILLING_SPEC: ClusterSpec = ClusterSpec { name: "billing", ..BASE_SPEC };
 
-/// The code blocks of the section "Your company's CA" in docs/security.md.
+/// The code blocks of the section "Your company's CA" in docs/guide/how-to/security.md.
 struct GuideSnippets {
     settings: String,
     make_ca: String,
@@ -25,7 +25,7 @@ struct GuideSnippets {
 
 impl GuideSnippets {
     fn read() -> GuideSnippets {
-        let guide = include_str!("../../../../docs/security.md");
+        let guide = include_str!("../../../../docs/guide/how-to/security.md");
         let (_, section) = guide.split_once("\n## Your company's CA").expect("section not found");
         let mut blocks = section.split("```").skip(1).step_by(2).map(|block| {
             block.lines().skip(1).map(|line| format!("{}\n", line.trim())).collect::<String>()

@@ -76,7 +76,7 @@ fn documented_names<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
 #[test]
 #[ignore = "needs the git history"]
 fn node_and_gate_events_keep_their_names() {
-    let current = include_str!("../../../../docs/monitoring.md");
+    let current = include_str!("../../../../docs/guide/how-to/monitoring.md");
     for old_build in ReleaseCheckout::unpacked_since(Release::V0_4) {
         let released = old_build.read_source("docs/monitoring.md");
         for heading in ["Events", "Events of raft-gate"] {

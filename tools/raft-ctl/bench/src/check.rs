@@ -22,7 +22,7 @@ use crate::values::{ValueGenerator, ValueTag};
 const SEGMENT_BYTES: u64 = 64 << 20;
 const MIN_FREE_BYTES: u64 = 3 * SEGMENT_BYTES;
 
-/// The alignment of blocks, as in docs/file-formats.md.
+/// The alignment of blocks, as in docs/specs/file-formats.md.
 const BLOCK_ALIGNMENT: usize = 512;
 
 /// The sizes of a small group commit and of one under load.

@@ -1,7 +1,7 @@
 //! The complete list of error codes, which appear as `"code"` in the JSON output of a failed
 //! command.
 //!
-//! docs/output-formats.md lists them too, and a test keeps the two lists in sync.
+//! docs/guide/reference/output-formats.md lists them too, and a test keeps the two lists in sync.
 
 use crate::exit::Exit;
 
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn documented_error_codes_match() {
-        let page = include_str!("../../../../docs/output-formats.md");
+        let page = include_str!("../../../../docs/guide/reference/output-formats.md");
         let (_, rest) = page.split_once("## Error codes\n").expect("the page has the section");
         let (section, _) = rest.split_once("\n#").expect("another section follows");
         let mut documented = BTreeSet::new();
@@ -194,6 +194,9 @@ mod tests {
             .iter()
             .map(|code| format!("{}, {}: {}", code.exit_code().code(), code.outcome(), code.name()))
             .collect();
-        assert_eq!(documented, codes, "docs/output-formats.md lists different codes");
+        assert_eq!(
+            documented, codes,
+            "docs/guide/reference/output-formats.md lists different codes"
+        );
     }
 }

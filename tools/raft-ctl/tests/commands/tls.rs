@@ -251,7 +251,7 @@ fn ca_rotation_keeps_certificates_valid_at_each_step() {
     assert!(problems[0].1.contains("comes from none of the CAs"), "{problems:?}");
 }
 
-/// Follows the procedure in docs/security.md.
+/// Follows the procedure in docs/guide/how-to/security.md.
 #[test]
 fn ca_with_lost_key_can_be_replaced() {
     let host = TestHost::with_certificates();

@@ -56,7 +56,7 @@ fn connection_survives_rejected_requests() {
         (post_request("kv/put", "", ""), 400, "etcdserver: key is not provided"),
         (post_request("kv/put", "", "{"), 400, "can't be read"),
         (post_request("kv/put", "Authorization: nobody\r\n", PUT_BODY), 401, "invalid auth token"),
-        (post_request("kv/nothing", "", PUT_BODY), 501, "docs/etcd.md"),
+        (post_request("kv/nothing", "", PUT_BODY), 501, "docs/guide/reference/etcd.md"),
         (post_request("maintenance/hash", "", ""), 501, "raft-ctl hash"),
         (post_request("watch", "", "{}"), 501, "begins with a create_request"),
         (

@@ -2,7 +2,7 @@
 //! nodes that use `AutoJoin`. The nodes are restarted after every exit, but no operator intervenes.
 //! The network is reliable, so the simulator knows which damage each node could have prevented.
 //!
-//! A *fork* is a divergence of the nodes' committed logs. See `docs/rollback-protocol.md` for how
+//! A *fork* is a divergence of the nodes' committed logs. See `docs/internals/rollback-protocol.md` for how
 //! nodes detect copies and forks, and quarantine data.
 //!
 //! Times are in nanoseconds. The three nodes run on hosts 0, 1 and 2. `start_process` does nothing

@@ -2,7 +2,7 @@
 //! as a second process of the same node (a clone).
 //!
 //! Only peers can detect a copy, from what they know about the original (see
-//! docs/rollback-protocol.md). It is a violation if a node admits a copy that it could have
+//! docs/internals/rollback-protocol.md). It is a violation if a node admits a copy that it could have
 //! detected, or if a copy isn't *in doubt* (abstaining from quorums) after a member has notified it
 //! of its data loss. An undetected copy votes, and [`super::forks`] checks the consequences.
 //!

@@ -1,5 +1,5 @@
 //! Creates the disks of the hosts, and injects the disk faults that depend on the node's file
-//! formats (see `docs/file-formats.md`).
+//! formats (see `docs/specs/file-formats.md`).
 //!
 //! The log consists of *segment* files, in which each *block* is one group commit. The hard state
 //! file records the *durable floor*, the position up to which the log is known to be durable.

@@ -1,7 +1,7 @@
 //! Invariants that must hold even if copies of data directories fork the log.
 //!
 //! The log *forks* if nodes commit different entries at one index. The other checks assume that it
-//! never does. As docs/guarantees.md explains, a copy that no peer could detect may break that
+//! never does. As docs/guide/guarantees.md explains, a copy that no peer could detect may break that
 //! assumption. The checks here detect the fork, report it unless such a copy has voted, and
 //! continue afterwards. They don't rely on any node's lineage (its own record of recent terms).
 

@@ -3,7 +3,7 @@
 //! it is durable, and may lose it until then.
 //!
 //! Each direction of a connection starts with a *hello* (the handshake message), followed by
-//! frames. The byte offsets in this file follow `docs/wire-protocol.md`.
+//! frames. The byte offsets in this file follow `docs/specs/wire-protocol.md`.
 
 use raft_model::{Boot, Incarnation, Index, LogId, Member, NodeId, PeerMatch, Term};
 use raft_wire::{

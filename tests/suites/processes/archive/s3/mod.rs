@@ -1,5 +1,5 @@
 //! Tests of an archive (a continuous backup) in an S3 bucket, as described in
-//! docs/object-stores.md.
+//! docs/guide/how-to/object-stores.md.
 
 mod connections;
 mod credentials;

@@ -11,7 +11,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{BOLD, JSON_VERSION, Output, SUCCESS_STYLE, WARNING_STYLE, styled};
 
-/// The metadata, as `--json` prints it. See docs/file-formats.md.
+/// The metadata, as `--json` prints it. See docs/specs/file-formats.md.
 #[derive(Serialize)]
 struct MetaObject {
     v: u32,

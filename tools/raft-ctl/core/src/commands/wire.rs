@@ -101,7 +101,7 @@ fn invalid_capture_error(path: &Path, error: &WireError) -> CliError {
         WireError::Cut { .. } => corrupt_error(&error.to_string())
             .hint("the capture was stopped early, or the length field of that message is too high"),
         _ => corrupt_error(&error.to_string())
-            .hint("a node closes the connection here; docs/wire-protocol.md has the layout"),
+            .hint("a node closes the connection here; docs/specs/wire-protocol.md has the layout"),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Determines whether the process that uses a member's node id still has that member's data.
 //!
 //! A *wiped* node has lost its data directory, and with it its events, so the evidence comes from
-//! the members that reject its connections. See docs/rollback-protocol.md for nodes that run on an
+//! the members that reject its connections. See docs/internals/rollback-protocol.md for nodes that run on an
 //! older copy of their directory.
 //!
 //! The `Cause` of a leader change describes the past and gives no advice. Advice depends on the

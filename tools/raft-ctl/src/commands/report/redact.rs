@@ -56,7 +56,7 @@ const SAFE_FIELDS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The node exit codes whose reason is safe to print (docs/troubleshooting.md lists the codes).
+/// The node exit codes whose reason is safe to print (docs/guide/how-to/troubleshooting.md lists the codes).
 /// Other reasons may quote the data on which a state machine failed.
 const SAFE_EXIT_CODES: [u64; 9] = [0, 6, 70, 71, 74, 75, 76, 130, 143];
 

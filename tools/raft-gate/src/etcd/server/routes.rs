@@ -210,15 +210,16 @@ fn unsupported_error(path: &str, name: Option<&str>) -> EtcdError {
     let name = name.filter(|name| api_handler(name).is_none()).unwrap_or_default();
     let name = name.trim_start_matches("/etcdserverpb.");
     let has_prefix = |prefix: &&str| name.starts_with(prefix);
-    let message =
-        match UNSUPPORTED_CALLS.iter().find(|(grpc, json, _)| has_prefix(grpc) || has_prefix(json))
-        {
-            Some((_, _, hint)) => format!("raft-gate doesn't serve {path:.200}: {hint}"),
-            None => format!(
-                "raft-gate doesn't serve {path:.200} with this method; docs/etcd.md lists what it \
+    let message = match UNSUPPORTED_CALLS
+        .iter()
+        .find(|(grpc, json, _)| has_prefix(grpc) || has_prefix(json))
+    {
+        Some((_, _, hint)) => format!("raft-gate doesn't serve {path:.200}: {hint}"),
+        None => format!(
+            "raft-gate doesn't serve {path:.200} with this method; docs/guide/reference/etcd.md lists what it \
                  serves"
-            ),
-        };
+        ),
+    };
     EtcdError::new(code, message)
 }
 

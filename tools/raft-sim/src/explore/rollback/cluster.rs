@@ -3,7 +3,7 @@
 //!
 //! A node is *in doubt* after evidence that it has lost acknowledged state. Two logs have *forked*
 //! if they differ in a way that Raft can't produce. The side without a quorum then *yields*: it
-//! quarantines its log. See `docs/rollback-protocol.md`.
+//! quarantines its log. See `docs/internals/rollback-protocol.md`.
 
 use std::collections::BTreeMap;
 use std::mem;

@@ -1,4 +1,4 @@
-//! Model-checks the rollback protocol (see `docs/rollback-protocol.md`). Node 3 (the *victim*)
+//! Model-checks the rollback protocol (see `docs/internals/rollback-protocol.md`). Node 3 (the *victim*)
 //! restarts from an old disk image, which leaves node 1 (the *witness*) with the only copy of an
 //! acknowledged write. Node 2 (the *absentee*) was down during that write.
 //!

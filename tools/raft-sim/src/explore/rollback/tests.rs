@@ -1,7 +1,7 @@
 //! Tests for the rules of the rollback protocol that the explored scopes don't reach.
 //!
 //! The *victim* restarts from an old disk image that lacks an acknowledged write. The *witness*
-//! holds that write, and the *absentee* never received it. `docs/rollback-protocol.md` explains
+//! holds that write, and the *absentee* never received it. `docs/internals/rollback-protocol.md` explains
 //! *doubt*, *fork* and *yield*.
 
 use raft_model::{

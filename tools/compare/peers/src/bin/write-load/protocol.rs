@@ -1,4 +1,4 @@
-//! The encoding of writes and replies. docs/wire-protocol.md specifies raft's native protocol.
+//! The encoding of writes and replies. docs/specs/wire-protocol.md specifies raft's native protocol.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

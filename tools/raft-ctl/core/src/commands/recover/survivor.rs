@@ -76,7 +76,7 @@ pub(super) struct Survivor {
     /// The cluster's members.
     pub(super) seats: Vec<MemberRecord>,
     /// Whether the node suspects that its data was rolled back, and abstains from voting until the
-    /// other voters respond. See docs/rollback-protocol.md.
+    /// other voters respond. See docs/internals/rollback-protocol.md.
     #[serde(default)]
     pub(super) in_doubt: bool,
     /// An entry that the node lacks, but that a candidate must have to get its vote.
