@@ -253,6 +253,12 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         matches!(self.state, DispatchState::Connecting { .. })
     }
 
+    /// Whether the dispatcher is waiting to retry, because no node can serve its requests.
+    #[doc(hidden)]
+    pub const fn is_backing_off(&self) -> bool {
+        matches!(self.state, DispatchState::Backoff { .. })
+    }
+
     /// Whether any pending request may have taken effect.
     #[doc(hidden)]
     pub fn may_have_taken_effect(&self) -> bool {

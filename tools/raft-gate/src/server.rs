@@ -277,9 +277,7 @@ impl Server {
         let io =
             IoContext { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
         let upstream = self.upstreams.get_mut(index);
-        // `action` may resend the batch, which must not pop an element for a blocked client that
-        // has disconnected in the meantime.
-        upstream.withdraw_commands(|batch| self.gate.withdraw_abandoned_attempts(batch));
+        upstream.withdraw_abandoned_attempts(&mut self.gate, now.time);
         let completed = action(upstream, &io);
         let response_bytes = match &completed {
             Some((

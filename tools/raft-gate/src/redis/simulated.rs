@@ -296,9 +296,7 @@ impl<S: Read + Write + Debug> RedisGate<S> {
             now: now.time,
         };
         let upstream = self.upstreams.get_mut(index);
-        // `action` may resend the batch, which must not pop an element for a blocked client that
-        // has disconnected in the meantime.
-        upstream.withdraw_commands(|batch| self.gate.withdraw_abandoned_attempts(batch));
+        upstream.withdraw_abandoned_attempts(&mut self.gate, now.time);
         let Some((work, result)) = action(upstream, &io) else { return };
         self.upstreams.on_work_finished(index, result.is_ok());
         self.gate.handle_response(work, result, now);

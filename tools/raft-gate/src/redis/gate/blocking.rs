@@ -96,11 +96,13 @@ impl Client {
     }
 
     /// Whether the client may no longer read the element that its next attempt would pop. As in
-    /// Redis, a half-closed connection gets a first attempt, but doesn't wait.
-    fn has_abandoned_attempt(&self, now: Time) -> bool {
+    /// Redis, a half-closed connection gets a first attempt, but doesn't wait: neither for an
+    /// element nor for a leader.
+    fn has_abandoned_attempt(&self, now: Time, writes_delayed_at: Option<Time>) -> bool {
         let is_half_closed = self.input_closed_at.is_some_and(|closed_at| {
             closed_at < self.pipeline.last_input_at + HALF_CLOSE_WINDOW
                 && now < closed_at + HALF_CLOSE_TIMEOUT
+                && writes_delayed_at.is_none_or(|delayed_at| delayed_at < closed_at)
         });
         self.has_hung_up && (!is_half_closed || self.blocked.is_some())
     }
@@ -307,10 +309,13 @@ impl Gate {
     /// for them. The batch must be known to have had no effect. Returns whether any attempt was
     /// removed.
     pub(crate) fn withdraw_abandoned_attempts(&mut self, batch: &mut Batch) -> bool {
-        let now = self.now.time;
+        let (now, delayed_at) = (self.now.time, self.writes_delayed_at);
         let old_call_count = batch.calls.calls.len();
         for id in batch.blocking_clients() {
-            if self.client_mut(id).is_some_and(|client| !client.has_abandoned_attempt(now)) {
+            if self
+                .client_mut(id)
+                .is_some_and(|client| !client.has_abandoned_attempt(now, delayed_at))
+            {
                 continue;
             }
             batch.remove_last_call(id);
@@ -325,6 +330,11 @@ impl Gate {
             }
         }
         batch.calls.calls.len() < old_call_count
+    }
+
+    /// A write batch is waiting for a leader, and so are the batches behind it.
+    pub(crate) const fn on_writes_delayed(&mut self, now: Time) {
+        self.writes_delayed_at = Some(now);
     }
 
     /// The client has closed its side of the connection.

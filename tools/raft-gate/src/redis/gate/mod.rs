@@ -189,6 +189,8 @@ pub(crate) struct Gate {
     timers: BTreeSet<ClientTimer>,
     /// Whether the gate is shutting down. Commands such as `BLPOP` then no longer block.
     is_stopping: bool,
+    /// When a write batch last had to wait because no node could accept it.
+    writes_delayed_at: Option<Time>,
     next_batch_id: u64,
     scripts: ScriptCache,
     /// Maps numeric `SCAN` cursors to keys.
@@ -234,6 +236,7 @@ impl Gate {
             is_login_in_flight: false,
             timers: BTreeSet::new(),
             is_stopping: false,
+            writes_delayed_at: None,
             next_batch_id: 1,
             scripts: ScriptCache::default(),
             cursors: CursorCache::default(),

@@ -35,7 +35,7 @@ use raft_wire::{Consistency, LARGE_REDIS_BATCH_LEVEL, RejectionCode, ReplyBody};
 use super::dialer::Dialer;
 use super::transport::{DialResult, DispatcherFactory, IoContext, Transport};
 use crate::cluster::is_unsupported;
-use crate::redis::gate::{Batch, BatchKind, WorkItem};
+use crate::redis::gate::{Batch, BatchKind, Gate, WorkItem};
 
 /// A session that was idle for this long is replaced by a new one, because the cluster may have evicted it.
 /// The cluster does that after an hour, unless it was bootstrapped with another timeout.
@@ -223,20 +223,20 @@ impl<T: Transport> Upstream<T> {
         }
     }
 
-    /// Lets `withdraw` remove commands from the current batch, provided that the batch is known to
-    /// have had no effect. `withdraw` returns whether it removed any.
-    ///
-    /// The event loop calls this before each step that may resend the batch. It withdraws the
-    /// blocking commands of disconnected clients, so that a `BLPOP` doesn't pop an element for
-    /// nobody.
-    pub(crate) fn withdraw_commands(&mut self, withdraw: impl FnOnce(&mut Batch) -> bool) {
+    /// Withdraws the blocking commands of disconnected clients from the current batch, so that a
+    /// `BLPOP` doesn't pop an element for nobody. That is possible only while the batch is known to
+    /// have had no effect. The event loop calls this before each step that may resend the batch.
+    pub(crate) fn withdraw_abandoned_attempts(&mut self, gate: &mut Gate, now: Time) {
         let Some(WorkItem::Batch(batch)) = &mut self.work else { return };
+        if self.traffic == TrafficClass::Writes && self.dispatcher.is_backing_off() {
+            gate.on_writes_delayed(now);
+        }
         let never_blocks = self.traffic == TrafficClass::Reads || batch.session_seq.is_some();
         let is_submitted = self.phase == WorkPhase::Submitted;
         if never_blocks || (is_submitted && self.dispatcher.may_have_taken_effect()) {
             return;
         }
-        let has_shrunk = withdraw(batch);
+        let has_shrunk = gate.withdraw_abandoned_attempts(batch);
         // The dispatcher has an encoded copy of a submitted batch, which must be replaced.
         if has_shrunk && is_submitted {
             // The length needs no second check: the batch passed it when it was longer.

@@ -307,3 +307,12 @@ fn first_attempt_is_sent_only_if_input_ends_right_after_the_command() {
         harness.assert_replies(client, replies);
     }
 }
+
+#[test]
+fn queued_attempt_of_closed_connection_does_not_wait_for_a_leader() {
+    let (mut harness, client) = Harness::with_client();
+    harness.feed(client, &encode_pipeline("RPUSH l x; BLPOP l 1"));
+    harness.gate.on_input_closed(client.slot, harness.now.time);
+    harness.gate.on_writes_delayed(harness.now.time);
+    harness.assert_replies(client, ":1 *-1");
+}
