@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use raft_consensus::Raft;
-use raft_model::{Index, LogId, Term};
+use raft_model::{Index, LogId, NodeId, Term};
 use raft_storage::{Inspector, Quarantine};
 
 use super::disks::DATA_DIR;
@@ -60,6 +60,8 @@ pub(crate) struct ProcessView {
     pub(crate) is_in_doubt: bool,
     pub(crate) has_counted_in_quorum: bool,
     leader_term: Option<Term>,
+    /// The host from which each peer was last admitted. That tells a node from its clone.
+    peer_hosts: BTreeMap<NodeId, usize>,
     applied: LogId,
     commit: LogId,
     /// An earlier value of `commit`, and when it was seen. It must be durable `COMMIT_SYNC_NANOS`
@@ -131,6 +133,7 @@ impl Simulation {
     /// Checks a node after an event loop iteration, in a simulation with directory copies.
     pub(super) fn check_fork_invariants(&mut self, host_id: usize, events: &[ObservedEvent]) {
         self.track_rollback_doubt(host_id, events);
+        self.track_peer_hosts(host_id, events);
         let host = &mut self.hosts[host_id];
         let Some(raft) =
             host.server.as_ref().and_then(|server| server.driver()).map(|driver| driver.raft())
@@ -199,6 +202,17 @@ impl Simulation {
         }
     }
 
+    fn track_peer_hosts(&mut self, host_id: usize, events: &[ObservedEvent]) {
+        let mut last_sender = None;
+        for event in events {
+            if let ObservedEvent::HelloReceived { host_id: sender, .. } = event {
+                last_sender = Some((self.hosts[*sender].node_id, *sender));
+            } else if *event == ObservedEvent::PeerAdmitted {
+                self.hosts[host_id].process.view.peer_hosts.extend(last_sender.take());
+            }
+        }
+    }
+
     /// Checks that a node retains its committed entries until it quarantines its log (moves it
     /// aside for an operator).
     fn check_commit_retained(&mut self, host_id: usize) -> Result<(), CheckError> {
@@ -237,6 +251,13 @@ impl Simulation {
         let mut leader = None;
         if self.forks.elections.get(&applied.term).is_some_and(|elections| elections.len() > 1) {
             let [sole_leader] = self.possible_leaders(driver.raft())[..] else { return Ok(()) };
+            // If the node's leader has just died, only its clone is left, with a log of its own.
+            let (leader_host, _) = sole_leader;
+            let admitted = host.process.view.peer_hosts.get(&self.hosts[leader_host].node_id);
+            if admitted.is_some_and(|admitted| *admitted != leader_host) {
+                recorder::mark("world", "only the leader's clone is left");
+                return Ok(());
+            }
             leader = Some(sole_leader);
         }
         let hash = driver.state_hash();

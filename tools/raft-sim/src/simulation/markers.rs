@@ -119,6 +119,7 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("world", "the log forks", "has a log that forks"),
     ("world", "all nodes are cloned", "meets clones of all nodes"),
     ("world", "rollbacks erase a term", "loses a term on all disks"),
+    ("world", "only the leader's clone is left", "outlives a leader whose clone still leads"),
     ("world", "copies need an operator", "needs an operator after copies"),
     ("suspended", "", "is suspended"),
     ("second_claimant", "", "names a second claimant"),
