@@ -178,7 +178,7 @@ fn open_or_create_dir(path: &Path, owner: Option<ArchiveOwner>) -> io::Result<Fi
             };
             let dir = File::from(openat(&parent, name, flags | OFlags::NOFOLLOW, Mode::empty())?);
             if let Some(owner) = owner.filter(|_| is_new) {
-                owner.adopt_dir(&dir);
+                owner.adopt_dir(&dir)?;
             }
             parent.sync_all()?;
             dir

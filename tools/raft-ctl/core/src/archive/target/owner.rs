@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::Dir;
 use rustix::process::geteuid;
 
 /// The permission bits of a directory, with set-group-ID.
@@ -52,9 +53,16 @@ impl ArchiveOwner {
         }
     }
 
-    /// Hands over a new directory.
-    pub(super) fn adopt_dir(self, dir: &File) {
+    /// Hands over a new directory. The owner may have swapped in another one since its creation, so
+    /// the directory must be empty: the owner could have replaced an empty one anyway.
+    pub(super) fn adopt_dir(self, dir: &File) -> io::Result<()> {
+        for entry in Dir::read_from(dir)? {
+            if ![c".", c".."].contains(&entry?.file_name()) {
+                return Ok(());
+            }
+        }
         self.adopt_file(dir, DIR_MODE_MASK);
+        Ok(())
     }
 
     /// Fails unless the owner may create files in `dir`, which was opened at `path`.
@@ -72,3 +80,6 @@ impl ArchiveOwner {
         Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -102,7 +102,21 @@ fn split_words(command: &str) -> Option<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn quoted_words_round_trip(words in prop::collection::vec(r#"[aé \t'"\\]{0,8}"#, 0..5)) {
+            let single = |word: &String| format!("'{}' ", word.replace('\'', r"'\''"));
+            let double = |word: &String| format!("\"{}\"\t", word.replace('\\', r"\\").replace('"', "\\\""));
+            for quote in [single, double] {
+                let command: String = words.iter().map(quote).collect();
+                prop_assert_eq!(split_words(&command), Some(words.clone()));
+            }
+        }
+    }
 
     #[test]
     fn command_is_split_with_quotes_and_escapes() {

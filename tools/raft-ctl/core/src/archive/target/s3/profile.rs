@@ -83,7 +83,21 @@ fn parse_sections(text: &str, is_wanted: impl Fn(&str) -> bool) -> ProfileSettin
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn other_sections_do_not_affect_a_profile(
+            others in r"[\[\]a=#; \t\r\né\u{a0}]{0,60}",
+            settings in prop::collection::btree_map("[a-z_]{1,8}", "[!-~é]{1,12}", 0..4),
+        ) {
+            let lines: Vec<_> = settings.iter().map(|(name, value)| format!("{name} = {value}")).collect();
+            let text = format!("{others}\n[b]\n{}\n[a]\n{others}", lines.join("\n"));
+            prop_assert_eq!(parse_sections(&text, |section| section == "b"), settings);
+        }
+    }
 
     #[test]
     fn comments_nested_settings_and_other_sections_are_ignored() {
