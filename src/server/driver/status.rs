@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use raft_consensus::{RoleKind, VoterCount, is_quorum};
-use raft_model::{Index, NodeId};
+use raft_model::{Index, Member, NodeId};
 use raft_ops::metrics::Histogram;
 use raft_wire::{HealthReason, PeerReport, StatusReply, StatusRole};
 
@@ -193,9 +193,7 @@ impl Driver {
     pub(crate) fn missing_votes_reason(&self) -> Option<String> {
         let (_, leader) = self.consensus.raft().term_and_leader();
         let (_, members) = self.consensus.raft().configuration();
-        let is_up = |member| {
-            member == self.consensus.local_member() || self.consensus.peers().is_connected(member)
-        };
+        let is_up = |member| self.is_reachable(member);
         leader.is_none().then(|| describe_missing_votes(members, is_up)).flatten()
     }
 
@@ -203,10 +201,12 @@ impl Driver {
     pub(crate) fn reachable_minority(&self) -> Option<VoterCount> {
         let (_, None) = self.consensus.raft().term_and_leader() else { return None };
         let (_, members) = self.consensus.raft().configuration();
-        let is_up = |member| {
-            member == self.consensus.local_member() || self.consensus.peers().is_connected(member)
-        };
+        let is_up = |member| self.is_reachable(member);
         (!is_quorum(members, is_up)).then(|| VoterCount::new(members, is_up))
+    }
+
+    fn is_reachable(&self, member: Member) -> bool {
+        member == self.consensus.local_member() || self.consensus.peers().is_connected(member)
     }
 
     /// Why new clients should use another node for now, if there is a reason.

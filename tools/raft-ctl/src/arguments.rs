@@ -84,11 +84,17 @@ fn rewrite_unknown_command(args: &[OsString], error: &clap::Error) -> Option<Vec
             args.remove(index);
             args.push("--help".into());
         }
-        "version" => args[index] = "--version".into(),
+        "version" if is_top_level(&args[..index]) => args[index] = "--version".into(),
         lower_case if lower_case != name => args[index] = lower_case.into(),
         _ => return None,
     }
     Some(args)
+}
+
+/// Whether `args` select no command yet. Only the program itself has `--version`.
+fn is_top_level(args: &[OsString]) -> bool {
+    parse_with_env(&[args, &["--version".into()]].concat())
+        .is_err_and(|error| error.kind() == ErrorKind::DisplayVersion)
 }
 
 /// Returns the full name of the selected command, such as `log tail`, and its matches.

@@ -15,9 +15,6 @@ use super::Log;
 use crate::driver::consensus::RaftHandle;
 use crate::driver::service::MachineService;
 
-/// The minimum feature level for clock offsets in the log.
-const CLOCK_OFFSET_FEATURE_LEVEL: u32 = 11;
-
 /// A new offset is recorded once the latest one is off by more than this.
 const MAX_DRIFT: Duration = Duration::from_millis(250);
 
@@ -101,7 +98,7 @@ impl Log {
 
     fn can_record_offsets(&self, consensus: &RaftHandle, machine: &dyn MachineService) -> bool {
         consensus.raft().leadership_term() == Some(self.wall_clock.term)
-            && machine.common().feature_level() >= CLOCK_OFFSET_FEATURE_LEVEL
+            && machine.common().feature_level() >= ClockOffset::FEATURE_LEVEL
     }
 }
 

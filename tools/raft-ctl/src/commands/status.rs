@@ -107,7 +107,7 @@ pub(crate) fn run(
     let mut has_printed = false;
     loop {
         let start = Instant::now();
-        let cluster = ClusterStatus::query(context);
+        let cluster = ClusterStatus::query_all(context);
         if out.is_terminal() {
             out.clear_screen()?;
         } else if has_printed && !out.is_json() {
@@ -270,7 +270,7 @@ pub(super) fn status_json(cluster: &ClusterStatus, is_healthy: bool) -> StatusJs
         term: cluster.live_statuses().map(|status| status.term.0).max(),
         commit: cluster.commit_index().map(|commit| commit.0),
         healthy: is_healthy,
-        nodes: cluster.nodes.iter().map(|node| node_json(cluster, node)).collect(),
+        nodes: cluster.listed_nodes().map(|node| node_json(cluster, node)).collect(),
         tls: health::uses_tls(cluster),
         max_feature_level: health::feature_level_cap(cluster),
     }

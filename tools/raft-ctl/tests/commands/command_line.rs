@@ -150,6 +150,7 @@ fn command_help_is_short_and_has_an_example() {
 fn etcdctl_and_redis_commands_work_or_get_a_tip() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     assert_eq!(cluster.run_ok("version"), cluster.run_ok("--version"));
+    cluster.run_line("log version").expect_code(2).expect_stderr("subcommand 'version'");
     assert_eq!(cluster.run_ok("member list"), cluster.run_ok("members ls"));
     let script = b"SET GET Value\n-n GET GET GET\nMEMBER LIST\nQUIT\nnonsense\n";
     cluster.run_with_input(&["SHELL"], script).expect_code(0).expect_stdout("\nValue\n");

@@ -39,6 +39,8 @@ const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// The status of all known nodes, sorted by node id.
 pub struct ClusterStatus {
     pub nodes: Vec<QueriedNode>,
+    /// The node that `--node` has selected.
+    pub selected: Option<NodeId>,
 }
 
 /// A node and the result of querying its status.
@@ -146,12 +148,24 @@ impl ClusterStatus {
         Ok(cluster)
     }
 
-    /// Like `query_reachable`, but gives the nodes a moment to show that they are in sync, if one has
-    /// only just started or been elected.
+    /// Like `query`, but also queries the other members if `--node` is given. A verdict on the
+    /// whole cluster needs them all.
+    pub fn query_all(context: &Context) -> ClusterStatus {
+        let discovers_members = true;
+        ClusterStatus::query_nodes(
+            context,
+            context.timeout_or(DEFAULT_STATUS_TIMEOUT),
+            discovers_members,
+        )
+    }
+
+    /// Like `query_all`, but fails if no node responds. Gives the nodes a moment to show that they
+    /// are in sync, if one has only just started or been elected.
     pub fn query_settled(context: &Context) -> Result<ClusterStatus, CliError> {
         let deadline = Instant::now() + SETTLING_TIME.min(context.timeout());
         loop {
-            let cluster = ClusterStatus::query_reachable(context)?;
+            let cluster = ClusterStatus::query_all(context);
+            cluster.require_reachable()?;
             if !cluster.is_settling() || Instant::now() >= deadline {
                 return Ok(cluster);
             }
@@ -228,9 +242,14 @@ impl ClusterStatus {
 
     /// Like `query`, with an explicit timeout for each status request.
     pub fn query_with_timeout(context: &Context, timeout: Duration) -> ClusterStatus {
+        ClusterStatus::query_nodes(context, timeout, !context.fixed_endpoints)
+    }
+
+    fn query_nodes(context: &Context, timeout: Duration, discovers_members: bool) -> ClusterStatus {
         let options = Options { timeout, ..context.client_options() };
         let mut nodes = query_endpoints(&options, context);
-        if !context.fixed_endpoints {
+        let selected = nodes.first().filter(|_| context.fixed_endpoints).and_then(QueriedNode::id);
+        if discovers_members {
             let discovered = unqueried_members(&nodes);
             if !discovered.is_empty() {
                 // If a node didn't respond at its old address, replace that result with the new
@@ -243,7 +262,7 @@ impl ClusterStatus {
             }
         }
         nodes.sort_by_key(QueriedNode::id);
-        let mut cluster = ClusterStatus { nodes };
+        let mut cluster = ClusterStatus { nodes, selected };
         cluster.mark_excluded_nodes();
         cluster
     }
@@ -256,6 +275,11 @@ impl ClusterStatus {
         send: impl Fn(&mut Client) -> Result<T, ClientError> + Sync,
     ) -> Vec<Option<Result<T, ClientError>>> {
         parallel_map(&self.nodes, |node| node.status().map(|_| send(&mut node.client(context))))
+    }
+
+    /// The nodes that `status` lists: all, or the one that `--node` has selected.
+    pub fn listed_nodes(&self) -> impl Iterator<Item = &QueriedNode> {
+        self.nodes.iter().filter(|node| self.selected.is_none() || node.id() == self.selected)
     }
 
     pub fn live_statuses(&self) -> impl Iterator<Item = &StatusReply> {

@@ -24,12 +24,7 @@ pub(super) fn format_millis(millis: i64) -> String {
 
 /// Formats node ids: `node 2`, `nodes 2 and 3`.
 pub(super) fn format_nodes(nodes: &[u16]) -> String {
-    let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-    match nodes.len() {
-        0 => "the others".to_owned(),
-        1 => format!("node {}", join_with_and(&ids)),
-        _ => format!("nodes {}", join_with_and(&ids)),
-    }
+    if nodes.is_empty() { "the others".to_owned() } else { raft_ops::daemon::format_nodes(nodes) }
 }
 
 /// Formats the leader as the subject of a sentence: `node 1, the leader,`.

@@ -40,7 +40,7 @@ fn common_version(cluster: &ClusterStatus) -> Option<&str> {
 /// column is always kept if versions differ, since they matter during an upgrade.
 pub(super) fn build_table(cluster: &ClusterStatus, width: usize) -> (Table, Option<&str>) {
     let mut table = Table::new(COLUMNS);
-    for node in &cluster.nodes {
+    for node in cluster.listed_nodes() {
         let status = node.status();
         let (role, style) = match status.map(|status| status.role) {
             Some(StatusRole::Leader) => ("LEADER", Some(SUCCESS_STYLE)),

@@ -311,7 +311,7 @@ mod tests {
             ClusterSample {
                 status_requested_at: start + Duration::from_secs(status_secs),
                 load_requested_at: start + Duration::from_secs(load_secs),
-                status: ClusterStatus { nodes: vec![node] },
+                status: ClusterStatus { nodes: vec![node], selected: None },
                 reports: vec![Some(Ok(LoadReport { node: counters, clients: Vec::new() }))],
             }
         };

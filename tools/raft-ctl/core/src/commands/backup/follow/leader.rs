@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft_archive::archiver::{self, LogHead};
 use raft_archive::{ArchiveError, ClusterHash, DualTimestamp};
 use raft_client::{Client, ClientError, RejectionReason};
-use raft_model::{Index, LogId, Member, Term};
+use raft_model::{ClockOffset, Index, LogId, Member, Term};
 use raft_state::kv::CheckpointReport;
 use raft_storage::SnapshotHeader;
 use raft_wire::{HelloRejection, LogPage, LogRequest, StatusRole};
@@ -22,9 +22,6 @@ use crate::error::CliError;
 
 /// The default request timeout. After this long, another node may have become leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The feature level from which a leader records its wall clock in the log.
-const DATES_FEATURE_LEVEL: u32 = 11;
 
 const BOOTSTRAP_LOG_ID: LogId = LogId { term: Term::ZERO, index: Index(1) };
 
@@ -94,7 +91,7 @@ impl archiver::LeaderConnection for LeaderClient {
             last,
             last_time: status.applied_time,
             timestamp,
-            has_dates: status.feature_level >= DATES_FEATURE_LEVEL,
+            has_dates: status.feature_level >= ClockOffset::FEATURE_LEVEL,
             checkpoint,
             compacted: page.base,
         })
