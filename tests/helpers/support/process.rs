@@ -131,6 +131,18 @@ impl Process {
         }
     }
 
+    /// Waits until the text log has a line for `event` that contains `text`.
+    #[track_caller]
+    pub fn wait_for_event(&mut self, event: &str, text: &str) {
+        let tag = format!("[{event}]");
+        wait_for(&format!("{} to log {event} with {text:?}", self.name), || {
+            self.output()
+                .lines()
+                .any(|line| line.contains(&tag) && line.contains(text))
+                .then_some(())
+        });
+    }
+
     /// Waits until the output contains `text`.
     #[track_caller]
     pub fn wait_for_output(&mut self, text: &str) {

@@ -6,8 +6,8 @@ use std::fs;
 
 use raft_model::Index;
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, NO_LOG_RETENTION, assert_healthy, data_files, find_in_file,
-    flip_file_bit, json_string_field, make_leader,
+    CONVERGING, Cluster, ClusterSpec, NO_LOG_RETENTION, data_files, find_in_file, flip_file_bit,
+    json_string_field, make_leader, wait_for_recovery,
 };
 use rustix::process::Signal;
 
@@ -313,5 +313,5 @@ fn node_recovers_from_any_corrupt_snapshots() {
         });
         cluster.wait_for_convergence();
     }
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, CONVERGING);
 }

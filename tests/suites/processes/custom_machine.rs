@@ -18,8 +18,8 @@ use raft_node::embedded::{self, Node};
 use raft_server::MachineType;
 use raft_state::machine::{BytesMut, Context, Error, SerdeMachine, SnapshotChunks, StateMachine};
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, NO_LOG_RETENTION, Process, WAIT_TIMEOUT, assert_healthy, binary_path,
-    isolated_command, make_leader, raft_ctl, wait_for, wait_until,
+    CONVERGING, Cluster, ClusterSpec, NO_LOG_RETENTION, Process, WAIT_TIMEOUT, binary_path,
+    isolated_command, make_leader, raft_ctl, wait_for, wait_for_recovery, wait_until,
 };
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
@@ -135,7 +135,7 @@ fn ledger_survives_failover_and_works_with_raft_ctl() {
     wait_for("the ledger to reject the overdraft", || is_overdraft_rejected().then_some(()));
 
     cluster.wait_for_convergence();
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, CONVERGING);
     let snapshot_path = cluster.directory().join("ledger.snap").display().to_string();
     let data_dir = cluster.data_directory(1).display().to_string();
     for (args, expected) in [

@@ -8,8 +8,8 @@ use std::fs;
 
 use raft_model::{Member, MemberInfo, MemberRole};
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, ProcessOutput, assert_contains, assert_healthy,
-    make_leader, wait_for, wait_until,
+    CONVERGING, Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, ProcessOutput, assert_contains,
+    make_leader, wait_for, wait_for_recovery, wait_until,
 };
 
 use crate::load::Load;
@@ -250,7 +250,7 @@ fn removed_leader_completes_change_and_transfers_leadership() {
             .iter()
             .any(|id| cluster.node(*id).output().contains("the leader transfers leadership"))
     });
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, CONVERGING);
     cluster.client().put_until_acked("still", "led");
 }
 

@@ -11,7 +11,7 @@ fn reload_applies_limits_and_reports_changes_that_need_restart() {
     client.put_until_acked("key", &large_value);
     cluster.append_config("[Client]\nMaxValueSize = 1KiB");
     cluster.node(1).signal(Signal::HUP);
-    cluster.node(1).wait_for_output(" the new limits for clients");
+    cluster.node(1).wait_for_event("reloaded", "the new limits for clients");
     assert!(!cluster.node(1).output().contains("other changes need a restart"));
     assert_eq!(client.put("key", &large_value), WriteOutcome::Rejected);
     client.put_until_acked("key", "short");

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, DropRule, assert_contains, assert_healthy, make_leader, wait_until,
+    CONVERGING, Cluster, ClusterSpec, DropRule, assert_contains, make_leader, wait_for_recovery,
+    wait_until,
 };
 
 use crate::identity::wait_for_health;
@@ -15,9 +16,9 @@ const SPEC: ClusterSpec = ClusterSpec { election_timeout: "1s", ..ClusterSpec::D
 /// Starts a healthy cluster whose leader is node 1.
 fn start_cluster() -> ProxiedCluster {
     let proxied = ProxiedCluster::start(SPEC);
-    assert_healthy(&proxied.cluster);
+    wait_for_recovery(&proxied.cluster, CONVERGING);
     make_leader(&proxied.cluster, 1);
-    assert_healthy(&proxied.cluster);
+    wait_for_recovery(&proxied.cluster, CONVERGING);
     proxied
 }
 
@@ -43,7 +44,7 @@ fn follower_that_gets_only_small_messages_never_counts() {
     wait_for_mtu_explanation(cluster);
 
     faults.set_drop_rule(None);
-    assert_healthy(cluster);
+    wait_for_recovery(cluster, CONVERGING);
 }
 
 #[test]
@@ -90,4 +91,14 @@ fn large_entry_on_a_slow_link_causes_no_election() {
     cluster.ctl(&format!("put --timeout 60s large @{}/value", cluster.directory().display()));
     faults.set_delay(Duration::ZERO);
     assert_eq!(cluster.wait_for_leader_status().term, term);
+}
+
+#[test]
+fn node_option_does_not_make_the_other_members_look_down() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
+    cluster.wait_for_convergence();
+    assert_contains(&cluster.ctl("-n 2 members ls"), &["3 of 3 voters up"]);
+    assert_contains(&cluster.ctl("-n 2 status"), &["voters 3/3 up"]);
+    let json = cluster.ctl("-n 2 status --json");
+    assert!(json.contains(r#""id":2"#) && json.matches(r#""id":"#).count() == 1, "{json}");
 }

@@ -9,8 +9,8 @@ use std::path::Path;
 use raft_model::Index;
 use raft_state::kv::FEATURE_LEVEL;
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, NO_LOG_RETENTION, assert_healthy, flip_file_bit, number_after,
-    raft_command, wait_for,
+    CONVERGING, Cluster, ClusterSpec, NO_LOG_RETENTION, flip_file_bit, number_after, raft_command,
+    wait_for, wait_for_recovery,
 };
 use rustix::process::Signal;
 
@@ -62,7 +62,7 @@ fn restored_cluster_has_all_keys_and_rejects_old_nodes() {
     let new_status = restored.wait_for_status(1);
     assert_ne!(new_status.cluster, old_status.cluster);
     assert!(new_status.log_time >= old_status.applied_time, "{:?}", new_status.log_time);
-    assert_healthy(&restored);
+    wait_for_recovery(&restored, CONVERGING);
 
     // New writes get higher indexes than everything in the backup.
     let mut client = restored.client();

@@ -182,16 +182,28 @@ fn upward_imports(source: &SourceFile) -> Vec<String> {
     violations
 }
 
-/// The server depends on the store's crate for the state machine traits, so the compiler can't
-/// enforce this rule.
+/// Boundaries that neither the compiler nor [`LAYERS`] can enforce.
 #[test]
-fn server_does_not_import_the_key_value_store() {
-    for source in load_sources().iter().filter(|source| source.crate_dir == "server") {
-        for Import { line, path } in source.imports() {
-            let uses_store =
-                path[0] == "raft_state" && path.get(1).is_none_or(|module| module != "machine");
-            assert!(!uses_store, "{}:{line}: {path:?}", source.path);
+fn independent_modules_do_not_import_each_other() {
+    // The files in a directory may import only one module of a crate.
+    let rules = [
+        ("src/server/", "raft_state".to_owned(), "machine"),
+        ("src/client/tls/", file_module_path("src/client/").remove(0), "tls"),
+        ("src/commands/etcd/", file_module_path("src/commands/").remove(0), "etcd"),
+    ];
+    let sources = load_sources();
+    for (dir, crate_name, allowed) in rules {
+        let mut import_count = 0;
+        for source in sources.iter().filter(|source| source.path.starts_with(dir)) {
+            for Import { line, path } in
+                source.imports().iter().filter(|import| import.path[0] == crate_name)
+            {
+                let is_allowed = path.get(1).is_some_and(|module| module == allowed);
+                assert!(is_allowed, "{}:{line}: {path:?}", source.path);
+                import_count += 1;
+            }
         }
+        assert!(import_count > 0, "{dir} imports nothing from {crate_name}");
     }
 }
 

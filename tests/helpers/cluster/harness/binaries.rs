@@ -92,19 +92,6 @@ pub fn make_leader(cluster: &Cluster, id: u16) {
     });
 }
 
-/// Asserts that `raft-ctl health` reports nothing but slow syncs, which other tests on the same
-/// host cause. Slow syncs may also trigger an election, so the check is retried.
-#[track_caller]
-pub fn assert_healthy(cluster: &Cluster) {
-    wait_until("the cluster to be healthy", || {
-        let report = cluster.try_ctl("health --json").combined();
-        print!("{report}");
-        let [issue_count, slow_sync_count] =
-            ["\"code\":", "\"code\":\"slow_sync\""].map(|pattern| report.matches(pattern).count());
-        report.contains("\"healthy\":") && issue_count == slow_sync_count
-    });
-}
-
 /// Returns the path of `raft`, `raft-ctl` or `raft-gate`. Testing one package doesn't build the
 /// binaries of other packages, so this function builds them first. That is quick if they are up to
 /// date, but may take minutes if not: call it before starting anything that has a timeout.

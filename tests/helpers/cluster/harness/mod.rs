@@ -6,6 +6,7 @@ mod cluster;
 mod fake_peer;
 mod fault_proxy;
 mod files;
+mod health;
 pub mod raw;
 mod releases;
 mod volume;
@@ -15,13 +16,14 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use binaries::{
-    ProcessOutput, assert_healthy, binary_path, build_release_binaries, make_leader, raft_ctl, run,
+    ProcessOutput, binary_path, build_release_binaries, make_leader, raft_ctl, run,
 };
 pub use client::WriteOutcome;
 pub use cluster::{Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, NO_LOG_RETENTION, node_label};
 pub use fake_peer::FakePeer;
 pub use fault_proxy::{DropRule, FaultInjector, FaultProxy};
 pub use files::{copy_directory, data_files, find_in_file, flip_file_bit};
+pub use health::{CONVERGING, assert_healthy, wait_for_recovery};
 use raft_test_support::cargo;
 pub use raft_test_support::deadline;
 pub use raft_test_support::process::Process;

@@ -29,8 +29,8 @@ use raft_model::{EntryRef, Index};
 use raft_state::kv::Machine;
 use raft_storage::{Inspector, RealDisk};
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, NO_LOG_RETENTION, Process, ProcessOutput, TestVolume, assert_contains,
-    assert_healthy, json_string_field, number_after, run, wait_for, wait_until,
+    CONVERGING, Cluster, ClusterSpec, NO_LOG_RETENTION, Process, ProcessOutput, TestVolume,
+    assert_contains, json_string_field, number_after, run, wait_for, wait_for_recovery, wait_until,
 };
 use redis::Commands;
 use rustix::process::Signal;
@@ -437,7 +437,7 @@ fn health_fails_if_archiver_never_reported_or_stopped() {
     let health = cluster.try_ctl("health").expect_code(1);
     assert!(health.contains("archive_old") && !health.contains("age of"), "{health}");
     let mut archiver = archive.start_archiver(&cluster, "");
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_old"]);
     assert_contains(&cluster.try_ctl("health").stdout, &["age of the continuous backup"]);
     assert_contains(&cluster.ctl("metrics"), &["\nraft_archive_age_seconds "]);
 
@@ -445,7 +445,7 @@ fn health_fails_if_archiver_never_reported_or_stopped() {
     wait_for_alarm(&cluster, "archive_old");
     cluster.replace_in_config("MaxArchiveAge = 10s", "MaxArchiveAge = off");
     cluster.node(1).signal(Signal::HUP);
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_old"]);
 }
 
 #[test]
@@ -458,7 +458,7 @@ fn leader_without_quorum_does_not_refresh_archive_age() {
     let archive = Archive::local();
     let _archiver = archive.start_archiver(&cluster, "");
     archive.wait_until_caught_up(&cluster);
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &[CONVERGING, &["archive_old"]].concat());
     cluster.wait_for_followers().into_iter().for_each(|id| cluster.node(id).kill());
     wait_for_alarm(&cluster, "archive_old");
 }

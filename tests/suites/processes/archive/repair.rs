@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, TestVolume, assert_contains, assert_healthy, find_in_file, flip_file_bit,
-    run, wait_until,
+    CONVERGING, Cluster, ClusterSpec, TestVolume, assert_contains, assert_healthy, find_in_file,
+    flip_file_bit, run, wait_for_recovery, wait_until,
 };
 use rustix::process::Signal;
 
@@ -36,7 +36,7 @@ fn lost_file_is_fetched_again() {
     }
     fs::remove_file(log_file_containing(&cluster, "b-lost")).unwrap();
     archiver.wait_for_outputs(&[r#""event":"missing""#, r#""event":"mended""#]);
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_broken"]);
     assert_eq!(archive.exported_keys(&cluster, ""), ["a-first", "b-lost", "c-last"]);
     assert_eq!(json_u64(&archive.run(&cluster, "verify --json").expect_code(0), "bases"), 1);
 }
@@ -71,7 +71,7 @@ fn health_fails_after_loss_until_new_full_backup() {
     wait_for_alarm(&cluster, "archive_broken");
     archiver.wait_for_output("has lost all full backups");
     mock.inject_faults(|_| None);
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_broken"]);
     assert_eq!(archive.exported_keys(&cluster, "before"), ["before"]);
 
     // A new archiver has never seen a full backup, but the nodes remember that there was one.
@@ -98,7 +98,7 @@ fn nothing_is_written_to_unmounted_target() {
     fs::rename(&unmounted, &target).unwrap();
     archiver.wait_for_output("can be restored again");
     archive.put_and_wait(&cluster, "then");
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_broken"]);
     assert_eq!(archive.exported_keys(&cluster, ""), ["meanwhile", "then"]);
     archive.run(&cluster, "verify").expect_code(0);
 
@@ -107,7 +107,7 @@ fn nothing_is_written_to_unmounted_target() {
     let mut archiver = archive.start_archiver(&cluster, "");
     archiver.wait_for_outputs(&["the nodes know of an archive", "stored a full backup"]);
     archive.put_and_wait(&cluster, "hidden");
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_broken"]);
     archiver.freeze();
     fs::remove_dir_all(&target).unwrap();
     fs::rename(&unmounted, &target).unwrap();
@@ -157,7 +157,7 @@ fn overdue_full_backup_fails_health_and_verify() {
     assert_contains(&archive.run(&cluster, "verify --json").stdout, &[r#""kind":"overdue""#]);
 
     mock.inject_faults(|_| None);
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_base_overdue"]);
     archive.run(&cluster, "verify").expect_code(0);
 }
 
@@ -181,7 +181,7 @@ fn restarted_nodes_retain_entries_while_archiver_is_down() {
     let archive = Archive::local().with_short_interval();
     let mut archiver = archive.start_archiver(&cluster, "");
     archive.wait_until_caught_up(&cluster);
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &[CONVERGING, &["archive_old"]].concat());
     archiver.kill();
     put_mebibytes(&cluster, 18);
     cluster.stop_all(Signal::TERM);

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, assert_contains, assert_healthy, run, wait_until,
+    Cluster, ClusterSpec, assert_contains, run, wait_for_recovery, wait_until,
 };
 use rustix::fs::{Mode, OFlags};
 
@@ -59,7 +59,7 @@ fn root_leaves_no_files_that_the_service_cannot_read() {
     wait_until("a restore to work", || run(&mut as_service("export")).stdout.contains("second"));
     chown(find_files(&target, ".snap").pop().unwrap(), Some(0), Some(0)).unwrap();
     archiver.wait_for_output("stored a full backup");
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_broken"]);
     assert!(run(&mut as_service("export")).expect_code(0).contains("second"));
 }
 

@@ -4,7 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_healthy, wait_for, wait_until};
+use raft_test_cluster::harness::{
+    Cluster, ClusterSpec, assert_healthy, wait_for, wait_for_recovery, wait_until,
+};
 
 use super::corruption::unpack_fixture_archive;
 use super::merging::{KEY_COUNT, is_merged, log_files, populated_encrypted_archive};
@@ -86,7 +88,7 @@ fn health_fails_until_truncated_encrypted_file_is_replaced_after_restart() {
     let _archiver = archive.start_archiver(&cluster, "--merge 0");
     wait_for_alarm(&cluster, "archive_broken");
     mock.inject_faults(|_| None);
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_broken"]);
     assert_eq!(archive.exported_keys(&cluster, "").len(), KEY_COUNT);
 }
 
@@ -111,7 +113,7 @@ fn truncated_full_backup_fails_health_and_lets_no_earlier_one_expire() {
     assert_eq!(archive.exported_keys(&cluster, ""), ["key"]);
     wait_for_alarm(&cluster, "archive_broken");
     mock.inject_faults(|_| None);
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &["archive_broken"]);
     wait_until_verified(&cluster, &archive);
 }
 

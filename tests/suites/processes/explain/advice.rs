@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, assert_contains, assert_healthy, json_string_field, make_leader, raw,
-    wait_until,
+    CONVERGING, Cluster, ClusterSpec, assert_contains, json_string_field, make_leader, raw,
+    wait_for_recovery, wait_until,
 };
 use raft_wire::RequestBody;
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
@@ -54,7 +54,7 @@ fn restart_empty(cluster: &mut Cluster, ids: &[u16]) {
 /// recovery advice.
 #[track_caller]
 fn assert_recovered(cluster: &Cluster) {
-    assert_healthy(cluster);
+    wait_for_recovery(cluster, CONVERGING);
     cluster.client().put_until_acked("one more", "value");
     assert_eq!(cluster.client().scan().len(), KEY_COUNT + 1);
     let text = cluster.ctl("explain --all --since 1h");

@@ -70,7 +70,7 @@ fn lost_writes_are_quarantined_and_reported_until_operator_removes_them() {
     wait_for_health(&cluster, &["entries_set_aside"]);
     assert_contains(&cluster.ctl("metrics"), &[r#"code="entries_set_aside""#]);
     fs::remove_dir_all(dir).unwrap();
-    assert_healthy(&cluster);
+    wait_for_recovery(&cluster, &[CONVERGING, &["entries_set_aside"]].concat());
 }
 
 #[test]

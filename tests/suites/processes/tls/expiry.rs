@@ -102,7 +102,5 @@ fn client_and_node_both_warn_of_expiring_client_certificate() {
 
     let mut client = tls_client(&cluster);
     client.put("key", "value").expect("the write failed");
-    cluster
-        .node(1)
-        .wait_for_outputs(&[" user-alice.test.raft.internal", "[client_certificate_ends]"]);
+    cluster.node(1).wait_for_event("client_certificate_ends", " user-alice.test.raft.internal");
 }

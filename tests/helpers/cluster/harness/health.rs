@@ -1,0 +1,50 @@
+//! Assertions about `raft-ctl health`. A test names the problems that it has caused, so that no
+//! other problem goes unnoticed while it waits.
+
+use super::{Cluster, wait_until};
+
+/// The health reasons that last until the running members have connected, elected a leader and
+/// caught up.
+pub const CONVERGING: &[&str] = &[
+    "node_down",
+    "never_seen",
+    "link_down",
+    "no_leader",
+    "no_quorum",
+    "out_of_sync",
+    "lagging",
+    "replaying",
+];
+
+/// Asserts that the cluster is healthy now.
+#[track_caller]
+pub fn assert_healthy(cluster: &Cluster) {
+    wait_for_recovery(cluster, &[]);
+}
+
+/// Waits until the cluster is healthy. Fails at once on any health reason that isn't `expected`.
+///
+/// Other tests on the same host can slow the disk down. So `slow_sync` is ignored, and while it is
+/// reported, the cluster may be electing a leader.
+#[track_caller]
+pub fn wait_for_recovery(cluster: &Cluster, expected: &[&str]) {
+    let mut unexpected_report = None;
+    wait_until("the cluster to be healthy", || {
+        let report = cluster.try_ctl("health --json").combined();
+        print!("{report}");
+        let mut codes: Vec<&str> = if report.contains(r#""healthy":"#) {
+            report.split(r#""code":""#).skip(1).filter_map(|rest| rest.split('"').next()).collect()
+        } else {
+            vec!["node_down"]
+        };
+        let excused = if codes.contains(&"slow_sync") { CONVERGING } else { &[] };
+        codes.retain(|code| *code != "slow_sync");
+        if !codes.iter().all(|code| expected.contains(code) || excused.contains(code)) {
+            unexpected_report = Some(report.clone());
+        }
+        codes.is_empty() || unexpected_report.is_some()
+    });
+    if let Some(report) = unexpected_report {
+        panic!("health has other reasons than {expected:?}: {report}");
+    }
+}
