@@ -1,4 +1,4 @@
-"""What docs/guide/reference/limits.md promises for so much data."""
+"""What docs/guide/how-to/sizing.md promises for so much data."""
 
 MIB = 1 << 20
 GIB = 1 << 30

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Fills a cluster, and keeps it under load through rolling restarts and a hard memory limit.
 
-It prints each bound of docs/guide/reference/limits.md beside what it has measured. The exit code is 1 if one is
+It prints each bound of docs/guide/how-to/sizing.md beside what it has measured. The exit code is 1 if one is
 missed. It needs root, about 5 times the data as memory, and 15 times as disk space.
 """
 

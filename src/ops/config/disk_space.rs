@@ -1,5 +1,5 @@
 //! Estimates the disk space that a configuration requires, as a multiple of the data size plus a
-//! fixed amount. docs/guide/reference/limits.md derives the formula.
+//! fixed amount. docs/internals/resource-accounting.md derives the formula.
 
 use super::settings::{AUTO_LOG_RATIO, Config, StorageClass};
 
