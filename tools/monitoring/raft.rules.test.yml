@@ -77,7 +77,7 @@ tests:
           - exp_labels: {job: raft, severity: warning, code: disk_full, node: 1}
             exp_annotations:
               summary: 'raft has a problem: disk_full of node 1'
-              description: 'Run "raft-ctl health", which describes it. docs/guide/how-to/troubleshooting.md says what to do.'
+              description: 'Run "raft-ctl health", which describes it. docs/guide/reference/health-reasons.md says what to do.'
       - eval_time: 40m
         alertname: RaftSlowDisk
         exp_alerts:

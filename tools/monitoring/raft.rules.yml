@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.job }} has a problem: {{ $labels.code }}{{ with $labels.node }} of node {{ . }}{{ end }}'
-          description: 'Run "raft-ctl health", which describes it. docs/guide/how-to/troubleshooting.md says what to do.'
+          description: 'Run "raft-ctl health", which describes it. docs/guide/reference/health-reasons.md says what to do.'
       - alert: RaftWritesLost
         expr: max by (job, node) (raft_problem{code="entries_set_aside"})
         labels: {severity: critical}

@@ -1,5 +1,5 @@
-//! Writes the node's log events, each tagged with the current role and term. docs/guide/how-to/monitoring.md
-//! lists the events.
+//! Writes the node's log events, each tagged with the current role and term.
+//! docs/guide/reference/events.md lists the events.
 //!
 //! Repeated events are [rate-limited](rate_limit), and their `repeated` field counts the suppressed
 //! occurrences. Each pair of event name and key is limited separately, so the key `""` limits an

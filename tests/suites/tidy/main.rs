@@ -2,6 +2,7 @@
 //! files and functions, and APIs that are allowed only in certain places.
 
 mod imports;
+mod reference;
 mod test_conventions;
 
 use std::collections::BTreeSet;
@@ -376,43 +377,6 @@ fn sources_are_ascii_and_have_no_todo_markers() {
             }
             if !line.is_ascii() {
                 violations.push(format!("{}:{}: not ASCII", source.path, index + 1));
-            }
-        }
-    }
-    assert_no_violations(&violations);
-}
-
-/// Returns the event names in the table under `heading` in docs/guide/how-to/monitoring.md.
-fn documented_events(heading: &str) -> Vec<String> {
-    let root = repo_root();
-    let page = fs::read_to_string(root.join("docs/guide/how-to/monitoring.md"))
-        .expect("failed to read docs/guide/how-to/monitoring.md");
-    let (_, section) = page.split_once(heading).expect("the page has the section");
-    let (table, _) = section.split_once("\n##").expect("another section follows");
-    let cells = table.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
-    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned).collect()
-}
-
-#[test]
-fn every_documented_event_is_logged_somewhere() {
-    let mut violations = Vec::new();
-    for (heading, crate_dirs, min_count) in [
-        ("### Events\n", &["server", "cli", "ops", "commands"][..], 20),
-        ("### Events of raft-gate\n", &["raft-gate", "ops"], 5),
-    ] {
-        let events = documented_events(heading);
-        assert!(events.len() > min_count, "{events:?}");
-        let sources: Vec<SourceFile> = load_sources()
-            .into_iter()
-            .filter(|source| crate_dirs.contains(&source.crate_dir.as_str()))
-            // This file names events without logging them.
-            .filter(|source| !source.path.ends_with("daemon/sentences.rs"))
-            .collect();
-        for event in events {
-            if !sources.iter().any(|source| source.text.contains(&format!("\"{event}\""))) {
-                violations.push(format!(
-                    "docs/guide/how-to/monitoring.md: no source in {crate_dirs:?} logs {event}"
-                ));
             }
         }
     }

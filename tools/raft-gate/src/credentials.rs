@@ -162,8 +162,11 @@ pub(crate) fn certificate_metrics() -> Vec<Metric> {
     );
     let mut metrics: Vec<Metric> = expiry_metrics.collect();
     if !metrics.is_empty() {
-        let help = "Certificates of the gate that expire soon or are invalid.";
-        metrics.push(("ending_certificates", help, credentials.expiry_warnings().len() as u64));
+        metrics.push((
+            "ending_certificates",
+            "Certificates of the gate that expire soon or are invalid.",
+            credentials.expiry_warnings().len() as u64,
+        ));
     }
     metrics
 }

@@ -63,27 +63,33 @@ fn wire_vectors_match_past_releases() {
     }
 }
 
-/// Returns the names in the first column of the table under `heading`.
+/// Returns the names in the first column of the tables under `heading` and its subheadings.
 fn documented_names<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
-    let (_, section) =
+    let (before, section) =
         page.split_once(&format!("# {heading}\n")).expect("the page has the section");
-    let lines = section.lines().take_while(|line| !line.starts_with('#'));
+    let subheading = format!("{}##", &before[before.trim_end_matches('#').len()..]);
+    let lines =
+        section.lines().take_while(|line| !line.starts_with('#') || line.starts_with(&subheading));
     let cells = lines.filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
 }
 
-/// `tests/suites/tidy/main.rs` checks that the programs log the events that the current docs list.
+/// The tidy suite checks that the programs log the events that the current docs list.
 #[test]
 #[ignore = "needs the git history"]
 fn node_and_gate_events_keep_their_names() {
-    let current = include_str!("../../../../docs/guide/how-to/monitoring.md");
+    let current = include_str!("../../../../docs/guide/reference/events.md");
     for old_build in ReleaseCheckout::unpacked_since(Release::V0_4) {
         let released = old_build.read_source("docs/monitoring.md");
-        for heading in ["Events", "Events of raft-gate"] {
+        for (old_heading, headings) in [
+            ("Events", &["Node events", "Audit events", "Trace events"][..]),
+            ("Events of raft-gate", &["Gate events", "Audit events"]),
+        ] {
+            let names = headings.iter().flat_map(|heading| documented_names(current, heading));
             assert_none_removed(
-                heading,
-                &documented_names(&released, heading),
-                &documented_names(current, heading),
+                old_heading,
+                &documented_names(&released, old_heading),
+                &names.collect(),
             );
         }
     }

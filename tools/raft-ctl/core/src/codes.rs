@@ -1,7 +1,7 @@
 //! The complete list of error codes, which appear as `"code"` in the JSON output of a failed
 //! command.
 //!
-//! docs/guide/reference/output-formats.md lists them too, and a test keeps the two lists in sync.
+//! docs/guide/reference/error-codes.md is generated from it.
 
 use crate::exit::Exit;
 
@@ -17,6 +17,11 @@ macro_rules! codes {
 
         impl ErrorCode {
             pub(crate) const ALL: &[ErrorCode] = &[$(ErrorCode::$variant),*];
+
+            #[cfg(test)]
+            const fn meaning(self) -> &'static str {
+                match self { $(ErrorCode::$variant => $meaning),* }
+            }
 
             /// The value of `"code"`.
             pub(crate) const fn name(self) -> &'static str {
@@ -166,6 +171,8 @@ codes! {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::path::Path;
+    use std::{env, fs};
 
     use super::*;
 
@@ -179,24 +186,27 @@ mod tests {
     }
 
     #[test]
-    fn documented_error_codes_match() {
-        let page = include_str!("../../../../docs/guide/reference/output-formats.md");
-        let (_, rest) = page.split_once("## Error codes\n").expect("the page has the section");
-        let (section, _) = rest.split_once("\n#").expect("another section follows");
-        let mut documented = BTreeSet::new();
-        for item in section.split("\n- **").skip(1) {
-            let (group, names) = item.split_once(":**").expect("an item begins with its group");
-            for name in names.split('`').skip(1).step_by(2) {
-                assert!(documented.insert(format!("{group}: {name}")), "{name} is listed twice");
-            }
+    fn reference_page_is_up_to_date() {
+        const PAGE: &str = "docs/guide/reference/error-codes.md";
+        const HEADER: &str = "| Code | Exit code | Outcome | Meaning |\n|---|---|---|---|\n";
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(PAGE);
+        let page = fs::read_to_string(&path).unwrap();
+        let (introduction, _) = page.split_once(HEADER).expect("the page has the table");
+        let mut codes = ErrorCode::ALL.to_vec();
+        codes.sort_by_key(|code| (code.exit_code().code(), code.name()));
+        let mut expected = format!("{introduction}{HEADER}");
+        for code in codes {
+            let (name, exit_code) = (code.name(), code.exit_code().code());
+            expected += &format!(
+                "| `{name}` | {exit_code} | `{}` | {} |\n",
+                code.outcome(),
+                code.meaning()
+            );
         }
-        let codes: BTreeSet<String> = ErrorCode::ALL
-            .iter()
-            .map(|code| format!("{}, {}: {}", code.exit_code().code(), code.outcome(), code.name()))
-            .collect();
-        assert_eq!(
-            documented, codes,
-            "docs/guide/reference/output-formats.md lists different codes"
-        );
+        if env::var_os("UPDATE_GOLDEN").is_some() {
+            fs::write(&path, expected).unwrap();
+        } else {
+            assert!(page == expected, "{PAGE} is out of date; run with UPDATE_GOLDEN=1");
+        }
     }
 }

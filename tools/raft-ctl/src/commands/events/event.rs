@@ -16,7 +16,7 @@ use serde_json::Value;
 /// The value of the field `v` in the lines that this version understands.
 const FORMAT_VERSION: u32 = 1;
 
-/// An event that a node has recorded. docs/guide/how-to/monitoring.md lists all events.
+/// An event that a node has recorded. docs/guide/reference/events.md lists all events.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Event {
     /// The timestamp from the node's wall clock, with millisecond precision.

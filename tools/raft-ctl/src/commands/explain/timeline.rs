@@ -16,7 +16,7 @@ use crate::commands::events::{ClusterEvents, Event, MissingEvents};
 /// The limit is that high because a clock may have been stepped forward from 1970.
 const MAX_DETAIL_SECONDS: f64 = 3.2e9;
 
-/// An event with its corrected time. docs/guide/reference/output-formats.md lists the details of each event.
+/// An event with its corrected time. docs/guide/reference/events.md lists the details of each event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimedEvent<'a> {
     /// The Unix time in milliseconds, on the latest leader's clock.
