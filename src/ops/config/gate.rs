@@ -75,7 +75,8 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         name: "RedisSocket",
         default: KeyDefault::Absent("none"),
         kind: ValueKind::File(|gate| &mut gate.redis_socket),
-        doc: "An additional Unix socket without TLS, for the gate's user and group.",
+        doc: "An additional Unix socket for Redis clients, without TLS. The gate's Unix user and \
+              group can connect to it.",
     },
     KeySpec {
         name: "Sentinel",
@@ -95,8 +96,9 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             store: |gate, text| parse_master_names(text).map(|names| gate.sentinel_names = names),
             format: |gate| Some(gate.sentinel_names.join(",")),
         },
-        doc: "The names that `SENTINEL MASTERS` lists, where redis-py and Celery look for theirs. \
-              Events name them too. Gates with the same first name agree on one master.",
+        doc: "The master names that the gate reports in `SENTINEL MASTERS` and in Sentinel events. \
+              Include the name that your clients use, since redis-py and Celery look it up there. \
+              Gates whose lists begin with the same name agree on one master.",
     },
     KeySpec {
         name: "SentinelAddress",
@@ -108,8 +110,9 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             },
             format: |gate| gate.sentinel_address.as_ref().map(Address::to_string),
         },
-        doc: "Where Sentinel clients reach this gate's `Redis` port. Set it behind NAT or a \
-              published port, or to a name in the `Certificate`.",
+        doc: "The address at which Sentinel clients reach this gate's `Redis` port. Set it if the \
+              gate is behind NAT or a published container port, or if clients must use a host name \
+              from the `Certificate`.",
     },
     KeySpec {
         name: "SentinelAnnounce",
@@ -144,8 +147,8 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             store: |gate, text| parse_listen_or_off(text).map(|address| gate.etcd = address),
             format: |gate| Some(format_listen_or_off(gate.etcd)),
         },
-        doc: "Where the gate listens for [etcd](etcd.md) clients. If this is unset and the port is \
-              taken, it serves only Redis.",
+        doc: "Where the gate listens for [etcd](etcd.md) clients. If this key is unset and the \
+              default port is in use, the gate serves only Redis.",
     },
     KeySpec {
         name: "EtcdUrls",
@@ -169,8 +172,8 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         name: "Key",
         default: KeyDefault::Absent("Certificate with the extension `.key`"),
         kind: ValueKind::File(|gate| &mut gate.key),
-        doc: "The certificate's private key, which only the owner may read. If root owns it, mode \
-              640 is allowed too.",
+        doc: "The certificate's private key. The file must be readable only by its owner. If root \
+              owns it, mode 640 is allowed too.",
     },
     KeySpec {
         name: "ClientCa",
@@ -188,15 +191,16 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
             store: |gate, text| gate.client_names.set_user_rules(text),
             format: |gate| gate.client_names.format_user_rules(),
         },
-        doc: "Maps names in those certificates to users, like [`UserNames`](../how-to/security.md#names), \
-              and rejects all others. Set it if the CA also signs for other purposes.",
+        doc: "Maps names in the certificates of etcd clients to users, like \
+              [`UserNames`](../how-to/security.md#names). Certificates without a listed name are \
+              rejected. Set it if `ClientCa` also signs certificates for other purposes.",
     },
     KeySpec {
         name: "Timeout",
         default: KeyDefault::Text("2800ms"),
         kind: ValueKind::Duration(|gate| &mut gate.timeout, millis(100)..=HOUR),
-        doc: "How long a command may take. Keep it below the clients' timeout (3 or 5 seconds in \
-              go-redis), since many retry after theirs.",
+        doc: "How long a command may take. Keep it below the clients' own timeout (3 or 5 seconds \
+              in go-redis), because many clients resend a command when they time out.",
     },
     KeySpec {
         name: "MaxClients",
@@ -221,8 +225,8 @@ pub(super) const GATE_KEYS: &[KeySpec<GateConfig>] = &[
         name: "RequireLogin",
         default: KeyDefault::Text("False"),
         kind: ValueKind::Bool(|gate| &mut gate.require_login),
-        doc: "Serve only clients that log in as [users of the cluster](../how-to/permissions.md). Otherwise, \
-              anyone who reaches the gate has the permissions of its own user.",
+        doc: "Serve only clients that log in as [users of the cluster](../how-to/permissions.md). \
+              Otherwise, anyone who can reach the gate has the permissions of the gate's own user.",
     },
 ];
 

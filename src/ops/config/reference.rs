@@ -66,9 +66,9 @@ fn describe_allowed_values<T>(kind: &ValueKind<T>) -> String {
 const INTRODUCTION: &str = "\
 # raft.ini
 
-This file configures `raft`, `raft-ctl` and `raft-gate`. Use the same one on every host. Once a
-cluster has formed, its log says who is a member, and the file only gives addresses and settings.
-`raft --check-config` prints each effective value with its origin, or every error:
+raft.ini configures `raft`, `raft-ctl` and `raft-gate`. Use the same file on every host. After
+bootstrap, the membership is stored in the cluster's log, and the file only supplies addresses and
+settings. `raft --check-config` prints each effective value with its origin, or lists all errors:
 
 ```console
 $ raft -c raft.ini --check-config
@@ -87,8 +87,8 @@ The file is UTF-8, at most 256 KiB long, in the format of Python's `configparser
 - Each `[Section]` appears once, and so does each `Key = Value` or `Key: Value` in it. Section names
   are case-sensitive; keys aren't.
 - Comments begin with `#` or `;`, on a line of their own.
-- Values are literal, without quoting, `~` or variables, but `%%` is a percent sign. References,
-  `[DEFAULT]` and continuation lines are errors.
+- Values are literal: quotes, `~` and variables aren't interpreted. `%%` is a percent sign.
+  References to other keys, `[DEFAULT]` and continuation lines are errors.
 - A switch is `True`, `yes`, `on` or `1`, or `False`, `no`, `off` or `0`.
 - A duration is a whole number with `ms` (the default), `s`, `m`, `h` or `d`.
 - A size is a whole number with `B` (the default), `KiB` to `TiB`, or the decimal `KB` to `TB`.
@@ -98,32 +98,37 @@ The file is UTF-8, at most 256 KiB long, in the format of Python's `configparser
 
 Flags override the environment, which overrides the file.
 
-- A flag looks like `--set Cluster.ElectionTimeout=2s` or `--set Node.A.Port=4000`. Without the label,
-  it applies to the node that is started. The last flag wins.
+- A flag looks like `--set Cluster.ElectionTimeout=2s` or `--set Node.A.Port=4000`. If you omit
+  the node's label (`A`), the flag applies to the node being started. The last flag for a key wins.
 - A variable looks like `RAFT_CLUSTER_ELECTIONTIMEOUT` or `RAFT_NODE_A_PORT`, with `_` for any
-  punctuation. Unknown keys, and the service variables of Kubernetes and Docker, only cause a warning.
+  punctuation. A variable that names an unknown key only causes a warning, as do the service
+  variables that Kubernetes and Docker set.
 
 ## Nodes in the environment
 
-With `RAFT_NODES`, the programs need no file:
+If the environment variable `RAFT_NODES` lists the nodes, the programs need no raft.ini:
 
 ```sh
 export RAFT_NODES=A=10.0.0.1:3111,B=10.0.0.2:3111,C=10.0.0.3:3111
 raft -n B --data /var/lib/raft --listen 0.0.0.0
 ```
 
-A node's position is its number, so **never reorder the list**. Append new nodes, and leave an empty
-entry for a removed one. Labels default to `node1`, `node2` and so on. Changes need a restart.
+A node's position in `RAFT_NODES` is its number, so **never reorder the list**. Append new nodes,
+and leave an empty entry for a removed one. Labels default to `node1`, `node2` and so on. Changes
+need a restart.
 
-An existing file is still read, unless you pass `-c /dev/null`. The list replaces only its `[Nodes]`,
-`Host` and `Port`.
+If a raft.ini exists, it is still read, unless you pass `-c /dev/null`. `RAFT_NODES` replaces only
+the file's `[Nodes]` section and each node's `Host` and `Port`.
 ";
 
 const NODES_SECTION: &str = "
 ## [Nodes]
 
-`NodeN = X` gives the node with label X the number N (1..65535; gaps are allowed). There are 1 to 64
-nodes. A number belongs to a node's data: never change it. Only a node with an empty directory can
-reuse the number of a removed one. A label has 1..64 letters, digits, `-`, `_` or `.`, not all
-digits. Labels must differ in more than case or punctuation.
+`NodeN = X` gives the node with label X the number N (1..65535; gaps are allowed). A cluster has
+1 to 64 nodes. A label has 1..64 letters, digits, `-`, `_` or `.`, and can't consist only of digits.
+Labels must differ in more than case or punctuation.
+
+Never renumber a node, because its data directory belongs to its number. A node with an empty data
+directory can reuse the number of a removed node, or of a node that it
+[replaces](../how-to/membership.md#replace-a-lost-host-or-disk).
 ";

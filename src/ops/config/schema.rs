@@ -64,15 +64,15 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
             },
             selected_index: |storage| usize::from(storage.log.sync == SyncPolicy::None),
         },
-        doc: "With `none`, a power failure may lose acknowledged writes. Use it only for data that \
-              you can recreate.",
+        doc: "Whether writes are synced to disk before they are acknowledged. With `none`, a power \
+              failure may lose acknowledged writes, so use it only for data that you can recreate.",
     },
     KeySpec {
         name: "MinFreeSpace",
         default: KeyDefault::Text("256MiB"),
         kind: ValueKind::Size(|storage| &mut storage.log.min_free_space, 0..=TIB),
-        doc: "The log and the snapshots leave this much space free. Writes that would need it \
-             are rejected.",
+        doc: "The disk space that the log and the snapshots leave free. Writes that would need \
+              this space are rejected.",
     },
     KeySpec {
         name: "MaxMemory",
@@ -84,8 +84,8 @@ pub(super) const STORAGE_KEYS: &[KeySpec<StorageSection>] = &[
             },
             format: |storage| storage.max_memory.map(values::format_size),
         },
-        doc: "The node's [memory limit](limits.md#memory). Set it if other programs need much \
-              memory. Nodes that `--all` starts share the default.",
+        doc: "The node's [memory limit](limits.md#memory). Set it if other programs on the host \
+              need much memory. With `raft --all`, the default is divided among the nodes.",
     },
 ];
 
@@ -94,7 +94,8 @@ pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
         name: "MinLogSize",
         default: KeyDefault::Text("64MiB"),
         kind: ValueKind::Size(|snapshot| &mut snapshot.min_log_size, MIB..=TIB),
-        doc: "A smaller log triggers no snapshot, unless the volume is too small for it.",
+        doc: "The minimum log size that triggers a snapshot. On a volume that is too small for \
+              such a log, snapshots are taken earlier.",
     },
     KeySpec {
         name: "LogRatio",
@@ -107,24 +108,25 @@ pub(super) const SNAPSHOT_KEYS: &[KeySpec<SnapshotConfig>] = &[
                 ratio => Some(ratio.to_string()),
             },
         },
-        doc: "`auto` [bounds disk space and replay time](limits.md#disk), and slows writes if \
-              snapshots can't keep up. A number triggers a snapshot when the log is that many \
-              times as large as the last one. Higher ratios mean fewer snapshots and slower \
-              starts.",
+        doc: "How large the log may grow before the next snapshot. `auto` [bounds disk space and \
+              replay time](limits.md#disk), and throttles writes if snapshots can't keep up. A \
+              number N triggers a snapshot when the log reaches N * the size of the last snapshot. \
+              Higher ratios mean fewer snapshots and slower restarts.",
     },
     KeySpec {
         name: "KeepEntries",
         default: KeyDefault::Text("0"),
         kind: ValueKind::Count(|snapshot| &mut snapshot.keep_entries, 0..=1_000_000_000),
-        doc: "How many entries stay in the log although both snapshots cover them, if the volume \
-             has enough free space. Entries can be large, so prefer MaxLagSize.",
+        doc: "How many log entries a node retains from before the older of its two snapshots, if \
+              the volume has enough free space. Entries can be large, so prefer MaxLagSize, which \
+              is a limit in bytes.",
     },
     KeySpec {
         name: "MaxLagSize",
         default: KeyDefault::Text("128MiB"),
         kind: ValueKind::Size(|snapshot| &mut snapshot.max_lag_size, 0..=TIB),
-        doc: "The leader lets its log grow to this size for a lagging follower or archiver. A \
-              follower that needs more gets a snapshot.",
+        doc: "The leader retains up to this much log for a lagging follower or continuous backup. \
+              A follower that is further behind receives a snapshot.",
     },
     KeySpec {
         name: "MaxAge",
@@ -166,7 +168,7 @@ pub(super) const CLIENT_KEYS: &[KeySpec<ClientSection>] = &[
         name: "RequestTimeout",
         default: KeyDefault::Text("5s"),
         kind: ValueKind::Duration(|client| &mut client.limits.request_timeout, millis(10)..=HOUR),
-        doc: "The deadline of a request that sets none.",
+        doc: "The timeout for requests that don't specify their own.",
     },
     KeySpec {
         name: "MaxScriptTime",
@@ -242,7 +244,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             },
             format: |node| Some(node.label.clone()),
         },
-        doc: "Repeats the node's label.",
+        doc: "Optional. If set, it must match the label in the section's name.",
     },
     KeySpec {
         name: "Id",
@@ -252,7 +254,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             store: |node, text| values::parse_node_id(text).map(|id| node.id = Some(id)),
             format: |node| node.id.map(|id| id.to_string()),
         },
-        doc: "Repeats the node's id.",
+        doc: "Optional. If set, it must match the node's number in [Nodes].",
     },
     KeySpec {
         name: "Host",
@@ -282,16 +284,17 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             store: |node, index| node.role = [Role::Voter, Role::Learner][index],
             selected_index: |node| usize::from(node.role == Role::Learner),
         },
-        doc: "Applies only at bootstrap, or when AutoJoin adds the node. A learner \
-              doesn't vote.",
+        doc: "The node's initial role. A learner replicates the data, but doesn't vote. This key \
+              applies only at bootstrap, or when AutoJoin adds the node.",
     },
     KeySpec {
         name: "Priority",
         default: KeyDefault::Text("0"),
         kind: ValueKind::Count(|node| &mut node.priority, 0..=1000),
         doc: "Leadership [moves to the voter with the highest \
-              priority](../how-to/running.md#a-preferred-leader) once it has kept up for 10 election \
-              timeouts. Each node reads only its own value.",
+              priority](../how-to/running.md#a-preferred-leader) once that voter has kept up with \
+              the log for 10 election timeouts. Each node reads only its own priority from its \
+              raft.ini.",
     },
     KeySpec {
         name: "DataDirectory",
@@ -303,7 +306,7 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             },
             format: |node| node.data_directory.as_ref().map(|path| path.display().to_string()),
         },
-        doc: "The node's own directory.",
+        doc: "The data directory of this node.",
     },
     KeySpec {
         name: "Listen",
@@ -325,7 +328,8 @@ pub(super) const NODE_KEYS: &[KeySpec<NodeSection>] = &[
             store: |node, text| text.parse().map(|address| node.http = Some(address)),
             format: |node| node.http.as_ref().map(Address::to_string),
         },
-        doc: "Serves [metrics and health](../how-to/monitoring.md#http), without TLS or login.",
+        doc: "The address at which the node serves [metrics and health \
+              checks](../how-to/monitoring.md#http), without TLS or authentication.",
     },
 ];
 

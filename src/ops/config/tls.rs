@@ -72,7 +72,8 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
         name: "Directory",
         default: KeyDefault::Text("./tls"),
         kind: ValueKind::Directory(|tls| &mut tls.directory),
-        doc: "Holds the files below by default, and `client.pem` and `client.key` for clients.",
+        doc: "The default directory of the files in this section, and of `client.pem` and \
+              `client.key` for clients.",
     },
     KeySpec {
         name: "Ca",
@@ -90,8 +91,8 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
         name: "Key",
         default: KeyDefault::Absent("`node-N.key`"),
         kind: ValueKind::File(|tls| &mut tls.key),
-        doc: "The certificate's private key, which only the owner may read. If root owns it, mode \
-              640 is allowed too.",
+        doc: "The certificate's private key. The file must be readable only by its owner. If root \
+              owns it, mode 640 is allowed too.",
     },
     KeySpec {
         name: "Revoked",
@@ -119,7 +120,8 @@ pub(super) const TLS_KEYS: &[KeySpec<TlsConfig>] = &[
             store: |tls, text| tls.names.set_user_rules(text),
             format: |tls| tls.names.format_user_rules(),
         },
-        doc: "Maps names to users, such as `admin=email:ann@example.com`. Needs `NodeNames`.",
+        doc: "Maps names in client certificates to users, such as `admin=email:ann@example.com`. \
+              Requires `NodeNames`.",
     },
 ];
 

@@ -44,7 +44,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "Debug",
         default: KeyDefault::Text("False"),
         kind: ValueKind::Bool(|section| &mut section.cluster.debug),
-        doc: "Log at level debug.",
+        doc: "Enables debug logging.",
     },
     KeySpec {
         name: "Name",
@@ -56,8 +56,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| Some(section.cluster.name.clone()),
         },
-        doc: "Nodes reject peers with another name, which keeps clusters apart if addresses are \
-              mixed up.",
+        doc: "The cluster's name. Nodes reject peers with another name, which keeps clusters apart \
+              if addresses are mixed up.",
     },
     KeySpec {
         name: "ClusterId",
@@ -69,8 +69,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| section.cluster.cluster_id.map(|id| id.to_string()),
         },
-        doc: "Nodes, gates and `raft-ctl` reject a cluster with another id. With this key, a \
-              cluster bootstraps only when all nodes are up.",
+        doc: "The cluster's id. Nodes, gates and `raft-ctl` reject a cluster with another id. If \
+              this key is set, a cluster bootstraps only when all nodes are up.",
     },
     KeySpec {
         name: "AutoJoin",
@@ -84,9 +84,10 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "FormCluster",
         default: KeyDefault::Text("True"),
         kind: ValueKind::Bool(|section| &mut section.form_cluster),
-        doc: "Empty nodes may bootstrap a new cluster. Turn it off once yours exists, so that \
-              [missing volumes](../how-to/copies.md#missing-volumes) can't start a second one. \
-              `--restore` still works.",
+        doc: "Allows nodes with empty data directories to bootstrap a new cluster. Turn it off \
+              once your cluster exists, so that nodes with [unmounted \
+              volumes](../how-to/copies.md#missing-volumes) can't start a second one. `--restore` \
+              works either way.",
     },
     KeySpec {
         name: "MaxFeatureLevel",
@@ -101,8 +102,9 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| section.max_feature_level.map(|level| level.to_string()),
         },
-        doc: "Keeps the feature level from rising further, so that you can \
-              [downgrade](compatibility.md#go-back). The lowest value among the members applies.",
+        doc: "Caps the cluster's feature level (the set of commands that its log may contain), so \
+              that you can [downgrade](../how-to/upgrade.md#downgrade) after an upgrade. The \
+              lowest value among the members applies.",
     },
     KeySpec {
         name: "MaxArchiveAge",
@@ -123,8 +125,9 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
                 MaxArchiveAge::Off => Some("off".to_owned()),
             },
         },
-        doc: "The node reports `archive_old` when the [continuous backup](../how-to/continuous-backup.md) is \
-              this far behind. Set it if you have one.",
+        doc: "The node reports the health reason `archive_old` when the [continuous \
+              backup](../how-to/continuous-backup.md) is this far behind. Set this key if you run \
+              a continuous backup.",
     },
     KeySpec {
         name: "ElectionTimeout",
@@ -150,8 +153,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "PreVote",
         default: KeyDefault::Text("True"),
         kind: ValueKind::Bool(|section| &mut section.cluster.pre_vote),
-        doc: "A node starts an election only if it could win, so a returning node disrupts \
-              nothing. Without this, every fail-over takes 1 to 2 election timeouts.",
+        doc: "A node starts an election only if it could win, so a returning node doesn't disrupt \
+              the leader. If this is off, every failover takes 1 to 2 election timeouts.",
     },
     KeySpec {
         name: "CheckQuorum",
@@ -163,11 +166,11 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "LeaseReads",
         default: KeyDefault::Text("False"),
         kind: ValueKind::Bool(|section| &mut section.cluster.lease_reads),
-        doc: "The leader serves gates and `--consistency lease` reads without contacting a \
-              majority. Clock speeds may then differ by at most 10 %, and no clock may stop, as \
-              in a paused virtual machine. A node doesn't vote for one election timeout after it \
-              starts or hears from the leader, so replacing a crashed leader takes that long. \
-              Needs CheckQuorum.",
+        doc: "Lets the leader serve reads without contacting a majority, for gates and for \
+              `--consistency lease`. This is safe only if the hosts' clock rates differ by at most \
+              10 %, and no clock stops (as it may in a paused virtual machine). Failover after a \
+              crash then takes an election timeout, because a node doesn't vote for that long \
+              after it starts or hears from the leader. Requires CheckQuorum.",
     },
     KeySpec {
         name: "ShutdownTimeout",
@@ -202,8 +205,9 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "MaxInflightBytes",
         default: KeyDefault::Text("16MiB"),
         kind: ValueKind::Size(|section| &mut section.cluster.max_inflight_bytes, 64 * KIB..=GIB),
-        doc: "The maximum size of unacknowledged entries or snapshot chunks per follower. To fill \
-              a link, set at least its bandwidth times its round-trip time, on both nodes.",
+        doc: "The maximum size of unacknowledged entries or snapshot chunks per follower. To \
+              saturate a link, set at least bandwidth * round-trip time, on the nodes at both \
+              ends.",
     },
     KeySpec {
         name: "MaxBatchBytes",
@@ -219,15 +223,16 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             |section| &mut section.cluster.max_unpersisted_bytes,
             MAX_ENTRY_BYTES as u64..=16 * GIB,
         ),
-        doc: "If more than this waits for the disk, the leader responds with `busy`. It must be \
-              at least MaxBatchBytes.",
+        doc: "The maximum size of the entries that are waiting to be written to disk. Beyond it, \
+              the leader rejects writes as `busy`. It must be at least MaxBatchBytes.",
     },
     KeySpec {
         name: "RecentBytes",
         default: KeyDefault::Text("64MiB"),
         kind: ValueKind::Size(|section| &mut section.cluster.recent_bytes, MIB..=64 * GIB),
-        doc: "The cache of recent entries, capped at an eighth of MaxMemory. A watch can't start \
-              at older entries. The history for etcd clients may take as much again.",
+        doc: "The size of the in-memory cache of recent log entries, capped at MaxMemory / 8. A \
+              watch can't start at an entry that has left the cache. The revision history for etcd \
+              clients may use the same amount of memory again.",
     },
     KeySpec {
         name: "NodeCount",
@@ -242,7 +247,8 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
             },
             format: |section| section.cluster.node_count.map(|count| count.to_string()),
         },
-        doc: "Guards against a forgotten node.",
+        doc: "Guards against a forgotten node: the file is rejected if [Nodes] lists a different \
+              number of nodes.",
     },
 ];
 
