@@ -1,4 +1,4 @@
-//! The interface of the Raft core: its settings, inputs, outputs and errors. docs/architecture.md
+//! The interface of the Raft core: its settings, inputs, outputs and errors. docs/guide/concepts.md
 //! defines the project's terms, such as incarnation, boot count and log time.
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The data types and encodings that the other crates share. Comments cite the Raft *paper*
-//! (extended version) and Ongaro's *dissertation*; docs/architecture.md has a glossary.
+//! (extended version) and Ongaro's *dissertation*; docs/guide/concepts.md has a glossary.
 //!
 //! - Identifiers: [`NodeId`], [`Member`], [`Term`], [`Index`] and [`LogId`].
 //! - Log entries: [`EntryRef`] and [`Batch`]. An entry has one encoding, in memory, on disk and on the wire.

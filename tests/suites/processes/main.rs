@@ -1,6 +1,6 @@
 //! Tests with real processes, which are started, killed, paused and sent invalid input.
 //!
-//! docs/architecture.md has a glossary. `raft --help` and `raft-ctl --help` list the exit codes
+//! docs/guide/concepts.md has a glossary. `raft --help` and `raft-ctl --help` list the exit codes
 //! that the tests expect.
 
 mod admission;
