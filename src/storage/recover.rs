@@ -6,7 +6,7 @@
 //! to which the log is known to be durable, so data that is missing before it was lost, not torn by
 //! a crash.
 //!
-//! The recovery rules are in `docs/specs/file-formats.md`, under "What a start finds".
+//! The recovery rules are in `docs/specs/file-formats.md`, under "Startup checks".
 
 mod surplus;
 

@@ -1,5 +1,5 @@
-//! Tests the recovery rules for the log, the hard state and the identity, as listed under "What a
-//! start finds" in docs/specs/file-formats.md.
+//! Tests the recovery rules for the log, the hard state and the identity, as listed under "Startup
+//! checks" in docs/specs/file-formats.md.
 //!
 //! A block header is 64 bytes long, and an entry with a 100-byte payload is 136. The two copies of
 //! the hard state are at offsets 0 and 32,768.

@@ -1,4 +1,4 @@
-//! Tests the recovery rules for snapshots, as listed under "What a start finds" in
+//! Tests the recovery rules for snapshots, as listed under "Startup checks" in
 //! docs/specs/file-formats.md. A snapshot file has a 4096-byte header, chunks of up to 61,440 bytes, and
 //! a footer.
 
