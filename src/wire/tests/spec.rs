@@ -98,7 +98,7 @@ fn documented_codes_match_the_implementation() {
             code.meaning()
         ));
     }
-    assert_spec_list("The answer", hello_codes);
+    assert_spec_list("The hello response", hello_codes);
     for consistency in [Consistency::Linearizable, Consistency::Lease, Consistency::Stale] {
         let item = format!("{} `{}`", consistency as u8, consistency.name());
         assert!(SPEC.contains(&item), "{item}");
