@@ -78,7 +78,7 @@ def main() -> None:
     # In these namespaces the commands reach no other host, and leave no process behind.
     command = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
     command += ["bash", "-euo", "pipefail", "-c", BEFORE + commands() + AFTER, "tutorial"]
-    command += [os.path.abspath(sys.argv[1]), str(PAGE.parents[1] / "raft.ini")]
+    command += [os.path.abspath(sys.argv[1]), str(PAGE.parents[3] / "raft.ini")]
     # No answer comes too late only because the machine is busy.
     patience = ["RAFT_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
     variables = {"PATH": os.environ["PATH"], **dict.fromkeys(patience, "60s")}
