@@ -16,6 +16,7 @@ use tempfile::TempDir;
 
 const README: &str = include_str!("../../../README.md");
 const TUTORIAL: &str = include_str!("../../../docs/guide/tutorials/tutorial.md");
+const ELECTION_TUTORIAL: &str = include_str!("../../../docs/guide/tutorials/election.md");
 
 /// A minimal checkout with the scripts and raft.ini. Its `bin` directory holds mock programs.
 struct Checkout(TempDir);
@@ -148,6 +149,9 @@ fn readme_and_tutorial_work_on_one_host() {
 
     let (mut cluster, _) = host.start_cluster();
     assert_eq!(host.run_commands("redis-cli -p 6390 get greeting"), "hello\n");
+    host.run_commands(&shell_blocks(ELECTION_TUTORIAL).concat());
+    let picture = fs::read_to_string(host.checkout.path("election.svg")).unwrap();
+    assert_contains(&picture, &["node 5", "leads term"]);
     cluster.kill();
     wait_until("the nodes and the gate to exit", || host.listening_sockets().is_empty());
 }
