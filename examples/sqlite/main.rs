@@ -1,4 +1,5 @@
-//! A replicated SQLite, with server and client in one program. See docs/guide/tutorials/embedding.md.
+//! A replicated SQLite, with server and client in one program.
+//! See docs/guide/reference/custom-state-machines.md.
 //!
 //! ```sh
 //! cargo run --example sqlite -- --all

@@ -3,7 +3,7 @@
 //!
 //! A write is resent in the successor only if it is [orphaned](is_orphaned_write): rejected because
 //! its session ended, and known to have had no effect. The successor continues the sequence
-//! numbers, so one number never identifies two writes. See docs/guide/tutorials/embedding.md for the rules.
+//! numbers, so one number never identifies two writes. See docs/guide/how-to/rust-client.md.
 
 use raft_model::LogTime;
 use raft_state::kv::{Action, ExpiryPolicy, Operation, SessionState, Transaction};

@@ -486,6 +486,7 @@ fn examples_print_expected_output() {
     let addresses = cluster.ids().map(|id| cluster.address(id));
     let nodes: Vec<String> = addresses.map(|(host, port)| format!("{host}:{port}")).collect();
     for (name, expected) in [
+        ("keys", "user:1 is ann\nfound user:1\nfound user:2\n"),
         ("counter", "400 new visits, 400 in total"),
         ("lock", "the first worker resumes, and its write is rejected"),
         ("cache", "1 key(s), the log level is debug"),

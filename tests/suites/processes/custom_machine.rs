@@ -315,7 +315,7 @@ fn embedded_nodes_report_leadership_and_restart_in_same_process() {
     nodes.into_iter().for_each(|node| node.shut_down().unwrap());
 }
 
-/// The ledger's next version, written as docs/guide/tutorials/embedding.md recommends.
+/// The ledger's next version, as docs/guide/reference/custom-state-machines.md recommends.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct LedgerV2 {
     accounts: BTreeMap<String, u64>,

@@ -1,5 +1,5 @@
 //! Runs operator procedures on examples/sqlite, whose state machine is stored on disk. After a
-//! restart, it resumes from its database. See docs/guide/tutorials/embedding.md.
+//! restart, it resumes from its database. See docs/guide/reference/custom-state-machines.md.
 
 use std::fs;
 use std::process::Command;
