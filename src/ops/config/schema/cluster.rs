@@ -166,7 +166,7 @@ pub(in crate::config) const CLUSTER_KEYS: &[KeySpec<ClusterSection>] = &[
         name: "LeaseReads",
         default: KeyDefault::Text("False"),
         kind: ValueKind::Bool(|section| &mut section.cluster.lease_reads),
-        doc: "Lets the leader serve reads without contacting a majority, for gates and for \
+        doc: "Lets the leader serve reads without contacting a majority, for Redis clients and \
               `--consistency lease`. This is safe only if the hosts' clock rates differ by at most \
               10 %, and no clock stops (as it may in a paused virtual machine). Failover after a \
               crash then takes an election timeout, because a node doesn't vote for that long \

@@ -91,9 +91,9 @@ pub(crate) fn run(
         })?;
     } else if is_healthy {
         let (voters, _up) = cluster.voters();
-        let voter_count = voters.len();
+        let voters = output::pluralize(voters.len() as u64, "voter", "voters");
         out.print_line(format!(
-            "{}  {voter_count} voters up, all following the leader",
+            "{}  {voters} up, all following the leader",
             styled(SUCCESS_STYLE, "healthy")
         ))?;
     } else {

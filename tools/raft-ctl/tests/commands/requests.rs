@@ -249,7 +249,7 @@ fn export_and_import_round_trip() {
 
     let other_cluster = FakeCluster::start(NodeBehavior::Healthy);
     let output = other_cluster.run_with_input(&["import", "-"], exported.as_bytes()).expect_code(0);
-    assert!(output.stdout.starts_with("imported 501 lines, "), "{}", output.stdout);
+    assert!(output.stdout.starts_with("imported 501 line, "), "{}", output.stdout);
     let reexported = other_cluster.run_ok("export k");
     assert_eq!(reexported.lines().count(), 500);
 }

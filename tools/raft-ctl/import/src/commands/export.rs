@@ -77,8 +77,10 @@ pub fn run(args: &ExportArgs, context: &Context, out: &mut Output) -> Result<Exi
     }
     printer.retract_partial(out)?;
     let ttl_note = if include_ttl { "" } else { ", without TTLs: --ttl keeps them" };
-    progress
-        .finish(&format!("{} keys exported{ttl_note}", output::format_count(scanner.keys_read)));
+    progress.finish(&format!(
+        "{} exported{ttl_note}",
+        output::pluralize(scanner.keys_read, "key", "keys")
+    ));
     scanner.warn_if_inconsistent();
     Ok(Exit::Success)
 }

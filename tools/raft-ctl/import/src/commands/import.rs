@@ -119,16 +119,16 @@ fn print_report(
         count => format!(", without {} expired", output::format_count(count)),
     };
     if dry_run {
-        let line_count = output::format_count(report.lines_read - report.lines_expired);
+        let lines = output::pluralize(report.lines_read - report.lines_expired, "line", "lines");
         return out.print_line(format!(
-            "{} {line_count} lines, {bytes} of values{expired}",
+            "{} {lines}, {bytes} of values{expired}",
             styled(SUCCESS_STYLE, "would import")
         ));
     }
     out.print_line(format!(
-        "{} {} lines, {bytes} of values{expired}, in {} ({}/s)",
+        "{} {}, {bytes} of values{expired}, in {} ({}/s)",
         styled(SUCCESS_STYLE, "imported"),
-        output::format_count(imported_count),
+        output::pluralize(imported_count, "line", "lines"),
         output::format_duration(elapsed),
         output::format_count(lines_per_second as u64)
     ))

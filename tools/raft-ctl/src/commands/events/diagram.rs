@@ -163,6 +163,18 @@ mod tests {
     use crate::commands::events::test_event;
 
     #[test]
+    fn candidate_hears_of_a_term_only_if_that_is_its_reason() {
+        for (reason, action) in [
+            ("heard of a higher term", "hears of term 2 and gives way"),
+            ("any other reason", "becomes a follower in term 2"),
+        ] {
+            let fields = format!(r#""role","reason":"{reason}""#);
+            let events = ["candidate", "follower"].map(|role| test_event(1, 0, (2, role), &fields));
+            assert_eq!(build_rows(&events)[1].action, action);
+        }
+    }
+
+    #[test]
     fn diagram_shows_failover_after_leader_is_killed() {
         // (node, term, role, event name, further JSON fields)
         let events = [

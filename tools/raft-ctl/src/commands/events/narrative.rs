@@ -10,6 +10,7 @@ use super::Event;
 
 /// The `reason` that a pre-candidate records when it withdraws.
 const REASON_BETTER_CANDIDATE: &str = "another node is the better candidate";
+const REASON_HIGHER_TERM: &str = "heard of a higher term";
 
 /// A node's role, simplified for display.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -148,7 +149,14 @@ fn row_for_role_change(event: &Event, previous_role: DisplayRole) -> Option<Narr
             (DisplayRole::Follower, "gives way to a better candidate".to_owned())
         }
         _ if matches!(previous_role, DisplayRole::Leader | DisplayRole::Candidate) => {
-            (DisplayRole::Follower, format!("hears of term {term} and gives way"))
+            let has_adopted_term =
+                event.detail("reason").is_some_and(|reason| reason == REASON_HIGHER_TERM);
+            let action = if has_adopted_term {
+                format!("hears of term {term} and gives way")
+            } else {
+                format!("becomes a follower in term {term}")
+            };
+            (DisplayRole::Follower, action)
         }
         // A follower that enters a new term gets a row only when it votes.
         _ => return None,

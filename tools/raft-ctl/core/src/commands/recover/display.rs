@@ -22,8 +22,9 @@ pub(super) fn print_survivor(survivor: &Survivor, out: &mut Output) -> Result<()
     out.print_line(format!("  cluster      {} epoch {}", survivor.cluster, survivor.epoch))?;
     let vote = survivor.voted_for.map_or("nobody".to_owned(), |node| format!("node {node}"));
     out.print_line(format!(
-        "  term         {}, voted for {vote}, {} starts",
-        survivor.term, survivor.boot
+        "  term         {}, voted for {vote}, {}",
+        survivor.term,
+        output::pluralize(survivor.boot, "start", "starts")
     ))?;
     let time = output::format_wall_time(survivor.last_time_nanoseconds);
     out.print_line(format!("  last entry   {} at log time {time}", survivor.last))?;

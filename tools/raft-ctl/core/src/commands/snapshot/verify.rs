@@ -189,10 +189,10 @@ fn print_text(path: &Path, report: &VerificationReport, out: &mut Output) -> Res
     }
     let Some(machine) = &report.machine else { return Ok(()) };
     let text = format!(
-        "{}: {} keys and {} sessions are intact, state hash {:032x}",
+        "{}: {} and {} are intact, state hash {:032x}",
         styled(SUCCESS_STYLE, "ok"),
-        output::format_count(machine.key_count()),
-        output::format_count(machine.session_count()),
+        output::pluralize(machine.key_count(), "key", "keys"),
+        output::pluralize(machine.session_count(), "session", "sessions"),
         machine.state_hash()
     );
     out.print_wrapped(&text, 2)
