@@ -38,7 +38,7 @@ def measure_outage(cluster: Cluster, fault: int, write: Callable[[], object]) ->
     leader.send_signal(fault)
     # The signal must reach all threads before the next write does.
     time.sleep(0.005)
-    wait_for(write, "the fail-over", pause_s=0.005)
+    wait_for(write, "the failover", pause_s=0.005)
     return {"ms": (time.monotonic() - start) * 1000}
 
 

@@ -8,7 +8,7 @@ from sections.libraries import RS_BTREE, STORE
 ROWS = [
     ("etcd puts/s, 256 in flight", "etcd-clients", "Puts/s, 256x1", "etcd"),
     ("Redis `SET`s/s, 2,048 in flight", "redis-clients", "`SET`/s, 64x32", "Redis"),
-    ("Fail-over, leader silent, ms", "failover", "Silent (SIGSTOP)", "etcd"),
+    ("Failover, leader silent, ms", "failover", "Silent (SIGSTOP)", "etcd"),
     ("A node's memory for 500,000 keys, MiB", "memory", "500,000 keys", "Redis"),
 ]
 

@@ -108,8 +108,9 @@ def budget_table(by_size: dict[int, Results]) -> Table:
         for system in (STORE, NO_SNAPSHOTS, IN_MEMORY, MAP, RS_BTREE):
             pairs = ([results.cell(system, f"{role}.{thread}", 2) for role in ROLES] for thread in THREADS)
             times = [", ".join(filter(None, pair)) for pair in pairs]
-            rows.append([f"{size} B", system, *times, results.cell(system, "rate"), results.cell(system, "snapshots")])
-    return Table("budget", ["Values", "System", *THREADS.values(), "Writes/s", "Snapshots"], rows, text_columns=2)
+            throughput = ratio(results.cell(system, "rate"), results.cell(STORE, "rate"))
+            rows.append([f"{size} B", system, *times, throughput, results.cell(system, "snapshots")])
+    return Table("budget", ["Values", "System", *THREADS.values(), "Throughput", "Snapshots"], rows, text_columns=2)
 
 
 def measure(options: Options) -> Iterator[Table]:

@@ -8,8 +8,9 @@ from loads import KEYS, RANDOM, VALUE, bench_puts, etcd_load, redis_benchmark
 from options import Options
 from results import Metrics, Table, comparison_header, measure_rounds
 
-# The clients, the requests in flight of each, and the total requests for raft and Redis.
-PUTS = [(64, 32, 307_200), (64, 1, 25_600), (1, 1, 1000)]
+# The requests to raft and Redis at 64x1. The section `libraries` has the native protocol at 64x32 and 1x1.
+UNPIPELINED_PUTS = 25_600
+SINGLE_CLIENT_SETS = 1000
 # etcd would take too long to write all `KEYS` before each round.
 READ_KEYS = 5000
 SET = ("SET", f"key:{RANDOM}", VALUE)
@@ -24,10 +25,7 @@ COMMANDS = [
 
 # The systems of each table, and the metric of each row.
 TABLES = {
-    "own-protocols": (
-        ["raft", "etcd", "Redis"],
-        {"Puts/s, 64x32": "64x32.rate", "Puts/s, 64x1": "64x1.rate", "One client's put, median µs": "1x1.p50_us"},
-    ),
+    "own-protocols": (["raft", "etcd", "Redis"], {"Puts/s, 64x1": "unpipelined"}),
     "etcd-clients": (
         ["raft", "etcd"],
         {
@@ -37,12 +35,11 @@ TABLES = {
             "A put reaches 1,000 watch streams, median µs": "grpc.watch_us",
         },
     ),
-    "redis-clients": (["raft", "Redis"], {f"`{name}`/s, 64x32": name for (name, *_), _ in COMMANDS}),
+    "redis-clients": (
+        ["raft", "Redis"],
+        {f"`{name}`/s, 64x32": name for (name, *_), _ in COMMANDS} | {"One client's `SET`, median µs": "set_us"},
+    ),
 }
-
-
-def put_metrics(clients: int, depth: int, rate: float, p50_us: float) -> Metrics:
-    return {f"{clients}x{depth}.rate": rate, f"{clients}x{depth}.p50_us": p50_us}
 
 
 def measure_etcd_clients(options: Options, port: int) -> Metrics:
@@ -60,7 +57,8 @@ def measure_etcd_clients(options: Options, port: int) -> Metrics:
 
 
 def measure_redis_clients(options: Options, port: int) -> Metrics:
-    return {
+    latency = redis_benchmark(port, 1, 1, round(options.scaled(SINGLE_CLIENT_SETS)), KEYS, SET)["p50_us"]
+    return {"set_us": latency} | {
         command[0]: redis_benchmark(port, 64, 32, round(options.scaled(requests)), KEYS, command)["rate"]
         for command, requests in COMMANDS
     }
@@ -69,10 +67,8 @@ def measure_redis_clients(options: Options, port: int) -> Metrics:
 def measure_raft(options: Options) -> Metrics:
     metrics: Metrics = {}
     with RaftCluster(options.directory, options.build()) as cluster:
-        for clients, depth, requests in PUTS:
-            report = bench_puts(cluster, clients, depth, "--requests", round(options.scaled(requests)))
-            metrics |= put_metrics(clients, depth, report["ops_per_second"], report["p50_us"])
-            cluster.settle()
+        report = bench_puts(cluster, 64, 1, "--requests", round(options.scaled(UNPIPELINED_PUTS)))
+        metrics["unpipelined"] = report["ops_per_second"]
     # Like the other systems, the store is empty when their clients start.
     with RaftCluster(options.directory, options.build()) as cluster:
         cluster.start_gate()
@@ -87,20 +83,16 @@ def measure_etcd(options: Options) -> Metrics:
         metrics = measure_etcd_clients(options, cluster.ports[cluster.leader()])
     with EtcdCluster(options.directory) as cluster:
         port = cluster.ports[cluster.leader()]
-        for clients, depth, seconds in [(64, 1, 1), (64, 32, 2)]:
-            report = etcd_load(options.peer("etcd-load"), "put", port, clients, depth, KEYS, options.scaled(seconds))
-            metrics |= put_metrics(clients, depth, **report)
-    return metrics | {"1x1.p50_us": metrics["grpc.put_us"]}
+        report = etcd_load(options.peer("etcd-load"), "put", port, 64, 1, KEYS, options.scaled(1))
+    return metrics | {"unpipelined": report["rate"]}
 
 
 def measure_redis(options: Options) -> Metrics:
     with RedisServer(options.directory) as server:
         metrics = measure_redis_clients(options, server.ports[0])
-        for clients, depth, requests in PUTS[1:]:
-            server.settle()
-            report = redis_benchmark(server.ports[0], clients, depth, round(options.scaled(requests)), KEYS, SET)
-            metrics |= put_metrics(clients, depth, **report)
-    return metrics | {"64x32.rate": metrics["SET"]}
+        server.settle()
+        report = redis_benchmark(server.ports[0], 64, 1, round(options.scaled(UNPIPELINED_PUTS)), KEYS, SET)
+    return metrics | {"unpipelined": report["rate"]}
 
 
 def measure(options: Options) -> Iterator[Table]:

@@ -11,8 +11,7 @@ from results import Metrics, Table, measure_rounds
 
 SECONDS = 30
 COLUMNS = {
-    "rate": "Puts/s",
-    "worst_second": "Worst second",
+    "worst_second": "Slowest second, % of mean throughput",
     "p50_ms": "Median, ms",
     "p999_ms": "p99.9, ms",
     "max_ms": "Longest, ms",
@@ -27,9 +26,9 @@ def measure(options: Options) -> Iterator[Table]:
         with RaftCluster(options.directory, options.build()) as cluster:
             os.sync()
             report = bench_puts(cluster, 64, 32, "--seconds", seconds, "--per-second")
+            fewest_puts = min(second["ops"] for second in report["per_second"])
             return {
-                "rate": report["ops_per_second"],
-                "worst_second": min(second["ops"] for second in report["per_second"]),
+                "worst_second": 100 * fewest_puts / report["ops_per_second"],
                 **{f"{name}_ms": report[f"{name}_us"] / 1000 for name in ("p50", "p999", "max")},
                 "snapshots": cluster.snapshots_per_node(),
             }
