@@ -11,6 +11,12 @@
 //! - A [`Batch`] holds consecutive entries with valid checksums.
 //! - Decoders return an error for malformed input, and never panic.
 
+#[cfg(all(feature = "require-linux", not(target_os = "linux")))]
+compile_error!(
+    "raft, raft-ctl and raft-gate need Linux: use the container image \
+     (docs/guide/how-to/containers.md), or `default-features = false` for the client library alone"
+);
+
 use std::time::Duration;
 
 mod audit;
