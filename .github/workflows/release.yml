@@ -34,7 +34,7 @@ jobs:
         run: |
           git config --global --add safe.directory "$PWD"
           apt-get update
-          apt-get install --yes --no-install-recommends jq patchelf qemu-user umoci
+          apt-get install --yes --no-install-recommends jq patchelf python3 qemu-user umoci
       # The soak takes hours, so it runs before the commit is tagged.
       - run: tools/packaging/release --no-soak x86_64
       - run: tools/packaging/release --no-soak aarch64

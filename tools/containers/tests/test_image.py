@@ -6,7 +6,7 @@ import tarfile
 from functools import partial
 from pathlib import Path
 
-from engine import CONTAINERS, IMAGE, WHO_IS_MASTER, EngineTest, Spec, redis, run
+from engine import CONTAINERS, IMAGE, ROOT, WHO_IS_MASTER, EngineTest, Spec, redis, run
 from scenarios.load import retry
 
 DATA = "/var/lib/raft"
@@ -34,6 +34,13 @@ class Image(EngineTest):
         second = self.engine.start("single", spec)
         self.assertEqual(retry("a read", lambda: redis(second, "get", "answer")), "42")
         self.assertEqual(redis(second, "get", "greeting"), "hello")
+
+    def test_it_has_the_licences_of_the_programs_and_of_each_debian_package(self):
+        documents = ROOT / "usr/share/doc"
+        for name, text in [("MIT", "MIT License"), ("APACHE", "Apache License"), ("THIRD-PARTY", "PUC-Rio")]:
+            self.assertIn(text, (documents / f"raft/LICENSE-{name}").read_text())
+        for package in (ROOT / "var/lib/dpkg/status.d").iterdir():
+            self.assertTrue((documents / package.name / "copyright").is_file(), package.name)
 
     def test_it_becomes_a_tarball_for_docker_load(self):
         path = self.directory / "raft.tar"
