@@ -13,8 +13,8 @@ class Refused(OSError):
 
 
 def encoded(*words: object) -> bytes:
-    """A Redis command. The words are ASCII."""
-    parts = "".join(f"${len(word)}\r\n{word}\r\n" for word in map(str, words))
+    """A Redis command, in UTF-8."""
+    parts = "".join(f"${len(word.encode())}\r\n{word}\r\n" for word in map(str, words))
     return f"*{len(words)}\r\n{parts}".encode()
 
 

@@ -183,7 +183,10 @@ fn sigbus_prints_one_line_and_exits_with_74() {
     let dir = tempfile::tempdir().unwrap();
     raft_test_support::deadline::start();
     let name = "tests::real_disk::sigbus_prints_one_line_and_exits_with_74";
-    let output = Command::new(std::env::current_exe().unwrap())
+    // qemu-user doesn't emulate the programs that its guest starts.
+    let output = Command::new("env")
+        .args(std::env::var_os("TEST_EMULATOR"))
+        .arg(std::env::current_exe().unwrap())
         .args([name, "--exact", "--nocapture", "--test-threads=1"])
         .env(CHILD_ENV_VAR, dir.path().join("file"))
         .output()

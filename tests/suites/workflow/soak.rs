@@ -38,6 +38,7 @@ fn soak_checkout() -> MockCheckout {
     checkout.write("target/sim/raft-sim", MOCK_SCRIPT);
     checkout.write("bin/sudo", "#!/bin/sh\n");
     checkout.write("tools/test", MOCK_SCRIPT);
+    checkout.write("tools/checks/platforms", MOCK_SCRIPT);
     checkout.write("tools/containers/test", "#!/bin/sh\nexec tools/test containers");
     checkout.write("target/instead", "");
     checkout.write("tools/setup/install-test-tools", "#!/bin/sh\n");
@@ -85,10 +86,11 @@ fn interrupt(mut soak: Child) {
 fn soak_runs_each_job_once_per_commit_with_fresh_seeds() {
     let checkout = soak_checkout();
     let summary = checkout.run_expecting("tools/checks/soak", EXIT_PASSED);
-    for (kind, passed_count) in [("seeds", 20), ("scope", 3), ("tests", 6), ("fuzz", 1), ("bug", 2)]
+    for (kind, passed_count) in
+        [("seeds", 20), ("scope", 3), ("tests", 6), ("fuzz", 1), ("platform", 4), ("bug", 2)]
     {
         // The columns are: kind, passed, failed, missing.
-        assert_contains(&summary, &format!("\n{kind:7} {passed_count:7}       0        0 "));
+        assert_contains(&summary, &format!("\n{kind:8} {passed_count:6}       0        0 "));
     }
     let first_seeds = BTreeSet::from_iter(swept_seeds(&take_calls(&checkout, "sweep")));
     assert_eq!(first_seeds.len(), 5000);
@@ -168,6 +170,7 @@ fn surviving_mutant_or_violation_fails_soak_permanently() {
         ("tests-etcd", "test*", "'running 1 test'", "a test has crashed or hung"),
         ("tests-containers", "containers", "'Ran 9 tests in 1s\n\nFAILED' >&2", "9 tests, FAILED"),
         ("fuzz-wire", "fuzz*", "'Test unit written to crash-1' >&2", "the input is in crash-1"),
+        ("platform-macos", "macos", "'error: could not compile' >&2", "exit code 1"),
     ] {
         override_mock(&checkout, pattern, &format!("echo {output}; exit 1"));
         let failure = format!("FAILED {job}: {message}\n");
@@ -179,7 +182,7 @@ fn surviving_mutant_or_violation_fails_soak_permanently() {
     checkout.write("target/instead", "");
     assert_eq!(
         checkout.run_expecting("tools/checks/soak", EXIT_FAILED).matches("\nFAILED ").count(),
-        8
+        9
     );
     checkout.run_expecting("tools/checks/soak --check", EXIT_FAILED);
 }
@@ -190,6 +193,7 @@ fn job_that_could_not_run_has_no_result_and_is_retried() {
     let checkout = soak_checkout();
     for (job, pattern, action) in [
         ("bug-C1-vote", "mutants*", "exit 2"),
+        ("platform-minimum-rust", "minimum-rust", "exit 2"),
         ("tests-full", "--full*", "echo 'running 1 test'; exit 2"),
         ("seeds-0000", "sweep*", r#"echo '{"seeds":9,"findings":[]}'; exit 0"#),
         ("scope-reads", "build*", "exit 101"),
