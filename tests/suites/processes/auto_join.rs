@@ -7,7 +7,8 @@ use std::fs;
 
 use raft_model::MemberRole;
 use raft_test_cluster::harness::{
-    CONVERGING, Cluster, ClusterSpec, assert_contains, node_label, wait_for_recovery, wait_until,
+    CONVERGING, Cluster, ClusterSpec, REJOINING, assert_contains, node_label, wait_for_recovery,
+    wait_until,
 };
 use raft_wire::StatusRole;
 
@@ -69,7 +70,7 @@ fn two_wiped_nodes_of_five_rejoin_under_load() {
     load.stop_and_check(&cluster);
     assert_eq!(member_infos(&cluster).len(), 5);
     assert_contains(&cluster.ctl("events"), &["auto_join_begun", "replaces=true"]);
-    wait_for_recovery(&cluster, CONVERGING);
+    wait_for_recovery(&cluster, &[CONVERGING, REJOINING].concat());
 }
 
 #[test]
@@ -205,7 +206,7 @@ fn replacement_is_aborted_if_lost_directory_returns_first() {
     fs::rename(&unmounted_dir, cluster.data_directory(3)).unwrap();
     cluster.start_node(3);
     wait_until("the replacement to be aborted", || member_infos(&cluster) == members);
-    wait_for_recovery(&cluster, CONVERGING);
+    wait_for_recovery(&cluster, &[CONVERGING, REJOINING].concat());
 }
 
 #[test]
@@ -220,7 +221,7 @@ fn without_auto_join_wiped_node_prints_advice_and_health_reports_data_loss() {
 
     start_joining_node(&mut cluster, 3);
     change_members(&cluster, &["replace", "3"]);
-    wait_for_recovery(&cluster, CONVERGING);
+    wait_for_recovery(&cluster, &[CONVERGING, REJOINING].concat());
 }
 
 #[test]

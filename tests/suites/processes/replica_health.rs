@@ -8,6 +8,7 @@ use raft_test_cluster::harness::{
     wait_until,
 };
 
+use crate::auto_join::bootstrap_cluster;
 use crate::identity::wait_for_health;
 use crate::membership_failover::ProxiedCluster;
 
@@ -95,8 +96,8 @@ fn large_entry_on_a_slow_link_causes_no_election() {
 
 #[test]
 fn node_option_does_not_make_the_other_members_look_down() {
-    let cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
-    cluster.wait_for_convergence();
+    let cluster = bootstrap_cluster(&ClusterSpec::STABLE_LEADER);
+    wait_for_recovery(&cluster, CONVERGING);
     assert_contains(&cluster.ctl("-n 2 members ls"), &["3 of 3 voters up"]);
     assert_contains(&cluster.ctl("-n 2 status"), &["voters 3/3 up"]);
     let json = cluster.ctl("-n 2 status --json");

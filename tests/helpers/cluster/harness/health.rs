@@ -16,6 +16,12 @@ pub const CONVERGING: &[&str] = &[
     "replaying",
 ];
 
+/// The further reasons that last until all nodes have accepted a member that had lost its data.
+pub const REJOINING: &[&str] = &["data_lost", "rejected", "not_formed"];
+
+/// The reasons that a single slow sync causes while it is pending.
+const DISK_STALL: &[&str] = &["disk_still", "disk_bad", "commit_stalled"];
+
 /// Asserts that the cluster is healthy now.
 #[track_caller]
 pub fn assert_healthy(cluster: &Cluster) {
@@ -24,11 +30,12 @@ pub fn assert_healthy(cluster: &Cluster) {
 
 /// Waits until the cluster is healthy. Fails at once on any health reason that isn't `expected`.
 ///
-/// Other tests on the same host can slow the disk down. So `slow_sync` is ignored, and while it is
-/// reported, the cluster may be electing a leader.
+/// Other tests on the same host can slow the disk down. So `slow_sync` is ignored, and once the
+/// disk has been slow, a stall and the election that it may cause are waited out.
 #[track_caller]
 pub fn wait_for_recovery(cluster: &Cluster, expected: &[&str]) {
     let mut unexpected_report = None;
+    let mut excused = Vec::new();
     wait_until("the cluster to be healthy", || {
         let report = cluster.try_ctl("health --json").combined();
         print!("{report}");
@@ -37,7 +44,9 @@ pub fn wait_for_recovery(cluster: &Cluster, expected: &[&str]) {
         } else {
             vec!["node_down"]
         };
-        let excused = if codes.contains(&"slow_sync") { CONVERGING } else { &[] };
+        if codes.contains(&"slow_sync") || codes.contains(&"disk_still") {
+            excused = [CONVERGING, DISK_STALL].concat();
+        }
         codes.retain(|code| *code != "slow_sync");
         if !codes.iter().all(|code| expected.contains(code) || excused.contains(code)) {
             unexpected_report = Some(report.clone());

@@ -23,7 +23,7 @@ pub use cluster::{Cluster, ClusterSpec, EXPANDED_CONFIG_FILE, NO_LOG_RETENTION, 
 pub use fake_peer::FakePeer;
 pub use fault_proxy::{DropRule, FaultInjector, FaultProxy};
 pub use files::{copy_directory, data_files, find_in_file, flip_file_bit};
-pub use health::{CONVERGING, assert_healthy, wait_for_recovery};
+pub use health::{CONVERGING, REJOINING, assert_healthy, wait_for_recovery};
 use raft_test_support::cargo;
 pub use raft_test_support::deadline;
 pub use raft_test_support::process::Process;

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use raft_test_cluster::harness::{
-    CONVERGING, Cluster, ClusterSpec, assert_contains, json_string_field, make_leader, raw,
-    wait_for_recovery, wait_until,
+    CONVERGING, Cluster, ClusterSpec, REJOINING, assert_contains, json_string_field, make_leader,
+    raw, wait_for_recovery, wait_until,
 };
 use raft_wire::RequestBody;
 use rustix::process::{Resource, Rlimit, Signal, prlimit};
@@ -53,8 +53,8 @@ fn restart_empty(cluster: &mut Cluster, ids: &[u16]) {
 /// Checks that the cluster is healthy and has all writes, and that `explain` no longer gives
 /// recovery advice.
 #[track_caller]
-fn assert_recovered(cluster: &Cluster) {
-    wait_for_recovery(cluster, CONVERGING);
+fn assert_recovered(cluster: &Cluster, from_reasons: &[&str]) {
+    wait_for_recovery(cluster, &[CONVERGING, from_reasons].concat());
     cluster.client().put_until_acked("one more", "value");
     assert_eq!(cluster.client().scan().len(), KEY_COUNT + 1);
     let text = cluster.ctl("explain --all --since 1h");
@@ -76,7 +76,7 @@ fn two_wiped_followers_are_reported_and_recover_with_old_directories() {
         fs::rename(unmounted_path(&cluster, id), cluster.data_directory(id)).unwrap();
     }
     cluster.start_all();
-    assert_recovered(&cluster);
+    assert_recovered(&cluster, REJOINING);
 }
 
 #[test]
@@ -91,14 +91,14 @@ fn wiped_majority_including_leader_is_reported_and_recovered() {
     let hash = json_string_field(&plan, "hash").expect("the plan should have a hash");
     cluster.ctl(&format!("recover apply --plan {hash} data/3"));
     cluster.start_all();
-    assert_recovered(&cluster);
+    assert_recovered(&cluster, REJOINING);
 }
 
 #[test]
 fn wiped_leader_that_auto_joined_needs_no_action() {
     let mut cluster = populated_cluster(AUTO_JOIN_SETTING);
     restart_empty(&mut cluster, &[1]);
-    assert_recovered(&cluster);
+    assert_recovered(&cluster, REJOINING);
     wait_for_cause(&cluster, &[], "has rejoined the cluster since");
 }
 
@@ -114,7 +114,7 @@ fn wiped_leader_is_replaced_as_advised() {
     cluster.wait_for_successor(1);
     assert_contains(&cluster.ctl("explain"), &["`raft-ctl members replace 1`"]);
     cluster.ctl("members replace 1 --yes");
-    assert_recovered(&cluster);
+    assert_recovered(&cluster, REJOINING);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn leader_at_connection_limit_is_reported_during_and_after_incident() {
     });
     cluster.replace_in_config("MaxConnections = 8", "MaxConnections = 64");
     cluster.node(1).signal(Signal::HUP);
-    assert_recovered(&cluster);
+    assert_recovered(&cluster, &["clients_full"]);
     wait_for_cause(&cluster, &[], "node 1, the leader, had reached its connection limit");
 }
 
@@ -154,5 +154,5 @@ fn file_descriptor_exhaustion_is_not_reported_as_disk_failure() {
     assert_contains(&text, &["LimitNOFILE", "couldn't accept connections: Too many open files"]);
     assert!(!text.contains("the disk failed"), "{text}");
     cluster.start_node(1);
-    assert_recovered(&cluster);
+    assert_recovered(&cluster, &[]);
 }

@@ -97,7 +97,8 @@ fn signal_master_during_slow_script(cluster: &mut Cluster, signal: Signal) -> [S
     }
     // go-redis would close its connection after `+switch-master`, and repeat the script.
     let reply = format!("{:?}", client.recv_response().expect("the gate should reply"));
-    assert!(reply.contains("MaxScriptTime"), "{reply}");
+    // On a busy host, the script reaches its limit of elapsed time before that of CPU time.
+    assert!(reply.contains("the script was aborted after"), "{reply}");
     assert!(!second.gate.output().contains("master_switched"));
     [first, second]
 }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use raft_model::{Member, MemberRole};
 use raft_test_cluster::harness::{
-    CONVERGING, Cluster, copy_directory, wait_for, wait_for_recovery, wait_until,
+    CONVERGING, Cluster, REJOINING, copy_directory, wait_for, wait_for_recovery, wait_until,
 };
 
 use crate::auto_join::wait_for_role;
@@ -67,7 +67,7 @@ fn wait_for_new_incarnation(cluster: &Cluster, old_member: Member) {
     let id = old_member.id.number();
     wait_until("a new incarnation", || wait_for_identity(cluster, id) != old_member);
     wait_for_role(cluster, id, MemberRole::Voter);
-    wait_for_recovery(cluster, CONVERGING);
+    wait_for_recovery(cluster, &[CONVERGING, REJOINING].concat());
 }
 
 /// Returns the quarantine directory of node `id`, which must have exactly one.

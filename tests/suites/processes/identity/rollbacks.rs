@@ -67,7 +67,7 @@ fn regressed_node_has_no_vote_across_restarts_until_it_has_caught_up() {
 
     cluster.start_node(1);
     make_leader(&cluster, 3);
-    wait_for_recovery(&cluster, &[CONVERGING, &["suspended"]].concat());
+    wait_for_recovery(&cluster, &[CONVERGING, REJOINING, &["suspended"]].concat());
     assert_eq!(wait_for_identity(&cluster, 3), old_member);
     assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
 }
@@ -184,7 +184,7 @@ fn node_marked_regressed_by_0_10_recovers_in_rolling_upgrade() {
         }
         cluster.node(3).wait_for_outputs(&["regressed", "vote_restored"]);
         make_leader(&cluster, 3);
-        wait_for_recovery(&cluster, &[CONVERGING, &["suspended"]].concat());
+        wait_for_recovery(&cluster, &[CONVERGING, REJOINING, &["suspended"]].concat());
         assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
     }
 }

@@ -249,7 +249,7 @@ fn export_and_import_round_trip() {
 
     let other_cluster = FakeCluster::start(NodeBehavior::Healthy);
     let output = other_cluster.run_with_input(&["import", "-"], exported.as_bytes()).expect_code(0);
-    assert!(output.stdout.starts_with("imported 501 line, "), "{}", output.stdout);
+    assert!(output.stdout.starts_with("imported 501 lines, "), "{}", output.stdout);
     let reexported = other_cluster.run_ok("export k");
     assert_eq!(reexported.lines().count(), 500);
 }
@@ -314,7 +314,7 @@ fn import_counts_expired_lines_separately() {
     let lines = br#"{"key":"old","value":"12345","expires_at_ms":1}
         {"key":"new","value":"12","expires_at_ms":4102444800000}"#;
     let import = |option| cluster.run_with_input(&["import", "-", option], lines).expect_code(0);
-    import("--dry-run").expect_stdout("would import 1 lines, 2 B of values, without 1 expired");
+    import("--dry-run").expect_stdout("would import 1 line, 2 B of values, without 1 expired");
     import("--json")
         .expect_stdout(r#""lines":2,"imported":1,"expired":1,"value_bytes":2,"#)
         .expect_stderr("1 line has expired: such keys were deleted");

@@ -32,6 +32,8 @@ fn workers_that_read_and_trim_in_one_packet_miss_no_element() {
 #[test]
 fn blocking_command_of_half_closed_connection_gets_an_available_element() {
     let mut gate = start_gate();
+    // A half-closed connection doesn't wait until the new cluster accepts writes.
+    assert_eq!(gate.connect().call("SET n 0"), "+OK");
     for round in 1..=20 {
         let replies = run_commands(gate.connect(), "RPUSH l x\nBLPOP l 1\nINCR n");
         assert_eq!(replies, format!(":1 *2 l x :{round}"));

@@ -332,7 +332,7 @@ impl Gate {
         batch.calls.calls.len() < old_call_count
     }
 
-    /// A write batch is waiting for a leader, and so are the batches behind it.
+    /// A write batch is waiting for a leader that accepts it, and so are the batches behind it.
     pub(crate) const fn on_writes_delayed(&mut self, now: Time) {
         self.writes_delayed_at = Some(now);
     }
