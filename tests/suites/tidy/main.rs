@@ -214,6 +214,7 @@ fn log_records_of_the_library_have_a_stable_target() {
     let mut violations = Vec::new();
     for source in load_sources().iter().filter(|source| source.path.starts_with("src/")) {
         let text: String = code_lines(&source.text).map(|(_, line)| line.trim()).collect();
+        let text = text.replace("compile_error!(", "");
         for call in [
             "error!(",
             "warn!(",

@@ -217,12 +217,12 @@ fn prompt_history_omits_commands_with_values() {
     let (code, screen) = run_interactive(&cluster, "shell", keystrokes, &state_dir);
     assert_eq!(code, 0, "{screen}");
     assert!(screen.contains("two\r\nlines\r\n"), "{screen}");
-    assert!(screen.contains("voters up"), "{screen}");
+    assert!(screen.contains("1 voter up"), "{screen}");
     let history = fs::read_to_string(directory.path().join("raft-ctl/history")).unwrap();
     assert_eq!(history, "#V2\nget a\nhealth\nexit\n");
     // The first Up arrow recalls `exit`, and the second one `health`.
     let (code, screen) = run_interactive(&cluster, "shell", "\x1b[A\x1b[A\nexit\n", &state_dir);
-    assert_eq!((code, screen.matches("voters up").count()), (0, 1), "{screen}");
+    assert_eq!((code, screen.matches("1 voter up").count()), (0, 1), "{screen}");
 }
 
 #[test]

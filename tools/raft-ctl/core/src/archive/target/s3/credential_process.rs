@@ -108,7 +108,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn quoted_words_round_trip(words in prop::collection::vec(r#"[aé \t'"\\]{0,8}"#, 0..5)) {
+        fn quoted_words_round_trip(words in prop::collection::vec(r#"[a\u{e9} \t'"\\]{0,8}"#, 0..5)) {
             let single = |word: &String| format!("'{}' ", word.replace('\'', r"'\''"));
             let double = |word: &String| format!("\"{}\"\t", word.replace('\\', r"\\").replace('"', "\\\""));
             for quote in [single, double] {

@@ -90,8 +90,8 @@ mod tests {
     proptest! {
         #[test]
         fn other_sections_do_not_affect_a_profile(
-            others in r"[\[\]a=#; \t\r\né\u{a0}]{0,60}",
-            settings in prop::collection::btree_map("[a-z_]{1,8}", "[!-~é]{1,12}", 0..4),
+            others in r"[\[\]a=#; \t\r\n\u{e9}\u{a0}]{0,60}",
+            settings in prop::collection::btree_map("[a-z_]{1,8}", "[!-~\u{e9}]{1,12}", 0..4),
         ) {
             let lines: Vec<_> = settings.iter().map(|(name, value)| format!("{name} = {value}")).collect();
             let text = format!("{others}\n[b]\n{}\n[a]\n{others}", lines.join("\n"));
