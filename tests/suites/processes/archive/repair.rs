@@ -45,7 +45,8 @@ fn lost_file_is_fetched_again() {
 fn full_backup_covers_lost_entries_that_nodes_have_compacted() {
     let cluster = Cluster::start_with(&ClusterSpec::SINGLE_NODE, "[Snapshot]\nKeepEntries = 0");
     let archive = Archive::local().with_short_interval();
-    let mut archiver = archive.start_archiver(&cluster, "");
+    // During a merge two files have the entry, so deleting one would lose nothing.
+    let mut archiver = archive.start_archiver(&cluster, "--merge 0");
     archiver.wait_for_output(FIRST_REPORT_MESSAGE);
     archive.put_and_wait(&cluster, "lost");
     compact_log(&cluster);
