@@ -32,9 +32,10 @@ async fn slow_commands_and_a_slow_query_cause_no_election() {
     }
     assert_eq!(commands.join_all().await, [term; 2000]);
     assert_eq!([1, 2, 3].map(|node| read_counter(&hosts, node)), [2001; 3]);
-    // Each of the 3 nodes commits once per batch. A batch has several commands, and ends after 20
-    // ms.
-    assert!((3 * 200..3 * 2000).contains(&calls.count("commit")), "{}", calls.count("commit"));
+    // Each of the 3 nodes commits once per batch. A batch has several commands, and ends after
+    // 20 ms by a stopwatch that lags by up to 10 ms, so it has at most 15.
+    let commit_count = calls.count("commit");
+    assert!((3 * 2000 / 15..3 * 2000).contains(&commit_count), "{commit_count}");
 }
 
 #[test]
