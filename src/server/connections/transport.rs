@@ -64,6 +64,11 @@ impl Transport {
             // stream, so it is prepended again below.
             prefix = &first_byte;
             *self = match credentials.filter(|_| first_byte[0] == FIRST_BYTE) {
+                // After an overload, the accept queue is full of clients that have given up.
+                // Signing a response for each would delay the others until they give up too.
+                Some(_) if is_read_closed => {
+                    return Err(io::Error::other("the other side left before the TLS handshake"));
+                }
                 Some(credentials) => Transport::Tls(Box::new(credentials.accept())),
                 None => Transport::Plain,
             };

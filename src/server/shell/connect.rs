@@ -194,8 +194,8 @@ impl<I: Io> Server<I> {
 
     /// Accepts connections until none is pending or the per-iteration limit is reached.
     pub(super) fn accept_connections(&mut self) {
-        for _ in 0..MAX_ACCEPTS_PER_ITERATION {
-            if !self.listener.is_ready() || self.tls.is_handshake_budget_exhausted() {
+        for _ in 0..self.tls.accept_limit().unwrap_or(MAX_ACCEPTS_PER_ITERATION) {
+            if !self.listener.is_ready() {
                 return;
             }
             match self.io.accept() {

@@ -88,6 +88,14 @@ impl TlsState {
         self.remaining_handshake_steps == 0
     }
 
+    /// Returns how many connections this iteration may accept, if they may need TLS handshakes.
+    ///
+    /// A handshake's timeout starts when its connection is accepted. If more were accepted than the
+    /// budget can serve, a slow node would start every handshake and finish none in time.
+    pub(crate) fn accept_limit(&self) -> Option<usize> {
+        (self.mode != TlsMode::Off).then_some(self.remaining_handshake_steps)
+    }
+
     pub(crate) const fn count_handshake_step(&mut self) {
         self.remaining_handshake_steps = self.remaining_handshake_steps.saturating_sub(1);
     }

@@ -1,19 +1,19 @@
-//! Tests a leader under a burst of simultaneous TLS handshakes.
+//! Tests a node under a burst of simultaneous TLS handshakes.
 
 use std::io::ErrorKind;
+use std::net::Shutdown;
 use std::sync::Barrier;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use raft_client::Endpoint;
+use raft_client::rules::dial;
+use raft_client::tls::ExpectedPeer;
 use raft_ops::daemon::raise_fd_limit;
 use raft_wire::HelloResult;
 
 use super::client::NodeConnection;
 use super::*;
-
-/// How many clients connect at once.
-const CLIENT_COUNT: usize = 2000;
 
 /// Connects to `endpoint`, retrying until the node accepts the connection.
 fn connect_with_retry(endpoint: &Endpoint, credentials: &Credentials) -> NodeConnection {
@@ -37,14 +37,47 @@ fn connect_with_retry(endpoint: &Endpoint, credentials: &Credentials) -> NodeCon
     }
 }
 
-/// Waits until all clients have connected. The timeout restarts with each new connection, because
-/// on a busy host the total time may exceed a single wait's timeout.
-fn wait_until_all_connected(connected_count: &AtomicUsize) {
-    let mut last_count = 0;
-    while last_count < CLIENT_COUNT {
-        last_count = wait_for("another client to connect", || {
-            Some(connected_count.load(Ordering::Relaxed)).filter(|count| *count > last_count)
-        });
+/// Clients that all connect to one node at once.
+struct ConnectionStorm {
+    clients: Vec<JoinHandle<NodeConnection>>,
+    connected_count: Arc<AtomicUsize>,
+}
+
+impl ConnectionStorm {
+    fn start(cluster: &Cluster, node: u16, client_count: usize) -> ConnectionStorm {
+        let endpoint = cluster.client_options([node]).endpoints.remove(0);
+        let credentials = load_credentials(cluster, "client");
+        let shared = Arc::new((Barrier::new(client_count), endpoint, credentials));
+        let connected_count = Arc::new(AtomicUsize::new(0));
+        let spawn_client = |_| {
+            let (shared, connected_count) = (shared.clone(), connected_count.clone());
+            let run_client = move || {
+                let (barrier, endpoint, credentials) = &*shared;
+                barrier.wait();
+                let connection = connect_with_retry(endpoint, credentials);
+                connected_count.fetch_add(1, Ordering::Relaxed);
+                connection
+            };
+            let builder = thread::Builder::new().stack_size(256 << 10);
+            builder.spawn(run_client).expect("a thread can be started")
+        };
+        ConnectionStorm { clients: (0..client_count).map(spawn_client).collect(), connected_count }
+    }
+
+    fn connected_count(&self) -> usize {
+        self.connected_count.load(Ordering::Relaxed)
+    }
+
+    /// Waits until all clients have connected. The timeout restarts with each new connection,
+    /// because on a busy host the total time may exceed a single wait's timeout.
+    fn finish(self) -> Vec<NodeConnection> {
+        let mut last_count = 0;
+        while last_count < self.clients.len() {
+            last_count = wait_for("another client to connect", || {
+                Some(self.connected_count()).filter(|count| *count > last_count)
+            });
+        }
+        self.clients.into_iter().map(|client| client.join().expect("a client panicked")).collect()
     }
 }
 
@@ -63,31 +96,8 @@ fn connection_storm_causes_no_election() {
     });
     let load = WriteLoad::start(tls_client(&cluster));
     load.wait_for_writes();
-    let endpoint = cluster.client_options([leader_and_term.0.number()]).endpoints.remove(0);
-    let credentials = load_credentials(&cluster, "client");
-    let shared = Arc::new((Barrier::new(CLIENT_COUNT), AtomicUsize::new(0)));
-    let spawn_client = |_| {
-        let (endpoint, credentials, shared) =
-            (endpoint.clone(), credentials.clone(), shared.clone());
-        let run_client = move || {
-            let (barrier, connected_count) = &*shared;
-            barrier.wait();
-            let connection = connect_with_retry(&endpoint, &credentials);
-            connected_count.fetch_add(1, Ordering::Relaxed);
-            connection
-        };
-        thread::Builder::new()
-            .stack_size(256 << 10)
-            .spawn(run_client)
-            .expect("a thread can be started")
-    };
-    let clients: Vec<JoinHandle<NodeConnection>> = (0..CLIENT_COUNT).map(spawn_client).collect();
-    wait_until_all_connected(&shared.1);
-    let connections: Vec<NodeConnection> = clients
-        .into_iter()
-        .map(|client| client.join().expect("a client thread panicked"))
-        .collect();
-    assert_eq!(connections.len(), CLIENT_COUNT);
+    let storm = ConnectionStorm::start(&cluster, leader_and_term.0.number(), 2000);
+    let _connections = storm.finish();
     load.wait_for_writes();
     load.stop();
     let status = observer.status().expect("the status request failed");
@@ -95,5 +105,52 @@ fn connection_storm_causes_no_election() {
         (status.leader, status.term),
         (Some(leader_and_term.0), leader_and_term.1),
         "unexpected election"
+    );
+}
+
+fn start_single_node() -> Cluster {
+    let mut cluster = tls_cluster(&ClusterSpec::SINGLE_NODE, &TestCa::new("CA"), "require");
+    cluster.start_all();
+    let mut client = tls_client(&cluster);
+    wait_for("a write", || client.put("key", "value").ok());
+    cluster
+}
+
+/// If the node started more handshakes than it can finish, all of them would time out.
+#[test]
+#[ignore = "needs --full"]
+fn node_with_little_cpu_time_completes_handshakes() {
+    raise_fd_limit();
+    let mut cluster = start_single_node();
+    cluster.node(1).freeze();
+    let storm = ConnectionStorm::start(&cluster, 1, 500);
+    wait_until("50 clients to connect", || {
+        thread::sleep(Duration::from_millis(100)); // pauses a process
+        cluster.node(1).signal(Signal::CONT);
+        thread::sleep(Duration::from_millis(8)); // is the work of a slow machine
+        cluster.node(1).signal(Signal::STOP);
+        storm.connected_count() >= 50
+    });
+    cluster.node(1).signal(Signal::CONT);
+    storm.finish();
+}
+
+#[test]
+fn node_skips_the_handshake_of_a_client_that_has_left() {
+    let mut cluster = start_single_node();
+    let endpoint = cluster.client_options([1]).endpoints.remove(0);
+    let expected_peer = ExpectedPeer::new(Some("test"), endpoint.node).unwrap();
+    let mut session = load_credentials(&cluster, "client").connect(&expected_peer);
+
+    cluster.node(1).freeze();
+    let mut socket = dial(&endpoint.address, Instant::now() + WAIT_TIMEOUT).unwrap();
+    session.flush(&mut socket).unwrap();
+    socket.shutdown(Shutdown::Write).unwrap();
+    cluster.node(1).signal(Signal::CONT);
+
+    // The kernel resets a connection that is closed with unread data.
+    assert_eq!(
+        socket.read(&mut [0]).map_err(|error| error.kind()),
+        Err(ErrorKind::ConnectionReset)
     );
 }
