@@ -102,4 +102,12 @@ fn node_option_does_not_make_the_other_members_look_down() {
     assert_contains(&cluster.ctl("-n 2 status"), &["voters 3/3 up"]);
     let json = cluster.ctl("-n 2 status --json");
     assert!(json.contains(r#""id":2"#) && json.matches(r#""id":"#).count() == 1, "{json}");
+
+    let follower = cluster.wait_for_leader_status().node.id.number() % 3 + 1;
+    let metrics = cluster.ctl(&format!("-n {follower} metrics"));
+    assert_eq!(metrics.matches("raft_up{").count(), 1, "{metrics}");
+    let report = cluster.ctl(&format!("-n {follower} report"));
+    assert_contains(&report, &["voters 3/3 up"]);
+    let has_no_leader = |line: &str| line.contains("no_leader") && line.ends_with(" 1");
+    assert!(!metrics.lines().any(has_no_leader), "{metrics}");
 }

@@ -80,7 +80,8 @@ pub(super) fn collect_metrics(
     let age = age.map(|age| ARCHIVE_AGE.sample(Labels::default(), MetricValue::Duration(age)));
     metrics.push((ARCHIVE_AGE, Vec::from_iter(age)));
     metrics.push((VERSION_INFO, version_samples(cluster).collect()));
-    let issues = health::all_issues(cluster, context).into_iter();
+    let all_members = ClusterStatus::query_all_if_restricted(context);
+    let issues = health::all_issues(all_members.as_ref().unwrap_or(cluster), context).into_iter();
     let issues = issues.map(|issue| (issue.code, issue.node.and_then(NodeId::new)));
     metrics.push((HEALTH_PROBLEM, problem_samples(issues).collect()));
     metrics.retain(|(_, samples)| !samples.is_empty());

@@ -159,6 +159,11 @@ impl ClusterStatus {
         )
     }
 
+    /// Returns the result of `query_all` if `--node` restricts `query` to one node.
+    pub fn query_all_if_restricted(context: &Context) -> Option<ClusterStatus> {
+        context.fixed_endpoints.then(|| ClusterStatus::query_all(context))
+    }
+
     /// Like `query_all`, but fails if no node responds. Gives the nodes a moment to show that they
     /// are in sync, if one has only just started or been elected.
     pub fn query_settled(context: &Context) -> Result<ClusterStatus, CliError> {

@@ -73,7 +73,7 @@ pub(super) fn run(
 
 fn collect_report(args: &ReportArgs, global: GlobalArgs) -> Result<BugReport, CliError> {
     let context = events::optional_context(global, &args.directories)?;
-    let cluster = context.as_ref().map(|context| (context, ClusterStatus::query(context)));
+    let cluster = context.as_ref().map(|context| (context, ClusterStatus::query_all(context)));
     let kernel = fs::read_to_string(KERNEL_RELEASE_PATH).unwrap_or_default();
     let mut report = BugReport {
         v: JSON_VERSION,

@@ -191,7 +191,9 @@ impl ClusterMonitor<'_> {
     }
 
     fn build_report(&self, cluster: &ClusterStatus, load: &ClusterLoad<'_>) -> Value {
-        let health_issues = health::all_issues(cluster, self.context);
+        let all_members = ClusterStatus::query_all_if_restricted(self.context);
+        let all_members = all_members.as_ref().unwrap_or(cluster);
+        let health_issues = health::all_issues(all_members, self.context);
         let is_healthy = health_issues.is_empty();
         let contacts = cluster.live_statuses().map(|status| {
             json!({
@@ -201,7 +203,7 @@ impl ClusterMonitor<'_> {
                 "role_seconds": Seconds(status.role_for),
             })
         });
-        let (voters, voters_up) = cluster.voters();
+        let (voters, voters_up) = all_members.voters();
         json!({
             "status": status::status_json(cluster, is_healthy),
             "reasons": health_issues,
