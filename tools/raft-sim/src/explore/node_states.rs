@@ -375,13 +375,14 @@ fn check_configuration(host: &ScriptHost) {
 }
 
 /// Checks that a vote request doesn't change the term of a node that has recent contact with a
-/// leader, unless that leader sent it.
+/// leader, unless that leader sent it and holds no lease.
 fn check_leader_stickiness(before: &ScriptHost, after: &ScriptHost, packet: &Packet) {
     let [message] = &packet[..] else { return };
     let (old_term, new_term) = (before.raft().hard_state().term, after.raft().hard_state().term);
-    let follows_another = followed_leader(before).is_some_and(|leader| leader != message.from);
+    let must_stay = followed_leader(before)
+        .is_some_and(|leader| leader != message.from || before.raft().has_granted_lease());
     let is_vote = matches!(message.body, MessageBody::Vote { .. });
-    if follows_another && is_vote && depends_on_leader_timeout(before, message) {
+    if must_stay && is_vote && depends_on_leader_timeout(before, message) {
         assert!(
             old_term == new_term,
             "node {} abandons a leader despite recent contact",

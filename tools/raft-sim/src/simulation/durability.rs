@@ -79,8 +79,10 @@ impl Simulation {
     /// Checks for a second vote in one term. An undetected directory copy may have lost its vote,
     /// which counts as a fork of the log instead (see `forks.rs`).
     fn check_vote(&mut self, vote: GrantedVote) -> Result<(), CheckError> {
+        let may_have_lost_vote = self.forks.has_undetected_copy_voted
+            && self.hosts.iter().any(|host| host.is_tainted && host.node_id == vote.voter.id);
         match self.checker.record_vote(vote) {
-            Err(second_vote) if self.forks.has_undetected_copy_voted => {
+            Err(second_vote) if may_have_lost_vote => {
                 self.record_fork(&second_vote);
                 Ok(())
             }

@@ -21,7 +21,7 @@ const MAX_STUCK_CHECKS: u32 = 8;
 
 /// The same for a whole leadership transfer, whose target first gets eight election timeouts to
 /// catch up.
-const MAX_TRANSFER_CHECKS: u32 = 5 * MAX_STUCK_CHECKS;
+const MAX_TRANSFER_CHECKS: u32 = 3 * MAX_STUCK_CHECKS;
 
 /// The number of election timeouts for which a leader must keep a snapshot transfer that makes no
 /// progress. The real limit is ten, but the leader's clock may run fast.

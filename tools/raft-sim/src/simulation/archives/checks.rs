@@ -81,7 +81,9 @@ impl RestoreChecker {
         let time = shift(date, -validity.skew_ms);
         let is_too_old = validity.until.is_some_and(|until| time.since(until) > TIME_TOLERANCE);
         // The archive can't contain writes that were rolled back before they were archived.
-        let may_be_stale = outcome.may_lack_entries || process.sim().rollback_count > 0;
+        let last_rollback_at = process.sim().last_rollback_at;
+        let precedes_rollback = last_rollback_at.is_some_and(|at| validity.from <= wall_time(at));
+        let may_be_stale = outcome.may_lack_entries || precedes_rollback;
         if validity.from.since(time) > TIME_TOLERANCE || is_too_old && !may_be_stale {
             return Err(format!(
                 "a restore to {time:?} yields a state from {validity:?}: {outcome:?}"

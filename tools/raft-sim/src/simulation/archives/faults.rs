@@ -203,7 +203,7 @@ fn inject_outage(process: &SimProcess, lost_entry_count: u64) -> Result<(), Arch
     let now = process.scheduler.now();
     if lost_entry_count > 0 {
         sim.cluster.roll_back(lost_entry_count, now);
-        sim.rollback_count += 1;
+        sim.last_rollback_at = Some(now);
     }
     sim.cluster.start(now);
     sim.log_event(|| "the nodes start".to_owned());

@@ -41,7 +41,7 @@ struct ArchiveSimulation {
     scheduler: Scheduler,
     rng: Random,
     cluster: ClusterModel,
-    rollback_count: u32,
+    last_rollback_at: Option<Time>,
     /// How far the archivers' wall clock is ahead.
     archiver_skew_ms: i64,
     bucket: Bucket,
@@ -165,7 +165,7 @@ impl ArchiveSimulation {
             scheduler: Scheduler::default(),
             rng,
             cluster,
-            rollback_count: 0,
+            last_rollback_at: None,
             archiver_skew_ms: 0,
             bucket: Bucket::default(),
             retention_period,

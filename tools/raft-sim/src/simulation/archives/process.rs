@@ -161,9 +161,10 @@ impl ArchiverIo for SimProcess {
             ArchiverEvent::Gap { .. } => sim.mark("has a gap in its archive"),
             ArchiverEvent::Expired { .. } => sim.mark("deletes expired archived files"),
             ArchiverEvent::Repaired { .. } => sim.mark("archives lost entries again"),
-            ArchiverEvent::RolledBack { .. } if sim.rollback_count == 0 => sim.report_violation(
-                format!("the archiver reports a rollback that never happened: {event:?}"),
-            ),
+            ArchiverEvent::RolledBack { .. } if sim.last_rollback_at.is_none() => sim
+                .report_violation(format!(
+                    "the archiver reports a rollback that never happened: {event:?}"
+                )),
             ArchiverEvent::RolledBack { .. } => sim.mark("begins another timeline"),
             ArchiverEvent::Started { .. }
             | ArchiverEvent::FullBackupStored { .. }
