@@ -11,6 +11,7 @@ pub const CONVERGING: &[&str] = &[
     "link_down",
     "no_leader",
     "no_quorum",
+    "entries_missing",
     "out_of_sync",
     "lagging",
     "replaying",
