@@ -118,8 +118,8 @@ impl FaultInjector {
             if length == 0 {
                 return Ok(());
             }
-            if self.should_drop(&mut decoder, &chunk[..length]) {
-                if matches!(self.state().drop_rule, Some(DropRule::LargeEntriesFor(_))) {
+            if let Some(rule) = self.matching_rule(&mut decoder, &chunk[..length]) {
+                if matches!(rule, DropRule::LargeEntriesFor(_)) {
                     thread::sleep(ACK_TIMEOUT); // delays a link
                     return Ok(());
                 }
@@ -132,7 +132,7 @@ impl FaultInjector {
         }
     }
 
-    fn should_drop(&self, decoder: &mut StreamDecoder, bytes: &[u8]) -> bool {
+    fn matching_rule(&self, decoder: &mut StreamDecoder, bytes: &[u8]) -> Option<DropRule> {
         let appends = decoder.decode_appends(bytes);
         let mut state = self.state();
         let matches_append =
@@ -142,12 +142,9 @@ impl FaultInjector {
             (DropRule::Between(a, b), Some(link)) => link == (a, b) || link == (b, a),
             _ => false,
         };
-        let should_drop =
-            state.drop_rule.is_some_and(|rule| matches_append(rule) || matches_link(rule));
-        if should_drop {
-            state.dropped_sender = decoder.sender;
-        }
-        should_drop
+        let rule = state.drop_rule.filter(|&rule| matches_append(rule) || matches_link(rule))?;
+        state.dropped_sender = decoder.sender;
+        Some(rule)
     }
 
     fn state(&self) -> MutexGuard<'_, FaultState> {
