@@ -37,9 +37,17 @@ fn follower_that_gets_only_small_messages_never_counts() {
     // The diagnosis takes several connections, on each of which the follower responds.
     wait_until("the diagnosis", || {
         cluster.client().put_until_acked("small", "v");
-        assert_contains(&cluster.ctl("members ls"), &["OUT OF SYNC", "tolerates no failure"]);
-        assert_contains(&cluster.ctl("status --json"), &[r#""in_sync":false"#]);
-        assert_contains(&cluster.ctl("metrics"), &[r#"raft_tolerated_failures{node="1"} 0"#]);
+        let leader = cluster.wait_for_leader_status();
+        let [members, status, metrics] =
+            ["members ls", "status --json", "metrics"].map(|line| cluster.try_ctl(line));
+        // Only a leader knows who is in sync, and a stall of node 1 or 2 deposes it.
+        if cluster.wait_for_leader_status().term != leader.term {
+            return false;
+        }
+        assert_contains(&members.expect_code(0), &["OUT OF SYNC", "tolerates no failure"]);
+        assert_contains(&status.expect_code(0), &[r#""in_sync":false"#]);
+        let metric = format!(r#"raft_tolerated_failures{{node="{}"}} 0"#, leader.node.id);
+        assert_contains(&metrics.expect_code(0), &[&metric]);
         cluster.try_ctl("health --json").expect_code(1).contains("large ones don't")
     });
     wait_for_mtu_explanation(cluster);
