@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, NO_LOG_RETENTION, assert_contains, copy_directory, data_files,
-    find_in_file, flip_file_bit, number_after, run, wait_until,
+    find_in_file, flip_file_bit, number_after, run, wait_for, wait_until,
 };
 use serde_json::Value;
 
@@ -45,7 +45,11 @@ fn parse_listing(listing: &str, skipped_columns: usize) -> Vec<String> {
 
 /// Runs `raft-ctl log` for node 1, and returns the type and data of each listed entry.
 fn list_entries(cluster: &Cluster, line: &str) -> Vec<String> {
-    parse_listing(&cluster.ctl(&format!("-n 1 log {line}")), 3)
+    // A node records a commit in its directory only after it has acknowledged the write.
+    wait_for("the listed entries to be recorded as committed", || {
+        let listing = cluster.ctl(&format!("-n 1 log {line}"));
+        (!listing.contains("UNCOMMITTED?")).then(|| parse_listing(&listing, 3))
+    })
 }
 
 /// Writes and takes snapshots until the node has removed all segments that it has now.
