@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -81,10 +83,13 @@ fn master_survives_election_and_former_master_is_not_reinstated() {
 fn signal_master_during_slow_script(cluster: &mut Cluster, signal: Signal) -> [Sentinel; 2] {
     cluster.start_node_with(1, &["--set", "Client.MaxScriptTime=8s"]);
     let [mut first, mut second] = [(); 2].map(|()| Sentinel::start(cluster, &["--timeout", "2s"]));
-    let mut client = first.gate.connect();
-    wait_until("a script", || redis_query::<()>(&mut client, "EVAL return 0").is_ok());
+    let mut client = TcpStream::connect((first.gate.host, first.gate.redis_port))
+        .expect("failed to connect to the gate");
+    wait_until("a script", || {
+        redis_query::<()>(&mut first.gate.connect(), "EVAL return 0").is_ok()
+    });
     let script = redis::cmd("EVAL").arg("while true do end").arg(0).get_packed_command();
-    client.send_packed_command(&script).expect("the connection is open");
+    client.write_all(&script).expect("the connection is open");
     first.gate.process.signal(signal);
     if signal == Signal::TERM {
         wait_until("the other gate to stop vouching for the master", || {
@@ -96,10 +101,17 @@ fn signal_master_during_slow_script(cluster: &mut Cluster, signal: Signal) -> [S
         });
     }
     // go-redis would close its connection after `+switch-master`, and repeat the script.
-    let reply = format!("{:?}", client.recv_response().expect("the gate should reply"));
+    client.set_nonblocking(true).expect("failed to configure the socket");
+    let (mut reader, mut reply) = (BufReader::new(client), String::new());
+    wait_until("the reply", || {
+        // Read the log first, because the master may switch right after the reply.
+        let has_switched = second.gate.output().contains("master_switched");
+        let has_reply = reader.read_line(&mut reply).is_ok();
+        assert!(has_reply || !has_switched, "the master switched before its last reply");
+        has_reply
+    });
     // On a busy host, the script reaches its limit of elapsed time before that of CPU time.
     assert!(reply.contains("the script was aborted after"), "{reply}");
-    assert!(!second.gate.output().contains("master_switched"));
     [first, second]
 }
 
