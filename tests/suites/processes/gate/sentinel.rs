@@ -128,7 +128,7 @@ fn stopping_master_is_replaced_only_after_its_last_reply() {
 fn upgraded_master_stays_the_master() {
     let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
     let [first, _second] = signal_master_during_slow_script(&mut cluster, Signal::USR2);
-    wait_until("the restart", || first.gate.output().matches("cluster_serves").count() >= 2);
+    wait_until("the restart", || first.gate.output().matches("serving redis=").count() == 2);
     let mut third = Sentinel::start(&cluster, &[]);
     wait_until("the same master", || third.master_and_peer_count() == (first.gate.redis_port, 2));
 }
