@@ -178,10 +178,11 @@ fn redisson_finds_two_sentinels_without_data_password() {
 fn redisinsight_distinguishes_sentinel_and_data_ports() {
     let [mut first, second] = start_pair(&["--sentinel-on-redis-port", "no"]);
     assert!(first.gate.connect().call("sentinel masters").starts_with("-ERR unknown command"));
-    first.assert_reply_contains(
-        "sentinel masters",
-        &[" name mymaster ", " flags master ", " num-slaves 0 "],
-    );
+    // The master is flagged as disconnected while a roster is overdue.
+    wait_for("a confirmed master", || {
+        first.query("sentinel masters").contains(" flags master ").then_some(())
+    });
+    first.assert_reply_contains("sentinel masters", &[" name mymaster ", " num-slaves 0 "]);
     first.assert_reply_contains(LIST_SENTINELS, &[&second.sentinel_addr_fields()]);
 }
 
