@@ -91,7 +91,11 @@ async fn write_with_long_deadline_survives_outage_and_applies_once() {
     let response = start_put_with_timeout(&mut client, "1M").await;
     fixture.resume_after_default_timeout();
     assert_eq!(read_response(response).await.1, "0");
-    let (_, range) = post_json(&mut fixture.gate, "kv/range", r#"{"key":"Yg=="}"#);
+    // A probe whose reply was dropped may time out only now, and briefly isolate the gate.
+    let range = wait_for("the gate to find the leader", || {
+        let (_, range) = post_json(&mut fixture.gate, "kv/range", r#"{"key":"Yg=="}"#);
+        (!range.contains("no leader")).then_some(range)
+    });
     assert!(range.contains(r#""version":"1""#), "{range}");
 }
 
