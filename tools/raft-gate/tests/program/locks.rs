@@ -70,17 +70,21 @@ fn gate_rolls_back_timed_out_lock_put_but_not_its_replacement() {
         (status == 200 || response.contains("already exists")).then_some(())
     });
     let mut time_out_lock = |drop_switch: &DropSwitch| {
-        wait_for("a connection", || {
-            (post_json(&mut gate, "kv/put", PUT_BODY).0 == 200).then_some(())
+        // A probe that was dropped earlier may time out only now, and isolate the gate.
+        let response = wait_for("the gate to forward the lock call", || {
+            drop_switch.store(false, Ordering::Relaxed);
+            wait_for("a connection", || {
+                (post_json(&mut gate, "kv/put", PUT_BODY).0 == 200).then_some(())
+            });
+            drop_switch.store(true, Ordering::Relaxed);
+            let (_, response) = post_json(&mut gate, "lock/lock", LOCK_REQUEST);
+            (!response.contains("no leader")).then_some(response)
         });
-        drop_switch.store(true, Ordering::Relaxed);
-        let (_, response) = post_json(&mut gate, "lock/lock", LOCK_REQUEST);
         assert!(response.contains("request timed out"), "{response}");
     };
 
     // Retry, because a stalled node drops the put.
     wait_for("the put", || {
-        drop_replies.store(false, Ordering::Relaxed);
         time_out_lock(&drop_replies);
         has_key().then_some(())
     });
