@@ -26,11 +26,17 @@ fn serves_before_cluster_is_up_and_logs_when_it_is() {
     start_with_config(&config, BootstrapMode::AllNodes);
     gate.wait_for_output("cluster_serves name=test");
     wait_for("the first write", || (client.call("SET key value") == "+OK").then_some(()));
-    assert_eq!(client.call("GET key"), "$5");
+    let reply = wait_for("a read within the timeout", || {
+        Some(client.call("GET key")).filter(|reply| !reply.starts_with("-LOADING"))
+    });
+    assert_eq!(reply, "$5");
     let output = gate.output();
     let expected = format!(" cluster=test nodes=127.0.0.1:{port}\n");
     assert!(output.contains(&expected), "{output}");
-    assert_eq!(output.matches("cluster_").count(), 2, "{output}");
+    // Only changes are logged. A node that pauses for the timeout causes two more.
+    for (index, event) in output.split("cluster_").skip(1).enumerate() {
+        assert!(event.starts_with(["waits", "serves"][index % 2]), "{output}");
+    }
 }
 
 #[test]
