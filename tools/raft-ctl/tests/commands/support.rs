@@ -212,10 +212,10 @@ impl FakeCluster {
 
     pub(crate) fn run_with_input(&self, args: &[&str], input: &[u8]) -> ProcessOutput {
         let mut output = raft_ctl(&[&["-e", &self.endpoint()], args].concat(), input);
-        // Mask the port, which differs from run to run.
-        let port = self.port.to_string();
-        output.stdout = output.stdout.replace(&port, "PORT");
-        output.stderr = output.stderr.replace(&port, "PORT");
+        // Mask the port, which differs from run to run. Its digits may occur in other numbers too.
+        let endpoint = self.endpoint();
+        output.stdout = output.stdout.replace(&endpoint, "127.0.0.1:PORT");
+        output.stderr = output.stderr.replace(&endpoint, "127.0.0.1:PORT");
         output
     }
 }
