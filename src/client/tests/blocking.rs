@@ -12,6 +12,7 @@ use raft_state::kv::{
     Command, CommandRejection, ExpectedState, Expiry, InspectedKey, InspectedPage, InspectedPart,
     Item, KeyRange, MAX_KEY_BYTES, PreviousState, Query, RangeQuery, Response, Scan,
 };
+use raft_test_cluster::lone_node::free_port;
 use raft_wire::{HelloRejection, RejectionCode, ReplyBody, RequestBody, RetainedSnapshot};
 
 use super::fake::{FakeNode, Reaction};
@@ -137,8 +138,7 @@ fn read_fails_over_from_unresponsive_node() {
 
 #[test]
 fn unreachable_cluster_error_lists_every_node() {
-    // The listeners are dropped, so nothing accepts connections on their ports.
-    let endpoints = [listen(), listen()].map(|(_, endpoint)| endpoint).to_vec();
+    let endpoints = vec![endpoint(free_port()), endpoint(free_port())];
     let mut client = Client::new(Options { timeout: SHORT_TIMEOUT, ..Options::new(endpoints) });
     let error = client.put(b"k", b"v").unwrap_err();
     assert_eq!(error.attempts().len(), 2);
@@ -324,7 +324,7 @@ fn mismatched_response_is_an_error() {
 fn survey_tries_each_node_once_without_waiting_for_dead_nodes() {
     let live_node = FakeNode::start(|_| reject(RejectionCode::BadRequest));
     let mut options = live_node.options(LONG_TIMEOUT);
-    options.endpoints.push(listen().1);
+    options.endpoints.push(endpoint(free_port()));
     let started_at = Instant::now();
     let results = survey(&options);
     assert!(started_at.elapsed() < MAX_ELAPSED, "{:?}", started_at.elapsed());

@@ -1,8 +1,9 @@
 //! Tests of the notices and warnings that commands print to standard error while they run.
 
 use std::io::{BufRead, BufReader, Read};
-use std::net::{Ipv4Addr, TcpListener};
 use std::process::Stdio;
+
+use raft_test_cluster::lone_node::free_port;
 
 use crate::support::{FakeCluster, NodeBehavior, raft_ctl, raft_ctl_command};
 
@@ -76,9 +77,7 @@ fn write_to_differently_named_cluster_warns() {
 #[test]
 fn members_add_waits_for_new_node_to_start() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let port = listener.local_addr().unwrap().port();
-    drop(listener);
+    let port = free_port();
     let (leader_addr, new_addr) = (cluster.endpoint(), format!("127.0.0.1:{port}"));
     let mut child = raft_ctl_command(&[
         "-e",
