@@ -13,6 +13,7 @@ use raft_state::kv::{
     Item, KeyRange, MAX_KEY_BYTES, PreviousState, Query, RangeQuery, Response, Scan,
 };
 use raft_test_cluster::lone_node::free_port;
+use raft_test_support::wait::wait_until;
 use raft_wire::{HelloRejection, RejectionCode, ReplyBody, RequestBody, RetainedSnapshot};
 
 use super::fake::{FakeNode, Reaction};
@@ -181,11 +182,14 @@ fn wrong_cluster_rejection_is_reported() {
 #[test]
 fn connection_closed_while_idle_is_replaced_before_sending() {
     for stop in [FakeNode::stop, FakeNode::shut_down] {
-        let node = FakeNode::start(|_| reply_to_write(5, &PUT_RESPONSE));
-        let port = node.port();
+        let port = free_port();
+        let node = FakeNode::start_on_port(port, None, |_| reply_to_write(5, &PUT_RESPONSE));
         let mut client = node.client(LONG_TIMEOUT);
         client.put(b"k", b"1").unwrap();
         stop(&node);
+        wait_until("the listener to close", || {
+            TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err()
+        });
         // The client only checks a connection before sending if it has been idle for a while.
         idle_for(Duration::from_millis(150));
         let restarted = FakeNode::start_on_port(port, None, |_| reply_to_write(6, &PUT_RESPONSE));
