@@ -323,9 +323,11 @@ fn lock_is_held_while_command_cannot_be_signalled() {
 fn lock_holder_survives_sighup_under_nohup() {
     let cluster = FakeCluster::start(NodeBehavior::Healthy);
     // If the signal had an effect, the command would be terminated well before its sleep ends.
-    let script = "echo begun; sleep 1; exit 7";
-    let args = ["lock", "l", "--", "sh", "-c", script];
-    for (wrapper, code) in [(&["nohup"][..], 7), (&[], 143)] {
+    for (wrapper, script, code) in [
+        (&["nohup"][..], "echo begun; sleep 1; exit 7", 7),
+        (&[], "echo begun; exec sleep 600", 143),
+    ] {
+        let args = ["lock", "l", "--", "sh", "-c", script];
         let (mut holder, _) = spawn_and_read_line(&cluster, wrapper, &args);
         kill_process(Pid::from_child(&holder), Signal::HUP).unwrap();
         assert_eq!(holder.wait().unwrap().code(), Some(code), "{wrapper:?}");
