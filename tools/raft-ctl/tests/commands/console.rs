@@ -65,7 +65,13 @@ fn log_levels_are_shown_set_and_reset() {
         .expect_code(2)
         .expect_stderr("there are node, raft, storage, wire");
     let unresponsive = FakeCluster::start(NodeBehavior::Unresponsive);
-    assert_eq!(unresponsive.run(&["log-level", "-t", "50ms"]).code, 4);
+    // The timeout also limits the preceding status request. Exit code 3 means that it was late.
+    let mut code = 3;
+    wait_until("a status within the timeout", || {
+        code = unresponsive.run(&["log-level", "-t", "50ms"]).code;
+        code != 3
+    });
+    assert_eq!(code, 4);
 }
 
 #[test]
