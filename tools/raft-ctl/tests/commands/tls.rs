@@ -442,12 +442,12 @@ fn rejected_connection_prints_hint() {
     let node = host.start_node("node-1");
     let endpoint = format!("127.0.0.1:{}", node.port);
     let run = |args: &[&str]| {
-        let base_args = ["-e", &endpoint, "--timeout", "200ms", "--json"];
+        let base_args = ["-e", &endpoint, "--json"];
         raft_ctl(&[&base_args[..], args, &["put", "a", "1"]].concat(), b"")
     };
     let [ca, cert] = ["tls/ca.pem", "tls/client.pem"].map(|file| host.path(file));
     run(&["--ca", &ca, "--cert", &cert]).expect_code(0);
-    let wrong_ca = run(&["--ca", &other_host.path("tls/ca.pem")])
+    let wrong_ca = run(&["--timeout", "200ms", "--ca", &other_host.path("tls/ca.pem")])
         .expect_code(6)
         .expect_stdout("\"code\":\"authentication\"");
     assert!(wrong_ca.stdout.contains("none of the CAs") && wrong_ca.stdout.contains("see --ca"));
