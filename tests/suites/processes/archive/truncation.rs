@@ -7,6 +7,7 @@ use std::time::Duration;
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, assert_healthy, wait_for, wait_for_recovery, wait_until,
 };
+use rustix::process::Signal;
 
 use super::corruption::unpack_fixture_archive;
 use super::merging::{KEY_COUNT, is_merged, log_files, populated_encrypted_archive};
@@ -33,8 +34,11 @@ fn truncated_log_files_are_replaced_even_without_saved_sizes() {
     archive.wait_until_caught_up(&cluster);
     let keys = ["a-emptied", "b-cut", "c-cut"];
     keys.iter().for_each(|key| archive.put_and_wait(&cluster, key));
+    // Damage that appears during a repair would cause a full backup.
+    archiver.freeze();
     fs::write(log_file_containing(&cluster, "a-emptied"), "").unwrap();
     remove_last_byte(&log_file_containing(&cluster, "b-cut"));
+    archiver.signal(Signal::CONT);
     archiver.wait_for_outputs(&["truncated to 0 bytes", "stored entries"]);
     wait_until_verified(&cluster, &archive);
 
