@@ -30,7 +30,7 @@ pub(super) fn reject_full_backups(mock: &MockS3) {
 fn lost_file_is_fetched_again() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let archive = Archive::local().with_short_interval();
-    let mut archiver = archive.start_archiver(&cluster, "--json");
+    let mut archiver = archive.start_archiver(&cluster, "--json --merge 0");
     for key in ["a-first", "b-lost", "c-last"] {
         archive.put_and_wait(&cluster, key);
     }
@@ -123,7 +123,7 @@ fn remedies_suggested_by_verify_work() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let archive = Archive::local().with_short_interval();
     archive.run(&cluster, "base").expect_code(1);
-    let _archiver = archive.start_archiver(&cluster, "");
+    let _archiver = archive.start_archiver(&cluster, "--merge 0");
     archive.wait_until_caught_up(&cluster);
     archive.put_and_wait(&cluster, "damaged");
     archive.put_and_wait(&cluster, "later");

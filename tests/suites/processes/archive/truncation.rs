@@ -30,7 +30,7 @@ fn wait_until_verified(cluster: &Cluster, archive: &Archive) {
 fn truncated_log_files_are_replaced_even_without_saved_sizes() {
     let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
     let archive = Archive::local().with_short_interval();
-    let mut archiver = archive.start_archiver(&cluster, "");
+    let mut archiver = archive.start_archiver(&cluster, "--merge 0");
     archive.wait_until_caught_up(&cluster);
     let keys = ["a-emptied", "b-cut", "c-cut"];
     keys.iter().for_each(|key| archive.put_and_wait(&cluster, key));
@@ -45,7 +45,7 @@ fn truncated_log_files_are_replaced_even_without_saved_sizes() {
     archiver.kill();
     remove_last_byte(&log_file_containing(&cluster, "c-cut"));
     fs::write(cluster.directory().join("archive/sizes"), "damaged too").unwrap();
-    let _archiver = archive.start_archiver(&cluster, "");
+    let _archiver = archive.start_archiver(&cluster, "--merge 0");
     wait_until_verified(&cluster, &archive);
     assert_eq!(archive.exported_keys(&cluster, ""), keys);
     assert_eq!(json_u64(&archive.periods(&cluster)[0], "bases"), 1);
