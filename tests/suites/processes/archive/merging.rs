@@ -122,8 +122,9 @@ fn corrupt_file_is_replaced_instead_of_merged() {
     let archive = Archive::local().with_short_interval();
     populate_unmerged(&cluster, &archive);
     // Without encryption, the archiver verifies the checksums of the files that it merges.
-    let file = log_file_containing(&cluster, "key-5");
-    flip_file_bit(&file, find_in_file(&file, "key-5"));
+    // The file must be among the first ten, which also include a varying number of checkpoints.
+    let file = log_file_containing(&cluster, "key-0");
+    flip_file_bit(&file, find_in_file(&file, "key-0"));
     let mut archiver = archive.start_archiver(&cluster, "--merge 10");
     archiver.wait_for_outputs(&["it is corrupt", "stored entries"]);
     wait_until("verify to pass", || archive.run(&cluster, "verify").code == 0);
