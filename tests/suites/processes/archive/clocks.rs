@@ -59,10 +59,11 @@ fn wrong_archiver_clock_affects_neither_restores_nor_retention() {
     set_clock_ahead(&cluster, true);
     let during = put_and_get_time(&cluster, &archive, "b");
     drop(archiver);
-    let archiver = skewed.start_archiver(&cluster, options);
+    let mut archiver = skewed.start_archiver(&cluster, options);
     // The archiver compares its clock with the date in a checkpoint.
     cluster.ctl("snapshot trigger");
     archive.put_and_wait(&cluster, "b");
+    archiver.wait_for_output("ahead of the dates in the log");
     set_clock_ahead(&cluster, false);
     let after = put_and_get_time(&cluster, &archive, "c");
     wait_until("merged files", || {
@@ -75,7 +76,6 @@ fn wrong_archiver_clock_affects_neither_restores_nor_retention() {
     assert_eq!(archive.exported_keys(&cluster, &after), ["a", "b", "c"]);
     assert_eq!(archive.periods(&cluster).len(), 1);
     archive.assert_all_periods_restore(&cluster);
-    assert_contains(&archiver.output(), &["ahead of the dates in the log"]);
 }
 
 #[test]
