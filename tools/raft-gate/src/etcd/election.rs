@@ -19,6 +19,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -26,7 +27,7 @@ use raft_client::SequenceGuard;
 use raft_commands::etcd::error::{Code, EtcdError, TIMED_OUT};
 use raft_commands::etcd::{EtcdResponse, Request};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::api::{CallContext, MessageStream};
 use super::errors::{RETRY_DELAY, is_transient};
@@ -43,9 +44,9 @@ use super::upstream::Upstream;
 /// The TTL of the lease that is granted to a candidate without one, as in etcd.
 const DEFAULT_LEASE_TTL_SECS: i64 = 60;
 
-/// How many times the gate tries each step of deleting the key of a candidate that has left. If all
-/// attempts fail, the key stays until its lease expires.
-const MAX_CLEANUP_ATTEMPTS: usize = 10;
+/// How long the gate retries each step of deleting the key of a candidate that has left. After
+/// that, the key stays until its lease expires.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 // etcd's error messages.
 const NOT_LEADER: &str = "election: not leader";
@@ -470,7 +471,8 @@ async fn retry_cleanup<T, F>(attempt: impl Fn() -> F) -> Option<T>
 where
     F: Future<Output = Result<T, EtcdError>>,
 {
-    for _ in 0..MAX_CLEANUP_ATTEMPTS {
+    let deadline = Instant::now() + CLEANUP_TIMEOUT;
+    while Instant::now() < deadline {
         match attempt().await {
             Err(error) if is_transient(&error) => sleep(RETRY_DELAY).await,
             result => return result.ok(),
@@ -514,4 +516,23 @@ fn put_op(candidate: &LeaderKey, value: Bytes) -> RequestOp {
 fn delete_op(key: &Bytes) -> RequestOp {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     RequestOp { request_delete_range: Some(delete), ..RequestOp::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// An isolated gate rejects calls at once.
+    #[tokio::test]
+    async fn cleanup_outlasts_many_immediate_rejections() {
+        let attempts = Cell::new(0);
+        let attempt = || {
+            attempts.set(attempts.get() + 1);
+            let rejection = EtcdError::new(Code::Unavailable, "no leader");
+            ready(if attempts.get() > 12 { Ok(()) } else { Err(rejection) })
+        };
+        assert_eq!(retry_cleanup(attempt).await, Some(()));
+    }
 }
