@@ -118,7 +118,7 @@ fn node_row(plan: &RecoveryPlan, retained: &RetainedNode) -> Vec<String> {
 }
 
 /// Describes the plan's effects on the data, one sentence per effect.
-fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
+pub(super) fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
     let base = plan.base;
     let last = output::format_count(plan.last.index);
     let kept_label = styled(SUCCESS_STYLE, "kept  ");
@@ -134,6 +134,13 @@ fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
              doesn't say. A request whose outcome was \"unknown\" may turn out to be done"
         ));
     }
+    // A lost majority can commit an entry although a survivor has a later term at its index
+    // (figure 8 of the Raft paper).
+    let replaced_fate = if plan.may_lose {
+        "the lost nodes may have committed them"
+    } else {
+        "they were never committed"
+    };
     for retained in &plan.survivors {
         let node = retained.node;
         if let Some((first, last)) = retained.replaced_range() {
@@ -141,7 +148,7 @@ fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
             let last = output::format_count(last);
             lines.push(format!(
                 "{gone_label}  entries {first}..{last} of node {node} are replaced by those of \
-                 node {base}; they were never committed"
+                 node {base}; {replaced_fate}"
             ));
         }
         if retained.torn_bytes > 0 {
@@ -155,8 +162,8 @@ fn describe_consequences(plan: &RecoveryPlan) -> Vec<String> {
     let time = output::format_wall_time(plan.last_time_nanoseconds);
     lines.push(if plan.may_lose {
         format!(
-            "{}  everything that was acknowledged after entry {last} (log time {time}): the lost \
-             nodes could commit it without the others, and no directory here shows it",
+            "{}  every acknowledged write that node {base} lacks, such as all after entry {last} \
+             (log time {time}): the lost nodes could commit writes without the others",
             styled(ERROR_STYLE, "lost  ")
         )
     } else {

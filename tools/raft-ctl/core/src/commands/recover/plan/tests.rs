@@ -4,6 +4,7 @@
 
 use serde_json::{Value, json};
 
+use super::super::display::describe_consequences;
 use super::*;
 
 /// Returns voter records whose incarnations match those of `new_survivor`.
@@ -65,6 +66,19 @@ fn base_is_survivor_with_most_up_to_date_log() {
             build_plan(&[longer_log.clone(), newer_log.clone()], &[]).unwrap(),
             "input order must not matter"
         );
+    }
+}
+
+#[test]
+fn replaced_entries_are_called_uncommitted_only_if_no_majority_was_lost() {
+    for (ids, expected) in [
+        (&[1, 2, 3, 4][..], "they were never committed"),
+        (&[1, 2, 3, 4, 5], "the lost nodes may have committed them"),
+    ] {
+        let members = voters(ids);
+        let survivors = [new_survivor(1, &[0, 2], &members), new_survivor(2, &[0, 3], &members)];
+        let text = describe_consequences(&build_plan(&survivors, &[]).unwrap()).concat();
+        assert!(text.contains(expected), "{text}");
     }
 }
 
