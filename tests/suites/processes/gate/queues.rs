@@ -7,7 +7,8 @@ use std::path::Path;
 use std::sync::RwLock;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, binary_path, build_release_binaries, isolated_command, run, wait_until,
+    Cluster, ClusterSpec, binary_path, build_release_binaries, isolated_command, run, wait_for,
+    wait_until,
 };
 use rustix::process::Signal;
 
@@ -173,7 +174,12 @@ fn script_may_run_for_a_second_by_default() {
     let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut eval = redis::cmd("EVAL");
     eval.arg("while os.clock() < 1 do end return redis.call('incr', 'runs')").arg(0);
-    assert_eq!(eval.query(&mut gate.connect()), Ok(1));
+    // With less than a tenth of a CPU, the script reaches its limit of elapsed time instead.
+    let result = wait_for("a second of CPU time", || match eval.query(&mut gate.connect()) {
+        Err(error) if error.to_string().contains("after 10s in total") => None,
+        result => Some(result),
+    });
+    assert_eq!(result, Ok(1));
 }
 
 #[test]
