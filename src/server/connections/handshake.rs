@@ -343,6 +343,11 @@ impl Handshaker {
         if relation == PeerRelation::SameCluster && !local.is_peer_in_doubt {
             self.check_durable_state(member, peer)?;
         }
+        // Members ignore a rejection by a node without a cluster. If that node had met a clone
+        // first, it would reject the original forever, and never join.
+        if local.cluster.is_none() && peer.cluster.is_some() {
+            self.starts.remove(&member);
+        }
         self.check_start(member, peer, local)?;
         Ok(relation)
     }

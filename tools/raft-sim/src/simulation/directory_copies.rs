@@ -266,7 +266,11 @@ impl Simulation {
         if let Some(member) = peer.member.filter(|_| self.hosts[peer_host].directory.was_in_doubt) {
             self.hosts[host_id].process.admission.remove_match(member);
         }
-        if let Some(message) = self.hosts[host_id].process.admission.record_admission(peer) {
+        // A joining node gets only the bootstrap entry from a member, and connects again for more.
+        let is_joining = self.hosts[host_id].raft().is_none() && peer.cluster.is_some();
+        if let Some(message) = self.hosts[host_id].process.admission.record_admission(peer)
+            && !is_joining
+        {
             return Err(format!("a detectable copy was admitted: {message}"));
         }
         if self.hosts[peer_host].is_clone {

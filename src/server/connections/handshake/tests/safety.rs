@@ -67,6 +67,15 @@ fn overwritten_uncommitted_entries_do_not_count_as_lost() {
 }
 
 #[test]
+fn empty_node_admits_a_member_after_its_clone() {
+    let mut empty_node = handshaker(1, 1);
+    for boot in [2, 1] {
+        let hello = handshaker(2, boot).build_hello(Some(member(1).id), &local_state(3, 9));
+        assert_eq!(empty_node.check_hello(&hello, &LocalState::default()).err(), None);
+    }
+}
+
+#[test]
 fn known_progress_survives_leader_that_cannot_reach_member() {
     let mut handshaker = handshaker(1, 1);
     record_progress(&mut handshaker, 3, 8, 10);
