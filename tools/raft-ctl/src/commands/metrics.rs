@@ -39,7 +39,7 @@ fn as_number<S: Serializer>(value: &MetricValue, serializer: S) -> Result<S::Ok,
 
 /// Prints metrics even if no node responds, since alerts depend on them in exactly that case.
 pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let cluster = ClusterStatus::query(context);
+    let cluster = ClusterStatus::query_all(context);
     for (metric, samples) in collect_metrics(&cluster, context) {
         print_metric(metric, samples, out)?;
     }
@@ -54,10 +54,10 @@ pub(super) fn collect_metrics(
 ) -> Vec<(Metric, Vec<Sample>)> {
     let is_up = |node: &QueriedNode| MetricValue::Integer(u64::from(node.status().is_some()));
     let up_samples =
-        cluster.nodes.iter().map(|node| UP.sample(node_labels(cluster, node), is_up(node)));
+        cluster.listed_nodes().map(|node| UP.sample(node_labels(cluster, node), is_up(node)));
     let mut metrics = vec![(UP, Vec::from_iter(up_samples))];
     for family in NODE_METRICS {
-        let node_samples = cluster.nodes.iter().filter_map(|node| {
+        let node_samples = cluster.listed_nodes().filter_map(|node| {
             let status = node.status()?;
             let round_trip =
                 cluster.peer_report(Some(status.node.id)).and_then(|peer| peer.round_trip);
@@ -80,8 +80,7 @@ pub(super) fn collect_metrics(
     let age = age.map(|age| ARCHIVE_AGE.sample(Labels::default(), MetricValue::Duration(age)));
     metrics.push((ARCHIVE_AGE, Vec::from_iter(age)));
     metrics.push((VERSION_INFO, version_samples(cluster).collect()));
-    let all_members = ClusterStatus::query_all_if_restricted(context);
-    let issues = health::all_issues(all_members.as_ref().unwrap_or(cluster), context).into_iter();
+    let issues = health::all_issues(cluster, context).into_iter();
     let issues = issues.map(|issue| (issue.code, issue.node.and_then(NodeId::new)));
     metrics.push((HEALTH_PROBLEM, problem_samples(issues).collect()));
     metrics.retain(|(_, samples)| !samples.is_empty());
@@ -106,7 +105,7 @@ fn is_node_id_owner(cluster: &ClusterStatus, node: &QueriedNode) -> bool {
 }
 
 fn certificate_expiry_samples(cluster: &ClusterStatus) -> impl Iterator<Item = Sample> {
-    cluster.nodes.iter().filter_map(|node| {
+    cluster.listed_nodes().filter_map(|node| {
         let expiry = expiry_timestamp(node.certificate.as_ref()?.validity())?;
         Some(CERTIFICATE_EXPIRY.sample(node_labels(cluster, node), expiry))
     })
@@ -117,7 +116,7 @@ fn expiry_timestamp(validity: &Validity) -> Option<MetricValue> {
 }
 
 fn version_samples(cluster: &ClusterStatus) -> impl Iterator<Item = Sample> {
-    cluster.nodes.iter().filter_map(|node| {
+    cluster.listed_nodes().filter_map(|node| {
         let labels = node_labels(cluster, node).with("version", &node.status()?.version);
         Some(VERSION_INFO.sample(labels, MetricValue::Integer(1)))
     })

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 
-use crate::support::{FakeCluster, NodeBehavior, ProcessOutput, raft_ctl, split_args};
+use crate::support::{FakeCluster, NodeBehavior, ProcessOutput, raft_ctl, split_args, wait_until};
 
 /// A temporary directory that holds a raft.ini and the `tls` directory.
 struct TestHost(TempDir);
@@ -447,13 +447,17 @@ fn rejected_connection_prints_hint() {
     };
     let [ca, cert] = ["tls/ca.pem", "tls/client.pem"].map(|file| host.path(file));
     run(&["--ca", &ca, "--cert", &cert]).expect_code(0);
-    let wrong_ca = run(&["--timeout", "200ms", "--ca", &other_host.path("tls/ca.pem")])
-        .expect_code(6)
-        .expect_stdout("\"code\":\"authentication\"");
-    assert!(wrong_ca.stdout.contains("none of the CAs") && wrong_ca.stdout.contains("see --ca"));
+    // A rejected command retries until its timeout, which may also end before the first rejection.
+    wait_until("the rejection", || {
+        let wrong_ca = run(&["--timeout", "200ms", "--ca", &other_host.path("tls/ca.pem")]);
+        let expected = [r#""code":"authentication""#, "none of the CAs", "see --ca"];
+        wrong_ca.code == 6 && expected.iter().all(|text| wrong_ca.stdout.contains(text))
+    });
     run(&["--cert", &cert]).expect_code(2).expect_stdout("name the certificates of the CA");
 
     host.write_config("Mode = require", [1, node.port, 2]);
-    host.run(&split_args("-n 2 --timeout 200ms put a 1"))
-        .expect_stderr("node-1.example.raft.internal");
+    wait_until("the name in the certificate", || {
+        let output = host.run(&split_args("-n 2 --timeout 200ms put a 1"));
+        output.stderr.contains("node-1.example.raft.internal")
+    });
 }

@@ -159,11 +159,6 @@ impl ClusterStatus {
         )
     }
 
-    /// Returns the result of `query_all` if `--node` restricts `query` to one node.
-    pub fn query_all_if_restricted(context: &Context) -> Option<ClusterStatus> {
-        context.fixed_endpoints.then(|| ClusterStatus::query_all(context))
-    }
-
     /// Like `query_all`, but fails if no node responds. Gives the nodes a moment to show that they
     /// are in sync, if one has only just started or been elected.
     pub fn query_settled(context: &Context) -> Result<ClusterStatus, CliError> {
@@ -282,7 +277,7 @@ impl ClusterStatus {
         parallel_map(&self.nodes, |node| node.status().map(|_| send(&mut node.client(context))))
     }
 
-    /// The nodes that `status` lists: all, or the one that `--node` has selected.
+    /// The nodes that `status` and `metrics` list: all, or the one that `--node` has selected.
     pub fn listed_nodes(&self) -> impl Iterator<Item = &QueriedNode> {
         self.nodes.iter().filter(|node| self.selected.is_none() || node.id() == self.selected)
     }

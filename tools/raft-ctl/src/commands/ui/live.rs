@@ -191,7 +191,9 @@ impl ClusterMonitor<'_> {
     }
 
     fn build_report(&self, cluster: &ClusterStatus, load: &ClusterLoad<'_>) -> Value {
-        let all_members = ClusterStatus::query_all_if_restricted(self.context);
+        // With `--node`, the sample has only that node.
+        let all_members =
+            self.context.fixed_endpoints.then(|| ClusterStatus::query_all(self.context));
         let all_members = all_members.as_ref().unwrap_or(cluster);
         let health_issues = health::all_issues(all_members, self.context);
         let is_healthy = health_issues.is_empty();
