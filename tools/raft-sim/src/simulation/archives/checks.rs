@@ -125,11 +125,17 @@ impl RestoreChecker {
     }
 }
 
-/// Checks that a time is ambiguous only if the leader's clock was stepped, or the dates were lost.
+/// Checks that a time is ambiguous only if the leader's clock was stepped, the dates were lost, or
+/// no archiver could rule a step out.
 fn check_rejection(process: &SimProcess, error: &ArchiveError) -> Result<(), String> {
     let mut sim = process.sim();
     if matches!(error, ArchiveError::AmbiguousTime { .. }) {
-        if sim.cluster.clock_step_count == 0 && sim.bucket.last_loss_at.is_none() {
+        // A new archiver has only its wall clock to tell an outage from a leader whose clock is
+        // ahead. If that clock is behind, the two look the same, and rejecting is the safe choice.
+        let is_undecidable =
+            sim.has_resumed_with_slow_clock && error.to_string().contains("jumped forward");
+        if sim.cluster.clock_step_count == 0 && sim.bucket.last_loss_at.is_none() && !is_undecidable
+        {
             return Err(format!("the leader's clock is right, but {error}"));
         }
         sim.mark("rejects a time that the archived log skips or repeats");

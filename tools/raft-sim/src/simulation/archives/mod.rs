@@ -44,6 +44,8 @@ struct ArchiveSimulation {
     last_rollback_at: Option<Time>,
     /// How far the archivers' wall clock is ahead.
     archiver_skew_ms: i64,
+    /// Whether an archiver has resumed an existing archive while its wall clock was behind.
+    has_resumed_with_slow_clock: bool,
     bucket: Bucket,
     retention_period: Duration,
     violation: Option<Violation>,
@@ -167,6 +169,7 @@ impl ArchiveSimulation {
             cluster,
             last_rollback_at: None,
             archiver_skew_ms: 0,
+            has_resumed_with_slow_clock: false,
             bucket: Bucket::default(),
             retention_period,
             violation: None,

@@ -166,6 +166,9 @@ impl ArchiverIo for SimProcess {
                     "the archiver reports a rollback that never happened: {event:?}"
                 )),
             ArchiverEvent::RolledBack { .. } => sim.mark("begins another timeline"),
+            ArchiverEvent::Started { after: Some(_) } if sim.archiver_skew_ms < 0 => {
+                sim.has_resumed_with_slow_clock = true;
+            }
             ArchiverEvent::Started { .. }
             | ArchiverEvent::FullBackupStored { .. }
             | ArchiverEvent::Missing { .. }
