@@ -118,6 +118,7 @@ mod snapshot;
 mod space;
 mod startup;
 mod summary;
+mod sync;
 mod view;
 mod work;
 
@@ -161,6 +162,7 @@ pub use snapshot::{
 };
 pub use space::DiskSpace;
 pub use summary::DirectorySummary;
+pub use sync::sync_all;
 pub use view::{ClockOffsets, LocatedEntry, LogItem, LogView};
 pub use work::{
     FileReport, FileWork, LogOutcome, LogReport, LogWork, MetadataUpdate, SegmentRotation,

@@ -13,6 +13,7 @@ use signal_hook::consts::SIGBUS;
 
 use super::MappedRegion;
 use super::preallocation::write_zeros;
+use super::sync::{check_not_shut_down, sync_data};
 
 /// A shared, writable memory mapping of a file.
 ///
@@ -106,11 +107,12 @@ impl MappedRegion for FileMapping {
         let end = offset + length;
         assert!(end <= self.map.len(), "{offset}..{end} of {}", self.map.len());
         write_zeros(&self.file, offset as u64..end as u64)?;
-        self.file.sync_data()
+        sync_data(&self.file)
     }
 
     fn sync(&self, offset: usize, length: usize) -> io::Result<()> {
-        self.map.flush_range(offset, length)
+        self.map.flush_range(offset, length)?;
+        check_not_shut_down(&self.file)
     }
 }
 

@@ -12,6 +12,7 @@ use rustix::io::{pread, retry_on_intr};
 
 use super::disk::ignore_not_found;
 use super::mapping::FileMapping;
+use super::sync::{sync_all, sync_data};
 use super::{AccessMode, Disk, DiskFile, IoCause, NO_FREE_INODES, preallocate};
 
 /// The host's file system.
@@ -117,7 +118,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        sync_all(&File::open(path)?)
     }
 
     fn lock(&self, path: &Path) -> io::Result<RealLock> {
@@ -188,7 +189,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        sync_data(&self.file)
     }
 
     fn drop_cache(&self) -> io::Result<()> {

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome, wait_for};
+use raft_test_cluster::harness::{Cluster, ClusterSpec, TestVolume, WriteOutcome, wait_for};
 use rustix::process::Signal;
 
 use crate::load::Load;
@@ -40,6 +40,20 @@ fn any_failed_sync_is_fatal_and_loses_no_data() {
     cluster.wait_for_convergence();
     load.stop_and_check(&cluster);
     cluster.wait_for_convergence();
+}
+
+/// ext4 can report success for a sync that overlaps its shutdown. Here, every sync reports success.
+#[test]
+#[ignore = "needs root and strace"]
+fn successful_sync_on_shut_down_file_system_acknowledges_nothing() {
+    let mut cluster = Cluster::new(&ClusterSpec { node_count: 1, ..ClusterSpec::default() });
+    let volumes = [TestVolume::mount(&cluster.data_directory(1), 96)];
+    start_with_sync_fault(&mut cluster, 1, "retval=0");
+    let mut client = cluster.client();
+    client.put_until_acked("before", "value");
+    TestVolume::simulate_power_loss(&volumes);
+    assert_ne!(client.put("after", "value"), WriteOutcome::Acknowledged);
+    assert_eq!(cluster.node(1).wait(), 74);
 }
 
 /// The node's exit in the trace. It has no closing parenthesis, because `strace` ends the line with

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::error::CliError;
 use raft_ops::config::{CertificateNames, TlsConfig};
+use raft_storage::sync_all;
 use rcgen::KeyPair;
 use tempfile::NamedTempFile;
 
@@ -296,11 +297,11 @@ fn write_atomically(path: &Path, text: &str, mut mode: u32, if_exists: IfExists)
         mode |= old_metadata.mode() & GROUP_READ_BIT;
     }
     file.as_file().set_permissions(Permissions::from_mode(mode))?;
-    file.as_file().sync_all()?;
+    sync_all(file.as_file())?;
     match if_exists {
         IfExists::Replace => file.persist(path)?,
         IfExists::Fail => file.persist_noclobber(path)?,
     };
     // This makes the new name durable.
-    File::open(directory)?.sync_all()
+    sync_all(&File::open(directory)?)
 }

@@ -8,6 +8,7 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Once;
 
 use raft_archive::FULL_BACKUP_DIR;
+use raft_storage::sync_all;
 use rustix::fs::{Access, CWD, Mode, OFlags, access, mkdirat, openat, renameat};
 use rustix::io::Errno;
 use tempfile::NamedTempFile;
@@ -124,13 +125,13 @@ impl Write for StagedFile {
 
 impl Upload for StagedFile {
     fn finish(self: Box<Self>) -> io::Result<u64> {
-        self.file.as_file().sync_all()?;
+        sync_all(self.file.as_file())?;
         // If the archive has vanished in the meantime, don't recreate its directories.
         let bytes = self.file.path().metadata()?.len();
         let dir = open_or_create_dir(parent_dir(&self.destination), self.owner)?;
         renameat(CWD, self.file.path(), &dir, file_name(&self.destination))?;
         self.file.keep()?;
-        dir.sync_all()?;
+        sync_all(&dir)?;
         Ok(bytes)
     }
 }
@@ -180,7 +181,7 @@ fn open_or_create_dir(path: &Path, owner: Option<ArchiveOwner>) -> io::Result<Fi
             if let Some(owner) = owner.filter(|_| is_new) {
                 owner.adopt_dir(&dir)?;
             }
-            parent.sync_all()?;
+            sync_all(&parent)?;
             dir
         }
         result => File::from(result?),

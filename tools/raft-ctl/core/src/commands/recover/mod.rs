@@ -93,7 +93,7 @@ fn to_json_bytes(value: &impl Serialize) -> Vec<u8> {
 /// Writes a new file durably, and removes it if that fails.
 fn write_new_file(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
     let result = File::create_new(path).and_then(|mut file| {
-        let result = file.write_all(bytes).and_then(|()| file.sync_all());
+        let result = file.write_all(bytes).and_then(|()| raft_storage::sync_all(&file));
         // Report the write error, not a failure to clean up.
         result.inspect_err(|_| _ = fs::remove_file(path))
     });

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process;
 
 use raft_model::SnapshotId;
-use raft_storage::{RealDisk, SnapshotFile, SnapshotFileError};
+use raft_storage::{RealDisk, SnapshotFile, SnapshotFileError, sync_all};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use rustix::io::Errno;
 use signal_hook::low_level::emulate_default_handler;
@@ -104,7 +104,7 @@ impl TempSnapshotFile {
     pub(in crate::commands) fn sync_and_read_back(
         &self,
     ) -> Result<Result<SnapshotId, SnapshotFileError>, CliError> {
-        self.file.sync_all().map_err(|error| CliError::file_io(&self.path, "synced", &error))?;
+        sync_all(&self.file).map_err(|error| CliError::file_io(&self.path, "synced", &error))?;
         // If the cache can't be dropped, this reads from memory.
         let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
         let snapshot = match SnapshotFile::open(&RealDisk, &self.path)? {
@@ -136,7 +136,7 @@ impl TempSnapshotFile {
             _ => CliError::file_io(path, "moved into place", &error),
         })?;
         self.is_published = true;
-        let sync_result = File::open(directory).and_then(|directory| directory.sync_all());
+        let sync_result = File::open(directory).and_then(|directory| sync_all(&directory));
         sync_result.map_err(|error| {
             CliError::file_io(directory, "synced", &error).hint(format!(
                 "{} is complete, but may be missing after a power loss: run `sync`",
