@@ -1,19 +1,19 @@
 //! Tests of TLS between clients and the gate.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::{ErrorKind, IoSlice, Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use certificates::TestCa;
 use raft_client::Client;
-use raft_client::tls::{Credentials, ExpectedPeer, TlsFiles, TlsStream};
+use raft_client::tls::{Credentials, ExpectedPeer, FIRST_BYTE, TlsFiles, TlsStream};
 use raft_model::NodeId;
 use raft_test_support::certificates;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::support::{GateProcess, PUT_BODY, WAIT_TIMEOUT, post_request, start_cluster};
+use crate::support::{GateProcess, PUT_BODY, WAIT_TIMEOUT, post_request, start_cluster, wait_for};
 
 /// This project's TLS client accepts only server names of this form.
 const SERVER_NAME: &str = "node-1.test.raft.internal";
@@ -140,6 +140,61 @@ fn resumed_gate_skips_requests_abandoned_by_tls_clients() {
     // The only sign that the gate has seen the request is that it closes the connection.
     assert_eq!(round_trip(stream, b""), "");
     assert_eq!(cluster.get_one(b"a").unwrap().answer, None);
+}
+
+fn assert_abandoned_handshake_is_skipped(gate: &mut GateProcess, credentials: &Credentials) {
+    let mut stream = connect(gate, credentials);
+    gate.freeze();
+    let (session, socket) = stream.parts_mut();
+    session.flush(socket).unwrap();
+    socket.shutdown(Shutdown::Write).unwrap();
+    gate.signal(Signal::CONT);
+    let mut response = Vec::new();
+    if let Err(error) = socket.read_to_end(&mut response) {
+        // The kernel resets a connection that is closed with unread data.
+        assert_eq!(error.kind(), ErrorKind::ConnectionReset);
+    }
+    assert!(!response.starts_with(&[FIRST_BYTE]), "the gate sent a handshake record");
+}
+
+#[test]
+fn redis_port_skips_the_handshake_of_a_client_that_has_left() {
+    let (mut gate, credentials, _directory) = start_redis_gate();
+    assert_abandoned_handshake_is_skipped(&mut gate, &credentials);
+}
+
+#[test]
+fn etcd_port_skips_the_handshake_of_a_client_that_has_left() {
+    let (mut gate, credentials, _) = start_etcd_gate();
+    assert_abandoned_handshake_is_skipped(&mut gate, &credentials);
+}
+
+#[test]
+fn redis_port_replies_to_clients_that_half_close_before_the_handshake_ends() {
+    let (mut gate, credentials, _directory) = start_redis_gate();
+    let mut stream = connect(&mut gate, &credentials);
+    let (session, socket) = stream.parts_mut();
+    session.flush(socket).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    wait_for("the gate's handshake messages", || {
+        assert_eq!(session.read(socket, &mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+        session.is_established().then_some(())
+    });
+    socket.set_nonblocking(false).unwrap();
+
+    // The client's last handshake message, its command and EOF all arrive together.
+    gate.freeze();
+    assert_eq!(session.write(socket, &[IoSlice::new(b"PING\r\n")]).unwrap(), 6);
+    socket.shutdown(Shutdown::Write).unwrap();
+    let mut plain_socket = TcpStream::connect(gate.address()).unwrap();
+    plain_socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    plain_socket.write_all(b"PING\r\n").unwrap();
+    plain_socket.shutdown(Shutdown::Write).unwrap();
+    gate.signal(Signal::CONT);
+
+    assert_eq!(round_trip(stream, b""), "+PONG\r\n");
+    let error = std::io::read_to_string(plain_socket).unwrap();
+    assert_eq!(error, "-ERR this gate serves only clients that use TLS\r\n");
 }
 
 /// Sends a request with the OpenSSL client, restricted to TLS 1.2. Returns everything received.
