@@ -24,3 +24,4 @@ mod snapshots;
 mod support;
 mod terminal;
 mod tls;
+mod ui;

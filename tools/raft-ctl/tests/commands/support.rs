@@ -180,6 +180,11 @@ impl FakeCluster {
         self.node.request_count()
     }
 
+    /// Returns all requests, in order of arrival.
+    pub(crate) fn requests(&self) -> Vec<Request> {
+        self.node.requests()
+    }
+
     /// How many connections were opened.
     pub(crate) fn connection_count(&self) -> usize {
         self.node.hellos().len()
