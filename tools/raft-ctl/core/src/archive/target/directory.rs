@@ -40,37 +40,10 @@ impl DirectoryStore {
     pub(super) const fn new(root: PathBuf) -> DirectoryStore {
         DirectoryStore { root, cleanup: Once::new() }
     }
-}
 
-impl ObjectStore for DirectoryStore {
-    fn list(&self, dir: &str) -> io::Result<Vec<ListedObject>> {
-        let entries = match fs::read_dir(self.root.join(dir)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
-        };
-        let mut objects = Vec::new();
-        for entry in entries {
-            match describe_entry(dir, &entry?) {
-                // The file has just been deleted.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                object => objects.push(object?),
-            }
-        }
-        Ok(objects)
-    }
-
-    fn open(&self, path: &str) -> io::Result<Box<dyn Read>> {
-        Ok(Box::new(File::open(self.root.join(path))?))
-    }
-
-    fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>> {
-        let root = path::absolute(&self.root)?;
+    /// Creates the staging file for `path`. `root` is the archive's absolute path.
+    fn stage_file(&self, root: &Path, path: &str) -> io::Result<StagedFile> {
         let staging_dir = root.join(STAGING_DIR);
-        // Only the first write may create the archive. `cleanup` has run if there was an earlier
-        // one.
-        if self.cleanup.is_completed() {
-            check_archive_exists(&root)?;
-        }
         // A trailing slash or dot follows a link, which is safe only for the root.
         let backup_dir = root.join(FULL_BACKUP_DIR.trim_end_matches('/'));
         let owner = ArchiveOwner::find(&[backup_dir, staging_dir.clone(), root.join(".")]);
@@ -96,7 +69,39 @@ impl ObjectStore for DirectoryStore {
         // Failure is harmless: on a file system without locks, `remove_abandoned` can't lock the
         // file either.
         let _ = file.as_file().try_lock();
-        Ok(Box::new(StagedFile { file, destination: root.join(path), owner }))
+        Ok(StagedFile { file, destination: root.join(path), owner })
+    }
+}
+
+impl ObjectStore for DirectoryStore {
+    fn list(&self, dir: &str) -> io::Result<Vec<ListedObject>> {
+        let entries = match fs::read_dir(self.root.join(dir)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut objects = Vec::new();
+        for entry in entries {
+            match describe_entry(dir, &entry?) {
+                // The file has just been deleted.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                object => objects.push(object?),
+            }
+        }
+        Ok(objects)
+    }
+
+    fn open(&self, path: &str) -> io::Result<Box<dyn Read>> {
+        Ok(Box::new(File::open(self.root.join(path))?))
+    }
+
+    fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>> {
+        let root = path::absolute(&self.root)?;
+        // Only the first write may create the archive. `cleanup` has run if there was an earlier
+        // one.
+        if self.cleanup.is_completed() {
+            check_archive_exists(&root)?;
+        }
+        Ok(Box::new(self.stage_file(&root, path)?))
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {
@@ -209,6 +214,28 @@ fn remove_abandoned(dir: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn archive_that_vanishes_during_a_write_is_not_recreated() {
+        for has_mount_point in [false, true] {
+            let parent = tempfile::tempdir().unwrap();
+            let root = parent.path().join("archive");
+            let store = DirectoryStore::new(root.clone());
+            let mut upload = store.stage_file(&root, "bases/first").unwrap();
+            fs::rename(&root, parent.path().join("away")).unwrap();
+            if has_mount_point {
+                fs::create_dir(&root).unwrap();
+            }
+
+            // As if the archive had vanished just after the initial check of `create`.
+            assert!(store.stage_file(&root, "bases/second").is_err());
+            // Likewise for `finish`, which first checks that its staging file exists.
+            upload.file = NamedTempFile::new_in(parent.path()).unwrap();
+            assert!(Box::new(upload).finish().is_err());
+            assert_eq!(root.exists(), has_mount_point);
+            assert_eq!(store.list("").unwrap(), []);
+        }
+    }
 
     #[test]
     fn upload_is_atomic_and_survives_cleanup_by_another_archiver() {
