@@ -13,3 +13,17 @@ fn only_an_empty_directory_is_handed_over() {
         assert_eq!(dir.path().metadata().unwrap().uid(), expected_uid);
     }
 }
+
+#[test]
+#[ignore = "needs root"]
+fn directory_that_is_not_handed_over_yet_does_not_hide_the_owner() {
+    let archive = tempfile::tempdir().unwrap();
+    fchown(File::open(&archive).unwrap(), Some(65534), Some(65534)).unwrap();
+    let dirs = [archive.path().join("bases"), archive.path().to_owned()];
+    std::fs::create_dir(&dirs[0]).unwrap();
+    assert_eq!(ArchiveOwner::find(&dirs).map(|owner| owner.uid), Some(65534));
+
+    // Root's own archive may be in another user's directory.
+    File::create(dirs[0].join("backup")).unwrap();
+    assert!(ArchiveOwner::find(&dirs).is_none());
+}
