@@ -301,3 +301,6 @@ fn replace_before_backup(
     }
     copier.target.delete(&[*damaged]).map(drop)
 }
+
+#[cfg(test)]
+mod tests;
