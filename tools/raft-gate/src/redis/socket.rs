@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
 
-use raft_client::tls::{TlsError, TlsSession};
+use raft_client::tls::{FIRST_BYTE, TlsError, TlsSession};
 use raft_model::Time;
 
 use crate::redis::resp::ByteQueue;
@@ -17,6 +17,8 @@ const TLS_REQUIRED_REPLY: &[u8] = b"-ERR this gate serves only clients that use 
 pub(crate) struct RedisSocket {
     stream: socket2::Socket,
     tls: Option<Box<TlsSession>>,
+    /// Whether the TLS session has started reading from the socket.
+    has_started_tls: bool,
     /// Whether there may be something to read.
     pub(crate) is_readable: bool,
     /// Whether the client has stopped sending. Data that it sent earlier must still be read.
@@ -35,6 +37,7 @@ impl RedisSocket {
         RedisSocket {
             stream,
             tls: tls.map(Box::new),
+            has_started_tls: false,
             is_readable: false,
             is_read_closed: false,
             is_write_closed: false,
@@ -157,6 +160,14 @@ impl Read for RedisSocket {
     /// socket is drained.
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let Some(session) = &mut self.tls else { return self.stream.read(buf) };
+        if self.is_read_closed && !self.has_started_tls {
+            // After an overload, the accept queue is full of clients that have given up. Signing a
+            // response for each would delay the others until they give up too.
+            let is_plaintext = self.stream.read(buf)? > 0 && buf[0] != FIRST_BYTE;
+            let error = if is_plaintext { TlsError::NoTls } else { TlsError::Closed };
+            return Err(io::Error::other(error));
+        }
+        self.has_started_tls = true;
         let mut total_read = 0;
         while total_read < buf.len() {
             match session.read(&mut self.stream, &mut buf[total_read..]) {

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 
 use raft_client::tls::{FIRST_BYTE, ServerCertificate, TlsError};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufWriter, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
@@ -83,6 +83,10 @@ impl EtcdSocket {
             (None, true) => return mismatch("a client uses TLS, and the gate has no certificate"),
             (Some(_), false) => return mismatch("a client doesn't use TLS"),
             (Some(certificate), true) => {
+                // Signing a response for a client that has given up would only delay the others.
+                if stream.ready(Interest::READABLE).await?.is_read_closed() {
+                    return Err(AcceptError::Disconnected);
+                }
                 let stream = TlsAcceptor::from(certificate.http_config()).accept(stream).await?;
                 let (_, session) = stream.get_ref();
                 let user_name = certificate.client_name(session);
