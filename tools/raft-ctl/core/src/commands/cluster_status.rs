@@ -151,12 +151,13 @@ impl ClusterStatus {
     /// Like `query`, but also queries the other members if `--node` is given. A verdict on the
     /// whole cluster needs them all.
     pub fn query_all(context: &Context) -> ClusterStatus {
+        ClusterStatus::query_all_with_timeout(context, context.timeout_or(DEFAULT_STATUS_TIMEOUT))
+    }
+
+    /// Like `query_all`, with an explicit timeout for each status request.
+    pub fn query_all_with_timeout(context: &Context, timeout: Duration) -> ClusterStatus {
         let discovers_members = true;
-        ClusterStatus::query_nodes(
-            context,
-            context.timeout_or(DEFAULT_STATUS_TIMEOUT),
-            discovers_members,
-        )
+        ClusterStatus::query_nodes(context, timeout, discovers_members)
     }
 
     /// Like `query_all`, but fails if no node responds. Gives the nodes a moment to show that they

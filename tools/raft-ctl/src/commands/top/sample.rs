@@ -50,21 +50,35 @@ impl LoadReport {
 
 impl ClusterSample {
     pub(crate) fn collect(context: &Context) -> ClusterSample {
-        let ClusterSample { status_requested_at, load_requested_at, status, .. } =
-            ClusterSample::collect_status_only(context);
-        let responses =
-            status.request_each(context, |client| client.admin_request(&AdminRequest::Clients));
+        let mut sample = ClusterSample::collect_status(context, ClusterStatus::query_with_timeout);
+        sample.request_load(context);
+        sample
+    }
+
+    /// Adds the counters of the nodes that are up.
+    pub(crate) fn request_load(&mut self, context: &Context) {
+        let responses = self
+            .status
+            .request_each(context, |client| client.admin_request(&AdminRequest::Clients));
         let parse =
             |response: Result<_, ClientError>| response.map(|text: Bytes| LoadReport::parse(&text));
-        let reports = responses.into_iter().map(|response| response.map(parse)).collect();
-        ClusterSample { status_requested_at, load_requested_at, status, reports }
+        self.reports = responses.into_iter().map(|response| response.map(parse)).collect();
+    }
+
+    /// With `--node`, removes the other nodes. Must precede [`ClusterSample::request_load`].
+    pub(crate) fn retain_selected_node(&mut self) {
+        let Some(selected) = self.status.selected else { return };
+        self.status.nodes.retain(|node| node.id() == Some(selected));
+        self.reports.truncate(self.status.nodes.len());
     }
 
     /// Requests only the status, which needs no permission.
-    pub(crate) fn collect_status_only(context: &Context) -> ClusterSample {
+    pub(crate) fn collect_status(
+        context: &Context,
+        query: fn(&Context, Duration) -> ClusterStatus,
+    ) -> ClusterSample {
         let status_requested_at = Instant::now();
-        let status =
-            ClusterStatus::query_with_timeout(context, context.timeout_or(DEFAULT_TIMEOUT));
+        let status = query(context, context.timeout_or(DEFAULT_TIMEOUT));
         let reports = status.nodes.iter().map(|_| None).collect();
         ClusterSample { status_requested_at, load_requested_at: Instant::now(), status, reports }
     }

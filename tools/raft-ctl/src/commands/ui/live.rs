@@ -21,7 +21,7 @@ use tokio::sync::watch::Sender;
 
 use crate::commands::events::{self, ClusterEvents, EventFeed, NarrativeStep};
 use crate::commands::explain::{self, Outage};
-use crate::commands::health;
+use crate::commands::health::{self, HealthIssue};
 use crate::commands::status;
 use crate::commands::top::sample::{ClusterLoad, ClusterSample, NodeLoad};
 
@@ -141,12 +141,33 @@ struct PermissionDenial {
     reason: String,
 }
 
+/// The parts of a report that depend on all members, even with `--node`.
+struct ClusterSummary {
+    status: Value,
+    health_issues: Vec<HealthIssue>,
+    voters: usize,
+    voters_up: usize,
+}
+
+impl ClusterSummary {
+    fn new(cluster: &ClusterStatus, context: &Context) -> ClusterSummary {
+        let health_issues = health::all_issues(cluster, context);
+        let status = json!(status::status_json(cluster, health_issues.is_empty()));
+        let (voters, voters_up) = cluster.voters();
+        ClusterSummary { status, health_issues, voters: voters.len(), voters_up: voters_up.len() }
+    }
+}
+
 impl ClusterMonitor<'_> {
     fn publish_report(&mut self, publisher: &Sender<LiveState>) {
-        let sample = self.take_sample();
+        let mut sample =
+            ClusterSample::collect_status(self.context, ClusterStatus::query_all_with_timeout);
+        let summary = ClusterSummary::new(&sample.status, self.context);
+        sample.retain_selected_node();
+        self.request_load(&mut sample);
         let new_timeline = self.update_timeline(&sample.status);
         let load = ClusterLoad::between(self.previous_sample.as_ref(), &sample);
-        let report = self.build_report(&sample.status, &load);
+        let report = self.build_report(&summary, &sample.status, &load);
         publisher.send_modify(|live| {
             live.has_quorum = sample.status.has_quorum();
             live.push_report(report, PlotPoint::from_load(&load), new_timeline);
@@ -154,19 +175,17 @@ impl ClusterMonitor<'_> {
         self.previous_sample = Some(sample);
     }
 
-    fn take_sample(&mut self) -> ClusterSample {
+    fn request_load(&mut self, sample: &mut ClusterSample) {
         if self.denial.as_ref().is_some_and(|denial| denial.denied_at.elapsed() > DENIAL_BACKOFF) {
             self.denial = None;
         }
-        let sample = match self.denial {
-            Some(_) => ClusterSample::collect_status_only(self.context),
-            None => ClusterSample::collect(self.context),
-        };
+        if self.denial.is_none() {
+            sample.request_load(self.context);
+        }
         if let Some(error) = sample.errors().find(|error| error.is_permission_denied()) {
             self.denial =
                 Some(PermissionDenial { denied_at: Instant::now(), reason: short_reason(error) });
         }
-        sample
     }
 
     /// Returns `None` if the current timeline should be kept.
@@ -190,13 +209,12 @@ impl ClusterMonitor<'_> {
         }
     }
 
-    fn build_report(&self, cluster: &ClusterStatus, load: &ClusterLoad<'_>) -> Value {
-        // With `--node`, the sample has only that node.
-        let all_members =
-            self.context.fixed_endpoints.then(|| ClusterStatus::query_all(self.context));
-        let all_members = all_members.as_ref().unwrap_or(cluster);
-        let health_issues = health::all_issues(all_members, self.context);
-        let is_healthy = health_issues.is_empty();
+    fn build_report(
+        &self,
+        summary: &ClusterSummary,
+        cluster: &ClusterStatus,
+        load: &ClusterLoad<'_>,
+    ) -> Value {
         let contacts = cluster.live_statuses().map(|status| {
             json!({
                 "id": status.node.id.number(),
@@ -205,12 +223,11 @@ impl ClusterMonitor<'_> {
                 "role_seconds": Seconds(status.role_for),
             })
         });
-        let (voters, voters_up) = all_members.voters();
         json!({
-            "status": status::status_json(cluster, is_healthy),
-            "reasons": health_issues,
-            "voters": voters.len(),
-            "voters_up": voters_up.len(),
+            "status": summary.status,
+            "reasons": summary.health_issues,
+            "voters": summary.voters,
+            "voters_up": summary.voters_up,
             "contacts": contacts.collect::<Vec<_>>(),
             "load": load.nodes,
             "archive_age_seconds": backup::archive_age(cluster, self.context).map(Seconds),
