@@ -32,6 +32,7 @@ pub(super) struct DirectoryStore {
 
 struct StagedFile {
     file: NamedTempFile,
+    root: PathBuf,
     destination: PathBuf,
     owner: Option<ArchiveOwner>,
 }
@@ -47,7 +48,8 @@ impl DirectoryStore {
         // A trailing slash or dot follows a link, which is safe only for the root.
         let backup_dir = root.join(FULL_BACKUP_DIR.trim_end_matches('/'));
         let owner = ArchiveOwner::find(&[backup_dir, staging_dir.clone(), root.join(".")]);
-        let staging = open_or_create_dir(&staging_dir, owner)?;
+        let required_archive = self.cleanup.is_completed().then_some(root);
+        let staging = open_or_create_dir(&staging_dir, owner, required_archive)?;
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         self.cleanup.call_once(|| remove_abandoned(&staging_dir));
         let file = tempfile::Builder::new()
@@ -69,7 +71,7 @@ impl DirectoryStore {
         // Failure is harmless: on a file system without locks, `remove_abandoned` can't lock the
         // file either.
         let _ = file.as_file().try_lock();
-        Ok(StagedFile { file, destination: root.join(path), owner })
+        Ok(StagedFile { file, root: root.to_owned(), destination: root.join(path), owner })
     }
 }
 
@@ -133,7 +135,11 @@ impl Upload for StagedFile {
         sync_all(self.file.as_file())?;
         // If the archive has vanished in the meantime, don't recreate its directories.
         let bytes = self.file.path().metadata()?.len();
-        let dir = open_or_create_dir(parent_dir(&self.destination), self.owner)?;
+        let dir = open_or_create_dir(
+            parent_dir(&self.destination),
+            self.owner,
+            Some(self.root.as_path()),
+        )?;
         renameat(CWD, self.file.path(), &dir, file_name(&self.destination))?;
         self.file.keep()?;
         sync_all(&dir)?;
@@ -171,12 +177,21 @@ fn file_name(path: &Path) -> &OsStr {
 }
 
 /// Opens a directory in which `owner` may write. If it is missing, durably creates it and its
-/// ancestors. The path must be absolute.
-fn open_or_create_dir(path: &Path, owner: Option<ArchiveOwner>) -> io::Result<File> {
+/// ancestors. The path must be absolute. Creates nothing if `required_archive` has vanished.
+fn open_or_create_dir(
+    path: &Path,
+    owner: Option<ArchiveOwner>,
+    required_archive: Option<&Path>,
+) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     let dir = match openat(CWD, path, flags, Mode::empty()) {
         Err(Errno::NOENT) => {
-            let (parent, name) = (open_or_create_dir(parent_dir(path), owner)?, file_name(path));
+            let parent = open_or_create_dir(parent_dir(path), owner, required_archive)?;
+            // Check after opening `parent`: if the archive vanishes later, `parent` goes with it.
+            if let Some(root) = required_archive {
+                check_archive_exists(root)?;
+            }
+            let name = file_name(path);
             let is_new = match mkdirat(&parent, name, Mode::from_raw_mode(DIR_MODE)) {
                 // Another thread has created it first.
                 Err(Errno::EXIST) => false,
