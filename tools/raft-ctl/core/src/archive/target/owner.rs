@@ -24,12 +24,17 @@ pub(super) struct ArchiveOwner {
 
 impl ArchiveOwner {
     /// Returns the owner of the first of `dirs` that is a directory and not a link, if this process
-    /// runs as root and that owner is another user.
+    /// runs as root and that owner is another user. Skips an empty directory of root, which another
+    /// thread or process may be about to hand over.
     pub(super) fn find(dirs: &[PathBuf]) -> Option<ArchiveOwner> {
         if !geteuid().is_root() {
             return None;
         }
-        let mut existing = dirs.iter().filter_map(|dir| dir.symlink_metadata().ok());
+        let mut existing = dirs.iter().filter_map(|dir| {
+            // Read the owner last, since a directory is handed over before it gets any file.
+            let is_empty = dir.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+            dir.symlink_metadata().ok().filter(|metadata| metadata.uid() != 0 || !is_empty)
+        });
         let dir = existing.find(Metadata::is_dir).filter(|dir| dir.uid() != 0)?;
         Some(ArchiveOwner { uid: dir.uid(), gid: dir.gid(), dir_mode: dir.mode() & DIR_MODE_MASK })
     }
