@@ -54,16 +54,12 @@ pub(super) fn run(archiver: &Archiver) -> Result<Duration, ArchiveError> {
     match listing.audit.full_backup.filter(|_| has_lost_files) {
         None => finish_audit(archiver, &target, &listing),
         Some(backup) => {
-            record_audit(
-                archiver,
-                &target,
-                AuditResult { status: AuditStatus::Repairing, ..listing.audit },
-            );
-            let repair_result = repair_holes(archiver, &target, &backup, &last_file, &listing);
-            if let Err(error) = repair_result.and_then(|()| refresh(archiver)) {
-                record_audit(archiver, &target, listing.audit);
-                return Err(error);
-            }
+            archiver.update_state(&target, |state| state.is_repairing = true);
+            record_audit(archiver, &target, listing.audit);
+            let result = repair_holes(archiver, &target, &backup, &last_file, &listing)
+                .and_then(|()| refresh(archiver));
+            archiver.lock_state().is_repairing = false;
+            result?;
         }
     }
     let interval = MAX_AUDIT_INTERVAL.min(ROUNDS_PER_AUDIT * archiver.config.shipping_interval);
@@ -150,7 +146,7 @@ fn list_with_retry(
         archiver.lock_state().needs_tail_refresh = true;
         return Err(ArchiveError::Transient("another archiver has started a new timeline"));
     }
-    let previous = archiver.state().audit;
+    let ArchiverState { audit: previous, is_repairing, .. } = archiver.state();
     let last_time = last_file.timestamp.wall;
     let earliest = previous.and_then(|audit| audit.earliest_log_time);
     let since = Some(earliest.map_or(last_time, |earliest| earliest.min(last_time)));
@@ -158,7 +154,8 @@ fn list_with_retry(
     // A listing may miss files that are being merged, or that expire after another archiver's full
     // backup. If a clock was set back, they may be in any hour.
     if listing.audit.status != AuditStatus::Complete {
-        let was_broken = previous.is_some_and(|audit| audit.status == AuditStatus::NeedsFullBackup);
+        let was_broken = !is_repairing
+            && previous.is_some_and(|audit| audit.status == AuditStatus::NeedsFullBackup);
         listing = list_once(archiver, target, last_file, since.filter(|_| was_broken))?;
     }
     for (name, damage) in &listing.damaged {

@@ -13,7 +13,7 @@ use raft_wire::RetainedSnapshot;
 
 use super::environment::ArchiverEvent;
 use super::source::{LogSource, ROLLED_BACK};
-use super::state::{ArchiverState, AuditStatus};
+use super::state::ArchiverState;
 use super::{Archiver, SHORT_BACKOFF, audit, dating, with_retries};
 use crate::file_name::FileTag;
 use crate::{ArchiveError, FileKind, FileName};
@@ -95,7 +95,7 @@ impl FullBackupScheduler {
             return false;
         };
         let Some(backup) = state.usable_backup() else {
-            return audit.status != AuditStatus::Repairing;
+            return !state.is_repairing;
         };
         let age = now.log_time_since(backup.timestamp);
         let max_log_bytes =

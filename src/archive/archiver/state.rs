@@ -21,6 +21,9 @@ pub(super) struct ArchiverState {
     /// unverified entry precedes it.
     pub(super) min_backup_index: Index,
     pub(super) audit: Option<AuditResult>,
+    /// Whether the audit task is fetching missing entries again. This isn't part of `audit`, which
+    /// the full backup task replaces too.
+    pub(super) is_repairing: bool,
     /// Whether a missing full backup means data loss, as opposed to a new archive.
     pub(super) had_full_backup: bool,
     /// Whether another process may have changed the end of the archive.
@@ -70,8 +73,7 @@ pub(super) struct AuditResult {
 pub(super) enum AuditStatus {
     /// All entries follow the full backup, and none was skipped or lost.
     Complete,
-    /// Missing entries are being fetched again.
-    Repairing,
+    /// A new full backup is needed, unless a repair succeeds.
     NeedsFullBackup,
 }
 
