@@ -91,6 +91,12 @@ impl ClockStep {
         steps
     }
 
+    /// Whether this is a step forward that may directly follow the entry at `index`.
+    pub fn is_forward_after(&self, index: Index) -> bool {
+        self.backward().is_zero()
+            && (self.before.last.index..self.after.last.index).contains(&index)
+    }
+
     /// The latest time that the clock may have shown before the step.
     pub(super) fn latest_before(&self) -> WallTime {
         if self.may_be_outage { self.earliest_after() } else { *self.repeated_times().end() }

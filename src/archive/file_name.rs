@@ -238,7 +238,7 @@ impl FileName {
         (self.last.index, self.timestamp.log_ms)
     }
 
-    pub(super) fn is_step_marker(&self) -> bool {
+    pub fn is_step_marker(&self) -> bool {
         self.kind == FileKind::Gap && self.after == self.last.index
     }
 

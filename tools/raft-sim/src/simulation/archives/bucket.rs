@@ -150,6 +150,9 @@ impl Upload for PendingUpload<'_> {
         let is_full_backup = path.contains(FULL_BACKUP_DIR) && !content.is_empty();
         let log_file = path.find("log/").and_then(|start| FileName::parse(&path[start..]));
         let is_merged = log_file.is_some_and(|name| name.tag.is_merged());
+        if let Some(name) = &log_file {
+            process.record_undecidable_step(name);
+        }
         let result = process.access_bucket(
             if is_full_backup { BucketOp::WriteFullBackup } else { BucketOp::WriteLog },
             |bucket| {

@@ -129,11 +129,11 @@ impl RestoreChecker {
 /// no archiver could rule a step out.
 fn check_rejection(process: &SimProcess, error: &ArchiveError) -> Result<(), String> {
     let mut sim = process.sim();
-    if matches!(error, ArchiveError::AmbiguousTime { .. }) {
+    if let ArchiveError::AmbiguousTime { step, .. } = error {
         // A new archiver has only its wall clock to tell an outage from a leader whose clock is
         // ahead. If that clock is behind, the two look the same, and rejecting is the safe choice.
         let is_undecidable =
-            sim.has_resumed_with_slow_clock && error.to_string().contains("jumped forward");
+            sim.undecidable_steps.iter().any(|index| step.is_forward_after(*index));
         if sim.cluster.clock_step_count == 0 && sim.bucket.last_loss_at.is_none() && !is_undecidable
         {
             return Err(format!("the leader's clock is right, but {error}"));

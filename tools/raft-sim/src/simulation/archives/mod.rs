@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use raft_archive::archiver::ArchiverConfig;
 use raft_archive::{ArchiveError, KeySetId};
-use raft_model::Time;
+use raft_model::{Index, Time};
 
 use self::bucket::Bucket;
 use self::checks::RestoreChecker;
@@ -44,8 +44,8 @@ struct ArchiveSimulation {
     last_rollback_at: Option<Time>,
     /// How far the archivers' wall clock is ahead.
     archiver_skew_ms: i64,
-    /// Whether an archiver has resumed an existing archive while its wall clock was behind.
-    has_resumed_with_slow_clock: bool,
+    /// The entries after which an archiver that resumed with a slow clock has marked a clock step.
+    undecidable_steps: Vec<Index>,
     bucket: Bucket,
     retention_period: Duration,
     violation: Option<Violation>,
@@ -169,7 +169,7 @@ impl ArchiveSimulation {
             cluster,
             last_rollback_at: None,
             archiver_skew_ms: 0,
-            has_resumed_with_slow_clock: false,
+            undecidable_steps: Vec::new(),
             bucket: Bucket::default(),
             retention_period,
             violation: None,

@@ -30,6 +30,8 @@ pub(super) struct SimProcess {
     sim: Arc<Mutex<ArchiveSimulation>>,
     pub(super) scheduler: Scheduler,
     is_killed: Arc<AtomicBool>,
+    /// Whether this archiver has resumed an existing archive while its wall clock was behind.
+    has_resumed_with_slow_clock: Arc<AtomicBool>,
     /// Whether the process accesses the bucket directly, without latency or injected errors.
     pub(super) bypasses_faults: bool,
 }
@@ -49,13 +51,18 @@ impl SimProcess {
             sim: Arc::new(Mutex::new(sim)),
             scheduler,
             is_killed: Arc::default(),
+            has_resumed_with_slow_clock: Arc::default(),
             bypasses_faults: true,
         }
     }
 
     pub(super) fn spawn(&self, run: impl FnOnce(SimProcess) + Send + 'static) -> SimProcess {
-        let process =
-            SimProcess { is_killed: Arc::default(), bypasses_faults: false, ..self.clone() };
+        let process = SimProcess {
+            is_killed: Arc::default(),
+            has_resumed_with_slow_clock: Arc::default(),
+            bypasses_faults: false,
+            ..self.clone()
+        };
         let child = process.clone();
         self.scheduler.spawn(move || run(child));
         process
@@ -76,6 +83,13 @@ impl SimProcess {
     fn on_archiver_exit(&self, error: &ArchiveError) {
         if !self.is_killed.load(Ordering::Relaxed) {
             self.sim().report_violation(format!("the archiver has exited: {error}"));
+        }
+    }
+
+    /// Records the clock step that `name` marks, if this archiver may have mistaken an outage for it.
+    pub(super) fn record_undecidable_step(&self, name: &FileName) {
+        if name.is_step_marker() && self.has_resumed_with_slow_clock.load(Ordering::Relaxed) {
+            self.sim().undecidable_steps.push(name.last.index);
         }
     }
 
@@ -167,7 +181,7 @@ impl ArchiverIo for SimProcess {
                 )),
             ArchiverEvent::RolledBack { .. } => sim.mark("begins another timeline"),
             ArchiverEvent::Started { after: Some(_) } if sim.archiver_skew_ms < 0 => {
-                sim.has_resumed_with_slow_clock = true;
+                self.has_resumed_with_slow_clock.store(true, Ordering::Relaxed);
             }
             ArchiverEvent::Started { .. }
             | ArchiverEvent::FullBackupStored { .. }
