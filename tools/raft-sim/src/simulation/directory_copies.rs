@@ -11,7 +11,7 @@
 //! its peers are allowed to reject it. A *witness* is a process that can prove another node's data
 //! loss.
 
-use raft_model::Configuration;
+use raft_model::{Configuration, Incarnation};
 use raft_wire::PeerInfo;
 
 use super::accidents::Accident;
@@ -153,11 +153,7 @@ impl Simulation {
     /// Returns the host id and generation of each running process that can prove that this host's
     /// node has lost state.
     fn find_loss_witnesses(&self, host_id: usize) -> Vec<(usize, u64)> {
-        // With address or membership changes, a hello (handshake message) may be meant for another
-        // node, or for an earlier directory of this one.
-        let has_stable_peers =
-            !self.scenario.has_fault(Fault::Moves) && !self.scenario.has_fault(Fault::Changes);
-        let raft = self.hosts[host_id].raft().filter(|_| has_stable_peers);
+        let raft = self.hosts[host_id].raft();
         let Some((raft, member)) = raft.zip(self.ledgers.member(host_id)) else {
             return Vec::new();
         };
@@ -176,12 +172,23 @@ impl Simulation {
 
     /// Whether the hello of the process on `witness` has just proved a data loss to this host's
     /// node, which hasn't counted towards a quorum yet.
-    fn was_notified_of_loss(&self, host_id: usize, witness: usize) -> bool {
+    fn was_notified_of_loss(
+        &self,
+        host_id: usize,
+        witness: usize,
+        progress_of: Option<Incarnation>,
+    ) -> bool {
         let (host, witness_host) = (&self.hosts[host_id], &self.hosts[witness]);
         let Some((raft, member)) = host.raft().zip(self.ledgers.member(host_id)) else {
             return false;
         };
-        host.process.loss_witnesses.contains(&(witness, witness_host.generation))
+        // With address or membership changes, a hello (handshake message) may be meant for another
+        // node, or for an earlier directory of this one.
+        let has_stable_peers =
+            !self.scenario.has_fault(Fault::Moves) && !self.scenario.has_fault(Fault::Changes);
+        let is_recipient = has_stable_peers || progress_of == Some(member.incarnation);
+        is_recipient
+            && host.process.loss_witnesses.contains(&(witness, witness_host.generation))
             && !host.process.view.has_counted_in_quorum
             && witness_host.process.admission.proves_loss(
                 member,
@@ -203,9 +210,9 @@ impl Simulation {
         let mut last_hello = None;
         for event in events {
             match event {
-                ObservedEvent::HelloReceived { host_id: peer_host, peer } => {
+                ObservedEvent::HelloReceived { host_id: peer_host, peer, progress_of } => {
                     last_hello = Some((*peer_host, peer));
-                    let was_notified = self.was_notified_of_loss(host_id, *peer_host)
+                    let was_notified = self.was_notified_of_loss(host_id, *peer_host, *progress_of)
                         && !events.contains(&ObservedEvent::ReadFailed);
                     if was_notified && !self.hosts[host_id].directory.was_in_doubt {
                         return Err(

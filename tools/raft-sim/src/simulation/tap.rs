@@ -21,8 +21,9 @@ const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;
 /// An event observed on a node's connections or in its log output.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ObservedEvent {
-    /// The node received a handshake from the process on this host.
-    HelloReceived { host_id: usize, peer: Box<PeerInfo> },
+    /// The node received a handshake from the process on this host. `progress_of` is the
+    /// incarnation whose acknowledged entries the handshake reports, if any.
+    HelloReceived { host_id: usize, peer: Box<PeerInfo>, progress_of: Option<Incarnation> },
     /// The node admitted the sender of the last handshake.
     PeerAdmitted,
     /// The node sent a message in this term to the node with the zero-based index `to`.
@@ -207,7 +208,16 @@ impl WireTap {
             reader.read_hello_reply().ok().flatten().map(|reply| reply.party)
         };
         if let Some(peer) = peer {
-            recorder::record_event(ObservedEvent::HelloReceived { host_id, peer: Box::new(peer) });
+            let progress_of = reader
+                .identity()
+                .known_progress
+                .filter(|(_, known)| known.matched > Index::ZERO)
+                .map(|(incarnation, _)| incarnation);
+            recorder::record_event(ObservedEvent::HelloReceived {
+                host_id,
+                peer: Box::new(peer),
+                progress_of,
+            });
         }
     }
 
