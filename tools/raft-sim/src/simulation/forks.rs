@@ -37,6 +37,8 @@ pub(super) struct ForkChecker {
     /// Whether a process has counted towards quorums while unaware that it lacks state that its
     /// member had acknowledged.
     pub(super) has_undetected_copy_voted: bool,
+    /// Whether an intruder (a clone that the usual checks skip) may take the place of its original.
+    pub(super) may_admit_intruders: bool,
     /// Whether the log has ever forked in this run, so that the coverage marker is counted once. In
     /// contrast, `Simulation::is_forked` disables the other checks.
     has_forked: bool,
@@ -203,11 +205,14 @@ impl Simulation {
     }
 
     fn track_peer_hosts(&mut self, host_id: usize, events: &[ObservedEvent]) {
-        let mut last_sender = None;
+        let mut last_sender: Option<(NodeId, usize)> = None;
         for event in events {
             if let ObservedEvent::HelloReceived { host_id: sender, .. } = event {
                 last_sender = Some((self.hosts[*sender].node_id, *sender));
             } else if *event == ObservedEvent::PeerAdmitted {
+                // The checks that assume a single log don't track an intruder's votes and entries.
+                self.is_forked |= self.forks.may_admit_intruders
+                    && last_sender.is_some_and(|(_, sender)| self.hosts[sender].is_intruder);
                 self.hosts[host_id].process.view.peer_hosts.extend(last_sender.take());
             }
         }

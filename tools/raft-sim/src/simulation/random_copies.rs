@@ -29,6 +29,7 @@ impl Simulation {
         if self.faults.rng.permille(200) {
             return self.run_restore_rehearsal();
         }
+        self.forks.may_admit_intruders = true;
         for _ in 0..ROUND_COUNT {
             (0..self.node_count()).for_each(|host_id| self.take_image(host_id));
             let mut affected_directories = 0;
@@ -37,10 +38,7 @@ impl Simulation {
                 // Writes are guaranteed to survive only one lost or copied directory at a time.
                 // After a second one, the checks must tolerate a fork.
                 self.forks.has_undetected_copy_voted |= affected_directories > 1;
-                // The checks that assume a single log don't track these clones, which may become
-                // members.
-                self.is_forked |=
-                    affected_directories > 1 || self.hosts.iter().any(|host| host.is_intruder);
+                self.is_forked |= affected_directories > 1;
                 let delay = self.faults.rng.log_uniform(SECOND / 50, 4 * SECOND);
                 self.run_for(delay);
             }
