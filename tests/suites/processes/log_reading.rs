@@ -52,6 +52,13 @@ fn list_entries(cluster: &Cluster, line: &str) -> Vec<String> {
     })
 }
 
+/// Whether `log tail -f` has printed entry `index` as committed, or has reported its commit since.
+fn shows_commit(output: &str, index: u64) -> bool {
+    let prefix = format!("{index} ");
+    output.lines().any(|line| line.starts_with(&prefix) && !line.contains("UNCOMMITTED?"))
+        || output.contains(&format!("# entry {index}: now committed"))
+}
+
 /// Writes and takes snapshots until the node has removed all segments that it has now.
 fn compact_log(cluster: &Cluster) {
     let newest = data_files(cluster, 1, "log", "seg").pop().expect("there should be a segment");
@@ -161,6 +168,7 @@ fn log_readers_survive_compaction_and_restart() {
     let last_index = put(&cluster, "mark before");
     let mut tail = cluster.start_ctl("-n 1 log tail -f --key mark");
     tail.wait_for_output("before");
+    wait_until("the commit of `before`", || shows_commit(&tail.output(), last_index));
 
     // The dump blocks once the pipe is full, as it would under a pager.
     let mut dump = cluster.ctl_command(&format!("-n 1 log dump --json --to {last_index}"));
@@ -172,13 +180,15 @@ fn log_readers_survive_compaction_and_restart() {
     assert!(std::iter::from_fn(next_index).eq(2..=last_index));
     assert!(dump.wait().expect("failed to wait for the process").success());
 
-    put(&cluster, "mark between");
+    let index = put(&cluster, "mark between");
     tail.wait_for_output("between");
+    wait_until("the commit of `between`", || shows_commit(&tail.output(), index));
     cluster.node(1).kill();
     cluster.start_node(1);
-    put(&cluster, "mark after");
+    let index = put(&cluster, "mark after");
     tail.wait_for_output("after");
-    // The node may be killed before it has recorded the commit of an entry.
+    wait_until("the commit of `after`", || shows_commit(&tail.output(), index));
+    // A slow node may record a commit only after the entry was printed.
     assert_eq!(
         parse_listing(&tail.output().replace("UNCOMMITTED? ", ""), 6),
         ["\"before\"", "\"between\"", "\"after\""]
