@@ -1,5 +1,8 @@
 //! Tests of handing directories over to the archive's owner.
 
+use raft_archive::ObjectStore;
+
+use super::super::directory::DirectoryStore;
 use super::*;
 
 #[test]
@@ -26,4 +29,19 @@ fn directory_that_is_not_handed_over_yet_does_not_hide_the_owner() {
     // Root's own archive may be in another user's directory.
     File::create(dirs[0].join("backup")).unwrap();
     assert!(ArchiveOwner::find(&dirs).is_none());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn write_completes_an_interrupted_handover_but_follows_no_link() {
+    let [archive, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    fchown(File::open(&archive).unwrap(), Some(65534), Some(65534)).unwrap();
+    std::fs::create_dir(archive.path().join("bases")).unwrap();
+    std::os::unix::fs::symlink(&outside, archive.path().join("link")).unwrap();
+    let store = DirectoryStore::new(archive.path().to_owned());
+
+    store.create("bases/file").unwrap().finish().unwrap();
+    assert_eq!(archive.path().join("bases").metadata().unwrap().uid(), 65534);
+    store.create("link/file").unwrap().finish().unwrap_err();
+    assert_eq!(outside.path().metadata().unwrap().uid(), 0);
 }
