@@ -206,7 +206,12 @@ fn open_or_create_dir(
         }
         result => File::from(result?),
     };
-    if let Some(owner) = owner {
+    if let Some(owner) = owner
+        && owner.check_may_write(&dir, path).is_err()
+    {
+        if let Some(parent) = path.parent() {
+            owner.complete_handover(parent, file_name(path))?;
+        }
         owner.check_may_write(&dir, path)?;
     }
     Ok(dir)

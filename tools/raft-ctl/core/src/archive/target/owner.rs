@@ -4,12 +4,13 @@
 //! The owner can redirect any path in the archive with a link. So root creates files only relative to
 //! an open directory in which the owner could create them too.
 
+use std::ffi::OsStr;
 use std::fs::{File, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::Dir;
+use rustix::fs::{CWD, Dir, Mode, OFlags, openat};
 use rustix::process::geteuid;
 
 /// The permission bits of a directory, with set-group-ID.
@@ -67,6 +68,19 @@ impl ArchiveOwner {
             }
         }
         self.adopt_file(dir, DIR_MODE_MASK);
+        Ok(())
+    }
+
+    /// Hands over the directory `name` in `parent`, if root has created it but not handed it over
+    /// yet, for example because the process was killed.
+    pub(super) fn complete_handover(self, parent: &Path, name: &OsStr) -> io::Result<()> {
+        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let parent = File::from(openat(CWD, parent, flags, Mode::empty())?);
+        if parent.metadata()?.uid() == self.uid
+            && let Ok(dir) = openat(&parent, name, flags | OFlags::NOFOLLOW, Mode::empty())
+        {
+            self.adopt_dir(&File::from(dir))?;
+        }
         Ok(())
     }
 
