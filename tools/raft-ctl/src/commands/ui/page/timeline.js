@@ -89,7 +89,8 @@ function leaderships({ status, contacts }, outages, end) {
     const { previous_leader: leader, previous_term: term, from_ms: until } = oldest;
     return [...all, { leader, term, from: -Infinity, until }];
   }
-  const seconds = contacts.find((contact) => contact.id === status.leader)?.role_seconds ?? 0;
+  const seconds = contacts.find((contact) => contact.id === status.leader)?.role_seconds;
+  if (seconds === undefined) return [];
   return [{ leader: status.leader, term: status.term, from: end - seconds * 1000, until: end }];
 }
 
