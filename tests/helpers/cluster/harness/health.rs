@@ -23,7 +23,7 @@ pub const REJOINING: &[&str] = &["data_lost", "rejected", "not_formed"];
 /// The reasons that a single slow sync causes while it is pending.
 const DISK_STALL: &[&str] = &["disk_still", "disk_bad", "commit_stalled"];
 
-/// Asserts that the cluster is healthy now.
+/// Asserts that the cluster is healthy now, apart from the effects of a slow disk.
 #[track_caller]
 pub fn assert_healthy(cluster: &Cluster) {
     wait_for_recovery(cluster, &[]);
