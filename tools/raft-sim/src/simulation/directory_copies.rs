@@ -210,8 +210,13 @@ impl Simulation {
         let mut last_hello = None;
         for event in events {
             match event {
-                ObservedEvent::HelloReceived { host_id: peer_host, peer, progress_of } => {
-                    last_hello = Some((*peer_host, peer));
+                ObservedEvent::HelloReceived {
+                    host_id: peer_host,
+                    peer,
+                    progress_of,
+                    is_in_doubt,
+                } => {
+                    last_hello = Some((*peer_host, peer, *is_in_doubt));
                     let was_notified = self.was_notified_of_loss(host_id, *peer_host, *progress_of)
                         && !events.contains(&ObservedEvent::ReadFailed);
                     if was_notified && !self.hosts[host_id].directory.was_in_doubt {
@@ -228,8 +233,8 @@ impl Simulation {
                 }
                 ObservedEvent::PeerAdmitted => {
                     // A node evaluates a handshake as soon as it reads it.
-                    if let Some((peer_host, peer)) = last_hello.take() {
-                        self.check_admission(host_id, peer_host, peer)?;
+                    if let Some((peer_host, peer, is_in_doubt)) = last_hello.take() {
+                        self.check_admission(host_id, peer_host, peer, is_in_doubt)?;
                     }
                 }
                 _ => {}
@@ -269,8 +274,14 @@ impl Simulation {
         host_id: usize,
         peer_host: usize,
         peer: &PeerInfo,
+        declares_doubt: bool,
     ) -> Result<(), CheckError> {
-        if let Some(member) = peer.member.filter(|_| self.hosts[peer_host].directory.was_in_doubt) {
+        let was_in_doubt = self.hosts[peer_host].directory.was_in_doubt;
+        // The sender's directory may have been replaced while its hello was waiting to be read.
+        if declares_doubt && !was_in_doubt {
+            recorder::mark_regression("admits a node in doubt whose directory is gone");
+        }
+        if let Some(member) = peer.member.filter(|_| declares_doubt || was_in_doubt) {
             self.hosts[host_id].process.admission.remove_match(member);
         }
         // A joining node gets only the bootstrap entry from a member, and connects again for more.

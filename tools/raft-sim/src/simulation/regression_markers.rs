@@ -29,6 +29,7 @@ pub(super) const MARKERS: &[&str] = &[
     "receives chunks beyond its limit for entries",
     "has a disk error before it is a member",
     "ends for good while members change",
+    "admits a node in doubt whose directory is gone",
 ];
 
 impl Simulation {

@@ -22,8 +22,14 @@ const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ObservedEvent {
     /// The node received a handshake from the process on this host. `progress_of` is the
-    /// incarnation whose acknowledged entries the handshake reports, if any.
-    HelloReceived { host_id: usize, peer: Box<PeerInfo>, progress_of: Option<Incarnation> },
+    /// incarnation whose acknowledged entries the handshake reports, if any. `is_in_doubt` is whether
+    /// the sender declares that it may have lost state.
+    HelloReceived {
+        host_id: usize,
+        peer: Box<PeerInfo>,
+        progress_of: Option<Incarnation>,
+        is_in_doubt: bool,
+    },
     /// The node admitted the sender of the last handshake.
     PeerAdmitted,
     /// The node sent a message in this term to the node with the zero-based index `to`.
@@ -217,6 +223,11 @@ impl WireTap {
                 host_id,
                 peer: Box::new(peer),
                 progress_of,
+                is_in_doubt: reader
+                    .identity()
+                    .state
+                    .as_ref()
+                    .is_some_and(|state| state.is_in_doubt),
             });
         }
     }
