@@ -26,7 +26,7 @@ const REQUIRED_MARKERS: &[(&str, &str)] = &[
     ("C64-report-new-value-as-previous", "tells a poll a previous value"),
     ("C65-order-expiry-after-put", "executes a batch"),
     ("C73-ignore-apply-backlog-unless-huge", "replays its log slowly"),
-    ("S18-retry-partial-write-on-full-disk", "NoSpace"),
+    ("S18-retry-partial-write-on-full-disk", "WriteFailed"),
     ("S19-merge-with-truncated-extent", "replaces the end of its log"),
     ("S25-drop-pending-retry-on-full-disk", "NoSpace"),
     ("S27-accept-duplicate-boot", "refuses a clone"),

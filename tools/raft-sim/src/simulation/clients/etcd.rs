@@ -358,12 +358,17 @@ impl EtcdWorker {
         // After a "compacted" response, the next poll starts at the earliest entry whose changes
         // the node still has.
         self.next_poll_from = changes.compact_revision.max(changes.through + 1);
-        for event in &changes.events {
-            let Some(previous) = &event.prev_kv else { continue };
-            recorder::mark("world", "a previous value is polled");
-            if event.r#type() == EventType::Delete && previous.lease != 0 {
-                recorder::mark("world", "the end of a leased key is polled");
-            }
+        mark_previous_values(changes);
+    }
+}
+
+/// Sets the coverage markers for the previous values that a worker or its gate has polled.
+fn mark_previous_values(changes: &PollResponse) {
+    for event in &changes.events {
+        let Some(previous) = &event.prev_kv else { continue };
+        recorder::mark("world", "a previous value is polled");
+        if event.r#type() == EventType::Delete && previous.lease != 0 {
+            recorder::mark("world", "the end of a leased key is polled");
         }
     }
 }

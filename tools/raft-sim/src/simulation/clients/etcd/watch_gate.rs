@@ -170,6 +170,7 @@ impl WatchGate {
         let response =
             if let GateTask::FeedJob(FeedJob { request: JobRequest::Poll(poll), .. }) = &task {
                 let changes = PollResponse::decode(payload).map_err(|error| error.to_string())?;
+                super::mark_previous_values(&changes);
                 history.record(read_index, EtcdObservation::Polled(poll.clone(), changes.clone()));
                 TaskResponse::Changes(changes)
             } else {
