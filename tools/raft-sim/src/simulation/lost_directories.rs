@@ -119,6 +119,7 @@ impl Simulation {
     /// Called when a node has exited because its directory is unusable. Returns whether operators
     /// replace the node.
     pub(super) fn try_replace_node(&mut self, host_id: usize) -> bool {
+        self.resume_operators_for_pending_change();
         let will_replace = self.will_be_replaced(host_id);
         let Some(member) = self.ledgers.member(host_id).filter(|_| will_replace) else {
             return false;

@@ -186,6 +186,24 @@ impl Simulation {
         self.queue.push(self.now + CHECK_INTERVAL_NANOS, SimEvent::CheckRecovery);
     }
 
+    /// Restarts the stopped clients, and so the operators, if a membership change may be waiting for
+    /// a node that has just exited. A node can find earlier damage after the faults have ended.
+    pub(super) fn resume_operators_for_pending_change(&mut self) {
+        let is_pending =
+            self.leader_raft().is_some_and(|raft| raft.configuration().1.is_prepared());
+        if self.phase != SimulationPhase::Draining || !is_pending {
+            return;
+        }
+        recorder::mark_regression("loses a member after the operators have stopped");
+        self.phase = SimulationPhase::Healed;
+        for client in 0..self.clients.len() {
+            self.clients[client].is_done = false;
+            if self.clients[client].is_idle() {
+                self.run_client(client, None);
+            }
+        }
+    }
+
     fn unblock_joiners(&mut self) {
         self.fix_joiner_configs();
         if self.clients.iter().any(|client| client.transfers_leadership) {

@@ -30,6 +30,7 @@ pub(super) const MARKERS: &[&str] = &[
     "has a disk error before it is a member",
     "ends for good while members change",
     "admits a node in doubt whose directory is gone",
+    "loses a member after the operators have stopped",
 ];
 
 impl Simulation {
