@@ -57,6 +57,7 @@ impl ClusterSample {
 
     /// Adds the counters of the nodes that are up.
     pub(crate) fn request_load(&mut self, context: &Context) {
+        self.load_requested_at = Instant::now();
         let responses = self
             .status
             .request_each(context, |client| client.admin_request(&AdminRequest::Clients));
