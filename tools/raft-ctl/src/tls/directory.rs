@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use raft_ctl_core::codes::ErrorCode;
 use raft_ctl_core::error::CliError;
 use raft_ops::config::{CertificateNames, TlsConfig};
-use raft_storage::sync_all;
+use raft_storage::{Disk, RealDisk, sync_all};
 use rcgen::KeyPair;
 use tempfile::NamedTempFile;
 
@@ -303,5 +303,5 @@ fn write_atomically(path: &Path, text: &str, mut mode: u32, if_exists: IfExists)
         IfExists::Fail => file.persist_noclobber(path)?,
     };
     // This makes the new name durable.
-    sync_all(&File::open(directory)?)
+    RealDisk.sync_directory(directory)
 }

@@ -42,13 +42,16 @@ impl DirectoryStore {
         DirectoryStore { root, cleanup: Once::new() }
     }
 
-    /// Creates the staging file for `path`. `root` is the archive's absolute path.
-    fn stage_file(&self, root: &Path, path: &str) -> io::Result<StagedFile> {
+    /// Creates the staging file for `path`.
+    fn stage_file(&self, path: &str) -> io::Result<StagedFile> {
+        let root = path::absolute(&self.root)?;
         let staging_dir = root.join(STAGING_DIR);
         // A trailing slash or dot follows a link, which is safe only for the root.
         let backup_dir = root.join(FULL_BACKUP_DIR.trim_end_matches('/'));
         let owner = ArchiveOwner::find(&[backup_dir, staging_dir.clone(), root.join(".")]);
-        let required_archive = self.cleanup.is_completed().then_some(root);
+        // Only the first write may create the archive. `cleanup` has run if there was an earlier
+        // one.
+        let required_archive = self.cleanup.is_completed().then_some(root.as_path());
         let staging = open_or_create_dir(&staging_dir, owner, required_archive)?;
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         self.cleanup.call_once(|| remove_abandoned(&staging_dir));
@@ -71,7 +74,7 @@ impl DirectoryStore {
         // Failure is harmless: on a file system without locks, `remove_abandoned` can't lock the
         // file either.
         let _ = file.as_file().try_lock();
-        Ok(StagedFile { file, root: root.to_owned(), destination: root.join(path), owner })
+        Ok(StagedFile { file, destination: root.join(path), root, owner })
     }
 }
 
@@ -97,13 +100,7 @@ impl ObjectStore for DirectoryStore {
     }
 
     fn create(&self, path: &str) -> io::Result<Box<dyn Upload + '_>> {
-        let root = path::absolute(&self.root)?;
-        // Only the first write may create the archive. `cleanup` has run if there was an earlier
-        // one.
-        if self.cleanup.is_completed() {
-            check_archive_exists(&root)?;
-        }
-        Ok(Box::new(self.stage_file(&root, path)?))
+        Ok(Box::new(self.stage_file(path)?))
     }
 
     fn delete(&self, path: &str) -> io::Result<()> {
@@ -241,15 +238,14 @@ mod tests {
             let parent = tempfile::tempdir().unwrap();
             let root = parent.path().join("archive");
             let store = DirectoryStore::new(root.clone());
-            let mut upload = store.stage_file(&root, "bases/first").unwrap();
+            let mut upload = store.stage_file("bases/first").unwrap();
             fs::rename(&root, parent.path().join("away")).unwrap();
             if has_mount_point {
                 fs::create_dir(&root).unwrap();
             }
 
-            // As if the archive had vanished just after the initial check of `create`.
-            assert!(store.stage_file(&root, "bases/second").is_err());
-            // Likewise for `finish`, which first checks that its staging file exists.
+            assert!(store.create("bases/second").is_err());
+            // As if the archive had vanished just after `finish` has found its staging file.
             upload.file = NamedTempFile::new_in(parent.path()).unwrap();
             assert!(Box::new(upload).finish().is_err());
             assert_eq!(root.exists(), has_mount_point);

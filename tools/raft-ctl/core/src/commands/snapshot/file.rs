@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process;
 
 use raft_model::SnapshotId;
-use raft_storage::{RealDisk, SnapshotFile, SnapshotFileError, sync_all};
+use raft_storage::{Disk, RealDisk, SnapshotFile, SnapshotFileError, sync_all};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use rustix::io::Errno;
 use signal_hook::low_level::emulate_default_handler;
@@ -136,8 +136,7 @@ impl TempSnapshotFile {
             _ => CliError::file_io(path, "moved into place", &error),
         })?;
         self.is_published = true;
-        let sync_result = File::open(directory).and_then(|directory| sync_all(&directory));
-        sync_result.map_err(|error| {
+        RealDisk.sync_directory(directory).map_err(|error| {
             CliError::file_io(directory, "synced", &error).hint(format!(
                 "{} is complete, but may be missing after a power loss: run `sync`",
                 path.display()
