@@ -109,18 +109,10 @@ impl Simulation {
         self.queue.push(self.now + delay, SimEvent::StartProcess { host_id });
     }
 
-    /// Whether operators would replace this node if its directory became unusable. They do so until
-    /// the clients stop.
-    pub(super) fn will_be_replaced(&self, host_id: usize) -> bool {
-        let has_operators = matches!(self.phase, SimulationPhase::Faulty | SimulationPhase::Healed);
-        self.scenario.may_lose_members() && has_operators && host_id < self.node_count()
-    }
-
     /// Called when a node has exited because its directory is unusable. Returns whether operators
     /// replace the node.
     pub(super) fn try_replace_node(&mut self, host_id: usize) -> bool {
-        self.resume_operators_for_pending_change();
-        let will_replace = self.will_be_replaced(host_id);
+        let will_replace = self.scenario.may_lose_members() && host_id < self.node_count();
         let Some(member) = self.ledgers.member(host_id).filter(|_| will_replace) else {
             return false;
         };
@@ -128,6 +120,7 @@ impl Simulation {
             let at = self.now + self.choose_fault_duration();
             self.queue.push(at, SimEvent::Reprovision { host_id, member });
         } else {
+            self.resume_operators();
             self.wipe_and_restart(host_id);
         }
         true

@@ -186,12 +186,10 @@ impl Simulation {
         self.queue.push(self.now + CHECK_INTERVAL_NANOS, SimEvent::CheckRecovery);
     }
 
-    /// Restarts the stopped clients, and so the operators, if a membership change may be waiting for
-    /// a node that has just exited. A node can find earlier damage after the faults have ended.
-    pub(super) fn resume_operators_for_pending_change(&mut self) {
-        let is_pending =
-            self.leader_raft().is_some_and(|raft| raft.configuration().1.is_prepared());
-        if self.phase != SimulationPhase::Draining || !is_pending {
+    /// Restarts the stopped clients, and so the operators, to replace a node that has just exited. A
+    /// node can find earlier damage after the faults have ended.
+    pub(super) fn resume_operators(&mut self) {
+        if self.phase != SimulationPhase::Draining {
             return;
         }
         recorder::mark_regression("loses a member after the operators have stopped");
