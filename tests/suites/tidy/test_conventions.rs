@@ -114,7 +114,7 @@ fn ignored_tests_are_selectable_and_have_known_prerequisites() {
     let rows = table.lines().filter_map(|line| line.split_once(" | "));
     let known_prerequisites: BTreeSet<&str> = rows
         .map(|(prerequisite, _)| prerequisite.trim_end())
-        .chain(["tools/test", "--full"])
+        .chain(["tools/test", "--full", "idle CPUs"])
         .collect();
     let files = rust_files(&["src", "tests", "tools"]);
     let mut tests = Vec::new();

@@ -11,7 +11,8 @@ const EXIT_INCOMPLETE: i32 = 2;
 const EXIT_USAGE: i32 = 64;
 
 /// The ignored tests in the mock checkout, with their prerequisites.
-const IGNORED_TESTS: [(&str, &str); 4] = [
+const IGNORED_TESTS: [(&str, &str); 5] = [
+    ("drains", "jq and idle CPUs"),
     ("mounts", "root"),
     ("parses", "jq"),
     ("takes_long", "jq and --full"),
@@ -74,14 +75,16 @@ fn runs_cargo_test_then_simulator_and_ignored_tests() {
     let checkout = checkout_without(&[]);
     let cargo = "cargo test --locked --no-fail-fast";
     let added_stages = format!(
-        "{cargo} --package raft-sim\n{cargo} --workspace --tests -- --ignored mounts parses traces\n\n\
+        "{cargo} --package raft-sim\n{cargo} --workspace --tests -- --ignored mounts parses traces\n\
+         {cargo} --workspace --tests -- --test-threads=1 --ignored drains\n\n\
          --full would add 1 tests.\nPASSED\n"
     );
     assert_eq!(run_tool(&checkout, "test", EXIT_PASSED), format!("{cargo}\n{added_stages}"));
     assert_eq!(run_tool(&checkout, "test --only-added", EXIT_PASSED), added_stages);
     let full_output = run_tool(&checkout, "test --full", EXIT_PASSED);
     assert_contains(&full_output, "full cargo test");
-    assert_contains(&full_output, "mounts parses takes_long traces\n\nPASSED");
+    assert_contains(&full_output, "mounts parses takes_long traces\n");
+    assert_contains(&full_output, "drains\n\nPASSED");
     assert_contains(&run_tool(&checkout, "test --ful", EXIT_USAGE), "usage");
 }
 
@@ -100,7 +103,7 @@ fn missing_prerequisites_are_listed_but_not_installed() {
 fn any_failing_stage_fails_the_run_and_skipped_tests_are_still_listed() {
     let checkout = checkout_without(&["strace"]);
     write_mock(&checkout, "bin/id", "echo 1000");
-    for stage_pattern in ["*fail-fast", "*raft-sim", "*parses", "*mounts"] {
+    for stage_pattern in ["*fail-fast", "*raft-sim", "*parses", "*drains", "*mounts"] {
         write_mock(&checkout, "bin/cargo", &format!("case $* in {stage_pattern}) exit 101; esac"));
         assert_contains(&run_tool(&checkout, "test --sudo", EXIT_FAILED), "traces: needs strace");
     }

@@ -4,7 +4,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::RwLock;
 
 use raft_test_cluster::harness::{
     Cluster, ClusterSpec, binary_path, build_release_binaries, isolated_command, run, wait_for,
@@ -18,19 +17,11 @@ const LOG_TAIL_LINES: usize = 300;
 
 const BACKLOG_JOBS: usize = 100_000;
 
-/// The demo tests share this lock, and each backlog test holds it exclusively. On two cores, the
-/// demo's workers would leave a backlog test's node so little CPU time that a long transaction
-/// exceeds the gate's timeout.
-///
-/// The result of locking holds the guard even if a failed test has poisoned the lock.
-static CPU_LOCK: RwLock<()> = RwLock::new(());
-
 /// Sends 200 jobs through `library`, with one kill and one pause. Returns the row of the demo's
 /// result table, whose columns are: library, store, kills, pauses, acknowledged, errors, never ran,
 /// ran twice, results lost, workers exited, workers hung.
 fn run_demo(library: &str, store: &str) -> String {
     let gate_binary = binary_path("raft-gate");
-    let _guard = CPU_LOCK.read();
     let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut demo = isolated_command(&python_path());
     demo.arg(repo_path("examples/queues/demo.py"));
@@ -74,10 +65,9 @@ fn demo_also_runs_through_two_failovers_of_real_redis() {
 }
 
 #[test]
-#[ignore = "needs tools/test"]
+#[ignore = "needs idle CPUs"]
 fn transaction_can_make_max_number_of_changes() {
     const MAX_CHANGES: usize = 150_000;
-    let _guard = CPU_LOCK.write();
     let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
     let mut connection = gate.connect();
     let mut transaction = redis::pipe();
@@ -106,10 +96,9 @@ fn store_backlog(connection: &mut redis::Connection, add_job: impl Fn(&mut redis
 }
 
 #[test]
-#[ignore = "needs BullMQ and --full"]
+#[ignore = "needs BullMQ, idle CPUs and --full"]
 fn bullmq_drains_a_backlog_within_all_default_limits_of_a_release_build() {
     let bin_dir = build_release_binaries();
-    let _guard = CPU_LOCK.write();
     let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
     cluster.node_binary = bin_dir.join("raft");
     cluster.start_all();
@@ -122,9 +111,8 @@ fn bullmq_drains_a_backlog_within_all_default_limits_of_a_release_build() {
 /// This test raises `MaxScriptTime`, because a debug build takes about as long as the default
 /// allows.
 #[test]
-#[ignore = "needs BullMQ"]
+#[ignore = "needs BullMQ and idle CPUs"]
 fn bullmq_drains_a_backlog_within_default_size_limits() {
-    let _guard = CPU_LOCK.write();
     let (cluster, gate) = cluster_with_gate(&ClusterSpec {
         extra_settings: LONG_SCRIPT_TIME.extra_settings,
         ..ClusterSpec::STABLE_LEADER
@@ -151,9 +139,8 @@ fn assert_drains_without_election(cluster: &Cluster, gate: &Gate) {
 }
 
 #[test]
-#[ignore = "needs RQ and redis-py"]
+#[ignore = "needs RQ, redis-py and idle CPUs"]
 fn rq_empties_a_backlog() {
-    let _guard = CPU_LOCK.write();
     let (_cluster, gate) = cluster_with_gate(&LONG_SCRIPT_TIME);
     let mut connection = gate.connect();
     store_backlog(&mut connection, |transaction, id| {
