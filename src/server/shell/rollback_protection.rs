@@ -140,7 +140,7 @@ impl<I: Io> Server<I> {
         let state = tags.peer_state(peer_info);
         let ServingState { protection, driver, .. } = &mut **serving;
         if protection.is_progress_obsolete(driver.raft(), peer, &state) {
-            self.handshaker.clear_contradicted_progress(peer, &state);
+            self.handshaker.clear_contradicted_progress(peer, peer_info.boot, &state);
         }
         let verdict =
             protection.on_handshake(self.now, driver.raft_mut(), (peer, &state), evidence);
@@ -174,7 +174,8 @@ impl<I: Io> Server<I> {
         let Some(connection) = self.connections.get_mut(id) else { return };
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         if serving.protection.is_progress_obsolete(serving.driver.raft(), peer, &state) {
-            self.handshaker.clear_contradicted_progress(peer, &state);
+            let boot = self.handshaker.admitted_boot(peer);
+            self.handshaker.clear_contradicted_progress(peer, boot, &state);
         }
         let verdict = serving.protection.on_peer_state(serving.driver.raft_mut(), peer, &state);
         connection.peer_state = Some(Box::new(state));

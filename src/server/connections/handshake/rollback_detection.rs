@@ -63,11 +63,19 @@ impl Handshaker {
         self.outdated_starts.clear();
     }
 
-    /// Clears the acknowledged progress of `member` if its reported `state` contradicts it.
-    pub(crate) fn clear_contradicted_progress(&mut self, member: Member, state: &PeerState) {
-        if let Some(known) = self.peer_progress.get_mut(&member)
-            && detect_lost_state(known, state.term, state.last.index).is_some()
-        {
+    /// Clears the acknowledged progress of `member` if the `state` that it has reported in `boot`
+    /// contradicts that progress.
+    pub(crate) fn clear_contradicted_progress(
+        &mut self,
+        member: Member,
+        boot: Boot,
+        state: &PeerState,
+    ) {
+        let Some(known) = self.peer_progress.get_mut(&member) else { return };
+        // A leader's report of later acknowledgements may have overtaken the member's own report.
+        let may_be_delayed =
+            boot <= known.boot && (state.term, state.last.index) < (known.term, known.matched);
+        if !may_be_delayed && detect_lost_state(known, state.term, state.last.index).is_some() {
             *known = KnownProgress { boot: known.boot, ..KnownProgress::default() };
             self.outdated_starts.remove(&member);
         }
@@ -87,12 +95,16 @@ impl Handshaker {
         (known.boot == self.known_progress(member).boot).then_some(known.start)
     }
 
+    /// The boot count with which `member` was last admitted, or zero.
+    pub(crate) fn admitted_boot(&self, member: Member) -> Boot {
+        self.starts.get(&member).map(|start| start.boot).unwrap_or_default()
+    }
+
     /// The known progress of `member`, which is sent to that member so that it can check its own
     /// data directory.
     pub(crate) fn known_progress(&self, member: Member) -> KnownProgress {
         let known = self.peer_progress.get(&member).copied().unwrap_or_default();
-        let admitted_boot = self.starts.get(&member).map(|start| start.boot).unwrap_or_default();
-        KnownProgress { boot: known.boot.max(admitted_boot), ..known }
+        KnownProgress { boot: known.boot.max(self.admitted_boot(member)), ..known }
     }
 
     /// Checks that the member still has what it has acknowledged.

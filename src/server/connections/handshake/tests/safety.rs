@@ -5,6 +5,7 @@
 //! hello may only have been delayed. The *boot* count is the number of starts on a data directory.
 
 use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
+use raft_wire::PeerState;
 
 use super::super::rollback_detection::{MAX_HELLO_DELAY, MAX_NON_MEMBERS};
 use super::new_handshaker;
@@ -101,6 +102,25 @@ fn hello_overtaken_by_progress_report_can_be_retried() {
     );
     record_progress(&mut handshaker, 3, 15, 15);
     assert_eq!(check(&mut handshaker, 12), None, "an admitted process can't lose state");
+}
+
+#[test]
+fn known_progress_is_cleared_only_by_a_state_that_cannot_be_delayed() {
+    let clears_progress = |boot, term, last_index| {
+        let mut handshaker = handshaker(1, 1);
+        record_progress(&mut handshaker, 2, 10, 10);
+        record_progress(&mut handshaker, 3, 8, 8);
+        let last = LogId::new(Term(term), Index(last_index));
+        let state = PeerState { term: Term(term), last, ..PeerState::default() };
+        handshaker.clear_contradicted_progress(member(2), Boot(boot), &state);
+        rejection_after_restart(&mut handshaker, 3, 7).is_none()
+    };
+    assert!(!clears_progress(1, 2, 9), "from an earlier term");
+    assert!(!clears_progress(1, 3, 7), "from before the latest acknowledgement");
+    assert!(!clears_progress(2, 4, 10), "no contradiction");
+    assert!(clears_progress(1, 3, 8), "has the latest acknowledged entry, but not entry 10");
+    assert!(clears_progress(1, 4, 7), "from a later term");
+    assert!(clears_progress(2, 2, 7), "from a later boot");
 }
 
 #[test]
