@@ -24,6 +24,8 @@ use raft_wire::{
     PROTOCOL_VERSIONS, PeerInfo, Recipient, VersionRange,
 };
 
+pub(crate) use self::rollback_detection::MAX_HELLO_DELAY;
+use self::rollback_detection::ProgressRecord;
 use crate::bootstrap::may_be_undecided;
 
 /// The information that a node sends about itself in every hello. It is fixed for the life of the
@@ -111,7 +113,7 @@ pub(crate) struct Handshaker {
     starts: BTreeMap<Member, KnownStart>,
     /// The acknowledged progress of each member, and of the other nodes in the leader's latest
     /// report.
-    peer_progress: BTreeMap<Member, KnownProgress>,
+    peer_progress: BTreeMap<Member, ProgressRecord>,
     /// Processes that were rejected as `outdated`, because their hello was behind their known
     /// progress but may only have been delayed. Holds the start number, and the progress and time
     /// at the first rejection.

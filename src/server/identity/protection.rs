@@ -278,14 +278,6 @@ impl RollbackProtection {
         }
     }
 
-    /// Returns whether `state` makes the recorded acknowledgements of `peer` obsolete: the peer has
-    /// recovered, or has committed at least as much as this node holds.
-    #[must_use]
-    pub fn is_progress_obsolete(&self, raft: &Raft, peer: Member, state: &PeerState) -> bool {
-        let has_recovered = self.is_peer_in_doubt(peer) && !state.is_in_doubt;
-        has_recovered || state.is_serving && state.lineage.committed() >= raft.last_log_id()
-    }
-
     /// Returns whether evidence from `peer` counts. A node that is serving, or catching up after
     /// fencing itself, trusts only its leader, so that no other process can stop it.
     pub(crate) fn trusts_peer(&self, raft: &Raft, peer: NodeId) -> bool {

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use log::Level;
-use raft_consensus::Input;
+use raft_consensus::{Input, Raft};
 use raft_model::{DoubtReason, Member, NodeId};
 use raft_ops::config::SyncPolicy;
 use raft_storage::{MetadataUpdate, Quarantine, QuarantineReason};
@@ -20,7 +20,7 @@ use super::Server;
 use super::parts::phase::{NodePhase, ServingState};
 use super::parts::timers::TimerKind;
 use crate::connections::connection::{ConnectionId, ConnectionStage};
-use crate::connections::handshake::{HandshakeError, PeerRelation, reject};
+use crate::connections::handshake::{HandshakeError, MAX_HELLO_DELAY, PeerRelation, reject};
 use crate::exit::ExitReason;
 use crate::identity::data_loss::describe_data_loss;
 use crate::identity::{PeerEvidence, PeerVerdict};
@@ -139,8 +139,8 @@ impl<I: Io> Server<I> {
         let evidence = PeerEvidence { progress, knows_other_process, has_quorum_without_local };
         let state = tags.peer_state(peer_info);
         let ServingState { protection, driver, .. } = &mut **serving;
-        if protection.is_progress_obsolete(driver.raft(), peer, &state) {
-            self.handshaker.clear_contradicted_progress(peer, peer_info.boot, &state);
+        if has_superseded_log(&state, driver.raft()) {
+            self.handshaker.clear_contradicted_progress(peer, &state, MAX_HELLO_DELAY);
         }
         let verdict =
             protection.on_handshake(self.now, driver.raft_mut(), (peer, &state), evidence);
@@ -173,9 +173,11 @@ impl<I: Io> Server<I> {
     pub(super) fn handle_peer_state(&mut self, id: ConnectionId, peer: Member, state: PeerState) {
         let Some(connection) = self.connections.get_mut(id) else { return };
         let NodePhase::Serving(serving) = &mut self.phase else { return };
-        if serving.protection.is_progress_obsolete(serving.driver.raft(), peer, &state) {
-            let boot = self.handshaker.admitted_boot(peer);
-            self.handshaker.clear_contradicted_progress(peer, boot, &state);
+        // Only the reports on one connection arrive in order.
+        let was_in_doubt = connection.peer_state.as_ref().is_some_and(|state| state.is_in_doubt);
+        let has_recovered = was_in_doubt && !state.is_in_doubt;
+        if has_recovered || has_superseded_log(&state, serving.driver.raft()) {
+            self.handshaker.clear_contradicted_progress(peer, &state, Duration::MAX);
         }
         let verdict = serving.protection.on_peer_state(serving.driver.raft_mut(), peer, &state);
         connection.peer_state = Some(Box::new(state));
@@ -339,4 +341,10 @@ impl<I: Io> Server<I> {
             serving.driver.set_quarantines(quarantines);
         }
     }
+}
+
+/// Returns whether a peer is serving, and has committed at least as much as this node holds. Any
+/// acknowledgements that such a peer has lost are obsolete.
+fn has_superseded_log(peer: &PeerState, raft: &Raft) -> bool {
+    peer.is_serving && peer.lineage.committed() >= raft.last_log_id()
 }

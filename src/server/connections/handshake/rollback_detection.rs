@@ -9,7 +9,9 @@
 
 use std::time::Duration;
 
-use raft_model::{Boot, Configuration, Index, Member, PeerMatch, StartNumber, Term};
+use raft_model::{
+    Boot, Configuration, Index, MAX_MEMBERS, Member, PeerMatch, StartNumber, Term, Time,
+};
 use raft_wire::{HelloRejection, KnownProgress, PeerInfo, PeerState};
 
 use super::{HandshakeError, Handshaker, KnownStart, LocalState, reject};
@@ -18,9 +20,8 @@ use crate::identity::data_loss::{describe_data_loss, describe_lower_boot, detect
 /// The index of the bootstrap entry, which isn't binding until an entry after it is committed.
 const BOOTSTRAP_INDEX: Index = Index(1);
 
-/// How long after an `outdated` rejection an older hello from the same process may still arrive.
-/// This is the duration of a connection attempt.
-pub(super) const MAX_HELLO_DELAY: Duration = Duration::from_secs(2);
+/// How long a hello or its reply may take to arrive. This is the duration of a connection attempt.
+pub(crate) const MAX_HELLO_DELAY: Duration = Duration::from_secs(2);
 
 /// The highest boot count that is accepted from a peer, so that hellos and the hard state stay
 /// decodable.
@@ -28,6 +29,14 @@ const MAX_BOOT: Boot = Boot(1 << 60);
 
 /// The maximum number of non-members whose latest start is remembered.
 pub(super) const MAX_NON_MEMBERS: usize = 16;
+
+/// A peer's acknowledged progress, according to the leaders' heartbeats.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ProgressRecord {
+    known: KnownProgress,
+    /// When this node learned of the latest acknowledgement.
+    advanced_at: Time,
+}
 
 impl Handshaker {
     /// Records the progress report in a leader's heartbeat: each member's match index in the
@@ -49,11 +58,22 @@ impl Handshaker {
             return;
         }
         let is_reported = |member: &Member| matches.iter().any(|peer| peer.member == *member);
-        self.peer_progress
-            .retain(|member, _| is_reported(member) || configuration.member(*member).is_some());
+        // A deposed leader's delayed report lacks the members that were added in later terms.
+        let has_capacity = self.peer_progress.len() <= MAX_MEMBERS as usize;
+        self.peer_progress.retain(|member, record| {
+            is_reported(member)
+                || configuration.member(*member).is_some()
+                || has_capacity && record.known.term > term
+        });
         self.outdated_starts.retain(|member, _| self.peer_progress.contains_key(member));
         for report in matches {
-            self.peer_progress.entry(report.member).or_default().record(term, commit, *report);
+            let ProgressRecord { known, advanced_at } =
+                self.peer_progress.entry(report.member).or_default();
+            let previous = (known.term, known.matched);
+            known.record(term, commit, *report);
+            if (known.term, known.matched) != previous {
+                *advanced_at = self.now;
+            }
         }
     }
 
@@ -63,19 +83,22 @@ impl Handshaker {
         self.outdated_starts.clear();
     }
 
-    /// Clears the acknowledged progress of `member` if the `state` that it has reported in `boot`
-    /// contradicts that progress.
+    /// Clears the acknowledged progress of `member` if its reported `state` contradicts it. The
+    /// state was sent at most `max_delay` ago.
     pub(crate) fn clear_contradicted_progress(
         &mut self,
         member: Member,
-        boot: Boot,
         state: &PeerState,
+        max_delay: Duration,
     ) {
-        let Some(known) = self.peer_progress.get_mut(&member) else { return };
+        let Some(ProgressRecord { known, advanced_at }) = self.peer_progress.get_mut(&member)
+        else {
+            return;
+        };
         // A leader's report of later acknowledgements may have overtaken the member's own report.
-        let may_be_delayed =
-            boot <= known.boot && (state.term, state.last.index) < (known.term, known.matched);
-        if !may_be_delayed && detect_lost_state(known, state.term, state.last.index).is_some() {
+        let may_be_overtaken = (state.term, state.last.index) < (known.term, known.matched)
+            && self.now.since(*advanced_at) < max_delay;
+        if !may_be_overtaken && detect_lost_state(known, state.term, state.last.index).is_some() {
             *known = KnownProgress { boot: known.boot, ..KnownProgress::default() };
             self.outdated_starts.remove(&member);
         }
@@ -95,16 +118,12 @@ impl Handshaker {
         (known.boot == self.known_progress(member).boot).then_some(known.start)
     }
 
-    /// The boot count with which `member` was last admitted, or zero.
-    pub(crate) fn admitted_boot(&self, member: Member) -> Boot {
-        self.starts.get(&member).map(|start| start.boot).unwrap_or_default()
-    }
-
     /// The known progress of `member`, which is sent to that member so that it can check its own
     /// data directory.
     pub(crate) fn known_progress(&self, member: Member) -> KnownProgress {
-        let known = self.peer_progress.get(&member).copied().unwrap_or_default();
-        KnownProgress { boot: known.boot.max(self.admitted_boot(member)), ..known }
+        let known = self.peer_progress.get(&member).map(|record| record.known).unwrap_or_default();
+        let admitted_boot = self.starts.get(&member).map(|start| start.boot).unwrap_or_default();
+        KnownProgress { boot: known.boot.max(admitted_boot), ..known }
     }
 
     /// Checks that the member still has what it has acknowledged.
@@ -113,7 +132,9 @@ impl Handshaker {
         member: Member,
         peer: &PeerInfo,
     ) -> Result<(), HandshakeError> {
-        let Some(known) = self.peer_progress.get(&member).copied() else { return Ok(()) };
+        let Some(&ProgressRecord { known, .. }) = self.peer_progress.get(&member) else {
+            return Ok(());
+        };
         if peer.boot != known.boot {
             return check_progress(&known, member, peer);
         }

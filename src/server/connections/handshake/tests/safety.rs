@@ -4,10 +4,12 @@
 //! A peer that has lost acknowledged state is rejected as `REGRESSED`, or as `OUTDATED` while its
 //! hello may only have been delayed. The *boot* count is the number of starts on a data directory.
 
-use raft_model::{Incarnation, MemberInfo, MemberRole, PeerMatch};
+use std::time::Duration;
+
+use raft_model::{Incarnation, MAX_MEMBERS, MemberInfo, MemberRole, PeerMatch};
 use raft_wire::PeerState;
 
-use super::super::rollback_detection::{MAX_HELLO_DELAY, MAX_NON_MEMBERS};
+use super::super::rollback_detection::MAX_NON_MEMBERS;
 use super::new_handshaker;
 use crate::connections::handshake::*;
 
@@ -106,21 +108,43 @@ fn hello_overtaken_by_progress_report_can_be_retried() {
 
 #[test]
 fn known_progress_is_cleared_only_by_a_state_that_cannot_be_delayed() {
-    let clears_progress = |boot, term, last_index| {
+    let clears_progress = |elapsed: Duration, term, last_index| {
         let mut handshaker = handshaker(1, 1);
         record_progress(&mut handshaker, 2, 10, 10);
-        record_progress(&mut handshaker, 3, 8, 8);
+        let advanced_at = Time::ZERO + MAX_HELLO_DELAY;
+        // A repeated report is no new acknowledgement.
+        for now in [advanced_at, advanced_at + elapsed] {
+            handshaker.set_time(now);
+            record_progress(&mut handshaker, 3, 8, 8);
+        }
         let last = LogId::new(Term(term), Index(last_index));
         let state = PeerState { term: Term(term), last, ..PeerState::default() };
-        handshaker.clear_contradicted_progress(member(2), Boot(boot), &state);
+        handshaker.clear_contradicted_progress(member(2), &state, MAX_HELLO_DELAY);
         rejection_after_restart(&mut handshaker, 3, 7).is_none()
     };
-    assert!(!clears_progress(1, 2, 9), "from an earlier term");
-    assert!(!clears_progress(1, 3, 7), "from before the latest acknowledgement");
-    assert!(!clears_progress(2, 4, 10), "no contradiction");
-    assert!(clears_progress(1, 3, 8), "has the latest acknowledged entry, but not entry 10");
-    assert!(clears_progress(1, 4, 7), "from a later term");
-    assert!(clears_progress(2, 2, 7), "from a later boot");
+    let soon = MAX_HELLO_DELAY / 2;
+    assert!(!clears_progress(soon, 2, 9), "from an earlier term");
+    assert!(!clears_progress(soon, 3, 7), "from before the latest acknowledgement");
+    assert!(!clears_progress(MAX_HELLO_DELAY, 4, 10), "no contradiction");
+    assert!(clears_progress(soon, 3, 8), "has the latest acknowledged entry, but not entry 10");
+    assert!(clears_progress(soon, 4, 7), "from a later term");
+    assert!(clears_progress(MAX_HELLO_DELAY, 2, 7), "too late to have been overtaken");
+}
+
+#[test]
+fn reports_of_deposed_leaders_keep_later_progress_in_bounded_memory() {
+    let report_other_node = |handshaker: &mut Handshaker, term: u16| {
+        let peer = PeerMatch { member: member(term), matched: Index(5), boot: Boot(1) };
+        handshaker.record_progress(Term(term.into()), Index(5), &[peer], &Configuration::default());
+    };
+    let mut handshaker = handshaker(1, 1);
+    record_progress(&mut handshaker, 200, 10, 10);
+    report_other_node(&mut handshaker, 199);
+    assert_eq!(rejection_after_restart(&mut handshaker, 200, 9), Some(HelloRejection::REGRESSED));
+    for term in (3..199).rev() {
+        report_other_node(&mut handshaker, term);
+        assert!(handshaker.peer_progress.len() <= MAX_MEMBERS as usize + 1);
+    }
 }
 
 #[test]
