@@ -6,7 +6,7 @@ use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 
 use raft_client::tls::Credentials;
-use raft_model::{ClusterId, Epoch, LogId, Member, NodeId, StartNumber};
+use raft_model::{ClusterId, Epoch, LogId, Member, NodeId, StartNumber, Time};
 use raft_wire::{ConnectionKind, FillResult, FrameReader, PeerState};
 
 use super::handshake::PeerRelation;
@@ -105,6 +105,8 @@ pub(crate) struct Connection<S> {
     pub(crate) client_cluster_id: Option<ClusterId>,
     /// How a client has authenticated.
     pub(crate) identity: ClientIdentity,
+    /// When this node dialed or accepted the connection.
+    pub(crate) opened_at: Time,
     /// Whether this node was in no cluster when it sent its hello.
     pub(crate) sent_hello_without_cluster: bool,
     /// The latest state that the peer has reported on this connection.
@@ -160,11 +162,12 @@ impl<S: Read + Write> Connection<S> {
         stream: S,
         remote_addr: SocketAddr,
         transport: Transport,
+        now: Time,
     ) -> Connection<S> {
         let reader = FrameReader::inbound();
         Connection {
             transport,
-            ..Connection::new(stream, remote_addr, ConnectionStage::Accepted, reader)
+            ..Connection::new(stream, remote_addr, ConnectionStage::Accepted, reader, now)
         }
     }
 
@@ -172,9 +175,10 @@ impl<S: Read + Write> Connection<S> {
         stream: S,
         remote_addr: SocketAddr,
         target: DialTarget,
+        now: Time,
     ) -> Connection<S> {
         let reader = FrameReader::outbound(ConnectionKind::Peer);
-        Connection::new(stream, remote_addr, ConnectionStage::Connecting(target), reader)
+        Connection::new(stream, remote_addr, ConnectionStage::Connecting(target), reader, now)
     }
 
     fn new(
@@ -182,6 +186,7 @@ impl<S: Read + Write> Connection<S> {
         remote_addr: SocketAddr,
         stage: ConnectionStage,
         reader: FrameReader,
+        now: Time,
     ) -> Connection<S> {
         Connection {
             stream,
@@ -200,6 +205,7 @@ impl<S: Read + Write> Connection<S> {
             max_feature_level: 0,
             client_cluster_id: None,
             identity: ClientIdentity::Anonymous,
+            opened_at: now,
             sent_hello_without_cluster: false,
             peer_state: None,
             probe_pending_for: None,

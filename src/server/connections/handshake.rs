@@ -111,8 +111,8 @@ pub(crate) struct Handshaker {
     local_node: LocalNode,
     /// The latest start of each member, and of the most recently seen non-members.
     starts: BTreeMap<Member, KnownStart>,
-    /// The acknowledged progress of each member, and of the other nodes in the leader's latest
-    /// report.
+    /// The acknowledged progress of each member, and of the other nodes in the newest leader's
+    /// latest report.
     peer_progress: BTreeMap<Member, ProgressRecord>,
     /// Processes that were rejected as `outdated`, because their hello was behind their known
     /// progress but may only have been delayed. Holds the start number, and the progress and time

@@ -122,7 +122,7 @@ impl<I: Io> Server<I> {
         let ack_timeout = self.settings.ack_timeout();
         match self.io.connect(socket_addr, ack_timeout) {
             Ok(stream) => {
-                let connection = Connection::outbound(stream, socket_addr, target);
+                let connection = Connection::outbound(stream, socket_addr, target, self.now);
                 if let Some(id) = self.register_connection(connection) {
                     self.dialer.on_dialed(target, id);
                 }
@@ -218,7 +218,7 @@ impl<I: Io> Server<I> {
                         self.close(id, "too many connections haven't sent a hello");
                     }
                     let transport = self.tls.inbound_transport();
-                    let connection = Connection::inbound(stream, remote, transport);
+                    let connection = Connection::inbound(stream, remote, transport, self.now);
                     if let Some(id) = self.register_connection(connection) {
                         self.listener.on_accepted(id);
                     }

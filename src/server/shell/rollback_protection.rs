@@ -177,7 +177,8 @@ impl<I: Io> Server<I> {
         let was_in_doubt = connection.peer_state.as_ref().is_some_and(|state| state.is_in_doubt);
         let has_recovered = was_in_doubt && !state.is_in_doubt;
         if has_recovered || has_superseded_log(&state, serving.driver.raft()) {
-            self.handshaker.clear_contradicted_progress(peer, &state, Duration::MAX);
+            let max_delay = self.now.since(connection.opened_at);
+            self.handshaker.clear_contradicted_progress(peer, &state, max_delay);
         }
         let verdict = serving.protection.on_peer_state(serving.driver.raft_mut(), peer, &state);
         connection.peer_state = Some(Box::new(state));
