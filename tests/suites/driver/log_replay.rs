@@ -7,6 +7,7 @@ use raft_server::driver::{DriverInput, NodeEvent};
 use raft_wire::{Consistency, RequestBody};
 
 use super::cluster::{Cluster, ClusterSpec, id};
+use super::snapshots::request_snapshot;
 
 /// A cluster whose nodes have applied a write, with its leader and its two followers.
 fn cluster_with_write() -> (Cluster, u16, [u16; 2]) {
@@ -215,6 +216,39 @@ fn replay_finishes_even_if_log_suffix_is_replaced() {
     assert_eq!(cluster.node(old_leader).driver.unready_reason(), None);
     let is_replay_finished = |event: &&NodeEvent| matches!(event, NodeEvent::ReplayFinished { .. });
     assert_eq!(cluster.node_events(old_leader).filter(is_replay_finished).count(), 1);
+}
+
+#[test]
+fn replay_from_slow_disk_does_not_starve_snapshot_transfer() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let write_mebibytes = |cluster: &mut Cluster, mebibytes| {
+        for _ in 0..32 * mebibytes {
+            assert_eq!(cluster.write(leader, "key", &"v".repeat(32 << 10)), "done");
+        }
+    };
+    write_mebibytes(&mut cluster, 64);
+    cluster.converge();
+    let follower = cluster.peers(leader)[0];
+    let replay_end = cluster.applied_index(follower);
+    restart_with_stalled_replay(&mut cluster, follower);
+    cluster.run_ms(50);
+    cluster.isolate(follower);
+    for _ in 0..3 {
+        write_mebibytes(&mut cluster, 2);
+        request_snapshot(&mut cluster, leader);
+    }
+    cluster.run_until("the follower needs a snapshot", |cluster| {
+        cluster.nodes[&leader].driver.raft().status().log_base.index > replay_end
+    });
+    cluster.heal();
+    cluster.run_until("the follower has loaded the snapshot", |cluster| {
+        // Reading entries takes longer than applying them.
+        cluster.stalled_file_threads.insert(follower);
+        cluster.run_ms(20);
+        cluster.stalled_file_threads.clear();
+        assert_ne!(cluster.applied_index(follower), replay_end, "the whole log was replayed first");
+        cluster.applied_index(follower) > replay_end
+    });
 }
 
 #[test]

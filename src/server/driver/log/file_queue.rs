@@ -102,6 +102,8 @@ pub(crate) struct FileQueue {
     blocked_operation: Option<SnapshotOperation>,
     /// The class that was served last.
     last_class: WorkClass,
+    /// Whether the state machine has had a read since the classes were last offered a task.
+    has_read_for_machine: bool,
     current_task: Option<FileTask>,
     task_started_at: Time,
     last_read_id: u64,
@@ -279,9 +281,22 @@ impl FileQueue {
         {
             return Some((FileTask::Other, step));
         }
-        if let Some(read) = self.reads.for_machine.take() {
-            return Some(self.start_read(read));
+        // The state machine comes first, but not twice in a row: a replay from a slow disk always
+        // has its next read queued.
+        if mem::take(&mut self.has_read_for_machine) {
+            self.next_class_work(now).or_else(|| self.next_machine_read())
+        } else {
+            self.next_machine_read().or_else(|| self.next_class_work(now))
         }
+    }
+
+    fn next_machine_read(&mut self) -> Option<(FileTask, FileWork)> {
+        let read = self.reads.for_machine.take()?;
+        self.has_read_for_machine = true;
+        Some(self.start_read(read))
+    }
+
+    fn next_class_work(&mut self, now: Time) -> Option<(FileTask, FileWork)> {
         // A peer or client may keep sending a new request as soon as it gets a response, so rotate
         // to the next class after each task.
         (0..WorkClass::COUNT).find_map(|_| {
