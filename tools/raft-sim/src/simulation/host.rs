@@ -119,6 +119,8 @@ pub(crate) struct ProcessState {
     /// Whether the process has started reading the entries up to `last_index_at_start` to apply
     /// them.
     pub(crate) has_started_replay: bool,
+    /// When the read that stands for a slow replay stops blocking the file thread.
+    pub(crate) slow_read_until: u64,
 }
 
 impl SimHost {

@@ -5,6 +5,7 @@
 //! clients may have to wait while some node could serve them. The bound is checked twice per
 //! election timeout.
 
+use raft_consensus::Raft;
 use raft_model::{Index, Term};
 use raft_server::driver::Driver;
 use raft_storage::FileWork;
@@ -71,6 +72,7 @@ impl Simulation {
         }
         let (min, max) = REPLAY_DURATION_IN_TIMEOUTS;
         let delay = self.replays.rng.between(min, max) * self.faults.election_timeout;
+        host.process.slow_read_until = self.now + delay;
         recorder::mark("world", "slow replay");
         self.log_event(Some(host_id), || format!("takes {delay} ns to replay its log"));
         delay
@@ -131,7 +133,8 @@ impl Simulation {
         let is_stopping = |host: &SimHost| {
             host.server.as_ref().is_some_and(|server| server.shutdown_elapsed().is_some())
         };
-        if running().count() <= self.scenario.initial_nodes / 2 || running().any(is_stopping) {
+        let responsive_count = running().filter(|host| !self.is_snapshot_blocked(host)).count();
+        if responsive_count <= self.scenario.initial_nodes / 2 || running().any(is_stopping) {
             return None;
         }
         let replay_end = running().map(|host| host.process.last_index_at_start).max()?;
@@ -147,6 +150,14 @@ impl Simulation {
                 && applied_index(host) >= replay_end
                 && !self.needs_disk_of_replaying_leader(host)
         })
+    }
+
+    /// Whether a node can't acknowledge entries, because it must first store a snapshot while the
+    /// injected read blocks its file thread. A real replay consists of short reads, which alternate
+    /// with the snapshot's chunks.
+    fn is_snapshot_blocked(&self, host: &SimHost) -> bool {
+        self.now < host.process.slow_read_until
+            && host.raft().is_some_and(Raft::is_receiving_snapshot)
     }
 
     /// Whether a node lacks an entry that the replaying leader received after its start but has
