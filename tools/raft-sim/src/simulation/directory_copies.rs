@@ -208,6 +208,8 @@ impl Simulation {
         // recorded afterwards.
         self.apply_match_reports(host_id, events, AdmissionChecker::remove_former_members);
         let mut last_hello = None;
+        let mut has_cluster = self.hosts[host_id].raft().is_some()
+            && !events.contains(&ObservedEvent::StartedServing);
         for event in events {
             match event {
                 ObservedEvent::HelloReceived {
@@ -231,10 +233,11 @@ impl Simulation {
                 {
                     return Err("false alarm: an intact member stopped voting".to_owned());
                 }
+                ObservedEvent::StartedServing => has_cluster = true,
                 ObservedEvent::PeerAdmitted => {
                     // A node evaluates a handshake as soon as it reads it.
                     if let Some((peer_host, peer, is_in_doubt)) = last_hello.take() {
-                        self.check_admission(host_id, peer_host, peer, is_in_doubt)?;
+                        self.check_admission(host_id, has_cluster, peer_host, peer, is_in_doubt)?;
                     }
                 }
                 _ => {}
@@ -272,6 +275,7 @@ impl Simulation {
     fn check_admission(
         &mut self,
         host_id: usize,
+        has_cluster: bool,
         peer_host: usize,
         peer: &PeerInfo,
         declares_doubt: bool,
@@ -285,7 +289,10 @@ impl Simulation {
             self.hosts[host_id].process.admission.remove_match(member);
         }
         // A joining node gets only the bootstrap entry from a member, and connects again for more.
-        let is_joining = self.hosts[host_id].raft().is_none() && peer.cluster.is_some();
+        let is_joining = !has_cluster && peer.cluster.is_some();
+        if is_joining && self.hosts[host_id].raft().is_some() {
+            recorder::mark_regression("admits a member and joins in one iteration");
+        }
         if let Some(message) = self.hosts[host_id].process.admission.record_admission(peer)
             && !is_joining
         {

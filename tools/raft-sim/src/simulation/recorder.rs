@@ -104,6 +104,7 @@ impl Log for RecordingLogger {
             // *Doubt* is a node's suspicion that its data directory was rolled back.
             match (event, visitor.reason.as_deref()) {
                 ("connected", _) => recording.events.push(ObservedEvent::PeerAdmitted),
+                ("serving", _) => recording.events.push(ObservedEvent::StartedServing),
                 ("founding", _) => recording.events.push(ObservedEvent::Bootstrapped),
                 ("transfer", Some(reason)) if reason.contains("higher priority") => {
                     recording.events.extend([

@@ -31,6 +31,7 @@ pub(super) const MARKERS: &[&str] = &[
     "ends for good while members change",
     "admits a node in doubt whose directory is gone",
     "loses a member after the operators have stopped",
+    "admits a member and joins in one iteration",
 ];
 
 impl Simulation {

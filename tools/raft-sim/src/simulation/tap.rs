@@ -40,6 +40,8 @@ pub(crate) enum ObservedEvent {
     SnapshotReceiving,
     /// The node bootstrapped a cluster.
     Bootstrapped,
+    /// The node started its consensus core, at startup or after it had joined a cluster.
+    StartedServing,
     /// The node started adding an empty node through `AutoJoin`.
     AutoJoinStarted,
     /// The node stopped voting because of a peer's report about its directory.
