@@ -1,0 +1,185 @@
+//! Tests of the order in which the file thread gets its work.
+
+use raft_model::{Incarnation, LogId, Member, NodeId, Term};
+
+use super::*;
+use crate::driver::ClientId;
+use crate::driver::log::read_queue::{LogFetch, ReadRequester};
+use crate::driver::service::SnapshotLoader;
+
+fn peer(id: u16) -> Member {
+    Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(id.into()) }
+}
+
+fn entries_read(requester: ReadRequester, first: u64) -> DiskRead {
+    let source = ReadSource::Entries { first: Index(first), last: Index(99) };
+    DiskRead { requester, source, max_bytes: 1000 }
+}
+
+fn chunk_read(requester: ReadRequester) -> DiskRead {
+    let source = ReadSource::Snapshot { id: snapshot(50), offset: 0 };
+    DiskRead { requester, source, max_bytes: 10 }
+}
+
+#[test]
+fn priority_is_spares_then_state_machine_then_peers() {
+    let mut files = FileQueue::default();
+    files.reads.push(entries_read(ReadRequester::Peer { peer: peer(2), ticket: 7 }, 20));
+    files.reads.push(entries_read(ReadRequester::StateMachine, 10));
+    files.set_spares_needed(1);
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::CreateSpare)));
+    assert!(files.next_work(Time::ZERO).is_none());
+    files.finish_spare(Time::ZERO, true);
+    for expected in [10, 20] {
+        let Some(FileWork::ReadEntries { request_id, first, .. }) = files.next_work(Time::ZERO)
+        else {
+            panic!("expected a read");
+        };
+        assert_eq!(first, Index(expected));
+        assert!(files.next_work(Time::ZERO).is_none());
+        assert_eq!(
+            files.finish_read(request_id).source,
+            ReadSource::Entries { first, last: Index(99) }
+        );
+    }
+    assert!(files.next_work(Time::ZERO).is_none());
+}
+
+#[test]
+fn other_work_runs_between_spare_creation_steps() {
+    let mut files = FileQueue::default();
+    files.set_spares_needed(1);
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::CreateSpare)));
+    let later = Time::ZERO + Duration::from_millis(5);
+    files.continue_spare(later);
+    files.reads.push(entries_read(ReadRequester::StateMachine, 10));
+    let Some(FileWork::ReadEntries { request_id, .. }) = files.next_work(later) else {
+        panic!("expected the read");
+    };
+    files.finish_read(request_id);
+    assert!(files.next_work(later).is_none());
+    let deadline = files.deadline().unwrap();
+    assert_eq!(deadline, later + Duration::from_millis(15));
+    assert!(matches!(files.next_work(deadline), Some(FileWork::CreateSpare)));
+    files.finish_spare(deadline, true);
+    assert_eq!(files.deadline(), None);
+}
+
+#[test]
+fn only_the_latest_read_of_a_connected_peer_is_kept() {
+    let mut files = FileQueue::default();
+    files.reads.push(entries_read(ReadRequester::Peer { peer: peer(2), ticket: 1 }, 20));
+    files.reads.push(entries_read(ReadRequester::Peer { peer: peer(3), ticket: 2 }, 30));
+    files.reads.push(entries_read(ReadRequester::Peer { peer: peer(2), ticket: 3 }, 25));
+    files.reads.cancel_for_peer(peer(3));
+    let Some(FileWork::ReadEntries { first, request_id, .. }) = files.next_work(Time::ZERO) else {
+        panic!("expected a read");
+    };
+    assert_eq!(first, Index(25));
+    files.finish_read(request_id);
+    assert!(files.next_work(Time::ZERO).is_none());
+}
+
+fn snapshot(index: u64) -> SnapshotId {
+    let last = LogId::new(Term(1), Index(index));
+    SnapshotId { last, bytes: 100, hash: index.into() }
+}
+
+fn compaction(through: u64) -> CompactionRequest {
+    CompactionRequest { through: Index(through), retain_after: Index(through), max_bytes: 0 }
+}
+
+#[test]
+fn slow_deallocation_is_not_a_disk_stall() {
+    let mut files = FileQueue::default();
+    files.defer_drop(Box::new(vec![0_u8; 10]));
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::Free(_))));
+    let later = Time::ZERO + Duration::from_secs(60);
+    assert_eq!(files.busy_for(later), None);
+    assert_eq!(files.busy_deadline(Duration::from_secs(20)), None);
+    files.finish_task();
+    files.reads.push(entries_read(ReadRequester::StateMachine, 1));
+    assert!(files.next_work(later).is_some());
+    assert_eq!(files.busy_for(later + Duration::from_secs(1)), Some(Duration::from_secs(1)));
+}
+
+#[test]
+fn new_snapshot_is_exempt_from_queued_deletion() {
+    let mut files = FileQueue::default();
+    files.load_received(snapshot(50), SnapshotLoader::verify_only_sink());
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::LoadReceived { .. })));
+    files.retain_snapshots(vec![snapshot(30)]);
+    files.finish_snapshot(snapshot(50));
+    let Some(FileWork::DropSnapshots { keep }) = files.next_work(Time::ZERO) else {
+        panic!("expected the other snapshots to be deleted");
+    };
+    assert_eq!(keep, [snapshot(30), snapshot(50)]);
+}
+
+#[test]
+fn entries_are_removed_before_the_snapshots_that_cover_them() {
+    let mut files = FileQueue::default();
+    files.compact(compaction(20));
+    files.retain_snapshots(vec![snapshot(50)]);
+    for has_more in [true, false] {
+        let work = files.next_work(Time::ZERO);
+        assert!(matches!(work, Some(FileWork::Compact { .. })), "{work:?}");
+        files.finish_compaction(has_more);
+    }
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::DropSnapshots { .. })));
+}
+
+#[test]
+fn spare_creation_backs_off_when_disk_is_full() {
+    let mut files = FileQueue::default();
+    files.set_spares_needed(2);
+    assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::CreateSpare)));
+    files.finish_spare(Time::ZERO, false);
+    files.set_spares_needed(2);
+    assert!(files.next_work(Time::ZERO).is_none());
+    let later = Time::ZERO + SPARE_RETRY_DELAY;
+    assert!(matches!(files.next_work(later), Some(FileWork::CreateSpare)));
+}
+
+#[test]
+fn client_reads_do_not_starve_other_work() {
+    let client = ClientId(1);
+    let fetch = LogFetch { client, request_id: 1, prev: LogId::ORIGIN, until: None };
+    let chunk = chunk_read(ReadRequester::Client { client, request_id: 2 });
+    let mut files = FileQueue::default();
+    files.defer_drop(Box::new(vec![0_u8; 10]));
+    files.compact(compaction(20));
+    let mut completed = Vec::new();
+    while completed.len() < 2 {
+        files.reads.push(entries_read(ReadRequester::LogFetch(fetch), 10));
+        files.reads.push(chunk);
+        match files.next_work(Time::ZERO).expect("the queue is never empty") {
+            FileWork::Compact { .. } => completed.push("the log"),
+            FileWork::Free(_) => completed.push("memory"),
+            _ => {}
+        }
+        files.finish_task();
+        assert!(files.last_read_id < 10, "client reads starved other work: {completed:?}");
+    }
+    assert_eq!(completed, ["the log", "memory"]);
+}
+
+#[test]
+fn one_peer_does_not_starve_other_peers_or_local_work() {
+    let mut files = FileQueue::default();
+    files.reads.push(chunk_read(ReadRequester::Peer { peer: peer(3), ticket: 1 }));
+    files.compact(compaction(20));
+    files.retain_snapshots(vec![snapshot(50)]);
+    let mut completed = Vec::new();
+    while completed.len() < 3 {
+        files.reads.push(entries_read(ReadRequester::Peer { peer: peer(2), ticket: 2 }, 10));
+        match files.next_work(Time::ZERO).expect("the queue is never empty") {
+            FileWork::ReadChunk { .. } => completed.push("a chunk"),
+            FileWork::Compact { .. } => completed.push("the log"),
+            FileWork::DropSnapshots { .. } => completed.push("snapshots"),
+            _ => {}
+        }
+        files.finish_task();
+        assert!(files.last_read_id < 10, "one peer starved other work: {completed:?}");
+    }
+}
