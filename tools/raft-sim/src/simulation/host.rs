@@ -116,11 +116,8 @@ pub(crate) struct ProcessState {
     pub(crate) is_member: bool,
     /// The last log index at the time when the process became a member.
     pub(crate) last_index_at_start: Index,
-    /// Whether the process has started reading the entries up to `last_index_at_start` to apply
-    /// them.
-    pub(crate) has_started_replay: bool,
-    /// When the read that stands for a slow replay stops blocking the file thread.
-    pub(crate) slow_read_until: u64,
+    /// When the delay that was injected into the replay's first read ends. `None` until that read.
+    pub(crate) replay_delayed_until: Option<u64>,
 }
 
 impl SimHost {

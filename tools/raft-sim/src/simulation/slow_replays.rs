@@ -63,16 +63,16 @@ impl Simulation {
         let is_active = self.is_fault_active(Fault::SlowReplays);
         let host = &mut self.hosts[host_id];
         let is_replay = is_replaying(host) && *first == applied_index(host).next();
-        if !is_active || !is_replay || std::mem::replace(&mut host.process.has_started_replay, true)
-        {
+        if !is_active || !is_replay || host.process.replay_delayed_until.is_some() {
             return 0;
         }
         if !self.replays.rng.permille(SLOW_REPLAY_PERMILLE) {
+            host.process.replay_delayed_until = Some(self.now);
             return 0;
         }
         let (min, max) = REPLAY_DURATION_IN_TIMEOUTS;
         let delay = self.replays.rng.between(min, max) * self.faults.election_timeout;
-        host.process.slow_read_until = self.now + delay;
+        host.process.replay_delayed_until = Some(self.now + delay);
         recorder::mark("world", "slow replay");
         self.log_event(Some(host_id), || format!("takes {delay} ns to replay its log"));
         delay
@@ -156,7 +156,7 @@ impl Simulation {
     /// injected read blocks its file thread. A real replay consists of short reads, which alternate
     /// with the snapshot's chunks.
     fn is_snapshot_blocked(&self, host: &SimHost) -> bool {
-        self.now < host.process.slow_read_until
+        host.process.replay_delayed_until.is_some_and(|until| self.now < until)
             && host.raft().is_some_and(Raft::is_receiving_snapshot)
     }
 
