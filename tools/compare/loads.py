@@ -129,10 +129,13 @@ class Script(Command):
         return ("EVALSHA", digest, "1", *self.words)
 
 
+SCRIPTS = {
+    "script": Script("script with one call, 64x32", 32, 50_000, (f"counter:{RANDOM}",), ONE_CALL),
+    "job": Script("job's script with 11 calls, 64x1", 1, 6_000, (f"job:{RANDOM}", VALUE), JOB),
+}
 LOADS: dict[str, CostLoad] = {
     "put": NativePut("native put, 256 bytes, 64x32", 32, 200_000, 256),
     "set": Command("`SET`, 64x32", 32, 150_000, ("SET", f"key:{RANDOM}", VALUE)),
     "hset": Command("`HSET`, 64x32", 32, 100_000, ("HSET", "hash", f"key:{RANDOM}", VALUE)),
-    "script": Script("script with one call, 64x32", 32, 50_000, (f"counter:{RANDOM}",), ONE_CALL),
-    "job": Script("job's script with 11 calls, 64x1", 1, 6_000, (f"job:{RANDOM}", VALUE), JOB),
+    **SCRIPTS,
 }

@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator
 
 from clusters import EtcdCluster, RaftCluster, RedisServer
-from loads import KEYS, RANDOM, VALUE, bench_puts, etcd_load, redis_benchmark
+from loads import KEYS, RANDOM, SCRIPTS, VALUE, bench_puts, etcd_load, redis_benchmark
 from options import Options
 from results import Metrics, Table, comparison_header, measure_rounds
 
@@ -37,7 +37,9 @@ TABLES = {
     ),
     "redis-clients": (
         ["raft", "Redis"],
-        {f"`{name}`/s, 64x32": name for (name, *_), _ in COMMANDS} | {"One client's `SET`, median µs": "set_us"},
+        {f"`{name}`/s, 64x32": name for (name, *_), _ in COMMANDS}
+        | {"Scripts/s with one call, 64x32": "script", "Job scripts/s with 11 calls, 64x1": "job"}
+        | {"One client's `SET`, median µs": "set_us"},
     ),
 }
 
@@ -58,10 +60,13 @@ def measure_etcd_clients(options: Options, port: int) -> Metrics:
 
 def measure_redis_clients(options: Options, port: int) -> Metrics:
     latency = redis_benchmark(port, 1, 1, round(options.scaled(SINGLE_CLIENT_SETS)), KEYS, SET)["p50_us"]
-    return {"set_us": latency} | {
-        command[0]: redis_benchmark(port, 64, 32, round(options.scaled(requests)), KEYS, command)["rate"]
-        for command, requests in COMMANDS
-    }
+    metrics = {"set_us": latency}
+    for command, requests in COMMANDS:
+        metrics[command[0]] = redis_benchmark(port, 64, 32, round(options.scaled(requests)), KEYS, command)["rate"]
+    for name, script in SCRIPTS.items():
+        requests = script.whole_pipelines(options.scaled(1))
+        metrics[name] = redis_benchmark(port, 64, script.depth, requests, KEYS, script.prepare(port))["rate"]
+    return metrics
 
 
 def measure_raft(options: Options) -> Metrics:
