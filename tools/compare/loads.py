@@ -131,7 +131,7 @@ class Script(Command):
 
 SCRIPTS = {
     "script": Script("script with one call, 64x32", 32, 50_000, (f"counter:{RANDOM}",), ONE_CALL),
-    "job": Script("job's script with 11 calls, 64x1", 1, 6_000, (f"job:{RANDOM}", VALUE), JOB),
+    "job": Script("job script with 11 calls, 64x1", 1, 6_000, (f"job:{RANDOM}", VALUE), JOB),
 }
 LOADS: dict[str, CostLoad] = {
     "put": NativePut("native put, 256 bytes, 64x32", 32, 200_000, 256),
