@@ -81,7 +81,13 @@ impl Raft {
         );
         let Some(progress) = leader_state.peer_mut(peer) else { return };
         let last_voting_contact = progress.last_voting_contact();
+        let transfer = progress.outgoing_snapshot();
         *progress = Progress::new(peer, self.log.last_index().next(), self.now);
+        // A transfer keeps its snapshot on disk. The peer says again how much of it has arrived.
+        if let Some(mut transfer) = transfer {
+            transfer.restart_probing(None);
+            progress.become_snapshot(transfer);
+        }
         progress.abstaining_since = Some(last_voting_contact);
         // Without this peer, the match indexes may no longer show a quorum for the commit index.
         leader_state.commit_at_reset = self.commit_index;

@@ -77,3 +77,13 @@ fn transfer_resumes_after_each_of_ten_receiver_restarts() {
     assert_eq!(output.matches("goes on, 400 bytes here").count(), 1, "{output}");
     assert!(output.contains("3: follower t1 vote=1 leader=1 last=4@1 durable=4"), "{output}");
 }
+
+#[test]
+fn transfer_to_a_node_in_doubt_outlasts_reconnects_and_newer_snapshots() {
+    let newer_snapshot = ["quietly propose 1 c", "quietly stabilize 1 2", "snapshot 1"];
+    let reconnect = ["in-doubt 1 3", "deliver 3", "deliver 1", "deliver 3", "deliver 1"];
+    let output =
+        run_with_ten_interruptions(&[INTERRUPTION_COMMANDS, &newer_snapshot, &reconnect].concat());
+    assert!(!output.contains("is dropped for another snapshot"), "{output}");
+    assert!(output.contains("installed 4@1"), "{output}");
+}

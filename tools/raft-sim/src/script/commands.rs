@@ -136,6 +136,10 @@ impl ScriptRunner {
                 let peer = member(parse_number(args.positional[1]));
                 self.with_host(args.node_id(), |host| host.handle_port_closed(peer));
             }
+            "in-doubt" => {
+                let peer = member(parse_number(args.positional[1]));
+                self.with_host(args.node_id(), |host| host.reset_progress(peer));
+            }
             "persist" => self.persist(&args),
             "persist-votes" => self.for_each_listed_node(&args, |script_runner, id| {
                 script_runner.with_host(id, ScriptHost::persist_hard_state)

@@ -311,6 +311,11 @@ impl ScriptHost {
         self.handle(Input::PortClosed(peer.id));
     }
 
+    /// Reports that `peer` may have lost state.
+    pub(crate) fn reset_progress(&mut self, peer: Member) {
+        self.raft.as_mut().expect("the node is running").reset_progress(peer);
+    }
+
     /// Advances the node's clock to its next deadline without a tick. The core sees the new time
     /// with the next input.
     pub(crate) fn skip_to_deadline(&mut self) {
