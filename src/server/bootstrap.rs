@@ -422,7 +422,7 @@ fn describe_restore_mismatch(offered: Option<SnapshotId>, local: Option<Snapshot
         ),
         (None, Some(_)) => "the cluster exists already and wasn't restored from a snapshot, and \
                             --restore makes a new cluster. Start this node without it, or stop \
-                            the others and give all of them empty directories"
+                            the others and move their directories aside"
             .to_owned(),
         (restored, local) => {
             let format_id =

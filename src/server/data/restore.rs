@@ -96,8 +96,8 @@ impl<D: Disk> BackupFile<D> {
         }
         Err(ExitReason::Rejected(format!(
             "{}: this directory belongs to cluster {}, which wasn't restored from {}; nothing was \
-             changed. --restore creates a new cluster in empty directories: give every node an \
-             empty one, or start this node without --restore",
+             changed. --restore creates a new cluster in empty directories: give every node a \
+             new one, or start this node without --restore",
             directory.display(),
             bootstrap.cluster,
             self.path.display()

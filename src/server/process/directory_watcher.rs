@@ -78,7 +78,7 @@ impl DirectoryWatcher {
         Err(ExitReason::Rejected(format!(
             "{} was deleted, moved or replaced while the node ran, so a restart wouldn't find what \
              it acknowledges. If the directory was only moved, move it back and start the node. \
-             Otherwise start it with an empty directory and --join, and run `raft-ctl members \
+             Otherwise start it with a new directory and --join, and run `raft-ctl members \
              replace`",
             path.display()
         )))

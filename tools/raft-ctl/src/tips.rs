@@ -26,7 +26,7 @@ const TIPS: &[(&str, &str, &str)] = &[
     (
         "snapshot",
         "restore",
-        "stop the old cluster, then start every node with an empty data directory and \
+        "stop the old cluster, then start every node with a new data directory and \
          `raft -n N --restore FILE`",
     ),
 ];

@@ -223,6 +223,8 @@ fn build_bootstrap_plan(
 }
 
 pub(crate) fn rejection_exit(peer: NodeId, text: &str) -> ExitReason {
+    // Releases up to 0.11 give this advice, although the directory may hold lost writes.
+    let text = text.replace("empty its data directory", "move its data directory aside,");
     ExitReason::Rejected(format!(
         "node {peer} rejected this node: {text}. Nothing was changed here"
     ))

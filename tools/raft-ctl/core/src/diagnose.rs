@@ -363,7 +363,7 @@ fn node_error(code: RejectionCode, text: &str, context: &Context) -> CliError {
         RejectionCode::NoLiveQuorum => error(ErrorCode::NoLiveQuorum)
             .hint("start the nodes that are down, or leave them out; nothing was changed"),
         RejectionCode::UsedBefore => error(ErrorCode::UsedBefore).hint(
-            "empty its data directory and start it with --join: then it can join as a new node",
+            "move its data directory aside, and start it with --join: then it can join as a new node",
         ),
         RejectionCode::BadMembers => error(ErrorCode::BadMembers).hint("nothing was changed"),
         RejectionCode::ScanExpired => {

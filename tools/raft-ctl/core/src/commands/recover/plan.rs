@@ -280,7 +280,7 @@ fn check_followers(base: &Survivor, retained: &[&Survivor]) -> Result<(), CliErr
                 survivor.node, base.node
             ))
             .hint(format!(
-                "leave node {} out: it can join again with an empty directory",
+                "leave node {} out: it can join again with a new directory",
                 survivor.node
             )));
         }
@@ -305,7 +305,7 @@ fn retained_members(
             .map(|member| member.address);
         let address = address.ok_or_else(|| {
             no_plan_error(format!("node {} isn't a member according to the logs", survivor.node))
-                .hint("leave it out: it can join again with an empty directory")
+                .hint("leave it out: it can join again with a new directory")
         })?;
         Ok(MemberRecord {
             id: survivor.node,
