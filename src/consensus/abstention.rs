@@ -39,6 +39,15 @@ impl Raft {
         !self.is_abstaining() && self.has_committed_in_term() && self.has_active_leader()
     }
 
+    /// Whether this node is the leader, and a quorum has acknowledged a heartbeat that it *sent*
+    /// less than an election timeout ago. Old responses that it reads after a pause don't count.
+    #[must_use]
+    pub fn is_leadership_confirmed(&self) -> bool {
+        let Role::Leader(leader_state) = &self.role else { return false };
+        self.round_start_time(self.confirmed_round(leader_state))
+            .is_some_and(|started_at| self.now < started_at + self.config.election_timeout)
+    }
+
     /// Whether the current term and vote are durable.
     pub fn is_vote_durable(&self) -> bool {
         self.durability.is_vote_durable()

@@ -83,12 +83,29 @@ impl Lineage {
         (span.leader? != leader).then_some(span.first)
     }
 
+    /// Whether this log has entries that the process `leader` created in `term`.
+    pub fn has_entries_of(&self, term: Term, leader: StartNumber) -> bool {
+        self.find_span(term).is_some_and(|span| span.leader == Some(leader))
+    }
+
     /// Returns the index at which this log forked from a current leader's log, if the leader's
-    /// entry `id` contradicts a committed entry.
-    pub fn find_fork_by_entry(&self, id: LogId) -> Option<Index> {
+    /// entry `id` contradicts a committed entry. `leader_commit` is the leader's commit index.
+    pub fn find_fork_by_entry(&self, id: LogId, leader_commit: Index) -> Option<Index> {
         // If the commit term is unknown, the leader may simply have been deposed before the commit.
-        self.commit_term?;
-        self.committed_spans().find_map(|local| local.find_conflict(TermSpan::from_log_id(id)))
+        if self.commit_term.is_none() && id.index > leader_commit {
+            return None;
+        }
+        // The spans may all be later than the last committed entry.
+        let mut committed = self.committed_spans().chain([TermSpan::from_log_id(self.committed)]);
+        committed.find_map(|local| local.find_conflict(TermSpan::from_log_id(id)))
+    }
+
+    /// Whether all terms of this lineage are later than `committed`, an entry of another log, so
+    /// that no comparison can show whether this log has that entry. All logs share their first
+    /// entry, and releases up to 0.9 have an empty lineage.
+    pub fn begins_after(&self, committed: LogId) -> bool {
+        committed.index > Index(1)
+            && self.spans.first().is_some_and(|oldest| oldest.term > committed.term)
     }
 
     /// Returns the first index at which the logs differ, if Raft can't have produced both. The

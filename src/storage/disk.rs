@@ -46,6 +46,11 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     /// Renames a file within its file system, replacing the destination if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Gives a file a second name. Callers copy the file if this fails.
+    fn hard_link(&self, _original: &Path, _link: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Makes the directory's entries durable.

@@ -112,8 +112,8 @@ pub enum StorageError {
     #[error(
         "{}: the node must quarantine data again, but already has {directories} quarantine \
          directories; nothing was changed: move them off this volume, and start the node again. \
-         Keep each `entries-from-*` until you have read it with `raft-ctl log dump`: it may have \
-         the only copy of acknowledged writes",
+         Keep each `entries-from-*` and `unverified-*` until you have read it with `raft-ctl log \
+         dump`: it may have the only copy of acknowledged writes",
         path.display()
     )]
     QuarantineFull { path: PathBuf, directories: usize },

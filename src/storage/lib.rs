@@ -95,6 +95,7 @@ mod io_cause;
 mod layout;
 mod lineage;
 mod listing;
+mod log_copy;
 mod log_map;
 mod log_writer;
 mod mapping;

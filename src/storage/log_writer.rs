@@ -1,12 +1,14 @@
 //! The log thread's worker. It appends blocks of entries, persists the hard state and rotates
 //! segments. A new segment is made from a *spare*, a file that the file thread has preallocated.
 
+use std::io;
 use std::sync::Arc;
 
 use raft_model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
 
 use super::block::BLOCK_HEADER_BYTES;
 use super::hard_state::{DurableFloor, HardStateFile};
+use super::log_copy::copy_log;
 use super::open_segment::OpenSegment;
 use super::segment::SegmentSpec;
 use super::shared::{SharedStorage, SpareSegment};
@@ -295,10 +297,22 @@ impl<D: Disk> LogWriter<D> {
             MetadataUpdate::Provenance(provenance) => {
                 self.hard_state.update(|record| record.provenance = provenance)
             }
+            MetadataUpdate::CopyLog(committed) => self.copy_log(committed),
             MetadataUpdate::Boot(boot) => {
                 self.hard_state.update(|record| record.boot = record.boot.max(boot))
             }
         }
+    }
+
+    fn copy_log(&self, committed: LogId) -> Result<(), StorageError> {
+        let SharedStorage { disk, layout, .. } = &*self.shared;
+        copy_log(disk, layout, self.hard_state.record(), committed).map_err(|error| {
+            if error.class() != ErrorClass::NoSpace {
+                return error;
+            }
+            // Waiting wouldn't help: only the snapshot that needs this copy could free space.
+            StorageError::disk("copy the log to", &layout.quarantine)(io::Error::other(error))
+        })
     }
 
     fn stop(&mut self) -> Result<LogOutcome, StorageError> {

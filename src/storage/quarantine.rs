@@ -33,6 +33,7 @@ const MAX_QUARANTINES: usize = 4;
 
 const SUPERSEDED_PREFIX: &str = "superseded-";
 const FORKED_PREFIX: &str = "entries-from-";
+pub(super) const UNVERIFIED_PREFIX: &str = "unverified-";
 
 const COPY_BUFFER_BYTES: u64 = 1 << 20;
 
@@ -53,6 +54,8 @@ pub enum Quarantine {
     Directory(PathBuf),
     /// A forked log, whose last entries the cluster doesn't have.
     Entries(PathBuf),
+    /// A copy of a log that was too old to be compared with the leader's, which has replaced it.
+    Unverified(PathBuf),
 }
 
 impl Quarantine {
@@ -64,6 +67,9 @@ impl Quarantine {
                 Some(Quarantine::Directory(parent.join(name)))
             }
             _ if name.starts_with(FORKED_PREFIX) => Some(Quarantine::Entries(parent.join(name))),
+            _ if name.starts_with(UNVERIFIED_PREFIX) => {
+                Some(Quarantine::Unverified(parent.join(name)))
+            }
             _ => None,
         };
         Ok(list_if_exists(disk, &parent)?.iter().filter_map(parse).collect())
@@ -114,7 +120,8 @@ impl<D: Disk> PendingQuarantine<D> {
 
     fn quarantine_directory(self) -> Result<PathBuf, StorageError> {
         let mut number = 1;
-        while self.is_complete(&self.target_layout(&format!("{SUPERSEDED_PREFIX}{number}")))? {
+        while is_complete(&self.disk, &self.target_layout(&format!("{SUPERSEDED_PREFIX}{number}")))?
+        {
             number += 1;
         }
         let target = self.target_layout(&format!("{SUPERSEDED_PREFIX}{number}"));
@@ -128,7 +135,7 @@ impl<D: Disk> PendingQuarantine<D> {
             "{FORKED_PREFIX}{fork_index}-boot-{}",
             self.hard_state.record.boot
         ));
-        if !self.is_complete(&target)? {
+        if !is_complete(&self.disk, &target)? {
             // The node stays the same member, with its term and vote.
             self.move_data(&target, copy_file)?;
         }
@@ -200,12 +207,6 @@ impl<D: Disk> PendingQuarantine<D> {
         DirectoryLayout::new(&self.layout.quarantine.join(name))
     }
 
-    /// Whether `target` has its hard state, the last file to be transferred.
-    fn is_complete(&self, target: &DirectoryLayout) -> Result<bool, StorageError> {
-        let names = list_if_exists(&self.disk, &target.root)?;
-        Ok(names.iter().any(|name| target.root.join(name) == target.hard_state))
-    }
-
     /// Durably moves the log and the snapshots to `target`. `transfer` moves or copies the files in
     /// the root directory.
     fn move_data(
@@ -214,7 +215,7 @@ impl<D: Disk> PendingQuarantine<D> {
         transfer: fn(&D, &Path, &Path) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let PendingQuarantine { disk, layout, .. } = self;
-        self.check_limit(target)?;
+        check_limit(disk, layout, target)?;
         for (from, to) in [
             (&layout.log, &target.log),
             (&layout.snapshots, &target.snapshots),
@@ -260,16 +261,29 @@ impl<D: Disk> PendingQuarantine<D> {
             record.provenance.doubt = Some(DoubtReason::Regressed);
         })
     }
+}
 
-    fn check_limit(&self, target: &DirectoryLayout) -> Result<(), StorageError> {
-        let parent = &self.layout.quarantine;
-        let names = list_if_exists(&self.disk, parent)?;
-        let directories = names.iter().filter(|name| parent.join(name) != target.root).count();
-        if directories >= MAX_QUARANTINES {
-            return Err(StorageError::QuarantineFull { path: parent.clone(), directories });
-        }
-        Ok(())
+/// Whether `target` has its hard state, the last file to be transferred.
+pub(super) fn is_complete<D: Disk>(
+    disk: &D,
+    target: &DirectoryLayout,
+) -> Result<bool, StorageError> {
+    let names = list_if_exists(disk, &target.root)?;
+    Ok(names.iter().any(|name| target.root.join(name) == target.hard_state))
+}
+
+pub(super) fn check_limit<D: Disk>(
+    disk: &D,
+    layout: &DirectoryLayout,
+    target: &DirectoryLayout,
+) -> Result<(), StorageError> {
+    let parent = &layout.quarantine;
+    let names = list_if_exists(disk, parent)?;
+    let directories = names.iter().filter(|name| parent.join(name) != target.root).count();
+    if directories >= MAX_QUARANTINES {
+        return Err(StorageError::QuarantineFull { path: parent.clone(), directories });
     }
+    Ok(())
 }
 
 fn move_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageError> {
@@ -285,7 +299,7 @@ fn move_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageErr
 }
 
 /// Copies a file through a temporary file, so that `to` never holds a partial copy.
-fn copy_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageError> {
+pub(super) fn copy_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageError> {
     let original = disk.open(from, AccessMode::Read).map_err(StorageError::disk("open", from))?;
     let length = original.length().map_err(StorageError::disk("read the length of", from))?;
     let temp_path = DirectoryLayout::temp_path(to);
@@ -300,13 +314,16 @@ fn copy_file<D: Disk>(disk: &D, from: &Path, to: &Path) -> Result<(), StorageErr
     disk.rename(&temp_path, to).map_err(StorageError::disk("rename", &temp_path))
 }
 
-fn list_if_exists<D: Disk>(disk: &D, directory: &Path) -> Result<Vec<String>, StorageError> {
+pub(super) fn list_if_exists<D: Disk>(
+    disk: &D,
+    directory: &Path,
+) -> Result<Vec<String>, StorageError> {
     let names =
         ignore_not_found(disk.list(directory)).map_err(StorageError::disk("list", directory))?;
     Ok(names.unwrap_or_default())
 }
 
-fn sync_if_exists<D: Disk>(disk: &D, directory: &Path) -> Result<(), StorageError> {
+pub(super) fn sync_if_exists<D: Disk>(disk: &D, directory: &Path) -> Result<(), StorageError> {
     ignore_not_found(disk.sync_directory(directory))
         .map_err(StorageError::disk("sync", directory))?;
     Ok(())

@@ -47,7 +47,8 @@ pub enum LogWork {
     Rebootstrap { bootstrap: BootstrapEntry },
     /// Sync everything and record a clean shutdown.
     Stop,
-    /// Persist metadata for the next startup. This never fails for lack of space.
+    /// Persist metadata for the next startup. Only [`MetadataUpdate::CopyLog`] needs space, and
+    /// fails fatally without it.
     SaveMetadata(MetadataUpdate),
 }
 
@@ -61,6 +62,9 @@ pub enum MetadataUpdate {
     Provenance(Provenance),
     /// The next startup must quarantine data.
     Quarantine(QuarantineReason),
+    /// A snapshot is about to replace the log, and may lack this committed entry. The log is copied
+    /// to `set-aside/`.
+    CopyLog(LogId),
     /// The node has raised its boot count above that of another copy of its directory.
     Boot(Boot),
 }

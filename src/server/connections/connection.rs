@@ -107,6 +107,9 @@ pub(crate) struct Connection<S> {
     pub(crate) identity: ClientIdentity,
     /// When this node dialed or accepted the connection.
     pub(crate) opened_at: Time,
+    /// The earliest time at which the peer's hello or hello reply may have arrived. An inbound
+    /// connection may have waited long to be accepted.
+    pub(crate) hello_arrived_after: Time,
     /// Whether this node was in no cluster when it sent its hello.
     pub(crate) sent_hello_without_cluster: bool,
     /// The latest state that the peer has reported on this connection.
@@ -206,6 +209,7 @@ impl<S: Read + Write> Connection<S> {
             client_cluster_id: None,
             identity: ClientIdentity::Anonymous,
             opened_at: now,
+            hello_arrived_after: now,
             sent_hello_without_cluster: false,
             peer_state: None,
             probe_pending_for: None,

@@ -51,8 +51,9 @@ pub(crate) struct Dialer {
     targets: BTreeMap<DialTarget, TargetState>,
     /// The state of the random number generator for backoff jitter.
     jitter_state: u64,
-    /// The log index of the configuration whose members are being dialed.
-    configuration_index: Option<Index>,
+    /// The log index of the configuration whose members are being dialed, and whether it may be
+    /// outdated.
+    configuration: Option<(Index, bool)>,
 }
 
 #[derive(Debug)]
@@ -129,15 +130,15 @@ impl Dialer {
         Dialer { jitter_state: seed | 1, ..Dialer::default() }
     }
 
-    /// Records the index of the current configuration. Returns whether it changed, in which case
-    /// the targets must be updated.
-    pub(crate) fn update_configuration(&mut self, index: Index) -> bool {
-        self.configuration_index.replace(index) != Some(index)
+    /// Records the index of the current configuration, and whether that may be outdated. Returns
+    /// whether either changed, in which case the targets must be updated.
+    pub(crate) fn update_configuration(&mut self, index: Index, may_be_outdated: bool) -> bool {
+        self.configuration.replace((index, may_be_outdated)) != Some((index, may_be_outdated))
     }
 
     /// Makes the next configuration count as new.
     pub(crate) const fn clear_configuration(&mut self) {
-        self.configuration_index = None;
+        self.configuration = None;
     }
 
     /// Sets the address that `source` reports for `target`, and starts dialing it. If the sources

@@ -21,11 +21,11 @@ use raft_model::{
 };
 use raft_wire::{
     Authentication, ConnectionKind, Hello, HelloRejection, HelloReply, HelloResult, KnownProgress,
-    PROTOCOL_VERSIONS, PeerInfo, Recipient, VersionRange,
+    PROTOCOL_VERSIONS, PeerInfo, PeerState, Recipient, VersionRange,
 };
 
 pub(crate) use self::rollback_detection::MAX_HELLO_DELAY;
-use self::rollback_detection::ProgressRecord;
+use self::rollback_detection::{ProgressRecord, withhold_accusation};
 use crate::bootstrap::may_be_undecided;
 
 /// The information that a node sends about itself in every hello. It is fixed for the life of the
@@ -75,6 +75,17 @@ pub(crate) struct LocalState<'a> {
     /// Whether the peer knows that it may have lost state, which makes it safe to admit without
     /// that state.
     pub(crate) is_peer_in_doubt: bool,
+    /// Whether the peer checks its own directory against what this node knows of it, as releases
+    /// after 0.10 do.
+    pub(crate) does_peer_check_itself: bool,
+}
+
+impl LocalState<'_> {
+    /// Adds the state that the peer has sent in its handshake, if any.
+    pub(crate) fn with_peer(self, state: Option<&PeerState>) -> Self {
+        let is_peer_in_doubt = state.is_some_and(|state| state.is_in_doubt);
+        LocalState { is_peer_in_doubt, does_peer_check_itself: state.is_some(), ..self }
+    }
 }
 
 /// Why a connection is rejected.
@@ -343,14 +354,16 @@ impl Handshaker {
         let relation = self.check_cluster(peer, local)?;
         self.check_membership(member, peer, local)?;
         if relation == PeerRelation::SameCluster && !local.is_peer_in_doubt {
-            self.check_durable_state(member, peer)?;
+            self.check_durable_state(member, peer)
+                .map_err(|error| withhold_accusation(error, member, local))?;
         }
         // Members ignore a rejection by a node without a cluster. If that node had met a clone
         // first, it would reject the original forever, and never join.
         if local.cluster.is_none() && peer.cluster.is_some() {
             self.starts.remove(&member);
         }
-        self.check_start(member, peer, local)?;
+        self.check_start(member, peer, local)
+            .map_err(|error| withhold_accusation(error, member, local))?;
         Ok(relation)
     }
 
@@ -416,8 +429,8 @@ impl Handshaker {
             && committed.was_removed(member)
         {
             let message = format!(
-                "node {} was removed from this cluster. To use it again, empty its data directory \
-                 and add it as a new member",
+                "node {} was removed from this cluster. To use it again, move its data directory \
+                 aside, and add it as a new member",
                 member.id
             );
             return Err(HandshakeError { code: HelloRejection::REMOVED, index, message });

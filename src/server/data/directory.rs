@@ -293,7 +293,7 @@ fn finish_pending_quarantine<D: Disk>(
         Quarantine::Directory(_) => {
             log::warn!(target: log_target::NODE, detail; "directory_set_aside")
         }
-        Quarantine::Entries(_) => {
+        Quarantine::Entries(_) | Quarantine::Unverified(_) => {
             log::error!(target: log_target::NODE, detail; "entries_set_aside")
         }
     }

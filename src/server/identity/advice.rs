@@ -3,6 +3,13 @@
 use raft_model::{Configuration, MemberInfo, NodeId};
 use raft_storage::Quarantine;
 
+pub(crate) const UNVERIFIED_LOG: &str =
+    "this node has missed too many terms to check that the cluster has all writes in its old log";
+
+const UNVERIFIED_LOG_ADVICE: &str = "Writes can be missing only if a node has run on an older copy \
+    of its directory meanwhile. In that case, read them with `raft-ctl log dump`. Then move or \
+    delete the copy";
+
 /// Returns the advice for member `node`. `lost_nodes` lists all members known to have lost their
 /// data.
 #[must_use]
@@ -20,7 +27,7 @@ pub fn lost_member_advice(
             .to_owned();
     }
     let replace_advice = format!(
-        "Put its latest directory back, or start it with an empty one and --join, and run \
+        "Put its latest directory back, or start it with a new one and --join, and run \
          `raft-ctl members replace {node}`"
     );
     match other_changing_member(configuration, node) {
@@ -59,5 +66,11 @@ pub(crate) fn describe_quarantine(quarantine: &Quarantine) -> String {
              the writes that you need, then move or delete that directory",
             path.display()
         ),
+        Quarantine::Unverified(path) => {
+            format!(
+                "{UNVERIFIED_LOG}, so it has kept a copy as {}. {UNVERIFIED_LOG_ADVICE}",
+                path.display()
+            )
+        }
     }
 }

@@ -36,7 +36,8 @@ pub(crate) fn detect_lost_state(
 
 pub(crate) fn describe_data_loss(node: NodeId, detail: &str) -> String {
     format!(
-        "node {node} {LOST_STATE_MARKER}: {detail}. An older copy of its directory was put back"
+        "node {node} {LOST_STATE_MARKER}: {detail}. An older copy of its directory was put back, \
+         or its disk has lost writes"
     )
 }
 
@@ -45,6 +46,6 @@ pub(crate) fn describe_data_loss(node: NodeId, detail: &str) -> String {
 pub(crate) fn describe_lower_boot(node: NodeId, known_boot: Boot, boot: Boot) -> String {
     format!(
         "node {node} was started {known_boot} times, but this directory records {boot} starts: \
-         it is an older copy, or a clone of it has run"
+         it is an older copy, a clone of it has run, or its hello was delayed"
     )
 }

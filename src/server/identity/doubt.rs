@@ -2,11 +2,11 @@
 //! Replication. See docs/internals/rollback-protocol.md, and protection.rs for the state.
 //!
 //! After startup, a node *abstains* (counts towards no quorum) until each member has had the chance
-//! to object with evidence of a rollback or a clone. After an objection the node is *in doubt*, and
-//! abstains until its peers' state reports bound everything that it may have promised. It then
-//! *fences* itself: it adopts the highest reported term without voting in it, and makes the most
-//! up-to-date reported log its *election floor*, below which it votes for no candidate. The doubt
-//! ends when its own log reaches that floor.
+//! to object with evidence of a rollback or a clone, or a serving leader has accepted it. After an
+//! objection the node is *in doubt*, and abstains until its peers' state reports bound everything
+//! that it may have promised. It then *fences* itself: it adopts the highest reported term without
+//! voting in it, and makes the most up-to-date reported log its *election floor*, below which it
+//! votes for no candidate. The doubt ends when its own log reaches that floor.
 
 use std::time::Duration;
 
@@ -19,10 +19,32 @@ use super::protection::{PeerVerdict, RollbackProtection};
 /// this often.
 const OBJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AwaitedMember {
+    deadline: Time,
+    /// Whether the member is checking if another process still runs as this node.
+    is_contesting: bool,
+}
+
 impl RollbackProtection {
-    /// Abstains until `member` responds or the objection timeout expires.
+    /// Abstains until `member` responds, a serving leader accepts this node, or the objection
+    /// timeout expires.
     pub fn await_member(&mut self, member: NodeId, now: Time) {
-        self.awaited_members.insert(member, now + OBJECTION_TIMEOUT);
+        let awaited = AwaitedMember { deadline: now + OBJECTION_TIMEOUT, is_contesting: false };
+        self.awaited_members.insert(member, awaited);
+    }
+
+    /// Like `await_member`, for a member that is connected to another process with this node's
+    /// identity. The leader may not know of that process, so its acceptance doesn't end the wait.
+    pub(crate) fn await_contesting_member(&mut self, member: NodeId, now: Time) {
+        let awaited = AwaitedMember { deadline: now + OBJECTION_TIMEOUT, is_contesting: true };
+        self.awaited_members.insert(member, awaited);
+    }
+
+    /// The awaited nodes that the local configuration doesn't list.
+    pub(crate) fn awaited_non_members(&self, raft: &Raft) -> impl Iterator<Item = NodeId> {
+        let members = raft.configuration().1.members();
+        self.awaited_members.keys().copied().filter(|id| members.iter().all(|info| info.id != *id))
     }
 
     /// Stops waiting for `member`, which has responded or is down.
@@ -32,7 +54,7 @@ impl RollbackProtection {
 
     /// When the wait for objections ends, which is when the last awaited member times out.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.awaited_members.values().copied().max()
+        self.awaited_members.values().map(|awaited| awaited.deadline).max()
     }
 
     /// Puts the node in doubt, unless it is already collecting reports for an earlier objection.
@@ -74,7 +96,10 @@ impl RollbackProtection {
     /// Fences the node once enough peers have reported, and updates whether it abstains. Returns
     /// whether the doubt has ended.
     pub(super) fn update_doubt(&mut self, raft: &mut Raft) -> bool {
-        self.awaited_members.retain(|_, deadline| self.now < *deadline);
+        self.awaited_members.retain(|_, awaited| self.now < awaited.deadline);
+        if !self.awaited_members.is_empty() && self.is_accepted_by_serving_leader(raft) {
+            self.awaited_members.retain(|_, awaited| awaited.is_contesting);
+        }
         if self.must_abstain()
             && (self.has_reports_from_all_voters(raft) || self.has_reports_from_serving_quorum())
         {
@@ -153,6 +178,19 @@ impl RollbackProtection {
         !self.peers.is_empty()
             && self.most_up_to_date_log(raft).0.index >= self.provenance.fork_index
             && self.voters_without_report(raft).is_empty()
+    }
+
+    /// Returns whether the leader of the latest known term is serving, and has found nothing wrong
+    /// with this node. No later leader can have counted on this node, unless its election and this
+    /// node's rollback and restart have all happened within the last election timeout.
+    fn is_accepted_by_serving_leader(&self, raft: &Raft) -> bool {
+        let terms = self.peers.values().map(|peer| peer.term);
+        let latest_term = terms.fold(raft.hard_state().term, Ord::max);
+        self.provenance.doubt.is_none()
+            && self
+                .peers
+                .values()
+                .any(|peer| peer.is_leader && peer.is_serving && peer.term == latest_term)
     }
 
     /// Returns whether a quorum that excludes this node is serving in a single term. The quorum

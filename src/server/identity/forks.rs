@@ -7,10 +7,27 @@
 //! protection.rs for the fields.
 
 use raft_consensus::Raft;
-use raft_model::{Index, Lineage, LogId, MAX_MEMBERS, Member, Message, MessageBody, StartNumber};
+use raft_model::{
+    Index, Lineage, LogId, MAX_MEMBERS, Member, Message, MessageBody, StartNumber, Term,
+};
 use raft_wire::PeerState;
 
 use super::protection::{ForkedPeer, PeerVerdict, RECONNECT_WINDOW, RollbackProtection};
+
+/// A fork that is too old to appear in the lineage of the leader that has revealed it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OldFork {
+    index: Index,
+    term: Term,
+    leader: StartNumber,
+}
+
+impl OldFork {
+    /// Whether a peer is on the leader's side of the fork.
+    fn includes(self, peer: &PeerState) -> bool {
+        peer.lineage.has_entries_of(self.term, self.leader)
+    }
+}
 
 impl RollbackProtection {
     /// Checks a message before it is passed to the core. `start_number`, which identifies the
@@ -37,21 +54,18 @@ impl RollbackProtection {
             would_follow && (self.leader != sender || !self.is_leader_checked);
         let is_vote_request =
             matches!(message.body, MessageBody::PreVote { .. } | MessageBody::Vote { .. });
-        // A leader running an earlier release reports its state only in the handshake, so its
-        // messages are checked instead. That can stop once an entry of its term is committed, since
-        // the core protects committed entries.
-        let is_state_stale = would_follow
-            && state.is_legacy
-            && (is_unchecked_leader || !raft.has_committed_in_term());
-        if !is_unchecked_leader && !is_state_stale && !is_vote_request && message.term <= term {
+        // A leader's lineage may begin after a fork, and one running an earlier release reports it
+        // only in the handshake. So its entries are checked too, until the logs are known to match.
+        let may_replace_commit =
+            would_follow && (is_unchecked_leader || !raft.has_committed_in_term());
+        if !may_replace_commit && !is_vote_request && message.term <= term {
             return PeerVerdict::Accept;
         }
         // This node may have committed more since the peer's state arrived.
-        let local_lineage = self.lineage(raft);
-        let message_fork = is_state_stale
-            .then(|| find_fork_in_message(&local_lineage, message, start_number))
-            .flatten();
-        if let Some(fork_index) = local_lineage.find_fork(&state.lineage).or(message_fork) {
+        let fork = self.find_fork(raft, state).or_else(|| {
+            may_replace_commit.then(|| self.find_old_fork(raft, message, start_number)).flatten()
+        });
+        if let Some(fork_index) = fork {
             self.record_fork(message.from, state, fork_index);
             return PeerVerdict::Fork(fork_index);
         }
@@ -64,7 +78,52 @@ impl RollbackProtection {
             self.needs_persist |= self.provenance.record_terms(&state.lineage);
             (self.leader, self.is_leader_checked) = (sender, true);
         }
-        PeerVerdict::Accept
+        match &message.body {
+            MessageBody::Piece(chunk)
+                if would_follow && self.needs_log_copy(raft, chunk.snapshot.last, state) =>
+            {
+                PeerVerdict::CopyLog(self.provenance.committed)
+            }
+            _ => PeerVerdict::Accept,
+        }
+    }
+
+    /// Records that the log up to `committed` has a durable copy.
+    pub(crate) const fn on_log_copied(&mut self, committed: LogId) {
+        self.copied_commit = committed;
+    }
+
+    /// Returns whether a leader's snapshot that ends with `last` would replace committed entries
+    /// that the leader may lack.
+    fn needs_log_copy(&self, raft: &Raft, last: LogId, leader: &PeerState) -> bool {
+        let committed = self.provenance.committed;
+        let replaces_log =
+            last.index > raft.commit_index() && raft.log_id_at(last.index) != Some(last);
+        replaces_log
+            && last.term > committed.term
+            && leader.lineage.begins_after(committed)
+            && self.copied_commit != committed
+    }
+
+    /// Returns the index at which the log of a peer has forked from the local log, if it has.
+    pub(super) fn find_fork(&mut self, raft: &Raft, peer: &PeerState) -> Option<Index> {
+        let old_fork = self.old_fork.filter(|fork| fork.includes(peer));
+        self.lineage(raft).find_fork(&peer.lineage).or(old_fork.map(|fork| fork.index))
+    }
+
+    /// Looks for a fork in a message of the process `leader`. Later handshakes wouldn't reveal it,
+    /// so it is remembered.
+    fn find_old_fork(
+        &mut self,
+        raft: &Raft,
+        message: &Message,
+        leader: StartNumber,
+    ) -> Option<Index> {
+        let index = find_fork_in_message(&self.lineage(raft), message, leader)?;
+        let fork = OldFork { index, term: message.term, leader };
+        self.peers.retain(|_, peer| !fork.includes(peer));
+        self.old_fork = Some(fork);
+        Some(index)
     }
 
     /// Brings the provenance up to date, and returns the local log's lineage.
@@ -141,9 +200,13 @@ fn find_fork_in_message(
     local_lineage.find_fork_by_leader(message.term, start_number).or_else(|| match &message.body {
         MessageBody::Append(append) => {
             let ids = append.batch.iter().flat_map(|batch| batch.metadata()).map(|meta| meta.id);
-            [append.prev].into_iter().chain(ids).find_map(|id| local_lineage.find_fork_by_entry(id))
+            let ids = ids.take_while(|id| id.index <= local_lineage.committed().index);
+            let mut ids = [append.prev].into_iter().chain(ids);
+            ids.find_map(|id| local_lineage.find_fork_by_entry(id, append.commit))
         }
-        MessageBody::Piece(chunk) => local_lineage.find_fork_by_entry(chunk.snapshot.last),
+        MessageBody::Piece(chunk) => {
+            local_lineage.find_fork_by_entry(chunk.snapshot.last, chunk.snapshot.last.index)
+        }
         _ => None,
     })
 }

@@ -22,7 +22,9 @@ impl RollbackProtection {
 
     fn doubt_reason(&self, raft: &Raft) -> Option<(&str, String)> {
         let (code, cause) = match self.provenance.doubt? {
-            DoubtReason::Regressed => ("data_lost", "its directory is an older copy"),
+            DoubtReason::Regressed => {
+                ("data_lost", "its directory is an older copy or has lost writes")
+            }
             DoubtReason::Suspended => {
                 ("suspended", "its directory may lack what it has acknowledged")
             }

@@ -17,10 +17,12 @@ use std::mem;
 use std::time::Duration;
 
 use raft_consensus::{Input, Raft, is_quorum};
-use raft_model::{DoubtReason, Index, Member, NodeId, Provenance, StartNumber, Term, Time};
+use raft_model::{DoubtReason, Index, LogId, Member, NodeId, Provenance, StartNumber, Term, Time};
 use raft_wire::{KnownProgress, PeerState};
 
 use super::data_loss::{describe_data_loss, detect_lost_state};
+use super::doubt::AwaitedMember;
+use super::forks::OldFork;
 
 /// How long a rejected handshake or a lost connection is remembered. A running peer dials at least
 /// every 2 s.
@@ -55,8 +57,12 @@ pub struct RollbackProtection {
     quorum_grace_deadline: Time,
     /// The peers whose logs have forked from the local log.
     pub(super) forks: BTreeMap<Member, ForkedPeer>,
-    /// The members that haven't responded since startup, each with the deadline for its response.
-    pub(super) awaited_members: BTreeMap<NodeId, Time>,
+    /// The latest fork that only a leader's entries have revealed.
+    pub(super) old_fork: Option<OldFork>,
+    /// The last committed entry of the log when it was last copied.
+    pub(super) copied_commit: LogId,
+    /// The members that haven't responded since startup.
+    pub(super) awaited_members: BTreeMap<NodeId, AwaitedMember>,
     /// Whether this node has *fenced* itself since it entered doubt: enough peers have reported
     /// their state, so it has adopted their highest term, casts no new vote in that term, and has
     /// raised its election floor.
@@ -112,6 +118,9 @@ pub enum PeerVerdict {
     Yield(Index),
     /// Restart, to discard what is still in flight from another leader of the same term.
     Restart,
+    /// Drop the message, whose snapshot may lack this committed entry. Copy the log, and then call
+    /// [`RollbackProtection::on_log_copied`].
+    CopyLog(LogId),
 }
 
 /// The actions that the caller must take before processing the core's outputs.
@@ -148,6 +157,8 @@ impl RollbackProtection {
             peers: BTreeMap::new(),
             quorum_grace_deadline: Time::ZERO,
             forks: BTreeMap::new(),
+            old_fork: None,
+            copied_commit: LogId::ORIGIN,
             awaited_members: BTreeMap::new(),
             is_fenced: false,
             last_reported: None,
@@ -169,7 +180,7 @@ impl RollbackProtection {
             term: raft.hard_state().term,
             last: raft.last_log_id(),
             is_leader: raft.leadership_term().is_some(),
-            is_serving: self.is_serving(raft),
+            is_serving: self.reports_serving(raft),
             is_in_doubt: self.provenance.doubt.is_some(),
             is_legacy: false,
             lineage: self.lineage(raft),
@@ -188,7 +199,7 @@ impl RollbackProtection {
     ) -> PeerVerdict {
         self.now = now;
         raft.handle(now, Input::ClockUpdate);
-        if let Some(fork_index) = self.lineage(raft).find_fork(&state.lineage) {
+        if let Some(fork_index) = self.find_fork(raft, state) {
             self.record_fork(from, state, fork_index);
             let is_outvoted = self.awaited_members.is_empty()
                 && !self.is_serving(raft)
@@ -239,7 +250,7 @@ impl RollbackProtection {
         from: Member,
         state: &PeerState,
     ) -> PeerVerdict {
-        if let Some(fork_index) = self.lineage(raft).find_fork(&state.lineage) {
+        if let Some(fork_index) = self.find_fork(raft, state) {
             return PeerVerdict::Fork(fork_index);
         }
         if state.is_in_doubt && !self.is_peer_in_doubt(from) {
@@ -266,7 +277,7 @@ impl RollbackProtection {
             last_term: raft.last_log_id().term,
             configuration_index: raft.configuration().0,
             is_leader: raft.leadership_term().is_some(),
-            is_serving: self.is_serving(raft),
+            is_serving: self.reports_serving(raft),
             is_in_doubt: self.provenance.doubt.is_some(),
         };
         ProtectionUpdate {
@@ -287,6 +298,13 @@ impl RollbackProtection {
 
     pub(super) fn is_serving(&self, raft: &Raft) -> bool {
         self.provenance.doubt.is_none() && raft.is_serving()
+    }
+
+    /// A starting node relies on a serving leader alone, so a leader must be sure that it hasn't
+    /// been replaced.
+    fn reports_serving(&self, raft: &Raft) -> bool {
+        self.is_serving(raft)
+            && (raft.leadership_term().is_none() || raft.is_leadership_confirmed())
     }
 
     /// Returns whether this node and its connected peers form a quorum, or did within the grace

@@ -53,13 +53,14 @@ impl<I: Io> Server<I> {
     pub(super) fn dial_members(&mut self) {
         let NodePhase::Serving(serving) = &self.phase else { return };
         let (index, configuration) = serving.driver.raft().configuration();
-        if !self.dialer.update_configuration(index) {
+        // The configuration may be far out of date if the directory may have been rolled back.
+        let may_be_outdated = serving.protection.provenance().doubt.is_some()
+            || serving.protection.awaited_non_members(serving.driver.raft()).next().is_some();
+        if !self.dialer.update_configuration(index, may_be_outdated) {
             return;
         }
         let local_node = self.handshaker.local_node();
-        // The configuration of a node in doubt (its data may have been rolled back) may be far out
-        // of date.
-        let is_discoverable = serving.protection.provenance().doubt.is_none()
+        let is_discoverable = !may_be_outdated
             && configuration
                 .member(local_node.member)
                 .is_some_and(|listed| listed.address == local_node.address);
@@ -218,7 +219,8 @@ impl<I: Io> Server<I> {
                         self.close(id, "too many connections haven't sent a hello");
                     }
                     let transport = self.tls.inbound_transport();
-                    let connection = Connection::inbound(stream, remote, transport, self.now);
+                    let mut connection = Connection::inbound(stream, remote, transport, self.now);
+                    connection.hello_arrived_after = self.listener.empty_at();
                     if let Some(id) = self.register_connection(connection) {
                         self.listener.on_accepted(id);
                     }

@@ -27,6 +27,7 @@ use super::inbound::client_id;
 use super::parts::observed_addresses::{apply_observed_addresses, observed_addresses};
 use super::parts::phase::NodePhase;
 use super::parts::timers::TimerKind;
+use super::rejections::superseded_exit;
 use super::{Server, WRITE_STALL_TIMEOUT};
 use crate::connections::connection::{ConnectionId, ConnectionStage, DialTarget};
 use crate::connections::handshake::{HandshakeError, PeerRelation, reject};
@@ -107,9 +108,10 @@ impl<I: Io> Server<I> {
             ConnectionKind::Peer => self.check_peer(id, &hello.party)?,
             _ => self.check_history(id, &hello.party)?,
         }
-        let mut local_state = self.phase.local_state(self.is_stopping());
-        local_state.is_peer_in_doubt =
-            self.connections.handshake_peer_state(id).is_some_and(|state| state.is_in_doubt);
+        let local_state = self
+            .phase
+            .local_state(self.is_stopping())
+            .with_peer(self.connections.handshake_peer_state(id));
         let relation = self.handshaker.check_hello(hello, &local_state)?;
         self.check_addition_is_committed(id, &hello.party)?;
         let is_client = hello.purpose == ConnectionKind::Client;
@@ -148,9 +150,8 @@ impl<I: Io> Server<I> {
             }
             // Name the leader, which decides what happens to the rejected node. That node's
             // raft.ini may omit the leader or be outdated.
-            let driver = self
-                .driver()
-                .filter(|_| rejection.code.is_guard() || rejection.code == HelloRejection::FORKED);
+            let driver =
+                self.driver().filter(|_| rejection.code.is_guard() || needs_leader(rejection.code));
             tags.leader = driver.and_then(Driver::followed_leader);
             self.on_empty_node_rejected(id, &hello.party, rejection);
         }
@@ -328,6 +329,14 @@ impl<I: Io> Server<I> {
         target: DialTarget,
         reply: &HelloReply,
     ) -> Result<(), ExitReason> {
+        if self.stop_awaiting_non_member(target)
+            && self.shares_history(id, &reply.party)
+            && self.authenticator(id).authenticate_outbound(reply.party.member).is_ok()
+            && let NodePhase::Serving(serving) = &self.phase
+            && reply.party.epoch > serving.epoch
+        {
+            return Err(superseded_exit(&reply.party, serving.epoch));
+        }
         if let HelloResult::Refused { code, text: message, .. } = &reply.verdict {
             return self.on_hello_rejected(id, target, reply, *code, message);
         }
@@ -383,9 +392,10 @@ impl<I: Io> Server<I> {
         }
         self.check_peer(id, &reply.party)?;
         self.check_addition_is_committed(id, &reply.party)?;
-        let mut local_state = self.phase.local_state(self.is_stopping());
-        local_state.is_peer_in_doubt =
-            self.connections.handshake_peer_state(id).is_some_and(|state| state.is_in_doubt);
+        let local_state = self
+            .phase
+            .local_state(self.is_stopping())
+            .with_peer(self.connections.handshake_peer_state(id));
         self.handshaker.check_reply(target.node_id(), reply, &local_state)
     }
 
@@ -422,7 +432,7 @@ impl<I: Io> Server<I> {
                 });
             is_safety_rejection &= result.is_ok();
         }
-        if is_safety_rejection || code == HelloRejection::FORKED {
+        if is_safety_rejection || needs_leader(code) {
             self.dial_leader_hint(id);
         }
         if let (HelloRejection::CONTESTED, Some(connection)) = (code, self.connections.get(id)) {
@@ -452,16 +462,7 @@ impl<I: Io> Server<I> {
         if has_leader || is_clone || !self.handshaker.is_superseded_by(peer_info, &local_state) {
             return Ok(());
         }
-        let (epoch, local_epoch) = (peer_info.epoch, serving.epoch);
-        let node_suffix =
-            peer_info.member.map(|member| format!(" (node {})", member.id)).unwrap_or_default();
-        Err(ExitReason::Rejected(format!(
-            "epoch {epoch} of this cluster was started without this node{node_suffix}, whose \
-             directory is in epoch {local_epoch}: the majority of that epoch was declared lost. \
-             Nothing was changed here. If the plan for epoch {epoch} includes this node, run \
-             `raft-ctl recover apply` with that plan on its directory. Otherwise move the \
-             directory aside, and add the node again with an empty one"
-        )))
+        Err(superseded_exit(peer_info, serving.epoch))
     }
 
     /// Handles a completed handshake with a peer.
@@ -553,6 +554,11 @@ fn peer_connected_input(
     PeerLink { boot, address, max_feature_level, max_memory, .. }: PeerLink,
 ) -> DriverInput {
     DriverInput::PeerConnected { peer, boot, address, max_feature_level, max_memory }
+}
+
+/// Whether a node that is rejected with `code` may have to reach the leader in order to recover.
+fn needs_leader(code: HelloRejection) -> bool {
+    matches!(code, HelloRejection::FORKED | HelloRejection::OUTDATED)
 }
 
 /// A rejection that warrants no warning isn't the peer's fault.

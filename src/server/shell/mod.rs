@@ -244,6 +244,7 @@ impl<I: Io> Server<I> {
         // handshake.
         self.read_ready_connections()?;
         self.accept_connections();
+        self.listener.finish_iteration(self.now, self.deadlines.contains(TimerKind::AcceptRetry));
         // After a process pause, defer timeouts to the next iteration, so that the node first reads
         // what has arrived. Otherwise it would mistake its own pause for silence from its peers.
         if !self.clock_monitor.was_paused() {

@@ -1,9 +1,9 @@
 //! Handles peers rejecting this node as removed, replaced or cloned. The rules are in
 //! [`crate::identity::rejections`].
 
-use raft_model::Index;
+use raft_model::{Epoch, Index};
 use raft_storage::QuarantineReason;
-use raft_wire::{HelloRejection, HelloReply, HelloResult, IdentityTags, MemberState};
+use raft_wire::{HelloRejection, HelloReply, HelloResult, IdentityTags, MemberState, PeerInfo};
 
 use super::Server;
 use super::parts::join_policy::rejection_exit;
@@ -107,4 +107,18 @@ impl<I: Io> Server<I> {
         let (local_index, configuration) = serving.driver.raft().configuration();
         local_index > index && configuration.member(self.handshaker.local_node().member).is_some()
     }
+}
+
+/// The exit of a node in `local_epoch` that has met a node of a later epoch.
+pub(super) fn superseded_exit(peer_info: &PeerInfo, local_epoch: Epoch) -> ExitReason {
+    let epoch = peer_info.epoch;
+    let node_suffix =
+        peer_info.member.map(|member| format!(" (node {})", member.id)).unwrap_or_default();
+    ExitReason::Rejected(format!(
+        "epoch {epoch} of this cluster was started without this node{node_suffix}, whose \
+         directory is in epoch {local_epoch}: the majority of that epoch was declared lost. \
+         Nothing was changed here. If the plan for epoch {epoch} includes this node, run \
+         `raft-ctl recover apply` with that plan on its directory. Otherwise move the \
+         directory aside, and add the node again with an empty one"
+    ))
 }

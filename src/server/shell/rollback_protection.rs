@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use log::Level;
-use raft_consensus::{Input, Raft};
-use raft_model::{DoubtReason, Member, NodeId};
+use raft_consensus::{Input, Raft, is_quorum};
+use raft_model::{DoubtReason, LogId, Member, NodeId};
 use raft_ops::config::SyncPolicy;
 use raft_storage::{MetadataUpdate, Quarantine, QuarantineReason};
 use raft_wire::{HelloRejection, IdentityTags, MemberState, PeerInfo, PeerState};
@@ -19,9 +19,10 @@ use raft_wire::{HelloRejection, IdentityTags, MemberState, PeerInfo, PeerState};
 use super::Server;
 use super::parts::phase::{NodePhase, ServingState};
 use super::parts::timers::TimerKind;
-use crate::connections::connection::{ConnectionId, ConnectionStage};
+use crate::connections::connection::{ConnectionId, ConnectionStage, DialTarget};
 use crate::connections::handshake::{HandshakeError, MAX_HELLO_DELAY, PeerRelation, reject};
 use crate::exit::ExitReason;
+use crate::identity::advice::UNVERIFIED_LOG;
 use crate::identity::data_loss::describe_data_loss;
 use crate::identity::{PeerEvidence, PeerVerdict};
 use crate::io_trait::Io;
@@ -64,8 +65,13 @@ impl<I: Io> Server<I> {
     pub(super) fn await_objections(&mut self) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let (_, configuration) = serving.driver.raft().configuration();
-        for member in configuration.members().iter().filter(|member| member.id != self.local_id) {
-            serving.protection.await_member(member.id, self.now);
+        let mut nodes = Vec::from_iter(configuration.members().iter().map(|member| member.id));
+        // A node that needs no other vote would never learn that its cluster has grown since.
+        if is_quorum(configuration, |voter| voter.id == self.local_id) {
+            nodes.extend(self.settings.config().nodes.iter().map(|node| node.id));
+        }
+        for node in nodes.into_iter().filter(|node| *node != self.local_id) {
+            serving.protection.await_member(node, self.now);
         }
         match serving.protection.provenance().doubt {
             Some(DoubtReason::Regressed) => {
@@ -78,6 +84,18 @@ impl<I: Io> Server<I> {
             None => {}
         }
         self.update_protection();
+        self.dial_members();
+    }
+
+    /// Stops waiting for the node at `target` if only raft.ini lists it. Returns whether it did.
+    /// Any reply will do, since that node may have no cluster yet, or another one.
+    pub(super) fn stop_awaiting_non_member(&mut self, target: DialTarget) -> bool {
+        let NodePhase::Serving(serving) = &mut self.phase else { return false };
+        let ServingState { protection, driver, .. } = &mut **serving;
+        let node = target.node_id().filter(|node| {
+            protection.awaited_non_members(driver.raft()).any(|awaited| awaited == *node)
+        });
+        node.inspect(|node| protection.stop_awaiting(*node)).is_some()
     }
 
     /// Handles a dial to `member` that ended with `rejection`, or with `None` if the member's port
@@ -89,7 +107,7 @@ impl<I: Io> Server<I> {
         if rejection != Some(HelloRejection::CONTESTED) {
             serving.protection.stop_awaiting(member);
         } else if serving.protection.trusts_peer(serving.driver.raft(), member) {
-            serving.protection.await_member(member, self.now);
+            serving.protection.await_contesting_member(member, self.now);
         }
     }
 
@@ -140,7 +158,8 @@ impl<I: Io> Server<I> {
         let state = tags.peer_state(peer_info);
         let ServingState { protection, driver, .. } = &mut **serving;
         if has_superseded_log(&state, driver.raft()) {
-            self.handshaker.clear_contradicted_progress(peer, &state, MAX_HELLO_DELAY);
+            let max_delay = MAX_HELLO_DELAY + self.now.since(connection.hello_arrived_after);
+            self.handshaker.clear_contradicted_progress(peer, &state, max_delay);
         }
         let verdict =
             protection.on_handshake(self.now, driver.raft_mut(), (peer, &state), evidence);
@@ -232,8 +251,25 @@ impl<I: Io> Server<I> {
                     format!("node {peer} is the second leader of a term that this node knows");
                 self.exit_when_durable(None, ExitReason::Restart(reason));
             }
+            PeerVerdict::CopyLog(committed) => self.copy_log(committed),
         }
         Ok(())
+    }
+
+    /// Has the log copied to `set-aside/`. The leader keeps offering its snapshot, so each offer
+    /// checks whether the copy is complete.
+    fn copy_log(&mut self, committed: LogId) {
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        if self.handshaker.local_node().is_in_memory {
+            serving.protection.on_log_copied(committed);
+        } else if serving.pending_log_copy.replace(committed) != Some(committed) {
+            serving.driver.persist_metadata(MetadataUpdate::CopyLog(committed));
+        } else if !serving.driver.has_unwritten_metadata() {
+            serving.pending_log_copy = None;
+            serving.protection.on_log_copied(committed);
+            let detail = format!("{UNVERIFIED_LOG}, so it has kept a copy in set-aside/");
+            self.logger.warn("log_unverified", &detail);
+        }
     }
 
     fn log_doubt(&mut self, doubt: DoubtReason, reason: &str) {

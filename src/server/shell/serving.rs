@@ -126,6 +126,7 @@ impl<I: Io> Server<I> {
                 provenance,
                 driver.raft(),
             ),
+            pending_log_copy: None,
             pending_exit: None,
             driver,
             cluster,

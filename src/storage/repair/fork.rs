@@ -6,6 +6,7 @@ use raft_model::Lineage;
 
 use super::{LogProvider, LogRepair};
 use crate::hard_state::HardStateFile;
+use crate::log_copy::copy_log;
 use crate::{Disk, QuarantineReason, StorageError, lineage};
 
 /// The lineage (recent terms) of another node's log, which identifies its branch.
@@ -53,6 +54,16 @@ impl<D: Disk> LogRepair<D> {
             record.pending_quarantine = Some(QuarantineReason::Forked(fork_index))
         })?;
         Ok(true)
+    }
+
+    /// Keeps a copy of the log if `leader`, whose log is about to replace it, may lack some of its
+    /// committed entries.
+    pub(super) fn copy_if_unverified(&self, leader: &Lineage) -> Result<(), StorageError> {
+        let committed = self.lineage().committed();
+        if leader.begins_after(committed) {
+            copy_log(&self.disk, &self.layout, &self.hard_state.record, committed)?;
+        }
+        Ok(())
     }
 
     /// Durably records the terms of a leader's log, before any of it is copied.

@@ -201,7 +201,10 @@ impl<D: Disk> LogRepair<D> {
         };
         // Fetch the lineage after the log, so that it includes the leader's term.
         match self.check_lineage(leader) {
-            Ok(lineage) => self.record_terms(&lineage)?,
+            Ok(lineage) => {
+                self.copy_if_unverified(&lineage)?;
+                self.record_terms(&lineage)?;
+            }
             Err(reason) => return Ok(Err(reason)),
         }
         let base = match remote.behind {

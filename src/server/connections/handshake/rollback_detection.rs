@@ -3,9 +3,10 @@
 //! (`peer_progress`). The *boot* count is the number of starts on a data directory, and a *start
 //! number* identifies one process. See docs/internals/rollback-protocol.md.
 //!
-//! A hello that is behind the known progress is rejected as `regressed`. If it may only have been
-//! delayed, it is first rejected as `outdated`, which makes the peer retry. `outdated_starts`
-//! tracks these peers.
+//! A hello that is behind the known progress may only have been delayed, so it is rejected as
+//! `outdated`. The peer then compares the progress with its current log, and retries. Releases up
+//! to 0.10 don't, so they are rejected as `regressed`: at once after a restart, and otherwise if
+//! they stay behind. `outdated_starts` tracks that.
 
 use std::time::Duration;
 
@@ -154,12 +155,7 @@ impl Handshaker {
                 return error;
             }
             self.outdated_starts.insert(member, (peer.start, baseline, first_rejected_at));
-            let message = format!(
-                "node {} may have lost durable state, or its hello was delayed; it reconnects by \
-                 itself",
-                member.id
-            );
-            reject(HelloRejection::OUTDATED, message)
+            reject_as_outdated(member)
         })
     }
 
@@ -224,4 +220,25 @@ fn check_progress(
         None => return Ok(()),
     };
     Err(reject(HelloRejection::REGRESSED, message))
+}
+
+/// Replaces the claim that `member` has regressed, if that member can find out by itself. This node
+/// can't be sure: the hello may have waited while the member went on, or even restarted.
+pub(super) fn withhold_accusation(
+    error: HandshakeError,
+    member: Member,
+    local: &LocalState<'_>,
+) -> HandshakeError {
+    if error.code == HelloRejection::REGRESSED && local.does_peer_check_itself {
+        return reject_as_outdated(member);
+    }
+    error
+}
+
+fn reject_as_outdated(member: Member) -> HandshakeError {
+    let message = format!(
+        "node {} may have lost durable state, or its hello was delayed; it reconnects by itself",
+        member.id
+    );
+    reject(HelloRejection::OUTDATED, message)
 }

@@ -84,7 +84,9 @@ fn sync_reason(peer: &PeerStatus) -> Option<HealthReason> {
             format!("the leader has had no response from it for {elapsed:.1?}")
         }
         (SyncProblem::Silent, None) => "the leader has had no response from it".to_owned(),
-        (SyncProblem::Abstaining, _) => "it has no vote, because it may have lost state".to_owned(),
+        (SyncProblem::Abstaining, _) => {
+            "it has no vote yet: it has just started, or may have lost state".to_owned()
+        }
         (SyncProblem::Lagging, _) => format!(
             "it responds, but doesn't keep up: it has stored the log up to entry {} of {}",
             peer.match_index,

@@ -113,21 +113,18 @@ impl MembershipManager {
         for (node, loss) in self.unreplaced_members(consensus) {
             let cause = match loss {
                 DataLoss::EmptyDirectory => "it was started with an empty data directory",
-                DataLoss::RolledBack => "its directory is an older copy, so it has no vote",
+                DataLoss::RolledBack => {
+                    "its directory is an older copy or has lost writes, so it has no vote"
+                }
             };
             add_reason("data_lost", node, format!("{cause}. {}", self.advice_for(consensus, node)));
         }
-        let forked_entries = self
-            .identity
-            .quarantines
-            .iter()
-            .find(|candidate| matches!(candidate, Quarantine::Entries(_)));
-        if let Some(quarantine) = forked_entries {
-            add_reason(
-                "entries_set_aside",
-                consensus.local_member().id,
-                describe_quarantine(quarantine),
-            );
+        let (node, quarantines) = (consensus.local_member().id, &self.identity.quarantines);
+        if let Some(forked) = quarantines.iter().find(|q| matches!(q, Quarantine::Entries(_))) {
+            add_reason("entries_set_aside", node, describe_quarantine(forked));
+        }
+        if let Some(copy) = quarantines.iter().find(|q| matches!(q, Quarantine::Unverified(_))) {
+            add_reason("log_unverified", node, describe_quarantine(copy));
         }
         reasons
     }

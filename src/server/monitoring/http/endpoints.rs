@@ -54,8 +54,8 @@ const AUTO_JOIN_TIMESTAMP: Metric = Metric::new(
 );
 const QUARANTINED_DIRECTORIES: Metric = Metric::new(
     "raft_set_aside_folders",
-    "Directories quarantined in set-aside/: superseded data directories, and entries that the \
-     cluster has lost.",
+    "Directories quarantined in set-aside/: superseded data directories, entries that the \
+     cluster has lost, and logs that couldn't be compared with the cluster's.",
 );
 const MAX_FEATURE_LEVEL: Metric = Metric::new(
     "raft_max_feature_level",
@@ -211,14 +211,14 @@ pub(crate) fn metrics_page(view: &MonitoringView<'_>) -> String {
     page + &view.custom_metrics
 }
 
-fn quarantine_samples(quarantines: &[Quarantine], labels: &Labels) -> [Sample; 2] {
-    let forked_log_count = quarantines
-        .iter()
-        .filter(|quarantine| matches!(quarantine, Quarantine::Entries(_)))
-        .count();
-    let counts =
-        [("directory", quarantines.len() - forked_log_count), ("entries", forked_log_count)];
-    counts.map(|(kind, count)| {
+fn quarantine_samples(quarantines: &[Quarantine], labels: &Labels) -> [Sample; 3] {
+    let kinds = quarantines.iter().map(|quarantine| match quarantine {
+        Quarantine::Directory(_) => "directory",
+        Quarantine::Entries(_) => "entries",
+        Quarantine::Unverified(_) => "unverified",
+    });
+    ["directory", "entries", "unverified"].map(|kind| {
+        let count = kinds.clone().filter(|other| *other == kind).count();
         QUARANTINED_DIRECTORIES
             .sample(labels.with("kind", kind), MetricValue::Integer(count as u64))
     })

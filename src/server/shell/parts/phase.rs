@@ -50,6 +50,8 @@ pub(crate) struct ServingState {
     pub(crate) rejections: RejectionTracker,
     /// The committed entry that was last written to disk.
     pub(crate) written_commit: LogId,
+    /// The last committed entry of the log, while the log thread copies the log.
+    pub(crate) pending_log_copy: Option<LogId>,
     /// The exit to perform once the pending metadata writes are durable.
     pub(crate) pending_exit: Option<ExitReason>,
     /// The last log term that this node has announced in hellos (handshake messages) to nodes with
@@ -138,6 +140,7 @@ impl NodePhase {
             feature_level: serving.driver.required_feature_level(),
             is_stopping,
             is_peer_in_doubt: false,
+            does_peer_check_itself: false,
         }
     }
 

@@ -58,6 +58,47 @@ fn compact_log(cluster: &Cluster) {
     }
 }
 
+/// Moves the leadership between nodes 2 and 3 until their lineages no longer reach back to any
+/// entry of node 1.
+fn outrun_lineage(cluster: &Cluster) {
+    for id in [2, 3].repeat(20) {
+        make_leader(cluster, id);
+        cluster.client_for([id]).put_until_acked("term", "value");
+    }
+}
+
+/// Like `outrun_lineage`, and leaves nodes 2 and 3 with nothing but a snapshot to send.
+fn outrun_lineage_and_log(cluster: &mut Cluster) {
+    outrun_lineage(cluster);
+    let last = cluster.wait_for_leader_status().commit;
+    for id in [2, 3] {
+        // A restart opens a new segment, which allows the earlier segments to be deleted.
+        cluster.node(id).shut_down();
+        cluster.start_node(id);
+    }
+    wait_until("the logs to be compacted", || {
+        compact_log(cluster);
+        [2, 3].iter().all(|id| cluster.wait_for_status(*id).first >= last)
+    });
+}
+
+/// Like `fork_and_rejoin`, but node 1 can't tell whether the log has forked. Returns the directory
+/// in which it keeps its log.
+fn rejoin_unverified(cluster: &mut Cluster, before_rejoin: impl FnOnce(&Cluster)) -> PathBuf {
+    cluster.node(1).shut_down();
+    [2, 3].into_iter().for_each(|id| cluster.start_node(id));
+    write_keys(cluster, "other");
+    outrun_lineage_and_log(cluster);
+    before_rejoin(cluster);
+    cluster.start_node(1);
+    let health = wait_for_health(cluster, &[r#""code":"log_unverified","node":1"#]);
+    let dir = quarantine_dir(cluster, 1);
+    assert_contains(&health, &[&dir.display().to_string()]);
+    make_leader(cluster, 1);
+    assert_eq!([count_keys(cluster, "late"), count_keys(cluster, "other")], [0, KEY_COUNT]);
+    dir
+}
+
 #[test]
 fn lost_writes_are_quarantined_and_reported_until_operator_removes_them() {
     let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
@@ -235,4 +276,71 @@ fn lost_writes_are_reported_even_if_their_node_was_replaced() {
     cluster.node(1).wait_for_outputs(&["entries_set_aside", "directory_set_aside", "has joined"]);
     wait_for_health(&cluster, &["entries_set_aside"]);
     assert!(unrelated_dirs.iter().all(|name| cluster.data_directory(1).join(name).exists()));
+}
+
+#[test]
+fn lost_writes_are_quarantined_after_more_terms_than_a_lineage_holds() {
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
+    roll_back_node_3(&mut cluster, 1);
+    let dir = fork_and_rejoin(&mut cluster, |cluster| outrun_lineage(cluster));
+    assert_holds_lost_writes(&cluster, &dir);
+}
+
+#[test]
+fn log_is_kept_before_a_snapshot_that_may_lack_its_entries() {
+    let mut cluster = Cluster::start_with(&ClusterSpec::DEFAULT, NO_LOG_RETENTION);
+    roll_back_node_3(&mut cluster, 1);
+    let dir = rejoin_unverified(&mut cluster, |_| ());
+    assert_holds_lost_writes(&cluster, &dir);
+    cluster.node(1).wait_for_output("log_unverified");
+
+    let saved_dir = cluster.directory().join("kept");
+    fs::rename(dir, &saved_dir).unwrap();
+    wait_for_recovery(&cluster, &[CONVERGING, &["log_unverified"]].concat());
+    restore_image(&mut cluster, 1, &saved_dir);
+    recover_from(&mut cluster, &[1]);
+    assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
+}
+
+#[test]
+#[ignore = "needs tools/test"]
+fn repair_keeps_a_log_whose_entries_the_leader_may_lack() {
+    let mut cluster = Cluster::start_with(&ClusterSpec::DEFAULT, NO_LOG_RETENTION);
+    roll_back_node_3_after(&mut cluster, 1, |cluster| {
+        cluster.client().put_until_acked("damaged", "value")
+    });
+    let dir = rejoin_unverified(&mut cluster, |cluster| {
+        let segment = &data_files(cluster, 1, "log", "seg")[0];
+        flip_file_bit(segment, find_in_file(segment, "damaged"));
+    });
+    assert_holds_lost_writes(&cluster, &dir);
+}
+
+#[test]
+#[ignore = "needs tools/test"]
+fn node_that_was_only_down_for_many_terms_completes_a_majority() {
+    let mut cluster = Cluster::start_with(&ClusterSpec::DEFAULT, NO_LOG_RETENTION);
+    write_keys(&cluster, "early");
+    cluster.wait_for_convergence();
+    cluster.node(1).shut_down();
+    outrun_lineage_and_log(&mut cluster);
+    cluster.node(2).kill();
+    cluster.start_node(1);
+    write_keys(&cluster, "other");
+    assert_eq!(count_keys(&cluster, "early"), KEY_COUNT);
+    let health = wait_for_health(&cluster, &["log_unverified"]);
+    assert!(!health.contains("entries_set_aside"), "{health}");
+}
+
+#[test]
+fn removed_node_with_lost_writes_is_not_told_to_delete_them() {
+    let mut cluster = bootstrap_cluster(&ClusterSpec::DEFAULT);
+    roll_back_node_3(&mut cluster, 1);
+    cluster.node(1).shut_down();
+    [2, 3].into_iter().for_each(|id| cluster.start_node(id));
+    write_keys(&cluster, "other");
+    cluster.ctl("members rm 1 --yes");
+    cluster.start_node(1);
+    cluster.node(1).expect_exit(6, &["was removed", "move its data directory aside"]);
+    assert_holds_lost_writes(&cluster, &quarantine_dir(&cluster, 1));
 }

@@ -10,6 +10,7 @@ mod other_clusters;
 mod rejoining;
 mod restore_drills;
 mod rollbacks;
+mod startup_wait;
 
 use std::fs;
 use std::path::{Path, PathBuf};

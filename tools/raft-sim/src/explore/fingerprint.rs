@@ -56,9 +56,9 @@ pub(super) fn ignored_fields(scope: &Scope) -> Vec<&'static str> {
     let has_changes = has_changes || scope.max_transfers > 0 || scope.max_stalls > 0;
     let groups = [
         (ALWAYS_IGNORED_FIELDS, true),
-        (LEASE_FIELDS, !scope.setup.contains("leases=on")),
+        (LEASE_FIELDS, !scope.setup.contains("leases=on") && !scope.has_paused_leader),
         (TRANSFER_AND_MEMBERSHIP_FIELDS, !has_changes),
-        (READ_FIELDS, scope.max_reads == 0),
+        (READ_FIELDS, scope.max_reads == 0 && !scope.has_paused_leader),
         (HEARTBEAT_FIELDS, scope.max_heartbeats == 0),
     ];
     groups

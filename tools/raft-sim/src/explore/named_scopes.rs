@@ -99,7 +99,19 @@ fn rollback_scopes() -> Vec<NamedScope> {
         NamedScope {
             name: "rollback-two-terms",
             description: "the witness may return with a higher term than the majority's",
-            scope: Scope { rollback_terms: Some(2), max_heartbeats: 1, ..base },
+            scope: Scope { rollback_terms: Some(2), max_heartbeats: 1, ..base.clone() },
+        },
+        NamedScope {
+            name: "rollback-paused-leader",
+            description: "the leader of the image's term resumes, and reads old responses",
+            scope: Scope {
+                rollback_terms: Some(1),
+                has_paused_leader: true,
+                max_crashes: 0,
+                max_entries: 1,
+                max_heartbeats: 2,
+                ..base
+            },
         },
     ]
 }

@@ -58,6 +58,9 @@ pub struct Scope {
     /// one write and this many terms. Only `recovery_interval` and the limits on elections,
     /// entries, heartbeats and crashes apply then.
     pub rollback_terms: Option<u8>,
+    /// With `rollback_terms`: whether the node that lacks the write was paused while it was the
+    /// leader, instead of being down.
+    pub has_paused_leader: bool,
 }
 
 impl Scope {

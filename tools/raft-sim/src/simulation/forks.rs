@@ -289,7 +289,9 @@ impl Simulation {
         let durable_commit = std::mem::take(&mut self.hosts[host_id].directory.durable_commit);
         let disk = self.copy_directory(host_id);
         let contains_commit =
-            |(Quarantine::Entries(path) | Quarantine::Directory(path)): &Quarantine| {
+            |(Quarantine::Entries(path)
+             | Quarantine::Directory(path)
+             | Quarantine::Unverified(path)): &Quarantine| {
                 let summary =
                     Inspector::open(disk.clone(), path).and_then(|inspector| inspector.summarize());
                 summary.is_ok_and(|summary| {

@@ -235,3 +235,17 @@ fn safety_rejection_must_come_from_a_node_in_a_cluster() {
     let reply_from_member = peer.build_reply(&hello, &local_state(3, 10), Some(&wiped));
     assert!(local.is_safety_rejection(Some(member(2).id), &reply_from_member));
 }
+
+#[test]
+fn peer_that_checks_itself_is_not_accused_because_of_a_delayed_hello() {
+    let local = local_state(9, 50).with_peer(Some(&PeerState::default()));
+    let hello = |boot, last| handshaker(2, boot).build_hello(None, &local_state(3, last));
+    let mut handshaker = handshaker(1, 1);
+    let peer = PeerMatch { member: member(2), matched: Index(10), boot: Boot(2) };
+    handshaker.record_progress(Term(3), Index(10), &[peer], &Configuration::default());
+    handshaker.check_hello(&hello(3, 10), &local).unwrap();
+    for (boot, last) in [(1, 5), (1, 10), (2, 5), (2, 10), (3, 5)] {
+        let error = handshaker.check_hello(&hello(boot, last), &local).unwrap_err();
+        assert_eq!(error.code, HelloRejection::OUTDATED, "{}", error.message);
+    }
+}

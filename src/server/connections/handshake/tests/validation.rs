@@ -39,6 +39,7 @@ fn member_state(members: &Configuration, last_index: u64) -> LocalState<'_> {
         feature_level: 1,
         is_stopping: false,
         is_peer_in_doubt: false,
+        does_peer_check_itself: false,
     }
 }
 
@@ -169,7 +170,7 @@ fn removed_node_is_rejected_once_removal_is_committed() {
     let committed = LocalState { committed_config: Some((Index(9), &after)), ..appended };
     let error = handshaker(1).check_hello(&hello, &committed).unwrap_err();
     assert_eq!((error.code, error.index), (HelloRejection::REMOVED, Index(9)));
-    assert!(error.message.contains("empty its data directory"), "{}", error.message);
+    assert!(error.message.contains("move its data directory aside"), "{}", error.message);
 }
 
 #[test]

@@ -59,7 +59,10 @@ impl<'a> Timeline<'a> {
         if event.is_connection_to(node) {
             return Some(HandshakeOutcome { at, rejection: None });
         }
-        let reason = event.drop_reason(node)?;
+        // Only releases up to 0.10 are accused by their peers. Later ones report their own loss.
+        let is_own_report = event.node_id() == node && event.has_name("regressed");
+        let reason =
+            if is_own_report { event.str_detail("detail") } else { event.drop_reason(node)? };
         let is_wiped = WIPED_REJECTION_PREFIXES.iter().any(|prefix| reason.starts_with(prefix));
         // If the member itself was running, the rejection concerns a second process with its id.
         let lacks_data =

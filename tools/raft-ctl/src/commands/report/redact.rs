@@ -31,7 +31,7 @@ const SAFE_FIELDS: &[(&str, &str)] = &[
          settings_changed stopping tls_mode volume_full volume_has_room votes_missing \
          waiting_to_form waiting_to_join auto_joined events_not_stored http_off machine_inconsistent \
          regressed suspended vote_restored \
-         second_claimant other_cluster directory_set_aside entries_set_aside",
+         second_claimant other_cluster directory_set_aside entries_set_aside log_unverified",
     ),
     (
         "reason",

@@ -165,6 +165,19 @@ impl ModelCluster {
         }
     }
 
+    /// Closes the connections of a node. Returns the messages that were on their way to it.
+    pub(super) fn isolate(&mut self, node_index: usize) -> Vec<Message> {
+        let inbound = self.links.iter().filter(|((_, to), _)| *to == node_index);
+        let messages =
+            inbound.flat_map(|(_, link)| &link.in_flight).filter_map(|frame| match frame {
+                Frame::Message(message) => Some(message.clone()),
+                Frame::State(_) => None,
+            });
+        let messages = messages.collect();
+        NODE_INDEXES.into_iter().for_each(|peer| self.disconnect(node_index, peer));
+        messages
+    }
+
     /// Runs one iteration of a node's event loop, after `feed_inputs` has supplied its inputs.
     pub(super) fn run_iteration(
         &mut self,

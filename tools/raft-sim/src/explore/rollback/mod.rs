@@ -17,13 +17,14 @@ mod cluster;
 mod tests;
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 use foldhash::HashSet;
 use raft_consensus::{Input, Raft, RequestToken};
 use raft_model::Index;
 
-use self::cluster::{ModelCluster, NODE_INDEXES};
+use self::cluster::{ModelCluster, ModelNode, NODE_INDEXES};
 use super::event::{LIMIT_KIND_COUNT, LimitKind};
 use super::panics::catch_panic;
 use super::{Counterexample, ExploreOptions, ExploreReport, Scope, fingerprint};
@@ -70,7 +71,11 @@ pub(super) fn search(
     options: &ExploreOptions<'_>,
 ) -> Result<ExploreReport, Counterexample> {
     let ignored_fields = fingerprint::ignored_fields(scope);
-    let (initial, acked_write) = SearchState::after_rollback(lost_terms);
+    let (initial, acked_write) = if scope.has_paused_leader {
+        SearchState::after_paused_leader()
+    } else {
+        SearchState::after_rollback(lost_terms)
+    };
     let (mut queue, mut seen) = (VecDeque::from([initial]), HashSet::default());
     let mut report = ExploreReport { reached_states: 1, ..ExploreReport::default() };
     while let Some(state) = queue.pop_front().filter(|_| report.visited_states < options.max_states)
@@ -131,18 +136,35 @@ impl Step {
 }
 
 impl SearchState {
+    fn new(cluster: ModelCluster) -> SearchState {
+        let step_counts = [0; LIMIT_KIND_COUNT];
+        SearchState { cluster, step_counts, is_victim_warned: false, path: Vec::new() }
+    }
+
+    /// Returns a running cluster, and an image of the victim.
+    fn with_leader(leader: usize) -> (SearchState, Rc<ModelNode>) {
+        let mut state = SearchState::new(ModelCluster::new());
+        state.apply_and_settle(&NODE_INDEXES.map(Step::Start));
+        state.apply_and_settle(&[Step::Campaign(leader), Step::Heartbeat(leader)]);
+        let image = state.cluster.nodes[VICTIM].clone();
+        (state, image)
+    }
+
+    /// Rolls back the victim's log and its durable protocol state (the provenance). Returns the
+    /// write that it has lost.
+    fn roll_back_victim(&mut self, image: &ModelNode) -> StoredEntry {
+        self.apply(Step::Crash(VICTIM));
+        let victim = self.cluster.node_mut(VICTIM);
+        (victim.host.disk, victim.provenance) = (image.host.disk.clone(), image.provenance.clone());
+        let acked_write =
+            self.committed_entries(WITNESS).last().expect("the witness has committed entries");
+        assert!(!acked_write.payload.is_empty(), "the write is committed");
+        acked_write.clone()
+    }
+
     /// Returns the initial state, in which only the witness is running, and the acknowledged write.
     fn after_rollback(lost_terms: u8) -> (SearchState, StoredEntry) {
-        let new_state = |cluster| SearchState {
-            cluster,
-            step_counts: [0; LIMIT_KIND_COUNT],
-            is_victim_warned: false,
-            path: Vec::new(),
-        };
-        let mut state = new_state(ModelCluster::new());
-        state.apply_and_settle(&NODE_INDEXES.map(Step::Start));
-        state.apply_and_settle(&[Step::Campaign(WITNESS), Step::Heartbeat(WITNESS)]);
-        let image = state.cluster.nodes[VICTIM].clone();
+        let (mut state, image) = SearchState::with_leader(WITNESS);
         state.apply(Step::Crash(ABSENTEE));
         for _ in 0..lost_terms {
             state.apply_and_settle(&[
@@ -151,22 +173,33 @@ impl SearchState {
                 Step::Campaign(WITNESS),
             ]);
         }
-        state.apply_and_settle(&[Step::Propose(WITNESS), Step::Crash(VICTIM)]);
-        // Roll back the victim's log and its durable protocol state (the provenance).
-        let victim = state.cluster.node_mut(VICTIM);
-        (victim.host.disk, victim.provenance) = (image.host.disk.clone(), image.provenance.clone());
-        let acked_write = state
-            .committed_entries(WITNESS)
-            .last()
-            .expect("the witness has committed entries")
-            .clone();
-        assert!(!acked_write.payload.is_empty(), "the write is committed");
+        state.apply_and_settle(&[Step::Propose(WITNESS)]);
+        let acked_write = state.roll_back_victim(&image);
         if lost_terms == 0 {
             // After a restart, the witness no longer knows the victim's match index, only the
             // commit index.
             state.apply_and_settle(&[Step::Crash(WITNESS), Step::Start(WITNESS)]);
         }
-        (new_state(state.cluster), acked_write)
+        (SearchState::new(state.cluster), acked_write)
+    }
+
+    /// Like `after_rollback`, but the absentee was the leader until it was paused. It has just
+    /// resumed, and read the responses to its last heartbeat. The witness keeps running, so the
+    /// write must survive.
+    fn after_paused_leader() -> (SearchState, StoredEntry) {
+        let (mut state, image) = SearchState::with_leader(ABSENTEE);
+        state.apply(Step::Heartbeat(ABSENTEE));
+        [WITNESS, VICTIM].into_iter().for_each(|peer| state.apply(Step::Deliver(ABSENTEE, peer)));
+        let responses = state.cluster.isolate(ABSENTEE);
+        for step in [Step::Campaign(WITNESS), Step::Propose(WITNESS)] {
+            state.apply(step);
+            state.deliver_all();
+        }
+        let acked_write = state.roll_back_victim(&image);
+        state.cluster.run_iteration(ABSENTEE, |host| {
+            responses.into_iter().for_each(|response| host.handle(Input::Message(response)));
+        });
+        (SearchState { is_victim_warned: true, ..SearchState::new(state.cluster) }, acked_write)
     }
 
     fn enabled_steps(&self, scope: &Scope) -> Vec<Step> {
@@ -249,9 +282,13 @@ impl SearchState {
         for step in steps {
             self.apply(*step);
             Vec::from_iter(self.pending_handshakes()).into_iter().for_each(|step| self.apply(step));
-            while let Some(delivery) = { self.pending_deliveries().next() } {
-                self.apply(delivery);
-            }
+            self.deliver_all();
+        }
+    }
+
+    fn deliver_all(&mut self) {
+        while let Some(delivery) = { self.pending_deliveries().next() } {
+            self.apply(delivery);
         }
     }
 
@@ -292,7 +329,12 @@ impl SearchState {
                 "node {node_id} drops a committed entry"
             );
             let Some(raft) = self.cluster.raft(node_index) else { continue };
-            let may_lack_write = !self.is_victim_warned || raft.leadership_term().is_none();
+            // A deposed leader is harmless as long as it commits nothing in place of the write.
+            let write_id = acked_write.header.id;
+            let may_lack_write = !self.is_victim_warned
+                || raft.leadership_term().is_none_or(|term| {
+                    term < write_id.term && raft.commit_index() < write_id.index.previous()
+                });
             assert!(
                 may_lack_write || self.log(node_index).contains(acked_write),
                 "node {node_id} leads without the write, although node 3 was warned"

@@ -127,3 +127,45 @@ fn node_waits_for_its_side_of_fork_before_yielding() {
     });
     assert_eq!(verdicts, [PeerVerdict::Fork(Index(3)), PeerVerdict::Yield(Index(3))]);
 }
+
+/// Restarts node 3 while node 1 leads and node 2 doesn't respond. `prepare` runs before node 3
+/// reaches the leader. Returns whether node 3 abstains after that.
+fn abstains_after_restart(prepare: impl FnOnce(&mut SearchState)) -> bool {
+    let (mut state, _) = SearchState::with_leader(WITNESS);
+    state.cluster.isolate(ABSENTEE);
+    [Step::Crash(VICTIM), Step::Start(VICTIM)].into_iter().for_each(|step| state.apply(step));
+    prepare(&mut state);
+    state.apply(Step::Connect(WITNESS, VICTIM));
+    state.deliver_all();
+    state.cluster.raft(VICTIM).unwrap().is_abstaining()
+}
+
+#[test]
+fn restarted_node_waits_only_for_a_serving_leader() {
+    assert!(!abstains_after_restart(|_| ()));
+    assert!(abstains_after_restart(|state| {
+        let host = &mut state.cluster.node_mut(WITNESS).host;
+        host.now = host.now + host.config.election_timeout;
+        host.handle(Input::ClockUpdate);
+    }));
+}
+
+#[test]
+fn node_in_doubt_waits_for_more_than_a_serving_leader() {
+    assert!(abstains_after_restart(|state| {
+        state.apply(Step::Crash(VICTIM));
+        state.cluster.node_mut(VICTIM).provenance.doubt = Some(DoubtReason::Regressed);
+        state.apply(Step::Start(VICTIM));
+    }));
+}
+
+#[test]
+fn leader_that_reads_old_responses_after_a_pause_does_not_end_the_wait() {
+    let (mut state, _) = SearchState::after_paused_leader();
+    assert!(state.cluster.raft(ABSENTEE).unwrap().is_serving());
+    [Step::Start(VICTIM), Step::Connect(ABSENTEE, VICTIM)]
+        .into_iter()
+        .for_each(|step| state.apply(step));
+    state.deliver_all();
+    assert!(state.cluster.raft(VICTIM).unwrap().is_abstaining());
+}
