@@ -6,6 +6,7 @@ use std::fs::{self, DirEntry, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{self, Path, PathBuf};
 use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_archive::FULL_BACKUP_DIR;
 use raft_storage::sync_all;
@@ -28,6 +29,8 @@ pub(super) struct DirectoryStore {
     root: PathBuf,
     /// Removes abandoned staging files on the first write.
     cleanup: Once,
+    /// Whether this store has found or created the archive. From then on, it doesn't create one.
+    has_seen_archive: AtomicBool,
 }
 
 struct StagedFile {
@@ -39,7 +42,7 @@ struct StagedFile {
 
 impl DirectoryStore {
     pub(super) const fn new(root: PathBuf) -> DirectoryStore {
-        DirectoryStore { root, cleanup: Once::new() }
+        DirectoryStore { root, cleanup: Once::new(), has_seen_archive: AtomicBool::new(false) }
     }
 
     /// Creates the staging file for `path`.
@@ -49,10 +52,9 @@ impl DirectoryStore {
         // A trailing slash or dot follows a link, which is safe only for the root.
         let backup_dir = root.join(FULL_BACKUP_DIR.trim_end_matches('/'));
         let owner = ArchiveOwner::find(&[backup_dir, staging_dir.clone(), root.join(".")]);
-        // Only the first write may create the archive. `cleanup` has run if there was an earlier
-        // one.
-        let required_archive = self.cleanup.is_completed().then_some(root.as_path());
+        let required_archive = self.has_seen_archive.load(Ordering::Relaxed).then_some(&*root);
         let staging = open_or_create_dir(&staging_dir, owner, required_archive)?;
+        self.has_seen_archive.store(true, Ordering::Relaxed);
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         self.cleanup.call_once(|| remove_abandoned(&staging_dir));
         let file = tempfile::Builder::new()
@@ -80,6 +82,11 @@ impl DirectoryStore {
 
 impl ObjectStore for DirectoryStore {
     fn list(&self, dir: &str) -> io::Result<Vec<ListedObject>> {
+        if !self.has_seen_archive.load(Ordering::Relaxed)
+            && check_archive_exists(&self.root).is_ok()
+        {
+            self.has_seen_archive.store(true, Ordering::Relaxed);
+        }
         let entries = match fs::read_dir(self.root.join(dir)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
@@ -251,6 +258,21 @@ mod tests {
             assert_eq!(root.exists(), has_mount_point);
             assert_eq!(store.list("").unwrap(), []);
         }
+    }
+
+    #[test]
+    fn archive_that_vanishes_before_the_first_write_is_not_recreated() {
+        let parent = tempfile::tempdir().unwrap();
+        let root = parent.path().join("archive");
+        let [earlier, restarted] = [0, 1].map(|_| DirectoryStore::new(root.clone()));
+        // Finding no archive doesn't prevent creating one.
+        assert_eq!(earlier.list("bases/").unwrap(), []);
+        earlier.create("bases/first").unwrap().finish().unwrap();
+        assert_eq!(restarted.list("bases/").unwrap().len(), 1);
+        fs::rename(&root, parent.path().join("away")).unwrap();
+
+        assert!(restarted.create("log/hour/second").is_err());
+        assert!(!root.exists());
     }
 
     #[test]

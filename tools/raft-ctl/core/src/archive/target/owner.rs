@@ -33,7 +33,11 @@ impl ArchiveOwner {
         }
         let mut existing = dirs.iter().filter_map(|dir| {
             // Read the owner last, since a directory is handed over before it gets any file.
-            let is_empty = dir.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+            let is_empty = match dir.read_dir() {
+                Ok(mut entries) => entries.next().is_none(),
+                // A missing directory may be created before its owner is read.
+                Err(error) => error.kind() == io::ErrorKind::NotFound,
+            };
             dir.symlink_metadata().ok().filter(|metadata| metadata.uid() != 0 || !is_empty)
         });
         let dir = existing.find(Metadata::is_dir).filter(|dir| dir.uid() != 0)?;

@@ -33,6 +33,25 @@ fn directory_that_is_not_handed_over_yet_does_not_hide_the_owner() {
 
 #[test]
 #[ignore = "needs root"]
+fn directory_that_appears_during_the_search_does_not_hide_the_owner() {
+    let archive = tempfile::tempdir().unwrap();
+    fchown(File::open(&archive).unwrap(), Some(65534), Some(65534)).unwrap();
+    let dirs = [archive.path().join("bases"), archive.path().to_owned()];
+    std::thread::scope(|scope| {
+        let creator = scope.spawn(|| {
+            for _ in 0..3000 {
+                std::fs::create_dir(&dirs[0]).unwrap();
+                std::fs::remove_dir(&dirs[0]).unwrap();
+            }
+        });
+        while !creator.is_finished() {
+            assert_eq!(ArchiveOwner::find(&dirs).map(|owner| owner.uid), Some(65534));
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn write_completes_an_interrupted_handover_but_follows_no_link() {
     let [archive, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     fchown(File::open(&archive).unwrap(), Some(65534), Some(65534)).unwrap();
