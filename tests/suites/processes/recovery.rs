@@ -87,6 +87,8 @@ fn two_survivors_of_five_recover_with_their_data() {
         &[plan_hash, "epoch 1 ends, epoch 2 begins", "permanently removed", "lost"],
     );
     assert_contains(&plan, &["\"base\":1,", "\"may_lose\":true", "\"epoch\":2,"]);
+    let committed = serde_json::from_str::<serde_json::Value>(&plan).unwrap()["committed"].as_u64();
+    assert!(committed >= Some(old_statuses[0].applied.0), "{plan}");
     let error = cluster.try_ctl("recover apply --plan 0123 data/1 data/2 --json").expect_code(6);
     assert!(error.contains("\"code\":\"plan_changed\""), "{error}");
     let apply_command = format!("recover apply --plan {plan_hash} data/1 data/2");

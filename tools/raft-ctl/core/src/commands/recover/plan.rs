@@ -1,7 +1,8 @@
 //! The plan for recovering from a lost majority by starting a new *epoch* (generation of the
 //! cluster). It is built from the state of the surviving nodes, and identified by its hash.
 //!
-//! The *base* is the survivor with the most up-to-date log. The other survivors adopt that log.
+//! The *base* is the survivor with the most up-to-date log among those that have every entry known
+//! to be committed. The other survivors adopt that log.
 
 use std::cmp::Reverse;
 
@@ -35,7 +36,7 @@ pub(super) struct RecoveryPlan {
     /// The last entry of the base's log.
     pub(super) last: LogPosition,
     pub(super) last_time_nanoseconds: u64,
-    /// The highest index known to be committed: the last entry of the newest snapshot.
+    /// The highest index known to be committed.
     pub(super) committed: u64,
     /// Whether the lost nodes may have acknowledged writes that the plan doesn't retain.
     pub(super) may_lose: bool,
@@ -75,8 +76,8 @@ impl RetainedNode {
         plan.last.index - self.common.unwrap_or(self.last.index).min(plan.last.index)
     }
 
-    /// Returns the range of this node's entries that the base lacks. None of them was ever
-    /// committed.
+    /// Returns the range of this node's entries that the base lacks. No survivor knows any of them
+    /// to be committed.
     pub(super) fn replaced_range(&self) -> Option<(u64, u64)> {
         let common = self.common?;
         (common < self.last.index).then_some((common + 1, self.last.index))
@@ -88,21 +89,10 @@ pub(super) fn build_plan(survivors: &[Survivor], keep: &[u16]) -> Result<Recover
     check_same_cluster(survivors)?;
     check_no_fork(survivors)?;
     let retained = select_retained(survivors, keep)?;
-    // Among equal logs, prefer a retained node, and then the lowest id.
-    let log_rank = |candidate: &&&Survivor| {
-        (candidate.last, retained.contains(*candidate), Reverse(candidate.node))
-    };
+    let commits: Vec<LogPosition> = survivors.iter().flat_map(Survivor::known_commits).collect();
+    let base = select_base(survivors, &retained, &commits)?;
     let mut sorted: Vec<&Survivor> = survivors.iter().collect();
     sorted.sort_by_key(|survivor| survivor.node);
-    let base = *sorted.iter().max_by_key(log_rank).expect("there is at least one survivor");
-    if !retained.contains(&base) {
-        return Err(no_plan_error(format!(
-            "node {} has the most up-to-date log, with entries up to {}: entries that the \
-             others lack would be lost",
-            base.node, base.last
-        ))
-        .hint("keep it too, or leave its directory out if you accept that loss"));
-    }
     let configuration = base.configuration();
     check_majority_lost(base, survivors)?;
     check_followers(base, &retained)?;
@@ -115,7 +105,7 @@ pub(super) fn build_plan(survivors: &[Survivor], keep: &[u16]) -> Result<Recover
     let is_retained = |record: &MemberRecord| {
         retained.iter().any(|survivor| Some(&survivor.incarnation) == record.incarnation.as_ref())
     };
-    let snapshots = survivors.iter().filter_map(Survivor::newest_snapshot);
+    let kept_commits = commits.iter().filter(|commit| !base.lacks(**commit));
     Ok(RecoveryPlan {
         v: JSON_VERSION,
         cluster: base.cluster.clone(),
@@ -125,7 +115,7 @@ pub(super) fn build_plan(survivors: &[Survivor], keep: &[u16]) -> Result<Recover
         base: base.node,
         last: base.last,
         last_time_nanoseconds: base.last_time_nanoseconds,
-        committed: snapshots.map(|last| last.index).max().unwrap_or(0),
+        committed: kept_commits.map(|commit| commit.index).max().unwrap_or(0),
         may_lose: survivors.iter().any(|survivor| {
             !survivor.would_vote_for(base) || may_have_committed(&survivor.configuration(), is_lost)
         }),
@@ -227,6 +217,31 @@ fn select_retained<'a>(
     Ok(retained)
 }
 
+/// Selects the survivor whose log the others adopt. Unlike in an election, the last term isn't
+/// enough: without a majority, the log that ends in the latest term may be that of a deposed leader,
+/// and lack committed entries (figure 8 of the Raft paper).
+fn select_base<'a>(
+    survivors: &'a [Survivor],
+    retained: &[&Survivor],
+    commits: &[LogPosition],
+) -> Result<&'a Survivor, CliError> {
+    let log_rank = |candidate: &&Survivor| {
+        let has_commits = !commits.iter().any(|commit| candidate.lacks(*commit));
+        // Among equal logs, prefer a retained node, and then the lowest id.
+        (has_commits, candidate.last, retained.contains(candidate), Reverse(candidate.node))
+    };
+    let base = survivors.iter().max_by_key(log_rank).expect("there is at least one survivor");
+    if !retained.contains(&base) {
+        return Err(no_plan_error(format!(
+            "node {} has the most up-to-date log, with entries up to {}: entries that the \
+             others lack would be lost",
+            base.node, base.last
+        ))
+        .hint("keep it too, or leave its directory out if you accept that loss"));
+    }
+    Ok(base)
+}
+
 /// Checks that the majority is really lost, since no recovery is needed otherwise.
 fn check_majority_lost(base: &Survivor, survivors: &[Survivor]) -> Result<(), CliError> {
     let has_survived =
@@ -252,19 +267,16 @@ fn check_majority_lost(base: &Survivor, survivors: &[Survivor]) -> Result<(), Cl
         .hint("start them: the cluster continues without any loss; nothing was changed"))
 }
 
-/// Checks that the other retained nodes can follow the base. Their snapshots must agree with its
-/// log, and they must be unable to elect a leader among themselves while they lack the new epoch's
-/// first entry. Nodes that have the entry don't vote for them, since their logs are less up to
-/// date.
+/// Checks that the other retained nodes can follow the base. Their committed entries must be in
+/// its log, and they must be unable to elect a leader among themselves while they lack the new
+/// epoch's first entry. Nodes that have the entry don't vote for them, since their logs are less up
+/// to date.
 fn check_followers(base: &Survivor, retained: &[&Survivor]) -> Result<(), CliError> {
     for survivor in retained.iter().filter(|survivor| survivor.node != base.node) {
-        // `base.base` is the position just before the base node's first log entry. An older
-        // snapshot can't be compared with that log.
-        let snapshot =
-            survivor.newest_snapshot().filter(|position| position.index >= base.base.index);
-        if snapshot.is_some_and(|position| base.term_at(position.index) != Some(position.term)) {
+        if let Some(commit) = survivor.known_commits().find(|commit| base.lacks(*commit)) {
             return Err(no_plan_error(format!(
-                "node {} has a snapshot that the log of node {} contradicts: one of the two is wrong",
+                "node {} has committed entry {commit}, which the log of node {} contradicts: one \
+                 of the two is wrong",
                 survivor.node, base.node
             ))
             .hint("keep all directories as they are and report it; nothing was changed"));

@@ -277,6 +277,18 @@ impl Survivor {
         self.snapshots.first().copied()
     }
 
+    /// The entries that this node knows to be committed: the one at its stored commit index, and the
+    /// last one of its newest snapshot.
+    pub(super) fn known_commits(&self) -> impl Iterator<Item = LogPosition> {
+        let stored = self.lineage().map(|lineage| lineage.committed().into());
+        stored.into_iter().chain(self.newest_snapshot())
+    }
+
+    /// Whether the log lacks `entry`. An entry before the start of the log counts as compacted.
+    pub(super) fn lacks(&self, entry: LogPosition) -> bool {
+        entry.index >= self.base.index && self.term_at(entry.index) != Some(entry.term)
+    }
+
     /// The term of the entry at `index`, or `None` if the log doesn't hold it.
     pub(super) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.base.index {

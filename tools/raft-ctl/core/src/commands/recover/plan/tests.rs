@@ -2,6 +2,8 @@
 //! log the others adopt. In the file formats, `seats` are members and `standing` is a member's
 //! role.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use raft_model::{Lineage, Provenance};
 use serde_json::{Value, json};
 
 use super::super::display::describe_consequences;
@@ -41,6 +43,17 @@ fn new_survivor(node: u16, terms: &[u64], members: &Value) -> Survivor {
     serde_json::from_value(survivor).unwrap()
 }
 
+/// Makes `survivor` know, since `commit_term`, that its entry at `index` is committed.
+fn with_commit(survivor: Survivor, index: u64, commit_term: u64) -> Survivor {
+    let term_starts = survivor.terms.iter().map(|run| LogId::new(Term(run.term), Index(run.first)));
+    let mut provenance = Provenance::default();
+    provenance.record_terms(&Lineage::from_log(term_starts, Index(survivor.last.index)));
+    provenance.committed = LogId::new(Term(survivor.term_at(index).unwrap()), Index(index));
+    provenance.commit_term = Some(Term(commit_term));
+    let lineage = BASE64_STANDARD.encode(provenance.lineage(survivor.last.into()).to_bytes());
+    Survivor { lineage, term: commit_term, ..survivor }
+}
+
 fn plan_error(survivors: &[Survivor], keep: &[u16]) -> CliError {
     build_plan(survivors, keep).unwrap_err()
 }
@@ -66,6 +79,38 @@ fn base_is_survivor_with_most_up_to_date_log() {
             build_plan(&[longer_log.clone(), newer_log.clone()], &[]).unwrap(),
             "input order must not matter"
         );
+    }
+}
+
+#[test]
+fn committed_is_the_highest_commit_index_of_any_survivor() {
+    let five_voters = voters(&[1, 2, 3, 4, 5]);
+    let base = with_commit(new_survivor(1, &[0, 1, 1, 1, 1], &five_voters), 2, 1);
+    let other = with_commit(new_survivor(2, &[0, 1, 1, 1], &five_voters), 4, 1);
+    assert_eq!(build_plan(std::slice::from_ref(&base), &[]).unwrap().committed, 2);
+    let plan = build_plan(&[base, other], &[1]).unwrap();
+    assert_eq!(plan.committed, 4);
+    let text = describe_consequences(&plan).concat();
+    assert!(text.contains("entries 5..5 may or may not"), "{text}");
+}
+
+/// Figure 8 of the Raft paper: the leader of term 4 has committed an entry of term 2, and node 1
+/// has the entries of a leader that was deposed in between.
+#[test]
+fn base_has_the_committed_entries_even_if_another_log_ends_in_a_later_term() {
+    let five_voters = voters(&[1, 2, 3, 4, 5]);
+    let uninformed = new_survivor(2, &[0, 1, 2, 2], &five_voters);
+    let snapshots = vec![LogPosition { term: 2, index: 4 }];
+    for informed in [with_commit(uninformed.clone(), 4, 4), Survivor { snapshots, ..uninformed }] {
+        for stale_terms in [&[0, 1, 3][..], &[0, 1, 3, 3, 3]] {
+            let stale = with_commit(new_survivor(1, stale_terms, &five_voters), 2, 3);
+            let survivors = [stale, informed.clone()];
+            let plan = build_plan(&survivors, &[]).unwrap();
+            assert_eq!((plan.base, plan.committed), (2, 4));
+            assert_eq!(plan.survivors[0].replaced_range(), Some((3, stale_terms.len() as u64)));
+            assert_eq!(RecoveryPlan::parse(&to_json_bytes(&plan)), Some(plan));
+            assert_eq!(plan_error(&survivors, &[1]).code(), ErrorCode::NoPlan);
+        }
     }
 }
 
