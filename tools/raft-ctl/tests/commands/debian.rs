@@ -37,6 +37,23 @@ fn singleton_unit_mounts_directory_updated_by_client_tls_unit() {
     }
 }
 
+/// A file that is hidden by its own path becomes visible when it is created or replaced.
+#[test]
+fn secrets_that_archive_env_suggests_are_in_a_directory_hidden_from_the_gate() {
+    let read = |name| fs::read_to_string(packaging_path(name)).unwrap();
+    let (settings, postinst) = (read("raft-ctl/archive.env"), read("raft-ctl/postinst"));
+    let hidden = unit_values("../raft-gate/raft-gate.service", "InaccessiblePaths");
+    let secrets: Vec<&str> =
+        settings.lines().filter_map(|line| Some(&line[line.find("=/etc/")? + 1..])).collect();
+    assert!(!secrets.is_empty());
+    for secret in secrets {
+        let (directory, _) = secret.rsplit_once('/').unwrap();
+        assert!(hidden.contains(&format!("-{directory}")), "{secret}");
+        let creates = |line: &str| line.contains("install -d") && line.contains(directory);
+        assert!(postinst.lines().any(creates), "{secret}");
+    }
+}
+
 #[test]
 fn client_tls_script_mirrors_only_client_files() {
     let host = tempfile::tempdir().unwrap();
