@@ -1,5 +1,5 @@
 //! Blocking commands, such as `BLPOP`. The leader only wakes a blocked client. The gate then
-//! resends the command, so nothing is popped for a client that has disconnected.
+//! resends the command, so nothing is popped for a client that has disconnected by then.
 //!
 //! Each execution of the command is an *attempt*. If the first attempt finds nothing, the client gets a
 //! *ticket*: its position among the blocked clients, which it keeps through later attempts. The ticket
