@@ -1,5 +1,6 @@
 //! Identifies the file systems that don't meet the assumptions in docs/specs/file-formats.md.
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
@@ -17,11 +18,18 @@ pub struct FileSystemType(pub u32);
 
 impl FileSystemType {
     pub(super) const BTRFS: FileSystemType = FileSystemType(0x9123_683e);
+    /// Also ext2 and ext3.
+    pub(super) const EXT4: FileSystemType = FileSystemType(0xef53);
+    pub(super) const OVERLAY: FileSystemType = FileSystemType(0x794c_7630);
     pub(super) const XFS: FileSystemType = FileSystemType(0x5846_5342);
 
     /// The type of the file system that holds `path`.
     pub fn of(path: &Path) -> io::Result<FileSystemType> {
         Ok(FileSystemType(rustix::fs::statfs(path)?.f_type as u32))
+    }
+
+    pub(super) fn of_file(file: &File) -> rustix::io::Result<FileSystemType> {
+        Ok(FileSystemType(rustix::fs::fstatfs(file)?.f_type as u32))
     }
 
     /// The first unsupported file system in a data directory, whose parts may be separate volumes.

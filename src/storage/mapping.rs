@@ -13,7 +13,7 @@ use signal_hook::consts::SIGBUS;
 
 use super::MappedRegion;
 use super::preallocation::write_zeros;
-use super::sync::{check_not_shut_down, sync_data};
+use super::sync::{check_file_system, sync_data};
 
 /// A shared, writable memory mapping of a file.
 ///
@@ -112,7 +112,7 @@ impl MappedRegion for FileMapping {
 
     fn sync(&self, offset: usize, length: usize) -> io::Result<()> {
         self.map.flush_range(offset, length)?;
-        check_not_shut_down(&self.file)
+        check_file_system(&self.file)
     }
 }
 

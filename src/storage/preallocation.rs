@@ -6,10 +6,11 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
 use rustix::io::retry_on_intr;
 
 use super::layout::{DirectoryLayout, SPARE_PREFIX, parse_segment_name};
+use super::sync::sync_data;
 use super::{Disk, FileSystemType, IoCause, RealDisk};
 
 /// Zeros are written one page at a time, so that each page gets its own folio in the page cache.
@@ -28,7 +29,7 @@ pub fn preallocate(file: &File, length: u64) -> io::Result<()> {
         Err(error) if IoCause::of(&error) == IoCause::Unsupported => {
             write_zeros(file, file.metadata()?.len()..length)?;
             // Some file systems report a lack of space only now.
-            file.sync_data()
+            sync_data(file)
         }
         result => result,
     }
@@ -44,7 +45,7 @@ pub(super) fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
 
 /// Makes btrfs overwrite the blocks of `file` in place. This affects only an empty file.
 fn disable_copy_on_write(file: &File) -> io::Result<()> {
-    if FileSystemType(fstatfs(file)?.f_type as u32) == FileSystemType::BTRFS {
+    if FileSystemType::of_file(file)? == FileSystemType::BTRFS {
         // btrfs can't combine the flag with compression, which a file may inherit.
         ioctl_setflags(file, (ioctl_getflags(file)? - IFlags::COMPRESSED) | IFlags::NOCOW)?;
     }

@@ -1,8 +1,9 @@
 //! Tests with failing or slow disk syncs, which `strace` injects. A node exits with 74 on a disk
 //! error.
 
-use std::fs;
+use std::fs::{self, File};
 
+use raft_storage::{AccessMode, Disk, DiskFile, MappedRegion, RealDisk};
 use raft_test_cluster::harness::{Cluster, ClusterSpec, TestVolume, WriteOutcome, wait_for};
 use rustix::process::Signal;
 
@@ -54,6 +55,54 @@ fn successful_sync_on_shut_down_file_system_acknowledges_nothing() {
     TestVolume::simulate_power_loss(&volumes);
     assert_ne!(client.put("after", "value"), WriteOutcome::Acknowledged);
     assert_eq!(cluster.node(1).wait(), 74);
+}
+
+/// Nothing is injected here: ext4 itself reports success for each of these syncs.
+#[test]
+#[ignore = "needs root"]
+fn every_kind_of_sync_fails_after_journal_abort() {
+    let mut accepted = Vec::new();
+    // A failed check tells ext4 of the abort, so each kind needs a new volume.
+    for kind in ["file", "data", "mapping", "directory"] {
+        let parent = tempfile::tempdir().unwrap();
+        let backing = TestVolume::mount_tmpfs(parent.path(), 16);
+        let directory = parent.path().join("volume");
+        let volume = TestVolume::mount(&directory, 32);
+        let path = directory.join("lost");
+        let file = RealDisk.open(&path, AccessMode::Create).unwrap();
+        file.allocate(4096).unwrap();
+        let (mapping, plain_file) = (file.map(4096).unwrap(), File::open(&path).unwrap());
+        volume.abort_journal(&backing);
+        let result = match kind {
+            "file" => raft_storage::sync_all(&plain_file),
+            "data" => file.sync(),
+            "mapping" => mapping.sync(0, 4096),
+            _ => RealDisk.sync_directory(&directory),
+        };
+        accepted.extend(result.ok().map(|()| kind));
+    }
+    assert_eq!(accepted, [""; 0]);
+}
+
+/// As under a seccomp filter that returns an error, or on a file of another user.
+#[test]
+#[ignore = "needs root and strace"]
+fn node_works_if_checks_after_syncs_are_forbidden() {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let _volume = TestVolume::mount(&cluster.data_directory(1), 96);
+    for fault in ["fgetxattr,fstatfs:error=ENOSYS", "ioctl:error=EPERM"] {
+        // Only calls on the hard state fail, since sockets need `ioctl`.
+        let hard_state = cluster.data_directory(1).join("hardstate").display().to_string();
+        let inject = format!("inject={fault}");
+        let strace = ["strace", "-D", "-f", "-qq", "-o", "trace", "-P", &hard_state, "-e", &inject];
+        cluster.start_node_with_wrapper(1, &strace);
+        cluster.client().put_until_acked("key", "value");
+        cluster.node(1).shut_down();
+        wait_for("the trace to have the fault", || {
+            let trace = fs::read_to_string(cluster.directory().join("trace")).ok()?;
+            trace.contains("(INJECTED)").then_some(())
+        });
+    }
 }
 
 /// The node's exit in the trace. It has no closing parenthesis, because `strace` ends the line with

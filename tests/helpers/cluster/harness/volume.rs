@@ -93,6 +93,16 @@ impl TestVolume {
         assert!(result.is_ok_and(|status| status.success()), "this test needs python3 and ext4");
     }
 
+    /// Makes ext4 abort its journal, without a shutdown: the device fails during one commit, and
+    /// then works again. The image must be on `backing`.
+    pub fn abort_journal(&self, backing: &TestVolume) {
+        let file = File::create(self.mount_point.join("uncommitted")).expect("the volume works");
+        // The image is sparse, so the next block of the journal needs space.
+        backing.fill();
+        file.sync_all().expect_err("the commit should fail");
+        backing.release_space();
+    }
+
     /// Freezes the file system, so that every write blocks.
     pub fn freeze(&self) {
         assert!(
