@@ -71,6 +71,12 @@ impl LogClock {
         self.announced.time
     }
 
+    /// The latest time that the leader of the log's last entry is known to have reached. Unlike
+    /// [`LogClock::read`], it includes no guess of how that leader's clock has advanced since.
+    pub(super) const fn anchor(&self) -> LeaderTimestamp {
+        self.anchor
+    }
+
     /// Records a timestamp from a leader's entry or message. `last_term` is the term of the log's
     /// last entry, which may be the observed entry itself.
     pub(super) fn observe(&mut self, observed: LeaderTimestamp, last_term: Term) {

@@ -267,6 +267,17 @@ impl Raft {
         }
     }
 
+    /// A term, and a log time that the leader of that term has reached. A node that restarts with a
+    /// last entry of this term may continue from this time.
+    #[must_use]
+    pub fn resumable_log_time(&self) -> (Term, LogTime) {
+        let anchor = self.clock.anchor();
+        match self.role {
+            Role::Leader(_) => (anchor.term, self.clock.read()),
+            _ => (anchor.term, anchor.time),
+        }
+    }
+
     /// A copy of the whole state, for display.
     #[must_use]
     pub fn status(&self) -> Status {

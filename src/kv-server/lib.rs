@@ -171,6 +171,10 @@ impl MachineService for StoreService {
         self.state_machine.next_deadline()
     }
 
+    fn has_ttls(&self) -> bool {
+        self.state_machine.has_ttls()
+    }
+
     fn usage(&self) -> StateUsage {
         StateUsage {
             key_count: self.state_machine.key_count(),

@@ -1,6 +1,6 @@
-//! The `hardstate` file: term, vote, boot count, the position up to which the log is durable, and
-//! the log's provenance (the state that is needed to detect a rolled-back directory; see
-//! docs/internals/rollback-protocol.md).
+//! The `hardstate` file: term, vote, boot count, the position up to which the log is durable, the
+//! log time of the last clean shutdown, and the log's provenance (the state that is needed to
+//! detect a rolled-back directory; see docs/internals/rollback-protocol.md).
 //!
 //! The file holds two copies of the record. An update is written and synced to the first copy, then
 //! to the second. One copy is therefore intact at all times, and later bit rot in a single copy
@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use bytes::BufMut;
 use raft_model::{
-    Boot, ByteReader, HardState, Incarnation, Index, Member, NodeId, Provenance, Term,
+    Boot, ByteReader, HardState, Incarnation, Index, LogTime, Member, NodeId, Provenance, Term,
 };
 
 use super::disk::ignore_not_found;
 use super::identity::{DirectoryIdentity, replace_file};
 use super::layout::DirectoryLayout;
-use super::page::{MAX_COUNTER, PAGE_BYTES, PageError, PageKind, read_counter};
+use super::page::{MAX_COUNTER, PAGE_BODY_OFFSET, PAGE_BYTES, PageError, PageKind, read_counter};
 use super::{AccessMode, Disk, DiskFile, StorageError};
 
 pub(super) const PAGE_KIND: PageKind = PageKind { magic: "RAFTHARD", format: 1 };
@@ -27,6 +27,9 @@ pub(super) const FILE_BYTES: usize = 65_536;
 pub(super) const COPY_OFFSETS: [usize; 2] = [0, 32_768];
 
 const FLAG_CLEAN_SHUTDOWN: u16 = 2;
+
+/// Where the stop time is in the page's body: at its end, because the provenance varies in length.
+const STOP_TIME_OFFSET: usize = PAGE_BYTES - PAGE_BODY_OFFSET - 16;
 
 /// Stored in the quarantine field while the node is in doubt (its data may have been rolled back),
 /// so that release 0.10 doesn't let it vote either.
@@ -85,6 +88,8 @@ pub(super) struct HardStateRecord {
     pub(super) clean_shutdown: bool,
     pub(super) pending_quarantine: Option<QuarantineReason>,
     pub(super) provenance: Provenance,
+    /// The log time at the last clean shutdown, and the term whose leader had reached that time.
+    pub(super) stop_time: (Term, LogTime),
 }
 
 impl HardStateRecord {
@@ -99,7 +104,16 @@ impl HardStateRecord {
             clean_shutdown: true,
             pending_quarantine: None,
             provenance: Provenance::default(),
+            stop_time: Default::default(),
         }
+    }
+
+    /// The log time from which a node continues if its last entry has this term and time. The times
+    /// of different terms aren't comparable, so a stop time from another term could expire keys
+    /// early.
+    pub(super) fn resumed_log_time(&self, last_term: Term, last_time: LogTime) -> LogTime {
+        let (term, time) = self.stop_time;
+        if term == last_term { time.max(last_time) } else { last_time }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -119,6 +133,11 @@ impl HardStateRecord {
         let doubt_code = self.provenance.doubt.map_or(0, |_| IN_DOUBT_CODE);
         body.put_u64_le(self.pending_quarantine.map_or(doubt_code, QuarantineReason::to_code));
         self.provenance.encode(&mut body);
+        let padding = STOP_TIME_OFFSET.checked_sub(body.len());
+        body.put_bytes(0, padding.expect("the provenance ends before the stop time"));
+        let (stop_term, stop_time) = self.stop_time;
+        body.put_u64_le(stop_term.0);
+        body.put_u64_le(stop_time.0);
         let clean_flag = if self.clean_shutdown { FLAG_CLEAN_SHUTDOWN } else { 0 };
         PAGE_KIND.encode(self.identity.flags() | clean_flag, &body)
     }
@@ -140,6 +159,8 @@ impl HardStateRecord {
         let quarantine_code = reader.u64("judgement")?;
         let pending_quarantine = QuarantineReason::from_code(quarantine_code);
         let provenance = Provenance::decode(&mut reader, quarantine_code == IN_DOUBT_CODE)?;
+        let mut reader = ByteReader::new(&body[STOP_TIME_OFFSET..]);
+        let stop_time = (Term(reader.u64("stop time's term")?), LogTime(reader.u64("stop time")?));
         let clean_shutdown = flags & FLAG_CLEAN_SHUTDOWN != 0;
         Ok(HardStateRecord {
             sequence,
@@ -150,6 +171,7 @@ impl HardStateRecord {
             clean_shutdown,
             pending_quarantine,
             provenance,
+            stop_time,
         })
     }
 }
@@ -266,7 +288,7 @@ impl<D: Disk> HardStateFile<D> {
     }
 
     /// Applies `modify` to the record and durably writes both copies. A change of cluster or epoch
-    /// clears the pending quarantine and the provenance.
+    /// clears the pending quarantine, the provenance and the stop time.
     pub(super) fn update(
         &mut self,
         modify: impl FnOnce(&mut HardStateRecord),
@@ -276,6 +298,7 @@ impl<D: Disk> HardStateFile<D> {
         if self.record.identity.cluster != cluster_and_epoch {
             self.record.pending_quarantine = None;
             self.record.provenance = Provenance::default();
+            self.record.stop_time = Default::default();
         }
         self.record.sequence += 1;
         self.write_copy(0)?;

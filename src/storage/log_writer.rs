@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use raft_model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
+use raft_model::{Batch, BootstrapEntry, HardState, LogId, LogTime, Term, WriteSeq};
 
 use super::block::BLOCK_HEADER_BYTES;
 use super::hard_state::{DurableFloor, HardStateFile};
@@ -26,6 +26,8 @@ pub struct LogWriter<D: Disk> {
     segment: OpenSegment<D>,
     /// The file with the log's recent terms and commit index. Opened on first use; see lineage.rs.
     lineage_file: Option<D::File>,
+    /// The log time to record with the clean shutdown, which saves two syncs.
+    stop_time: Option<(Term, LogTime)>,
     /// Set after a fatal error or a clean shutdown. No further writes are accepted.
     is_closed: bool,
 }
@@ -36,7 +38,14 @@ impl<D: Disk> LogWriter<D> {
         hard_state: HardStateFile<D>,
         segment: OpenSegment<D>,
     ) -> LogWriter<D> {
-        LogWriter { shared, hard_state, segment, lineage_file: None, is_closed: false }
+        LogWriter {
+            shared,
+            hard_state,
+            segment,
+            lineage_file: None,
+            stop_time: None,
+            is_closed: false,
+        }
     }
 
     /// Performs `work` and reports what is now durable.
@@ -301,6 +310,10 @@ impl<D: Disk> LogWriter<D> {
             MetadataUpdate::Boot(boot) => {
                 self.hard_state.update(|record| record.boot = record.boot.max(boot))
             }
+            MetadataUpdate::StopTime(term, time) => {
+                self.stop_time = Some((term, time));
+                Ok(())
+            }
         }
     }
 
@@ -322,6 +335,7 @@ impl<D: Disk> LogWriter<D> {
         self.hard_state.update(|record| {
             record.floor = floor;
             record.clean_shutdown = true;
+            record.stop_time = self.stop_time.unwrap_or(record.stop_time);
         })?;
         self.is_closed = true;
         Ok(LogOutcome::Stopped)

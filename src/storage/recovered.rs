@@ -73,7 +73,7 @@ impl<D: Disk> RecoveredParts<D> {
         let (cluster, epoch) = record.identity.cluster.expect("a node with a log is in a cluster");
         let shared = Arc::new(self.shared);
         let map = shared.log_map();
-        let (base, last, runs) = (map.base(), map.last().index, map.runs().to_vec());
+        let (base, last, runs) = (map.base(), map.last(), map.runs().to_vec());
         let (log_bytes, segment_count) = (map.total_bytes(), map.segments().len());
         drop(map);
         let partial = self.partial_snapshot.as_ref();
@@ -82,8 +82,8 @@ impl<D: Disk> RecoveredParts<D> {
             hard_state: record.hard_state,
             base,
             runs,
-            last,
-            last_time: self.last_time,
+            last: last.index,
+            last_time: record.resumed_log_time(last.term, self.last_time),
             configurations: self.configurations,
             applied: self.snapshots.first().map_or(base.index, |newest| newest.last.index),
             snapshots: self.snapshots,

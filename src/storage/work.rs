@@ -6,7 +6,8 @@ use std::any::Any;
 
 use bytes::Bytes;
 use raft_model::{
-    Batch, Boot, BootstrapEntry, HardState, Index, Lineage, LogId, Provenance, SnapshotId, WriteSeq,
+    Batch, Boot, BootstrapEntry, HardState, Index, Lineage, LogId, LogTime, Provenance, SnapshotId,
+    Term, WriteSeq,
 };
 
 use super::{
@@ -52,8 +53,8 @@ pub enum LogWork {
     SaveMetadata(MetadataUpdate),
 }
 
-/// An update to the metadata of the rollback protocol, which detects stale copies of a data
-/// directory (see docs/internals/rollback-protocol.md).
+/// An update to the metadata for the next startup. Most of it belongs to the rollback protocol,
+/// which detects stale copies of a data directory (see docs/internals/rollback-protocol.md).
 #[derive(Clone, Debug)]
 pub enum MetadataUpdate {
     /// The log's recent terms and commit index. Written without a sync.
@@ -67,6 +68,8 @@ pub enum MetadataUpdate {
     CopyLog(LogId),
     /// The node has raised its boot count above that of another copy of its directory.
     Boot(Boot),
+    /// A log time that the leader of this term has reached. [`LogWork::Stop`] makes it durable.
+    StopTime(Term, LogTime),
 }
 
 /// The result of [`LogWriter::perform`](super::LogWriter::perform).

@@ -175,6 +175,7 @@ impl Driver {
         self.members.on_peer_disconnected(peer);
         self.snapshots.discard_chunk(peer);
         self.capacity.clear_over_limit(peer);
+        self.replica.outdate_disconnected_peer(&self.consensus);
         if self.members.followed_leader() == Some(peer) {
             self.replica.reject_deferred_reads(&self.consensus, &mut self.clients);
         }

@@ -203,6 +203,7 @@ impl Driver {
             let is_snapshot_due =
                 self.snapshots.schedule().is_due(self.consensus.raft().log_time());
             self.replica.propose_checkpoint(&mut self.consensus, &self.log, is_snapshot_due);
+            self.replica.record_idle_time(&mut self.consensus);
         }
     }
 

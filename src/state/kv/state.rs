@@ -101,6 +101,13 @@ impl State {
         self.0.next_deadline()
     }
 
+    /// See [`ReplicatedState::has_ttls`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_ttls(&self) -> bool {
+        self.0.has_ttls()
+    }
+
     /// The content of a snapshot of this state.
     #[must_use]
     pub fn image(&self) -> SnapshotImage {

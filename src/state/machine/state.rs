@@ -92,6 +92,14 @@ impl<M: RawMachine> ReplicatedState<M> {
         session_deadline.into_iter().chain(self.machine.deadline()).min()
     }
 
+    /// Whether anything expires at a time that a client relies on. Unlike `next_deadline`, this
+    /// ignores sessions that only detect retries, such as the one that an idle gate holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_ttls(&self) -> bool {
+        self.machine.deadline().is_some() || self.sessions.has_ttls()
+    }
+
     /// Runs a query on behalf of `user`, and appends the response. On error, `out` may contain a
     /// partial response.
     #[doc(hidden)]

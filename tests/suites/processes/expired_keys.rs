@@ -49,3 +49,21 @@ fn no_node_returns_expired_key() {
         });
     }
 }
+
+#[test]
+fn clean_restart_does_not_extend_ttl() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    let mut client = cluster.retrying_client();
+    let lifetime = ExpiryPolicy::TimeToLive(Duration::from_secs(3600));
+    client.put_with_expiry(b"token", b"x", lifetime).unwrap();
+    let written_at = client.get_one(b"token").unwrap().log_time;
+    // The last entry is a checkpoint, a second after the write.
+    let before_stop = wait_for("log time to pass the last entry", || {
+        let log_time = client.get_one(b"token").ok()?.log_time;
+        (log_time > written_at + Duration::from_secs(3)).then_some(log_time)
+    });
+    cluster.node(1).shut_down();
+    cluster.start_node(1);
+    let after_start = cluster.retrying_client().get_one(b"token").unwrap().log_time;
+    assert!(after_start >= before_stop, "{after_start:?} after {before_stop:?}");
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use raft_consensus::Input;
+use raft_consensus::{Input, is_quorum};
 use raft_model::{Member, Message, MessageBody, NodeId, Round, Term};
 use raft_ops::metrics::Histogram;
 use raft_wire::{encode_leader_hint, encode_message};
@@ -74,6 +74,14 @@ impl Peers {
 impl RaftHandle {
     pub(crate) const fn peers(&self) -> &Peers {
         &self.peers
+    }
+
+    /// Whether this node and its connected peers are a quorum.
+    pub(crate) fn is_quorum_connected(&self) -> bool {
+        let (_, configuration) = self.raft.configuration();
+        is_quorum(configuration, |voter| {
+            voter == self.local_member() || self.peers.is_connected(voter)
+        })
     }
 
     /// Registers a new connection to a member. Frames queued for an earlier connection are dropped.

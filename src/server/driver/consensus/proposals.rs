@@ -93,6 +93,11 @@ impl RaftHandle {
         Some(self.raft.last_log_id().index)
     }
 
+    /// Appends a no-op, if this node accepts proposals and all its entries are committed.
+    pub(crate) fn append_noop_if_idle(&mut self) {
+        self.raft.append_noop_if_idle();
+    }
+
     pub(crate) const fn next_proposal_token(&self) -> RequestToken {
         TokenKind::Proposal(self.proposals.next_id).to_token()
     }

@@ -205,9 +205,14 @@ impl LogQueue {
         self.disk_full_since.is_some()
     }
 
+    /// Whether [`LogQueue::stop`] has yet to be called.
+    pub(super) fn is_running(&self) -> bool {
+        self.stop_state == StopState::Running
+    }
+
     /// Closes the log after the queued writes.
     pub(super) fn stop(&mut self) {
-        if self.stop_state == StopState::Running {
+        if self.is_running() {
             self.stop_state = StopState::Requested;
         }
     }

@@ -166,7 +166,9 @@ impl Log {
 
     /// Submits the next task to the log thread if it is idle. Returns whether a task was submitted.
     pub(crate) fn start_write(&mut self, consensus: &mut RaftHandle, pacing: WritePacing) -> bool {
-        if consensus.is_closing_log() {
+        if consensus.is_closing_log() && self.writes.is_running() {
+            let (term, time) = consensus.raft().resumable_log_time();
+            self.writes.queue_metadata(MetadataUpdate::StopTime(term, time));
             self.writes.stop();
         }
         self.writes.pacing = pacing;

@@ -10,6 +10,7 @@ mod apply_queue;
 mod backlog;
 mod checkpoints;
 mod heavy_entries;
+mod idle_time;
 mod install;
 mod lease_renewal;
 mod pending_reads;
@@ -33,6 +34,7 @@ pub(crate) use self::backlog::{ReplayProgress, entries_to_replay};
 use self::checkpoints::CheckpointTracker;
 pub(crate) use self::checkpoints::is_state_change;
 use self::heavy_entries::HeavyEntry;
+use self::idle_time::IdleTimer;
 use self::lease_renewal::LeaseRenewal;
 use self::pending_reads::PendingReads;
 pub(crate) use self::pending_writes::DecidedWrite;
@@ -62,6 +64,7 @@ pub(crate) struct Replica {
     checkpoints: CheckpointTracker,
     backlog: BacklogTracker,
     lease_renewal: LeaseRenewal,
+    idle_timer: IdleTimer,
 }
 
 impl Replica {
@@ -84,6 +87,7 @@ impl Replica {
             ),
             backlog: BacklogTracker::new(applied, consensus.now()),
             lease_renewal: LeaseRenewal::default(),
+            idle_timer: IdleTimer::default(),
             machine,
         }
     }

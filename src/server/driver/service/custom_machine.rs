@@ -201,6 +201,10 @@ impl<M: Machine> MachineService for MachineAdapter<M> {
         self.state.next_deadline()
     }
 
+    fn has_ttls(&self) -> bool {
+        self.state.has_ttls()
+    }
+
     fn usage(&self) -> StateUsage {
         let machine = &self.state.machine;
         StateUsage {

@@ -70,6 +70,8 @@ pub trait MachineService: StreamService + Any + Send {
     /// The earliest log time (the clock that the leader records in each entry) at which a key or
     /// session expires.
     fn earliest_expiry(&self) -> Option<LogTime>;
+    /// Whether anything expires, other than sessions that only detect retries.
+    fn has_ttls(&self) -> bool;
     fn usage(&self) -> StateUsage;
 
     /// Validates a command before it is proposed. Returns the feature level that it requires.

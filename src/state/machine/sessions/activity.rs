@@ -81,6 +81,11 @@ impl ActivityIndex {
         self.queues(&SessionClass::ALL).any(|queue| queue.get(&index).is_some())
     }
 
+    /// Whether any session has attached keys.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.with_keys.iter().any(|queue| queue.len() > 0)
+    }
+
     pub(crate) fn lease_count(&self) -> u64 {
         let queues =
             self.queues(&[SessionClass::LeaseWithoutTimeout, SessionClass::LeaseWithTimeout]);

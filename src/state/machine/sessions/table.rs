@@ -257,6 +257,11 @@ impl SessionTable {
             .min()
     }
 
+    /// Whether any session has attached keys or its own timeout.
+    pub(crate) fn has_ttls(&self) -> bool {
+        self.by_deadline.len() > 0 || self.activity.has_keys()
+    }
+
     /// Returns the state of the named session.
     pub(crate) fn state(&self, name: &[u8]) -> Option<SessionState> {
         self.by_name.get(name).map(Session::state)
