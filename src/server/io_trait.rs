@@ -12,7 +12,9 @@ use std::time::Duration;
 use raft_model::{LogTime, Time};
 use raft_ops::config::Address;
 use raft_state::machine::checkpoint::FEATURE_LEVEL;
-use raft_storage::{FileReport, FileWork, LogReport, LogWork, StorageError};
+use raft_storage::{
+    FileReport, FileWork, LineageReport, LineageWork, LogReport, LogWork, StorageError,
+};
 use raft_wire::AdminRequest;
 
 use super::connections::connection::{ConnectionId, DialTarget};
@@ -97,6 +99,9 @@ pub trait Io {
     /// Submits work to the file thread, which must be idle. A [`WorkerReport::File`] follows.
     fn submit_file_work(&mut self, work: FileWork);
 
+    /// Submits work to the lineage thread, which must be idle. A [`WorkerReport::Lineage`] follows.
+    fn submit_lineage_work(&mut self, work: LineageWork);
+
     /// Submits a job to the executor thread, which runs commands outside the event loop and must be
     /// idle. A [`WorkerReport::Executed`] follows.
     fn submit_executor_job(&mut self, job: Job);
@@ -122,6 +127,8 @@ pub enum WorkerReport {
     Log(Result<LogReport, StorageError>, Duration),
     /// The result of the file thread's work.
     File(Result<FileReport, StorageError>),
+    /// The result of the lineage thread's work.
+    Lineage(Result<LineageReport, StorageError>),
     /// The result of the executor thread's job.
     Executed(JobReport),
     /// The result of the snapshot thread's job.
@@ -136,12 +143,17 @@ pub type LogWorkerFn = dyn FnMut(LogWork) -> Result<LogReport, StorageError> + S
 /// Executes the file thread's work.
 pub type FileWorkerFn = dyn FnMut(FileWork) -> Result<FileReport, StorageError> + Send;
 
+/// Executes the lineage thread's work.
+pub type LineageWorkerFn = dyn FnMut(&LineageWork) -> Result<LineageReport, StorageError> + Send;
+
 /// The functions that perform I/O on an open data directory. Each is called by one thread only.
 pub struct DiskWorkers {
     /// Writes and syncs the log.
     pub log: Box<LogWorkerFn>,
     /// Does everything slow: preallocation, reads of old entries, snapshots.
     pub files: Box<FileWorkerFn>,
+    /// Writes and syncs the commit index.
+    pub lineage: Box<LineageWorkerFn>,
 }
 
 impl fmt::Debug for DiskWorkers {

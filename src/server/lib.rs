@@ -36,7 +36,9 @@ pub use data::custom_machine::INCONSISTENT_MACHINE_REASON;
 pub use data::directory::{BlankDirectory, BootstrappedDirectory, DataDirectory, open_on_disk};
 pub use driver::{Job, JobReport, MachineType};
 pub use exit::ExitReason;
-pub use io_trait::{DiskWorkers, FileWorkerFn, Io, LogWorkerFn, Readiness, WorkerReport};
+pub use io_trait::{
+    DiskWorkers, FileWorkerFn, Io, LineageWorkerFn, LogWorkerFn, Readiness, WorkerReport,
+};
 pub use process::banner::StartupBanner;
 pub use process::banner::durability_warnings;
 pub use process::misplaced_data::holds_data;

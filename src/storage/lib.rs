@@ -8,7 +8,8 @@
 //!   [`EmptyDirectory::restore`] stores the initial state of a cluster that is restored from a
 //!   backup.
 //! - [`LogWriter`] runs on the log thread and appends entries. [`FileWorker`] runs on the file
-//!   thread and does the slow I/O that must not delay a commit.
+//!   thread and does the slow I/O that must not delay a commit. [`LineageWriter`] runs on the
+//!   lineage thread and stores the commit index.
 //! - [`SnapshotSource`] and [`SnapshotSink`] connect snapshots to the state machine.
 //! - [`StorageDirectory::start_epoch`] starts a new epoch (cluster generation) after a permanent
 //!   loss of quorum.
@@ -143,6 +144,7 @@ pub use inspect_snapshots::StoredSnapshot;
 pub use io_cause::{IoCause, NO_FREE_INODES};
 pub use layout::EVENT_FILES;
 pub use layout::MACHINE_DIRECTORY;
+pub use lineage::LineageWriter;
 pub use log_writer::LogWriter;
 pub use mapping::exit_on_sigbus;
 pub use memory::MemoryDisk;
@@ -166,5 +168,6 @@ pub use summary::DirectorySummary;
 pub use sync::sync_all;
 pub use view::{ClockOffsets, LocatedEntry, LogItem, LogView};
 pub use work::{
-    FileReport, FileWork, LogOutcome, LogReport, LogWork, MetadataUpdate, SegmentRotation,
+    FileReport, FileWork, LineageReport, LineageWork, LogOutcome, LogReport, LogWork,
+    MetadataUpdate, SegmentRotation,
 };

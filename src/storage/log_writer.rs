@@ -8,15 +8,15 @@ use raft_model::{Batch, BootstrapEntry, HardState, LogId, LogTime, Term, WriteSe
 
 use super::block::BLOCK_HEADER_BYTES;
 use super::hard_state::{DurableFloor, HardStateFile};
+use super::identity;
 use super::log_copy::copy_log;
 use super::open_segment::OpenSegment;
 use super::segment::SegmentSpec;
 use super::shared::{SharedStorage, SpareSegment};
 use super::{
-    Disk, ErrorClass, LogOutcome, LogReport, LogWork, MetadataUpdate, SegmentRotation,
-    StorageError, SyncMode,
+    Disk, ErrorClass, LineageWriter, LogOutcome, LogReport, LogWork, MetadataUpdate,
+    SegmentRotation, StorageError, SyncMode,
 };
-use super::{identity, lineage};
 
 /// Writes the log and the hard state on the calling thread. It spawns no threads.
 #[derive(Debug)]
@@ -24,8 +24,6 @@ pub struct LogWriter<D: Disk> {
     shared: Arc<SharedStorage<D>>,
     hard_state: HardStateFile<D>,
     segment: OpenSegment<D>,
-    /// The file with the log's recent terms and commit index. Opened on first use; see lineage.rs.
-    lineage_file: Option<D::File>,
     /// The log time to record with the clean shutdown, which saves two syncs.
     stop_time: Option<(Term, LogTime)>,
     /// Set after a fatal error or a clean shutdown. No further writes are accepted.
@@ -38,14 +36,13 @@ impl<D: Disk> LogWriter<D> {
         hard_state: HardStateFile<D>,
         segment: OpenSegment<D>,
     ) -> LogWriter<D> {
-        LogWriter {
-            shared,
-            hard_state,
-            segment,
-            lineage_file: None,
-            stop_time: None,
-            is_closed: false,
-        }
+        LogWriter { shared, hard_state, segment, stop_time: None, is_closed: false }
+    }
+
+    /// Creates the worker for the lineage thread. There must be only one.
+    #[must_use]
+    pub fn lineage_writer(&self) -> LineageWriter<D> {
+        LineageWriter::new(self.shared.clone())
     }
 
     /// Performs `work` and reports what is now durable.
@@ -291,15 +288,6 @@ impl<D: Disk> LogWriter<D> {
 
     fn save_metadata(&mut self, update: MetadataUpdate) -> Result<(), StorageError> {
         match update {
-            MetadataUpdate::Lineage(lineage) => {
-                if self.lineage_file.is_none() {
-                    self.lineage_file = lineage::open(&self.shared.disk, &self.shared.layout);
-                }
-                if let Some(file) = &self.lineage_file {
-                    lineage::write(file, self.hard_state.record().identity, &lineage);
-                }
-                Ok(())
-            }
             MetadataUpdate::Quarantine(reason) => {
                 self.hard_state.update(|record| record.pending_quarantine = Some(reason))
             }

@@ -1,5 +1,5 @@
-//! State shared by the log writer and the file worker, including the pool of *spares*: preallocated
-//! files that become log segments.
+//! State shared by the storage threads, including the pool of *spares*: preallocated files that
+//! become log segments.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use raft_model::{ClusterId, Epoch};
 
+use super::identity::DirectoryIdentity;
 use super::layout::{DirectoryLayout, SPARE_PREFIX, TEMP_SUFFIX};
 use super::log_map::LogMap;
 use super::segment::FIRST_BLOCK_OFFSET;
@@ -24,8 +25,8 @@ const LARGE_BLOCK_BYTES: u64 = 32 << 10;
 /// Each step zero-fills a quarter of a spare, up to this many bytes.
 const MAX_FILL_STEP_BYTES: u64 = 128 << 10;
 
-/// State shared by the log writer and the file worker. The directory stays locked until both are
-/// dropped.
+/// State shared by the log writer, the file worker and the lineage writer. The directory stays
+/// locked until all are dropped.
 #[derive(Debug)]
 pub(super) struct SharedStorage<D: Disk> {
     pub(super) disk: D,
@@ -95,6 +96,11 @@ impl<D: Disk> SharedStorage<D> {
 
     pub(super) fn cluster(&self) -> Option<(ClusterId, Epoch)> {
         self.log_map().segments().back().and_then(|last| last.header.identity.cluster)
+    }
+
+    /// The node and the cluster that the log belongs to.
+    pub(super) fn identity(&self) -> DirectoryIdentity {
+        self.log_map().segments().back().expect("an open log has a segment").header.identity
     }
 
     fn spares(&self) -> MutexGuard<'_, Vec<SpareSegment<D>>> {

@@ -1,6 +1,6 @@
-//! Requests to the two storage threads, and the reports that they return. The *log thread* writes
-//! entries and the hard state. The *file thread* does the other file work, such as reads, snapshots
-//! and compaction.
+//! Requests to the storage threads, and the reports that they return. The *log thread* writes
+//! entries and the hard state, and the *lineage thread* the commit index. The *file thread* does
+//! the other file work, such as reads, snapshots and compaction.
 
 use std::any::Any;
 
@@ -57,8 +57,6 @@ pub enum LogWork {
 /// which detects stale copies of a data directory (see docs/internals/rollback-protocol.md).
 #[derive(Clone, Debug)]
 pub enum MetadataUpdate {
-    /// The log's recent terms and commit index. Written without a sync.
-    Lineage(Lineage),
     /// The rollback protocol's durable state.
     Provenance(Provenance),
     /// The next startup must quarantine data.
@@ -116,6 +114,25 @@ pub enum SegmentRotation {
     WithSpare,
     /// No spare was ready, so the log thread had to allocate a segment, which is slow.
     WithoutSpare,
+}
+
+/// Work for [`LineageWriter::perform`](super::LineageWriter::perform).
+#[derive(Clone, Debug)]
+pub struct LineageWork {
+    /// The log's recent terms and commit index.
+    pub lineage: Lineage,
+    /// Whether the lineage must survive a power loss, and not only a crash of the process.
+    pub needs_sync: bool,
+}
+
+/// The result of [`LineageWriter::perform`](super::LineageWriter::perform).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LineageReport {
+    /// The lineage is durable, if that was requested.
+    Done,
+    /// The file can't be written, for example because the disk is full. The caller should store the
+    /// commit index with [`MetadataUpdate::Provenance`], which needs no space.
+    NotDurable,
 }
 
 /// Work for [`FileWorker::perform`](super::FileWorker::perform).

@@ -443,6 +443,7 @@ fn bootstrapped_directory<D: Disk>(
         recovered.older_snapshot_time,
     );
     let machine = resumed_state.unwrap_or_else(|| snapshot_state_or_empty(machine_type, snapshot));
+    let mut lineage_writer = writer.lineage_writer();
     BootstrappedDirectory {
         bootstrap,
         member: Member { id: identity.node, incarnation: identity.incarnation },
@@ -459,6 +460,7 @@ fn bootstrapped_directory<D: Disk>(
         workers: DiskWorkers {
             log: Box::new(move |work| writer.perform(work)),
             files: Box::new(move |work| file_worker.perform(work)),
+            lineage: Box::new(move |work| lineage_writer.perform(work)),
         },
     }
 }

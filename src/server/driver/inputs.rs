@@ -84,6 +84,8 @@ pub enum DriverInput {
     LogFull { error: String },
     /// The file thread has finished its work.
     FileDone(FileReport),
+    /// The lineage thread has finished its work.
+    LineageDone,
     /// The executor thread has finished its job.
     JobDone(JobReport),
     /// The snapshot thread has finished its job.
@@ -162,6 +164,7 @@ impl Driver {
             DriverInput::LogDone { report, elapsed } => self.on_log_done(report, elapsed),
             DriverInput::LogFull { error } => self.on_log_disk_full(error),
             DriverInput::FileDone(report) => self.on_file_done(report),
+            DriverInput::LineageDone => log.lineage().finish_work(),
             DriverInput::JobDone(report) => self.on_job_done(report),
             DriverInput::SnapshotJobDone(report) => self.on_snapshot_job_done(report),
             DriverInput::Campaign => consensus.handle(Input::Campaign),

@@ -86,6 +86,7 @@ impl Driver {
             || self.serve_reads()
             || self.start_job()
             || self.start_file_work()
+            || self.log.start_lineage_work(self.consensus.outbox())
             || self.advance_streams()
             // Reply, once to each client.
             || self.access.record_denials(self.consensus.outbox(), &mut self.clients, &self.replica)

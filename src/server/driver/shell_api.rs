@@ -8,7 +8,7 @@ use raft_consensus::Raft;
 use raft_model::{BootstrapEntry, LogTime, NodeId, PermissionEntries, Time};
 use raft_ops::config::MaxArchiveAge;
 use raft_state::machine::state::CommonState;
-use raft_storage::{MetadataUpdate, Quarantine};
+use raft_storage::{LineageWork, MetadataUpdate, Quarantine};
 use raft_wire::HealthReason;
 
 use super::Driver;
@@ -225,7 +225,12 @@ impl Driver {
         self.log.queue_metadata(update);
     }
 
+    /// Queues `work` for the lineage thread.
+    pub(crate) fn save_lineage(&mut self, work: LineageWork) {
+        self.log.lineage().push(work);
+    }
+
     pub(crate) fn has_unwritten_metadata(&self) -> bool {
-        self.log.writes().has_unwritten_metadata()
+        self.log.has_unwritten_metadata()
     }
 }

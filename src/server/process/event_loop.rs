@@ -17,7 +17,7 @@ use raft_model::{Index, LogTime, NodeId, Term, Time};
 use raft_ops::config::{self, Address, Diagnostics, Overrides, TlsMode};
 use raft_ops::daemon::{EventRecorder, ServiceManager, get_or_set_log_levels};
 use raft_ops::daemon::{SIGNAL_DEBOUNCE, TERMINAL_TARGET};
-use raft_storage::{FileWork, LogWork};
+use raft_storage::{FileWork, LineageWork, LogWork};
 use raft_wire::{AdminRequest, EventPage};
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -503,7 +503,7 @@ impl Io for SystemIo {
     }
 
     fn start_disk_threads(&mut self, workers: DiskWorkers) -> io::Result<()> {
-        self.threads = Some(WorkerThreads::start(workers, self.report_sender.clone())?);
+        self.threads = Some(WorkerThreads::start(workers, &self.report_sender)?);
         Ok(())
     }
 
@@ -516,6 +516,12 @@ impl Io for SystemIo {
     fn submit_file_work(&mut self, work: FileWork) {
         if let Some(threads) = &self.threads {
             let _ = threads.file_tx.send(work);
+        }
+    }
+
+    fn submit_lineage_work(&mut self, work: LineageWork) {
+        if let Some(threads) = &self.threads {
+            let _ = threads.lineage_tx.send(work);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The event loop's worker threads: the log thread, the file thread for slow disk work, the
-//! executor thread, the snapshot thread for a custom state machine, and one thread per DNS lookup,
-//! since a lookup may block for a long time.
+//! lineage thread for the commit index, the executor thread, the snapshot thread for a custom state
+//! machine, and one thread per DNS lookup, since a lookup may block for a long time.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use mio::Waker;
 use raft_ops::config::Address;
-use raft_storage::{FileWork, LogWork};
+use raft_storage::{FileWork, LineageWork, LogWork};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::connections::connection::DialTarget;
@@ -34,55 +34,49 @@ impl ReportSender {
     }
 }
 
-/// The log, file, executor and snapshot threads. Each gets one work item at a time. Sending fails
-/// only if the event loop no longer reads the thread's reports.
+/// The log, file, lineage, executor and snapshot threads. Each gets one work item at a time.
+/// Sending fails only if the event loop no longer reads the thread's reports.
 pub(crate) struct WorkerThreads {
     pub(super) log_tx: Sender<LogWork>,
     pub(super) file_tx: Sender<FileWork>,
+    pub(super) lineage_tx: Sender<LineageWork>,
     pub(super) executor_tx: Sender<Job>,
     pub(super) snapshot_tx: Sender<Job>,
-    handles: [JoinHandle<()>; 4],
+    handles: [JoinHandle<()>; 5],
 }
 
 impl WorkerThreads {
     /// Spawns the threads. They exit once this value is dropped and their work is finished.
     pub(crate) fn start(
         workers: DiskWorkers,
-        report_sender: ReportSender,
+        report_sender: &ReportSender,
     ) -> io::Result<WorkerThreads> {
-        let DiskWorkers { log: mut log_worker, files: mut file_worker } = workers;
-        let (log_tx, log_rx) = channel::<LogWork>();
-        let (file_tx, file_rx) = channel::<FileWork>();
-        let (executor_tx, executor_thread) =
-            spawn_job_thread("raft-executor", WorkerReport::Executed, report_sender.clone())?;
-        let (snapshot_tx, snapshot_thread) =
-            spawn_job_thread("raft-snapshot", WorkerReport::SnapshotJob, report_sender.clone())?;
-        let file_report_sender = report_sender.clone();
-        let log_thread = spawn_critical_thread("raft-log", move || {
-            for work in log_rx {
-                let started_at = Instant::now();
-                let result = log_worker(work);
-                if !report_sender.send(WorkerReport::Log(result, started_at.elapsed())) {
-                    return;
-                }
-            }
+        let DiskWorkers { mut log, mut files, mut lineage } = workers;
+        let (log_tx, log_thread) = spawn_worker("raft-log", report_sender, move |work| {
+            let started_at = Instant::now();
+            let result = log(work);
+            WorkerReport::Log(result, started_at.elapsed())
         })?;
-        let file_thread = spawn_critical_thread("raft-files", move || {
-            for work in file_rx {
-                let result = file_worker(work);
-                if !file_report_sender.send(WorkerReport::File(result)) {
-                    return;
-                }
-            }
+        let (file_tx, file_thread) =
+            spawn_worker("raft-files", report_sender, move |work| WorkerReport::File(files(work)))?;
+        let (lineage_tx, lineage_thread) =
+            spawn_worker("raft-lineage", report_sender, move |work| {
+                WorkerReport::Lineage(lineage(&work))
+            })?;
+        let (executor_tx, executor_thread) = spawn_worker("raft-executor", report_sender, |job| {
+            WorkerReport::Executed(run_job(job))
         })?;
-        let handles = [log_thread, file_thread, executor_thread, snapshot_thread];
-        Ok(WorkerThreads { log_tx, file_tx, executor_tx, snapshot_tx, handles })
+        let (snapshot_tx, snapshot_thread) = spawn_worker("raft-snapshot", report_sender, |job| {
+            WorkerReport::SnapshotJob(run_job(job))
+        })?;
+        let handles = [log_thread, file_thread, lineage_thread, executor_thread, snapshot_thread];
+        Ok(WorkerThreads { log_tx, file_tx, lineage_tx, executor_tx, snapshot_tx, handles })
     }
 
     /// Waits until the threads have finished their work and closed their files.
     pub(crate) fn join(self) {
         // Each thread exits when its channel is closed.
-        drop((self.log_tx, self.file_tx, self.executor_tx, self.snapshot_tx));
+        drop((self.log_tx, self.file_tx, self.lineage_tx, self.executor_tx, self.snapshot_tx));
         for thread in self.handles {
             // A panic on a worker thread aborts the process, so there is no error to handle.
             let _ = thread.join();
@@ -90,22 +84,26 @@ impl WorkerThreads {
     }
 }
 
-/// Spawns a thread that runs the jobs sent to it.
-fn spawn_job_thread(
+/// Spawns a thread that performs the work sent to it, and reports each result.
+fn spawn_worker<W: Send + 'static>(
     name: &str,
-    to_report: fn(JobReport) -> WorkerReport,
-    report_sender: ReportSender,
-) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
-    let (job_tx, job_rx) = channel::<Job>();
+    report_sender: &ReportSender,
+    mut perform: impl FnMut(W) -> WorkerReport + Send + 'static,
+) -> io::Result<(Sender<W>, JoinHandle<()>)> {
+    let (work_tx, work_rx) = channel();
+    let report_sender = report_sender.clone();
     let thread = spawn_critical_thread(name, move || {
-        for job in job_rx {
-            let result = job.run(&mut start_stopwatch());
-            if !report_sender.send(to_report(result)) {
+        for work in work_rx {
+            if !report_sender.send(perform(work)) {
                 return;
             }
         }
     })?;
-    Ok((job_tx, thread))
+    Ok((work_tx, thread))
+}
+
+fn run_job(job: Job) -> JobReport {
+    job.run(&mut start_stopwatch())
 }
 
 /// Returns a function that reports the time since this call, at most one kernel tick (1 to 10 ms)

@@ -306,6 +306,9 @@ impl<I: Io> Server<I> {
             WorkerReport::File(result) => {
                 self.notify_driver(DriverInput::FileDone(result.map_err(storage_error_to_exit)?))
             }
+            WorkerReport::Lineage(result) => {
+                self.handle_lineage_report(result.map_err(storage_error_to_exit)?)
+            }
             WorkerReport::Executed(report) => self.notify_driver(DriverInput::JobDone(report)),
             WorkerReport::SnapshotJob(report) => {
                 self.notify_driver(DriverInput::SnapshotJobDone(report))

@@ -13,7 +13,7 @@ use log::Level;
 use raft_consensus::{Input, Raft, is_quorum};
 use raft_model::{DoubtReason, LogId, Member, NodeId};
 use raft_ops::config::SyncPolicy;
-use raft_storage::{MetadataUpdate, Quarantine, QuarantineReason};
+use raft_storage::{LineageReport, LineageWork, MetadataUpdate, Quarantine, QuarantineReason};
 use raft_wire::{HelloRejection, IdentityTags, MemberState, PeerInfo, PeerState};
 
 use super::Server;
@@ -21,6 +21,7 @@ use super::parts::phase::{NodePhase, ServingState};
 use super::parts::timers::TimerKind;
 use crate::connections::connection::{ConnectionId, ConnectionStage, DialTarget};
 use crate::connections::handshake::{HandshakeError, MAX_HELLO_DELAY, PeerRelation, reject};
+use crate::driver::DriverInput;
 use crate::exit::ExitReason;
 use crate::identity::advice::UNVERIFIED_LOG;
 use crate::identity::data_loss::describe_data_loss;
@@ -31,7 +32,7 @@ use crate::io_trait::Io;
 const COMMIT_WRITE_DELAY: Duration = Duration::from_millis(50);
 
 /// The delay between writing the commit index and syncing it. Syncing on every commit would double
-/// the write latency.
+/// the number of syncs.
 const COMMIT_SYNC_DELAY: Duration = Duration::from_secs(1);
 
 impl<I: Io> Server<I> {
@@ -318,7 +319,7 @@ impl<I: Io> Server<I> {
         let NodePhase::Serving(serving) = &mut self.phase else { return };
         let lineage = serving.protection.lineage(serving.driver.raft());
         serving.written_commit = lineage.committed();
-        serving.driver.persist_metadata(MetadataUpdate::Lineage(lineage));
+        serving.driver.save_lineage(LineageWork { lineage, needs_sync: false });
         if self.settings.config().storage.sync == SyncPolicy::Always
             && !self.deadlines.contains(TimerKind::CommitSync)
         {
@@ -326,8 +327,22 @@ impl<I: Io> Server<I> {
         }
     }
 
-    /// Makes the commit index durable as part of the provenance.
+    /// Makes the commit index durable as part of the lineage.
     pub(super) fn sync_commit_index(&mut self) {
+        let NodePhase::Serving(serving) = &mut self.phase else { return };
+        let lineage = serving.protection.lineage(serving.driver.raft());
+        serving.driver.save_lineage(LineageWork { lineage, needs_sync: true });
+    }
+
+    pub(super) fn handle_lineage_report(&mut self, report: LineageReport) {
+        self.notify_driver(DriverInput::LineageDone);
+        if report == LineageReport::NotDurable {
+            self.persist_provenance();
+        }
+    }
+
+    /// Makes the commit index durable as part of the provenance. Writes wait for that.
+    pub(super) fn persist_provenance(&mut self) {
         if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.persist_metadata(MetadataUpdate::Provenance(
                 serving.protection.provenance().clone(),

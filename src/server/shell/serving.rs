@@ -208,6 +208,7 @@ impl<I: Io> Server<I> {
                 DriverOutput::FlushPeers => self.flush_peers(),
                 DriverOutput::Log(work) => self.io.submit_log_work(work),
                 DriverOutput::File(work) => self.io.submit_file_work(work),
+                DriverOutput::Lineage(work) => self.io.submit_lineage_work(work),
                 DriverOutput::Execute(job) => self.io.submit_executor_job(job),
                 DriverOutput::SnapshotJob(job) => self.io.submit_snapshot_job(job),
                 DriverOutput::MatchIndexes { term, commit, matches } => {

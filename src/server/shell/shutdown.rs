@@ -24,7 +24,7 @@ impl<I: Io> Server<I> {
     pub fn start_shutdown(&mut self) -> Result<(), ExitReason> {
         self.stopping_since = Some(self.now);
         self.write_commit_index();
-        self.sync_commit_index();
+        self.persist_provenance();
         let deadline = self.now + self.settings.config().cluster.shutdown_timeout;
         let NodePhase::Serving(serving) = &mut self.phase else { return Err(ExitReason::Clean) };
         self.logger.info("stopping", "the process got a signal to stop");

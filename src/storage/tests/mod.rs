@@ -8,6 +8,7 @@ mod faulty_disk;
 mod formats;
 mod harness;
 mod inspection;
+mod lineage_file;
 mod outlines;
 mod real_disk;
 mod recovery;

@@ -450,6 +450,7 @@ impl Cluster {
                 DriverOutput::FlushPeers => {}
                 DriverOutput::Log(work) => self.node(node_id).log_queue.push_back(work),
                 DriverOutput::File(work) => self.node(node_id).file_queue.push_back(work),
+                DriverOutput::Lineage(_) => unreachable!("only the shell saves the lineage"),
                 DriverOutput::Execute(job) => self.node(node_id).executor_job = Some(job),
                 DriverOutput::SnapshotJob(job) => self.node(node_id).snapshot_job = Some(job),
                 DriverOutput::MatchIndexes { term, matches, .. } => {

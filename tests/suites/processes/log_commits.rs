@@ -1,7 +1,11 @@
-//! Tests that `raft-ctl log` and `meta show` distinguish committed entries from the others.
+//! Tests that a node stores its commit index, and that `raft-ctl log` and `meta show` distinguish
+//! committed entries from the others.
 
+use std::fs;
+
+use raft_storage::{Inspector, RealDisk};
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, assert_contains, copy_directory, make_leader, number_after,
+    Cluster, ClusterSpec, assert_contains, copy_directory, make_leader, number_after, wait_for,
 };
 
 #[test]
@@ -58,4 +62,52 @@ fn copied_log_directory_is_read_without_a_commit_index() {
     assert_contains(&cluster.ctl("log verify copy"), &["are intact", "only the whole directory"]);
     assert_contains(&cluster.ctl("log diff copy data/1"), &["equal"]);
     assert_eq!(cluster.ctl("log dump data/1/log"), cluster.ctl("log dump data/1"));
+}
+
+/// The commit index that node 1 would have after a power loss that tears the unsynced first page of
+/// its file `lineage`.
+fn synced_commit_index(cluster: &Cluster) -> u64 {
+    let (original, copy) = (cluster.data_directory(1), cluster.directory().join("copy"));
+    fs::create_dir_all(&copy).unwrap();
+    for name in ["identity", "hardstate"] {
+        fs::copy(original.join(name), copy.join(name)).unwrap();
+    }
+    let mut lineage = fs::read(original.join("lineage")).unwrap_or_default();
+    lineage.iter_mut().take(4096).for_each(|byte| *byte = 0);
+    fs::write(copy.join("lineage"), lineage).unwrap();
+    let inspector = Inspector::open(RealDisk, &copy).unwrap();
+    inspector.known_commits().iter().map(|id| id.index.0).max().unwrap_or(0)
+}
+
+fn write_and_await_synced_commit(cluster: &Cluster) {
+    let index = number_after(&cluster.ctl("put key value --json"), "\"index\":");
+    wait_for("the commit index to be synced", || {
+        (synced_commit_index(cluster) >= index).then_some(())
+    });
+}
+
+#[test]
+fn commit_index_becomes_durable_without_an_update_of_the_hard_state() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    write_and_await_synced_commit(&cluster);
+    // The log thread writes this file, so writes would wait for its syncs.
+    let read_hard_state = || fs::read(cluster.data_directory(1).join("hardstate")).unwrap();
+    let hard_state = read_hard_state();
+    write_and_await_synced_commit(&cluster);
+    write_and_await_synced_commit(&cluster);
+    assert!(read_hard_state() == hard_state, "the hard state was rewritten");
+}
+
+#[test]
+fn commit_index_becomes_durable_even_if_lineage_file_is_unusable() {
+    let mut cluster = Cluster::start_and_elect(&ClusterSpec::SINGLE_NODE);
+    write_and_await_synced_commit(&cluster);
+    cluster.node(1).shut_down();
+    let path = cluster.data_directory(1).join("lineage");
+    fs::remove_file(&path).unwrap();
+    fs::create_dir(&path).unwrap();
+    cluster.start_node(1);
+    cluster.wait_for_leader();
+    write_and_await_synced_commit(&cluster);
+    write_and_await_synced_commit(&cluster);
 }

@@ -191,3 +191,37 @@ fn slow_sync_is_logged_with_duration() {
         })
     });
 }
+
+/// Starts a single node under `strace`, which injects `fault` only into the syncs of the file with
+/// the commit index. The file `trace` records these syncs.
+fn start_with_lineage_fault(fault: &str) -> Cluster {
+    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+    let path = cluster.data_directory(1).join("lineage").display().to_string();
+    let inject = format!("inject=fdatasync:{fault}");
+    let strace = "strace -D -f -qq -o trace -e trace=fdatasync -e";
+    let wrapper: Vec<&str> = strace.split(' ').chain([&inject[..], "-P", &path]).collect();
+    cluster.start_node_with_wrapper(1, &wrapper);
+    cluster
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn failed_sync_of_commit_index_is_fatal() {
+    let mut cluster = start_with_lineage_fault("error=EIO");
+    assert_eq!(cluster.node(1).wait(), 74);
+    let output = cluster.node(1).output();
+    assert!(output.contains("lineage: Input/output error"), "{output}");
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn stalled_sync_of_commit_index_delays_no_write_but_eventually_stops_the_node() {
+    // A node gives up on its disk after 20 s.
+    let mut cluster = start_with_lineage_fault("delay_enter=23s");
+    let trace_path = cluster.directory().join("trace");
+    let read_trace = || fs::read_to_string(&trace_path).unwrap_or_default();
+    wait_for("the sync to begin", || read_trace().contains("fdatasync(").then_some(()));
+    cluster.client().put_until_acked("key", "value");
+    assert!(!read_trace().contains("(DELAYED)"), "the sync ended before the write");
+    assert_eq!(cluster.node(1).wait(), 76);
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_model::{Index, Member, PeerMatch, Term};
-use raft_storage::{FileWork, LogWork};
+use raft_storage::{FileWork, LineageWork, LogWork};
 use raft_wire::AdminRequest;
 
 use super::event::NodeEvent;
@@ -27,6 +27,8 @@ pub enum DriverOutput {
     Log(LogWork),
     /// Submit this work to the file thread, which is idle.
     File(FileWork),
+    /// Submit this work to the lineage thread, which is idle.
+    Lineage(LineageWork),
     /// Submit this job to the executor thread, which is idle.
     Execute(Job),
     /// Submit this job to the snapshot thread, which is idle.

@@ -1,6 +1,6 @@
 //! The Raft log as the driver sees it: an in-memory cache of the latest entries, and the work
-//! queues of two disk threads. The *log thread* writes and syncs the log. The *file thread* does
-//! slow work that must not delay a commit.
+//! queues of the disk threads. The *log thread* writes and syncs the log. The *file thread* does
+//! slow work that must not delay a commit. The *lineage thread* stores the commit index.
 //!
 //! This module ensures durability: the Raft core is notified that a write is durable only after the
 //! log thread has synced it. Each thread runs one task at a time, and the node exits if the disk
@@ -11,6 +11,7 @@ mod entry_cache;
 mod fetch;
 mod file_queue;
 mod group_commit;
+mod lineage_queue;
 mod log_queue;
 mod monitor;
 mod read_queue;
@@ -30,6 +31,7 @@ pub(crate) use self::entry_cache::EntryCache;
 use self::file_queue::CompactionRequest;
 pub(crate) use self::file_queue::{FileQueue, SNAPSHOT_STEP_BYTES, SnapshotOperation};
 use self::group_commit::LogWrite;
+use self::lineage_queue::LineageQueue;
 use self::log_queue::LogQueue;
 pub(crate) use self::log_queue::{STALL_TIMEOUT, WritePacing};
 use self::monitor::DiskMonitor;
@@ -46,6 +48,7 @@ pub(crate) struct Log {
     cache: EntryCache,
     writes: LogQueue,
     files: FileQueue,
+    lineage: LineageQueue,
     monitor: DiskMonitor,
     replication: ReplicationBuffers,
     wall_clock: ClockOffsetTracker,
@@ -67,6 +70,7 @@ impl Log {
             cache: EntryCache::default(),
             writes: LogQueue::new(max_batch_bytes),
             files: FileQueue::default(),
+            lineage: LineageQueue::default(),
             monitor: DiskMonitor::new(metadata.election_timeout),
             replication: ReplicationBuffers::default(),
             wall_clock: ClockOffsetTracker::default(),
@@ -88,7 +92,11 @@ impl Log {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.writes.is_idle() && self.files.is_idle()
+        self.writes.is_idle() && self.files.is_idle() && self.lineage.is_idle()
+    }
+
+    pub(crate) fn has_unwritten_metadata(&self) -> bool {
+        self.writes.has_unwritten_metadata() || !self.lineage.is_idle()
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
@@ -205,6 +213,21 @@ impl Log {
         }
         let Some(work) = self.files.next_work(outbox.now()) else { return false };
         outbox.push_output(DriverOutput::File(work));
+        true
+    }
+}
+
+/// Work for the lineage thread.
+impl Log {
+    pub(crate) const fn lineage(&mut self) -> &mut LineageQueue {
+        &mut self.lineage
+    }
+
+    /// Submits the next task to the lineage thread if it is idle. Returns whether a task was
+    /// submitted.
+    pub(crate) fn start_lineage_work(&mut self, outbox: &mut Outbox) -> bool {
+        let Some(work) = self.lineage.next_work(outbox.now()) else { return false };
+        outbox.push_output(DriverOutput::Lineage(work));
         true
     }
 }

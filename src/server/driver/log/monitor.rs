@@ -1,7 +1,8 @@
 //! Detects a slow, stalled, full or corrupt disk, and stalled commits.
 //!
-//! Two threads use the disk: the log thread appends to the log, and the file thread does the other
-//! file work. The `writes` and `files` fields of `Log` are their work queues.
+//! Three threads use the disk: the log thread appends to the log, the lineage thread stores the
+//! commit index, and the file thread does the other file work. The `writes`, `lineage` and `files`
+//! fields of `Log` are their work queues.
 
 use std::mem;
 use std::time::Duration;
@@ -114,6 +115,7 @@ impl Log {
     pub(crate) fn check_threads(&mut self, consensus: &mut RaftHandle) {
         self.check_log_thread(consensus);
         self.check_file_thread(consensus.outbox());
+        self.check_lineage_thread(consensus.outbox());
     }
 
     /// Reports to the core how long the log thread has been busy, and halts the node if the disk
@@ -150,19 +152,31 @@ impl Log {
         }
     }
 
+    /// Halts the node if the lineage thread has stalled. The log may be on another volume, so
+    /// commits could otherwise continue without any record of them.
+    fn check_lineage_thread(&self, outbox: &mut Outbox) {
+        let Some(started_at) = self.lineage.busy_since() else { return };
+        let elapsed = outbox.now().since(started_at);
+        if elapsed >= STALL_TIMEOUT {
+            outbox.halt(FatalError::DiskStalled(elapsed));
+        }
+    }
+
     pub(super) fn next_check_at(&self) -> Option<Time> {
         let file_check_at = if self.monitor.has_reported_slow_files {
             self.files.busy_deadline(STALL_TIMEOUT).filter(|_| self.files.is_blocking_progress())
         } else {
             self.files.busy_deadline(SLOW_DISK_THRESHOLD)
         };
-        earliest([self.monitor.next_check_at, file_check_at])
+        let lineage_check_at = self.lineage.busy_since().map(|since| since + STALL_TIMEOUT);
+        earliest([self.monitor.next_check_at, file_check_at, lineage_check_at])
     }
 
-    /// Measures the duration of both threads' current tasks from `now`.
+    /// Measures the duration of the threads' current tasks from `now`.
     pub(crate) fn reset_timers(&mut self, now: Time) {
         self.writes.reset_timer(now);
         self.files.reset_timer(now);
+        self.lineage.reset_timer(now);
     }
 
     pub(crate) fn on_commit(&mut self, consensus: &RaftHandle, commit: Index) {

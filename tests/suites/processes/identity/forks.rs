@@ -129,8 +129,8 @@ fn two_leaders_of_one_term_are_distinguished_after_power_loss() {
     let old_lineage_file = take_image(&mut cluster, 1).join("lineage");
     roll_back_node_3(&mut cluster, 2);
     let dir = fork_and_rejoin(&mut cluster, |cluster| {
-        // The lineage file, which records the leader of each recent term, is never synced. So a
-        // power loss may discard everything written to it since the image was taken.
+        // The lineage file records the leader of each recent term, but only as a hint.
+        // Here it loses everything that was written to it since the image was taken.
         fs::write(
             cluster.data_directory(1).join("lineage"),
             fs::read(old_lineage_file).unwrap_or_default(),

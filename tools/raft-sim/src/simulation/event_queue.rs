@@ -21,6 +21,8 @@ pub(crate) enum SimEvent {
     LogWorkDone { host_id: usize, generation: u64 },
     /// The file thread has finished its work.
     FileWorkDone { host_id: usize, generation: u64 },
+    /// The lineage thread has finished its work.
+    LineageWorkDone { host_id: usize, generation: u64 },
     /// The executor thread has finished its job.
     JobDone { host_id: usize, generation: u64 },
     /// The snapshot thread has finished its job.

@@ -90,9 +90,10 @@ pub(crate) struct ProcessState {
     pub(crate) has_pending_accept: bool,
     /// The results of background threads that the next iteration handles.
     pub(crate) reports: Vec<WorkerReport>,
-    /// The next reports of the log thread and the file thread.
+    /// The next reports of the log thread, the file thread and the lineage thread.
     pub(crate) log_report: Option<WorkerReport>,
     pub(crate) file_report: Option<WorkerReport>,
+    pub(crate) lineage_report: Option<WorkerReport>,
     /// The job of the executor thread, which runs commands outside the event loop.
     pub(crate) job: Option<RunningJob>,
     /// The job of the snapshot thread.

@@ -367,6 +367,9 @@ impl Simulation {
             SimEvent::FileWorkDone { host_id, generation } => {
                 self.on_file_work_done(host_id, generation)
             }
+            SimEvent::LineageWorkDone { host_id, generation } => {
+                self.on_lineage_work_done(host_id, generation)
+            }
             SimEvent::JobDone { host_id, generation } => self.on_job_done(host_id, generation),
             SimEvent::SnapshotJobDone { host_id, generation } => {
                 self.on_snapshot_job_done(host_id, generation)

@@ -19,7 +19,8 @@ use raft_server::{
     open_on_disk,
 };
 use raft_storage::{
-    ErrorClass, FileReport, FileWork, LogOutcome, LogWork, RecoveryReport, SegmentRotation,
+    ErrorClass, FileReport, FileWork, LineageWork, LogOutcome, LogWork, RecoveryReport,
+    SegmentRotation,
 };
 
 use super::auto_joins::AutoJoinMode;
@@ -99,6 +100,7 @@ impl Simulation {
             workers: None,
             log_work: None,
             file_work: None,
+            lineage_work: None,
             executor_job: None,
             snapshot_job: None,
         };
@@ -283,7 +285,7 @@ impl Simulation {
             return;
         }
         let (log_work, file_work) = (io.log_work.take(), io.file_work.take());
-        let snapshot_job = io.snapshot_job.take();
+        let (lineage_work, snapshot_job) = (io.lineage_work.take(), io.snapshot_job.take());
         if let Some(job) = io.executor_job.take() {
             self.start_job(host_id, job);
         }
@@ -295,6 +297,9 @@ impl Simulation {
         }
         if let Some(work) = file_work {
             self.start_file_work(host_id, work);
+        }
+        if let Some(work) = lineage_work {
+            self.start_lineage_work(host_id, &work);
         }
     }
 
@@ -352,6 +357,29 @@ impl Simulation {
         host.disk_busy_until = host.disk_busy_until.max(reported_at);
         self.queue
             .push(reported_at, SimEvent::FileWorkDone { host_id, generation: host.generation });
+    }
+
+    fn start_lineage_work(&mut self, host_id: usize, work: &LineageWork) {
+        let host = &mut self.hosts[host_id];
+        let workers = host.server.as_mut().and_then(|server| server.io().workers.as_mut());
+        let Some(workers) = workers else { return };
+        host.disk.start_work(self.now);
+        host.process.lineage_report = Some(WorkerReport::Lineage((workers.lineage)(work)));
+        let finished_at = host.disk.completion_time().max(self.now);
+        host.disk_busy_until = host.disk_busy_until.max(finished_at);
+        self.queue
+            .push(finished_at, SimEvent::LineageWorkDone { host_id, generation: host.generation });
+    }
+
+    pub(super) fn on_lineage_work_done(&mut self, host_id: usize, generation: u64) {
+        let host = &mut self.hosts[host_id];
+        if host.generation != generation {
+            return;
+        }
+        self.steps += 1;
+        self.trace.mix(self.now);
+        host.process.reports.extend(host.process.lineage_report.take());
+        self.schedule_iteration(host_id, self.now);
     }
 
     pub(super) fn on_log_work_done(&mut self, host_id: usize, generation: u64) {

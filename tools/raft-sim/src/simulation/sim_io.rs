@@ -14,7 +14,7 @@ use raft_model::{LogTime, Time};
 use raft_ops::config::Address;
 use raft_server::{ConnectionId, DialTarget, DiskWorkers, Io, Job};
 use raft_state::kv::FEATURE_LEVEL;
-use raft_storage::{FileWork, LogWork};
+use raft_storage::{FileWork, LineageWork, LogWork};
 
 use super::clock::SimClock;
 use super::network::{Network, SocketOwner, socket_addr, to_address_index};
@@ -145,6 +145,8 @@ pub(crate) struct SimIo {
     pub(crate) log_work: Option<LogWork>,
     /// The next work for the file thread.
     pub(crate) file_work: Option<FileWork>,
+    /// The next work for the lineage thread.
+    pub(crate) lineage_work: Option<LineageWork>,
     /// The next job for the executor thread.
     pub(crate) executor_job: Option<Job>,
     /// The next job for the snapshot thread.
@@ -257,6 +259,13 @@ impl Io for SimIo {
         assert!(
             self.file_work.replace(work).is_none(),
             "the file thread has one work item at a time"
+        );
+    }
+
+    fn submit_lineage_work(&mut self, work: LineageWork) {
+        assert!(
+            self.lineage_work.replace(work).is_none(),
+            "the lineage thread has one work item at a time"
         );
     }
 

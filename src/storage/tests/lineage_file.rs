@@ -1,0 +1,101 @@
+//! Tests that the commit index in the file `lineage` survives power losses.
+
+use super::*;
+
+fn lineage_path() -> PathBuf {
+    data_dir().join("lineage")
+}
+
+/// Work that stores `index` as the commit index of a log in term 1.
+fn commit_work(index: u64, needs_sync: bool) -> LineageWork {
+    let mut provenance = Provenance::default();
+    provenance.committed = log_id(1, index);
+    LineageWork { lineage: provenance.lineage(log_id(1, index)), needs_sync }
+}
+
+fn stored_commit(disk: &FaultyDisk) -> u64 {
+    start(disk).unwrap().provenance.committed.index.0
+}
+
+/// Starts a node, which writes and then syncs each of `indexes` until its disk fails at the given
+/// operation. Returns the last index that was reported as durable.
+fn sync_commits(disk: &FaultyDisk, indexes: std::ops::Range<u64>, fault_op: u64) -> Option<u64> {
+    let mut writer = start(disk).unwrap().writer.lineage_writer();
+    disk.inject_fault(DiskFault::PowerLoss(fault_op));
+    let is_durable = |index: &u64| {
+        [false, true].into_iter().all(|needs_sync| {
+            matches!(writer.perform(&commit_work(*index, needs_sync)), Ok(LineageReport::Done))
+        })
+    };
+    indexes.take_while(is_durable).last()
+}
+
+#[test]
+fn synced_commit_index_survives_two_crashes_at_any_operations() {
+    let initial = node_with_commands(9, 10).0.after_process_exit();
+    for first_op in 1..=16 {
+        let disk = initial.deep_clone();
+        let first_durable = sync_commits(&disk, 2..5, first_op);
+        assert!(first_op < 16 || first_durable == Some(4), "the last run has no fault");
+        for crashed in crash_outcomes(&disk, 0..3) {
+            for second_op in 1..=7 {
+                let disk = crashed.deep_clone();
+                let durable = sync_commits(&disk, 5..7, second_op).or(first_durable).unwrap_or(0);
+                for disk in crash_outcomes(&disk, 0..3) {
+                    assert!(stored_commit(&disk) >= durable, "operations {first_op}, {second_op}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn restarted_node_overwrites_the_older_synced_copy() {
+    for last in [3, 4] {
+        let disk = node_with_commands(9, 10).0.after_process_exit();
+        sync_commits(&disk, 2..last + 1, 100);
+        let disk = disk.after_process_exit();
+        let before = disk.device_bytes(&lineage_path());
+        sync_commits(&disk, 9..10, 100);
+        // Destroy every byte that the second process has changed, as a torn write could.
+        disk.corrupt(&lineage_path(), |bytes| {
+            let changed = bytes.iter_mut().zip(&before).filter(|(new, old)| **new != **old);
+            changed.for_each(|(new, old)| *new = !*old);
+        });
+        assert_eq!(stored_commit(&disk.after_process_exit()), last);
+    }
+}
+
+#[test]
+fn first_page_alone_has_the_latest_commit_index_as_in_release_0_11() {
+    let (disk, node) = node_with_commands(9, 10);
+    let mut writer = node.writer.lineage_writer();
+    for (index, needs_sync) in [(3, true), (4, false), (5, true)] {
+        writer.perform(&commit_work(index, needs_sync)).unwrap();
+        let first_page = disk.cached_bytes(&lineage_path())[..4096].to_vec();
+        let copy = disk.after_process_exit();
+        copy.corrupt(&lineage_path(), |bytes| *bytes = first_page);
+        assert_eq!(stored_commit(&copy), index);
+    }
+}
+
+#[test]
+fn full_disk_is_reported_until_there_is_space() {
+    let (disk, node) = node_with_commands(9, 10);
+    let mut writer = node.writer.lineage_writer();
+    disk.set_free_space(0);
+    assert_eq!(writer.perform(&commit_work(3, true)).unwrap(), LineageReport::NotDurable);
+    disk.clear_space_limit();
+    assert_eq!(writer.perform(&commit_work(4, true)).unwrap(), LineageReport::Done);
+    assert_eq!(stored_commit(&disk.after_power_loss(&mut || false)), 4);
+}
+
+#[test]
+fn failed_sync_is_an_error() {
+    let (disk, node) = node_with_commands(9, 10);
+    let mut writer = node.writer.lineage_writer();
+    writer.perform(&commit_work(3, true)).unwrap();
+    // Two writes precede the sync.
+    disk.inject_fault(DiskFault::IoError(3));
+    assert_eq!(writer.perform(&commit_work(4, true)).unwrap_err().class(), ErrorClass::Disk);
+}
