@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raft_server::driver::{DriverInput, NodeEvent};
-use raft_wire::{Consistency, RequestBody};
+use raft_wire::{Consistency, RequestBody, StorageKind};
 
 use super::cluster::{Cluster, ClusterSpec, id};
 use super::snapshots::request_snapshot;
@@ -220,7 +220,19 @@ fn replay_finishes_even_if_log_suffix_is_replaced() {
 
 #[test]
 fn replay_from_slow_disk_does_not_starve_snapshot_transfer() {
-    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    assert_snapshot_overtakes_replay(ClusterSpec::default(), 20);
+}
+
+#[test]
+fn space_checks_do_not_starve_snapshot_transfer_during_replay() {
+    // A node with files checks its space once a second, so another check is due after each read.
+    let spec = ClusterSpec { storage: StorageKind::Synced, ..ClusterSpec::default() };
+    assert_snapshot_overtakes_replay(spec, 1100);
+}
+
+/// Sends a snapshot to a replaying follower, whose file thread takes `task_ms` for each task.
+fn assert_snapshot_overtakes_replay(spec: ClusterSpec, task_ms: u32) {
+    let (mut cluster, leader) = Cluster::start_and_settle(spec);
     let write_mebibytes = |cluster: &mut Cluster, mebibytes| {
         for _ in 0..32 * mebibytes {
             assert_eq!(cluster.write(leader, "key", &"v".repeat(32 << 10)), "done");
@@ -244,7 +256,7 @@ fn replay_from_slow_disk_does_not_starve_snapshot_transfer() {
     cluster.run_until("the follower has loaded the snapshot", |cluster| {
         // Reading entries takes longer than applying them.
         cluster.stalled_file_threads.insert(follower);
-        cluster.run_ms(20);
+        cluster.run_ms(task_ms);
         cluster.stalled_file_threads.clear();
         assert_ne!(cluster.applied_index(follower), replay_end, "the whole log was replayed first");
         cluster.applied_index(follower) > replay_end

@@ -90,6 +90,8 @@ pub(crate) struct FileQueue {
     compaction: Option<CompactionRequest>,
     /// Whether the file system's space should be measured.
     needs_space_check: bool,
+    /// Whether a space check has begun a turn of the node's own work, without using that turn up.
+    has_checked_space: bool,
     /// Whether a finished segment may still need its outline, the summary that lets startup skip
     /// reading it.
     needs_outline: bool,
@@ -281,6 +283,12 @@ impl FileQueue {
         {
             return Some((FileTask::Other, step));
         }
+        // If the other tasks of a round take a second, a space check is due in every round.
+        if mem::take(&mut self.has_checked_space)
+            && let Some(work) = self.next_local_work(now)
+        {
+            return Some(work);
+        }
         // The state machine comes first, but not twice in a row: a replay from a slow disk always
         // has its next read queued.
         if mem::take(&mut self.has_read_for_machine) {
@@ -308,7 +316,7 @@ impl FileQueue {
                 WorkClass::Clients => {
                     self.reads.for_clients.pop_front().map(|read| self.start_read(read))
                 }
-                WorkClass::Local => self.next_local_work(now),
+                WorkClass::Local => self.next_space_check().or_else(|| self.next_local_work(now)),
             }
         })
     }
@@ -328,10 +336,12 @@ impl FileQueue {
         (FileTask::Read(request_id, read), work)
     }
 
+    fn next_space_check(&mut self) -> Option<(FileTask, FileWork)> {
+        self.has_checked_space = mem::take(&mut self.needs_space_check);
+        self.has_checked_space.then_some((FileTask::Other, FileWork::MeasureSpace))
+    }
+
     fn next_local_work(&mut self, now: Time) -> Option<(FileTask, FileWork)> {
-        if mem::take(&mut self.needs_space_check) {
-            return Some((FileTask::Other, FileWork::MeasureSpace));
-        }
         let next_load = || {
             self.load_step.take_if(|_| self.blocked_operation != Some(SnapshotOperation::Loading))
         };

@@ -183,3 +183,26 @@ fn one_peer_does_not_starve_other_peers_or_local_work() {
         assert!(files.last_read_id < 10, "one peer starved other work: {completed:?}");
     }
 }
+
+#[test]
+fn space_checks_and_other_local_work_do_not_starve_each_other() {
+    let mut files = FileQueue::default();
+    files.store_chunk(snapshot(50), 0, Bytes::new());
+    files.load_received(snapshot(50), SnapshotLoader::verify_only_sink());
+    files.compact(compaction(20));
+    files.retain_snapshots(vec![snapshot(50)]);
+    files.defer_drop(Box::new(vec![0_u8; 10]));
+    let mut order = Vec::new();
+    for _ in 0..15 {
+        // On a slow disk, each task takes so long that the next check is due.
+        files.request_space_check();
+        files.reads.for_machine = Some(entries_read(ReadRequester::StateMachine, 10));
+        order.push(match files.next_work(Time::ZERO).expect("the queue is never empty") {
+            FileWork::ReadEntries { .. } => "replay",
+            FileWork::MeasureSpace => "space",
+            _ => "other",
+        });
+        files.finish_task();
+    }
+    assert_eq!(order, ["replay", "space", "other"].repeat(5));
+}
