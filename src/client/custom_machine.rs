@@ -15,6 +15,8 @@ use raft_state::kv::{self, Query, Response};
 #[cfg(feature = "serde")]
 use raft_state::machine::SerdeMachine;
 use raft_state::machine::custom;
+#[cfg(feature = "serde")]
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::outcome::{ResponseDecoder, UNEXPECTED_RESPONSE};
 use super::session_reopen::SessionDependency;
@@ -172,16 +174,20 @@ pub(super) fn decode_reply_bytes(response: &[u8]) -> Result<Vec<u8>, DecodeError
 }
 
 #[cfg(feature = "serde")]
-pub(super) fn to_cbor(request: &impl serde::Serialize) -> Result<Vec<u8>, ClientError> {
-    custom::to_cbor(request).map_err(|error| {
+pub(super) fn to_cbor<T: Serialize + DeserializeOwned>(
+    request: &T,
+) -> Result<Vec<u8>, ClientError> {
+    custom::cbor::lossy::encode_request(request).map_err(|error| {
         ClientError::invalid_request(format!("the request can't be encoded: {error}"))
     })
 }
 
 #[cfg(feature = "serde")]
-pub(super) fn from_cbor<T: serde::de::DeserializeOwned>(response: &[u8]) -> Result<T, DecodeError> {
+pub(super) fn from_cbor<T: Serialize + DeserializeOwned>(
+    response: &[u8],
+) -> Result<T, DecodeError> {
     let reply = custom::decode_reply(response).ok_or(UNEXPECTED_RESPONSE)?;
-    custom::from_cbor(reply).map_err(|error| {
+    custom::cbor::decode_response(reply).map_err(|error| {
         // `DecodeError` can't carry this text, so it is logged.
         log::warn!(target: log_target::CLIENT, "the reply of the state machine can't be decoded: {:?}", error.to_string());
         UNEXPECTED_RESPONSE

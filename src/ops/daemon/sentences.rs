@@ -56,6 +56,7 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("snapshot_receiving", "receiving snapshot {index}: the transfer {what} at {has} of {bytes} bytes"),
     ("snapshot_loading", "dropped the state to load snapshot {index} of {bytes} bytes"),
     ("snapshot_installed", "installed a snapshot of {bytes} bytes, advancing from entry {applied_before} to {index}"),
+    ("snapshot_unrestorable", "discarded snapshot {index}, and kept the log: {reason}"),
     ("snapshot_lost", "snapshot {index} of {bytes} bytes is missing or damaged"),
     ("member_too_far_behind", "node {peer} can't catch up: the log begins after entry {log_begins_behind}, and no snapshot is intact"),
     ("slow_sync", "syncing the log took {last_seconds}, and recently up to {took_seconds}"),

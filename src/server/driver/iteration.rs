@@ -167,7 +167,7 @@ impl Driver {
 
     fn start_file_work(&mut self) -> bool {
         self.snapshots.resume_deferred_reads(self.log.files(), &self.replica);
-        self.snapshots.write_pending(&self.consensus, self.log.files(), &self.replica);
+        self.snapshots.write_pending(&mut self.consensus, self.log.files(), &self.replica);
         // A running job would keep the dropped data in memory.
         if self.execution.is_idle() {
             self.snapshots.maybe_start_in_place_load(&self.consensus, &mut self.log, &self.replica);

@@ -171,6 +171,7 @@ impl Driver {
         problems.extend(access.health_problems());
         problems.extend([
             replica.dispute_problem(),
+            snapshots.health_problem(),
             log.read_error_problem(),
             sync_problem(consensus),
         ]);

@@ -44,9 +44,12 @@ impl Driver {
     }
 
     pub(super) fn on_snapshot_job_done(&mut self, report: JobReport) {
-        if let Some(state) =
-            self.snapshots.on_job_done(self.consensus.outbox(), self.log.files(), report)
-        {
+        if let Some(state) = self.snapshots.on_job_done(
+            self.consensus.outbox(),
+            &mut self.clients,
+            self.log.files(),
+            report,
+        ) {
             self.activate_snapshot(state);
         }
     }

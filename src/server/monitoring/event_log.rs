@@ -192,6 +192,7 @@ impl EventLogger {
             }
             NodeEvent::SnapshotSaved { .. }
             | NodeEvent::NoSpaceForSnapshot { .. }
+            | NodeEvent::SnapshotUnrestorable { .. }
             | NodeEvent::NoSpaceForChunk(_)
             | NodeEvent::SnapshotCorrupt { .. }
             | NodeEvent::LoadingInPlace(_)

@@ -23,6 +23,11 @@ pub(super) fn hash_chunks(chunks: SnapshotChunks) -> Result<u128, Error> {
     Ok(hasher.finish())
 }
 
+/// The hash of a snapshot that consists of this chunk.
+pub(super) fn hash_chunk(chunk: &[u8]) -> u128 {
+    Hash128::new().bytes(chunk).finish()
+}
+
 /// Returns the state machine's hash, or the error that the default implementation stored.
 pub(super) fn try_hash(machine: &impl StateMachine) -> Result<u128, Error> {
     OUTCOME.set(Some(Ok(())));

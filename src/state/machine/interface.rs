@@ -4,6 +4,7 @@
 use bytes::BytesMut;
 use raft_model::{Index, LogTime};
 
+use super::custom::VerifiedSnapshots;
 use super::{Context, Error, SnapshotChunks, default_hash};
 
 /// A replicated state machine, in memory or on disk. The application constructs it and passes it to
@@ -194,6 +195,22 @@ pub trait Machine: Send + 'static {
     /// Called when the named session is closed, is replaced or expires.
     fn end_session(&mut self, _context: &Context<'_>, _name: &[u8]) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Not a stable API. `Some` if the state machine verifies its snapshots.
+    #[doc(hidden)]
+    fn as_verified(&mut self) -> Option<&mut dyn VerifiedSnapshots> {
+        None
+    }
+
+    /// Not a stable API. If the state machine verifies its snapshots, returns another instance, on
+    /// which the node tries out a received one.
+    #[doc(hidden)]
+    fn trial_instance() -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
     }
 }
 

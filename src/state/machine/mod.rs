@@ -25,6 +25,7 @@ pub use bytes::BytesMut;
 use raft_model::LogTime;
 
 pub use self::context::Context;
+use self::custom::VerifiedSnapshots;
 pub use self::interface::{Bookmark, Commit, Machine};
 pub use self::raw::RawMachine;
 #[cfg(feature = "serde")]
@@ -113,4 +114,8 @@ pub trait StateMachine: Default + Send + 'static {
 
     /// Called when the named session is closed, is replaced or expires.
     fn end_session(&mut self, _context: &Context<'_>, _name: &[u8]) {}
+
+    /// Not a stable API. `Some` if the state machine verifies its snapshots.
+    #[doc(hidden)]
+    const AS_VERIFIED: Option<fn(&mut Self) -> &mut dyn VerifiedSnapshots> = None;
 }

@@ -49,6 +49,12 @@ pub trait RawMachine: Send + Sized + 'static {
         Ok(self.hash())
     }
 
+    /// The hash that the restored state had at its snapshot, if the state machine has verified that
+    /// it is the same state. The hash may have changed with the order of a `HashMap`.
+    fn verified_hash(&self) -> Option<u128> {
+        None
+    }
+
     /// Called after all parts of a snapshot have been restored.
     fn finish_restore(&mut self) {}
 

@@ -6,13 +6,18 @@ use bytes::BytesMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::custom::{from_cbor, to_cbor};
-use super::{Context, Error, SnapshotChunks, StateMachine};
+use super::custom::cbor::lossy::{Fingerprint, ValueKind, decode_request};
+use super::custom::cbor::{ElementOrder, decode_response, decode_state};
+use super::custom::{UnrestorableError, VerifiedSnapshots, catch_panic, from_cbor, to_cbor};
+use super::{Context, Error, SnapshotChunks, StateMachine, default_hash};
 
 /// A [`StateMachine`] whose state, commands and queries implement serde's traits and are encoded as
 /// CBOR. The node encodes the whole state for each [hash](StateMachine::hash), so this suits states
 /// of up to a few megabytes. Use `BTreeMap` and `BTreeSet`: the iteration order of a `HashMap`
 /// differs between nodes.
+///
+/// The encoding turns `Some(None)` and `Some(())` into `None`, so use an enum for such values. The
+/// node warns of them, and keeps its log instead of a snapshot that it can't decode again.
 ///
 /// ```
 /// # mod raft_node { pub use raft_state::machine; }
@@ -62,11 +67,12 @@ impl<M: SerdeMachine> StateMachine for M {
     type Command<'a> = <M as SerdeMachine>::Command;
 
     fn decode(command: &[u8]) -> Result<Self::Command<'_>, Error> {
-        from_cbor(command)
+        decode_request(command)
     }
 
     fn apply(&mut self, context: &Context<'_>, command: Self::Command<'_>, reply: &mut BytesMut) {
-        let encoded = to_cbor(&SerdeMachine::apply(self, context, command));
+        let encoded =
+            ValueKind::Reply.encode(&SerdeMachine::apply(self, context, command), decode_response);
         reply.extend_from_slice(&encoded.expect("a reply can be encoded"));
     }
 
@@ -76,8 +82,8 @@ impl<M: SerdeMachine> StateMachine for M {
         query: &[u8],
         reply: &mut BytesMut,
     ) -> Result<(), Error> {
-        let response = SerdeMachine::query(self, context, from_cbor(query)?);
-        reply.extend_from_slice(&to_cbor(&response)?);
+        let response = SerdeMachine::query(self, context, decode_request(query)?);
+        reply.extend_from_slice(&ValueKind::Answer.encode(&response, decode_response)?);
         Ok(())
     }
 
@@ -87,7 +93,50 @@ impl<M: SerdeMachine> StateMachine for M {
     }
 
     fn restore(&mut self, _: &Context<'_>, chunk: &[u8]) -> Result<(), Error> {
-        *self = from_cbor(chunk)?;
+        // An application that calls this itself may be converting the state of another version.
+        if self.verified_restore(chunk).is_err() {
+            *self = from_cbor(chunk)?;
+        }
         Ok(())
+    }
+
+    /// Equals the default hash, but also checks the state, long before its first snapshot.
+    fn hash(&self) -> u128 {
+        let chunk = ValueKind::State.encode(self, decode_own_snapshot);
+        default_hash::hash_or_store_error(Box::new(iter::once(chunk)))
+    }
+
+    const AS_VERIFIED: Option<fn(&mut M) -> &mut dyn VerifiedSnapshots> = Some(|machine| machine);
+}
+
+impl<M: SerdeMachine> VerifiedSnapshots for M {
+    fn verified_snapshot(&self) -> SnapshotChunks {
+        let state = self.clone();
+        Box::new(iter::once_with(move || {
+            let chunk = to_cbor(&state)?;
+            let fingerprint = Fingerprint::of(&state);
+            // The decoded copy takes the place of the clone, so verifying needs no third state.
+            drop(state);
+            let decoded: M = catch_panic("decode its state", || Ok(decode_own_snapshot(&chunk)))
+                .unwrap_or_else(|_| Err("`Deserialize` panics".into()))
+                .map_err(|error| UnrestorableError(error.to_string()))?;
+            fingerprint.compare(ValueKind::State, &decoded);
+            Ok(chunk)
+        }))
+    }
+
+    fn verified_restore(&mut self, chunk: &[u8]) -> Result<(), Error> {
+        (*self, _) = decode_state(chunk)?;
+        Ok(())
+    }
+}
+
+/// Stricter than a restore, which must make the best of a snapshot whose log is gone.
+fn decode_own_snapshot<M: SerdeMachine>(chunk: &[u8]) -> Result<M, Error> {
+    match decode_state(chunk)? {
+        (state, ElementOrder::Kept) => Ok(state),
+        (_, ElementOrder::Changed) => Err("decoding changes the order of a collection; use \
+                                           `BTreeMap` and `BTreeSet`, not `HashMap` and `HashSet`"
+            .into()),
     }
 }

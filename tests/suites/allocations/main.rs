@@ -2,6 +2,7 @@
 //! driver (the I/O-free part of the event loop) and in its log thread.
 
 mod largest_replies;
+mod serde_snapshot;
 
 use std::path::Path;
 use std::time::Duration;

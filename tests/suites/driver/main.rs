@@ -32,6 +32,7 @@ mod preferred_leader;
 mod reads;
 mod reply_memory;
 mod scans;
+mod serde_machine;
 mod session_ownership;
 mod snapshots;
 mod staleness;

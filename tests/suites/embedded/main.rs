@@ -2,6 +2,7 @@
 
 mod counter;
 mod leadership;
+mod lossy_values;
 mod on_disk;
 mod sqlite;
 

@@ -23,7 +23,7 @@ pub mod script;
 pub mod simulation;
 
 #[doc(inline)]
-pub use raft_state::machine::custom::to_cbor;
+pub use raft_state::machine::custom::cbor::lossy::encode_simulated_request as to_cbor;
 
 #[doc(inline)]
 pub use self::simulation::Violation;

@@ -51,6 +51,11 @@ impl CapacityTracker {
         if log.writes().is_disk_full() {
             return Some(RequestError::DiskFull);
         }
+        if self.is_log_at_limit(log, snapshots) {
+            let shortage = "the log can't be compacted, because the state machine can't restore \
+                            its own snapshots: fix the program, or enlarge the volume";
+            return Some(RequestError::VolumeFull { shortage: shortage.to_owned() });
+        }
         // For a command that runs on the executor, only the execution shows whether it adds data.
         let needs_executor = || replica.needs_execution(command);
         if self.is_volume_full(snapshots)
@@ -77,6 +82,7 @@ impl CapacityTracker {
         let memory = self.estimated_memory(consensus, replica)
             + self.transient_memory(consensus, log, replica, snapshots);
         !log.writes().is_disk_full()
+            && !self.is_log_at_limit(log, snapshots)
             && !self.is_volume_full(snapshots)
             && self.memory.fits_on_all_nodes(consensus, memory + extra_memory)
     }

@@ -166,6 +166,12 @@ impl CapacityTracker {
         }
     }
 
+    /// Whether a log that can't be compacted must stop growing. A corrected program will need the
+    /// remaining space for its snapshots.
+    pub(super) fn is_log_at_limit(&self, log: &Log, snapshots: &SnapshotManager) -> bool {
+        snapshots.is_unrestorable() && self.log_fills_volume(log, snapshots)
+    }
+
     /// Whether more entries might use the space that is reserved for snapshots.
     fn log_fills_volume(&self, log: &Log, snapshots: &SnapshotManager) -> bool {
         let schedule = snapshots.schedule();

@@ -136,6 +136,8 @@ pub enum RequestError {
         "the leader's disk has no space for a snapshot; nothing was changed: free some space there"
     )]
     NoSpaceForSnapshot,
+    #[error("{0}; the snapshot was discarded, and the log is kept")]
+    SnapshotUnrestorable(String),
     #[error("{VOLUME_FULL}{shortage}; nothing was written")]
     VolumeFull { shortage: String },
     /// `shortage` describes which node is short of memory, and by how much.
@@ -245,6 +247,7 @@ impl RequestError {
             | Self::WrongTerm { .. }
             | Self::QueryFailed(_)
             | Self::AdminRequestFailed(_)
+            | Self::SnapshotUnrestorable(_)
             | Self::NoVacancy => RejectionCode::BadRequest,
             Self::WrongMachine { .. }
             | Self::Denied(_)

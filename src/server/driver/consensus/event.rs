@@ -65,6 +65,8 @@ pub enum NodeEvent {
     SnapshotSaved { id: SnapshotId, elapsed: Duration },
     /// The disk has no space for the snapshot up to `index`. `error` includes the file name.
     NoSpaceForSnapshot { index: Index, error: String },
+    /// The snapshot up to `index` was discarded, because the state machine couldn't restore it.
+    SnapshotUnrestorable { index: Index, error: String },
     /// The disk has no space for the snapshot that the leader sends.
     NoSpaceForChunk(String),
     /// A received snapshot is corrupt.

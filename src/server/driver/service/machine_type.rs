@@ -111,6 +111,12 @@ impl MachineType {
         }
     }
 
+    /// If the state machine verifies its snapshots, returns a second instance of it, which a
+    /// snapshot can be loaded into without consequences.
+    pub(crate) fn trial_instance(&self) -> Option<MachineType> {
+        self.custom_machine()?.trial_instance()
+    }
+
     /// Lets a test inspect a custom state machine while no job is using it.
     pub fn inspect<M: machine::Machine, T>(&self, f: impl FnOnce(&M) -> T) -> Result<T, Error> {
         let instance: Arc<dyn Any> = self.custom_machine().ok_or("the node runs the store")?;
@@ -130,6 +136,7 @@ impl fmt::Debug for MachineType {
 pub trait MachineInstance: Any + Send + Sync {
     fn without_data(self: Arc<Self>, common: CommonState) -> MachineState;
     fn loader(self: Arc<Self>) -> Box<dyn DynLoader>;
+    fn trial_instance(&self) -> Option<MachineType>;
     /// Clears the state machine, and returns its hash.
     fn clear(self: Arc<Self>) -> Result<u128, Error>;
     /// `None` for an in-memory state machine.
@@ -160,6 +167,10 @@ impl<M: machine::Machine> MachineInstance for SharedMachine<M> {
     fn loader(self: Arc<Self>) -> Box<dyn DynLoader> {
         let loader = ImageLoader::new(CustomMachine::for_restore(Arc::clone(&self)));
         Box::new(InPlaceLoader { pending_clear: Some(self), loader })
+    }
+
+    fn trial_instance(&self) -> Option<MachineType> {
+        M::trial_instance().map(MachineType::custom)
     }
 
     fn clear(self: Arc<Self>) -> Result<u128, Error> {

@@ -29,6 +29,8 @@ pub enum SnapshotLoader {
     Background(LoaderThread),
     /// The state machine is complete.
     Loaded(MachineState),
+    /// The snapshot is being loaded into a state machine that is dropped afterwards.
+    Trial(Box<dyn DynLoader>),
     /// The snapshot is verified, but not loaded.
     VerifyOnly,
     /// The snapshot's payload isn't read, because an on-disk state machine resumes from its own
@@ -62,6 +64,14 @@ impl SnapshotLoader {
     /// A sink that loads nothing, for a snapshot that is only verified.
     pub(crate) fn verify_only_sink() -> Box<dyn SnapshotSink> {
         Box::new(SnapshotLoader::VerifyOnly)
+    }
+
+    /// Like `verify_only_sink`, but includes a trial restore if the state machine allows it.
+    pub(crate) fn trial_sink(machine_type: &MachineType) -> Box<dyn SnapshotSink> {
+        match machine_type.trial_instance() {
+            Some(instance) => Box::new(SnapshotLoader::Trial(instance.loader())),
+            None => SnapshotLoader::verify_only_sink(),
+        }
     }
 
     /// Whether this sink is from [`SnapshotLoader::verify_only_sink`].
@@ -109,7 +119,7 @@ impl SnapshotSink for SnapshotLoader {
 
     fn take(&mut self, payload: &[u8]) -> Result<(), PayloadError> {
         match self {
-            SnapshotLoader::Inline(loader) => {
+            SnapshotLoader::Inline(loader) | SnapshotLoader::Trial(loader) => {
                 loader.load_chunk(payload).map_err(|error| to_payload_error(&error))
             }
             SnapshotLoader::Background(thread) => {
@@ -129,6 +139,11 @@ impl SnapshotSink for SnapshotLoader {
                 loader.finish().map_err(|error| to_payload_error(&error))?
             }
             SnapshotLoader::Background(thread) => thread.finish()?,
+            SnapshotLoader::Trial(loader) => {
+                loader.finish().map_err(|error| to_payload_error(&error))?;
+                *self = SnapshotLoader::VerifyOnly;
+                return Ok(());
+            }
             unloaded @ (SnapshotLoader::VerifyOnly | SnapshotLoader::Skipped) => {
                 *self = unloaded;
                 return Ok(());

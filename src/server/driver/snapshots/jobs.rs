@@ -9,6 +9,7 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::BytesMut;
+use raft_state::machine::custom::UnrestorableError;
 use raft_state::machine::snapshot::SnapshotImage;
 use raft_storage::{PayloadError, SnapshotHeader, SnapshotSink, SnapshotSource};
 
@@ -18,6 +19,12 @@ use crate::driver::service::{MachineType, SnapshotLoader};
 
 #[derive(Debug)]
 pub(crate) enum SnapshotReport {
+    /// The state machine can restore this image, so it may be written.
+    Verified {
+        header: Box<SnapshotHeader>,
+        image: Box<SnapshotImage>,
+    },
+    Unrestorable(UnrestorableError),
     /// The file thread can write another step. The dump is returned unless this was its last step.
     DumpProgress(Option<SnapshotDump>),
     /// The state machine has consumed everything that the file thread has read so far.
@@ -27,6 +34,14 @@ pub(crate) enum SnapshotReport {
         sink: Box<dyn SnapshotSink>,
     },
     RestoreFailed(PayloadError),
+}
+
+pub(super) fn verify_job(header: SnapshotHeader, image: SnapshotImage) -> Job {
+    new_job(move || {
+        Ok(image.verify().map_or_else(SnapshotReport::Unrestorable, |image| {
+            SnapshotReport::Verified { header: Box::new(header), image: Box::new(image) }
+        }))
+    })
 }
 
 /// Streams a snapshot image (a point-in-time view of the state) to the file thread.

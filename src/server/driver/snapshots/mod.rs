@@ -13,13 +13,14 @@ mod requests;
 mod schedule;
 mod sender;
 mod thread;
+mod verification;
 mod writer;
 
 use std::collections::BTreeMap;
 
 use raft_consensus::Input;
 use raft_model::{EntryRef, Index, InstallSnapshot, LogTime, Member, SnapshotId, Time};
-use raft_storage::{FileReport, LogReport};
+use raft_storage::{FileReport, LogReport, PayloadError, SnapshotFileError};
 use raft_wire::RetainedSnapshot;
 
 pub(crate) use self::log_budget::{LogBudget, SNAPSHOTS_ON_DISK};
@@ -29,6 +30,7 @@ pub use self::schedule::SnapshotPolicy;
 use self::schedule::SnapshotSchedule;
 use self::sender::on_chunk_unavailable;
 use self::thread::SnapshotThread;
+use self::verification::on_received_unrestorable;
 use self::writer::PendingSnapshot;
 use super::clients::Clients;
 use super::consensus::{NodeEvent, RaftHandle, earliest};
@@ -44,6 +46,8 @@ pub(crate) struct SnapshotManager {
     /// The value of [`Replica::copied_bytes`] when the last snapshot started. That counter
     /// estimates the memory that writes copy because a snapshot shares the copy-on-write state.
     copied_bytes_at_start: u64,
+    /// The index of the latest snapshot, if it was discarded because it couldn't be restored.
+    unrestorable_at: Option<Index>,
     /// A received snapshot that the core may install.
     received: Option<ReceivedSnapshot>,
     /// A load for which the node has dropped its current data; see `receiver`.
@@ -141,6 +145,11 @@ impl SnapshotManager {
             FileReport::RetainedLoaded { header, sink } => {
                 return self.on_retained_snapshot_read(consensus.outbox(), files, header, sink);
             }
+            FileReport::ReceivedInvalid {
+                snapshot,
+                reason: SnapshotFileError::Refused(PayloadError::Incompatible(cause)),
+                ..
+            } => on_received_unrestorable(consensus.outbox(), files, snapshot, &cause),
             FileReport::ReceivedInvalid { snapshot, reason, next_offset } => {
                 files.finish_task();
                 consensus.emit_event(NodeEvent::SnapshotCorrupt {

@@ -54,7 +54,7 @@ impl SnapshotManager {
         let sink = if !replica.has_custom_machine() && fits_in_memory {
             SnapshotLoader::sink(&replica.machine().machine_type())
         } else {
-            SnapshotLoader::verify_only_sink()
+            SnapshotLoader::trial_sink(&replica.machine().machine_type())
         };
         files.load_received(snapshot, sink);
     }
@@ -144,6 +144,7 @@ impl SnapshotManager {
     /// during the load.
     pub(crate) fn on_installed(&mut self, replica: &Replica) -> Option<SnapshotId> {
         self.schedule.on_installed(replica.common_state().log_time(), replica.machine().usage());
+        self.unrestorable_at = None;
         self.in_place_load.take()?.next
     }
 }

@@ -19,8 +19,8 @@ use super::pacer::SnapshotPacer;
 use crate::driver::consensus::Waiter;
 use crate::driver::service::StateUsage;
 
-/// How long to wait before taking another snapshot if the disk had no space for the last one.
-const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How long to wait before taking another snapshot if the last one failed.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// With `LogRatio = auto`, `interval = snapshot size / AUTO_INTERVAL_DIVISOR`. Three snapshots and
 /// three intervals then take 4.5 times the size of the data.
@@ -84,7 +84,7 @@ pub(crate) struct SnapshotSchedule {
     active: Option<ActiveSnapshot>,
     /// Set while a snapshot is being taken, if intervals are bounded.
     pub(super) pacer: Option<SnapshotPacer>,
-    /// When to try again, if the last snapshot was postponed, or the disk had no space for it.
+    /// When to try again, if the last snapshot was postponed or failed.
     retry_at: Option<Time>,
     /// The clients that are waiting for a snapshot, each with the last log index at the time of its
     /// request. Every write that was acknowledged before the request is at or below that index.
@@ -365,10 +365,10 @@ impl SnapshotSchedule {
         (active, retained, served.map(|(_, waiter)| waiter).collect())
     }
 
-    /// Aborts the active snapshot because the disk is full, and schedules a retry at any later
-    /// checkpoint. Also returns the waiting clients.
-    pub(super) fn on_disk_full(&mut self, now: Time) -> (ActiveSnapshot, Vec<Waiter>) {
-        self.retry_at = Some(now + DISK_FULL_RETRY_DELAY);
+    /// Aborts the active snapshot because the disk is full or it can't be restored, and schedules a
+    /// retry at any later checkpoint. Also returns the waiting clients.
+    pub(super) fn on_failed(&mut self, now: Time) -> (ActiveSnapshot, Vec<Waiter>) {
+        self.retry_at = Some(now + RETRY_DELAY);
         (self.take_active(), self.take_unserved_waiters(Index::ZERO))
     }
 
@@ -377,8 +377,8 @@ impl SnapshotSchedule {
         self.retry_at = Some(now);
     }
 
-    /// Whether to take a snapshot at the next checkpoint because the last one was postponed, or the disk
-    /// had no space for it.
+    /// Whether to take a snapshot at the next checkpoint because the last one was postponed or
+    /// failed.
     pub(super) fn is_retry_due(&self, now: Time) -> bool {
         self.retry_at.is_some_and(|at| at <= now)
     }
@@ -624,11 +624,11 @@ mod tests {
         schedule.add_waiter(waiter(1), Index(6));
         assert!(schedule.try_start(Index(7), LogTime(3), Time::ZERO));
         schedule.add_waiter(waiter(2), Index(7));
-        assert_eq!(schedule.on_disk_full(Time::ZERO).1, [waiter(1), waiter(2)]);
-        let later = Time::ZERO + DISK_FULL_RETRY_DELAY;
+        assert_eq!(schedule.on_failed(Time::ZERO).1, [waiter(1), waiter(2)]);
+        let later = Time::ZERO + RETRY_DELAY;
         assert!(!schedule.is_retry_due(Time::ZERO) && schedule.is_retry_due(later));
         assert!(schedule.try_start(Index(9), LogTime(4), later));
-        assert!(!schedule.is_retry_due(later + DISK_FULL_RETRY_DELAY));
+        assert!(!schedule.is_retry_due(later + RETRY_DELAY));
     }
 
     #[test]

@@ -12,11 +12,12 @@ use std::time::Duration;
 use raft_model::Time;
 use raft_state::machine::custom::SNAPSHOT_CHUNKS_METHOD;
 use raft_state::machine::snapshot::SnapshotImage;
-use raft_storage::{PayloadError, SnapshotHeader, SnapshotSink, SnapshotSource};
+use raft_storage::{PayloadError, SnapshotHeader, SnapshotSink};
 
 use super::SnapshotManager;
-use super::jobs::{SnapshotDump, SnapshotReport, SnapshotRestore};
+use super::jobs::{SnapshotDump, SnapshotReport, SnapshotRestore, verify_job};
 use super::receiver::validate_loaded_state;
+use crate::driver::clients::Clients;
 use crate::driver::consensus::{DriverOutput, FatalError, Job, JobReport, Outbox};
 use crate::driver::log::{FileQueue, STALL_TIMEOUT, SnapshotOperation};
 use crate::driver::replica::Replica;
@@ -37,18 +38,34 @@ pub(super) struct SnapshotThread {
 
 /// Writing a snapshot. The key-value store needs no jobs for this.
 impl SnapshotManager {
-    /// Returns the source from which the file thread writes `image`.
-    pub(super) fn create_source(
+    /// Has the file thread write `image`, after a job has verified it if that is possible.
+    pub(super) fn start_writing(
         &mut self,
+        outbox: &mut Outbox,
+        files: &mut FileQueue,
         replica: &Replica,
+        header: SnapshotHeader,
         image: SnapshotImage,
-    ) -> Box<dyn SnapshotSource> {
+    ) {
         if !replica.has_custom_machine() {
-            return Box::new(image);
+            files.write_snapshot(header, Box::new(image), outbox.now());
+        } else if replica.machine().machine_type().trial_instance().is_some() {
+            self.submit_job(outbox, files, verify_job(header, image), SnapshotOperation::Writing);
+        } else {
+            self.start_dump(outbox, files, header, image);
         }
+    }
+
+    fn start_dump(
+        &mut self,
+        outbox: &Outbox,
+        files: &mut FileQueue,
+        header: SnapshotHeader,
+        image: SnapshotImage,
+    ) {
         let (dump, source) = SnapshotDump::start(image);
         self.thread.dump = Some(dump);
-        source
+        files.write_snapshot(header, source, outbox.now());
     }
 
     pub(super) fn continue_dump(&mut self, outbox: &mut Outbox, files: &mut FileQueue) {
@@ -137,6 +154,7 @@ impl SnapshotManager {
     pub(crate) fn on_job_done(
         &mut self,
         outbox: &mut Outbox,
+        clients: &mut Clients,
         files: &mut FileQueue,
         report: JobReport,
     ) -> Option<MachineState> {
@@ -146,6 +164,10 @@ impl SnapshotManager {
             files.set_blocked_operation(None);
         }
         match report {
+            SnapshotReport::Verified { header, image } => {
+                self.start_dump(outbox, files, *header, *image)
+            }
+            SnapshotReport::Unrestorable(error) => self.on_unrestorable(outbox, clients, &error),
             SnapshotReport::DumpProgress(dump) => self.thread.dump = dump,
             SnapshotReport::RestoreProgress(restore) => self.thread.restore = Some(restore),
             SnapshotReport::Restored { header, sink } => {

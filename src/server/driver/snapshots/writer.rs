@@ -88,7 +88,7 @@ impl SnapshotManager {
     /// Writes the pending snapshot if the log is durable up to its last entry.
     pub(crate) fn write_pending(
         &mut self,
-        consensus: &RaftHandle,
+        consensus: &mut RaftHandle,
         files: &mut FileQueue,
         replica: &Replica,
     ) {
@@ -97,8 +97,7 @@ impl SnapshotManager {
             && let Some(PendingSnapshot { header, image: Some(image) }) =
                 self.pending.take_if(|pending| pending.header.last.index <= durable)
         {
-            let source = self.create_source(replica, image);
-            files.write_snapshot(header, source, consensus.now());
+            self.start_writing(consensus.outbox(), files, replica, header, image);
         }
     }
 
@@ -138,6 +137,7 @@ impl SnapshotManager {
         id: SnapshotId,
     ) {
         files.finish_snapshot(id);
+        self.unrestorable_at = None;
         let (ActiveSnapshot { started_at, .. }, retained, waiters) = self.schedule.on_saved(id);
         consensus.emit_event(NodeEvent::SnapshotSaved {
             id,
@@ -159,7 +159,7 @@ impl SnapshotManager {
     ) {
         files.finish_task();
         self.abandon_dump(outbox);
-        let (ActiveSnapshot { index, .. }, waiters) = self.schedule.on_disk_full(outbox.now());
+        let (ActiveSnapshot { index, .. }, waiters) = self.schedule.on_failed(outbox.now());
         outbox.emit_event(NodeEvent::NoSpaceForSnapshot { index, error: error.to_string() });
         clients.reject_all(waiters, &RequestError::NoSpaceForSnapshot);
     }

@@ -22,6 +22,13 @@ impl EventLogger {
                 event!(self, STORAGE, Warn, index = index.0, reason = error, repeated = suppressed;
                     "no_room_for_snapshot");
             }
+            NodeEvent::SnapshotUnrestorable { index, error } => {
+                let Some(suppressed) = self.limiter.allow(now, "snapshot_unrestorable", "") else {
+                    return;
+                };
+                event!(self, STORAGE, Error, index = index.0, reason = error, repeated = suppressed;
+                    "snapshot_unrestorable");
+            }
             NodeEvent::NoSpaceForChunk(error) => {
                 let Some(suppressed) = self.limiter.allow(now, "no_room_to_receive", "") else {
                     return;

@@ -6,6 +6,7 @@ use std::cell::LazyCell;
 use bytes::BytesMut;
 use raft_model::LogTime;
 
+use super::VerifiedSnapshots;
 use crate::machine::{Context, Error, Machine, SnapshotChunks, StateMachine, default_hash};
 
 /// Wraps a state machine that is created by `Default`. Creation is deferred until the node first
@@ -84,5 +85,13 @@ impl<M: StateMachine> Machine for StateMachineAdapter<M> {
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) -> Result<(), Error> {
         self.0.end_session(context, name);
         Ok(())
+    }
+
+    fn as_verified(&mut self) -> Option<&mut dyn VerifiedSnapshots> {
+        Some(M::AS_VERIFIED?(&mut self.0))
+    }
+
+    fn trial_instance() -> Option<StateMachineAdapter<M>> {
+        M::AS_VERIFIED.map(|_| StateMachineAdapter::default())
     }
 }

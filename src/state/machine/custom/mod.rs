@@ -5,18 +5,22 @@
 //! the state machine's name follows. The module is public only for this project's binaries.
 
 mod adapter;
+#[cfg(feature = "serde")]
+pub mod cbor;
 mod shared;
+mod verified;
 mod wrapper;
 
 use bytes::BufMut;
 use raft_model::{ByteReader, DecodeError, PutBytes, Term};
 
 pub use self::adapter::StateMachineAdapter;
+#[cfg(feature = "serde")]
+pub use self::cbor::{from_cbor, to_cbor};
 pub use self::shared::{MachineError, SharedMachine, catch_panic};
+pub use self::verified::{UnrestorableError, VerifiedSnapshots};
 pub use self::wrapper::CustomMachine;
 pub use self::wrapper::ReferenceMachine;
-#[cfg(feature = "serde")]
-use super::Error;
 use super::command::SessionHeader;
 use super::users::read_name;
 
@@ -113,27 +117,6 @@ pub fn split_machine_name(bytes: &[u8]) -> Result<(Option<&str>, &[u8]), DecodeE
 pub fn describe_machine(machine_name: Option<&str>) -> String {
     machine_name
         .map_or("the key-value store".to_owned(), |name| format!("the state machine {name:?}"))
-}
-
-/// Encodes a command, query, reply or state of a [`SerdeMachine`](super::SerdeMachine) as CBOR.
-#[cfg(feature = "serde")]
-pub fn to_cbor(value: &impl serde::Serialize) -> Result<Vec<u8>, Error> {
-    let mut bytes = Vec::new();
-    ciborium::into_writer(value, &mut bytes)?;
-    Ok(bytes)
-}
-
-/// Decodes the output of [`to_cbor`]. Rejects trailing bytes.
-#[cfg(feature = "serde")]
-pub fn from_cbor<T: serde::de::DeserializeOwned>(mut bytes: &[u8]) -> Result<T, Error> {
-    let value = ciborium::from_reader(&mut bytes).map_err(|error| match error {
-        ciborium::de::Error::Semantic(_, message) => message,
-        other => format!("it isn't CBOR: {other}"),
-    })?;
-    match bytes.len() {
-        0 => Ok(value),
-        trailing_len => Err(format!("{trailing_len} bytes follow the CBOR").into()),
-    }
 }
 
 /// Splits a chunk into encoded parts. Each consists of [`CUSTOM_TAG`], a flag that marks the last part, and its bytes.

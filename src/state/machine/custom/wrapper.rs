@@ -11,12 +11,12 @@ use raft_model::{ByteReader, DecodeError, EntryRef, LogTime};
 
 use super::shared::{MachineError, SharedMachine, catch_panic};
 use super::{
-    CUSTOM_TAG, describe_machine, encode_parts, encode_query, read_part, split_command,
-    split_machine_name,
+    CUSTOM_TAG, UnrestorableError, describe_machine, encode_parts, encode_query, read_part,
+    split_command, split_machine_name,
 };
 use crate::machine::fields::MAX_COMMAND_BYTES;
 use crate::machine::state::ReplicatedState;
-use crate::machine::{Commit, Context, Error, Machine, RawMachine, SnapshotChunks};
+use crate::machine::{Commit, Context, Error, Machine, RawMachine, SnapshotChunks, default_hash};
 
 /// Completes the error message "the state machine can't ..." for hashing and for snapshots.
 const ENCODE_ACTION: &str = "encode its state";
@@ -36,6 +36,8 @@ pub struct CustomMachine<M> {
     restore_buffer: Option<Vec<u8>>,
     /// The state machine's hash, cached until the next entry.
     cached_hash: Option<u128>,
+    /// See [`RawMachine::verified_hash`].
+    verified_hash: Option<u128>,
     /// The values reported at the last [`CustomMachine::refresh_stats`]. The event loop reads
     /// these, since it can't call the state machine.
     memory_bytes: u64,
@@ -61,6 +63,7 @@ impl<M: Machine> CustomMachine<M> {
             locked: RefCell::new(None),
             restore_buffer: None,
             cached_hash: None,
+            verified_hash: None,
             memory_bytes: 0,
             disk_bytes: 0,
             deadline: None,
@@ -169,13 +172,21 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
     }
 
     fn snapshot(&self) -> SnapshotChunks {
-        let mut chunks = match self.call(ENCODE_ACTION, |machine| machine.snapshot()) {
+        let snapshot = |machine: &mut M| match machine.as_verified() {
+            Some(machine) => Ok(machine.verified_snapshot()),
+            None => machine.snapshot(),
+        };
+        let mut chunks = match self.call(ENCODE_ACTION, snapshot) {
             Ok(chunks) => chunks,
             Err(failure) => return Box::new(iter::once(Err(failure.into()))),
         };
         Box::new(iter::from_fn(move || {
-            match catch_panic(ENCODE_ACTION, || chunks.next().transpose()) {
-                Ok(chunk) => Some(Ok(encode_parts(&chunk?))),
+            let next_chunk = || match chunks.next() {
+                Some(Err(error)) if !error.is::<UnrestorableError>() => Err(error),
+                chunk => Ok(chunk),
+            };
+            match catch_panic(ENCODE_ACTION, next_chunk) {
+                Ok(chunk) => Some(chunk?.map(|chunk| encode_parts(&chunk))),
                 Err(failure) => Some(Err(failure.into())),
             }
         }))
@@ -196,13 +207,25 @@ impl<M: Machine> RawMachine for CustomMachine<M> {
             return Ok(());
         }
         let chunk = mem::take(chunk);
-        let restore = |machine: &mut M| Ok(machine.restore(context, &chunk));
+        let restore = |machine: &mut M| {
+            Ok(match machine.as_verified() {
+                Some(machine) => machine
+                    .verified_restore(&chunk)
+                    .map(|()| Some(default_hash::hash_chunk(&chunk))),
+                None => machine.restore(context, &chunk).map(|()| None),
+            })
+        };
         let result = self.call("restore a snapshot", restore)?;
         // Convert the error to a string. If it kept its type, the loader might mistake it for file
         // corruption.
-        result.map_err(|error| {
-            format!("{} can't read it: {error}", describe_machine(Some(M::NAME))).into()
-        })
+        self.verified_hash = result.map_err(|error| {
+            format!("{} can't read it: {error}", describe_machine(Some(M::NAME)))
+        })?;
+        Ok(())
+    }
+
+    fn verified_hash(&self) -> Option<u128> {
+        self.verified_hash
     }
 
     fn finish_restore(&mut self) {

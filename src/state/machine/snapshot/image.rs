@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use raft_model::SnapshotSource;
 
 use super::part::{ImageHeader, ImageTrailer, SnapshotPart};
-use crate::machine::custom::{MachineError, put_machine_name};
+use crate::machine::custom::{MachineError, UnrestorableError, put_machine_name};
 use crate::machine::sessions::hash;
 use crate::machine::state::{CommonState, ReplicatedState};
 use crate::machine::{RawMachine, SnapshotChunks, users};
@@ -149,6 +149,21 @@ impl SnapshotImage {
         }
     }
 
+    /// For a state machine that verifies its snapshots, encodes and verifies the state now. Otherwise
+    /// an unrestorable state is a `failure` in the middle of the content.
+    #[doc(hidden)]
+    pub fn verify(self) -> Result<SnapshotImage, UnrestorableError> {
+        let mut chunks = self.chunks.into_inner().expect("never locked");
+        let first = match chunks.next() {
+            Some(Err(error)) => match error.downcast::<UnrestorableError>() {
+                Ok(unrestorable) => return Err(*unrestorable),
+                Err(other) => Some(Err(other)),
+            },
+            first => first,
+        };
+        Ok(SnapshotImage { chunks: Mutex::new(Box::new(first.into_iter().chain(chunks))), ..self })
+    }
+
     /// The total size of all keys and values. The encoded snapshot is larger.
     #[must_use]
     pub const fn state_bytes(&self) -> u64 {
@@ -180,7 +195,9 @@ impl SnapshotImage {
                     parts = chunk;
                     EncodeStage::Machine
                 }
-                Some(Err(error)) if error.is::<MachineError>() => {
+                Some(Err(error))
+                    if error.is::<MachineError>() || error.is::<UnrestorableError>() =>
+                {
                     self.failure = Some(error.to_string());
                     // The iterator may repeat its error for ever.
                     EncodeStage::Finished

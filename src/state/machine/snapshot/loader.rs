@@ -323,7 +323,10 @@ impl<M: RawMachine> ImageLoader<M> {
         }
         self.expected_part = ExpectedPart::Finished;
 
-        let hash = self.state.try_state_hash()?;
+        let hash = match self.state.machine.verified_hash() {
+            Some(hash) => hash.wrapping_add(self.state.common_hash_sum()),
+            None => self.state.try_state_hash()?,
+        };
         if hash == trailer.state_hash {
             return Ok(());
         }

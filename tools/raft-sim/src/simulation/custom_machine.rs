@@ -13,6 +13,7 @@ use bytes::Bytes;
 use raft_model::Index;
 use raft_server::driver::Driver;
 use raft_server::{ExitReason, MachineType};
+use raft_state::machine::custom::cbor::lossy;
 use raft_state::machine::custom::{ReferenceMachine, StateMachineAdapter, decode_reply};
 use raft_state::machine::{Error, Machine, StateMachine};
 
@@ -41,8 +42,8 @@ use crate::explore::panics;
 ///
 /// Returns the first violation: the invariant fails, two replicas have different state hashes at
 /// the same entry, a snapshot can't be restored, a response is wrong, the state machine rejects a
-/// request, its state doesn't match its bookmark, something panics, or a client can't complete any
-/// command after the faults have ended.
+/// request, its state doesn't match its bookmark, something panics, a client can't complete any
+/// command after the faults have ended, or a value of a `SerdeMachine` doesn't survive its encoding.
 ///
 /// # Panics
 ///
@@ -55,6 +56,7 @@ pub fn simulate_with<M: Machine>(
 ) -> Result<Summary, SimulationError> {
     let is_verbose = false;
     recorder::start(is_verbose);
+    lossy::start_recording();
     let scenario = Scenario::for_custom_machine(M::NAME, seed);
     let mut sim = Simulation::new(&scenario, is_verbose);
     let workload = CustomWorkload {
@@ -86,6 +88,9 @@ pub fn simulate_with<M: Machine>(
         let model = open(&model_directory).and_then(ReferenceMachine::new);
         sim.check_against_replay(model.map_err(|error| error.to_string())?, &workload.borrow())
     });
+    if let Some(finding) = lossy::stop_recording() {
+        sim.report_violation(finding);
+    }
     // The outer error is a panic, the inner one a difference in the replay.
     if let Err(message) | Ok(Err(message)) = result {
         sim.report_violation(message);
@@ -273,6 +278,9 @@ impl Simulation {
     pub(super) fn check_custom_invariant(&self, host_id: usize) -> Result<(), CheckError> {
         let driver = self.hosts[host_id].driver();
         let (Some(hooks), Some(driver)) = (&self.custom_machine, driver) else { return Ok(()) };
+        if let Some(finding) = lossy::take_finding() {
+            return Err(finding);
+        }
         let applied = driver.state().applied();
         let previously_applied = self.observed[host_id].applied;
         if applied == previously_applied || driver.is_loading_in_place() {
