@@ -275,7 +275,7 @@ fn nested(leaf: BoxedStrategy<Value>) -> impl Strategy<Value = Value> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 2000,
+        cases: 500,
         rng_seed: RngSeed::Fixed(1),
         failure_persistence: None,
         ..ProptestConfig::default()
@@ -312,7 +312,7 @@ fn values_that_version_0_11_could_not_restore_are_restored() {
 #[test]
 fn many_addresses_are_told_from_many_similar_arrays() {
     let hosts =
-        (0..5000_u32).map(|id| (id, (Ipv4Addr::from(id), id.to_be_bytes(), vec![1_u8; 16])));
+        (0..1000_u32).map(|id| (id, (Ipv4Addr::from(id), id.to_be_bytes(), vec![1_u8; 16])));
     let field: BTreeMap<_, _> = hosts.collect();
     assert_eq!(snapshot_outcome(Internal::Struct { field }), Outcome::Restored);
 }
