@@ -49,6 +49,7 @@ mod request_tracker;
 mod routes;
 pub mod rules;
 mod session;
+mod session_open;
 mod session_ops;
 mod session_reopen;
 mod socket;

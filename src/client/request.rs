@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use raft_model::{Configuration, Index, NodeId, SnapshotId, Term};
+use raft_model::{Configuration, Index, LogTime, NodeId, SnapshotId, Term};
 #[cfg(feature = "etcd")]
 use raft_state::etcd::{PollRequest, Request};
 use raft_state::kv::effect::{EXECUTE_ETCD_TAG, EXECUTE_REDIS_TAG};
 use raft_state::kv::{
     Command, Inspection, KeyRange, Lookup, MAX_COMMAND_BYTES, PermissionChange, Permissions, Query,
-    Scan, SessionHeader, UserQuery, WatchQuery, is_valid_name,
+    Scan, SessionHeader, SessionId, UserQuery, WatchQuery, is_valid_name,
 };
+use raft_state::machine::command::Envelope;
 use raft_state::machine::custom;
 use raft_wire::{
     AdminRequest, Consistency, LogRequest, MAX_REDIS_BATCH_BYTES, ReplyBody, RequestBody,
@@ -47,6 +48,25 @@ impl ClientRequest {
             Command::Change { session: None, .. } | Command::Transact { session: None, .. }
         );
         Ok(ClientRequest(RequestKind::Write { command: encoded, is_idempotent }))
+    }
+
+    /// Creates a request that opens a session with a nonce.
+    pub(super) fn open_with_nonce(
+        id: SessionId<'_>,
+        timeout: Option<Duration>,
+        nonce: u64,
+    ) -> Result<ClientRequest, ClientError> {
+        let command = encode_payload(|out| id.encode_open(timeout, Some(nonce), out))?;
+        Ok(ClientRequest(RequestKind::Write { command, is_idempotent: true }))
+    }
+
+    /// The opening time in a request that opens a session with a nonce.
+    pub(super) fn nonce_open_time(&self) -> Option<LogTime> {
+        let RequestKind::Write { command, .. } = &self.0 else { return None };
+        match Envelope::decode(command) {
+            Ok(Envelope::Open { id, nonce: Some(_), .. }) => Some(id.opened_at),
+            _ => None,
+        }
     }
 
     /// Creates a request that runs a query.

@@ -474,15 +474,21 @@ impl RequestTracker {
     fn check_command_rejection(&mut self, body: ReplyBody) -> Result<ReplyBody, ClientError> {
         let ReplyBody::Done { answer, .. } = &body else { return Ok(body) };
         let Ok(Response::Refused(rejection)) = Response::decode(answer) else { return Ok(body) };
+        let nonce_open_time = self.request.nonce_open_time();
         match rejection {
             // This is the command's result, whichever attempt was applied first.
             CommandRejection::NotANumber
             | CommandRejection::Overflow
             | CommandRejection::TooManyKeys => self.unknown_reason = None,
+            // Another client has created this very session, so no attempt can.
+            CommandRejection::SessionInUse { opened_at } if nonce_open_time == Some(opened_at) => {
+                self.unknown_reason = None
+            }
             // No other process uses a pipeline's sequence numbers, so there was no earlier attempt.
             _ if self.is_pipelined && self.unknown_reason.is_none() => {}
             CommandRejection::SessionForgotten
-                if self.owns_seq && self.unknown_reason.is_none() => {}
+                if (self.owns_seq || nonce_open_time.is_some())
+                    && self.unknown_reason.is_none() => {}
             // The outcome of any earlier attempt is unknown, including one made by another process.
             CommandRejection::SessionForgotten | CommandRejection::NumberForgotten { .. } => {
                 self.unknown_reason = Some(UnknownOutcomeReason::Forgotten(rejection));

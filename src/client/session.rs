@@ -198,12 +198,27 @@ impl Session {
     }
 
     /// Builds a request that opens the session, replacing any earlier session with the same name.
+    /// If a session has the same name and opening time, the request renews it, whoever opened it.
+    /// So unless the name is unique, use [`Session::open_with_nonce`] to create a session.
     ///
     /// # Errors
     ///
     /// If the request exceeds the maximum request size.
     pub fn open(&self) -> Result<ClientRequest, ClientError> {
         ClientRequest::command(&Command::OpenSession { id: self.id(), timeout: self.timeout })
+    }
+
+    /// Like [`Session::open`], but fails if another client has opened the same session, because it
+    /// read the same log time. The rejection is [`CommandRejection::SessionInUse`]; read the log
+    /// time again, and open a new session. `nonce` must be random, and the same for every retry.
+    ///
+    /// A cluster below feature level 12 rejects the request as unsupported.
+    ///
+    /// # Errors
+    ///
+    /// If the request exceeds the maximum request size.
+    pub fn open_with_nonce(&self, nonce: u64) -> Result<ClientRequest, ClientError> {
+        ClientRequest::open_with_nonce(self.id(), self.timeout, nonce)
     }
 
     /// Builds a request that closes the session.

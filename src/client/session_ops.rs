@@ -17,6 +17,7 @@ use raft_wire::Consistency;
 
 use super::outcome::response_decoder;
 use super::session::{Session, session_state_request};
+use super::session_open::{is_nonce_unsupported, needs_later_time};
 use super::session_reopen::ReopenState;
 use super::{Client, ClientError, ReadResponse, SequenceOutcome, WriteResponse};
 
@@ -77,7 +78,9 @@ impl Client {
     /// Opens a session, which makes writes safe to retry. From now on the client assigns a sequence
     /// number to each write, and the cluster applies each number only once. After a lost response,
     /// the client therefore resends the write until it succeeds, is rejected, or times out. Any
-    /// session with the same name is replaced.
+    /// session with the same name is replaced, and its writes fail from then on. So give each client
+    /// its own name. Below feature level 12, clients that open one name at the same moment may
+    /// instead share a session, and lose writes.
     ///
     /// This covers only the retries within one call. If you call again after
     /// [`ClientError::Unknown`], that is a new write with a new sequence number; see
@@ -140,7 +143,8 @@ impl Client {
             let ReadResponse { log_time, answer: open_state, .. } =
                 client.read_open_session(name)?;
             let opened_at = open_state.map_or(log_time, |state| state.opened_at);
-            client.send_open_command(name, opened_at, timeout)?;
+            let session = Session::new(name, opened_at).with_timeout(timeout);
+            client.write(session.open()?, response_decoder(extract_opened))?;
             Ok(open_state.is_some())
         })
     }
@@ -267,17 +271,22 @@ impl Client {
         Ok(ReadResponse { answer: response.answer.filter(|state| !state.is_closed()), ..response })
     }
 
-    /// Reads the current log time, and opens a session with that time as its `opened_at`.
+    /// Reads the current log time, and opens a session with that time as its `opened_at`. Repeats
+    /// both while other clients get there first, until the deadline fails a request.
     pub(super) fn open_new_session(
         &mut self,
         name: &[u8],
         timeout: Option<Duration>,
     ) -> Result<Session, ClientError> {
         self.with_shared_deadline(|client| {
-            let opened_at = client
-                .read(Session::state_request(name)?, response_decoder(extract_session_state))?
-                .log_time;
-            client.send_open_command(name, opened_at, timeout)
+            loop {
+                let opened_at = client.read_open_session(name)?.log_time;
+                let session = Session::new(name, opened_at).with_timeout(timeout);
+                match client.claim_session(&session, rand::random()) {
+                    Err(error) if needs_later_time(&error, &session) => {}
+                    result => return result.map(|()| session),
+                }
+            }
         })
     }
 
@@ -295,22 +304,22 @@ impl Client {
             .ok()?;
         let opened_at = self.reopen_state.successor_opened_at(old_session, &response)?;
         let successor = old_session.successor(opened_at, old_session.next_seq());
-        self.write(successor.open().ok()?, response_decoder(extract_opened)).ok()?;
+        let nonce = self.reopen_state.successor_nonce();
+        let result = self.claim_session(&successor, nonce);
+        result.map_err(|error| self.reopen_state.on_reopen_failed(&successor, &error)).ok()?;
         self.reopen_state = ReopenState::default();
         Some(successor)
     }
 
-    /// Opens or renews a session. Unlike `open_and_read_ttl`, this doesn't look up the
-    /// cluster's session timeout.
-    fn send_open_command(
-        &mut self,
-        name: &[u8],
-        opened_at: LogTime,
-        timeout: Option<Duration>,
-    ) -> Result<Session, ClientError> {
-        let session = Session::new(name, opened_at).with_timeout(timeout);
-        self.write(session.open()?, response_decoder(extract_opened))?;
-        Ok(session)
+    /// Opens a session for this client's own writes, with `nonce` if the cluster supports that.
+    fn claim_session(&mut self, session: &Session, nonce: u64) -> Result<(), ClientError> {
+        match self.write(session.open_with_nonce(nonce)?, response_decoder(extract_opened)) {
+            Err(error) if is_nonce_unsupported(&error) => {
+                self.write(session.open()?, response_decoder(extract_opened))
+            }
+            result => result,
+        }?;
+        Ok(())
     }
 
     /// Assigns the sequence number `seq` in the session `name` to the next write. You can reuse the

@@ -8,6 +8,7 @@
 use raft_model::LogTime;
 use raft_state::kv::{Action, ExpiryPolicy, Operation, SessionState, Transaction};
 
+use super::session_open::is_session_taken;
 use super::{ClientError, ReadResponse, Session};
 
 /// The state that a write ties to the lifetime of its session.
@@ -68,6 +69,8 @@ pub(super) struct ReopenState {
     /// The opening time of the last successor that the client tried to open. The response may have
     /// been lost.
     attempted_successor: Option<LogTime>,
+    /// The nonce of all attempts to open a successor.
+    successor_nonce: Option<u64>,
 }
 
 impl ReopenState {
@@ -133,5 +136,15 @@ impl ReopenState {
             }
         }
         self.attempted_successor
+    }
+
+    pub(super) fn successor_nonce(&mut self) -> u64 {
+        *self.successor_nonce.get_or_insert_with(rand::random)
+    }
+
+    /// Records a failure to open `successor`. If another client has opened it first, that client
+    /// has replaced the session.
+    pub(super) fn on_reopen_failed(&mut self, successor: &Session, error: &ClientError) {
+        self.is_disabled |= is_session_taken(error, successor);
     }
 }

@@ -11,6 +11,7 @@
 
 mod remaining_parts;
 mod sequence_window;
+mod session_open;
 mod task;
 
 use std::future::poll_fn;
@@ -46,12 +47,11 @@ use super::keys::{
     extract_existed, extract_increment, extract_swap, extract_values, extract_version,
 };
 use super::outcome::response_decoder;
-use super::session_ops::{extract_closed, extract_opened, extract_session_state};
+use super::session_ops::{extract_closed, extract_opened};
 use super::session_reopen::{ReopenState, SessionDependency, is_orphaned_write};
 use super::{
     ClientError, ClientRequest, ClientSetup, IncrementResult, Options, Page, ReadResponse,
-    RejectionReason, Session, SwapResult, TransactionResult, UnknownOutcomeReason, Value,
-    WriteResponse,
+    RejectionReason, SwapResult, TransactionResult, UnknownOutcomeReason, Value, WriteResponse,
 };
 
 /// The `max_buffered_bytes` value that buffers the whole response, regardless of its size.
@@ -75,6 +75,7 @@ const NO_BUFFER_LIMIT: usize = usize::MAX;
 /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
 /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
 /// let client = AsyncClient::new(Options::new(vec![endpoint]));
+/// // Opening a session replaces any other with this name, so each process needs its own.
 /// client.open_session(b"web-1").await?;
 /// let clone = client.clone();
 /// let task = tokio::spawn(async move { clone.increment(b"visits", 1).await });
@@ -353,13 +354,7 @@ impl AsyncClient {
     ) -> Result<(), ClientError> {
         let deadline = self.deadline();
         let mut open_session = self.with_deadline(deadline, self.0.session.write()).await?;
-        // A session is identified by its name and the log time of its opening, so read that time first.
-        let state = self.execute_with_deadline(Session::state_request(name)?, deadline).await?;
-        let opened_at =
-            ReadResponse::decode(state, response_decoder(extract_session_state))?.log_time;
-        let session = Session::new(name, opened_at).with_timeout(timeout);
-        let reply = self.execute_with_deadline(session.open()?, deadline).await?;
-        WriteResponse::decode(reply, response_decoder(extract_opened))?;
+        let session = self.open_new_session(name, timeout, deadline).await?;
         let reopen_state = ReopenState::for_session(&session);
         *open_session = Some(Arc::new(SequenceWindow::new(session, reopen_state)));
         Ok(())
@@ -461,39 +456,6 @@ impl AsyncClient {
         window.reopen_state().add_dependency(dependency);
         let (reply, _) = self.submit(request, Some(guard), deadline, NO_BUFFER_LIMIT).await?;
         Ok(reply)
-    }
-
-    /// Returns the successor of an ended session (a new session with the same name), if one is
-    /// allowed. The first caller opens it. After a failure, the next write tries again.
-    async fn reopen_session(
-        &self,
-        old_window: &Arc<SequenceWindow>,
-        deadline: Time,
-    ) -> Option<Arc<SequenceWindow>> {
-        let mut open_session = self.with_deadline(deadline, self.0.session.write()).await.ok()?;
-        if !Arc::ptr_eq(open_session.as_ref()?, old_window) {
-            // There is no successor if the application itself has replaced the session.
-            return old_window.successor.get().cloned();
-        }
-        if !old_window.reopen_state().try_start_reopen() {
-            return None;
-        }
-        let state = self
-            .execute_with_deadline(
-                Session::state_request(old_window.session.name()).ok()?,
-                deadline,
-            )
-            .await
-            .ok()?;
-        let response = ReadResponse::decode(state, response_decoder(extract_session_state)).ok()?;
-        let opened_at =
-            old_window.reopen_state().successor_opened_at(&old_window.session, &response)?;
-        let session = old_window.session.successor(opened_at, old_window.next_seq());
-        let reply = self.execute_with_deadline(session.open().ok()?, deadline).await.ok()?;
-        WriteResponse::decode(reply, response_decoder(extract_opened)).ok()?;
-        let window = Arc::new(SequenceWindow::new(session, ReopenState::default()));
-        *open_session = Some(Arc::clone(&window));
-        Some(Arc::clone(old_window.successor.get_or_init(|| window)))
     }
 
     /// Like `write`, but stores the write's sequence number in `seq`, even on failure. The cluster

@@ -17,6 +17,8 @@ mod history;
 mod lock;
 mod pipeline;
 #[cfg(feature = "tokio")]
+mod session_races;
+#[cfg(feature = "tokio")]
 mod session_reopen;
 mod sessions;
 mod stall;

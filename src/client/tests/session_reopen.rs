@@ -18,8 +18,8 @@ use super::support::{FakeNodeExt, LONG_TIMEOUT, reply_to_read};
 use crate::session_reopen::is_orphaned_write;
 use crate::{AsyncClient, Client, ClientError, Options, Pipeline, Ticket};
 
-const SESSION_NAME: &[u8] = b"session";
-const COUNTER_KEY: &[u8] = b"counter";
+pub(super) const SESSION_NAME: &[u8] = b"session";
+pub(super) const COUNTER_KEY: &[u8] = b"counter";
 const INCREMENT: Operation<'static> = Operation::Increment { key: COUNTER_KEY, by: 1 };
 const PUT_SESSION_KEY: Operation<'static> =
     Operation::PutFor { key: b"held", value: b"", lifetime: ExpiryPolicy::Session };
@@ -103,14 +103,14 @@ impl TestServer {
     }
 }
 
-enum WriteKind {
+pub(super) enum WriteKind {
     Increment,
     PutSessionKey,
     Propose,
 }
 
 /// A client with an open session.
-type Writer = Box<dyn FnMut(WriteKind) -> Result<(), ClientError>>;
+pub(super) type Writer = Box<dyn FnMut(WriteKind) -> Result<(), ClientError>>;
 
 fn blocking_writer(options: Options) -> Writer {
     let mut client = Client::new(options);
@@ -151,8 +151,12 @@ fn async_writer(options: Options) -> Writer {
     })
 }
 
+/// Opens the session with each kind of client.
+pub(super) const NEW_WRITERS: [fn(Options) -> Writer; 3] =
+    [blocking_writer, pipelined_writer, async_writer];
+
 fn with_each_client(test: impl Fn(&TestServer, Writer)) {
-    for new_writer in [blocking_writer, pipelined_writer, async_writer] {
+    for new_writer in NEW_WRITERS {
         let server = TestServer::start();
         test(&server, new_writer(server.node.options(LONG_TIMEOUT)));
     }

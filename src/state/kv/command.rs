@@ -148,12 +148,13 @@ impl<'a> Command<'a> {
                 SessionHeader::encode(session.as_ref(), out);
                 transaction.encode(out);
             }
-            Command::OpenSession { id, timeout } => id.encode_open(*timeout, out),
+            Command::OpenSession { id, timeout } => id.encode_open(*timeout, None, out),
             Command::CloseSession(id) => id.encode_close(out),
         }
     }
 
-    /// Decodes the output of [`Command::encode`]. Trailing bytes are an error.
+    /// Decodes the output of [`Command::encode`]. Trailing bytes are an error. A command that opens
+    /// a session with a nonce is decoded without the nonce.
     pub fn decode(bytes: &'a [u8]) -> Result<Command<'a>, DecodeError> {
         Command::decode_with_requirements(bytes).map(|(command, _)| command)
     }
@@ -166,7 +167,7 @@ impl<'a> Command<'a> {
         let mut requirements = CommandRequirements::default();
         // The commands that open and close sessions are common to all state machines.
         match Envelope::is_session_command(bytes).then(|| Envelope::decode(bytes)).transpose()? {
-            Some(envelope @ Envelope::Open { id, timeout }) => {
+            Some(envelope @ Envelope::Open { id, timeout, .. }) => {
                 requirements.feature_level = envelope.feature_level();
                 return Ok((Command::OpenSession { id, timeout }, requirements));
             }

@@ -378,9 +378,9 @@ impl<M: RawMachine> ReplicatedState<M> {
             return Err(rejection);
         }
         match envelope {
-            Envelope::Open { id, timeout } => {
+            Envelope::Open { id, timeout, nonce } => {
                 let timeout = self.renewed_timeout(id.name, timeout);
-                self.common.sessions.open(id, timeout, owner, now)?;
+                self.common.sessions.open(id, timeout, nonce, owner, now)?;
                 // The response to an open or close command is the command's tag byte.
                 out.put_u8(OPEN_SESSION);
             }

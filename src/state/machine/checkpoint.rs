@@ -23,11 +23,12 @@ use super::fields::read_bounded_u8;
 /// - Level 9 adds roles that permit monitoring and backups.
 /// - Level 10 adds restored clusters that continue at a later index than their backup.
 /// - Level 11 adds the dates of entries.
-pub const FEATURE_LEVEL: u32 = 11;
+/// - Level 12 adds the nonce with which a client opens a session for itself alone.
+pub const FEATURE_LEVEL: u32 = 12;
 
 /// The first version of this program that supports [`FEATURE_LEVEL`]. A node that doesn't support the
 /// level names this version when it stops.
-pub const FEATURE_LEVEL_SINCE: &str = "0.10.0";
+pub const FEATURE_LEVEL_SINCE: &str = "0.12.0";
 
 /// Returns the first version that supports `level`, which must be from 1 to [`FEATURE_LEVEL`].
 pub const fn min_version_for_level(level: u32) -> &'static str {
@@ -42,6 +43,7 @@ pub const fn min_version_for_level(level: u32) -> &'static str {
         "0.7.0",
         "0.8.0",
         "0.9.0",
+        "0.10.0",
         FEATURE_LEVEL_SINCE,
     ];
     VERSION_BY_LEVEL[level as usize - 1]

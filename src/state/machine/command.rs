@@ -5,6 +5,7 @@
 //! command  tag  [state machine name]  NO_FLAGS  ...
 //!          tag  [state machine name]  IN_SESSION  session  seq  lowest_seq  ...
 //! open     OPEN_SESSION   NO_FLAGS  session  timeout
+//!          OPEN_SESSION   WITH_NONCE  session  timeout  nonce
 //! close    CLOSE_SESSION  NO_FLAGS  session
 //! ```
 //!
@@ -17,12 +18,13 @@ use raft_model::{ByteReader, DecodeError, LogTime, PutBytes};
 
 use super::custom::CUSTOM_TAG;
 use super::fields::{put_timeout, read_bounded_timeout, read_seq, read_session_name};
-use super::sessions::{feature_level_for_timeout, max_session_timeout};
+use super::sessions::{NONCE_FEATURE_LEVEL, feature_level_for_timeout, max_session_timeout};
 use super::users::read_name;
 
-/// The two values of the flags byte, which follows a command's tag.
+/// The values of the flags byte, which follows a command's tag.
 pub(crate) const NO_FLAGS: u8 = 0;
 const IN_SESSION: u8 = 1;
+const WITH_NONCE: u8 = 2;
 
 /// The tags of the session commands, and of their success responses.
 pub(crate) const OPEN_SESSION: u8 = 16;
@@ -33,9 +35,10 @@ pub(crate) const CLOSE_SESSION: u8 = 17;
 pub enum Envelope<'a> {
     /// A command for the state machine, with or without a session. The command's body follows.
     Command(Option<SessionHeader<'a>>),
-    /// Opens a session, or keeps it alive.
+    /// Opens a session, or keeps it alive. Two clients may choose the same `id`, so a random
+    /// `nonce` tells a retry from another client's command.
     #[allow(missing_docs)]
-    Open { id: SessionId<'a>, timeout: Option<Duration> },
+    Open { id: SessionId<'a>, timeout: Option<Duration>, nonce: Option<u64> },
     /// Closes a session.
     Close(SessionId<'a>),
 }
@@ -136,14 +139,17 @@ impl<'a> Envelope<'a> {
         if !Envelope::is_session_command(command) {
             return SessionHeader::decode(&mut reader).map(Envelope::Command);
         }
-        let id = match reader.u8("flags")? {
-            NO_FLAGS => SessionId::decode(&mut reader)?,
+        let has_nonce = match reader.u8("flags")? {
+            NO_FLAGS => false,
+            WITH_NONCE if tag == OPEN_SESSION => true,
             flags => return Err(reader.invalid("flags", 1, u64::from(flags))),
         };
+        let id = SessionId::decode(&mut reader)?;
         let envelope = match tag {
             OPEN_SESSION => Envelope::Open {
                 id,
                 timeout: read_bounded_timeout(max_session_timeout(id.name), &mut reader)?,
+                nonce: has_nonce.then(|| reader.u64("nonce")).transpose()?,
             },
             _ => Envelope::Close(id),
         };
@@ -154,6 +160,7 @@ impl<'a> Envelope<'a> {
     /// The feature level required for all nodes to decode this envelope.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Envelope::Open { nonce: Some(_), .. } => NONCE_FEATURE_LEVEL,
             Envelope::Open { timeout, .. } => feature_level_for_timeout(*timeout),
             Envelope::Command(_) | Envelope::Close(_) => 0,
         }
@@ -170,10 +177,19 @@ impl<'a> Envelope<'a> {
 
 impl<'a> SessionId<'a> {
     /// Appends the command that opens this session.
-    pub(crate) fn encode_open(&self, timeout: Option<Duration>, out: &mut impl PutBytes) {
-        out.put_slice(&[OPEN_SESSION, NO_FLAGS]);
+    #[doc(hidden)]
+    pub fn encode_open(
+        &self,
+        timeout: Option<Duration>,
+        nonce: Option<u64>,
+        out: &mut impl PutBytes,
+    ) {
+        out.put_slice(&[OPEN_SESSION, if nonce.is_some() { WITH_NONCE } else { NO_FLAGS }]);
         self.encode(out);
         put_timeout(timeout, out);
+        if let Some(nonce) = nonce {
+            out.put_u64_le(nonce);
+        }
     }
 
     /// Appends the command that closes this session.

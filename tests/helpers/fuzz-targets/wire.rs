@@ -10,6 +10,7 @@ use raft_state::kv::{
     Command, Event, InspectedPage, Inspection, KeyRange, KeyState, Lookup, Query, Response,
     check_command,
 };
+use raft_state::machine::command::Envelope;
 use raft_wire::{
     CaptureReader, ConnectionKind, DecodedFrame, FRAME_HEADER_BYTES, FillStopReason, Frame,
     FrameKind, FrameReader, Hello, HelloReply, ReplyBody, RequestBody, SummaryValue, TrafficKind,
@@ -351,7 +352,13 @@ fn check_payload(frame: &DecodedFrame) {
                     "request validation and the state machine disagree"
                 );
                 if let Ok(decoded) = decoded {
-                    decoded.encode(&mut reencoded);
+                    match Envelope::decode(command) {
+                        // A `Command` has no nonce.
+                        Ok(Envelope::Open { id, timeout, nonce: nonce @ Some(_) }) => {
+                            id.encode_open(timeout, nonce, &mut reencoded)
+                        }
+                        _ => decoded.encode(&mut reencoded),
+                    }
                     assert_eq!(reencoded, command[..]);
                 }
             }

@@ -6,8 +6,8 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -283,6 +283,33 @@ fn increments_apply_exactly_once_when_responses_are_lost() {
         .answer
         .value;
     assert_eq!(sum, CLIENT_COUNT * INCREMENTS_PER_CLIENT);
+}
+
+#[test]
+fn clients_that_open_one_session_name_at_once_lose_no_write() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
+    let mut clients = [(); 4].map(|()| cluster.retrying_client());
+    let barrier = Barrier::new(clients.len());
+    for round in 0..40 {
+        let race = |client: &mut Client, key: String| {
+            barrier.wait();
+            client.open_session(b"web-1").expect("failed to open the session");
+            let result = client.put(key.as_bytes(), b"");
+            assert!(result.as_ref().err().is_none_or(|error| error.is_session_ended()));
+            result.is_ok().then_some(key)
+        };
+        let acked_keys: Vec<String> = thread::scope(|scope| {
+            let threads: Vec<_> = (clients.iter_mut().enumerate())
+                .map(|(id, client)| scope.spawn(move || race(client, format!("{round}/{id}"))))
+                .collect();
+            threads.into_iter().filter_map(|thread| thread.join().expect("it panicked")).collect()
+        });
+        assert!(!acked_keys.is_empty(), "the last open must win");
+        for key in acked_keys {
+            let value = clients[0].get_one(key.as_bytes()).expect("the read failed").answer;
+            assert!(value.is_some(), "the acknowledged key {key} is lost");
+        }
+    }
 }
 
 #[test]

@@ -12,14 +12,19 @@ use crate::machine::snapshot::{ResponseRecord, SessionRecord};
 const SESSION_HASH_TAG: u8 = 2;
 const RESPONSE_HASH_TAG: u8 = 3;
 const OWNED_SESSION_HASH_TAG: u8 = 11;
+const NONCE_HASH_TAG: u8 = 13;
 
 /// Hashes a session, excluding its cached responses.
 pub(crate) fn session_hash(session: &SessionRecord<'_>) -> u128 {
+    let element = |tag| match session.nonce {
+        None => Hash128::element(tag),
+        Some(nonce) => Hash128::element(NONCE_HASH_TAG).u64(nonce).bytes(&[tag]),
+    };
     let hasher = match session.owner {
-        None => Hash128::element(SESSION_HASH_TAG),
-        Some(owner) => Hash128::element(OWNED_SESSION_HASH_TAG)
-            .bytes(&[owner.len() as u8])
-            .bytes(owner.as_bytes()),
+        None => element(SESSION_HASH_TAG),
+        Some(owner) => {
+            element(OWNED_SESSION_HASH_TAG).bytes(&[owner.len() as u8]).bytes(owner.as_bytes())
+        }
     };
     let timeout_nanos = session.timeout.map_or(0, |timeout| timeout.as_nanos() as u64);
     hasher

@@ -108,7 +108,11 @@ impl CommonState {
     pub fn lease_renewal_command(&self, name: &[u8]) -> Option<BytesMut> {
         let lease = self.session(name).filter(|session| is_lease(name, session.lowest))?;
         let mut command = BytesMut::new();
-        SessionId { name, opened_at: lease.opened_at }.encode_open(lease.timeout, &mut command);
+        SessionId { name, opened_at: lease.opened_at }.encode_open(
+            lease.timeout,
+            None,
+            &mut command,
+        );
         Some(command)
     }
 

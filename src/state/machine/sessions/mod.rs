@@ -21,6 +21,9 @@ pub(crate) use table::{Admission, CLOSED_SEQ, EntryStamp, SessionChange, Session
 /// response the client still awaits.
 pub const SESSION_WINDOW: u64 = 1024;
 
+/// From this feature level on, the command that opens a session may carry a nonce.
+pub(crate) const NONCE_FEATURE_LEVEL: u32 = 12;
+
 /// The name prefix of the sessions in which `raft-gate` performs writes for etcd clients.
 pub const GATE_SESSION_PREFIX: &str = "gate-etcd-";
 

@@ -51,10 +51,11 @@ pub enum CommandRejection {
         lowest: u64,
     },
     /// A session with this name and an earlier open time is still open. Only an explicit open
-    /// replaces it.
+    /// replaces it. Also returned for an open with a nonce, if another client has created a session
+    /// with the same name and open time.
     #[error(
-        "the session's name is in use by a session with another opening time; nothing was \
-         changed: close that session, or open this one explicitly to replace it"
+        "the session's name is in use by another session; nothing was changed: close that \
+         session, or replace it by opening one with a later opening time"
     )]
     SessionInUse {
         /// When that session was opened.

@@ -76,6 +76,8 @@ struct Session {
     timeout: Option<Duration>,
     /// The user who opened the session. Cleared when it is closed.
     owner: Option<Arc<str>>,
+    /// The nonce of the command that created the session, if it had one.
+    nonce: Option<u64>,
     /// Whether any keys are attached to the session.
     has_keys: bool,
     /// The cached responses, by sequence number.
@@ -135,22 +137,28 @@ pub(crate) enum SessionLookup {
 }
 
 impl SessionTable {
-    /// Opens a session explicitly, or keeps it alive if it is open already.
+    /// Opens a session explicitly, or keeps it alive if it is open already. A command with a
+    /// `nonce` never joins a session that another command created, since both clients would then
+    /// use the same sequence numbers.
     pub(crate) fn open(
         &mut self,
         id: SessionId<'_>,
         timeout: Option<Duration>,
+        nonce: Option<u64>,
         owner: Option<&str>,
         now: EntryStamp,
     ) -> Result<(), CommandRejection> {
         match self.look_up(id, OpenMode::Replace, now)? {
             // Sequence numbers start at 1.
-            SessionLookup::New => self.create(id, 1, timeout, owner, now),
+            SessionLookup::New => self.create(id, 1, timeout, nonce, owner, now),
             SessionLookup::Existing => {
-                let lowest_seq =
-                    self.by_name.get(id.name).expect("the session was just looked up").lowest_seq;
+                let session = self.by_name.get(id.name).expect("the session was just looked up");
+                let lowest_seq = session.lowest_seq;
                 if lowest_seq == CLOSED_SEQ {
                     return Err(CommandRejection::SessionForgotten);
+                }
+                if nonce.is_some() && nonce != session.nonce {
+                    return Err(CommandRejection::SessionInUse { opened_at: id.opened_at });
                 }
                 // The order matters, because `touch` indexes the session by its timeout.
                 self.set_timeout(id.name, timeout);
@@ -170,7 +178,7 @@ impl SessionTable {
         now: EntryStamp,
     ) -> Result<(), CommandRejection> {
         match self.look_up(id, OpenMode::IfFree, now) {
-            Ok(SessionLookup::New) => self.create(id, CLOSED_SEQ, None, None, now),
+            Ok(SessionLookup::New) => self.create(id, CLOSED_SEQ, None, None, None, now),
             Ok(SessionLookup::Existing) => {
                 // A client retries the close after a lost response, but the session must end only
                 // once.
@@ -367,6 +375,7 @@ impl SessionTable {
             active_at: record.active_at,
             timeout: record.timeout,
             owner: record.owner.map(Arc::from),
+            nonce: record.nonce,
             has_keys: false,
             responses: Tree::default(),
         };
@@ -427,6 +436,7 @@ impl SessionTable {
         id: SessionId<'_>,
         lowest_seq: u64,
         timeout: Option<Duration>,
+        nonce: Option<u64>,
         owner: Option<&str>,
         now: EntryStamp,
     ) {
@@ -440,6 +450,7 @@ impl SessionTable {
             timeout,
             name,
             owner,
+            nonce,
         });
     }
 
@@ -537,6 +548,7 @@ impl Session {
             timeout: self.timeout,
             name,
             owner: self.owner.as_deref(),
+            nonce: self.nonce,
         }
     }
 

@@ -19,7 +19,8 @@ use super::part::{ImageHeader, ImageTrailer, LAYOUT, ResponseRecord, SessionReco
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::custom::{describe_machine, split_machine_name};
 use crate::machine::sessions::{
-    CLOSED_SEQ, SESSION_WINDOW, SessionTable, feature_level_for_timeout, max_session_timeout,
+    CLOSED_SEQ, NONCE_FEATURE_LEVEL, SESSION_WINDOW, SessionTable, feature_level_for_timeout,
+    max_session_timeout,
 };
 use crate::machine::settings::Settings;
 use crate::machine::state::{CommonState, ReplicatedState};
@@ -284,6 +285,9 @@ impl<M: RawMachine> ImageLoader<M> {
             "feature level",
             level.into(),
         )?;
+        if session.nonce.is_some() {
+            ensure_field(level >= NONCE_FEATURE_LEVEL, "feature level", level.into())?;
+        }
         if session.owner.is_some() {
             ensure_field(level >= SESSION_OWNERS_FEATURE_LEVEL, "feature level", level.into())?;
             ensure_field(session.lowest_seq != CLOSED_SEQ, "lowest number", session.lowest_seq)?;

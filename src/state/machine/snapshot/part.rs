@@ -27,9 +27,11 @@ const RESPONSE_TAG: u8 = 3;
 const TRAILER_TAG: u8 = 5;
 const PERMISSIONS_TAG: u8 = 7;
 const OWNED_SESSION_TAG: u8 = 9;
+/// Precedes the tag of a session that has a nonce.
+const NONCE_TAG: u8 = 11;
 
 /// A snapshot part, borrowed from its encoding or from the state. Fields are declared in encoding
-/// order.
+/// order, except for a session's nonce.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SnapshotPart<'a> {
     Header(ImageHeader<'a>),
@@ -69,6 +71,8 @@ pub(crate) struct SessionRecord<'a> {
     pub(crate) name: &'a [u8],
     /// The only user who may use the session, if there is one.
     pub(crate) owner: Option<&'a str>,
+    /// The nonce of the command that created the session, if it had one.
+    pub(crate) nonce: Option<u64>,
 }
 
 /// A cached response.
@@ -106,6 +110,10 @@ impl<'a> SnapshotPart<'a> {
                 out.put_long_bytes(encoded);
             }
             SnapshotPart::Session(session) => {
+                if let Some(nonce) = session.nonce {
+                    out.put_u8(NONCE_TAG);
+                    out.put_u64_le(nonce);
+                }
                 out.put_u8(if session.owner.is_some() { OWNED_SESSION_TAG } else { SESSION_TAG });
                 out.put_u64_le(session.opened_at.0);
                 out.put_u64_le(session.lowest_seq);
@@ -144,15 +152,17 @@ impl<'a> SnapshotPart<'a> {
             PERMISSIONS_TAG => SnapshotPart::Permissions(
                 reader.long_bytes("permissions", MAX_COMMAND_BYTES as u32)?,
             ),
-            tag @ (SESSION_TAG | OWNED_SESSION_TAG) => SnapshotPart::Session(SessionRecord {
-                opened_at: LogTime(reader.u64("opening time")?),
-                lowest_seq: reader.u64("lowest number")?,
-                active_index: Index(reader.u64("index of the last activity")?),
-                active_at: LogTime(reader.u64("time of the last activity")?),
-                timeout: read_bounded_timeout(MAX_LEASE_TIMEOUT, &mut reader)?,
-                name: read_session_name(&mut reader)?,
-                owner: if tag == OWNED_SESSION_TAG { Some(read_name(&mut reader)?) } else { None },
-            }),
+            tag @ (SESSION_TAG | OWNED_SESSION_TAG) => {
+                SnapshotPart::Session(SessionRecord::decode(tag, None, &mut reader)?)
+            }
+            NONCE_TAG => {
+                let nonce = Some(reader.u64("nonce")?);
+                let tag = reader.u8("part")?;
+                if !matches!(tag, SESSION_TAG | OWNED_SESSION_TAG) {
+                    return Err(reader.invalid("part", 1, u64::from(tag)));
+                }
+                SnapshotPart::Session(SessionRecord::decode(tag, nonce, &mut reader)?)
+            }
             RESPONSE_TAG => SnapshotPart::Response(ResponseRecord {
                 seq: reader.u64("number")?,
                 id: read_log_id(&mut reader)?,
@@ -167,6 +177,25 @@ impl<'a> SnapshotPart<'a> {
             _ => return Ok(None),
         };
         Ok(Some((part, reader.offset())))
+    }
+}
+
+impl<'a> SessionRecord<'a> {
+    fn decode(
+        tag: u8,
+        nonce: Option<u64>,
+        reader: &mut ByteReader<'a>,
+    ) -> Result<Self, DecodeError> {
+        Ok(SessionRecord {
+            opened_at: LogTime(reader.u64("opening time")?),
+            lowest_seq: reader.u64("lowest number")?,
+            active_index: Index(reader.u64("index of the last activity")?),
+            active_at: LogTime(reader.u64("time of the last activity")?),
+            timeout: read_bounded_timeout(MAX_LEASE_TIMEOUT, reader)?,
+            name: read_session_name(reader)?,
+            owner: if tag == OWNED_SESSION_TAG { Some(read_name(reader)?) } else { None },
+            nonce,
+        })
     }
 }
 

@@ -27,6 +27,7 @@ fn one_follower_caps_feature_level_until_its_config_is_reloaded() {
     }
     make_leader(&cluster, 1);
     assert_newer_commands_rejected(&cluster);
+    cluster.retrying_client().open_session(b"plain").expect("a session needs no feature level");
     assert_contains(&run_newer_txn(&cluster).combined(), &["MaxFeatureLevel"]);
     for command in ["status", "health"] {
         assert_contains(

@@ -59,6 +59,17 @@ impl OldClient<'_> {
         self.ctl(cluster, &["snapshot", "ls", "--json"]);
         self.ctl(cluster, &["export"]);
     }
+
+    /// Opens a session with the current library, renews it, and repeats its first write.
+    #[track_caller]
+    fn share_session_of_current_client(&self, cluster: &Cluster) {
+        let mut client = cluster.retrying_client();
+        client.open_session(b"shared").expect("failed to open the session");
+        let sum = client.increment(b"shared", 1).expect("the increment failed").answer.value;
+        self.ctl(cluster, &["session", "open", "shared"]);
+        let output = self.ctl(cluster, &["--client-id", "shared", "--seq", "1", "incr", "shared"]);
+        assert_eq!(output.trim_end(), sum.to_string());
+    }
 }
 
 /// Sends a write that needs a higher feature level than version 0.1 has. Returns the reason if it
@@ -176,6 +187,7 @@ fn check_rolling_upgrade(build: &ReleaseCheckout) {
             make_leader(&cluster, leader);
             load.wait_for_writes(30);
             old_client.run_all_commands(&cluster);
+            old_client.share_session_of_current_client(&cluster);
             assert_same_state(&cluster);
             assert_eq!(
                 cluster.wait_for_status(leader).feature_level,
@@ -195,6 +207,7 @@ fn check_rolling_upgrade(build: &ReleaseCheckout) {
     import(&cluster, LIST_RECORD).expect_code(0);
     assert_same_state(&cluster);
     old_client.run_all_commands(&cluster);
+    old_client.share_session_of_current_client(&cluster);
     load.wait_for_writes(30);
     load.stop_and_check(&cluster);
     cluster.wait_for_convergence();

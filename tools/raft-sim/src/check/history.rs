@@ -1,6 +1,6 @@
 //! Records client requests, their responses and the times of both, and runs the checks on them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft_model::{Index, LogId, LogTime};
 use raft_state::kv::{self, CommandRejection, Item, Response, Scan, SessionId};
@@ -48,6 +48,8 @@ pub struct History {
     pub payments: PaymentHistory,
     /// The history of the key with which clients elect a leader, which has its own check.
     pub leader_key: LeaderKeyHistory,
+    /// The opening times with which clients have opened the session that they compete for.
+    pub(crate) contested_sessions: BTreeSet<LogTime>,
     /// The history of Redis command batches, which has its own check.
     #[cfg(feature = "store")]
     pub(crate) redis_batches: RedisBatchHistory,

@@ -16,6 +16,7 @@ mod outcomes;
 mod payments;
 #[cfg(feature = "store")]
 mod redis;
+mod session_race;
 #[cfg(feature = "store")]
 mod worker;
 mod workload;
@@ -39,6 +40,7 @@ use self::list_wait::ListWait;
 use self::outcomes::OutcomeWorkload;
 #[cfg(feature = "store")]
 pub(super) use self::redis::record_final_state;
+use self::session_race::SessionRaceWorkload;
 #[cfg(feature = "store")]
 use self::worker::{Worker, WorkerOp};
 use super::auth_clients::client_auth;
@@ -67,6 +69,8 @@ enum CallPurpose {
     Expiry,
     /// Acquire the leader key, or read who holds it.
     Election,
+    /// Read or open the session for which clients compete.
+    SessionRace,
     /// Query the outcome of another client's request.
     QueryOutcome,
     /// A command or query for a custom state machine. `min_index` is the last entry that had been
@@ -117,6 +121,7 @@ pub(crate) struct SimClient {
     expiry: ExpiryWorkload,
     election: ElectionWorkload,
     outcomes: OutcomeWorkload,
+    session_race: SessionRaceWorkload,
     /// The share of reads that go to a random node instead of the leader, in permille.
     random_node_permille: u64,
     call: Option<(Call, CallPurpose, CallState)>,
@@ -195,6 +200,7 @@ impl SimClient {
             payment_rng,
             expiry: ExpiryWorkload::new(scenario, index),
             election: ElectionWorkload::new(scenario, index, outcomes.is_old_client),
+            session_race: SessionRaceWorkload::new(scenario, index, outcomes.is_old_client),
             call: None,
             dispatcher: dispatcher.map(|id| DispatcherHandle {
                 index: id,
@@ -490,6 +496,12 @@ impl SimClient {
             }
             (CallPurpose::Election, result) => {
                 self.handle_election_result(now, &result, &mut history.leader_key);
+            }
+            (CallPurpose::SessionRace, result) => {
+                let opened_sessions = &mut history.contested_sessions;
+                if let Some(violation) = self.session_race.handle_result(&result, opened_sessions) {
+                    self.violation = Some(violation);
+                }
             }
             (CallPurpose::QueryOutcome, result) => self.handle_outcome_result(&result),
             (CallPurpose::Membership, Ok(body)) => {

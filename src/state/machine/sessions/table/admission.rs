@@ -19,7 +19,7 @@ impl SessionTable {
         let mode = if header.number == 1 { OpenMode::IfFree } else { OpenMode::Never };
         match self.look_up(header.id, mode, now)? {
             SessionLookup::New => {
-                self.create(header.id, 1, None, owner, now);
+                self.create(header.id, 1, None, None, owner, now);
                 Ok(Admission::FirstAttempt)
             }
             SessionLookup::Existing => self.admit_existing(header, now),

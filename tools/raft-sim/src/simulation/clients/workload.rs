@@ -41,6 +41,9 @@ impl SimClient {
         if self.election.should_run() {
             return (self.election.next_request(), CallPurpose::Election);
         }
+        if self.session_race.should_run() {
+            return (self.session_race.next_request(), CallPurpose::SessionRace);
+        }
         if self.outcomes.should_run() {
             return (self.outcomes.next_request(&history.payments), CallPurpose::QueryOutcome);
         }
