@@ -9,6 +9,7 @@ mod formats;
 mod harness;
 mod inspection;
 mod lineage_file;
+mod log_copies;
 mod outlines;
 mod real_disk;
 mod recovery;

@@ -1,7 +1,6 @@
 //! Tests of whom a starting node waits for before it counts towards a quorum.
 
 use raft_test_cluster::harness::{ClusterSpec, EXPANDED_CONFIG_FILE, make_leader};
-use raft_wire::StatusRole;
 
 use super::*;
 use crate::members::{change_members, node_address, start_joining_node};
@@ -30,15 +29,15 @@ fn restore_image_of_single_node() -> Cluster {
     cluster
 }
 
-/// Starts node 1, and checks that it rejoins without having led a cluster of its own.
-fn assert_node_1_rejoins(cluster: &mut Cluster) {
+/// Starts node 1 where the other nodes can't dial it, so it learns nothing unless it asks them.
+fn start_node_1_unreachable(cluster: &mut Cluster) {
+    let listen = format!("Node.A.Listen={}:{}", cluster.address(1).0, cluster.allocate_port());
+    cluster.start_node_with(1, &["--set", &listen]);
+}
+
+fn assert_log_has_not_forked(cluster: &mut Cluster) {
+    cluster.node(1).shut_down();
     cluster.start_node(1);
-    wait_until("node 1 to rejoin", || {
-        let status = cluster.wait_for_status(1);
-        let member_count = status.configuration.members().len();
-        assert!(status.role != StatusRole::Leader || member_count == 3, "node 1 leads alone");
-        member_count == 3
-    });
     make_leader(cluster, 1);
     assert_eq!(count_keys(cluster, "late"), KEY_COUNT);
     assert!(!cluster.data_directory(1).join("set-aside").exists());
@@ -46,26 +45,26 @@ fn assert_node_1_rejoins(cluster: &mut Cluster) {
 
 #[test]
 fn image_of_a_single_node_asks_the_nodes_in_raft_ini() {
-    assert_node_1_rejoins(&mut restore_image_of_single_node());
+    let mut cluster = restore_image_of_single_node();
+    start_node_1_unreachable(&mut cluster);
+    cluster.node(1).wait_for_outputs(&["regressed", "vote_restored"]);
+    assert_log_has_not_forked(&mut cluster);
 }
 
 #[test]
-fn image_of_a_single_node_learns_the_commit_index_from_restarted_nodes() {
+fn image_of_a_single_node_learns_the_commit_index_from_a_restarted_node() {
     let mut cluster = restore_image_of_single_node();
     [2, 3].into_iter().for_each(|id| cluster.node(id).shut_down());
     cluster.start_node(2);
     cluster.wait_for_status(2);
-    cluster.start_node(1);
+    start_node_1_unreachable(&mut cluster);
+    cluster.client_for([2]).put_until_acked("other", "value");
     cluster.start_node(3);
-    wait_until("node 1 to rejoin", || {
-        cluster.wait_for_status(1).configuration.members().len() == 3
-    });
-    assert_eq!(count_keys(&cluster, "late"), KEY_COUNT);
-    assert!(!cluster.data_directory(1).join("set-aside").exists());
+    assert_log_has_not_forked(&mut cluster);
 }
 
 #[test]
-fn image_of_a_single_node_exits_if_the_nodes_in_raft_ini_are_in_a_later_epoch() {
+fn image_of_a_single_node_exits_if_a_node_in_raft_ini_is_in_a_later_epoch() {
     let mut cluster = restore_image_of_single_node();
     recover_from(&mut cluster, &[2]);
     cluster.client_for([2]).put_until_acked("other", "value");
