@@ -25,3 +25,5 @@ include!("../../data/versions/0.8-released/library.txt");
 include!("../../data/versions/0.9-released/library.txt");
 #[cfg(feature = "all")]
 include!("../../data/versions/0.10-released/library.txt");
+#[cfg(feature = "all")]
+include!("../../data/versions/0.11-released/library.txt");

@@ -24,11 +24,19 @@ pub enum Release {
     /// The first release with the Sentinel port, merged archive files and detection of copied data
     /// directories.
     V0_10,
+    /// The first release with several crates, and whose nodes recover from an old disk image.
+    V0_11,
 }
 
 impl Release {
-    const ALL: [Release; 5] =
-        [Release::V0_1, Release::V0_4, Release::V0_8, Release::V0_9, Release::V0_10];
+    const ALL: [Release; 6] = [
+        Release::V0_1,
+        Release::V0_4,
+        Release::V0_8,
+        Release::V0_9,
+        Release::V0_10,
+        Release::V0_11,
+    ];
     const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
 
     const fn commit(self) -> &'static str {
@@ -38,6 +46,7 @@ impl Release {
             Release::V0_8 => "0e3cd9fd72015823e36284ca184ecfa7352c01dc",
             Release::V0_9 => "f7ab92365d1b7bc1246c5a8759dd253ef32c925d",
             Release::V0_10 => "e344826c3317dafdaf6a0ab1764988c2c1821f8b",
+            Release::V0_11 => "eeab532506993e5fb9505e2c16edc0fc377ad022",
         }
     }
 
@@ -48,7 +57,7 @@ impl Release {
             Release::V0_4 => 5,
             Release::V0_8 => 9,
             Release::V0_9 => 10,
-            Release::V0_10 => 11,
+            Release::V0_10 | Release::V0_11 => 11,
         }
     }
 }

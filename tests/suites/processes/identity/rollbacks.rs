@@ -160,12 +160,9 @@ fn recover_works_when_the_surviving_majority_lacks_a_reported_commit() {
 }
 
 #[test]
-#[ignore = "needs the git history"]
+#[ignore = "needs the git history and --full"]
 fn node_marked_regressed_by_0_10_recovers_in_rolling_upgrade() {
-    let old_build =
-        ReleaseCheckout::built_since(Release::V0_10).find(|build| build.release == Release::V0_10);
-    let old_binary =
-        old_build.expect("after a newer release, this test needs --full").raft_binary();
+    let old_binary = ReleaseCheckout::built(Release::V0_10).raft_binary();
     for upgrade_order in [[3, 1, 2], [1, 2, 3]] {
         let mut cluster = Cluster::new(&ClusterSpec::DEFAULT);
         let current_binary = std::mem::replace(&mut cluster.node_binary, old_binary.clone());

@@ -6,7 +6,8 @@ use std::fs;
 use std::path::Path;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, Release, ReleaseCheckout, binary_path, isolated_command, run, wait_until,
+    Cluster, ClusterSpec, ProcessOutput, Release, ReleaseCheckout, binary_path, isolated_command,
+    run, wait_until,
 };
 
 use crate::archive::corruption::unpack_fixture_archive;
@@ -51,10 +52,14 @@ fn parse_wire_vectors(markdown: &str) -> BTreeMap<&str, Vec<&str>> {
 fn wire_vectors_match_past_releases() {
     let current = parse_wire_vectors(include_str!("../../../data/wire-vectors.md"));
     for old_build in ReleaseCheckout::unpacked_since(Release::V0_1) {
-        let mut released = old_build.read_source("docs/wire-protocol.md");
-        if old_build.release > Release::V0_1 {
-            released += &old_build.read_source("tests/wire-vectors.md");
-        }
+        let paths: &[&str] = if old_build.release >= Release::V0_11 {
+            &["tests/data/wire-vectors.md"]
+        } else if old_build.release > Release::V0_1 {
+            &["docs/wire-protocol.md", "tests/wire-vectors.md"]
+        } else {
+            &["docs/wire-protocol.md"]
+        };
+        let released: String = paths.iter().map(|path| old_build.read_source(path)).collect();
         let released = parse_wire_vectors(&released);
         assert!(released.len() > 50, "{:?}", released.keys());
         for (name, bytes) in released {
@@ -80,6 +85,15 @@ fn documented_names<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
 fn node_and_gate_events_keep_their_names() {
     let current = include_str!("../../../../docs/guide/reference/events.md");
     for old_build in ReleaseCheckout::unpacked_since(Release::V0_4) {
+        if old_build.release >= Release::V0_11 {
+            let released = old_build.read_source("docs/guide/reference/events.md");
+            for program in ["Node", "Audit", "Trace", "Supervisor", "Gate"] {
+                let heading = format!("{program} events");
+                let [old, new] = [&*released, current].map(|page| documented_names(page, &heading));
+                assert_none_removed(&heading, &old, &new);
+            }
+            continue;
+        }
         let released = old_build.read_source("docs/monitoring.md");
         for (old_heading, headings) in [
             ("Events", &["Node events", "Audit events", "Trace events"][..]),
@@ -209,13 +223,22 @@ const QUERIES_SINCE_0_10: &[&str] = &[
     "backup export archive --timeline 1 --all-databases --expired ever",
     "backup verify archive --since @0",
     "bench clean",
-    "log dump data/1 --replay",
     "log dump data/1 --key greeting --type put",
     "log stat data/1 --prefix greet",
     "log wire sent",
     "log wire received",
     "snapshot show restored.snap --keys",
     "snapshot show restored.snap --values",
+];
+
+/// Queries and spellings added in version 0.11.
+const QUERIES_SINCE_0_11: &[&str] = &[
+    "GET greeting",
+    "get --prefix greet",
+    "del --prefix greet --dry-run",
+    "member list",
+    "log dump data/1 --offsets",
+    "log tail data/1 --offsets",
 ];
 
 /// Writes both directions of a recorded connection to the files `sent` and `received`, for `log wire`.
@@ -282,29 +305,55 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
             write_captures(&cluster);
             queries.extend(QUERIES_SINCE_0_10);
         }
-        let run_old_ctl = |line: &str| {
-            let timeout = if line.starts_with(QUERY_RETRIED_UNTIL_TIMEOUT) {
-                ["--timeout", "1s"]
-            } else {
-                LONG_TIMEOUT_ARGS
-            };
-            run(old_build.raft_ctl(&cluster).args(line.split(' ')).args(timeout))
-        };
+        if old_build.release >= Release::V0_11 {
+            queries.extend(QUERIES_SINCE_0_11);
+        }
         for command in setup_commands {
-            run_old_ctl(command).expect_code(0);
+            run_old_ctl(old_build, &cluster, command).expect_code(0);
         }
         for query in queries {
-            let line = format!("{query} --json");
-            wait_until(&format!("the same code and keys for {query}"), || {
-                let (released, current) = (run_old_ctl(&line), cluster.try_ctl(&line));
-                println!("{released:?}\n{current:?}");
-                let is_compatible = released.code == current.code
-                    && known_json_keys(&released.stdout).is_subset(&json_keys(&current.stdout));
-                let may_vary =
-                    SLOW_SYNC_SENSITIVE_QUERIES.iter().any(|name| query.starts_with(name));
-                assert!(is_compatible || may_vary || query == QUERY_RETRIED_UNTIL_TIMEOUT);
-                is_compatible
-            });
+            assert_same_code_and_keys(old_build, &cluster, query);
         }
     }
+}
+
+/// A release can only replay a log whose feature level it supports.
+#[test]
+#[ignore = "needs the git history"]
+fn log_replay_keeps_its_json_keys() {
+    for old_build in ReleaseCheckout::built_since(Release::V0_10) {
+        let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
+        let setting = format!("Cluster.MaxFeatureLevel={}", old_build.release.feature_level());
+        cluster.start_node_with(1, &["--set", &setting]);
+        cluster.client().put_until_acked("greeting", "hello");
+        for command in [
+            "--client-id job --seq 1 incr counted",
+            "role set all --admin",
+            "user add ann --role all",
+            "log dump data/1 --replay",
+        ] {
+            run_old_ctl(old_build, &cluster, command).expect_code(0);
+        }
+        assert_same_code_and_keys(old_build, &cluster, "log dump data/1 --replay");
+    }
+}
+
+fn run_old_ctl(old_build: &ReleaseCheckout, cluster: &Cluster, line: &str) -> ProcessOutput {
+    let is_retried = line.starts_with(QUERY_RETRIED_UNTIL_TIMEOUT);
+    let timeout = if is_retried { ["--timeout", "1s"] } else { LONG_TIMEOUT_ARGS };
+    run(old_build.raft_ctl(cluster).args(line.split(' ')).args(timeout))
+}
+
+#[track_caller]
+fn assert_same_code_and_keys(old_build: &ReleaseCheckout, cluster: &Cluster, query: &str) {
+    let line = format!("{query} --json");
+    wait_until(&format!("the same code and keys for {query}"), || {
+        let (released, current) = (run_old_ctl(old_build, cluster, &line), cluster.try_ctl(&line));
+        println!("{released:?}\n{current:?}");
+        let is_compatible = released.code == current.code
+            && known_json_keys(&released.stdout).is_subset(&json_keys(&current.stdout));
+        let may_vary = SLOW_SYNC_SENSITIVE_QUERIES.iter().any(|name| query.starts_with(name));
+        assert!(is_compatible || may_vary || query == QUERY_RETRIED_UNTIL_TIMEOUT);
+        is_compatible
+    });
 }
