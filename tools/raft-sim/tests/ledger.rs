@@ -103,7 +103,9 @@ fn violation_message<const BUG: u8>() -> String {
         ledger.accounts.values_mut().take(1).for_each(|balance| *balance += machine.fees);
         check_total_balance(&ledger)
     };
-    simulate(1, random_request, invariant).expect_err("the bug is found").to_string()
+    // Some bugs show only if a node leads after it has loaded a snapshot, which not every run has.
+    let error = (1..=4).find_map(|seed| simulate(seed, random_request, invariant).err());
+    error.expect("the bug is found").to_string()
 }
 
 #[test]
