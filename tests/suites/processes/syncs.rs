@@ -57,7 +57,7 @@ fn successful_sync_on_shut_down_file_system_acknowledges_nothing() {
     assert_eq!(cluster.node(1).wait(), 74);
 }
 
-/// Nothing is injected here: ext4 itself reports success for each of these syncs.
+/// Nothing is injected here: ext4 itself reports success for the syncs of the file.
 #[test]
 #[ignore = "needs root"]
 fn every_kind_of_sync_fails_after_journal_abort() {
