@@ -88,13 +88,8 @@ impl Lineage {
         self.find_span(term).is_some_and(|span| span.leader == Some(leader))
     }
 
-    /// Returns the index at which this log forked from a current leader's log, if the leader's
-    /// entry `id` contradicts a committed entry. `leader_commit` is the leader's commit index.
-    pub fn find_fork_by_entry(&self, id: LogId, leader_commit: Index) -> Option<Index> {
-        // If the commit term is unknown, the leader may simply have been deposed before the commit.
-        if self.commit_term.is_none() && id.index > leader_commit {
-            return None;
-        }
+    /// Returns an index at which a log with the entry `id` contradicts a committed entry.
+    pub fn find_commit_conflict(&self, id: LogId) -> Option<Index> {
         // The spans may all be later than the last committed entry.
         let mut committed = self.committed_spans().chain([TermSpan::from_log_id(self.committed)]);
         committed.find_map(|local| local.find_conflict(TermSpan::from_log_id(id)))

@@ -13,7 +13,8 @@ use super::layout::{DirectoryLayout, SNAPSHOT_SUFFIX, parse_segment_name};
 use super::quarantine::{
     UNVERIFIED_PREFIX, check_limit, copy_file, is_complete, list_if_exists, sync_if_exists,
 };
-use super::{Disk, StorageError, empty_hash};
+use super::startup::remove_temp_files_in;
+use super::{Disk, StorageError, empty_hash, lineage};
 
 /// Durably copies the data directory, whose last committed entry is `committed`. Continues an
 /// interrupted copy. The log must not be written meanwhile, but it may be compacted.
@@ -36,6 +37,7 @@ pub(super) fn copy_log<D: Disk>(
         layout.root.join(name) == layout.identity || name == empty_hash::FILE_NAME
     })?;
     let mut record = record.clone();
+    record.provenance = lineage::load_provenance(disk, layout, &record);
     // The copy will be stale, so a node that is started on it must be in doubt.
     record.provenance.doubt = Some(DoubtReason::Regressed);
     hard_state::create(disk, &target, &record)
@@ -59,7 +61,12 @@ fn mirror<D: Disk>(
         let names = list(from)?;
         match mirror_files(disk, (from, &names), (to, &list(to)?)) {
             Err(_) if list(from)? != names => {}
-            result => return result.and_then(|()| sync_if_exists(disk, to)),
+            Err(error) => {
+                // A partial copy would take the last free space.
+                let _ = remove_temp_files_in(disk, to);
+                return Err(error);
+            }
+            Ok(()) => return sync_if_exists(disk, to),
         }
     }
 }

@@ -68,7 +68,9 @@ impl Quarantine {
             }
             _ if name.starts_with(FORKED_PREFIX) => Some(Quarantine::Entries(parent.join(name))),
             _ if name.starts_with(UNVERIFIED_PREFIX) => {
-                Some(Quarantine::Unverified(parent.join(name)))
+                // A running node may still be making the copy.
+                let copy = DirectoryLayout::new(&parent.join(name));
+                is_complete(disk, &copy).ok()?.then_some(Quarantine::Unverified(copy.root))
             }
             _ => None,
         };
@@ -281,7 +283,12 @@ pub(super) fn check_limit<D: Disk>(
 ) -> Result<(), StorageError> {
     let parent = &layout.quarantine;
     let names = list_if_exists(disk, parent)?;
-    let directories = names.iter().filter(|name| parent.join(name) != target.root).count();
+    // Precautionary copies have their own limit, so that they never block a quarantine.
+    let is_copy = |path: &Path| {
+        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(UNVERIFIED_PREFIX))
+    };
+    let others = names.iter().map(|name| parent.join(name)).filter(|path| *path != target.root);
+    let directories = others.filter(|path| is_copy(path) == is_copy(&target.root)).count();
     if directories >= MAX_QUARANTINES {
         return Err(StorageError::QuarantineFull { path: parent.clone(), directories });
     }

@@ -61,7 +61,7 @@ pub enum MetadataUpdate {
     Provenance(Provenance),
     /// The next startup must quarantine data.
     Quarantine(QuarantineReason),
-    /// A snapshot is about to replace the log, and may lack this committed entry. The log is copied
+    /// A leader that may lack this committed entry is about to replace the log, so the log is copied
     /// to `set-aside/`.
     CopyLog(LogId),
     /// The node has raised its boot count above that of another copy of its directory.

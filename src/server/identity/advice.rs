@@ -4,7 +4,7 @@ use raft_model::{Configuration, MemberInfo, NodeId};
 use raft_storage::Quarantine;
 
 pub(crate) const UNVERIFIED_LOG: &str =
-    "this node has missed too many terms to check that the cluster has all writes in its old log";
+    "this node was too far behind to check that the cluster has all writes in its old log";
 
 const UNVERIFIED_LOG_ADVICE: &str = "Writes can be missing only if a node has run on an older copy \
     of its directory meanwhile. In that case, read them with `raft-ctl log dump`. Then move or \

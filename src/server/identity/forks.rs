@@ -78,14 +78,10 @@ impl RollbackProtection {
             self.needs_persist |= self.provenance.record_terms(&state.lineage);
             (self.leader, self.is_leader_checked) = (sender, true);
         }
-        match &message.body {
-            MessageBody::Piece(chunk)
-                if would_follow && self.needs_log_copy(raft, chunk.snapshot.last, state) =>
-            {
-                PeerVerdict::CopyLog(self.provenance.committed)
-            }
-            _ => PeerVerdict::Accept,
+        if may_replace_commit && self.needs_log_copy(raft, message, state) {
+            return PeerVerdict::CopyLog(self.provenance.committed);
         }
+        PeerVerdict::Accept
     }
 
     /// Records that the log up to `committed` has a durable copy.
@@ -93,16 +89,22 @@ impl RollbackProtection {
         self.copied_commit = committed;
     }
 
-    /// Returns whether a leader's snapshot that ends with `last` would replace committed entries
-    /// that the leader may lack.
-    fn needs_log_copy(&self, raft: &Raft, last: LogId, leader: &PeerState) -> bool {
+    /// Returns whether a leader's message, which proves no fork, may still replace a committed
+    /// entry that the leader lacks.
+    fn needs_log_copy(&mut self, raft: &Raft, message: &Message, leader: &PeerState) -> bool {
         let committed = self.provenance.committed;
-        let replaces_log =
-            last.index > raft.commit_index() && raft.log_id_at(last.index) != Some(last);
-        replaces_log
-            && last.term > committed.term
-            && leader.lineage.begins_after(committed)
-            && self.copied_commit != committed
+        if self.copied_commit == committed {
+            return false;
+        }
+        if let MessageBody::Piece(chunk) = &message.body {
+            let last = chunk.snapshot.last;
+            return last.index > raft.commit_index()
+                && raft.log_id_at(last.index) != Some(last)
+                && last.term > committed.term
+                && leader.lineage.begins_after(committed);
+        }
+        self.provenance.commit_term.is_none()
+            && find_commit_conflict(raft, &self.lineage(raft), message, Index(u64::MAX)).is_some()
     }
 
     /// Returns the index at which the log of a peer has forked from the local log, if it has.
@@ -119,7 +121,16 @@ impl RollbackProtection {
         message: &Message,
         leader: StartNumber,
     ) -> Option<Index> {
-        let index = find_fork_in_message(&self.lineage(raft), message, leader)?;
+        let local = self.lineage(raft);
+        // If the commit term is unknown, the leader may simply have been deposed before the commit.
+        // Then only its own committed entries prove a fork.
+        let last_checked = match &message.body {
+            MessageBody::Append(append) if local.commit_term.is_none() => append.commit,
+            _ => Index(u64::MAX),
+        };
+        let index = local
+            .find_fork_by_leader(message.term, leader)
+            .or_else(|| find_commit_conflict(raft, &local, message, last_checked))?;
         let fork = OldFork { index, term: message.term, leader };
         self.peers.retain(|_, peer| !fork.includes(peer));
         self.old_fork = Some(fork);
@@ -190,23 +201,29 @@ impl RollbackProtection {
     }
 }
 
-/// Returns the index at which a leader's message contradicts the local lineage, if it does.
-/// `start_number` identifies the leader's process.
-fn find_fork_in_message(
+/// Returns an index at which a leader's message contradicts a committed entry of the local log.
+/// Only the message's entries up to `last_checked` count.
+fn find_commit_conflict(
+    raft: &Raft,
     local_lineage: &Lineage,
     message: &Message,
-    start_number: StartNumber,
+    last_checked: Index,
 ) -> Option<Index> {
-    local_lineage.find_fork_by_leader(message.term, start_number).or_else(|| match &message.body {
+    let commit = local_lineage.committed().index;
+    let find_conflict = |id: LogId| {
+        // The log may have more terms than its lineage.
+        let is_replaced =
+            id.index <= commit && raft.log_id_at(id.index).is_some_and(|local| local != id);
+        let conflict = local_lineage.find_commit_conflict(id).or(is_replaced.then_some(id.index));
+        conflict.filter(|_| id.index <= last_checked)
+    };
+    match &message.body {
         MessageBody::Append(append) => {
             let ids = append.batch.iter().flat_map(|batch| batch.metadata()).map(|meta| meta.id);
-            let ids = ids.take_while(|id| id.index <= local_lineage.committed().index);
-            let mut ids = [append.prev].into_iter().chain(ids);
-            ids.find_map(|id| local_lineage.find_fork_by_entry(id, append.commit))
+            let ids = ids.take_while(|id| id.index <= commit);
+            [append.prev].into_iter().chain(ids).find_map(find_conflict)
         }
-        MessageBody::Piece(chunk) => {
-            local_lineage.find_fork_by_entry(chunk.snapshot.last, chunk.snapshot.last.index)
-        }
+        MessageBody::Piece(chunk) => find_conflict(chunk.snapshot.last),
         _ => None,
-    })
+    }
 }

@@ -118,8 +118,7 @@ pub enum PeerVerdict {
     Yield(Index),
     /// Restart, to discard what is still in flight from another leader of the same term.
     Restart,
-    /// Drop the message, whose snapshot may lack this committed entry. Copy the log, and then call
-    /// [`RollbackProtection::on_log_copied`].
+    /// Drop the message, whose sender may lack this committed entry, until the log has been copied.
     CopyLog(LogId),
 }
 
@@ -204,7 +203,10 @@ impl RollbackProtection {
             let is_outvoted = self.awaited_members.is_empty()
                 && !self.is_serving(raft)
                 && !self.can_reach_quorum(raft);
-            if is_outvoted && evidence.has_quorum_without_local {
+            // A sole voter always has a quorum, so it can only yield before it starts to serve.
+            let is_starting_alone = raft.is_abstaining()
+                && is_quorum(raft.configuration().1, |voter| voter == self.local_member);
+            if (is_outvoted || is_starting_alone) && evidence.has_quorum_without_local {
                 return PeerVerdict::Yield(fork_index);
             }
             return PeerVerdict::Fork(fork_index);

@@ -257,7 +257,7 @@ impl<I: Io> Server<I> {
         Ok(())
     }
 
-    /// Has the log copied to `set-aside/`. The leader keeps offering its snapshot, so each offer
+    /// Has the log copied to `set-aside/`. The leader repeats its message, so each repetition
     /// checks whether the copy is complete.
     fn copy_log(&mut self, committed: LogId) {
         let NodePhase::Serving(serving) = &mut self.phase else { return };

@@ -73,6 +73,21 @@ fn image_of_a_single_node_exits_if_a_node_in_raft_ini_is_in_a_later_epoch() {
 }
 
 #[test]
+fn image_of_a_single_node_that_has_run_alone_yields_at_its_next_start() {
+    let mut cluster = restore_image_of_single_node();
+    [2, 3].into_iter().for_each(|id| cluster.node(id).shut_down());
+    cluster.start_node(1);
+    cluster.client_for([1]).put_until_acked("alone", "value");
+    cluster.node(1).shut_down();
+    [2, 3].into_iter().for_each(|id| cluster.start_node(id));
+    cluster.client_for([2, 3]).put_until_acked("other", "value");
+    cluster.start_node(1);
+    cluster.node(1).wait_for_outputs(&["entries_set_aside", "vote_restored"]);
+    make_leader(&cluster, 1);
+    assert_eq!([count_keys(&cluster, "late"), count_keys(&cluster, "alone")], [KEY_COUNT, 0]);
+}
+
+#[test]
 fn restart_of_a_follower_needs_no_election_while_the_other_follower_is_silent() {
     let spec = ClusterSpec { election_timeout: "1s", ..ClusterSpec::DEFAULT };
     let mut cluster = Cluster::start_and_elect(&spec);

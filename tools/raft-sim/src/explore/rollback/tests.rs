@@ -169,3 +169,23 @@ fn leader_that_reads_old_responses_after_a_pause_does_not_end_the_wait() {
     state.deliver_all();
     assert!(state.cluster.raft(VICTIM).unwrap().is_abstaining());
 }
+
+#[test]
+fn log_is_copied_if_a_conflict_with_a_commit_of_unknown_term_proves_no_fork() {
+    let (mut state, acked_write) = SearchState::after_rollback(0);
+    // As in a directory of release 0.10.
+    state.cluster.node_mut(WITNESS).provenance.commit_term = None;
+    let id = acked_write.header.id;
+    for (commit, expected_verdict) in
+        [(Index::ZERO, PeerVerdict::CopyLog(id)), (id.index, PeerVerdict::Fork(id.index))]
+    {
+        let (host, mut protection) = restart(&state, WITNESS);
+        let prev = LogId::new(Term(2), id.index);
+        let body = MessageBody::Append(AppendEntries { prev, commit, batch: None });
+        let message = Message { from: member(2), to: host.local_member(), term: Term(2), body };
+        assert_eq!(
+            protection.on_message(host.raft(), &message, StartNumber(8), &PeerState::default()),
+            expected_verdict
+        );
+    }
+}
