@@ -216,6 +216,21 @@ fn unrestorable_snapshot_is_discarded_and_log_is_kept() {
 }
 
 #[test]
+fn in_memory_log_without_snapshots_stays_within_the_memory_limit() {
+    const MAX_MEMORY: u64 = 40 << 20;
+    let spec = ClusterSpec { max_memory: Some(MAX_MEMORY), ..ClusterSpec::single_node() };
+    let (mut cluster, leader) = registry_cluster(ClusterSpec {
+        snapshot_policy: frequent_snapshots().snapshot_policy,
+        ..spec
+    });
+    assert_eq!(propose(&mut cluster, leader, &Command::AddQuota), "done");
+    let padding = Command::Pad("p".repeat(60_000));
+    let mut outcomes = (0..800).map(|_| propose(&mut cluster, leader, &padding));
+    assert_eq!(outcomes.find(|outcome| outcome != "done").as_deref(), Some("disk_full"));
+    assert!(cluster.node(leader).driver.status().log_bytes < MAX_MEMORY);
+}
+
+#[test]
 fn log_without_snapshots_leaves_space_for_the_next_one() {
     const VOLUME_BYTES: u64 = 12 << 20;
     let spec = ClusterSpec { storage: StorageKind::Synced, ..ClusterSpec::single_node() };

@@ -51,7 +51,7 @@ impl CapacityTracker {
         if log.writes().is_disk_full() {
             return Some(RequestError::DiskFull);
         }
-        if self.is_log_at_limit(log, snapshots) {
+        if self.is_log_at_limit(consensus, log, snapshots) {
             let shortage = "the log can't be compacted, because the state machine can't restore \
                             its own snapshots: fix the program, or enlarge the volume";
             return Some(RequestError::VolumeFull { shortage: shortage.to_owned() });
@@ -82,7 +82,7 @@ impl CapacityTracker {
         let memory = self.estimated_memory(consensus, replica)
             + self.transient_memory(consensus, log, replica, snapshots);
         !log.writes().is_disk_full()
-            && !self.is_log_at_limit(log, snapshots)
+            && !self.is_log_at_limit(consensus, log, snapshots)
             && !self.is_volume_full(snapshots)
             && self.memory.fits_on_all_nodes(consensus, memory + extra_memory)
     }

@@ -24,6 +24,9 @@ use crate::driver::snapshots::{LogBudget, SNAPSHOTS_ON_DISK, SnapshotManager};
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The limit for an in-memory log that can't be compacted, unless `MaxMemory` is set.
+const MAX_MEMORY_LOG_BYTES: u64 = 1 << 30;
+
 /// The log gets at least `min(MIN_LOG_BYTES, usable_bytes / 2)`.
 const MIN_LOG_BYTES: u64 = 64 << 20;
 
@@ -168,8 +171,20 @@ impl CapacityTracker {
 
     /// Whether a log that can't be compacted must stop growing. A corrected program will need the
     /// remaining space for its snapshots.
-    pub(super) fn is_log_at_limit(&self, log: &Log, snapshots: &SnapshotManager) -> bool {
-        snapshots.is_unrestorable() && self.log_fills_volume(log, snapshots)
+    pub(crate) fn is_log_at_limit(
+        &self,
+        consensus: &RaftHandle,
+        log: &Log,
+        snapshots: &SnapshotManager,
+    ) -> bool {
+        if !snapshots.is_unrestorable() {
+            return false;
+        }
+        if consensus.metadata().storage == StorageKind::Memory {
+            let limit = consensus.limits().max_memory.map_or(MAX_MEMORY_LOG_BYTES, |max| max / 2);
+            return log.disk_bytes() >= limit;
+        }
+        self.log_fills_volume(log, snapshots)
     }
 
     /// Whether more entries might use the space that is reserved for snapshots.
