@@ -62,7 +62,8 @@
 //! let node = Node::<Counter>::start(Options::without_file(1, nodes, directory))?;
 //! # while node.client().query::<Counter>(&()).is_err() {}
 //! let client: AsyncClient = node.async_client();
-//! // In a session, a command takes effect once, even if the client must retry it.
+//! // In a session, a command takes effect once, even if the client must retry it. Each client
+//! // needs a name of its own.
 //! client.open_session(b"counter-1").await?;
 //! client.propose::<Counter>(&5).await?;
 //! assert_eq!(client.query::<Counter>(&()).await?.answer, 5);

@@ -68,14 +68,14 @@ fn copied_log_directory_is_read_without_a_commit_index() {
 /// its file `lineage`.
 fn synced_commit_index(cluster: &Cluster) -> u64 {
     let (original, copy) = (cluster.data_directory(1), cluster.directory().join("copy"));
-    fs::create_dir_all(&copy).unwrap();
+    fs::create_dir_all(&copy).expect("the copy is accessible");
     for name in ["identity", "hardstate"] {
-        fs::copy(original.join(name), copy.join(name)).unwrap();
+        fs::copy(original.join(name), copy.join(name)).expect("the copy is accessible");
     }
     let mut lineage = fs::read(original.join("lineage")).unwrap_or_default();
     lineage.iter_mut().take(4096).for_each(|byte| *byte = 0);
-    fs::write(copy.join("lineage"), lineage).unwrap();
-    let inspector = Inspector::open(RealDisk, &copy).unwrap();
+    fs::write(copy.join("lineage"), lineage).expect("the copy is accessible");
+    let inspector = Inspector::open(RealDisk, &copy).expect("the copy is accessible");
     inspector.known_commits().iter().map(|id| id.index.0).max().unwrap_or(0)
 }
 
