@@ -41,7 +41,7 @@ fn assert_reaches_markers(faults: &[Fault], optional_faults: &[Fault], expected:
 fn node_restored_from_older_copy_catches_up_and_votes_again() {
     let expected = [
         "has an older copy put back",
-        "refuses a node that has lost state",
+        "learns that it has lost state",
         "votes again after a doubt",
     ];
     assert_reaches_markers(&[Fault::Backups], &[], &expected);

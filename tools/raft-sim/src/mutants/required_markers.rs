@@ -30,7 +30,7 @@ const REQUIRED_MARKERS: &[(&str, &str)] = &[
     ("S19-merge-with-truncated-extent", "replaces the end of its log"),
     ("S25-drop-pending-retry-on-full-disk", "NoSpace"),
     ("S27-accept-duplicate-boot", "refuses a clone"),
-    ("S29-skip-lost-state-detection", "refuses a node that has lost state"),
+    ("S29-skip-lost-state-detection", "learns that it has lost state"),
 ];
 
 /// Returns the mutants that require a rare state, each with the marker of that state.
