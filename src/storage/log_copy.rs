@@ -27,7 +27,8 @@ pub(super) fn copy_log<D: Disk>(
     let name = format!("{UNVERIFIED_PREFIX}{}-term-{}", committed.index, committed.term);
     let target = DirectoryLayout::new(&layout.quarantine.join(name));
     if is_complete(disk, &target)? {
-        return Ok(());
+        // The previous process may have crashed before its last sync.
+        return sync_if_exists(disk, &target.root);
     }
     check_limit(disk, layout, &target)?;
     // The log goes first: if compaction has shortened it, a snapshot has the earlier entries.
