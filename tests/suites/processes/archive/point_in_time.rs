@@ -25,7 +25,8 @@ fn archive_after_restart(cluster: &mut Cluster, archive: &Archive) -> String {
     wait_for_log_time(cluster, Duration::from_millis(500));
     let restore_time = format_time(SystemTime::now());
     wait_for_log_time(cluster, Duration::from_secs(2));
-    cluster.stop_all(Signal::TERM);
+    // Unlike a clean stop, a crash loses the idle log time.
+    cluster.stop_all(Signal::KILL);
     cluster.start_all();
     cluster.client().put_until_acked("later", "value");
     let _archiver = archive.start_archiver(cluster, "");
