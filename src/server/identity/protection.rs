@@ -206,7 +206,9 @@ impl RollbackProtection {
             // A sole voter always has a quorum, so it can only yield before it starts to serve.
             let is_starting_alone = raft.is_abstaining()
                 && is_quorum(raft.configuration().1, |voter| voter == self.local_member);
-            if (is_outvoted || is_starting_alone) && evidence.has_quorum_without_local {
+            if is_outvoted && evidence.has_quorum_without_local
+                || is_starting_alone && state.is_leader && state.is_serving
+            {
                 return PeerVerdict::Yield(fork_index);
             }
             return PeerVerdict::Fork(fork_index);
