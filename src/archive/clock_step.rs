@@ -60,7 +60,8 @@ impl ClockStep {
         is_confirmed: bool,
     ) -> Option<ClockStep> {
         let jump = ClockStep { before, after, may_be_outage: false };
-        let has_same_leader = jump.is_dated() && before.last.term == after.last.term;
+        // The first reading needs no date, which may be lost: an outage only makes a name too late.
+        let has_same_leader = after.is_dated && before.last.term == after.last.term;
         let is_step = jump.backward() > jump.tolerance()
             || is_confirmed && jump.forward().max(jump.backward()) > MAX_DATE_JITTER
             || has_same_leader && jump.forward() > MAX_LEADER_PAUSE;

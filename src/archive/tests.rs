@@ -192,6 +192,19 @@ fn step_of_leader_clock_gives_true_state_or_rejection() {
 }
 
 #[test]
+fn step_of_leader_clock_is_found_if_the_earlier_offset_is_lost() {
+    for (leader, expected) in [
+        (SET_FORWARD, [(99, Some(99)), (315, None), (HOURS_2 + 315, Some(315))]),
+        (SET_BACK, [(68, Some(68)), (85, None), (101, Some(131))]),
+    ] {
+        // Only the names date the entries before the step.
+        let mut logs = build_logs(leader, None, 0);
+        logs.splice(99.., build_logs(leader, Some(leader), 0).split_off(99));
+        assert_restores(&logs, &expected);
+    }
+}
+
+#[test]
 fn jump_at_election_is_an_outage_only_if_the_archiver_clock_agrees() {
     assert_restores(&build_logs(SET_FORWARD, Some(SET_FORWARD), 100), &[(315, Some(99))]);
     assert_restores(&build_logs(RIGHT, Some(SET_FORWARD), 100), &[(315, None)]);

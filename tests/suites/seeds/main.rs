@@ -67,10 +67,13 @@ fn fault_free_runs_serve_clients_and_commit_entries() {
 fn archive_reported_as_healthy_can_be_restored() {
     /// Seeds in which the backup target is full for longer than the retention period.
     const FULL_TARGET_SEEDS: [u64; 3] = [21, 1012, 1028];
+    /// The target loses the marker of a clock step, and the dates of the entries before it.
+    const LOST_MARKER_SEED: u64 = 9_810_252;
     let overrides =
         ScenarioOverrides { faults: Some(vec![Fault::Archives]), ..ScenarioOverrides::default() };
     let run_seed = |seed| run(&Scenario::generate(seed, &overrides), false);
-    let reports = Vec::from_iter((0..11).chain(FULL_TARGET_SEEDS).map(run_seed));
+    let seeds = (0..11).chain(FULL_TARGET_SEEDS).chain([LOST_MARKER_SEED]);
+    let reports = Vec::from_iter(seeds.map(run_seed));
     for RunReport { seed, violation, .. } in &reports {
         assert_eq!(*violation, None, "raft-sim replay --seed {seed} --faults archives");
     }
