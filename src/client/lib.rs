@@ -15,89 +15,57 @@
 #[cfg(feature = "tokio")]
 mod asynchronous;
 mod auth;
-#[cfg(feature = "tls")]
-mod auth_files;
-mod backoff;
 mod blocking;
-mod call;
-mod channel;
 mod clock;
-mod cluster_binding;
 #[doc(hidden)]
 pub mod compat;
 mod connection;
-mod custom_machine;
-mod dial;
 mod dispatcher;
-mod download;
-mod endpoint;
-#[cfg(feature = "history")]
-mod history;
-mod inspection;
-mod keys;
-mod leader_finder;
-mod leader_probe;
-mod lock;
-mod membership;
 mod options;
-mod outcome;
-mod pages;
-mod permissions;
-mod pipeline;
 mod request;
-mod request_tracker;
-mod routes;
+mod routing;
 pub mod rules;
 mod session;
-mod session_open;
-mod session_ops;
-mod session_reopen;
-mod socket;
-mod survey;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod values;
-mod watch;
-mod watch_call;
 
 #[cfg(feature = "tokio")]
 pub use asynchronous::AsyncClient;
 #[cfg(feature = "tokio")]
 pub use asynchronous::{RemainingParts, SequenceGuard};
-pub use auth::{ClientAuth, ClientAuthError, ClientSetup};
 #[cfg(feature = "tls")]
-pub use auth_files::ClientAuthFiles;
+pub use auth::files::ClientAuthFiles;
+pub use auth::{ClientAuth, ClientAuthError, ClientSetup};
 pub use blocking::Client;
-pub use channel::NodeInfo;
-pub use custom_machine::CachedResponse;
-pub use download::DownloadClient;
-pub use endpoint::{Endpoint, EndpointError};
+pub use blocking::custom_machine::CachedResponse;
+pub use blocking::download::DownloadClient;
 #[cfg(feature = "history")]
-pub use history::{KeyChange, KeyHistory, ValueAt};
-pub use inspection::{InspectedKey, InspectedRange, InspectedSession, InspectionResult};
-pub use lock::{Lock, LockWaiter, holder};
+pub use blocking::history::{KeyChange, KeyHistory, ValueAt};
+pub use blocking::inspection::{InspectedKey, InspectedRange, InspectedSession, InspectionResult};
+pub use blocking::lock::{Lock, LockWaiter, holder};
+pub use blocking::pages::{InspectedPages, Pages, ScanInterruptedError};
+pub use blocking::pipeline::{Pipeline, PipelineResponse, Ticket};
+pub use blocking::sessions::NamedSessions;
+pub use blocking::survey::{query_each_node, survey, survey_with};
+pub use blocking::watch::Watch;
+pub use connection::channel::NodeInfo;
+pub use connection::{ConnectionError, ReplyReader};
+pub use dispatcher::{DialRequest, Dispatcher};
 pub use options::Options;
-pub use outcome::{
+pub use request::outcome::{
     Attempt, AttemptResult, ClientError, ReadResponse, RejectedError, RejectionReason,
     UnknownOutcomeError, UnknownOutcomeReason, WriteResponse,
 };
-pub use pages::{InspectedPages, Pages, ScanInterruptedError};
-pub use pipeline::{Pipeline, PipelineResponse, Ticket};
+pub use request::watch_call::WatchError;
+pub use routing::endpoint::{Endpoint, EndpointError};
+pub use routing::leader_probe::{LeaderInfo, LeaderProbe};
 #[doc(hidden)]
 pub use rules::*;
-pub use session_ops::NamedSessions;
-pub use survey::{query_each_node, survey, survey_with};
 pub use values::{
     CommandResult, EventDetails, IncrementResult, KeyDetails, KeyEvent, KeyEventKind, KeyExpiry,
     Page, Record, SequenceOutcome, StepResult, SwapResult, TransactionResult, Value, WatchBatch,
     WriteResult,
-};
-pub use watch::Watch;
-pub use watch_call::WatchError;
-pub use {
-    connection::{ConnectionError, ReplyReader},
-    dispatcher::{DialRequest, Dispatcher},
-    leader_probe::{LeaderInfo, LeaderProbe},
 };
 
 #[cfg(test)]

@@ -10,13 +10,13 @@
 //!   takes effect once.
 //! - [`WatchCall`] follows the changes to a key range across reconnects.
 
-pub use super::call::{Call, CallAction, CallEvent};
-pub use super::channel::{Channel, ChannelEvent, HandshakeOptions};
 #[doc(hidden)]
 pub use super::compat::rules::*;
+pub use super::connection::channel::{Channel, ChannelEvent, HandshakeOptions};
+pub use super::connection::dial::{dial, resolve};
 pub use super::connection::{ConnectError, Connection, ConnectionLostError};
-pub use super::dial::{dial, resolve};
-pub use super::leader_finder::LeaderFinder;
 pub use super::request::ClientRequest;
+pub use super::request::call::{Call, CallAction, CallEvent};
+pub use super::request::watch_call::{WatchAction, WatchCall};
+pub use super::routing::leader_finder::LeaderFinder;
 pub use super::session::{Sequencer, Session};
-pub use super::watch_call::{WatchAction, WatchCall};

@@ -76,98 +76,66 @@
 
 #![allow(missing_docs, reason = "this is no stable API")]
 
-mod block;
 #[doc(hidden)]
 pub mod compat;
-mod deletion_monitor;
 mod directory;
 mod disk;
-mod empty_directory;
-pub mod empty_hash;
 mod epoch;
 mod error;
-mod file_system;
-mod file_worker;
-mod hard_state;
-mod identity;
 mod inspect;
-mod inspect_snapshots;
-mod io_cause;
-mod layout;
-mod lineage;
-mod listing;
-mod log_copy;
-mod log_map;
-mod log_writer;
-mod mapping;
-mod memory;
-mod open_segment;
-mod options;
-mod outline;
-mod page;
-mod preallocation;
+mod log;
+mod metadata;
 mod quarantine;
-mod reader;
-mod real_disk;
-mod recover;
-mod recovered;
 mod repair;
-mod report;
-mod scan;
-mod segment;
-mod shared;
 mod snapshot;
-mod space;
 mod startup;
-mod summary;
-mod sync;
-mod view;
-mod work;
+mod threads;
 
 #[cfg(test)]
 mod tests;
 
-pub use deletion_monitor::DeletionMonitor;
 pub use directory::StorageDirectory;
+pub use directory::deletion_monitor::DeletionMonitor;
+pub use directory::empty::{EmptyDirectory, OpenOutcome, RestoreState};
+pub use directory::layout::EVENT_FILES;
+pub use directory::layout::MACHINE_DIRECTORY;
+pub use directory::options::{OpenOptions, SyncMode};
+pub use directory::space::DiskSpace;
+pub use disk::file_system::FileSystemType;
+pub use disk::io_cause::{IoCause, NO_FREE_INODES};
+pub use disk::mapping::exit_on_sigbus;
+pub use disk::memory::MemoryDisk;
+pub use disk::preallocation::{preallocate, unshare_preallocated_files};
+pub use disk::real::RealDisk;
+pub use disk::sync::sync_all;
 pub use disk::{AccessMode, Disk, DiskFile, MappedRegion};
-pub use empty_directory::{EmptyDirectory, OpenOutcome, RestoreState};
+pub use epoch::summary::DirectorySummary;
 pub use epoch::{EpochPlan, EpochStart};
 pub use error::{Corruption, ErrorClass, REJOIN_ADVICE, StorageError};
-pub use file_system::FileSystemType;
-pub use file_worker::FileWorker;
-pub use hard_state::{DurableFloor, QuarantineReason};
-pub use identity::DirectoryIdentity;
+pub use inspect::snapshots::StoredSnapshot;
+pub use inspect::view::{ClockOffsets, LocatedEntry, LogItem, LogView};
 pub use inspect::{
     DirectoryMetadata, Inspector, Integrity, SegmentSummary, StoredEntry, VerifyIssue, VerifyReport,
 };
-pub use inspect_snapshots::StoredSnapshot;
-pub use io_cause::{IoCause, NO_FREE_INODES};
-pub use layout::EVENT_FILES;
-pub use layout::MACHINE_DIRECTORY;
-pub use lineage::LineageWriter;
-pub use log_writer::LogWriter;
-pub use mapping::exit_on_sigbus;
-pub use memory::MemoryDisk;
-pub use options::{OpenOptions, SyncMode};
-pub use preallocation::{preallocate, unshare_preallocated_files};
+pub use metadata::empty_hash;
+pub use metadata::hard_state::{DurableFloor, QuarantineReason};
+pub use metadata::identity::DirectoryIdentity;
+pub use metadata::lineage::LineageWriter;
 pub use quarantine::{PendingQuarantine, Quarantine};
-pub use real_disk::RealDisk;
-pub use recovered::RecoveredStorage;
 pub use repair::{
     Diagnosis, LogProvider, LogRepair, MissingEntries, PeerLineage, RemoteLog, RepairNeed,
     RepairOutcome, RepairReport, Resync,
 };
-pub use report::{RecoveryReport, TornTail};
 pub use snapshot::write_snapshot;
 pub use snapshot::{
     LoadedSnapshot, PayloadError, SnapshotFile, SnapshotFileError, SnapshotHeader, SnapshotSink,
     SnapshotSource,
 };
-pub use space::DiskSpace;
-pub use summary::DirectorySummary;
-pub use sync::sync_all;
-pub use view::{ClockOffsets, LocatedEntry, LogItem, LogView};
-pub use work::{
+pub use startup::recovered::RecoveredStorage;
+pub use startup::report::{RecoveryReport, TornTail};
+pub use threads::file_worker::FileWorker;
+pub use threads::log_writer::LogWriter;
+pub use threads::work::{
     FileReport, FileWork, LineageReport, LineageWork, LogOutcome, LogReport, LogWork,
     MetadataUpdate, SegmentRotation,
 };

@@ -36,19 +36,19 @@ pub use self::remaining_parts::RemainingParts;
 pub use self::sequence_window::SequenceGuard;
 use self::sequence_window::SequenceWindow;
 use self::task::{Job, MAX_PENDING_REQUESTS, Responder};
-use super::clock::Clock;
-use super::custom_machine::decode_reply_bytes;
+use super::blocking::custom_machine::decode_reply_bytes;
 #[cfg(feature = "serde")]
-use super::custom_machine::{from_cbor, to_cbor};
-use super::dispatcher::Dispatcher;
+use super::blocking::custom_machine::{from_cbor, to_cbor};
 #[cfg(feature = "history")]
-use super::history::{HistoryCollector, KeyHistory, ValueAt, value_at};
-use super::keys::{
+use super::blocking::history::{HistoryCollector, KeyHistory, ValueAt, value_at};
+use super::blocking::keys::{
     extract_existed, extract_increment, extract_swap, extract_values, extract_version,
 };
-use super::outcome::response_decoder;
-use super::session_ops::{extract_closed, extract_opened};
-use super::session_reopen::{ReopenState, SessionDependency, is_orphaned_write};
+use super::blocking::sessions::{extract_closed, extract_opened};
+use super::clock::Clock;
+use super::dispatcher::Dispatcher;
+use super::request::outcome::response_decoder;
+use super::session::reopen::{ReopenState, SessionDependency, is_orphaned_write};
 use super::{
     ClientError, ClientRequest, ClientSetup, IncrementResult, Options, Page, ReadResponse,
     RejectionReason, SwapResult, TransactionResult, UnknownOutcomeReason, Value, WriteResponse,

@@ -11,7 +11,7 @@ use raft_state::kv::{SESSION_WINDOW, SessionHeader};
 use tokio::sync::Semaphore;
 
 use crate::Session;
-use crate::session_reopen::ReopenState;
+use crate::session::reopen::ReopenState;
 
 /// A session, with the sliding window of sequence numbers that may be in use concurrently.
 #[derive(Debug)]

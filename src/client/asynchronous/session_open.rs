@@ -8,10 +8,10 @@ use raft_state::kv::SessionState;
 
 use super::AsyncClient;
 use super::sequence_window::SequenceWindow;
-use crate::outcome::response_decoder;
-use crate::session_open::{is_nonce_unsupported, needs_later_time};
-use crate::session_ops::{extract_opened, extract_session_state};
-use crate::session_reopen::ReopenState;
+use crate::blocking::sessions::{extract_opened, extract_session_state};
+use crate::request::outcome::response_decoder;
+use crate::session::open::{is_nonce_unsupported, needs_later_time};
+use crate::session::reopen::ReopenState;
 use crate::{ClientError, ReadResponse, Session, WriteResponse};
 
 impl AsyncClient {

@@ -19,8 +19,9 @@ use tokio::time::sleep;
 use super::remaining_parts::RemainingParts;
 use super::sequence_window::SequenceGuard;
 use crate::clock::Clock;
-use crate::request_tracker::RequestTracker;
-use crate::{ClientError, ClientRequest, Connection, Dispatcher, dial};
+use crate::connection::dial::dial;
+use crate::request::tracker::RequestTracker;
+use crate::{ClientError, ClientRequest, Connection, Dispatcher};
 
 /// The maximum number of requests in the dispatcher. The job queue holds as many again, and further
 /// callers wait for capacity.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use raft_model::Time;
 
 use super::{DialRequest, DispatchState, Dispatcher};
-use crate::routes::Route;
+use crate::routing::routes::Route;
 use crate::{ConnectError, Connection};
 
 impl<S: Read + Write, T> Dispatcher<S, T> {

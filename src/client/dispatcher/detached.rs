@@ -10,7 +10,7 @@ use raft_wire::ReplyBody;
 
 use super::Dispatcher;
 use crate::connection::{Connection, ConnectionLostError};
-use crate::request_tracker::AttemptDecision;
+use crate::request::tracker::AttemptDecision;
 
 /// A connection on which the rest of a response arrives.
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use raft_model::Time;
 use raft_wire::ReplyBody;
 
-use crate::request_tracker::RequestTracker;
-use crate::session_reopen::SessionDependency;
+use crate::request::tracker::RequestTracker;
+use crate::session::reopen::SessionDependency;
 use crate::{ClientError, ClientRequest};
 
 /// A request that hasn't completed. `T` is the caller's tag, which is returned with the outcome.

@@ -18,7 +18,7 @@ use raft_model::{Term, Time};
 use raft_wire::{RequestBody, SLOW_REQUESTS_PING_ID};
 
 use super::{DispatchState, Dispatcher, PendingRequest};
-use crate::leader_probe::{LeaderInfo, LeaderProbe, probe_interval};
+use crate::routing::leader_probe::{LeaderInfo, LeaderProbe, probe_interval};
 use crate::{ConnectError, Connection, HandshakeOptions};
 
 /// The time without a response after which a node that may be processing a long-running request is

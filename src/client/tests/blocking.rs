@@ -23,9 +23,10 @@ use super::support::{
     reply_to_read, reply_to_write, session_fields, start_session_node, unknown_outcome_reason,
     write_reply,
 };
+use crate::blocking::survey;
 use crate::{
     AttemptResult, Client, Endpoint, LeaderFinder, Options, RejectionReason, SwapResult,
-    UnknownOutcomeReason, Value, Watch, survey,
+    UnknownOutcomeReason, Value, Watch,
 };
 
 /// An upper bound for any operation that doesn't wait for a timeout, even on a busy host.

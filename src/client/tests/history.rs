@@ -10,7 +10,7 @@ use raft_state::etcd::messages::{Event, EventType, KeyValue};
 use raft_state::kv::{Item, Response};
 use raft_wire::ReplyBody;
 
-use crate::history::{HistoryCollector, value_at};
+use crate::blocking::history::{HistoryCollector, value_at};
 use crate::{KeyHistory, ReadResponse, Value, ValueAt};
 
 fn reply(read_index: u64, response: Vec<u8>) -> ReplyBody {

@@ -16,7 +16,7 @@ use super::support::{
     FakeNodeExt, LONG_TIMEOUT, SHORT_TIMEOUT, default_reaction, reject, reply_to_read,
     reply_to_write,
 };
-use crate::session_reopen::is_orphaned_write;
+use crate::session::reopen::is_orphaned_write;
 use crate::{AsyncClient, Options};
 
 /// The log time that passes with each request.

@@ -15,7 +15,7 @@ use raft_wire::{ReplyBody, RequestBody};
 
 use super::fake::{FakeNode, Reaction};
 use super::support::{FakeNodeExt, LONG_TIMEOUT, reply_to_read};
-use crate::session_reopen::is_orphaned_write;
+use crate::session::reopen::is_orphaned_write;
 use crate::{AsyncClient, Client, ClientError, Options, Pipeline, Ticket};
 
 pub(super) const SESSION_NAME: &[u8] = b"session";

@@ -1,6 +1,6 @@
 //! Saves a best-effort backup of a corrupt segment before it is replaced.
 
-use crate::layout::DirectoryLayout;
+use crate::directory::layout::DirectoryLayout;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
 const COPY_BUFFER_BYTES: u64 = 1 << 20;

@@ -5,9 +5,10 @@
 use raft_model::Lineage;
 
 use super::{LogProvider, LogRepair};
-use crate::hard_state::HardStateFile;
-use crate::log_copy::copy_log;
-use crate::{Disk, QuarantineReason, StorageError, lineage};
+use crate::metadata::hard_state::HardStateFile;
+use crate::metadata::lineage;
+use crate::quarantine::log_copy::copy_log;
+use crate::{Disk, QuarantineReason, StorageError};
 
 /// The lineage (recent terms) of another node's log, which identifies its branch.
 #[derive(Clone, Debug, Default)]

@@ -28,14 +28,14 @@ pub use resync::Resync;
 use salvage::{SalvagedSegment, SegmentPart};
 use segment_writer::SegmentWriter;
 
-use super::block::BlockHeader;
-use super::hard_state::{self, LoadedHardState};
-use super::identity;
-use super::layout::DirectoryLayout;
-use super::log_map::{BlockLocation, LogMap};
-use super::recover::{ScannedLog, read_log};
-use super::segment::{SegmentHeader, derive_salt};
+use super::directory::layout::DirectoryLayout;
+use super::log::block::BlockHeader;
+use super::log::map::{BlockLocation, LogMap};
+use super::log::segment::{SegmentHeader, derive_salt};
+use super::metadata::hard_state::{self, LoadedHardState};
+use super::metadata::identity;
 use super::snapshot::{self, SnapshotPreload};
+use super::startup::log_recovery::{ScannedLog, read_log};
 use super::startup::{
     check_owner, check_snapshot_coverage, lock_directory, log_cluster, sync_all_files,
 };

@@ -8,9 +8,9 @@ use raft_model::{Batch, HardState, LogId, SnapshotId, Term};
 
 use super::segment_writer::SegmentWriter;
 use super::{LogRepair, RepairReport, backup};
-use crate::hard_state::HardStateFile;
-use crate::layout::{DirectoryLayout, parse_segment_name};
-use crate::segment::{SegmentHeader, SegmentSpec};
+use crate::directory::layout::{DirectoryLayout, parse_segment_name};
+use crate::log::segment::{SegmentHeader, SegmentSpec};
+use crate::metadata::hard_state::HardStateFile;
 use crate::{AccessMode, DirectoryIdentity, Disk, DiskFile, SnapshotFile, StorageError, snapshot};
 
 /// A new log that is copied from a leader. It starts after a snapshot or at index 1.

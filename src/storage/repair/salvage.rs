@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 
 use raft_model::{Index, LogId};
 
-use crate::hard_state::HardStateRecord;
-use crate::layout::{DirectoryLayout, parse_segment_name};
-use crate::listing::{LogListing, SegmentFile};
-use crate::log_map::{BlockLocation, LogMap};
-use crate::recover::LostSegment;
-use crate::scan::{ReadWindow, SegmentScan, scan_past_corruption};
-use crate::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK_OFFSET, SegmentHeader};
+use crate::directory::layout::{DirectoryLayout, parse_segment_name};
+use crate::log::listing::{LogListing, SegmentFile};
+use crate::log::map::{BlockLocation, LogMap};
+use crate::log::scan::{ReadWindow, SegmentScan, scan_past_corruption};
+use crate::log::segment::{BLOCK_ALIGNMENT, FIRST_BLOCK_OFFSET, SegmentHeader};
+use crate::metadata::hard_state::HardStateRecord;
+use crate::startup::log_recovery::LostSegment;
 use crate::{AccessMode, Disk, StorageError};
 
 /// The intact blocks and the gaps of a corrupt segment, from which its replacement is built.

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use raft_model::LogId;
 
-use crate::block::BlockHeader;
-use crate::layout::DirectoryLayout;
-use crate::scan::{ReadWindow, scan_segment};
-use crate::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
+use crate::directory::layout::DirectoryLayout;
+use crate::log::block::BlockHeader;
+use crate::log::scan::{ReadWindow, scan_segment};
+use crate::log::segment::{FIRST_BLOCK_OFFSET, SegmentHeader};
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
 /// Writes a segment to a `.tmp` file, which isn't part of the log yet.

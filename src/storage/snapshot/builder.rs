@@ -9,8 +9,8 @@ use super::encoder::{SnapshotEncoder, SourceState};
 use super::format::SnapshotHeader;
 use super::reader::{SnapshotFile, SnapshotReader};
 use super::{SnapshotFileError, SnapshotSource};
-use crate::layout::DirectoryLayout;
-use crate::shared::SharedStorage;
+use crate::directory::layout::DirectoryLayout;
+use crate::threads::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
 const SYNC_INTERVAL_BYTES: u64 = 1 << 20;

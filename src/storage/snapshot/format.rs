@@ -9,7 +9,9 @@ use raft_model::{
     MAX_CHUNK_BYTES, Term,
 };
 
-use crate::page::{PAGE_BODY_OFFSET, PAGE_BYTES, PageError, PageKind, checksum, read_counter};
+use crate::disk::page::{
+    PAGE_BODY_OFFSET, PAGE_BYTES, PageError, PageKind, checksum, read_counter,
+};
 
 pub(crate) const PAGE_KIND: PageKind = PageKind { magic: "RAFTSNAP", format: 1 };
 

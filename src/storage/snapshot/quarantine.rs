@@ -6,8 +6,8 @@ use std::path::Path;
 use raft_model::LogId;
 
 use super::list;
+use crate::directory::layout::{CORRUPT_SUFFIX, DirectoryLayout, snapshot_name};
 use crate::disk::ignore_not_found;
-use crate::layout::{CORRUPT_SUFFIX, DirectoryLayout, snapshot_name};
 use crate::{AccessMode, Disk, StorageError};
 
 /// See [`crate::StorageDirectory::quarantine_snapshots`].

@@ -14,7 +14,7 @@ use super::format::{
     decode_chunk, header_length,
 };
 use super::{PayloadError, SnapshotFileError};
-use crate::page::{PAGE_BYTES, PageError};
+use crate::disk::page::{PAGE_BYTES, PageError};
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
 /// The size of one read: a whole number of chunks, slightly over 1 MiB.

@@ -11,10 +11,10 @@ use super::format::{
     SnapshotFooter, SnapshotHeader, SnapshotLayout, SnapshotSection, decode_chunk, header_length,
 };
 use super::reader::{read_exact_at, read_header};
+use crate::directory::layout::DirectoryLayout;
 use crate::disk::ignore_not_found;
-use crate::layout::DirectoryLayout;
-use crate::page::{PAGE_BYTES, PageError, PageKind, read_counter};
-use crate::shared::SharedStorage;
+use crate::disk::page::{PAGE_BYTES, PageError, PageKind, read_counter};
+use crate::threads::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, StorageError};
 
 pub(crate) const PAGE_KIND: PageKind = PageKind { magic: "RAFTRCPT", format: 1 };

@@ -10,12 +10,12 @@ use super::quarantine::quarantine_snapshot;
 use super::reader::{READ_STEP_BYTES, SnapshotFile, SnapshotReader, SnapshotResult};
 use super::receiver::{self, PartialSnapshot};
 use super::{SnapshotFileError, SnapshotHeader, SnapshotSink};
-use crate::disk::ignore_not_found;
-use crate::layout::{
+use crate::directory::layout::{
     CORRUPT_SUFFIX, DirectoryLayout, PARTIAL_SUFFIX, PROGRESS_FILE, SNAPSHOT_SUFFIX, TEMP_SUFFIX,
     parse_snapshot_name, snapshot_name,
 };
-use crate::log_map::LogMap;
+use crate::disk::ignore_not_found;
+use crate::log::map::LogMap;
 use crate::{AccessMode, Corruption, Disk, StorageError};
 
 #[derive(Debug, Default)]

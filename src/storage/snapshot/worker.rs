@@ -11,7 +11,7 @@ use super::builder::{BuildProgress, SnapshotBuilder};
 use super::reader::{SnapshotFile, SnapshotReader};
 use super::receiver::{PartialSnapshot, SnapshotReceiver};
 use super::{PayloadError, SnapshotFileError, SnapshotHeader, SnapshotSink, SnapshotSource};
-use crate::shared::SharedStorage;
+use crate::threads::shared::SharedStorage;
 use crate::{AccessMode, Disk, DiskFile, ErrorClass, FileReport, StorageError};
 
 const MAX_OPEN_FILES: usize = 4;

@@ -5,11 +5,11 @@
 
 use raft_model::{BootstrapEntry, ClusterId, Epoch, Index, LogId};
 
-use crate::hard_state::HardStateRecord;
-use crate::identity::DirectoryIdentity;
-use crate::layout::DirectoryLayout;
-use crate::recover::ScannedLog;
+use crate::directory::layout::DirectoryLayout;
+use crate::metadata::hard_state::HardStateRecord;
+use crate::metadata::identity::DirectoryIdentity;
 use crate::snapshot::{self, SnapshotListing, SnapshotSelection};
+use crate::startup::log_recovery::ScannedLog;
 use crate::{AccessMode, Corruption, Disk, StorageError};
 
 /// Checks that the identity file and the hard state name the same node and incarnation (the

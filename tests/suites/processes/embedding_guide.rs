@@ -37,9 +37,9 @@ const TESTED_SOURCES: [&str; 10] = [
     "examples/ledger/machine.rs",
     "examples/ledger/main.rs",
     "src/client/asynchronous/mod.rs",
-    "src/client/blocking.rs",
-    "src/client/keys.rs",
-    "src/client/lock.rs",
+    "src/client/blocking/mod.rs",
+    "src/client/blocking/keys.rs",
+    "src/client/blocking/lock.rs",
     "src/lib.rs",
 ];
 

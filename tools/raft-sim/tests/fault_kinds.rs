@@ -1,6 +1,6 @@
 //! Runs the simulator with selected kinds of fault, and checks that each fault occurs and has the
 //! expected effects. The effects are observed through coverage markers, which a run records when it
-//! reaches a notable state. `src/simulation/markers.rs` maps each marker's name to the event that
+//! reaches a notable state. `src/simulation/report/markers.rs` maps each marker's name to the event that
 //! it counts, and `Fault` documents the faults.
 
 use std::collections::BTreeMap;

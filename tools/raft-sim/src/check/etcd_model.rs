@@ -63,7 +63,9 @@ impl EtcdModel<'_> {
         // transaction, so nothing has changed yet if that put fails.
         let expected = request.txn.as_ref().map(|txn| self.execute_txn(txn)).transpose();
         if actual == Err(NO_SPACE) && self.may_lack_space && self.has_grown_since(&old_keys) {
-            crate::simulation::recorder::mark_regression("refuses a put of etcd for lack of space");
+            crate::simulation::report::recorder::mark_regression(
+                "refuses a put of etcd for lack of space",
+            );
             self.keys = old_keys;
             return Ok(());
         }

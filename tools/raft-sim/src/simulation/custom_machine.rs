@@ -17,10 +17,11 @@ use raft_state::machine::custom::cbor::lossy;
 use raft_state::machine::custom::{ReferenceMachine, StateMachineAdapter, decode_reply};
 use raft_state::machine::{Error, Machine, StateMachine};
 
+use super::host::state_machine_files::StateMachineFiles;
 use super::invariants::CheckError;
 use super::random::Random;
-use super::state_machine_files::StateMachineFiles;
-use super::{Scenario, Simulation, Violation, recorder};
+use super::report::recorder;
+use super::{Scenario, Simulation, Violation};
 use crate::explore::panics;
 
 /// Runs a cluster of the state machine `M` through crashes, power losses, partitions and snapshots,

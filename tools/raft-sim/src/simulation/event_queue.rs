@@ -5,9 +5,9 @@ use std::collections::BinaryHeap;
 
 use raft_model::Member;
 
-use super::drills::LinkOutage;
+use super::faults::drills::LinkOutage;
+use super::host::process::CrashKind;
 use super::network::NetworkEvent;
-use super::process::CrashKind;
 
 /// A scheduled event. `generation` identifies one process on the host, so that the event is ignored
 /// if that process has died since.

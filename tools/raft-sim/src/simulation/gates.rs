@@ -32,16 +32,17 @@ use raft_state::kv::State;
 
 use self::cache::CachingClient;
 use self::client::{ClientContext, RedisClient};
-use super::auth_clients::client_auth;
-use super::client_connection::{Timer, dial, endpoints};
+use super::clients::auth::client_auth;
+use super::clients::connection::{Timer, dial, endpoints};
+use super::clients::leader_probe::SimLeaderProbe;
 use super::event_queue::SimEvent;
+use super::host::sim_io::{SharedNetwork, SimStream};
 use super::invariants::CheckError;
-use super::leader_probe::SimLeaderProbe;
 use super::network::SocketOwner;
 use super::random::Random;
+use super::report::recorder;
 use super::scenario::Scenario;
-use super::sim_io::{SharedNetwork, SimStream};
-use super::{Simulation, SimulationPhase, recorder};
+use super::{Simulation, SimulationPhase};
 use crate::check::gates::{FinalState, GateHistory};
 
 /// The number of gates in a simulation that has any.

@@ -17,11 +17,11 @@ use raft_state::kv::FEATURE_LEVEL;
 
 use super::clients::SimClient;
 use super::event_queue::SimEvent;
+use super::host::process::CrashKind;
 use super::host::{HostState, SimHost};
 use super::invariants::ObservedState;
 use super::network::NetworkConditions;
-use super::process::CrashKind;
-use super::recorder;
+use super::report::recorder;
 use super::{Fault, Simulation, SimulationPhase};
 
 /// The number of election timeouts allowed for electing a leader.

@@ -24,7 +24,7 @@ use self::faults::FaultFn;
 use self::process::SimProcess;
 use self::scheduler::Scheduler;
 use super::random::Random;
-use super::trace::Trace;
+use super::report::trace::Trace;
 use super::{RunReport, Scenario, Violation};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);

@@ -15,7 +15,7 @@ use raft_wire::{Consistency, ReplyBody};
 use super::SimClient;
 use crate::check::LeaderKeyHistory;
 use crate::simulation::random::Random;
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 use crate::simulation::scenario::Scenario;
 
 /// The leader key, and the exclusive end of the range that contains only that key.

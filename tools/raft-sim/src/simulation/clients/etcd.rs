@@ -37,7 +37,7 @@ use super::worker::{SequencedWrite, WorkerOp, WorkerProtocol};
 use super::{CallPurpose, SimClient};
 use crate::check::etcd_history::{ETCD_ONLY_PREFIX, EtcdHistory, EtcdObservation, MIXED_PREFIX};
 use crate::simulation::random::Random;
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 use crate::simulation::scenario::Scenario;
 
 /// The number of keys per prefix that etcd requests write: "y0" to "y4" ([`MIXED_PREFIX`]) and "z0"

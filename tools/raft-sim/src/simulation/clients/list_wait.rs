@@ -34,7 +34,7 @@ use raft_wire::{Consistency, Reply, ReplyBody, RequestBody};
 
 use super::SimClient;
 use crate::check::redis_batches::{RedisBatchHistory, RedisObservation};
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 
 /// The bounds of the wait timeout.
 const MIN_WAIT_NANOS: u64 = 20_000_000;

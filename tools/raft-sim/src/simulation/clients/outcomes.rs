@@ -9,7 +9,7 @@ use raft_wire::{Consistency, RejectionCode, ReplyBody};
 use super::SimClient;
 use crate::check::PaymentHistory;
 use crate::simulation::random::Random;
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 use crate::simulation::scenario::{Fault, Scenario};
 
 /// The highest feature level (version of the cluster's commands) without nested transactions.

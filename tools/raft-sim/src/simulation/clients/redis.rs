@@ -26,7 +26,7 @@ use super::worker::{SequencedWrite, Worker, WorkerOp, WorkerProtocol};
 use super::{CallPurpose, SimClient};
 use crate::check::redis_batches::{RedisBatchHistory, RedisObservation, SHARED_COUNTER_KEY};
 use crate::simulation::random::Random;
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 
 /// The maximum number of random calls in a batch. A write batch also includes the planned calls.
 const MAX_RANDOM_CALLS: u64 = 4;

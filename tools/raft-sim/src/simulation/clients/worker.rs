@@ -3,7 +3,7 @@
 //! [etcd](super::etcd) workload. This module holds what both share: the request lifecycle and
 //! retries.
 //!
-//! A worker has one request in flight at a time. `clients.rs` sends it to the cluster, and calls
+//! A worker has one request in flight at a time. `SimClient` sends it to the cluster, and calls
 //! into this module:
 //!
 //! 1. [`SimClient::next_worker_request`] chooses the request. A write gets the session's next
@@ -25,7 +25,7 @@ use super::redis::RedisWorker;
 use super::{CallPurpose, SimClient};
 use crate::check::redis_batches::{RedisBatchHistory, RequestId};
 use crate::simulation::random::Random;
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 use crate::simulation::scenario::{Fault, Scenario};
 
 /// The share of acknowledged writes that are retried as if the response had been lost.

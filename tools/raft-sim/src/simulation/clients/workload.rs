@@ -10,7 +10,7 @@ use raft_wire::Consistency;
 
 use super::{CallPurpose, SimClient};
 use crate::check::{Freshness, History, Request, SessionSeq};
-use crate::simulation::operator::Operator;
+use crate::simulation::clients::operator::Operator;
 
 impl SimClient {
     pub(super) fn next_request(

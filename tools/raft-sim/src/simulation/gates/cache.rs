@@ -17,11 +17,11 @@ use crate::check::gates::{
     ConnectionCounters, CounterKind, GateOperation, HASH_KEY, OperationResult, PendingOperation,
     STRING_KEY,
 };
+use crate::simulation::host::sim_io::SimStream;
 use crate::simulation::invariants::CheckError;
 use crate::simulation::random::Random;
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 use crate::simulation::scenario::Scenario;
-use crate::simulation::sim_io::SimStream;
 
 /// The counters in the cache, with their keys.
 const CACHED_COUNTERS: [(CounterKind, &str); 2] =

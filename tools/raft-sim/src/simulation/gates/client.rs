@@ -24,11 +24,11 @@ use crate::check::gates::{
     ConnectionCounters, GateHistory, GateOperation, OperationResult, PendingOperation, QUEUE_KEYS,
     SubscriptionId,
 };
+use crate::simulation::host::sim_io::SimStream;
 use crate::simulation::invariants::CheckError;
 use crate::simulation::random::Random;
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 use crate::simulation::scenario::Scenario;
-use crate::simulation::sim_io::SimStream;
 
 /// The maximum number of operations in a pipeline.
 const MAX_PIPELINE_DEPTH: u64 = 6;

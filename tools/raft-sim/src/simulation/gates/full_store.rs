@@ -11,7 +11,8 @@ use std::mem::take;
 use super::resp;
 use super::workload::REJECTION_CODES;
 use crate::simulation::invariants::CheckError;
-use crate::simulation::{Simulation, SimulationPhase, recorder};
+use crate::simulation::report::recorder;
+use crate::simulation::{Simulation, SimulationPhase};
 
 /// The memory that an empty node needs, so that no data fits.
 const MEMORY_LIMIT_BYTES: u64 = 24 << 20;

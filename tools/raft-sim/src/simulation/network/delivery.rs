@@ -8,7 +8,7 @@
 use std::io::ErrorKind;
 
 use super::{MAX_RETRANSMIT_NANOS, MIN_RETRANSMIT_NANOS, Network, NetworkEvent, SocketOwner};
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 
 impl Network {
     pub(crate) fn handle_event(&mut self, event: NetworkEvent) {

@@ -24,7 +24,7 @@ use raft_model::Index;
 
 use crate::check::etcd_history::{EtcdHistory, EtcdObservation, WatchDelivery};
 use crate::simulation::random::Random;
-use crate::simulation::recorder;
+use crate::simulation::report::recorder;
 
 /// The `key` and `range_end` of watches. An empty end means a single key, "\0" means unbounded, and
 /// "{" follows "z". The first bytes differ, so that the range that the feed polls grows and

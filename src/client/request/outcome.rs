@@ -1,0 +1,366 @@
+//! The outcomes of a request: a response, a rejection that is known to have had no effect, or an
+//! unknown outcome.
+
+use std::fmt;
+use std::io;
+use std::time::Duration;
+
+use raft_model::{DecodeError, Index, LogId, LogTime};
+use raft_state::kv::{CommandRejection, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Response};
+use raft_wire::{HelloRejection, RejectionCause, RejectionCode, ReplyBody};
+
+use crate::Endpoint;
+
+/// The decode error for a response that belongs to a different kind of request.
+pub(crate) const UNEXPECTED_RESPONSE: DecodeError =
+    DecodeError::Invalid { field: "answer", offset: 0, found: 0 };
+
+/// The message prefix that [`ClientError::may_have_crashed_node`] looks for. Only the message can
+/// carry this flag, because a new variant or field in these released types would break applications
+/// that match on them.
+pub(super) const SUSPECTED_CRASH_PREFIX: &str =
+    "the request may have crashed a node, and isn't sent to another: ";
+
+/// The response to a write that was applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WriteResponse<T> {
+    /// The log entry that applied the write.
+    pub id: LogId,
+    /// The result of the write.
+    pub answer: T,
+}
+
+/// The response to a read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReadResponse<T> {
+    /// The response reflects every write up to and including this entry, and no later one.
+    pub read_index: Index,
+    /// The log time (the leader-assigned clock) of the response. Unless the read was stale, the
+    /// response contains no key that had expired by then.
+    pub log_time: LogTime,
+    /// The time since the responding node's last contact with a leader: zero on the leader itself,
+    /// and `None` if there was no contact since the node started. A stale read may miss every write
+    /// since then, as well as writes that the node hadn't applied yet.
+    #[doc(alias = "last_leader_contact")]
+    pub heard_ago: Option<Duration>,
+    /// The result of the read.
+    pub answer: T,
+}
+
+impl<T> WriteResponse<T> {
+    /// Decodes the reply to a write. The write was applied, so a decode error is never reported as
+    /// a rejection.
+    pub(crate) fn decode(
+        reply: ReplyBody,
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<WriteResponse<T>, ClientError> {
+        let ReplyBody::Done { at: id, answer } = reply else {
+            unreachable!("reply kind was already checked, but got {reply:?}");
+        };
+        let to_client_error =
+            |error| ClientError::unknown(UnknownOutcomeReason::Answer(error), Vec::new());
+        Ok(WriteResponse { id, answer: decode(&answer).map_err(to_client_error)? })
+    }
+}
+
+impl<T> ReadResponse<T> {
+    /// Decodes the reply to a query.
+    pub(crate) fn decode(
+        reply: ReplyBody,
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<ReadResponse<T>, ClientError> {
+        let ReplyBody::Answer { read_index, log_time, heard_ago, answer } = reply else {
+            unreachable!("reply kind was already checked, but got {reply:?}");
+        };
+        let to_client_error =
+            |error| ClientError::rejected(RejectionReason::Answer(error), Vec::new());
+        Ok(ReadResponse {
+            read_index,
+            log_time,
+            heard_ago,
+            answer: decode(&answer).map_err(to_client_error)?,
+        })
+    }
+}
+
+/// Decodes the payload of a reply.
+pub(crate) type ResponseDecoder<T> = fn(&[u8]) -> Result<T, DecodeError>;
+
+/// Builds a decoder for a store [`Response`]. `extract` returns `None` if the response belongs to a
+/// different kind of request.
+pub(crate) fn response_decoder<T>(
+    extract: impl FnOnce(&Response<'_>) -> Option<T>,
+) -> impl FnOnce(&[u8]) -> Result<T, DecodeError> {
+    |bytes| extract(&Response::decode(bytes)?).ok_or(UNEXPECTED_RESPONSE)
+}
+
+/// The error of a request that either had no effect or has an unknown outcome.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// Rejected: the request had no effect and never will. It is safe to retry.
+    #[error("{0}")]
+    #[doc(alias = "Rejected")]
+    Refused(Box<RejectedError>),
+    /// The request was sent, but its response was lost: it may have taken effect, or may still do
+    /// so. A second call is a separate write, even in a session, so the write could be applied
+    /// twice. To retry safely, give both calls the same sequence number with
+    /// [`Client::set_next_seq`](crate::Client::set_next_seq).
+    #[error("{0}")]
+    Unknown(Box<UnknownOutcomeError>),
+}
+
+impl ClientError {
+    pub(crate) fn rejected(reason: RejectionReason, attempts: Vec<Attempt>) -> ClientError {
+        ClientError::Refused(Box::new(RejectedError { reason, tried: attempts }))
+    }
+
+    /// Rejects a request locally, because no node would accept it.
+    pub(crate) fn invalid_request(mut text: String) -> ClientError {
+        text.push_str("; nothing was sent");
+        ClientError::rejected(
+            RejectionReason::Node { code: RejectionCode::BadRequest, text },
+            Vec::new(),
+        )
+    }
+
+    pub(crate) fn unknown(reason: UnknownOutcomeReason, attempts: Vec<Attempt>) -> ClientError {
+        ClientError::Unknown(Box::new(UnknownOutcomeError { doubt: reason, tried: attempts }))
+    }
+
+    /// Whether a node sent a response that doesn't match the request. Nothing else on that
+    /// connection can be trusted.
+    #[must_use]
+    pub fn is_unreadable(&self) -> bool {
+        match self {
+            ClientError::Refused(rejected) => matches!(rejected.reason, RejectionReason::Answer(_)),
+            ClientError::Unknown(unknown) => {
+                matches!(unknown.doubt, UnknownOutcomeReason::Answer(_))
+            }
+        }
+    }
+
+    /// The specific cause of a node's rejection, if the rejection code alone doesn't identify it.
+    #[must_use]
+    pub fn cause(&self) -> Option<RejectionCause> {
+        let ClientError::Refused(rejected) = self else { return None };
+        let RejectionReason::Node { code, text } = &rejected.reason else { return None };
+        RejectionCause::from_rejection(*code, text)
+    }
+
+    /// Whether the nodes have no memory for more data. Reads and deletions still work.
+    #[must_use]
+    pub fn is_out_of_memory(&self) -> bool {
+        self.cause() == Some(RejectionCause::MemoryFull)
+    }
+
+    /// Whether a node disappeared during a long-running execution of the request. Such a request
+    /// shouldn't be retried blindly.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_crashed_node(&self) -> bool {
+        match self {
+            ClientError::Refused(rejected) => {
+                matches!(&rejected.reason, RejectionReason::Node { text, .. } if text.starts_with(SUSPECTED_CRASH_PREFIX))
+            }
+            ClientError::Unknown(unknown) => {
+                matches!(&unknown.doubt, UnknownOutcomeReason::Node(text) if text.starts_with(SUSPECTED_CRASH_PREFIX))
+            }
+        }
+    }
+
+    /// Whether the request's session has ended. The keys attached to the session are gone too.
+    #[must_use]
+    pub fn is_session_ended(&self) -> bool {
+        let is_session_gone = |rejection| rejection == CommandRejection::SessionForgotten;
+        match self {
+            ClientError::Refused(rejected) => {
+                matches!(rejected.reason, RejectionReason::Store(cause) if is_session_gone(cause))
+            }
+            ClientError::Unknown(unknown) => {
+                matches!(unknown.doubt, UnknownOutcomeReason::Forgotten(cause) if is_session_gone(cause))
+            }
+        }
+    }
+
+    /// The last attempt at each node, in order.
+    #[must_use]
+    pub fn attempts(&self) -> &[Attempt] {
+        match self {
+            ClientError::Refused(rejected) => &rejected.tried,
+            ClientError::Unknown(unknown) => &unknown.tried,
+        }
+    }
+}
+
+/// The details of a request that is known to have had no effect.
+#[derive(Debug)]
+pub struct RejectedError {
+    /// Why the request was rejected.
+    pub reason: RejectionReason,
+    /// The last attempt at each node, in order.
+    pub tried: Vec<Attempt>,
+}
+
+impl fmt::Display for RejectedError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.reason.fmt(f)
+    }
+}
+
+/// Why a request was rejected.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RejectionReason {
+    /// No node could be reached before the deadline.
+    #[error("no node could be reached; nothing was changed")]
+    CannotConnect,
+    /// Nodes could be reached, but none of them was the leader before the deadline.
+    #[error("no leader was found; nothing was changed")]
+    NoLeader,
+    /// There was no response before the deadline. The request was a read, or was never sent
+    /// completely.
+    #[error("no response within {}; nothing was changed", format_duration(.0))]
+    TimedOut(Duration),
+    /// A node rejected the request.
+    #[error("{text}")]
+    Node {
+        /// The rejection code.
+        code: RejectionCode,
+        /// The node's explanation.
+        text: String,
+    },
+    /// Handshake rejected: the node didn't accept the connection.
+    #[error("{text}")]
+    #[doc(alias = "HandshakeRejected")]
+    Door {
+        /// The rejection code.
+        code: HelloRejection,
+        /// The node's explanation.
+        text: String,
+    },
+    /// The state machine rejected the command when it was applied.
+    #[error("{0}")]
+    Store(CommandRejection),
+    /// The request exceeds the maximum request size.
+    #[error("the request has {bytes} bytes, {MAX_COMMAND_BYTES} are allowed; nothing was sent")]
+    TooLarge {
+        /// The length of the request.
+        bytes: usize,
+    },
+    /// The session name is empty or too long.
+    #[error("a session's name must have 1 to {MAX_SESSION_NAME_BYTES} bytes; nothing was sent")]
+    SessionName,
+    /// Invalid response: the node's response doesn't match the request.
+    #[error("the response can't be decoded: {0}")]
+    #[doc(alias = "InvalidResponse")]
+    Answer(DecodeError),
+}
+
+/// The details of a request whose outcome is unknown: it may have taken effect, or may still do so.
+#[derive(Debug)]
+pub struct UnknownOutcomeError {
+    /// The reason why the outcome is unknown.
+    #[doc(alias = "reason")]
+    pub doubt: UnknownOutcomeReason,
+    /// The last attempt at each node, in order.
+    pub tried: Vec<Attempt>,
+}
+
+impl fmt::Display for UnknownOutcomeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.doubt {
+            // These messages already state that the outcome is unknown.
+            UnknownOutcomeReason::Node(_) | UnknownOutcomeReason::Forgotten(_) => self.doubt.fmt(f),
+            _ => write!(f, "{}; it may have taken effect, or may still do so", self.doubt),
+        }
+    }
+}
+
+/// Why the outcome of a request is unknown.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum UnknownOutcomeReason {
+    /// Disconnected: the connection was lost before the response arrived.
+    #[error("the connection to {0} ended before the response")]
+    #[doc(alias = "Disconnected")]
+    Cut(Endpoint),
+    /// The node closed the connection before responding, for the given reason.
+    #[error("{0} closed the connection: {1}")]
+    Closed(Endpoint, String),
+    /// The deadline passed before the response arrived.
+    #[error("no response within {}", format_duration(.0))]
+    TimedOut(Duration),
+    /// The node itself doesn't know the outcome, for example because it lost leadership in the
+    /// meantime.
+    #[error("{0}")]
+    Node(String),
+    /// Invalid response: the response can't be decoded.
+    #[error("the response can't be decoded: {0}")]
+    #[doc(alias = "InvalidResponse")]
+    Answer(DecodeError),
+    /// The state machine no longer has the outcome in its session cache.
+    #[error("{0}")]
+    Forgotten(CommandRejection),
+}
+
+fn format_duration(duration: &Duration) -> String {
+    let milliseconds = duration.as_millis();
+    match milliseconds {
+        ..1000 => format!("{milliseconds} ms"),
+        _ if milliseconds.is_multiple_of(1000) => format!("{} s", milliseconds / 1000),
+        _ => format!("{:.1} s", duration.as_secs_f64()),
+    }
+}
+
+/// One attempt to execute a request, with its result.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Attempt {
+    /// The node that was tried.
+    pub endpoint: Endpoint,
+    /// How the attempt ended.
+    pub result: AttemptResult,
+}
+
+/// How an attempt ended.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum AttemptResult {
+    /// The node can't be reached.
+    #[error("{}", format_unreachable(*.kind, .text))]
+    Unreachable {
+        /// The kind of the I/O error.
+        kind: io::ErrorKind,
+        /// The message of the I/O error.
+        text: String,
+    },
+    /// Connection rejected: the address doesn't belong to a node of this cluster, or the node
+    /// doesn't accept this client.
+    #[error("{0}")]
+    #[doc(alias = "ConnectionRejected")]
+    Unwelcome(String),
+    /// The node rejected the request.
+    #[error("{code}: {text}")]
+    Refused {
+        /// The rejection code.
+        code: &'static str,
+        /// The node's explanation.
+        text: String,
+    },
+    /// Disconnected: the connection was lost before the response arrived.
+    #[error("the connection ended before the response")]
+    #[doc(alias = "Disconnected")]
+    Cut,
+    /// Timed out: the node didn't respond in time.
+    #[error("no response in time")]
+    #[doc(alias = "TimedOut")]
+    Silent,
+    /// The node doesn't know whether the request took effect.
+    #[error("{0}")]
+    Unknown(String),
+}
+
+fn format_unreachable(kind: io::ErrorKind, text: &str) -> String {
+    match kind {
+        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
+        io::ErrorKind::TimedOut => "timed out".to_owned(),
+        io::ErrorKind::ConnectionReset => "connection reset".to_owned(),
+        _ => text.to_owned(),
+    }
+}

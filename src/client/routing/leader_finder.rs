@@ -1,0 +1,280 @@
+//! Chooses the node to try next: the last known leader, the leader named in a redirect (a *leader
+//! hint*), or the next endpoint in round-robin order. It does no I/O and has no clock.
+
+use std::time::Duration;
+
+use raft_model::Term;
+
+use super::backoff::{Backoff, BackoffGrowth};
+use crate::Endpoint;
+
+/// After this many consecutive responses that any node could have served, the client moves on to
+/// the next node. This spreads the clients over all nodes again after an outage has driven them off
+/// one.
+const REBALANCE_AFTER_RESPONSES: u32 = 1 << 16;
+
+/// Chooses the node that a client tries next.
+///
+/// Until a node responds successfully, a leader hint is followed only once per term. This prevents
+/// redirect loops, whether between two nodes that point at each other or through a deposed leader
+/// that hasn't noticed yet. After each unsuccessful round, the finder backs off exponentially.
+#[derive(Clone, Debug)]
+pub struct LeaderFinder {
+    endpoints: Vec<Endpoint>,
+    /// Whether to ignore leader hints and use only `endpoints`.
+    fixed: bool,
+    /// The round-robin position in `endpoints`, which advances by `stride`. Some clients go forward
+    /// and some backward, so that the clients of a failed node don't all move to the same node.
+    cursor: usize,
+    stride: usize,
+    /// The node to try next, ahead of the round-robin order.
+    preferred: Option<Endpoint>,
+    /// The term of the last hint that was followed.
+    hint_term: Option<Term>,
+    /// The number of nodes tried without success since the last backoff.
+    attempts_in_round: usize,
+    /// The number of consecutive responses that any node could have served, since the last
+    /// rebalance.
+    any_node_streak: u32,
+    backoff: Backoff,
+}
+
+/// What to do next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum FinderStep {
+    /// Try this node.
+    Try(Endpoint),
+    /// All nodes were tried without success. Wait this long before the next round.
+    Backoff(Duration),
+}
+
+impl LeaderFinder {
+    /// Creates a finder for `endpoints`. If `fixed` is set, it never chooses any other node. `seed`
+    /// determines the first node and the backoff jitter. Give each client a different seed, so that
+    /// clients neither start at the same node nor retry in lockstep.
+    ///
+    /// # Panics
+    ///
+    /// If there is no endpoint.
+    #[must_use]
+    pub fn new(endpoints: Vec<Endpoint>, fixed: bool, seed: u64) -> LeaderFinder {
+        assert!(!endpoints.is_empty(), "a client needs an endpoint");
+        let endpoint_count = endpoints.len();
+        let (cursor, is_backward) =
+            (seed % endpoint_count as u64, seed / endpoint_count as u64 % 2 == 1);
+        LeaderFinder {
+            endpoints,
+            fixed,
+            cursor: cursor as usize,
+            stride: if is_backward { endpoint_count - 1 } else { 1 },
+            preferred: None,
+            hint_term: None,
+            attempts_in_round: 0,
+            any_node_streak: 0,
+            backoff: Backoff::new(seed),
+        }
+    }
+
+    pub(crate) fn next_step(&mut self) -> FinderStep {
+        if let Some(endpoint) = self.preferred.take() {
+            return FinderStep::Try(endpoint);
+        }
+        if self.attempts_in_round >= self.endpoints.len() {
+            return FinderStep::Backoff(self.back_off(BackoffGrowth::ByQuarter));
+        }
+        let endpoint = self.endpoints[self.cursor].clone();
+        self.cursor = (self.cursor + self.stride) % self.endpoints.len();
+        self.attempts_in_round += 1;
+        FinderStep::Try(endpoint)
+    }
+
+    /// Records that the node isn't the leader, along with its leader hint, if any.
+    pub(crate) fn on_redirect(&mut self, hint: Option<(Term, Endpoint)>) {
+        let Some((term, endpoint)) = hint else { return };
+        if self.fixed || self.hint_term.is_some_and(|hint_term| term <= hint_term) {
+            return;
+        }
+        self.hint_term = Some(term);
+        let configured =
+            self.endpoints.iter().find(|configured| configured.address == endpoint.address);
+        self.preferred = Some(configured.cloned().unwrap_or(endpoint));
+    }
+
+    /// Records a successful response from `endpoint`, which stays the first choice.
+    pub(crate) fn on_success(&mut self, endpoint: &Endpoint) {
+        self.any_node_streak = 0;
+        if self.preferred.as_ref() != Some(endpoint) {
+            self.preferred = Some(endpoint.clone());
+        }
+        // If this node becomes unresponsive, try it last, since retrying it would cost another
+        // timeout.
+        if let Some(index) =
+            self.endpoints.iter().position(|configured| configured.address == endpoint.address)
+        {
+            self.cursor = (index + self.stride) % self.endpoints.len();
+        }
+        self.hint_term = None;
+        self.attempts_in_round = 0;
+        self.backoff.reset();
+    }
+
+    /// Records a successful response to a request that any node could have served.
+    pub(crate) fn on_any_node_success(&mut self, endpoint: &Endpoint) {
+        let streak = self.any_node_streak + 1;
+        self.on_success(endpoint);
+        self.any_node_streak = streak % REBALANCE_AFTER_RESPONSES;
+        if streak == REBALANCE_AFTER_RESPONSES {
+            self.preferred = None;
+        }
+    }
+
+    /// Records that the preferred node has failed, so that the other nodes are tried first.
+    pub(crate) fn on_failure(&mut self) {
+        self.preferred = None;
+    }
+
+    /// Retries an unreachable node without delay, because there is another route to it.
+    pub(crate) fn retry_immediately(&mut self, endpoint: &Endpoint) {
+        self.preferred = Some(endpoint.clone());
+    }
+
+    /// Records that the node is temporarily unable to serve the request. Returns the delay before
+    /// it is retried.
+    pub(crate) fn on_busy(&mut self, endpoint: &Endpoint) -> Duration {
+        self.preferred = Some(endpoint.clone());
+        self.back_off(BackoffGrowth::Double)
+    }
+
+    /// Ends a round of attempts, and returns the delay before the next one.
+    fn back_off(&mut self, growth: BackoffGrowth) -> Duration {
+        self.attempts_in_round = 0;
+        // The target of an earlier hint may have been elected in the meantime.
+        self.hint_term = None;
+        self.backoff.next_delay(growth)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::routing::backoff::{INITIAL_BACKOFF, MAX_BACKOFF};
+
+    fn endpoint(port: u16) -> Endpoint {
+        Endpoint::parse(&format!("10.0.0.1:{port}")).unwrap()
+    }
+
+    fn new_finder() -> LeaderFinder {
+        LeaderFinder::new((1..=3).map(endpoint).collect(), false, 0)
+    }
+
+    fn next_port(finder: &mut LeaderFinder) -> u16 {
+        match finder.next_step() {
+            FinderStep::Try(endpoint) => endpoint.address.port,
+            FinderStep::Backoff(delay) => panic!("unexpected backoff of {delay:?}"),
+        }
+    }
+
+    #[test]
+    fn backoff_after_each_round_is_at_most_half_the_total_wait() {
+        let mut finder = new_finder();
+        let (mut total_delay, mut last_delay) = (Duration::ZERO, Duration::ZERO);
+        for _ in 0..30 {
+            assert_eq!([1, 2, 3], [(); 3].map(|()| next_port(&mut finder)));
+            let FinderStep::Backoff(delay) = finder.next_step() else {
+                panic!("expected a backoff")
+            };
+            assert!(delay <= INITIAL_BACKOFF + total_delay / 2, "{delay:?} after {total_delay:?}");
+            (total_delay, last_delay) = (total_delay + delay, delay);
+        }
+        assert!((MAX_BACKOFF / 2..=MAX_BACKOFF).contains(&last_delay), "{last_delay:?}");
+    }
+
+    #[test]
+    fn last_successful_node_is_tried_first() {
+        let mut finder = new_finder();
+        next_port(&mut finder);
+        assert_eq!(next_port(&mut finder), 2);
+        finder.on_success(&endpoint(2));
+        assert_eq!(next_port(&mut finder), 2);
+        // The node has failed, so the other nodes come first.
+        assert_eq!([3, 1, 2], [(); 3].map(|()| next_port(&mut finder)));
+    }
+
+    #[test]
+    fn hinted_leader_is_tried_last_after_it_fails() {
+        let mut finder = new_finder();
+        assert_eq!(next_port(&mut finder), 1);
+        finder.on_redirect(Some((Term(5), endpoint(2))));
+        assert_eq!(next_port(&mut finder), 2);
+        finder.on_success(&endpoint(2));
+        finder.on_failure();
+        assert_eq!([3, 1, 2], [(); 3].map(|()| next_port(&mut finder)));
+    }
+
+    #[test]
+    fn same_hint_is_followed_again_after_each_follower_read() {
+        let mut finder = new_finder();
+        assert_eq!(next_port(&mut finder), 1);
+        for _ in 0..3 {
+            finder.on_any_node_success(&endpoint(1));
+            assert_eq!(next_port(&mut finder), 1);
+            finder.on_redirect(Some((Term(5), endpoint(3))));
+            assert_eq!(next_port(&mut finder), 3);
+        }
+    }
+
+    #[test]
+    fn clients_of_failed_node_spread_over_other_nodes() {
+        for node_count in 1..=9_u16 {
+            let endpoints: Vec<Endpoint> = (1..=node_count).map(endpoint).collect();
+            let mut second_choices = vec![0; usize::from(node_count)];
+            for seed in 0..1000 {
+                // A seed that is a multiple of the node count starts at the first node.
+                let mut finder =
+                    LeaderFinder::new(endpoints.clone(), false, seed * u64::from(node_count));
+                let mut ports: Vec<u16> = (0..node_count).map(|_| next_port(&mut finder)).collect();
+                assert_eq!(ports[0], 1);
+                second_choices[usize::from(ports[1 % ports.len()]) - 1] += 1;
+                ports.sort_unstable();
+                assert!(ports.into_iter().eq(1..=node_count), "each node must be tried once");
+            }
+            let max_clients = *second_choices.iter().max().unwrap();
+            assert!(
+                node_count < 3 || max_clients <= 500,
+                "{max_clients} of 1000 go to one node of {node_count}"
+            );
+        }
+    }
+
+    #[test]
+    fn read_only_client_eventually_rebalances() {
+        let mut finder = new_finder();
+        assert_eq!(next_port(&mut finder), 1);
+        for _ in 1..REBALANCE_AFTER_RESPONSES {
+            finder.on_any_node_success(&endpoint(1));
+            assert_eq!(next_port(&mut finder), 1);
+        }
+        finder.on_any_node_success(&endpoint(1));
+        assert_eq!(next_port(&mut finder), 2);
+    }
+
+    #[test]
+    fn client_that_needs_the_leader_does_not_rebalance() {
+        let mut finder = new_finder();
+        assert_eq!(next_port(&mut finder), 1);
+        for _ in 0..REBALANCE_AFTER_RESPONSES {
+            finder.on_success(&endpoint(1));
+            finder.on_any_node_success(&endpoint(1));
+            assert_eq!(next_port(&mut finder), 1);
+        }
+    }
+
+    #[test]
+    fn fixed_endpoints_ignore_leader_hints() {
+        let mut finder = LeaderFinder::new(vec![endpoint(1)], true, 7);
+        assert_eq!(next_port(&mut finder), 1);
+        finder.on_redirect(Some((Term(5), endpoint(3))));
+        assert!(matches!(finder.next_step(), FinderStep::Backoff(_)));
+        assert_eq!(next_port(&mut finder), 1);
+    }
+}

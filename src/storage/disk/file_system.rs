@@ -1,0 +1,61 @@
+//! Identifies the file systems that don't meet the assumptions in docs/specs/file-formats.md.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use crate::directory::layout::DirectoryLayout;
+
+const COPY_ON_WRITE_REASON: &str = "it may copy preallocated blocks on write, so a full disk can \
+                                    stop the node in the middle of a write. Use ext4 or XFS";
+const NETWORK_REASON: &str =
+    "a network file system can't promise that synced data is on the disk. Use a local disk";
+const IN_MEMORY_REASON: &str = "it keeps files in memory, and a restart of the host loses them";
+
+/// A type of file system, by its magic number in `statfs(2)`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FileSystemType(pub u32);
+
+impl FileSystemType {
+    pub(super) const BTRFS: FileSystemType = FileSystemType(0x9123_683e);
+    /// Also ext2 and ext3.
+    pub(super) const EXT4: FileSystemType = FileSystemType(0xef53);
+    pub(super) const OVERLAY: FileSystemType = FileSystemType(0x794c_7630);
+    pub(super) const XFS: FileSystemType = FileSystemType(0x5846_5342);
+
+    /// The type of the file system that holds `path`.
+    pub fn of(path: &Path) -> io::Result<FileSystemType> {
+        Ok(FileSystemType(rustix::fs::statfs(path)?.f_type as u32))
+    }
+
+    pub(super) fn of_file(file: &File) -> rustix::io::Result<FileSystemType> {
+        Ok(FileSystemType(rustix::fs::fstatfs(file)?.f_type as u32))
+    }
+
+    /// The first unsupported file system in a data directory, whose parts may be separate volumes.
+    #[must_use]
+    pub fn find_unsupported(directory: &Path) -> Option<FileSystemType> {
+        let DirectoryLayout { root, log, snapshots, .. } = DirectoryLayout::new(directory);
+        let types = [log, root, snapshots].map(|path| FileSystemType::of(&path));
+        types.into_iter().flatten().find(|file_system| file_system.warning().is_some())
+    }
+
+    /// Why a node can't rely on this file system, if it can't.
+    #[must_use]
+    pub fn warning(self) -> Option<String> {
+        let (name, reason) = match self {
+            FileSystemType(0xca45_1a4e) => ("bcachefs", COPY_ON_WRITE_REASON),
+            FileSystemType::BTRFS => ("btrfs", COPY_ON_WRITE_REASON),
+            FileSystemType(0x2fc1_2fc1) => ("ZFS", COPY_ON_WRITE_REASON),
+            FileSystemType(0x00c3_6400) => ("Ceph", NETWORK_REASON),
+            // CIFS, SMB and SMB2.
+            FileSystemType(0xff53_4d42 | 0x517b | 0xfe53_4d42) => ("SMB", NETWORK_REASON),
+            FileSystemType(0x6969) => ("NFS", NETWORK_REASON),
+            FileSystemType(0x0102_1997) => ("9P", NETWORK_REASON),
+            FileSystemType(0x8584_58f6) => ("ramfs", IN_MEMORY_REASON),
+            FileSystemType(0x0102_1994) => ("tmpfs", IN_MEMORY_REASON),
+            _ => return None,
+        };
+        Some(format!("{name} isn't supported: {reason}"))
+    }
+}

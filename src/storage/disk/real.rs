@@ -1,0 +1,271 @@
+//! The `Disk` implementation for the host's file system.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use rustix::fs::{Advice, OFlags};
+use rustix::io::{pread, retry_on_intr};
+
+use super::ignore_not_found;
+use super::mapping::FileMapping;
+use super::sync::{sync_all, sync_data};
+use crate::{AccessMode, Disk, DiskFile, IoCause, NO_FREE_INODES, preallocate};
+
+/// The host's file system.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RealDisk;
+
+#[derive(Debug)]
+pub struct RealFile {
+    file: File,
+    /// Set if the file was opened with `O_DIRECT`.
+    direct: Option<DirectReader>,
+}
+
+/// The state for `O_DIRECT` reads, which need whole, aligned sectors.
+#[derive(Debug)]
+struct DirectReader {
+    /// The alignment of a read's offset, length and address.
+    alignment: usize,
+    /// It is reused, because zeroing a new buffer for each read costs a sixth of the startup time.
+    bounce_buffer: Mutex<Vec<u8>>,
+}
+
+/// The lock on a file. Dropping it releases the lock.
+#[derive(Debug)]
+pub struct RealLock {
+    _file: File,
+}
+
+/// The bounds for the alignment of `O_DIRECT` reads. Linux supports sectors of up to 64 KiB.
+const MIN_DIRECT_ALIGNMENT: u64 = 4 << 10;
+const MAX_DIRECT_ALIGNMENT: u64 = 64 << 10;
+
+/// Locking is retried, because a process that only checks whether a directory is in use holds the
+/// lock briefly, which shouldn't make startup fail.
+const LOCK_ATTEMPTS: u32 = 20;
+
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
+
+impl Disk for RealDisk {
+    type File = RealFile;
+    type Lock = RealLock;
+
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
+        if is_directory(path)? {
+            return Ok(());
+        }
+        let parent = match path.parent() {
+            Some(parent) if !parent.as_os_str().is_empty() => parent,
+            _ => Path::new("."),
+        };
+        self.create_directory(parent)?;
+        match fs::create_dir(path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && is_directory(path)? => {}
+            other => other.map_err(|error| explain_creation_error(path, error))?,
+        }
+        // Otherwise a power loss could lose the directory, including the files synced in it.
+        self.sync_directory(parent)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(path)? {
+            names.push(entry?.file_name().to_string_lossy().into_owned());
+        }
+        names.sort();
+        Ok(names)
+    }
+
+    fn open(&self, path: &Path, access: AccessMode) -> io::Result<RealFile> {
+        let mut options = OpenOptions::new();
+        options.read(true);
+        match access {
+            AccessMode::Read => {}
+            AccessMode::ReadDirect => {
+                let flags = OFlags::DIRECT.bits().cast_signed();
+                match options.clone().custom_flags(flags).open(path) {
+                    Ok(file) => {
+                        return Ok(RealFile { direct: Some(DirectReader::new(&file)?), file });
+                    }
+                    // Not every file system supports `O_DIRECT`. In that case, dropping the page
+                    // cache has to suffice.
+                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            AccessMode::Write => {
+                options.write(true);
+            }
+            AccessMode::Create => {
+                options.write(true).create(true).truncate(true).mode(0o640);
+            }
+        }
+        let file = options.open(path).map_err(|error| explain_creation_error(path, error))?;
+        Ok(RealFile { file, direct: None })
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)
+    }
+
+    fn hard_link(&self, original: &Path, link: &Path) -> io::Result<()> {
+        fs::hard_link(original, link)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        fs::remove_file(path)
+    }
+
+    fn sync_directory(&self, path: &Path) -> io::Result<()> {
+        sync_all(&File::open(path)?)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<RealLock> {
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)
+            .map_err(|error| explain_creation_error(path, error))?;
+        for _ in 1..LOCK_ATTEMPTS {
+            match file.try_lock() {
+                Ok(()) => return Ok(RealLock { _file: file }),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
+                Err(TryLockError::Error(error)) => return Err(error),
+            }
+        }
+        file.try_lock()?;
+        Ok(RealLock { _file: file })
+    }
+
+    fn is_locked(&self, path: &Path) -> io::Result<bool> {
+        let file = match File::open(path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            Err(error) => return Err(error),
+        };
+        for _ in 0..LOCK_ATTEMPTS {
+            match file.try_lock_shared() {
+                Ok(()) => return Ok(false),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
+                Err(TryLockError::Error(error)) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        let stats = rustix::fs::statvfs(path)?;
+        // Not `f_bfree`, which includes the blocks that are reserved for root.
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    }
+}
+
+impl DiskFile for RealFile {
+    type Region = FileMapping;
+
+    fn length(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        match &self.direct {
+            Some(reader) => reader.read_at(&self.file, offset, buffer),
+            None => self.file.read_exact_at(buffer, offset),
+        }
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all_at(bytes, offset)
+    }
+
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        preallocate(&self.file, length)
+    }
+
+    fn cut(&self, length: u64) -> io::Result<()> {
+        self.file.set_len(length)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        sync_data(&self.file)
+    }
+
+    fn drop_cache(&self) -> io::Result<()> {
+        rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed)?;
+        Ok(())
+    }
+
+    fn map(&self, length: usize) -> io::Result<FileMapping> {
+        FileMapping::new(self.file.try_clone()?, length)
+    }
+}
+
+/// Unlike `Path::is_dir`, this doesn't mistake a failed disk for a missing directory.
+fn is_directory(path: &Path) -> io::Result<bool> {
+    Ok(ignore_not_found(fs::metadata(path))?.is_some_and(|metadata| metadata.is_dir()))
+}
+
+/// Names a lack of inodes, which Linux reports like a lack of blocks.
+fn explain_creation_error(path: &Path, error: io::Error) -> io::Error {
+    if IoCause::of(&error) == IoCause::NoSpace
+        && let Some(Ok(stats)) = path.parent().map(rustix::fs::statvfs)
+        // A file system without a fixed number of inodes reports none at all.
+        && stats.f_files > 0
+        && stats.f_favail == 0
+    {
+        return io::Error::new(error.kind(), NO_FREE_INODES);
+    }
+    error
+}
+
+impl DirectReader {
+    fn new(file: &File) -> io::Result<DirectReader> {
+        // A file system's blocks are at least as large as the sectors of its device.
+        let block_bytes =
+            file.metadata()?.blksize().clamp(MIN_DIRECT_ALIGNMENT, MAX_DIRECT_ALIGNMENT);
+        Ok(DirectReader {
+            alignment: block_bytes.next_power_of_two() as usize,
+            bounce_buffer: Mutex::default(),
+        })
+    }
+
+    fn read_at(&self, file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        // An aligned read needs no bounce buffer.
+        let parts = [offset as usize, buffer.len(), buffer.as_ptr().addr()];
+        if parts.iter().all(|part| part.is_multiple_of(self.alignment))
+            && retry_on_intr(|| pread(file, &mut *buffer, offset))? == buffer.len()
+        {
+            return Ok(());
+        }
+        // A panic during an earlier read does no harm: the buffer is always overwritten.
+        let mut scratch = self.bounce_buffer.lock().unwrap_or_else(PoisonError::into_inner);
+        let alignment = self.alignment as u64;
+        let start = offset / alignment * alignment;
+        let skip = (offset - start) as usize;
+        let needed_len = skip + buffer.len();
+        let length = needed_len.next_multiple_of(self.alignment);
+        // A `Vec` may start at any address, so allocate enough slack to align it.
+        if scratch.len() < length + self.alignment {
+            scratch.resize(length + self.alignment, 0);
+        }
+        let padding = scratch.as_ptr().align_offset(self.alignment);
+        let sectors = &mut scratch[padding..padding + length];
+        let mut filled_len = 0;
+        while filled_len < needed_len {
+            match file.read_at(&mut sectors[filled_len..], start + filled_len as u64) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(count) => filled_len += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        buffer.copy_from_slice(&sectors[skip..needed_len]);
+        Ok(())
+    }
+}

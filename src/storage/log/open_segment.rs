@@ -1,0 +1,254 @@
+//! The log segment that is currently being appended to. It is created from a spare (a preallocated
+//! file) and filled with *blocks*, each of which holds the entries of one write.
+
+use std::{iter, mem};
+
+use raft_model::{Batch, LogId, TermRun};
+
+use super::block::{BLOCK_HEADER_BYTES, BlockHeader};
+use super::map::{BlockLocation, EXTENT_BYTES, Extent, ExtentBuilder, LogMap};
+use super::segment::{FIRST_BLOCK_OFFSET, SegmentHeader, SegmentSpec};
+use crate::startup::log_recovery::ScannedSegment;
+use crate::threads::shared::{SharedStorage, SpareSegment};
+use crate::{AccessMode, Disk, DiskFile, MappedRegion, StorageError};
+
+#[derive(Debug)]
+pub(crate) struct OpenSegment<D: Disk> {
+    pub(crate) header: SegmentHeader,
+    name: String,
+    /// The memory mapping through which the file is written.
+    region: <D::File as DiskFile>::Region,
+    /// The offset that no block may extend beyond.
+    capacity: u64,
+    /// The end of the last block.
+    end: u64,
+    block_count: u64,
+    /// Everything before this offset is durable.
+    synced_end: u64,
+    /// Whether the last block has entries, so that a mark (an empty block) is needed to record that
+    /// the block is durable.
+    needs_mark: bool,
+    /// The vectors of an earlier block, kept to reuse their allocations.
+    recycled: (Vec<TermRun>, Vec<Extent>),
+}
+
+impl<D: Disk> OpenSegment<D> {
+    /// Creates a segment from a spare and adds it to the log. `first_batch`, if given, becomes its
+    /// first block.
+    pub(crate) fn create(
+        shared: &SharedStorage<D>,
+        spare: SpareSegment<D>,
+        spec: SegmentSpec,
+        first_batch: Option<&Batch>,
+    ) -> Result<OpenSegment<D>, StorageError> {
+        let header = spec.into_header(shared.seed, spare.capacity);
+        let (segment, block) = OpenSegment::publish(shared, spare, header, first_batch)?;
+        let mut map = shared.log_map();
+        // A reset segment starts the log again after `prev`, which makes all earlier segments
+        // obsolete.
+        if header.reset {
+            let old_map = mem::replace(&mut *map, LogMap::new(header.prev));
+            // A segment with the same ordinal was replaced by the rename.
+            let obsolete =
+                old_map.segments().iter().filter(|old| old.header.ordinal < header.ordinal);
+            let paths = obsolete.map(|old| shared.layout.log.join(old.header.file_name()));
+            shared.obsolete_segments().extend(paths);
+        }
+        map.add_segment(header);
+        if let Some(block) = block {
+            assert!(map.add_block(&block), "the first entry follows {}", header.prev);
+        }
+        drop(map);
+        Ok(segment)
+    }
+
+    /// Turns a spare into the segment with the given header. The header, the file name and the
+    /// directory are made durable in that order. The first entry of a cluster or an epoch is
+    /// written before the rename, so a segment under its final name always contains it.
+    fn publish(
+        shared: &SharedStorage<D>,
+        spare: SpareSegment<D>,
+        header: SegmentHeader,
+        first_batch: Option<&Batch>,
+    ) -> Result<(OpenSegment<D>, Option<BlockLocation>), StorageError> {
+        let name = header.file_name();
+        let path = shared.layout.log.join(&name);
+        let mut segment = OpenSegment::<D> {
+            header,
+            name,
+            region: spare.region,
+            capacity: spare.capacity,
+            end: FIRST_BLOCK_OFFSET,
+            block_count: 0,
+            synced_end: 0,
+            needs_mark: false,
+            recycled: (Vec::new(), Vec::new()),
+        };
+        segment
+            .region
+            .store(0, &header.encode())
+            .map_err(StorageError::disk("write", &spare.path))?;
+        segment.sync(shared)?;
+        let block = match first_batch {
+            Some(batch) => {
+                Some(segment.append(shared, header.prev, std::slice::from_ref(batch))?)
+            }
+            None => None,
+        };
+        segment.sync(shared)?;
+        let log_dir = &shared.layout.log;
+        shared
+            .disk
+            .rename(&spare.path, &path)
+            .map_err(StorageError::disk("rename", &spare.path))?;
+        // A rename is durable only after a sync of the directory.
+        shared.disk.sync_directory(log_dir).map_err(StorageError::disk("sync", log_dir))?;
+        Ok((segment, block))
+    }
+
+    /// Reopens the last segment of a previous run when the disk has no space for a new one.
+    /// Recovered segments are never appended to, so it is treated as full: the next block triggers
+    /// a rotation.
+    pub(crate) fn reopen_as_full(
+        shared: &SharedStorage<D>,
+        last_segment: &ScannedSegment,
+    ) -> Result<OpenSegment<D>, StorageError> {
+        let path = shared.layout.log.join(&last_segment.name);
+        let file = shared
+            .disk
+            .open(&path, AccessMode::Write)
+            .map_err(StorageError::disk("open", &path))?;
+        // The mapping is never written to. It exists only to initialize the field.
+        let region =
+            file.map(FIRST_BLOCK_OFFSET as usize).map_err(StorageError::disk("map", &path))?;
+        Ok(OpenSegment {
+            header: last_segment.header,
+            name: last_segment.name.clone(),
+            region,
+            capacity: last_segment.end,
+            end: last_segment.end,
+            block_count: last_segment.block_count,
+            synced_end: last_segment.end,
+            needs_mark: false,
+            recycled: (Vec::new(), Vec::new()),
+        })
+    }
+
+    pub(crate) fn end(&self) -> u64 {
+        self.end
+    }
+
+    pub(crate) fn remaining_bytes(&self) -> u64 {
+        self.capacity.saturating_sub(self.end)
+    }
+
+    pub(crate) fn mean_block_bytes(&self) -> u64 {
+        self.end.saturating_sub(FIRST_BLOCK_OFFSET) / self.block_count.max(1)
+    }
+
+    pub(crate) fn needs_mark(&self) -> bool {
+        self.needs_mark
+    }
+
+    /// Whether a block with this many bytes of entries fits.
+    pub(crate) fn has_space_for(&self, entry_bytes: u64) -> bool {
+        self.header.align_up(self.end) + BLOCK_HEADER_BYTES as u64 + entry_bytes <= self.capacity
+    }
+
+    /// Appends one block without syncing it, and returns its location.
+    pub(crate) fn append(
+        &mut self,
+        shared: &SharedStorage<D>,
+        prev: LogId,
+        batches: &[Batch],
+    ) -> Result<BlockLocation, StorageError> {
+        let entry_count = batches.iter().map(Batch::len).sum::<usize>();
+        let entry_bytes = batches.iter().map(Batch::bytes_len).sum::<usize>();
+        let header = BlockHeader {
+            offset: self.header.align_up(self.end),
+            prev,
+            entry_count: u32::try_from(entry_count).expect("a write is smaller than 4 GiB"),
+            entry_bytes: u32::try_from(entry_bytes).expect("a write is smaller than 4 GiB"),
+            // Lets recovery distinguish corruption before this offset from a torn write.
+            watermark: self.synced_end,
+        };
+        assert!(self.has_space_for(entry_bytes as u64), "the block must fit in the segment");
+        let encoded_header = header.encode(self.header.salt);
+        let parts = iter::once(&encoded_header[..]).chain(batches.iter().map(Batch::as_bytes));
+        self.region
+            .store_all(header.offset as usize, parts)
+            .map_err(|source| self.disk_error(shared, "write", source))?;
+        self.end = header.end();
+        self.block_count += 1;
+        self.needs_mark = entry_count > 0;
+        let recycled = mem::take(&mut self.recycled);
+        Ok(locate_block(self.header.ordinal, header, batches, recycled))
+    }
+
+    /// Reuses the allocations of a block that has been added to the map.
+    pub(crate) fn recycle(&mut self, block: BlockLocation) {
+        self.recycled = (block.runs, block.extents);
+    }
+
+    /// Makes everything that was stored durable.
+    pub(crate) fn sync(&mut self, shared: &SharedStorage<D>) -> Result<(), StorageError> {
+        if self.synced_end == self.end {
+            return Ok(());
+        }
+        let (start, end) = (self.synced_end as usize, self.end as usize);
+        self.region
+            .sync(start, end - start)
+            .map_err(|source| self.disk_error(shared, "sync", source))?;
+        self.synced_end = self.end;
+        Ok(())
+    }
+
+    fn disk_error(
+        &self,
+        shared: &SharedStorage<D>,
+        action: &'static str,
+        source: std::io::Error,
+    ) -> StorageError {
+        StorageError::disk(action, &shared.layout.log.join(&self.name))(source)
+    }
+}
+
+/// Computes a block's term runs (where each term starts) and extents (where ranges of entries are
+/// stored), reusing the given vectors.
+fn locate_block(
+    ordinal: u64,
+    header: BlockHeader,
+    batches: &[Batch],
+    (mut runs, extents): (Vec<TermRun>, Vec<Extent>),
+) -> BlockLocation {
+    runs.clear();
+    let mut builder = ExtentBuilder::with_buffer(extents, ordinal, &header);
+    let mut offset = header.entries_offset();
+    for batch in batches {
+        let (first, last) = (batch.first(), batch.last());
+        if first.term == last.term {
+            add_run(&mut runs, first);
+        } else {
+            batch.metadata().iter().for_each(|meta| add_run(&mut runs, meta.id));
+        }
+        let bytes = batch.bytes_len() as u64;
+        if bytes < EXTENT_BYTES {
+            builder.push(first.index, last.index, offset, offset + bytes);
+            offset += bytes;
+            continue;
+        }
+        for (position, meta) in batch.metadata().iter().enumerate() {
+            let end = offset + batch.entry_bytes(position) as u64;
+            builder.push(meta.id.index, meta.id.index, offset, end);
+            offset = end;
+        }
+    }
+    let last = batches.last().map_or(header.prev, Batch::last);
+    BlockLocation { header, last, runs, extents: builder.finish() }
+}
+
+fn add_run(runs: &mut Vec<TermRun>, id: LogId) {
+    if runs.last().is_none_or(|run| run.term != id.term) {
+        runs.push(TermRun { term: id.term, first: id.index });
+    }
+}

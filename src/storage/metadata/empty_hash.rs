@@ -1,0 +1,30 @@
+//! The `empty-hash` file: the state hash of a custom state machine before it applied its first
+//! entry, as 32 hexadecimal digits. Later startups use it to detect a state machine that isn't
+//! empty.
+
+use std::path::Path;
+
+use super::identity::replace_file;
+use crate::disk::{ignore_not_found, read_small_file};
+use crate::{Disk, StorageError};
+
+pub const FILE_NAME: &str = "empty-hash";
+
+const HEX_DIGITS: usize = 32;
+
+pub fn write<D: Disk>(disk: &D, directory: &Path, hash: u128) -> Result<(), StorageError> {
+    replace_file(
+        disk,
+        directory,
+        &directory.join(FILE_NAME),
+        format!("{hash:0HEX_DIGITS$x}").as_bytes(),
+    )
+}
+
+/// Reads the hash. Returns `None` if the file is missing or doesn't contain a hash.
+pub fn read<D: Disk>(disk: &D, directory: &Path) -> Result<Option<u128>, StorageError> {
+    let path = directory.join(FILE_NAME);
+    let bytes = ignore_not_found(read_small_file(disk, &path, HEX_DIGITS as u64));
+    let bytes = bytes.map_err(StorageError::disk("read", &path))?.unwrap_or_default();
+    Ok(u128::from_str_radix(&String::from_utf8_lossy(&bytes), 16).ok())
+}

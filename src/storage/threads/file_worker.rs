@@ -1,0 +1,246 @@
+//! The file thread's worker. It preallocates spare segments, reads old entries, handles snapshots
+//! and removes compacted segments.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use raft_model::{Batch, Index, MAX_ENTRY_BYTES, SnapshotId};
+
+use super::shared::{SharedStorage, SpareSegment};
+use crate::directory::space;
+use crate::log::map::Extent;
+use crate::log::outline::OutlineWriter;
+use crate::log::reader::EntryReader;
+use crate::log::segment::SegmentHeader;
+use crate::snapshot::{PartialSnapshot, SnapshotWorker};
+use crate::{Disk, ErrorClass, FileReport, FileWork, StorageError};
+
+const MAX_EXTENTS_PER_READ: usize = 64;
+
+/// The number of segments removed per step. Compaction exceeds it if the log can't start at that
+/// segment boundary. It also limits the removal of obsolete segments.
+const REMOVAL_BATCH_SIZE: usize = 4;
+
+/// The upper bound on the entry bytes returned by one read, regardless of the requested limit.
+const MAX_READ_BYTES: u64 = 4 * MAX_ENTRY_BYTES as u64;
+
+/// Performs slow file I/O on the calling thread. It spawns no threads.
+#[derive(Debug)]
+pub struct FileWorker<D: Disk> {
+    shared: Arc<SharedStorage<D>>,
+    pending_spare: Option<SpareSegment<D>>,
+    reader: EntryReader<D>,
+    snapshots: SnapshotWorker<D>,
+    outline_writer: OutlineWriter,
+}
+
+impl<D: Disk> FileWorker<D> {
+    pub(crate) fn new(
+        shared: Arc<SharedStorage<D>>,
+        retained: Vec<SnapshotId>,
+        partial: Option<&PartialSnapshot>,
+    ) -> Result<FileWorker<D>, StorageError> {
+        let snapshots = SnapshotWorker::new(shared.clone(), retained, partial)?;
+        Ok(FileWorker {
+            shared,
+            pending_spare: None,
+            reader: EntryReader::new(),
+            snapshots,
+            outline_writer: OutlineWriter::default(),
+        })
+    }
+
+    /// Performs `work` and returns the result. After an error, the process must exit.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `work` continues a snapshot that wasn't started, leaves no snapshot that covers
+    /// the start of the log, or removes entries that the second newest snapshot doesn't cover.
+    pub fn perform(&mut self, work: FileWork) -> Result<FileReport, StorageError> {
+        match work {
+            FileWork::CreateSpare => match self.shared.replenish_spares(&mut self.pending_spare) {
+                Ok(true) => Ok(FileReport::SpareReady),
+                Ok(false) => Ok(FileReport::SparePending),
+                Err(error) if error.class() == ErrorClass::NoSpace => {
+                    Ok(FileReport::NoSpaceForSpare(error))
+                }
+                Err(error) => Err(error),
+            },
+            FileWork::ReadEntries { request_id, first, last, max_bytes } => {
+                let result = self.read_entries(first, last, max_bytes.min(MAX_READ_BYTES));
+                if result.is_err() {
+                    self.outline_writer.disable(&self.shared);
+                }
+                report_read(request_id, result, |data| match data {
+                    Some(batch) => FileReport::Entries { request_id, batch },
+                    None => FileReport::EntriesUnavailable { request_id },
+                })
+            }
+            FileWork::StartSnapshot { header, source } => {
+                self.snapshots.start_build(header, source)
+            }
+            FileWork::ContinueSnapshot { budget } => self.snapshots.continue_build(budget),
+            FileWork::ReadChunk { request_id, snapshot, offset, max_bytes } => {
+                let result = self.snapshots.read_chunk(snapshot, offset, max_bytes);
+                report_read(request_id, result, |data| match data {
+                    Some(bytes) => FileReport::Chunk { request_id, bytes },
+                    None => FileReport::ChunkUnavailable { request_id },
+                })
+            }
+            FileWork::StoreChunk { snapshot, offset, bytes } => {
+                self.snapshots.store_chunk(snapshot, offset, &bytes)
+            }
+            FileWork::DiscardReceived { snapshot } => self.snapshots.discard_received(snapshot),
+            FileWork::LoadReceived { snapshot, sink } => {
+                self.snapshots.load_received(snapshot, sink)
+            }
+            FileWork::LoadRetained { snapshot, sink } => {
+                self.snapshots.load_retained(snapshot, sink)
+            }
+            FileWork::ContinueLoad { budget } => self.snapshots.continue_load(budget),
+            FileWork::DropSnapshots { keep } => {
+                let base = self.shared.log_map().base();
+                self.snapshots.remove_all_except(&keep, base)
+            }
+            FileWork::MeasureSpace => Ok(FileReport::Space(space::measure(&self.shared).ok())),
+            FileWork::WriteOutline => {
+                Ok(FileReport::OutlineWritten { has_more: self.outline_writer.step(&self.shared) })
+            }
+            FileWork::Free(value) => {
+                drop(value);
+                Ok(FileReport::Freed)
+            }
+            FileWork::Compact { through, retain_after, max_bytes } => {
+                self.compact(through, retain_after, max_bytes)
+            }
+        }
+    }
+
+    fn read_entries(
+        &mut self,
+        first: Index,
+        last: Index,
+        max_bytes: u64,
+    ) -> Result<Option<Batch>, StorageError> {
+        let extents = self.extents(first, last);
+        if extents.is_empty() {
+            return Ok(None);
+        }
+        let extent_bytes: u64 = extents.iter().map(|(extent, _)| extent.end - extent.offset).sum();
+        let mut bytes = BytesMut::with_capacity(extent_bytes.min(max_bytes) as usize);
+        for (extent, header) in &extents {
+            let (disk, layout) = (&self.shared.disk, &self.shared.layout);
+            let flow = self.reader.read(disk, layout, header, extent, &mut |entry| {
+                let index = entry.id().index;
+                if index < first {
+                    return ControlFlow::Continue(());
+                }
+                let is_full = (bytes.len() + entry.bytes().len()) as u64 > max_bytes;
+                if index > last || (is_full && !bytes.is_empty()) {
+                    return ControlFlow::Break(());
+                }
+                bytes.extend_from_slice(entry.bytes());
+                ControlFlow::Continue(())
+            })?;
+            if flow.is_break() {
+                break;
+            }
+        }
+        let batch = Batch::parse(bytes.freeze());
+        Ok(Some(batch.expect("each entry was verified, and the map holds them in order")))
+    }
+
+    /// Returns the extents (contiguous runs of entries) starting at `first`, each with its segment
+    /// header.
+    fn extents(&self, first: Index, last: Index) -> Vec<(Extent, SegmentHeader)> {
+        let map = self.shared.log_map();
+        let extents = map.extents_from(first, last, MAX_EXTENTS_PER_READ).into_iter();
+        extents
+            .map(|extent| {
+                let header = map.segment_header(extent.ordinal);
+                (extent, header.expect("an extent lies in a segment of the map"))
+            })
+            .collect()
+    }
+
+    /// Removes segments that are no longer needed, oldest first. Each removal is durable before the
+    /// next one, so the remaining log never has a gap.
+    ///
+    /// The entries up to `through` may be removed, but those above `retain_after` are kept as long
+    /// as the log fits in `max_bytes`.
+    fn compact(
+        &mut self,
+        through: Index,
+        retain_after: Index,
+        max_bytes: u64,
+    ) -> Result<FileReport, StorageError> {
+        let base = self.shared.log_map().base().index;
+        let compaction_limit = self.snapshots.compaction_limit(base);
+        assert!(
+            through <= compaction_limit,
+            "can't compact through {through}: snapshots only cover {compaction_limit}"
+        );
+        let obsolete_count = self.remove_obsolete_segments()?;
+        if !self.shared.obsolete_segments().is_empty() {
+            return Ok(self.compaction_report(obsolete_count, true));
+        }
+        let (headers, has_more) = {
+            // Hold the lock throughout, because the log thread may replace the map at any time.
+            let mut map = self.shared.log_map();
+            let removable = map.removable_segments(through, retain_after, max_bytes);
+            let batch_size = removable.batch_size(REMOVAL_BATCH_SIZE);
+            (map.remove_first_segments(batch_size), removable.total() > batch_size)
+        };
+        for header in &headers {
+            self.reader.close(header.ordinal);
+            self.remove_segment(&self.shared.layout.log.join(header.file_name()))?;
+        }
+        Ok(self.compaction_report(obsolete_count + headers.len(), has_more))
+    }
+
+    /// Removes a batch of the segments that a log reset made obsolete, and returns how many. There
+    /// may be thousands, which is too many for one step.
+    fn remove_obsolete_segments(&mut self) -> Result<usize, StorageError> {
+        let obsolete: Vec<_> =
+            self.shared.obsolete_segments().iter().take(REMOVAL_BATCH_SIZE).cloned().collect();
+        if !obsolete.is_empty() {
+            // Close all files: a removed file occupies disk space for as long as it is open.
+            self.reader = EntryReader::new();
+        }
+        for path in &obsolete {
+            self.remove_segment(path)?;
+            self.shared.obsolete_segments().remove(0);
+        }
+        Ok(obsolete.len())
+    }
+
+    fn compaction_report(&self, segments: usize, has_more: bool) -> FileReport {
+        let map = self.shared.log_map();
+        FileReport::Compacted { segments, has_more, base: map.base(), log_bytes: map.total_bytes() }
+    }
+
+    fn remove_segment(&self, path: &std::path::Path) -> Result<(), StorageError> {
+        let (disk, log) = (&self.shared.disk, &self.shared.layout.log);
+        disk.remove(path).map_err(StorageError::disk("remove", path))?;
+        disk.sync_directory(log).map_err(StorageError::disk("sync", log))
+    }
+}
+
+/// Converts a read result into a report. A failed read modifies nothing, so it doesn't poison the
+/// worker. The caller decides what to do before the process exits.
+fn report_read<T>(
+    request_id: u64,
+    result: Result<T, StorageError>,
+    make_report: impl FnOnce(T) -> FileReport,
+) -> Result<FileReport, StorageError> {
+    match result {
+        Ok(data) => Ok(make_report(data)),
+        Err(error) => match error.class() {
+            ErrorClass::Corrupt | ErrorClass::Disk => {
+                Ok(FileReport::ReadFailed { request_id, error })
+            }
+            _ => Err(error),
+        },
+    }
+}

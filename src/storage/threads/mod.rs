@@ -1,0 +1,6 @@
+//! The workers of the storage threads, and the requests that they take.
+
+pub(super) mod file_worker;
+pub(super) mod log_writer;
+pub(super) mod shared;
+pub(super) mod work;

@@ -1,0 +1,158 @@
+//! A thread-local recorder for the current simulation. It captures the nodes' log lines for the
+//! timeline, counts markers (rare states that were reached), and collects the events observed on
+//! the nodes' connections.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use log::kv::{Key, Value, VisitSource};
+use log::{LevelFilter, Log, Metadata, Record};
+
+use crate::simulation::invariants::tap::ObservedEvent;
+
+thread_local! {
+    static RECORDING: RefCell<Recording> = RefCell::default();
+}
+
+/// Everything that was recorded in this simulation and hasn't been taken yet.
+#[derive(Debug, Default)]
+struct Recording {
+    keeps_lines: bool,
+    /// The nodes' log lines, if `keeps_lines` is set.
+    lines: Vec<String>,
+    /// The account of the run that `raft-sim replay` prints.
+    timeline: Vec<String>,
+    events: Vec<ObservedEvent>,
+    markers: BTreeMap<MarkerKey, u64>,
+}
+
+/// Identifies a marker by the name and the reason of a log event.
+pub(crate) type MarkerKey = (&'static str, &'static str);
+
+struct RecordingLogger;
+
+/// Starts a new recording. With `keeps_lines`, the text of every log line is kept.
+pub(crate) fn start(keeps_lines: bool) {
+    // If a logger is already installed, it is this one.
+    let _ = log::set_logger(&RecordingLogger);
+    log::set_max_level(LevelFilter::Debug);
+    RECORDING.set(Recording { keeps_lines, ..Recording::default() });
+}
+
+/// Takes the log lines written since the last call.
+pub(crate) fn take_lines() -> Vec<String> {
+    RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.lines))
+}
+
+pub(crate) fn add_to_timeline(line: String) {
+    RECORDING.with_borrow_mut(|recording| recording.timeline.push(line));
+}
+
+pub(crate) fn take_timeline() -> Vec<String> {
+    let take = |recording: &RefCell<Recording>| match recording.try_borrow_mut() {
+        Ok(mut recording) => std::mem::take(&mut recording.timeline),
+        // A node panicked while it was logging.
+        Err(_) => Vec::new(),
+    };
+    RECORDING.with(take)
+}
+
+pub(crate) fn record_event(event: ObservedEvent) {
+    RECORDING.with_borrow_mut(|recording| recording.events.push(event));
+}
+
+/// Takes the events observed since the last call.
+pub(crate) fn take_events() -> Vec<ObservedEvent> {
+    RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.events))
+}
+
+/// Takes the marker counts accumulated since the last call.
+pub(crate) fn take_markers() -> BTreeMap<MarkerKey, u64> {
+    RECORDING.with_borrow_mut(|recording| std::mem::take(&mut recording.markers))
+}
+
+/// Records that a marker was reached. The simulator's own markers use the event name "world".
+pub(crate) fn mark(event: &'static str, reason: &'static str) {
+    RECORDING
+        .with_borrow_mut(|recording| *recording.markers.entry((event, reason)).or_default() += 1);
+}
+
+/// Records that one of the markers in [`super::regression_markers`] was reached.
+pub(crate) fn mark_regression(name: &'static str) {
+    mark("case", name);
+}
+
+impl Log for RecordingLogger {
+    fn enabled(&self, _: &Metadata<'_>) -> bool {
+        true
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        let text = || Cow::Owned(record.args().to_string());
+        let event = &*record.args().as_str().map_or_else(text, Cow::Borrowed);
+        RECORDING.with_borrow_mut(|recording| {
+            let mut visitor =
+                FieldVisitor { reason: None, text: recording.keeps_lines.then(String::new) };
+            let result = record.key_values().visit(&mut visitor);
+            debug_assert!(result.is_ok(), "the visitor accepts every value");
+            if let Some(marker) = super::markers::find_marker(event, visitor.reason.as_deref()) {
+                *recording.markers.entry(marker).or_default() += 1;
+            }
+            // A log record's message is its event name. Translate the events that the checks need.
+            // *Doubt* is a node's suspicion that its data directory was rolled back.
+            match (event, visitor.reason.as_deref()) {
+                ("connected", _) => recording.events.push(ObservedEvent::PeerAdmitted),
+                ("serving", _) => recording.events.push(ObservedEvent::StartedServing),
+                ("founding", _) => recording.events.push(ObservedEvent::Bootstrapped),
+                ("transfer", Some(reason)) if reason.contains("higher priority") => {
+                    recording.events.extend([
+                        ObservedEvent::PriorityTransfer,
+                        ObservedEvent::LeadershipTransfer,
+                    ]);
+                }
+                ("transfer", _) => recording.events.push(ObservedEvent::LeadershipTransfer),
+                ("auto_join_begun", _) => recording.events.push(ObservedEvent::AutoJoinStarted),
+                ("regressed" | "suspended", _) => recording.events.push(ObservedEvent::DoubtRaised),
+                ("vote_restored", _) => recording.events.push(ObservedEvent::DoubtCleared),
+                ("configuration", _) => recording.events.push(ObservedEvent::ConfigurationChanged),
+                ("snapshot_receiving", Some("begins")) => {
+                    recording.events.push(ObservedEvent::SnapshotReceiving)
+                }
+                _ => {}
+            }
+            if let Some(text) = visitor.text {
+                recording.lines.push(format!("{event}{text}"));
+            }
+        });
+    }
+
+    fn flush(&self) {}
+}
+
+/// Visits the key-value fields of one log record.
+struct FieldVisitor {
+    /// The detail that selects a marker, together with the event name.
+    reason: Option<String>,
+    /// All fields as ` key=value`. `None` if log lines aren't kept.
+    text: Option<String>,
+}
+
+impl<'kvs> VisitSource<'kvs> for FieldVisitor {
+    fn visit_pair(&mut self, key: Key<'kvs>, value: Value<'kvs>) -> Result<(), log::kv::Error> {
+        match key.as_str() {
+            "reason" | "what" | "detail" => {
+                self.reason = value.to_borrowed_str().map(str::to_owned)
+            }
+            "applied_before" if value.to_u64() == Some(0) => {
+                self.reason = Some("nothing was applied".to_owned());
+            }
+            _ => {}
+        }
+        if let Some(text) = &mut self.text {
+            write!(text, " {key}={value}")?;
+        }
+        Ok(())
+    }
+}
