@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use super::codec::prefetch_for_append;
 use super::entry::write_checksum;
-use super::prefetch::prefetch_for_append;
 use super::{ENTRY_HEADER_BYTES, EntryError, EntryHeader, EntryKind, EntryRef, Index, LogId};
 
 /// The metadata of an entry in a [`Batch`], available without decoding the entry.

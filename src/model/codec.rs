@@ -299,6 +299,22 @@ pub trait PutBytes: BufMut {
 impl PutBytes for BytesMut {}
 impl PutBytes for Vec<u8> {}
 
+/// The size of a line of the CPU's cache.
+pub const CACHE_LINE_BYTES: usize = 64;
+
+/// Prefetches the memory that `buffer` will soon grow into, before `len` bytes are appended to it.
+/// Stores to uncached memory would fill the CPU's store queue, and stall the code after them.
+#[inline(always)]
+pub fn prefetch_for_append(buffer: &[u8], len: usize) {
+    const DISTANCE: usize = 16 * CACHE_LINE_BYTES;
+    let mut offset = buffer.len() + DISTANCE;
+    let end = offset + len.min(DISTANCE);
+    while offset < end {
+        prefetch_index::prefetch_index(buffer, offset);
+        offset += CACHE_LINE_BYTES;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -39,8 +39,6 @@ pub mod log_target;
 mod message;
 pub mod names;
 mod permission_entries;
-pub mod prefetch;
-pub mod proc_memory;
 mod provenance;
 mod snapshot;
 mod splitmix;
@@ -53,6 +51,7 @@ pub use bootstrap::{Bootstrap, BootstrapEntry, HistoryId};
 pub use clock_offset::ClockOffset;
 pub use clock_offsets::ClockOffsets;
 pub use codec::{ByteReader, DecodeError, PutBytes, decode_printable};
+pub use codec::{CACHE_LINE_BYTES, prefetch_for_append};
 pub use configuration::{
     Configuration, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REMOVED, MemberInfo, MemberRole,
 };

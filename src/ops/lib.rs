@@ -16,3 +16,4 @@ pub mod config;
 pub mod daemon;
 #[cfg(feature = "daemon")]
 pub mod metrics;
+pub mod proc_memory;

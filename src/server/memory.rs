@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use raft_model::Time;
-use raft_model::proc_memory::{anonymous_bytes, parse_proc_size};
+use raft_ops::proc_memory::{anonymous_bytes, parse_proc_size};
 
 /// `total / RESERVE_DIVISOR` bytes are reserved for the kernel, for buffers, and for data that is
 /// duplicated while a snapshot is written.

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_model::ByteReader;
 use raft_model::log_target;
-use raft_model::proc_memory::anonymous_bytes;
+use raft_ops::proc_memory::anonymous_bytes;
 
 use super::child::{CHILD_ARG, PROCESS_NAME, SUPPORTS_CHILD_MODE, serve};
 use super::limits::{

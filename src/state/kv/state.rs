@@ -19,10 +19,10 @@ use super::store::Store;
 use super::{EventKind, Permissions, SessionState, Settings, SnapshotImage};
 use crate::machine::apply::{ApplyError, ApplyResult};
 use crate::machine::key::Key;
+use crate::machine::prefetch::prefetch_range;
 use crate::machine::state::ReplicatedState;
 use crate::machine::tree::GROUP_SIZE;
 use crate::machine::users::extract_command;
-use raft_model::prefetch::prefetch_range;
 
 /// The maximum number of bytes of an entry to prefetch.
 const MAX_PREFETCHED_BYTES: usize = 64 << 10;

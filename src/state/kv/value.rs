@@ -7,7 +7,7 @@ use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
 use super::map::{Branch, Map, MapKind, MapNode, PackedLeaf};
-use raft_model::prefetch::prefetch_start;
+use crate::machine::prefetch::prefetch_start;
 
 /// An owned value: plain bytes, or a map of fields. Clones share its bytes.
 #[derive(Clone, Default)]

@@ -11,6 +11,7 @@ pub mod divergence;
 pub mod fields;
 mod interface;
 pub mod key;
+pub(crate) mod prefetch;
 mod raw;
 #[cfg(feature = "serde")]
 mod serde_machine;

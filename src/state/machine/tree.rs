@@ -28,7 +28,8 @@ pub(crate) use self::diff::ValueDiff;
 pub(crate) use self::group_search::{GROUP_SIZE, TreePath, last_matching};
 use self::ranks::{sum_child_weights, sum_item_weights};
 use self::rebalance::{insert_or_split, rebalance_children};
-use raft_model::prefetch::{prefetch, prefetch_start};
+
+use crate::machine::prefetch::{prefetch, prefetch_start};
 
 /// The maximum number of items in a leaf, or children in a branch. With the store's 40-byte items,
 /// a node just fits in the allocator's 640-byte size class.

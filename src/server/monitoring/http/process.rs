@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use raft_ops::daemon::resident_bytes;
 use raft_ops::metrics::{Metric, MetricValue};
+use raft_ops::proc_memory::resident_bytes;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 

@@ -17,7 +17,7 @@
 //! Depending on the tag, the expiry is a log time or the span of a session name.
 
 use bytes::{Buf, Bytes, BytesMut};
-use raft_model::prefetch::prefetch_for_append;
+use raft_model::prefetch_for_append;
 use raft_model::{EntryRef, Index, LogTime};
 
 use super::packed::{ByteSpan, EntryChanges, PackedChange, PackedExpiry, SpanResolver, to_u32};

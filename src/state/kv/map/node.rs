@@ -13,8 +13,8 @@ use triomphe::Arc;
 use super::leaf::{self, LeafRef, MAX_LEAF_BYTES, PackedLeaf};
 use crate::kv::records::shortest_separator;
 use crate::machine::key::{Key, SearchKey};
+use crate::machine::prefetch::{prefetch, prefetch_start};
 use crate::machine::tree::KeyComparator;
-use raft_model::prefetch::{prefetch, prefetch_start};
 
 /// The maximum number of children of a branch.
 const MAX_CHILDREN: usize = 24;

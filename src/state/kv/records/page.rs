@@ -24,8 +24,8 @@ use super::RecordRef;
 use super::record::{self, EncodedRecord};
 use crate::kv::value::{Value, ValueRef};
 use crate::machine::key::{SearchKey, binary_search};
+use crate::machine::prefetch::{prefetch, prefetch_start};
 use crate::machine::tree;
-use raft_model::prefetch::{prefetch, prefetch_start};
 
 /// A page that exceeds either limit is split. Pages are small because resizing a record moves all
 /// later records, and any write copies a shared page.

@@ -23,10 +23,10 @@ use super::{CACHED_RESPONSE_OVERHEAD, SESSION_WINDOW};
 use crate::machine::command::SessionId;
 use crate::machine::fields::MAX_CACHED_RESPONSE_BYTES;
 use crate::machine::key::Key;
+use crate::machine::prefetch::prefetch;
 use crate::machine::settings::{MIN_RESPONSE_CACHE_BYTES, Settings};
 use crate::machine::snapshot::{ResponseRecord, SessionRecord};
 use crate::machine::tree::{Tree, TreeValue};
-use raft_model::prefetch::prefetch;
 
 /// The `lowest_seq` of a closed session, which is above every valid sequence number.
 pub(crate) const CLOSED_SEQ: u64 = u64::MAX;

@@ -16,7 +16,7 @@ use crate::scripts::interpreter_pid;
 fn peak_rss_mib(pid: Pid) -> u64 {
     let status =
         fs::read_to_string(format!("/proc/{pid}/status")).expect("the process should be running");
-    raft_ops::daemon::parse_proc_size(&status, "VmHWM:").expect("the status should have VmHWM")
+    raft_ops::proc_memory::parse_proc_size(&status, "VmHWM:").expect("the status should have VmHWM")
         >> 20
 }
 

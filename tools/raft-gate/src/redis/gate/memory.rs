@@ -4,7 +4,7 @@
 //! that they are available inside a transaction.
 
 use raft_commands::redis::Reply;
-use raft_ops::daemon;
+use raft_ops::proc_memory;
 
 use super::Gate;
 
@@ -42,7 +42,7 @@ impl Gate {
 
     /// The `Memory` section of `INFO`.
     pub(super) fn memory_info(&self, dataset_bytes: Option<i64>) -> String {
-        let gate_rss = daemon::resident_bytes().unwrap_or(0);
+        let gate_rss = proc_memory::resident_bytes().unwrap_or(0);
         // Dashboards fail without this field.
         let used_bytes = self.cluster_memory.map_or(gate_rss, |memory| memory.used_bytes);
         let peak_bytes = self.cluster_memory.map_or(gate_rss, |memory| memory.peak_bytes);

@@ -6,13 +6,12 @@
 use std::slice;
 
 use prefetch_index::prefetch_index;
-
-const CACHE_LINE_BYTES: usize = 64;
+use raft_model::CACHE_LINE_BYTES;
 
 /// Prefetches the first `count` items. `count` may exceed the slice's length, so the caller needn't
 /// wait to load a length that is stored next to the items.
 #[inline(always)]
-pub fn prefetch<T>(items: &[T], count: usize) {
+pub(crate) fn prefetch<T>(items: &[T], count: usize) {
     let items_per_line = (CACHE_LINE_BYTES / size_of::<T>()).max(1);
     for line in 0..count.div_ceil(items_per_line) {
         prefetch_index(items, line.wrapping_mul(items_per_line));
@@ -24,21 +23,13 @@ pub fn prefetch<T>(items: &[T], count: usize) {
 /// Prefetches the start of a value. For the contents of an `Arc`, that usually includes the
 /// reference count.
 #[inline(always)]
-pub fn prefetch_start<T>(value: &T) {
+pub(crate) fn prefetch_start<T>(value: &T) {
     prefetch_index(slice::from_ref(value), 0);
-}
-
-/// Prefetches the memory that `buffer` will soon grow into, before `len` bytes are appended to it.
-/// Stores to uncached memory would fill the CPU's store queue, and stall the code after them.
-#[inline(always)]
-pub fn prefetch_for_append(buffer: &[u8], len: usize) {
-    const DISTANCE: usize = 16 * CACHE_LINE_BYTES;
-    prefetch_range(buffer, buffer.len() + DISTANCE, len.min(DISTANCE));
 }
 
 /// Prefetches about `len` bytes from offset `start` on. They may lie beyond the end of `bytes`.
 #[inline(always)]
-pub fn prefetch_range(bytes: &[u8], start: usize, len: usize) {
+pub(crate) fn prefetch_range(bytes: &[u8], start: usize, len: usize) {
     let mut offset = start;
     while offset < start + len {
         prefetch_index(bytes, offset);
