@@ -65,12 +65,12 @@
 //! | Update `nextIndex` and `matchIndex` | `on_append_entries_reply` | replication.rs |
 //! | Advance `commitIndex` | `advance_commit_index` | replication.rs |
 //!
-//! # Example: three cores elect a leader
+//! # Example: propose, persist and commit
 //!
 //! ```
 //! use std::time::Duration;
 //!
-//! use raft_consensus::{Config, InitialState, Input, Output, Raft};
+//! use raft_consensus::{Config, InitialState, Input, Output, Raft, RequestToken};
 //! use raft_model::*;
 //!
 //! let members = [1, 2, 3].map(|number| Member {
@@ -97,40 +97,83 @@
 //!     boot: Boot(1),
 //! };
 //!
+//! struct Node {
+//!     core: Raft,
+//!     /// The core knows only ids and sizes, so the caller keeps the entries.
+//!     log: Vec<(EntryHeader, Vec<u8>)>,
+//!     applied_commands: Vec<Vec<u8>>,
+//! }
+//!
 //! let mut now = Time::ZERO;
-//! let mut cores = members.map(|member| {
+//! let mut nodes = members.map(|member| {
 //!     let seed = member.id.number().into();
 //!     let mut core = Raft::new(Config::new(member), initial_state.clone(), now, seed);
 //!     for peer in members.into_iter().filter(|peer| *peer != member) {
 //!         core.handle(now, Input::Connected { peer, boot: Boot(1) });
 //!     }
-//!     core
+//!     Node { core, log: Vec::new(), applied_commands: Vec::new() }
+//! });
+//! let positions = |range: IndexRange| range.first.0 as usize - 1..range.last.0 as usize;
+//! let command = b"hello";
+//! let mut proposal = Some(Input::Propose {
+//!     token: RequestToken(1),
+//!     kind: EntryKind::COMMAND,
+//!     bytes: BatchBuilder::entry_bytes(command) as u64,
 //! });
 //!
 //! // Simulate two seconds, with a network and disks that take no time.
 //! for _ in 0..200 {
 //!     now = now + Duration::from_millis(10);
-//!     for node in 0..cores.len() {
-//!         cores[node].handle(now, Input::Tick);
-//!         while let Some(output) = cores[node].poll() {
+//!     let mut network = Vec::new();
+//!     for (from, Node { core, log, applied_commands }) in members.into_iter().zip(&mut nodes) {
+//!         core.handle(now, Input::Tick);
+//!         // The first leader proposes the command.
+//!         if let Some(input) = proposal.take_if(|_| core.leadership_term().is_some()) {
+//!             core.handle(now, input);
+//!         }
+//!         while let Some(output) = core.poll() {
 //!             match output {
-//!                 Output::Write(write) => cores[node].handle(now, Input::Persisted(write.seq)),
-//!                 Output::Send(message) => {
-//!                     let to = usize::from(message.to.id.number()) - 1;
-//!                     cores[to].handle(now, Input::Message(message));
+//!                 // An entry without a token is the no-op with which a leader begins its term.
+//!                 Output::Proposed { token, header, .. } => {
+//!                     log.push((header, token.map_or(Vec::new(), |_| command.to_vec())));
 //!                 }
-//!                 // A real node also stores, replicates and applies entries.
+//!                 Output::ExtendLog { last_kept, batch } => {
+//!                     log.truncate(last_kept.0 as usize);
+//!                     log.extend(batch.iter().map(|entry| (entry.header(), entry.payload().to_vec())));
+//!                 }
+//!                 // A real node first syncs the term, the vote and the entries to its disk.
+//!                 Output::Write(write) => core.handle(now, Input::Persisted(write.seq)),
+//!                 Output::Send(message) => network.push(message),
+//!                 Output::SendAppendEntries { to, term, prev_log_id, leader_commit, range } => {
+//!                     let mut entries = BatchBuilder::default();
+//!                     for (header, payload) in &log[positions(range)] {
+//!                         entries.push(*header, payload);
+//!                     }
+//!                     let batch = entries.take();
+//!                     let request = AppendEntries { prev: prev_log_id, commit: leader_commit, batch };
+//!                     network.push(Message { from, to, term, body: MessageBody::Append(request) });
+//!                 }
+//!                 // These entries are committed.
+//!                 Output::Apply(range) => {
+//!                     for (header, payload) in &log[positions(range)] {
+//!                         if header.kind == EntryKind::COMMAND {
+//!                             applied_commands.push(payload.clone());
+//!                         }
+//!                     }
+//!                     core.handle(now, Input::Applied(range.last));
+//!                 }
+//!                 // The other outputs concern reads, snapshots, memory and monitoring.
 //!                 _ => {}
 //!             }
 //!         }
 //!     }
-//!     if cores.iter().all(|core| core.term_and_leader().1.is_some()) {
-//!         break;
+//!     for message in network {
+//!         let receiver = &mut nodes[usize::from(message.to.id.number()) - 1];
+//!         receiver.core.handle(now, Input::Message(message));
 //!     }
 //! }
 //!
-//! let leader = cores.iter().find(|core| core.leadership_term().is_some()).expect("a leader is elected");
-//! assert!(cores.iter().all(|core| core.term_and_leader() == leader.term_and_leader()));
+//! assert!(nodes.iter().all(|node| node.applied_commands == [command]));
 //! ```
 
 #![allow(missing_docs, reason = "this is not a stable API")]

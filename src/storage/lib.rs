@@ -18,6 +18,9 @@
 //!   log.
 //! - [`Inspector`] gives read-only access to a directory, and [`LogView`] to its entries.
 //!
+//! `disk/` has the trait and its implementations, and `log/`, `snapshot/` and `metadata/` have the
+//! files of a data directory. `startup/` recovers them, and `threads/` works on them afterwards.
+//!
 //! # Guarantees
 //!
 //! - With [`SyncMode::Always`], a write that [`LogWriter::perform`] has reported as complete
@@ -27,50 +30,61 @@
 //! - After a failed write or sync, the writer rejects all further work, because the contents of the
 //!   disk are unknown. Only a write that ran out of space may be retried.
 //!
-//! # Example: read a segment
+//! # Example: append, sync and reopen
 //!
 //! ```
-//! use std::ops::ControlFlow;
+//! use raft_model::*;
+//! use raft_storage::*;
 //!
-//! use raft_model::Index;
-//! use raft_storage::{LogItem, LogView, RealDisk};
+//! let directory = tempfile::tempdir()?;
+//! let (node, incarnation) = (NodeId::new(1).unwrap(), Incarnation(1));
+//! let open = |seed| {
+//!     let (segment_bytes, sync) = (1 << 20, SyncMode::Always);
+//!     let options = OpenOptions { node, incarnation, seed, segment_bytes, sync, min_free_bytes: 0 };
+//!     StorageDirectory::open(RealDisk, directory.path(), options, &mut || unreachable!("no snapshot"))
+//! };
 //!
-//! # use raft_model::*;
-//! # use raft_storage::{StorageDirectory, OpenOptions, OpenOutcome, SyncMode};
-//! # let temporary = tempfile::tempdir()?;
-//! # let data_directory = temporary.path().join("data");
-//! # let (node, incarnation) = (NodeId::new(1).unwrap(), Incarnation(1));
-//! # let sync = SyncMode::Always;
-//! # let options = OpenOptions { node, incarnation, seed: 1, segment_bytes: 1 << 20, sync, min_free_bytes: 0 };
-//! # let opened = StorageDirectory::open(RealDisk, &data_directory, options, &mut || unreachable!())?;
-//! # let OpenOutcome::Empty(empty) = opened else { unreachable!() };
-//! # let address = "host1:3111".to_owned();
-//! # let voter = MemberInfo { id: node, incarnation: Some(incarnation), standing: MemberRole::Voter, address };
-//! # let bootstrap = Bootstrap {
-//! #     cluster: ClusterId(7),
-//! #     epoch: Epoch(1),
-//! #     founder: node,
-//! #     name: "raft".to_owned(),
-//! #     configuration: Configuration::new(vec![voter]),
-//! #     settings: Vec::new(),
-//! #     restored: None,
-//! # };
-//! # empty.bootstrap(&BootstrapEntry::make(bootstrap, LogTime(1)))?;
-//! // The first segment of a node that has just bootstrapped its cluster.
-//! let path = data_directory.join("log/0000000000000001-00000000000000000001.seg");
-//! let segment = LogView::open_segment(RealDisk, &path)?;
-//! assert!(segment.corruptions().is_empty());
+//! // A new directory has no log until it gets the cluster's first entry.
+//! let OpenOutcome::Empty(empty) = open(1)? else { panic!("the directory is new") };
+//! let voter = MemberInfo {
+//!     id: node,
+//!     incarnation: Some(incarnation),
+//!     standing: MemberRole::Voter,
+//!     address: "host1:3111".to_owned(),
+//! };
+//! let bootstrap = Bootstrap {
+//!     cluster: ClusterId(7),
+//!     epoch: Epoch(1),
+//!     founder: node,
+//!     name: "raft".to_owned(),
+//!     configuration: Configuration::new(vec![voter]),
+//!     settings: Vec::new(),
+//!     restored: None,
+//! };
+//! let mut storage = empty.bootstrap(&BootstrapEntry::make(bootstrap, LogTime(1)))?;
 //!
-//! let (first, last) = segment.range().expect("the segment has entries");
-//! let mut indexes = Vec::new();
-//! segment.read(first..=last, &mut |item| {
-//!     if let LogItem::Entry(located) = item {
-//!         println!("entry {} is at offset {}", located.entry.id(), located.offset);
-//!         indexes.push(located.entry.id().index);
-//!     }
-//!     ControlFlow::Continue(())
+//! // Append an entry in a new term. Both are synced when `perform` returns.
+//! let id = LogId::new(Term(1), Index(2));
+//! let mut entries = BatchBuilder::default();
+//! entries.push(EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(2) }, b"hello");
+//! storage.writer.perform(LogWork::Write {
+//!     seq: WriteSeq(1),
+//!     hard_state: Some(HardState { term: id.term, ..HardState::default() }),
+//!     prev: BootstrapEntry::ID,
+//!     batches: Vec::from_iter(entries.take()),
 //! })?;
-//! assert_eq!(indexes, [Index(1)]);
+//!
+//! // Without `LogWork::Stop`, the next start treats this as a crash.
+//! drop(storage);
+//! let OpenOutcome::Recovered(mut storage) = open(2)? else { panic!("the directory has a log") };
+//! assert_eq!(storage.initial_state.hard_state.term, id.term);
+//! assert_eq!(storage.initial_state.last, id.index);
+//!
+//! let read = FileWork::ReadEntries { request_id: 1, first: id.index, last: id.index, max_bytes: 4096 };
+//! let FileReport::Entries { batch, .. } = storage.file_worker.perform(read)? else {
+//!     panic!("the entry is durable")
+//! };
+//! assert_eq!(batch.entry(id.index).unwrap().payload(), b"hello");
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
