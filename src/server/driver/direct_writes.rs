@@ -8,12 +8,8 @@ use raft_model::{BatchBuilder, Time};
 use raft_wire::FrameReader;
 
 use super::Driver;
-use super::capacity::held_reply_bytes;
+use super::admission::{Admission, Writes};
 use super::consensus::{ClientId, Waiter};
-
-/// An upper bound on what a run adds to the memory estimate, per byte of its frames. The overhead
-/// of cached entries dominates for the shortest frames.
-const MEMORY_PER_FRAME_BYTE: u64 = 10;
 
 impl Driver {
     /// Takes up to `max_count` writes from the front of `reader`, and returns their number. The
@@ -26,8 +22,10 @@ impl Driver {
         max_count: usize,
     ) -> usize {
         self.consensus.advance_clock(now);
+        let run = Writes::Run { frame_bytes: reader.pending_bytes() as u64 };
         if reader.peek_short_write().is_none_or(|command| self.replica.needs_execution(command))
-            || !self.admits_any_command(reader.pending_bytes() as u64 * MEMORY_PER_FRAME_BYTE)
+            || !self.consensus.is_leader()
+            || !matches!(self.admit(run), Ok(Admission::Append(_)))
         {
             return 0;
         }
@@ -60,24 +58,5 @@ impl Driver {
         });
         clients.record_requests(client, count);
         count
-    }
-
-    /// Whether every valid command would be admitted, even if `extra_memory` more were in use.
-    fn admits_any_command(&self, extra_memory: u64) -> bool {
-        let Driver {
-            consensus, clients, log, replica, access, snapshots, execution, capacity, ..
-        } = self;
-        let may_be_overloaded = replica.has_custom_machine() && replica.is_lagging(consensus);
-        consensus.is_active_leader()
-            && !execution.blocks_proposals()
-            && !access.needs_authorization(replica)
-            && !may_be_overloaded
-            && capacity.has_spare_capacity(
-                consensus,
-                log,
-                replica,
-                snapshots,
-                held_reply_bytes(clients, replica, execution) as u64 + extra_memory,
-            )
     }
 }

@@ -204,9 +204,7 @@ impl Driver {
             let is_snapshot_due =
                 self.snapshots.schedule().is_due(self.consensus.raft().log_time());
             self.replica.propose_checkpoint(&mut self.consensus, &self.log, is_snapshot_due);
-            if !self.log.writes().is_disk_full()
-                && !self.capacity.is_log_at_limit(&self.consensus, &self.log, &self.snapshots)
-            {
+            if self.capacity.check_log_space(&self.consensus, &self.log, &self.snapshots).is_ok() {
                 self.replica.record_idle_time(&mut self.consensus);
             }
         }

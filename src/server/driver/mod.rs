@@ -27,6 +27,7 @@ mod replica;
 mod service;
 mod snapshots;
 
+mod admission;
 mod apply;
 mod consensus_outputs;
 mod direct_writes;

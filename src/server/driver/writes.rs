@@ -1,22 +1,18 @@
 //! The write path from admission to the log append. It continues in `apply.rs`.
 //!
-//! `handle_write` checks a command and proposes it to the Raft core. The core's decision then leads
-//! to `append_proposal` or `on_proposal_rejected`. A `Waiter` identifies the client request that
-//! awaits the result.
-//!
-//! A new reason to reject writes must also turn off the shortcut in `direct_writes.rs`.
+//! `handle_write` proposes an admitted command to the Raft core. The core's decision then leads to
+//! `append_proposal` or `on_proposal_rejected`. A `Waiter` identifies the client request that awaits
+//! the result.
 
 use bytes::Bytes;
 use raft_consensus::RaftError;
 use raft_model::{Configuration, EntryHeader, EntryKind, LogTime};
 use raft_state::machine::custom::split_term_fence;
-use raft_wire::RequestBody;
 
 use super::Driver;
-use super::capacity::held_reply_bytes;
+use super::admission::{Admission, Writes};
 use super::clients::RequestError;
 use super::consensus::{Proposal, RaftHandle, Waiter};
-use super::execution::is_machine_overloaded;
 
 impl Driver {
     /// Proposes a command, or queues it for the executor thread, which turns it into an entry; see
@@ -26,53 +22,11 @@ impl Driver {
         waiter: Waiter,
         command: Bytes,
     ) -> Result<(), RequestError> {
-        let Driver { consensus, clients, replica, access, execution, .. } = self;
-        // A running executor job may depend on the current end of the log.
-        if execution.blocks_proposals() {
-            return execution.defer_write(consensus, waiter, command);
+        match self.admit(Writes::One(waiter.client, &command))? {
+            Admission::Append(kind) => self.propose_write(waiter, kind, command),
+            Admission::Execute => self.execution.queue_write(&self.consensus, waiter, command),
+            Admission::Defer => self.execution.defer_write(&self.consensus, waiter, command),
         }
-        // The clone may allocate, so clusters without permissions skip it.
-        if access.needs_authorization(replica) {
-            let body = RequestBody::Write(command.clone());
-            access.authorize_request(consensus, clients, replica, waiter.client, &body)?;
-        }
-        let kind = self.admit_write(&command)?;
-        if self.replica.needs_execution(&command) {
-            return self.execution.queue_write(&self.consensus, waiter, command);
-        }
-        self.propose_write(waiter, kind, command)
-    }
-
-    /// Checks whether the cluster can accept a command now. Returns the kind of its log entry.
-    fn admit_write(&self, command: &[u8]) -> Result<EntryKind, RequestError> {
-        let Driver {
-            consensus,
-            clients,
-            log,
-            replica,
-            members,
-            snapshots,
-            execution,
-            capacity,
-            ..
-        } = self;
-        let (kind, required_level) = replica.classify_command(consensus, command)?;
-        if consensus.is_stopping() {
-            return Err(RequestError::Stopping);
-        }
-        if consensus.is_leader() {
-            let reply_bytes = held_reply_bytes(clients, replica, execution);
-            if let Some(error) =
-                capacity.write_rejection(consensus, log, replica, snapshots, reply_bytes, command)
-            {
-                return Err(error);
-            }
-        }
-        if is_machine_overloaded(consensus, replica) {
-            return Err(RequestError::busy(consensus));
-        }
-        members.check_feature_level(consensus, replica, required_level)?;
-        Ok(kind)
     }
 
     fn propose_write(

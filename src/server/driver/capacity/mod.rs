@@ -37,9 +37,27 @@ impl CapacityTracker {
         }
     }
 
-    /// Returns an error if this leader has no capacity for `command`. `reply_bytes` is the memory
-    /// held by unread replies.
-    pub(crate) fn write_rejection(
+    /// Returns an error if the log can't take any more entries.
+    pub(crate) fn check_log_space(
+        &self,
+        consensus: &RaftHandle,
+        log: &Log,
+        snapshots: &SnapshotManager,
+    ) -> Result<(), RequestError> {
+        if log.writes().is_disk_full() {
+            return Err(RequestError::DiskFull);
+        }
+        if self.is_log_at_limit(consensus, log, snapshots) {
+            let shortage = "the log can't be compacted, because the state machine can't restore \
+                            its own snapshots: fix the program, or enlarge the volume";
+            return Err(RequestError::VolumeFull { shortage: shortage.to_owned() });
+        }
+        Ok(())
+    }
+
+    /// Returns an error if this leader has no capacity for the data that `command` may add.
+    /// `reply_bytes` is the memory held by unread replies.
+    pub(crate) fn check_growth(
         &self,
         consensus: &RaftHandle,
         log: &Log,
@@ -47,30 +65,23 @@ impl CapacityTracker {
         snapshots: &SnapshotManager,
         reply_bytes: usize,
         command: &[u8],
-    ) -> Option<RequestError> {
-        if log.writes().is_disk_full() {
-            return Some(RequestError::DiskFull);
-        }
-        if self.is_log_at_limit(consensus, log, snapshots) {
-            let shortage = "the log can't be compacted, because the state machine can't restore \
-                            its own snapshots: fix the program, or enlarge the volume";
-            return Some(RequestError::VolumeFull { shortage: shortage.to_owned() });
-        }
+    ) -> Result<(), RequestError> {
         // For a command that runs on the executor, only the execution shows whether it adds data.
         let needs_executor = || replica.needs_execution(command);
         if self.is_volume_full(snapshots)
             && !needs_executor()
             && let Some(error) = self.volume_rejection(replica, snapshots, command)
         {
-            return Some(error);
+            return Err(error);
         }
-        match self.memory_rejection(consensus, log, replica, snapshots, reply_bytes, command)? {
-            RequestError::MemoryFull { .. } if needs_executor() => None,
-            error => Some(error),
+        match self.memory_rejection(consensus, log, replica, snapshots, reply_bytes, command) {
+            Some(RequestError::MemoryFull { .. }) if needs_executor() => Ok(()),
+            rejection => rejection.map_or(Ok(()), Err),
         }
     }
 
-    /// Whether no command would be rejected, even if `extra_memory` more were in use.
+    /// Whether any command may add data, even if `extra_memory` more were in use. Otherwise
+    /// `check_growth` decides.
     pub(crate) fn has_spare_capacity(
         &self,
         consensus: &RaftHandle,
@@ -81,9 +92,7 @@ impl CapacityTracker {
     ) -> bool {
         let memory = self.estimated_memory(consensus, replica)
             + self.transient_memory(consensus, log, replica, snapshots);
-        !log.writes().is_disk_full()
-            && !self.is_log_at_limit(consensus, log, snapshots)
-            && !self.is_volume_full(snapshots)
+        !self.is_volume_full(snapshots)
             && self.memory.fits_on_all_nodes(consensus, memory + extra_memory)
     }
 

@@ -171,7 +171,7 @@ impl CapacityTracker {
 
     /// Whether a log that can't be compacted must stop growing. A corrected program will need the
     /// remaining space for its snapshots.
-    pub(crate) fn is_log_at_limit(
+    pub(super) fn is_log_at_limit(
         &self,
         consensus: &RaftHandle,
         log: &Log,

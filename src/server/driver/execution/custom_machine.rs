@@ -234,15 +234,10 @@ impl JobScheduler {
     }
 }
 
-/// Whether this leader must reject writes for now. Nothing else bounds how far its state machine
-/// falls behind.
-pub(crate) fn is_machine_overloaded(consensus: &RaftHandle, replica: &Replica) -> bool {
-    let is_far_behind =
-        || replica.applied_index() + MAX_UNAPPLIED_ENTRIES <= consensus.raft().last_log_id().index;
-    replica.has_custom_machine()
-        && consensus.is_leader()
-        && replica.is_lagging(consensus)
-        && is_far_behind()
+/// Whether a leader whose custom state machine lags must reject writes for now. Nothing else bounds
+/// how far the state machine falls behind.
+pub(crate) fn is_machine_far_behind(consensus: &RaftHandle, replica: &Replica) -> bool {
+    replica.applied_index() + MAX_UNAPPLIED_ENTRIES <= consensus.raft().last_log_id().index
 }
 
 fn custom_machine(replica: &Replica) -> &dyn CustomMachineService {

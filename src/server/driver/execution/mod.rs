@@ -37,7 +37,7 @@ use bytes::{Bytes, BytesMut};
 use raft_model::{Index, LogId, LogTime, Time};
 
 use self::custom_machine::MachineJob;
-pub(crate) use self::custom_machine::{MachineResult, is_machine_overloaded};
+pub(crate) use self::custom_machine::{MachineResult, is_machine_far_behind};
 use self::pending_replies::PendingReplies;
 pub(crate) use self::reads::to_executor_read;
 use self::slow_jobs::SlowJobDetector;
