@@ -281,12 +281,11 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
     let is_brief =
         daemon::is_supervised() && !log::log_enabled!(target: log_target::CLI, Level::Info);
     let banner_log = log.clone();
-    let start_options = StartOptions {
+    let mut start_options = StartOptions {
         nodes_on_host,
         bootstrap_mode: args.bootstrap_mode(),
         restore_path: args.restore.clone(),
         no_repair: args.no_repair,
-        ignore_permissions: args.ignore_permissions,
         is_terminal: daemon::stderr_is_terminal(),
         recorder: log.recorder(),
         on_started: Box::new(move |banner| {
@@ -294,6 +293,7 @@ fn run_node(args: &CliArgs, open: OpenMachineFn<'_>, output: &LineQueue) -> Resu
         }),
         ..StartOptions::new(machine, loaded, node.id, args.config_path(), args.overrides())
     };
+    start_options.settings.ignore_permissions = args.ignore_permissions;
     let exit_reason = raft_server::run_with_signals(start_options, signals);
     log.log_exit(exit_reason.code(), &exit_reason);
     // A program with a custom state machine may have had side effects before it got here, so it

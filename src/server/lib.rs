@@ -47,4 +47,4 @@ pub use process::signals::Signals;
 pub use process::startup::find_node;
 pub use process::startup::{StartOptions, run, run_with_signals};
 pub use raft_ops::daemon::{SIGNAL_DEBOUNCE, TERMINAL_TARGET};
-pub use shell::{SendQueueStats, Server};
+pub use shell::{NodeSettings, SendQueueStats, Server};

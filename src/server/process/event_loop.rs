@@ -34,7 +34,7 @@ use crate::exit::ExitReason;
 use crate::io_trait::{DiskWorkers, Io, Readiness, ThreadTime, WorkerReport};
 use crate::memory::{self, MemorySampler};
 use crate::monitoring::http::{self, HttpServer, format_process_metrics};
-use crate::shell::Server;
+use crate::shell::{NodeSettings, Server};
 
 const LISTENER_TOKEN: Token = Token(0);
 const WAKER_TOKEN: Token = Token(1);
@@ -51,8 +51,6 @@ pub(super) struct ReloadState {
     pub(super) config_path: PathBuf,
     pub(super) overrides: Overrides,
     pub(super) local_id: NodeId,
-    /// The monitoring address that the node was started with. Changing it requires a restart.
-    pub(super) http_address: Option<Address>,
     /// The number of nodes that share the host's memory.
     pub(super) nodes_on_host: u64,
     pub(super) certificate_watcher: CertificateWatcher,
@@ -323,7 +321,7 @@ impl EventLoop {
 
     /// Reloads the configuration and the TLS files. They take effect together or not at all.
     fn reload(&mut self) {
-        let ReloadState { config_path, overrides, local_id, http_address, nodes_on_host, .. } =
+        let ReloadState { config_path, overrides, local_id, nodes_on_host, .. } =
             &self.resources.reload;
         // A reload doesn't change the cluster name.
         let cluster_name = &self.server.config().cluster.name;
@@ -338,28 +336,16 @@ impl EventLoop {
             self.server.check_tls_mode(loaded.tls().mode)?;
             Ok((loaded, credentials, watcher))
         });
-        let (mut loaded, credentials, watcher) = match loaded {
+        let (loaded, credentials, watcher) = match loaded {
             Ok(loaded) => loaded,
             Err(errors) => {
                 self.server.logger.error("not_reloaded", &errors);
                 return;
             }
         };
-        let needs_restart = loaded.http(*local_id) != http_address.as_ref();
-        let fd_warning = clamp_max_connections(&mut loaded.config.client);
-        let max_memory = memory::effective_limit(loaded.max_memory(), *nodes_on_host);
-        let max_script_time = loaded.max_script_time();
-        let priority = loaded.priority(*local_id);
-        if self.server.reload(loaded.config, needs_restart) {
-            self.server.set_fd_limit_warning(fd_warning.as_deref());
-            self.server.set_max_memory(max_memory);
-            self.server.set_max_script_time(max_script_time);
-            self.server.set_auto_join(loaded.auto_join);
-            self.server.set_max_feature_level(loaded.max_feature_level);
-            self.server.set_max_archive_age(loaded.max_archive_age);
-            self.server.set_priority(priority);
-            self.server.set_tls(watcher.settings.mode, credentials);
-            self.server.set_certificate_load_error(None);
+        let mut settings = NodeSettings::from_loaded(loaded, *local_id);
+        fit_to_host(&mut settings, *nodes_on_host);
+        if self.server.reload(settings, credentials) {
             (self.resources.reload.certificate_watcher, self.resources.reload.certificate_check) =
                 (watcher, None);
         }
@@ -383,7 +369,7 @@ impl EventLoop {
                     self.server
                         .logger
                         .info("certificates_loaded", "new connections use the new certificates");
-                    self.server.set_tls(certificate_watcher.settings.mode, credentials);
+                    self.server.set_credentials(credentials);
                 }
                 Some(Err(error)) => {
                     self.server.logger.error("certificates_not_loaded", &error);
@@ -398,6 +384,12 @@ impl EventLoop {
             self.server.check_certificate_expiry();
         }
     }
+}
+
+/// Adapts the settings to the open file limit and to the host's memory.
+pub(super) fn fit_to_host(settings: &mut NodeSettings, nodes_on_host: u64) {
+    settings.fd_warning = clamp_max_connections(settings.client_config_mut());
+    settings.max_memory = memory::effective_limit(settings.max_memory, nodes_on_host);
 }
 
 /// Returns the time since the host booted. This clock keeps running while the host is suspended, so

@@ -37,12 +37,13 @@ impl MisplacedDataSearch {
     /// Returns `None` if the directory is meant to be empty: the node joins a cluster, restores
     /// one, or keeps its data in memory.
     pub(super) fn new(options: &StartOptions) -> Option<MisplacedDataSearch> {
-        let node = options.config.node_by_id(options.local_id)?.clone();
-        let is_persistent = options.config.cluster.storage_class == StorageClass::File;
+        let config = options.settings.config();
+        let node = config.node_by_id(options.local_id)?.clone();
+        let is_persistent = config.cluster.storage_class == StorageClass::File;
         let may_have_data = !matches!(options.bootstrap_mode, BootstrapMode::Join(_))
             && options.restore_path.is_none();
         (is_persistent && may_have_data)
-            .then(|| MisplacedDataSearch { config: options.config.clone(), node })
+            .then(|| MisplacedDataSearch { config: config.clone(), node })
     }
 
     /// Warns at startup if data is found anywhere but in the directory of another node on this

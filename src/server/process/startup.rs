@@ -4,7 +4,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use mio::net::TcpListener;
 use raft_model::log_target;
@@ -19,7 +18,6 @@ use super::banner::{StartupBanner, durability_warnings};
 use super::certificates::{self, CertificateWatcher};
 use super::directory_watcher::DirectoryWatcher;
 use super::event_loop::{self, EventLoop, ReloadState};
-use super::fd_limit;
 use super::misplaced_data::MisplacedDataSearch;
 use super::signals::Signals;
 use super::startup_monitor::{StartupActivity, run_monitored};
@@ -32,35 +30,16 @@ use crate::data::new_epoch;
 use crate::data::repair::StartupRepair;
 use crate::driver::{MachineType, entries_to_replay};
 use crate::exit::ExitReason;
-use crate::memory;
+use crate::monitoring::event_log::EventLogger;
 use crate::monitoring::http::HttpServer;
-use crate::shell::Server;
+use crate::shell::{NodeSettings, Server};
 
 /// Everything needed to start a node.
 pub struct StartOptions {
     pub machine_type: MachineType,
-    /// The validated configuration.
-    pub config: Config,
-    /// The TLS settings.
-    pub tls: config::TlsConfig,
+    pub settings: NodeSettings,
     /// The id of the configured node that this process runs.
     pub local_id: NodeId,
-    /// The address of the HTTP monitoring server, if enabled.
-    pub http_address: Option<Address>,
-    /// The memory limit in bytes, if configured.
-    pub max_memory: Option<u64>,
-    /// The time limit for the Lua scripts of one request.
-    pub max_script_time: Duration,
-    /// Whether empty nodes become members without an operator.
-    pub auto_join: bool,
-    /// Whether the node may bootstrap a cluster if its data directory is empty.
-    pub can_bootstrap: bool,
-    /// The cap that this node places on the cluster's feature level, if any.
-    pub max_feature_level: Option<u32>,
-    /// The age at which the continuous backup counts as overdue.
-    pub max_archive_age: config::MaxArchiveAge,
-    /// The node's leadership priority.
-    pub priority: u16,
     /// The number of nodes, including this one, that share the host's memory if no limit is
     /// configured.
     pub nodes_on_host: u64,
@@ -74,8 +53,6 @@ pub struct StartOptions {
     pub restore_path: Option<PathBuf>,
     /// Whether the node exits on a corrupt log instead of repairing it from its peers.
     pub no_repair: bool,
-    /// Whether all clients have full access, regardless of the cluster's permissions.
-    pub ignore_permissions: bool,
     /// Whether standard error is a terminal. If so, the node prints a shutdown notice there.
     pub is_terminal: bool,
     /// Retains the node's events, in memory and in the data directory.
@@ -97,16 +74,7 @@ impl StartOptions {
     ) -> StartOptions {
         StartOptions {
             machine_type,
-            tls: loaded.tls().clone(),
-            http_address: loaded.http(local_id).cloned(),
-            max_memory: loaded.max_memory(),
-            max_script_time: loaded.max_script_time(),
-            auto_join: loaded.auto_join,
-            can_bootstrap: loaded.form_cluster,
-            max_feature_level: loaded.max_feature_level,
-            max_archive_age: loaded.max_archive_age,
-            priority: loaded.priority(local_id),
-            config: loaded.config,
+            settings: NodeSettings::from_loaded(loaded, local_id),
             local_id,
             nodes_on_host: 1,
             config_path,
@@ -114,7 +82,6 @@ impl StartOptions {
             bootstrap_mode: BootstrapMode::AllNodes,
             restore_path: None,
             no_repair: false,
-            ignore_permissions: false,
             is_terminal: false,
             recorder: EventRecorder::default(),
             on_started: Box::new(|_| ()),
@@ -159,10 +126,11 @@ pub fn run(options: StartOptions) -> ExitReason {
 /// Like [`run`], but with signal handlers that were installed before the configuration was loaded.
 #[must_use]
 pub fn run_with_signals(options: StartOptions, signals: Signals) -> ExitReason {
-    let is_persistent = options.config.cluster.storage_class == StorageClass::File;
-    let node = options.config.node_by_id(options.local_id).filter(|_| is_persistent);
-    let directory = node.map(|node| absolute_data_path(&options.config, node));
-    let is_relative = node.is_some_and(|node| options.config.data_directory(node).is_relative());
+    let config = options.settings.config();
+    let is_persistent = config.cluster.storage_class == StorageClass::File;
+    let node = config.node_by_id(options.local_id).filter(|_| is_persistent);
+    let directory = node.map(|node| absolute_data_path(config, node));
+    let is_relative = node.is_some_and(|node| config.data_directory(node).is_relative());
     let misplaced_data_search = MisplacedDataSearch::new(&options);
     misplaced_data_search.iter().for_each(MisplacedDataSearch::warn_if_found);
     let recorder = options.recorder.clone();
@@ -238,17 +206,18 @@ fn build_event_loop(
     mut options: StartOptions,
     mut signals: Signals,
 ) -> Result<EventLoop, ExitReason> {
-    let Some(node) = options.config.node_by_id(options.local_id).cloned() else {
+    let Some(node) = options.settings.config().node_by_id(options.local_id).cloned() else {
         let message =
             format!("there is no node {} in {}", options.local_id, options.config_path.display());
         return Err(ExitReason::Configuration(message));
     };
-    let (mut service_manager, fd_warning) = prepare_process(&mut options.config, &signals)?;
+    let mut service_manager = prepare_process(options.settings.config(), &signals)?;
+    event_loop::fit_to_host(&mut options.settings, options.nodes_on_host);
     let certificate_watcher =
-        CertificateWatcher::new(options.tls.clone(), options.local_id, Time::ZERO);
+        CertificateWatcher::new(options.settings.tls.clone(), options.local_id, Time::ZERO);
     let credentials = certificates::load_credentials(
-        &options.tls,
-        &options.config.cluster.name,
+        &options.settings.tls,
+        &options.settings.config().cluster.name,
         options.local_id,
     )
     .map_err(|text| ExitReason::Configuration(format!("{text}. Nothing was started")))?;
@@ -264,7 +233,6 @@ fn build_event_loop(
         config_path: options.config_path,
         overrides: options.overrides,
         local_id: options.local_id,
-        http_address: options.http_address,
         nodes_on_host: options.nodes_on_host,
         certificate_watcher,
         certificate_check: None,
@@ -278,38 +246,23 @@ fn build_event_loop(
         options.is_terminal,
         options.recorder,
     )?;
+    (options.on_started)(&banner);
+    addresses.into_iter().for_each(|address| EventLogger::new().log_listening(address));
+    options.settings.unsupported_file_system = opened.unsupported_file_system;
     let mut server = Server::new(
         system_io,
-        options.config,
+        options.settings,
+        credentials,
         options.local_id,
         &opened.data_dir,
         &options.bootstrap_mode,
     );
-    (options.on_started)(&banner);
-    addresses.into_iter().for_each(|address| server.logger.log_listening(address));
-    server.set_fd_limit_warning(fd_warning.as_deref());
-    server.set_max_memory(memory::effective_limit(options.max_memory, options.nodes_on_host));
-    server.set_max_script_time(options.max_script_time);
-    server.set_auto_join(options.auto_join);
-    server.set_can_bootstrap(options.can_bootstrap);
-    server.set_max_feature_level(options.max_feature_level);
-    server.set_max_archive_age(options.max_archive_age);
-    server.set_unsupported_file_system(opened.unsupported_file_system);
-    server.set_priority(options.priority);
-    if options.ignore_permissions {
-        server.ignore_permissions();
-    }
-    server.set_tls(options.tls.mode, credentials);
     server.start(opened.data_dir)?;
     Ok(EventLoop { resources, server, directory_watcher })
 }
 
-/// Sets up the service manager, the file descriptor limit and two signal handlers. Also returns a
-/// warning if the limit is too low for `MaxConnections`.
-fn prepare_process(
-    config: &mut Config,
-    signals: &Signals,
-) -> Result<(ServiceManager, Option<String>), ExitReason> {
+/// Sets up the service manager, the file descriptor limit and two signal handlers.
+fn prepare_process(config: &Config, signals: &Signals) -> Result<ServiceManager, ExitReason> {
     let system_error = |resource| move |error| ExitReason::System { resource, error };
     let owns_process = signals.owns_process();
     let mut service_manager =
@@ -322,11 +275,10 @@ fn prepare_process(
         signal_hook::flag::register(SIGXFSZ, Arc::default())
             .map_err(system_error("to handle a signal"))?;
     }
-    let fd_warning = fd_limit::clamp_max_connections(&mut config.client);
     if owns_process && config.cluster.storage_class == StorageClass::File {
         exit_on_sigbus().map_err(system_error("to handle a signal"))?;
     }
-    Ok((service_manager, fd_warning))
+    Ok(service_manager)
 }
 
 fn build_banner(
@@ -335,6 +287,7 @@ fn build_banner(
     opened: &OpenedDirectory,
     listen_address: SocketAddr,
 ) -> StartupBanner {
+    let config = options.settings.config();
     let (boot, cluster_id, replay_entries) = match &opened.data_dir {
         DataDirectory::Blank(empty) => (empty.boot, None, 0),
         DataDirectory::Bootstrapped(bootstrapped) => {
@@ -345,19 +298,19 @@ fn build_banner(
             (bootstrapped.initial_state.boot, Some(bootstrapped.cluster), entries)
         }
     };
-    let setting_warnings = durability_warnings(&options.config).into_iter().map(str::to_owned);
+    let setting_warnings = durability_warnings(config).into_iter().map(str::to_owned);
     let file_system_warning = opened.unsupported_file_system.and_then(FileSystemType::warning);
     StartupBanner {
         node: format!("{} ({})", node.id, node.label),
         configuration: options.config_path.display().to_string(),
-        cluster: options.config.cluster.name.clone(),
+        cluster: config.cluster.name.clone(),
         cluster_id,
         incarnation: opened.data_dir.member().incarnation,
         boot,
         directory: opened.path.clone(),
-        disk_requirement: config::describe_disk_requirement(&options.config),
+        disk_requirement: config::describe_disk_requirement(config),
         listen_address,
-        tls: options.tls.mode,
+        tls: options.settings.tls.mode,
         recovery_notes: opened.recovery_notes.clone(),
         recovery_time: opened.elapsed,
         replay_entries,
@@ -372,7 +325,7 @@ fn open_with_http(
     signals: &mut Signals,
     service_manager: &mut ServiceManager,
 ) -> Result<(OpenedDirectory, HttpServer), ExitReason> {
-    let listeners = listen_for_http(options.http_address.as_ref(), signals)?;
+    let listeners = listen_for_http(options.settings.http_address.as_ref(), signals)?;
     let open = |activity: &StartupActivity| {
         open_or_repair(options, node, signals, service_manager, activity)
     };
@@ -458,6 +411,7 @@ fn open_or_repair(
     service_manager: &mut ServiceManager,
     activity: &StartupActivity,
 ) -> Result<OpenedDirectory, ExitReason> {
+    let config = options.settings.config();
     let (mut repair_notes, mut previous_corruption) = (Vec::new(), String::new());
     loop {
         activity.set_reading();
@@ -469,7 +423,7 @@ fn open_or_repair(
             Err(ExitReason::Corrupt(corruption)) => corruption,
             Err(other) => return Err(other),
         };
-        let is_persistent = options.config.cluster.storage_class == StorageClass::File;
+        let is_persistent = config.cluster.storage_class == StorageClass::File;
         if options.no_repair || !is_persistent || repair_notes.len() == MAX_REPAIRS {
             return Err(ExitReason::Corrupt(corruption));
         }
@@ -483,13 +437,13 @@ fn open_or_repair(
         service_manager.set_watchdog_enabled(false);
         service_manager.notify_ready();
         let repairer = StartupRepair {
-            config: &options.config,
-            auth: certificates::client_auth(&options.tls, options.local_id)?,
+            config,
+            auth: certificates::client_auth(&options.settings.tls, options.local_id)?,
             node,
             machine_type: options.machine_type.clone(),
-            directory: absolute_data_path(&options.config, node),
+            directory: absolute_data_path(config, node),
             // The random values are an incarnation (a data directory id) and a seed.
-            options: open_options(&options.config, node, (rand::random(), rand::random())),
+            options: open_options(config, node, (rand::random(), rand::random())),
             is_stop_requested: &mut || {
                 // Retry notifications that the service manager had no buffer space for.
                 service_manager.feed_watchdog();
@@ -506,15 +460,16 @@ fn open_directory(
     options: &StartOptions,
     node: &NodeConfig,
 ) -> Result<OpenedDirectory, ExitReason> {
+    let config = options.settings.config();
     let incarnation_and_seed = (rand::random(), rand::random());
     let opened = open(
-        &options.config,
+        config,
         node,
         options.machine_type.clone(),
         incarnation_and_seed,
         options.restore_path.as_deref(),
     )?;
-    let has_fixed_cluster_id = options.config.cluster.cluster_id.is_some();
+    let has_fixed_cluster_id = config.cluster.cluster_id.is_some();
     match opened.data_dir {
         DataDirectory::Blank(_)
             if options.bootstrap_mode == BootstrapMode::Quorum && has_fixed_cluster_id =>
@@ -522,7 +477,7 @@ fn open_directory(
             Err(ExitReason::Configuration(FORM_WITH_CLUSTER_ID_ERROR.to_owned()))
         }
         DataDirectory::Blank(_)
-            if options.bootstrap_mode == BootstrapMode::Quorum && options.auto_join =>
+            if options.bootstrap_mode == BootstrapMode::Quorum && options.settings.auto_join =>
         {
             Err(ExitReason::Configuration(FORM_WITH_AUTO_JOIN_ERROR.to_owned()))
         }

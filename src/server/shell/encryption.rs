@@ -69,11 +69,12 @@ impl<I: Io> Server<I> {
         ))
     }
 
-    /// Applies new TLS settings. Without `credentials`, no connection uses TLS.
+    /// Applies the TLS mode with new credentials. Without `credentials`, no connection uses TLS.
     ///
     /// Existing connections keep their original certificates as long as those are still accepted.
     /// Outbound connections are replaced if the new mode requires a different transport.
-    pub fn set_tls(&mut self, mode: TlsMode, credentials: Option<Credentials>) {
+    pub(crate) fn set_credentials(&mut self, credentials: Option<Credentials>) {
+        let mode = self.settings.tls.mode;
         self.tls.configure(mode, credentials, &self.connections, &mut self.logger);
         let wants_tls = self.tls.is_outbound_enabled();
         let (mut rejected_ids, mut handshaking_ids) = (Vec::new(), Vec::new());

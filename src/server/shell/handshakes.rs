@@ -197,16 +197,16 @@ impl<I: Io> Server<I> {
             return HelloTags {
                 state_machine,
                 max_feature_level,
-                unsupported_file_system: self.settings.unsupported_file_system().map(|kind| kind.0),
+                unsupported_file_system: self.settings.unsupported_file_system.map(|kind| kind.0),
                 identity,
                 ..HelloTags::default()
             };
         }
         HelloTags {
             state_machine,
-            max_memory: self.settings.memory().advertised_limit(),
+            max_memory: self.memory.advertised_limit(),
             priority: self.priority.advertised(),
-            max_feature_level: self.settings.max_feature_level(),
+            max_feature_level: self.settings.max_feature_level,
             join_request: self.join_policy.join_request(&self.phase, self.settings.config()),
             identity: self.identity_tags(recipient),
             snapshot_window: self

@@ -34,6 +34,7 @@ mod teardown;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use raft_client::tls::Credentials;
 use raft_model::{NodeId, StartNumber, Time};
 use raft_ops::config::{Config, StorageClass};
 
@@ -47,7 +48,7 @@ use self::parts::join_policy::JoinPolicy;
 use self::parts::listener::{ListenerState, MAX_PENDING_HANDSHAKES};
 use self::parts::phase::{BootstrappingState, NodePhase};
 use self::parts::priority::LeaderPriority;
-use self::parts::settings::NodeSettings;
+pub use self::parts::settings::NodeSettings;
 use self::parts::timers::TimerKind;
 use self::parts::tls::TlsState;
 use crate::bootstrap::{BootstrapMode, Bootstrapper};
@@ -60,6 +61,7 @@ use crate::data::directory::DataDirectory;
 use crate::driver::{Driver, DriverInput, MachineType};
 use crate::exit::{ExitReason, storage_error_to_exit};
 use crate::io_trait::{Io, Readiness, WorkerReport};
+use crate::memory::MemoryLimit;
 use crate::monitoring::event_log::EventLogger;
 
 /// The maximum number of connections that don't count towards `MaxConnections`, which limits only
@@ -84,6 +86,7 @@ pub struct Server<I: Io> {
     machine_type: MachineType,
     phase: NodePhase,
     settings: NodeSettings,
+    memory: MemoryLimit,
     join_policy: JoinPolicy,
     priority: LeaderPriority,
     clock_monitor: ClockMonitor,
@@ -105,7 +108,8 @@ impl<I: Io> Server<I> {
     /// the node does if the directory is empty. Call `start` next, which sets the initial phase.
     pub fn new(
         mut io: I,
-        config: Config,
+        settings: NodeSettings,
+        credentials: Option<Credentials>,
         local_id: NodeId,
         data_dir: &DataDirectory,
         mode: &BootstrapMode,
@@ -115,9 +119,10 @@ impl<I: Io> Server<I> {
             DataDirectory::Blank(blank) => (blank.boot, blank.restore_info.as_ref()),
             DataDirectory::Bootstrapped(bootstrapped) => (bootstrapped.initial_state.boot, None),
         };
+        let config = settings.config();
         let node_config = config.node_by_id(local_id);
         let machine_type = data_dir.machine_type();
-        let join_policy = JoinPolicy::new(member, &config, mode, backup, &machine_type);
+        let join_policy = JoinPolicy::new(member, &settings, mode, backup, &machine_type);
         let handshaker = Handshaker::new(LocalNode {
             member,
             boot,
@@ -126,21 +131,22 @@ impl<I: Io> Server<I> {
             nodes_hash: config.nodes_hash(),
             restore_snapshot: backup.map(|backup| backup.id),
             address: node_config.map(|node| node.address().to_string()).unwrap_or_default(),
-            join_only: join_policy.plan().join_only,
+            join_only: matches!(mode, BootstrapMode::Join(_)),
             is_in_memory: config.cluster.storage_class == StorageClass::Memory,
             feature_level: io.feature_level(),
         });
         let dialer = Dialer::new(io.random() as u64);
-        Server {
+        let mut server = Server {
             io,
             now: Time::ZERO,
             logger: EventLogger::new(),
             local_id,
             machine_type,
             phase: NodePhase::Transitioning,
-            settings: NodeSettings::new(config),
+            memory: MemoryLimit { limit: settings.max_memory, over_limit_usage: None },
+            priority: LeaderPriority::new(settings.priority),
+            settings,
             join_policy,
-            priority: LeaderPriority::default(),
             clock_monitor: ClockMonitor::default(),
             deadlines: Deadlines::new(),
             connections: ConnectionTable::new(),
@@ -151,7 +157,13 @@ impl<I: Io> Server<I> {
             handshaker,
             tls: TlsState::disabled(),
             stopping_since: None,
+        };
+        server.warn_of_fd_limit();
+        if server.settings.ignore_permissions {
+            server.warn_of_ignored_permissions();
         }
+        server.set_credentials(credentials);
+        server
     }
 
     /// Starts dialing the other nodes, and starts serving if the directory holds a log.

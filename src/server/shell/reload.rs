@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use raft_client::tls::Credentials;
 use raft_model::Member;
-use raft_ops::config::{Config, MaxArchiveAge};
-use raft_storage::FileSystemType;
 
 use super::Server;
 use super::parts::phase::NodePhase;
+use super::parts::settings::NodeSettings;
 use super::parts::timers::TimerKind;
 use crate::driver::{Driver, DriverInput};
 use crate::io_trait::Io;
@@ -18,34 +18,19 @@ use crate::io_trait::Io;
 /// forgotten.
 const PERMISSIONS_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
+const MEMORY_LIMIT_CHANGED: &str = "the memory limit has changed";
+
 impl<I: Io> Server<I> {
-    /// Sets the time limit for the Lua scripts of one request.
-    pub(crate) fn set_max_script_time(&mut self, limit: Duration) {
-        self.settings.set_max_script_time(limit);
-        let limits = self.settings.limits();
-        if let NodePhase::Serving(serving) = &mut self.phase {
-            serving.driver.set_limits(limits);
-        }
-    }
-
-    pub(crate) fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
-        self.settings.set_max_archive_age(max_age);
-        if let NodePhase::Serving(serving) = &mut self.phase {
-            serving.driver.set_max_archive_age(max_age);
-        }
-    }
-
-    /// Applies the parts of a reloaded configuration that need no restart. `other_needs_restart`
-    /// indicates that a setting outside [`Config`] has changed and requires a restart. Returns
-    /// whether the configuration took effect.
-    pub fn reload(&mut self, new_config: Config, other_needs_restart: bool) -> bool {
-        let Some(node) = new_config.node_by_id(self.local_id).cloned() else {
+    /// Applies the reloaded settings that need no restart. Returns whether they took effect.
+    pub(crate) fn reload(&mut self, new: NodeSettings, credentials: Option<Credentials>) -> bool {
+        if new.config().node_by_id(self.local_id).is_none() {
             let text =
                 format!("raft.ini has no node {} any more; nothing was changed", self.local_id);
             self.logger.error("not_reloaded", &text);
             return false;
-        };
-        let needs_restart = self.settings.reload(new_config, &node);
+        }
+        let old = self.settings.clone();
+        let needs_restart = self.settings.reload(new, self.local_id);
         // Make `dial_members` update the addresses, although the membership hasn't changed.
         self.dialer.clear_configuration();
         if self.phase.is_serving() {
@@ -53,71 +38,76 @@ impl<I: Io> Server<I> {
         } else {
             self.dial_configured_nodes()
         }
-        let (limits, is_full) = (self.settings.limits(), self.is_at_client_limit());
-        if let NodePhase::Serving(serving) = &mut self.phase {
-            serving.driver.set_limits(limits);
-            if !is_full {
-                serving.driver.handle(self.now, DriverInput::ClientsFull(false));
-            }
+        if !self.is_at_client_limit() {
+            self.notify_driver(DriverInput::ClientsFull(false));
         }
         let mut detail =
             "the new limits for clients, AutoJoin, MaxArchiveAge, MaxFeatureLevel, MaxMemory, \
              Priority, ShutdownTimeout and addresses are in force"
                 .to_owned();
-        if needs_restart || other_needs_restart {
+        if needs_restart {
             detail += "; other changes need a restart";
         }
         self.logger.info("reloaded", &detail);
+        self.warn_of_fd_limit();
+        self.propagate_settings(&old);
+        self.set_credentials(credentials);
+        self.set_certificate_load_error(None);
         true
     }
 
-    /// Sets `AutoJoin`. Call it before [`Server::start`], and after each reload.
-    pub fn set_auto_join(&mut self, enabled: bool) {
-        self.join_policy.set_auto_join(&mut self.phase, enabled);
+    /// Changes settings without a raft.ini, for the simulator.
+    pub fn update_settings(&mut self, update: impl FnOnce(&mut NodeSettings)) {
+        let old = self.settings.clone();
+        update(&mut self.settings);
+        self.propagate_settings(&old);
     }
 
-    /// Sets `FormCluster`. Call it before [`Server::start`].
-    pub fn set_can_bootstrap(&mut self, enabled: bool) {
-        self.join_policy.set_can_bootstrap(enabled);
+    /// Tells the components, the driver and the peers of the changes since `old`.
+    fn propagate_settings(&mut self, old: &NodeSettings) {
+        if self.settings.fd_client_limit() != old.fd_client_limit() {
+            self.report_fd_limit();
+        }
+        if self.memory.set(self.settings.max_memory) {
+            self.redo_handshakes(MEMORY_LIMIT_CHANGED);
+        }
+        self.configure_driver();
+        self.join_policy.set_auto_join(&mut self.phase, self.settings.auto_join);
+        // All peers need to know, since any of them may become the leader.
+        if self.settings.max_feature_level != old.max_feature_level {
+            self.record_local_feature_levels();
+            self.redo_handshakes("MaxFeatureLevel has changed");
+        }
+        if self.settings.priority != old.priority {
+            // Without connections, there is no handshake to repeat.
+            if self.connections.is_empty() {
+                self.priority.set_advertised(self.settings.priority);
+            }
+            self.report_local_priority();
+        }
     }
 
-    /// Sets the `Priority` of this node's section in raft.ini.
-    pub fn set_priority(&mut self, priority: u16) {
-        self.priority.configure(priority, !self.connections.is_empty());
-        self.report_local_priority();
+    fn configure_driver(&mut self) {
+        if let NodePhase::Serving(serving) = &mut self.phase {
+            self.settings.configure_driver(&mut serving.driver, &self.memory);
+        }
     }
 
     /// Passes the configured priority on to the driver.
     pub(super) fn report_local_priority(&mut self) {
         self.notify_driver(DriverInput::Priority {
             node: self.local_id,
-            priority: self.priority.configured(),
+            priority: self.settings.priority,
         });
     }
 
     /// Notifies the peers if this node's priority or its fitness to lead has changed.
     pub(super) fn update_advertised_priority(&mut self) {
         let is_fit_to_lead = self.driver().is_none_or(Driver::is_eligible_leader);
-        if self.priority.update(self.now, is_fit_to_lead) {
+        let priority = if is_fit_to_lead { self.settings.priority } else { 0 };
+        if self.priority.update(self.now, priority) {
             self.redo_handshakes("the priority has changed");
         }
-    }
-
-    /// Sets the file system of which the node warns its clients.
-    pub(crate) const fn set_unsupported_file_system(
-        &mut self,
-        file_system: Option<FileSystemType>,
-    ) {
-        self.settings.set_unsupported_file_system(file_system);
-    }
-
-    /// Sets `MaxFeatureLevel` and notifies all peers, since any of them may become the leader.
-    pub fn set_max_feature_level(&mut self, level: Option<u32>) {
-        if !self.settings.set_max_feature_level(level) {
-            return;
-        }
-        self.record_local_feature_levels();
-        self.redo_handshakes("MaxFeatureLevel has changed");
     }
 
     /// Records this node's feature levels. Call this on every phase change.
@@ -126,7 +116,7 @@ impl<I: Io> Server<I> {
         self.record_feature_levels(
             local_node.member,
             local_node.feature_level,
-            self.settings.max_feature_level(),
+            self.settings.max_feature_level,
         );
     }
 
@@ -145,13 +135,6 @@ impl<I: Io> Server<I> {
         self.notify_driver(DriverInput::MaxFeatureLevel { node: member.id, level: max_level });
     }
 
-    /// Gives all clients of this node full access, regardless of the cluster's permissions. This is
-    /// meant for an operator who is locked out. Call it before [`Server::start`].
-    pub fn ignore_permissions(&mut self) {
-        self.settings.ignore_permissions();
-        self.warn_of_ignored_permissions();
-    }
-
     pub(super) fn warn_of_ignored_permissions(&mut self) {
         self.deadlines.set(TimerKind::PermissionsWarning, self.now + PERMISSIONS_WARNING_INTERVAL);
         let detail = "all clients of this node have full access, because it was started with \
@@ -159,14 +142,10 @@ impl<I: Io> Server<I> {
         self.logger.warn("permissions_ignored", detail);
     }
 
-    /// Records whether the open file limit is too low for `MaxConnections` clients. If so,
-    /// `warning` states how many can connect.
-    pub(crate) fn set_fd_limit_warning(&mut self, warning: Option<&str>) {
-        if let Some(warning) = warning {
+    pub(super) fn warn_of_fd_limit(&mut self) {
+        if let Some(warning) = &self.settings.fd_warning {
             self.logger.warn("few_descriptors", warning);
         }
-        self.settings.set_fd_limited(warning.is_some());
-        self.report_fd_limit();
     }
 
     /// Reports the client limit to the driver if it is imposed by the open file limit.
@@ -175,29 +154,14 @@ impl<I: Io> Server<I> {
         self.notify_driver(DriverInput::DescriptorLimit(max_clients));
     }
 
-    /// Sets the node's memory limit, in bytes.
-    pub fn set_max_memory(&mut self, limit: Option<u64>) {
-        if self.settings.set_max_memory(limit) {
-            self.announce_memory_limit();
-        }
-    }
-
     /// Records the memory usage of the process.
     pub(crate) fn record_memory_usage(&mut self, used_bytes: u64) {
         if let NodePhase::Serving(serving) = &mut self.phase {
             serving.driver.record_memory_usage(used_bytes);
         }
-        if self.settings.record_memory_usage(used_bytes) {
-            self.announce_memory_limit();
-        }
-    }
-
-    /// Announces the node's memory limit to the driver and the peers.
-    fn announce_memory_limit(&mut self) {
-        self.redo_handshakes("the memory limit has changed");
-        let limits = self.settings.limits();
-        if let NodePhase::Serving(serving) = &mut self.phase {
-            serving.driver.set_limits(limits);
+        if self.memory.record_usage(used_bytes) {
+            self.redo_handshakes(MEMORY_LIMIT_CHANGED);
+            self.configure_driver();
         }
     }
 }

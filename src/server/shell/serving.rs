@@ -90,7 +90,7 @@ impl<I: Io> Server<I> {
             self.now,
             seed,
         );
-        let limits = self.settings.limits();
+        let limits = self.settings.limits(&self.memory);
         let max_batch_bytes = self.settings.config().cluster.max_batch_bytes;
         let snapshot_policy = self.settings.snapshot_policy();
         let setup = DriverSetup {
@@ -107,7 +107,7 @@ impl<I: Io> Server<I> {
         self.close_foreign_clients(cluster, history);
         let mut driver = Driver::new(setup, self.now);
         driver.set_wall_clock(self.io.now(), self.io.wall_time());
-        self.settings.configure_driver(&mut driver);
+        self.settings.configure_driver(&mut driver, &self.memory);
         if self.io.treats_data_as_large() {
             driver.treat_data_as_large();
         }

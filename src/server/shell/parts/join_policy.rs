@@ -9,6 +9,7 @@ use raft_state::machine::settings::Settings;
 use raft_wire::{HelloRejection, IdentityTags, JoinRequest};
 
 use super::phase::NodePhase;
+use super::settings::NodeSettings;
 use crate::bootstrap::{BootstrapMode, BootstrapPlan, InitialMember};
 use crate::connections::handshake::{HandshakeError, reject};
 use crate::data::restore::RestoreInfo;
@@ -42,7 +43,7 @@ pub(crate) struct JoinPolicy {
 impl JoinPolicy {
     pub(crate) fn new(
         local_member: Member,
-        config: &Config,
+        settings: &NodeSettings,
         mode: &BootstrapMode,
         restore_info: Option<&RestoreInfo>,
         machine_type: &MachineType,
@@ -51,12 +52,16 @@ impl JoinPolicy {
             BootstrapMode::Join(seed_address) => seed_address.clone(),
             _ => None,
         };
+        // A node that restores a backup may always bootstrap.
+        let can_bootstrap = settings.can_bootstrap || restore_info.is_some();
+        let mut plan = build_bootstrap_plan(settings.config(), mode, restore_info, machine_type);
+        plan.join_only |= !can_bootstrap;
         JoinPolicy {
             local_member,
-            plan: build_bootstrap_plan(config, mode, restore_info, machine_type),
+            plan,
             seed_address,
-            auto_join: false,
-            can_bootstrap: true,
+            auto_join: settings.auto_join,
+            can_bootstrap,
             has_seen_restored_cluster: false,
             auto_join_record: None,
         }
@@ -81,12 +86,6 @@ impl JoinPolicy {
     pub(crate) fn set_auto_join(&mut self, phase: &mut NodePhase, enabled: bool) {
         self.auto_join = enabled;
         self.apply_auto_join(phase);
-    }
-
-    /// Applies the `FormCluster` setting. A node that restores a backup may always bootstrap.
-    pub(crate) fn set_can_bootstrap(&mut self, enabled: bool) {
-        self.can_bootstrap = enabled || self.plan.restore_snapshot.is_some();
-        self.plan.join_only |= !self.can_bootstrap;
     }
 
     /// With `AutoJoin`, requires all nodes for bootstrap, because a quorum of empty nodes may be

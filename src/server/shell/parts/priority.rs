@@ -8,10 +8,8 @@ use raft_model::Time;
 /// the connections.
 const MIN_CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LeaderPriority {
-    /// The value of the Priority key in raft.ini.
-    configured: u16,
     /// The priority sent to peers, which is 0 while this node is unfit to lead.
     advertised: u16,
     /// The earliest time at which `advertised` may change.
@@ -19,26 +17,21 @@ pub(crate) struct LeaderPriority {
 }
 
 impl LeaderPriority {
-    pub(crate) const fn configured(&self) -> u16 {
-        self.configured
+    pub(crate) const fn new(advertised: u16) -> LeaderPriority {
+        LeaderPriority { advertised, next_change_at: Time::ZERO }
     }
 
     pub(crate) const fn advertised(&self) -> u16 {
         self.advertised
     }
 
-    pub(crate) const fn configure(&mut self, priority: u16, has_connections: bool) {
-        self.configured = priority;
-        // Without connections, there is no handshake to repeat.
-        if !has_connections {
-            self.advertised = priority;
-        }
+    pub(crate) const fn set_advertised(&mut self, priority: u16) {
+        self.advertised = priority;
     }
 
     /// Updates the advertised priority. Returns whether it changed, in which case the peers must be
     /// notified.
-    pub(crate) fn update(&mut self, now: Time, is_fit_to_lead: bool) -> bool {
-        let effective = if is_fit_to_lead { self.configured } else { 0 };
+    pub(crate) fn update(&mut self, now: Time, effective: u16) -> bool {
         let should_change = effective != self.advertised && self.next_change_at <= now;
         if should_change {
             (self.advertised, self.next_change_at) = (effective, now + MIN_CHANGE_INTERVAL);

@@ -1,11 +1,11 @@
-//! The node's current settings, and the limits derived from them.
+//! The settings with which a node starts and reloads, and the limits derived from them.
 
-use std::mem;
 use std::time::Duration;
 
-use raft_model::{Boot, ClusterId, Epoch, Member};
+use raft_model::{Boot, ClusterId, Epoch, Member, NodeId};
 use raft_ops::config::{
-    Config, MaxArchiveAge, NodeConfig, StorageClass, SyncPolicy, default_max_script_time,
+    Address, ClientConfig, Config, LoadedConfig, MaxArchiveAge, StorageClass, SyncPolicy,
+    TlsConfig, default_max_script_time,
 };
 use raft_storage::FileSystemType;
 use raft_wire::{MAX_BULK_FRAME_BYTES, StorageKind};
@@ -28,75 +28,97 @@ const MAX_PENDING_READS: usize = 4096;
 /// The cache of recent entries uses at most `MaxMemory / CACHE_MEMORY_DIVISOR` bytes.
 const CACHE_MEMORY_DIVISOR: u64 = 8;
 
-pub(crate) struct NodeSettings {
+/// The settings of one node: its part of raft.ini, and what the host and the flags add to that.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeSettings {
     config: Config,
+    pub tls: TlsConfig,
+    /// The address of the HTTP monitoring server, if enabled.
+    pub http_address: Option<Address>,
+    /// The memory limit in bytes.
+    pub max_memory: Option<u64>,
+    /// The time limit for the Lua scripts of one request.
+    pub max_script_time: Duration,
+    /// Whether empty nodes become members without an operator.
+    pub auto_join: bool,
+    /// Whether the node may bootstrap a cluster if its data directory is empty.
+    pub can_bootstrap: bool,
     /// The cap that this node places on the cluster's feature level, if any.
-    max_feature_level: Option<u32>,
-    unsupported_file_system: Option<FileSystemType>,
-    /// Whether all clients have full access, regardless of the cluster's permissions.
-    ignores_permissions: bool,
-    /// Whether the open file limit allows fewer clients than `MaxConnections`.
-    is_fd_limited: bool,
-    memory: MemoryLimit,
-    max_script_time: Duration,
-    max_archive_age: MaxArchiveAge,
+    pub max_feature_level: Option<u32>,
+    /// The age at which the continuous backup counts as overdue.
+    pub max_archive_age: MaxArchiveAge,
+    /// The node's leadership priority.
+    pub priority: u16,
+    /// Whether all clients have full access, regardless of the cluster's permissions. This is meant
+    /// for an operator who is locked out.
+    pub ignore_permissions: bool,
+    /// States how many clients can connect, if the open file limit has lowered `MaxConnections`.
+    pub(crate) fd_warning: Option<String>,
+    /// The file system of which the node warns its clients.
+    pub(crate) unsupported_file_system: Option<FileSystemType>,
 }
 
 /// Construction and updates.
 impl NodeSettings {
-    pub(crate) fn new(config: Config) -> NodeSettings {
+    /// Returns `config`, with the defaults for all other settings.
+    #[must_use]
+    pub fn new(config: Config) -> NodeSettings {
         NodeSettings {
             config,
-            max_feature_level: None,
-            unsupported_file_system: None,
-            ignores_permissions: false,
-            is_fd_limited: false,
-            memory: MemoryLimit::default(),
+            tls: TlsConfig::default(),
+            http_address: None,
+            max_memory: None,
             max_script_time: default_max_script_time(),
+            auto_join: false,
+            can_bootstrap: true,
+            max_feature_level: None,
             max_archive_age: MaxArchiveAge::Unset,
+            priority: 0,
+            ignore_permissions: false,
+            fd_warning: None,
+            unsupported_file_system: None,
         }
     }
 
-    /// Applies the changes that need no restart, and returns whether other changes remain that need
-    /// one. `node` is this node's section of `new_config`.
-    pub(crate) fn reload(&mut self, new_config: Config, node: &NodeConfig) -> bool {
-        let has_node_changed = self.config.node_by_id(node.id) != Some(node);
-        self.config.cluster.shutdown_timeout = new_config.cluster.shutdown_timeout;
-        self.config.client.clone_from(&new_config.client);
-        self.config.nodes.clone_from(&new_config.nodes);
-        has_node_changed || self.config != new_config
+    pub(crate) fn from_loaded(loaded: LoadedConfig, local_id: NodeId) -> NodeSettings {
+        NodeSettings {
+            tls: loaded.tls().clone(),
+            http_address: loaded.http(local_id).cloned(),
+            max_memory: loaded.max_memory(),
+            max_script_time: loaded.max_script_time(),
+            auto_join: loaded.auto_join,
+            can_bootstrap: loaded.form_cluster,
+            max_feature_level: loaded.max_feature_level,
+            max_archive_age: loaded.max_archive_age,
+            priority: loaded.priority(local_id),
+            ..NodeSettings::new(loaded.config)
+        }
     }
 
-    /// Returns whether the level has changed.
-    pub(crate) fn set_max_feature_level(&mut self, level: Option<u32>) -> bool {
-        mem::replace(&mut self.max_feature_level, level) != level
+    /// Takes over `new`, except for the settings that are fixed while the node runs. Returns
+    /// whether the operator must be told that some changes need a restart.
+    pub(crate) fn reload(&mut self, new: NodeSettings, local_id: NodeId) -> bool {
+        let mut config = self.config.clone();
+        config.cluster.shutdown_timeout = new.config.cluster.shutdown_timeout;
+        config.client.clone_from(&new.config.client);
+        config.nodes.clone_from(&new.config.nodes);
+        let needs_restart = config != new.config
+            || self.config.node_by_id(local_id) != new.config.node_by_id(local_id)
+            || self.http_address != new.http_address;
+        *self = NodeSettings {
+            config,
+            http_address: self.http_address.take(),
+            can_bootstrap: self.can_bootstrap,
+            ignore_permissions: self.ignore_permissions,
+            unsupported_file_system: self.unsupported_file_system,
+            ..new
+        };
+        needs_restart
     }
 
-    /// Sets `MaxMemory`. Returns whether the driver and the peers must be notified.
-    pub(crate) fn set_max_memory(&mut self, limit: Option<u64>) -> bool {
-        self.memory.set(limit)
-    }
-
-    /// Records the memory usage of the process. Returns whether the driver and the peers must be
-    /// notified.
-    pub(crate) fn record_memory_usage(&mut self, used_bytes: u64) -> bool {
-        self.memory.record_usage(used_bytes)
-    }
-
-    pub(crate) const fn set_max_script_time(&mut self, limit: Duration) {
-        self.max_script_time = limit;
-    }
-
-    pub(crate) const fn set_max_archive_age(&mut self, max_age: MaxArchiveAge) {
-        self.max_archive_age = max_age;
-    }
-
-    pub(crate) const fn set_fd_limited(&mut self, is_limited: bool) {
-        self.is_fd_limited = is_limited;
-    }
-
-    pub(crate) const fn ignore_permissions(&mut self) {
-        self.ignores_permissions = true;
+    pub(crate) const fn client_config_mut(&mut self) -> &mut ClientConfig {
+        &mut self.config.client
     }
 }
 
@@ -106,54 +128,36 @@ impl NodeSettings {
         &self.config
     }
 
-    pub(crate) const fn memory(&self) -> &MemoryLimit {
-        &self.memory
-    }
-
-    pub(crate) const fn set_unsupported_file_system(
-        &mut self,
-        file_system: Option<FileSystemType>,
-    ) {
-        self.unsupported_file_system = file_system;
-    }
-
-    pub(crate) const fn unsupported_file_system(&self) -> Option<FileSystemType> {
-        self.unsupported_file_system
-    }
-
-    pub(crate) const fn max_feature_level(&self) -> Option<u32> {
-        self.max_feature_level
-    }
-
     /// Returns the client limit if it is imposed by the open file limit.
     pub(crate) fn fd_client_limit(&self) -> Option<u64> {
-        self.is_fd_limited.then_some(self.config.client.max_connections)
+        self.fd_warning.is_some().then_some(self.config.client.max_connections)
     }
 
-    /// Applies the settings that aren't passed to the driver's constructor.
-    pub(crate) fn configure_driver(&self, driver: &mut Driver) {
+    /// Passes the settings to a new driver, or after a change to a running one.
+    pub(crate) fn configure_driver(&self, driver: &mut Driver, memory: &MemoryLimit) {
+        driver.set_limits(self.limits(memory));
         driver.set_max_archive_age(self.max_archive_age);
-        if self.ignores_permissions {
+        if self.ignore_permissions {
             driver.ignore_permissions();
         }
     }
 
     /// The limits for clients.
-    pub(crate) fn limits(&self) -> NodeLimits {
+    pub(crate) fn limits(&self, memory: &MemoryLimit) -> NodeLimits {
         NodeLimits {
             max_value_bytes: self.config.client.max_value_size,
             max_script_time: self.max_script_time,
             request_timeout: self.config.client.request_timeout,
             history_bytes: usize::try_from(self.entry_cache_bytes()).unwrap_or(usize::MAX),
-            max_memory: self.memory.limit,
-            over_limit_usage: self.memory.over_limit_usage,
+            max_memory: self.max_memory,
+            over_limit_usage: memory.over_limit_usage,
         }
     }
 
     /// Returns how many bytes of recent entries are cached. When memory is scarce, the data takes
     /// precedence.
     fn entry_cache_bytes(&self) -> u64 {
-        let max_bytes = self.memory.limit.map_or(u64::MAX, |limit| limit / CACHE_MEMORY_DIVISOR);
+        let max_bytes = self.max_memory.map_or(u64::MAX, |limit| limit / CACHE_MEMORY_DIVISOR);
         self.config.cluster.recent_bytes.min(max_bytes)
     }
 
@@ -245,5 +249,33 @@ fn storage_kind(config: &Config) -> StorageKind {
         (StorageClass::Memory, _) => StorageKind::Memory,
         (StorageClass::File, SyncPolicy::Always) => StorageKind::Synced,
         (StorageClass::File, SyncPolicy::None) => StorageKind::Unsynced,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_ops::config::{Overrides, parse};
+
+    use super::*;
+
+    #[test]
+    fn reload_keeps_the_settings_that_are_fixed() {
+        let id = NodeId::new(1).unwrap();
+        let load = |keys: &str| {
+            let text =
+                format!("[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = 7001\n{keys}");
+            let loaded = parse("raft.ini", text.as_bytes(), &Overrides::default(), [("", ""); 0]);
+            NodeSettings::from_loaded(loaded.unwrap(), id)
+        };
+        let unsupported_file_system = Some(FileSystemType(1));
+        let mut settings =
+            NodeSettings { ignore_permissions: true, unsupported_file_system, ..load("") };
+        assert!(!settings.reload(load("Priority = 3\n"), id));
+        assert_eq!(settings.priority, 3);
+        assert!(settings.reload(load("Http = 127.0.0.1:7101\n"), id));
+        assert!(settings.reload(load("[Cluster]\nName = other\nFormCluster = off\n"), id));
+        assert_eq!(settings.config, load("").config);
+        assert!(settings.ignore_permissions && settings.can_bootstrap);
+        assert_eq!(settings.unsupported_file_system, unsupported_file_system);
     }
 }

@@ -15,8 +15,8 @@ use raft_consensus::Raft;
 use raft_model::Index;
 use raft_ops::config::TlsMode;
 use raft_server::{
-    BootstrapMode, DataDirectory, INCONSISTENT_MACHINE_REASON, Readiness, Server, WorkerReport,
-    open_on_disk,
+    BootstrapMode, DataDirectory, INCONSISTENT_MACHINE_REASON, NodeSettings, Readiness, Server,
+    WorkerReport, open_on_disk,
 };
 use raft_storage::{
     ErrorClass, FileReport, FileWork, LineageWork, LogOutcome, LogWork, RecoveryReport,
@@ -107,13 +107,13 @@ impl Simulation {
         let auto_join_mode = self.scenario.auto_join_mode();
         let bootstrap_mode =
             if auto_join_mode.is_some() { &BootstrapMode::AllNodes } else { &host.bootstrap_mode };
-        let mut server =
-            Server::new(io, host.config.clone(), host.node_id, &directory, bootstrap_mode);
-        server.set_auto_join(auto_join_mode.is_some() || self.scenario.accident().is_some());
+        let mut settings = NodeSettings::new(host.config.clone());
+        settings.auto_join = auto_join_mode.is_some() || self.scenario.accident().is_some();
         if auto_join_mode == Some(AutoJoinMode::WithoutCertificates) {
-            server.set_tls(TlsMode::Allow, None);
+            settings.tls.mode = TlsMode::Allow;
         }
-        server.set_priority(self.scenario.node_priority(host.node_index()));
+        settings.priority = self.scenario.node_priority(host.node_index());
+        let server = Server::new(io, settings, None, host.node_id, &directory, bootstrap_mode);
         host.server = Some(Box::new(server));
         host.process.data_directory = Some(directory);
         host.disk_busy_until = ready_at;

@@ -71,7 +71,7 @@ impl Simulation {
             if self.is_running(host_id)
                 && let Some(server) = &mut self.hosts[host_id].server
             {
-                server.set_max_memory(Some(MEMORY_LIMIT_BYTES));
+                server.update_settings(|settings| settings.max_memory = Some(MEMORY_LIMIT_BYTES));
                 self.schedule_iteration(host_id, self.now);
             }
         }
