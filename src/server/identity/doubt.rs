@@ -101,10 +101,10 @@ impl RollbackProtection {
             self.awaited_members.retain(|_, awaited| awaited.is_contesting);
         }
         if self.must_abstain()
-            && (self.has_reports_from_all_voters(raft) || self.has_reports_from_serving_quorum())
+            && let is_settled = self.has_reports_from_serving_quorum()
+            && (is_settled || self.has_reports_from_all_voters(raft))
         {
             // The voters of an old log can't speak for the nodes that have joined since.
-            let is_settled = self.has_reports_from_serving_quorum();
             let non_members = Vec::from_iter(self.awaited_non_members(raft));
             self.awaited_members.retain(|id, _| !is_settled && non_members.contains(id));
             if self.is_awaiting_reports() {

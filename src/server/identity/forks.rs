@@ -62,8 +62,9 @@ impl RollbackProtection {
             return PeerVerdict::Accept;
         }
         // This node may have committed more since the peer's state arrived.
-        let fork = self.find_fork(raft, state).or_else(|| {
-            may_replace_commit.then(|| self.find_old_fork(raft, message, start_number)).flatten()
+        let local = self.lineage(raft);
+        let fork = self.find_fork_from(&local, state).or_else(|| {
+            may_replace_commit.then(|| self.find_old_fork(raft, &local, message, start_number))?
         });
         if let Some(fork_index) = fork {
             self.record_fork(message.from, state, fork_index);
@@ -109,8 +110,13 @@ impl RollbackProtection {
 
     /// Returns the index at which the log of a peer has forked from the local log, if it has.
     pub(super) fn find_fork(&mut self, raft: &Raft, peer: &PeerState) -> Option<Index> {
+        let local = self.lineage(raft);
+        self.find_fork_from(&local, peer)
+    }
+
+    fn find_fork_from(&self, local: &Lineage, peer: &PeerState) -> Option<Index> {
         let old_fork = self.old_fork.filter(|fork| fork.includes(peer));
-        self.lineage(raft).find_fork(&peer.lineage).or(old_fork.map(|fork| fork.index))
+        local.find_fork(&peer.lineage).or(old_fork.map(|fork| fork.index))
     }
 
     /// Looks for a fork in a message of the process `leader`. Later handshakes wouldn't reveal it,
@@ -118,10 +124,10 @@ impl RollbackProtection {
     fn find_old_fork(
         &mut self,
         raft: &Raft,
+        local: &Lineage,
         message: &Message,
         leader: StartNumber,
     ) -> Option<Index> {
-        let local = self.lineage(raft);
         // If the commit term is unknown, the leader may simply have been deposed before the commit.
         // Then only its own committed entries prove a fork.
         let last_checked = match &message.body {
@@ -130,7 +136,7 @@ impl RollbackProtection {
         };
         let index = local
             .find_fork_by_leader(message.term, leader)
-            .or_else(|| find_commit_conflict(raft, &local, message, last_checked))?;
+            .or_else(|| find_commit_conflict(raft, local, message, last_checked))?;
         let fork = OldFork { index, term: message.term, leader };
         self.peers.retain(|_, peer| !fork.includes(peer));
         self.old_fork = Some(fork);
