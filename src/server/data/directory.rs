@@ -289,13 +289,10 @@ fn finish_pending_quarantine<D: Disk>(
     }
     let quarantine = pending.execute().map_err(storage_error_to_exit)?;
     let detail = describe_quarantine(&quarantine);
-    match quarantine {
-        Quarantine::Directory(_) => {
-            log::warn!(target: log_target::NODE, detail; "directory_set_aside")
-        }
-        Quarantine::Entries(_) | Quarantine::Unverified(_) => {
-            log::error!(target: log_target::NODE, detail; "entries_set_aside")
-        }
+    if let Quarantine::Directory(_) = quarantine {
+        log::warn!(target: log_target::NODE, detail; "directory_set_aside");
+    } else {
+        log::error!(target: log_target::NODE, detail; "entries_set_aside");
     }
     Ok(())
 }
