@@ -56,7 +56,7 @@ enum ExpectedCall {
 }
 
 #[derive(Debug)]
-pub(super) struct RequestedPart {
+pub(crate) struct RequestedPart {
     range: Range<u64>,
     requested_at: Time,
     result: Option<Result<ReplyBody, ClientError>>,

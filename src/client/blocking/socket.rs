@@ -66,7 +66,7 @@ impl Connection<DeadlineSocket> {
 ///
 /// The fields are atomic only because the connection lends its socket as `&self`.
 #[derive(Debug)]
-pub(super) struct DeadlineSocket {
+pub(crate) struct DeadlineSocket {
     stream: TcpStream,
     /// The socket's current mode, cached to avoid redundant switches.
     is_nonblocking: AtomicBool,
