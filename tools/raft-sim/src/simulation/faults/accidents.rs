@@ -32,7 +32,7 @@ pub(super) const OBSERVATION_NANOS: u64 = 10 * SECOND;
 const ENTRIES_AT_RISK: u64 = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Accident {
+pub(crate) enum Accident {
     /// A node restarts from an old copy of its directory, and the only other node with the latest
     /// entries (the survivor) can detect that.
     Rollback,
