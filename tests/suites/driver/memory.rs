@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use raft_commands::redis::{self, Reply};
 use raft_model::LogTime;
 use raft_server::driver::{NodeEvent, NodeLimits, SnapshotPolicy};
 use raft_state::kv::{
@@ -11,6 +12,7 @@ use raft_state::kv::{
 use raft_wire::{Consistency, MEMORY_FULL, ReplyBody, RequestBody, StorageKind};
 
 use super::cluster::{Cluster, ClusterSpec, MANUAL_SNAPSHOTS, id};
+use super::execution::{call, redis_cluster, redis_read, redis_write};
 use super::permissions::{command, transaction};
 
 /// The base usage of an empty node, plus space for about 50 values.
@@ -485,4 +487,49 @@ fn node_crashing_during_in_place_load_restarts_from_that_snapshot() {
     assert!(
         !cluster.node_events(lagging).any(|event| matches!(event, NodeEvent::LoadingInPlace(_)))
     );
+}
+
+#[test]
+fn consumer_can_drain_stream_at_memory_limit() {
+    let (mut cluster, leader) = redis_cluster(spec_with_memory(SMALL_MEMORY_LIMIT));
+    let mut run = |text: &str| call(&mut cluster, leader, redis_write(text));
+    assert_eq!(run("XGROUP CREATE jobs workers 0 MKSTREAM"), Reply::OK);
+    let mut ids = Vec::new();
+    // Smaller jobs fill the memory that the larger ones have left.
+    for job_bytes in [VALUE_LEN, 1000, 10] {
+        let rejection = (0..1000).find_map(|_| {
+            let id = format!("{}-0", ids.len() + 1);
+            let reply = run(&format!("XADD jobs {id} job {}", "v".repeat(job_bytes)));
+            if reply != Reply::bulk(id.clone()) {
+                return Some(reply);
+            }
+            ids.push(id);
+            None
+        });
+        assert_eq!(rejection, Some(Reply::Error(redis::MEMORY_FULL.into())));
+    }
+    assert!(ids.len() > 30, "only {} jobs fit", ids.len());
+    for ids in ids.chunks(30) {
+        run("XREADGROUP GROUP workers worker COUNT 30 STREAMS jobs >");
+        // Only jobs that were delivered count as acknowledged.
+        assert_eq!(run(&format!("XACK jobs workers {}", ids.join(" "))), Reply::count(ids.len()));
+        assert_eq!(run(&format!("XDEL jobs {}", ids.join(" "))), Reply::count(ids.len()));
+    }
+}
+
+#[test]
+fn consumer_that_grows_data_is_rejected_when_reserve_is_exhausted() {
+    const RESULT_LEN: usize = 65_000;
+    let (mut cluster, leader) = redis_cluster(spec_with_memory(SMALL_MEMORY_LIMIT));
+    call(&mut cluster, leader, redis_write(&format!("RPUSH jobs{}", " job".repeat(200))));
+    let work = redis_write(&format!("LPOP jobs, RPUSH results {}", "v".repeat(RESULT_LEN)));
+    let rejection = (0..200)
+        .map(|_| call(&mut cluster, leader, work.clone()))
+        .find(|reply| matches!(reply, Reply::Error(_)));
+    assert_eq!(rejection, Some(Reply::Error(redis::MEMORY_FULL.into())));
+    // The formula of docs/guide/reference/limits.md: (`MaxMemory` + reserve - base usage) / 1.25.
+    let reserve = (4 << 20) + SMALL_MEMORY_LIMIT / 32;
+    let max_bytes = (SMALL_MEMORY_LIMIT + reserve - (24 << 20)) as usize * 4 / 5;
+    let result_count = call(&mut cluster, leader, redis_read("LLEN results"));
+    assert_eq!(result_count, Reply::count(max_bytes / RESULT_LEN));
 }

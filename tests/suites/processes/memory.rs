@@ -1,14 +1,11 @@
 //! Tests of nodes whose data reaches `MaxMemory`. Redis commands go through the gate, the Redis
 //! proxy.
-//!
-//! So that workers can drain a full store, some writes may use a reserve beyond the limit; see
-//! docs/guide/reference/limits.md.
 
 use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome, assert_contains, wait_until};
 use redis::Commands;
 use rustix::process::Signal;
 
-use crate::gate::{Gate, redis_query};
+use crate::gate::Gate;
 
 #[test]
 fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
@@ -67,60 +64,4 @@ fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
             .filter(|number| client.put(&key(*number), &value) == WriteOutcome::Acknowledged);
         acked_writes.count() == 20
     });
-}
-
-#[test]
-fn consumer_can_drain_stream_at_memory_limit() {
-    type Entries = Vec<(String, Vec<String>)>;
-    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-    cluster.replace_in_config("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
-    cluster.start_all();
-    let gate = Gate::start(&cluster);
-    let mut redis = gate.connect();
-    redis_query::<()>(&mut redis, "XGROUP CREATE jobs workers 0 MKSTREAM").unwrap();
-    let mut added_jobs = 0;
-    // Smaller jobs fill the memory that the larger ones have left.
-    for job_bytes in [100_000, 1000, 10] {
-        let xadd = format!("XADD jobs * job {}", "v".repeat(job_bytes));
-        let error = loop {
-            match redis_query::<String>(&mut redis, &xadd) {
-                Ok(_) => added_jobs += 1,
-                Err(error) => break error,
-            }
-            assert!(added_jobs < 10_000, "the memory limit was never reached");
-        };
-        assert_eq!(error.code(), Some("OOM"), "{error}");
-    }
-    let mut finished_jobs = 0;
-    let xreadgroup = "XREADGROUP GROUP workers worker COUNT 30 STREAMS jobs >";
-    while let Some([(_, entries)]) =
-        redis_query::<Option<[(String, Entries); 1]>>(&mut redis, xreadgroup).unwrap()
-    {
-        let ids: Vec<String> = entries.into_iter().map(|(id, _)| id).collect();
-        redis_query::<()>(&mut redis, &format!("XACK jobs workers {}", ids.join(" "))).unwrap();
-        finished_jobs +=
-            redis_query::<usize>(&mut redis, &format!("XDEL jobs {}", ids.join(" "))).unwrap();
-    }
-    assert_eq!(finished_jobs, added_jobs);
-}
-
-#[test]
-fn consumer_that_grows_data_is_rejected_when_reserve_is_exhausted() {
-    const RESULT_BYTES: usize = 500_000;
-    let mut cluster = Cluster::new(&ClusterSpec::SINGLE_NODE);
-    cluster.replace_in_config("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
-    cluster.start_all();
-    let gate = Gate::start(&cluster);
-    let mut redis = gate.connect();
-    redis.rpush::<_, _, ()>("jobs", vec!["job"; 100]).unwrap();
-    let mut script = redis::cmd("EVAL");
-    script.arg("redis.call('lpop', 'jobs') redis.call('rpush', 'results', ARGV[1])");
-    script.arg(0).arg("v".repeat(RESULT_BYTES));
-    let error = (0..100)
-        .find_map(|_| script.exec(&mut redis).err())
-        .expect("the memory limit should be reached");
-    assert_eq!(error.code(), Some("OOM"), "{error}");
-    // The formula of docs/guide/reference/limits.md, in MiB: (`MaxMemory` + reserve - base usage) / 1.25.
-    let max_bytes = ((64 + 4 + 64 / 32 - 24) << 20) * 4 / 5;
-    assert_eq!(redis.llen("results"), Ok(max_bytes / RESULT_BYTES));
 }
