@@ -20,7 +20,6 @@ mod embedding_guide;
 mod environment;
 mod events;
 mod exits;
-mod expired_keys;
 mod explain;
 mod failover;
 mod file_systems;

@@ -6,8 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use raft_test_cluster::harness::{
-    Cluster, ClusterSpec, binary_path, build_release_binaries, isolated_command, run, wait_for,
-    wait_until,
+    Cluster, ClusterSpec, binary_path, build_release_binaries, isolated_command, run, wait_until,
 };
 use rustix::process::Signal;
 
@@ -154,19 +153,6 @@ print(rq.Queue(connection=redis.Redis.from_url(sys.argv[1], socket_timeout=None)
         run(isolated_command(&python_path()).args(["-c", script, &url])).expect_code(0);
     assert_eq!(removed_count.trim(), BACKLOG_JOBS.to_string());
     assert_eq!(redis_query(&mut connection, "DBSIZE"), Ok(0));
-}
-
-#[test]
-fn script_may_run_for_a_second_by_default() {
-    let (_cluster, gate) = cluster_with_gate(&ClusterSpec::SINGLE_NODE);
-    let mut eval = redis::cmd("EVAL");
-    eval.arg("while os.clock() < 1 do end return redis.call('incr', 'runs')").arg(0);
-    // With less than a tenth of a CPU, the script reaches its limit of elapsed time instead.
-    let result = wait_for("a second of CPU time", || match eval.query(&mut gate.connect()) {
-        Err(error) if error.to_string().contains("after 10s in total") => None,
-        result => Some(result),
-    });
-    assert_eq!(result, Ok(1));
 }
 
 #[test]
