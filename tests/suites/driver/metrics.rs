@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use raft_server::driver::{ClientId, DriverInput};
-use raft_wire::{Consistency, RequestBody};
+use raft_wire::{AdminRequest, ArchiverStatus, Consistency, RequestBody};
 
 use super::cluster::{Cluster, ClusterSpec, id};
+use super::permissions::encoded;
 
 /// Why the node isn't ready, or an empty string if it is.
 fn unready_reason(cluster: &mut Cluster, node_id: u16) -> String {
@@ -112,4 +113,19 @@ fn health_warns_before_clients_have_used_up_the_file_descriptors() {
     assert!(has_warning(&mut cluster), "9 of 10 are connected");
     cluster.handle(1, DriverInput::DescriptorLimit(None));
     assert!(!has_warning(&mut cluster), "MaxConnections is the limit again");
+}
+
+#[test]
+fn health_fails_when_silent_archiver_falls_a_minute_behind() {
+    let (mut cluster, leader) = Cluster::start_and_elect(ClusterSpec::single_node());
+    let status = ArchiverStatus { age: Some(Duration::from_secs(58)), ..ArchiverStatus::default() };
+    let query = encoded(|out| AdminRequest::ArchiverReport(status).encode(out));
+    cluster.call(leader, RequestBody::Read { consistency: Consistency::Stale, query });
+    let mut is_old_after = |milliseconds| {
+        cluster.run_ms(milliseconds);
+        let reasons = cluster.node(leader).driver.status().reasons;
+        reasons.iter().any(|reason| reason.code == "archive_old")
+    };
+    assert!(!is_old_after(1900));
+    assert!(is_old_after(200));
 }

@@ -428,24 +428,24 @@ fn two_archivers_delete_only_expired_files() {
 }
 
 #[test]
-fn health_fails_if_archiver_never_reported_or_stopped() {
+fn health_fails_until_archiver_reports_or_max_archive_age_is_off() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec {
-        extra_settings: "MaxArchiveAge = 10s",
+        extra_settings: "MaxArchiveAge = 1h",
         ..ClusterSpec::SINGLE_NODE
     });
-    let archive = Archive::local();
     let health = cluster.try_ctl("health").expect_code(1);
     assert!(health.contains("archive_old") && !health.contains("age of"), "{health}");
-    let mut archiver = archive.start_archiver(&cluster, "");
+    cluster.replace_in_config("MaxArchiveAge = 1h", "MaxArchiveAge = off");
+    cluster.node(1).signal(Signal::HUP);
+    wait_for_recovery(&cluster, &["archive_old"]);
+    cluster.replace_in_config("MaxArchiveAge = off", "MaxArchiveAge = 1h");
+    cluster.node(1).signal(Signal::HUP);
+    wait_for_alarm(&cluster, "archive_old");
+
+    let _archiver = Archive::local().start_archiver(&cluster, "");
     wait_for_recovery(&cluster, &["archive_old"]);
     assert_contains(&cluster.try_ctl("health").stdout, &["age of the continuous backup"]);
     assert_contains(&cluster.ctl("metrics"), &["\nraft_archive_age_seconds "]);
-
-    archiver.kill();
-    wait_for_alarm(&cluster, "archive_old");
-    cluster.replace_in_config("MaxArchiveAge = 10s", "MaxArchiveAge = off");
-    cluster.node(1).signal(Signal::HUP);
-    wait_for_recovery(&cluster, &["archive_old"]);
 }
 
 #[test]
