@@ -32,6 +32,8 @@ pub(super) use self::driver_setup::{MANUAL_SNAPSHOTS, id, member, voter};
 
 const STEP_DURATION: Duration = Duration::from_millis(1);
 
+const ETHERNET_MTU: usize = 1500;
+
 /// The client that sends requests unless a test names another one.
 pub(super) const CLIENT: ClientId = ClientId(9);
 
@@ -87,6 +89,9 @@ pub(super) struct Cluster {
     pub(super) disks: BTreeMap<u16, MemoryDisk>,
     /// Pairs of nodes without a connection.
     cut_links: BTreeSet<(u16, u16)>,
+    /// Nodes that get only small messages. A large one blocks its connection in that direction,
+    /// until [`Cluster::heal`] is called.
+    pub(super) small_mtu_nodes: BTreeSet<u16>,
     /// Nodes whose process is paused. Messages to them are queued.
     pub(super) paused_nodes: BTreeSet<u16>,
     /// Nodes whose log thread is stalled.
@@ -475,6 +480,10 @@ impl Cluster {
     }
 
     fn transmit<const N: usize>(&mut self, from: u16, to: Member, chunks: [Bytes; N]) {
+        let is_large = chunks.iter().any(|chunk| chunk.len() > ETHERNET_MTU);
+        if is_large && self.small_mtu_nodes.contains(&to.id.number()) {
+            self.cut_links.insert((from, to.id.number()));
+        }
         if self.cut_links.contains(&(from, to.id.number())) {
             return;
         }

@@ -40,6 +40,35 @@ fn follower_that_stores_nothing_is_out_of_sync_until_it_catches_up() {
 }
 
 #[test]
+fn follower_that_gets_only_small_messages_never_counts() {
+    let (mut cluster, leader) = Cluster::start_and_settle(ClusterSpec::default());
+    let follower = leader % 3 + 1;
+    cluster.small_mtu_nodes.insert(follower);
+    assert_eq!(cluster.write(leader, "large", &"v".repeat(4000)), "done");
+    tolerances_under_load(&mut cluster, leader);
+    // The connection times out again and again, and the follower responds on each new one.
+    for _ in 0..5 {
+        cluster.cut_link(leader, follower);
+        cluster.heal();
+        for _ in 0..250 {
+            assert_eq!(tolerance(&mut cluster, leader), Some(0));
+            cluster.send_put(leader, "small", "v");
+            cluster.step();
+        }
+    }
+    let reasons = cluster.node(leader).driver.status().reasons;
+    assert!(
+        reasons.iter().any(|reason| reason.message.contains("large ones don't")),
+        "{reasons:?}"
+    );
+
+    cluster.small_mtu_nodes.clear();
+    cluster.cut_link(leader, follower);
+    cluster.heal();
+    cluster.run_until("the follower is in sync", |cluster| tolerance(cluster, leader) == Some(1));
+}
+
+#[test]
 fn status_of_an_earlier_release_shows_a_stuck_follower_after_the_last_write() {
     let (mut cluster, leader, _) = cluster_with_stuck_follower();
     let mut status = cluster.node(leader).driver.status();

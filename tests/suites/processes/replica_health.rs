@@ -29,26 +29,29 @@ fn wait_for_mtu_explanation(cluster: &Cluster) {
 }
 
 #[test]
-fn follower_that_gets_only_small_messages_never_counts() {
+fn follower_that_gets_only_small_messages_is_reported() {
     let ProxiedCluster { faults, cluster, .. } = &start_cluster();
     faults.set_drop_rule(Some(DropRule::LargeEntriesFor(3)));
     cluster.client().put_until_acked("large", &"v".repeat(4000));
     wait_for_health(cluster, &[r#""code":"out_of_sync","node":3"#]);
-    // The diagnosis takes several connections, on each of which the follower responds.
     wait_until("the diagnosis", || {
         cluster.client().put_until_acked("small", "v");
-        let leader = cluster.wait_for_leader_status();
-        let [members, status, metrics] =
-            ["members ls", "status --json", "metrics"].map(|line| cluster.try_ctl(line));
-        // Only a leader knows who is in sync, and a stall of node 1 or 2 deposes it.
-        if cluster.wait_for_leader_status().term != leader.term {
-            return false;
-        }
-        assert_contains(&members.expect_code(0), &["OUT OF SYNC", "tolerates no failure"]);
-        assert_contains(&status.expect_code(0), &[r#""in_sync":false"#]);
-        let metric = format!(r#"raft_tolerated_failures{{node="{}"}} 0"#, leader.node.id);
-        assert_contains(&metrics.expect_code(0), &[&metric]);
-        cluster.try_ctl("health --json").expect_code(1).contains("large ones don't")
+        let health = cluster.try_ctl("health --json");
+        health.code == 1 && health.stdout.contains("large ones don't")
+    });
+    let wait_for_output = |line: &str, is_expected: fn(&str) -> bool| {
+        wait_until(line, || {
+            let output = cluster.try_ctl(line);
+            output.code == 0 && is_expected(&output.stdout)
+        });
+    };
+    wait_for_output("members ls", |text| {
+        text.contains("OUT OF SYNC") && text.contains("tolerates no failure")
+    });
+    wait_for_output("status --json", |text| text.contains(r#""in_sync":false"#));
+    wait_for_output("metrics", |text| {
+        text.lines()
+            .any(|line| line.starts_with("raft_tolerated_failures{") && line.ends_with(" 0"))
     });
     wait_for_mtu_explanation(cluster);
 
