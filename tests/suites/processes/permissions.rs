@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use raft_client::{Client, ClientAuth, ClientError};
 use raft_state::kv;
-use raft_state::kv::{Action, Operation, PermissionChange, TransactionBuilder};
+use raft_state::kv::{Action, Operation, PermissionChange, TokenHash, TransactionBuilder};
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, raw};
 use raft_wire::{AUTH_TOKEN, Authentication, RejectionCode, ReplyBody, RequestBody};
 
@@ -177,14 +177,22 @@ fn gate_user_cannot_use_session_of_another_user() {
     assert_eq!(guest("EXISTS guest/x"), Ok(0));
 
     // Use more users than the gate has connections, so that its sessions are reused across users.
+    let root_token = fs::read_to_string(cluster.directory().join("token")).unwrap();
+    let mut root = connect(&cluster, &root_token);
     for number in 0..30 {
-        cluster.ctl(&format!("user add user-{number} --role guest --token-file token"));
-        let token = cluster.ctl(&format!("user token user-{number} --token-file token"));
+        // The name is also the token.
+        let name = &format!("user-{number}");
+        for change in [
+            PermissionChange::SetUser { name, roles: ["guest"].into() },
+            PermissionChange::AddToken {
+                user: name,
+                token: TokenHash::from_token(name.as_bytes()),
+            },
+        ] {
+            write(&mut root, |out| change.encode(out));
+        }
         let mut connection = gate.connect();
-        redis::cmd("AUTH")
-            .arg(token.trim_end())
-            .exec(&mut connection)
-            .expect("the login should succeed");
+        redis::cmd("AUTH").arg(name).exec(&mut connection).expect("the login should succeed");
         assert_eq!(redis::cmd("INCR").arg("guest/n").query(&mut connection), Ok(number + 1));
     }
 }
