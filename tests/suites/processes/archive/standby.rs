@@ -4,8 +4,8 @@ use raft_model::MemberRole;
 use raft_test_cluster::harness::{Cluster, ClusterSpec, assert_contains, json_string_field};
 
 use super::{Archive, FIRST_REPORT_MESSAGE, json_u64};
-use crate::auto_join::wait_for_role;
-use crate::members::{change_members, node_address, start_joining_node, voter_ids};
+use crate::membership::auto_join::wait_for_role;
+use crate::membership::members::{change_members, node_address, start_joining_node, voter_ids};
 use crate::recovery::destroy_nodes;
 
 const STANDBY_NODES: [u16; 3] = [4, 5, 6];

@@ -8,7 +8,9 @@ use raft_test_cluster::harness::{
 use super::merging::is_merged;
 use super::rollbacks::{assert_both_timelines_restore, roll_back_node_3};
 use super::{Archive, FIRST_REPORT_MESSAGE, find_files};
-use crate::upgrade::interfaces::{LONG_TIMEOUT_ARGS, assert_none_removed, json_keys};
+use crate::compatibility::upgrade::interfaces::{
+    LONG_TIMEOUT_ARGS, assert_none_removed, json_keys,
+};
 
 fn start_old_archiver(checkout: &ReleaseCheckout, cluster: &Cluster) -> Process {
     let mut command = checkout.raft_ctl(cluster);

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use super::{slow_down_disk, start_cluster, wait_for_cause, wait_for_explanation};
 use crate::load::Load;
-use crate::membership_failover::ProxiedCluster;
+use crate::membership::failover::ProxiedCluster;
 
 /// Lets the current fault last for `duration`.
 fn hold_fault(duration: Duration) {

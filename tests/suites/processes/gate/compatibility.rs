@@ -17,10 +17,12 @@ use redis::{RedisResult, Value};
 
 use super::etcd::EtcdClient;
 use super::{Gate, redis_query};
-use crate::bootstrap::wait_for_feature_level;
-use crate::collections::{self, ALL_TYPES_EXPORT, export, import};
-use crate::upgrade::assert_same_state;
-use crate::upgrade::interfaces::{LONG_TIMEOUT_ARGS, assert_none_removed, json_keys};
+use crate::compatibility::upgrade::assert_same_state;
+use crate::compatibility::upgrade::interfaces::{
+    LONG_TIMEOUT_ARGS, assert_none_removed, json_keys,
+};
+use crate::ctl::collections::{self, ALL_TYPES_EXPORT, export, import};
+use crate::membership::bootstrap::wait_for_feature_level;
 
 /// "app/leased" in base64.
 const LEASED_KEY: &str = "YXBwL2xlYXNlZA==";

@@ -10,7 +10,7 @@ use redis::{Commands, RedisResult, Value};
 use rustix::process::Pid;
 
 use super::{Gate, cluster_with_gate, redis_query};
-use crate::scripts::interpreter_pid;
+use crate::node::scripts::interpreter_pid;
 
 /// Returns the peak resident memory of a process in MiB, including the pages of its executable.
 fn peak_rss_mib(pid: Pid) -> u64 {

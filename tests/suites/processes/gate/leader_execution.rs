@@ -11,8 +11,8 @@ use redis::{Commands, RedisResult};
 use rustix::process::{Signal, kill_process};
 
 use super::{Gate, cluster_with_gate, cluster_with_gate_flags, redis_query};
-use crate::membership_failover::ProxiedCluster;
-use crate::scripts::interpreter_pid;
+use crate::membership::failover::ProxiedCluster;
+use crate::node::scripts::interpreter_pid;
 
 /// A script that resets the counter and adds its value to 500 keys that it doesn't declare.
 const FAN_OUT_SCRIPT: &str = "

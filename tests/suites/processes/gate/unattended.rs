@@ -15,8 +15,8 @@ use raft_test_cluster::harness::{
 };
 use rustix::process::Signal;
 
-use crate::auto_join::{kill_and_wipe, wait_for_role};
-use crate::members::voter_ids;
+use crate::membership::auto_join::{kill_and_wipe, wait_for_role};
+use crate::membership::members::voter_ids;
 
 const NEW_SETTINGS: &str = "[Cluster]\nAutoJoin = True\nMaxFeatureLevel = 9\n";
 

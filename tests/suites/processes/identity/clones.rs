@@ -5,7 +5,7 @@ use raft_test_cluster::harness::{ClusterSpec, Process, make_leader};
 use rustix::process::Signal;
 
 use super::*;
-use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
+use crate::membership::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
 fn idle_cluster_with_image(spec: &ClusterSpec) -> (Cluster, PathBuf) {
     let mut cluster = bootstrap_cluster(spec);

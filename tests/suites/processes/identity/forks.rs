@@ -11,7 +11,7 @@ use raft_test_cluster::harness::{
 
 use super::rollbacks::{roll_back_node_3, roll_back_node_3_after};
 use super::*;
-use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
+use crate::membership::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
 /// Forks the log by running nodes 2 and 3 while node 1 is down, then restarts node 1. Returns the
 /// directory in which node 1 quarantines the entries that the other nodes lack.

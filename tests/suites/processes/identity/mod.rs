@@ -20,8 +20,8 @@ use raft_test_cluster::harness::{
     CONVERGING, Cluster, REJOINING, copy_directory, wait_for, wait_for_recovery, wait_until,
 };
 
-use crate::auto_join::wait_for_role;
-use crate::members::wait_for_identity;
+use crate::membership::auto_join::wait_for_role;
+use crate::membership::members::wait_for_identity;
 
 /// The number of keys that one call of `write_keys` writes.
 const KEY_COUNT: usize = 100;

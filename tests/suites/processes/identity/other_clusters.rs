@@ -4,9 +4,11 @@
 use raft_test_cluster::harness::{ClusterSpec, assert_contains, make_leader};
 
 use super::*;
-use crate::auto_join::{AUTO_JOIN, bootstrap_cluster, kill_and_wipe, wait_for_pending_reason};
-use crate::members::member_infos;
-use crate::restore::save_backup;
+use crate::membership::auto_join::{
+    AUTO_JOIN, bootstrap_cluster, kill_and_wipe, wait_for_pending_reason,
+};
+use crate::membership::members::member_infos;
+use crate::recovery::restore::save_backup;
 
 const DEFAULT_NAME_SPEC: ClusterSpec = ClusterSpec { name: "raft", ..AUTO_JOIN };
 const CLUSTER_ID_SETTINGS: &str = "AutoJoin = True\nClusterId = 00112233445566778899aabbccddeeff";

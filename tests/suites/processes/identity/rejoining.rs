@@ -7,9 +7,11 @@
 use raft_test_cluster::harness::ClusterSpec;
 
 use super::*;
-use crate::auto_join::{AUTO_JOIN, bootstrap_cluster, kill_and_wipe, wait_for_pending_reason};
-use crate::members::{change_members, start_joining_node};
-use crate::restore::save_backup;
+use crate::membership::auto_join::{
+    AUTO_JOIN, bootstrap_cluster, kill_and_wipe, wait_for_pending_reason,
+};
+use crate::membership::members::{change_members, start_joining_node};
+use crate::recovery::restore::save_backup;
 
 fn cluster_with_keys(spec: &ClusterSpec) -> Cluster {
     let cluster = bootstrap_cluster(spec);
@@ -89,7 +91,10 @@ fn blocked_replacement_reports_the_abandoned_joining_node() {
     // This node never catches up, because it waits for another cluster.
     cluster.start_node_with(4, &["--join", "--set", &format!("Cluster.ClusterId={:032x}", 7)]);
     wait_for_identity(&cluster, 4);
-    change_members(&cluster, &["add", &crate::members::node_address(&cluster, 4), "--no-wait"]);
+    change_members(
+        &cluster,
+        &["add", &crate::membership::members::node_address(&cluster, 4), "--no-wait"],
+    );
     cluster.node(4).kill();
     let old_member = wait_for_identity(&cluster, 3);
     kill_and_wipe(&mut cluster, 3);

@@ -5,7 +5,7 @@ use raft_test_cluster::harness::{ClusterSpec, FaultInjector, FaultProxy, make_le
 use rustix::process::Signal;
 
 use super::*;
-use crate::auto_join::bootstrap_cluster;
+use crate::membership::auto_join::bootstrap_cluster;
 
 /// Returns the idle real cluster and a cluster of its clones, which have elected node 3 in a higher
 /// term.

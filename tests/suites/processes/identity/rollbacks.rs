@@ -13,7 +13,7 @@ use raft_test_cluster::harness::{
 use raft_wire::StatusRole;
 
 use super::*;
-use crate::auto_join::{AUTO_JOIN, bootstrap_cluster};
+use crate::membership::auto_join::{AUTO_JOIN, bootstrap_cluster};
 
 /// Commits writes on nodes 1 and 3, then restores node 3 to an image from before those writes. Only
 /// node 1 is left running.

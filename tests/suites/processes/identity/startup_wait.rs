@@ -3,7 +3,7 @@
 use raft_test_cluster::harness::{ClusterSpec, EXPANDED_CONFIG_FILE, make_leader};
 
 use super::*;
-use crate::members::{change_members, node_address, start_joining_node};
+use crate::membership::members::{change_members, node_address, start_joining_node};
 
 /// Grows a cluster from one node to three, and writes the keys `late-*`. Then kills node 1, and
 /// gives it back the directory that it had as the only node.

@@ -8,6 +8,7 @@ mod file_validation;
 mod gate;
 mod plaintext_fallback;
 mod rejections;
+mod required;
 mod users;
 
 use std::fs;

@@ -3,7 +3,7 @@
 use raft_client::{Client, ClientAuth};
 
 use super::*;
-use crate::members::node_address;
+use crate::membership::members::node_address;
 
 const JOIN_ARGS: [&str; 5] = ["--join", "--set", "Tls.Mode=require", "--set", "Tls.Directory=tls"];
 

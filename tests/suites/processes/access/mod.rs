@@ -1,0 +1,4 @@
+//! Tests of users, permissions and audit events.
+
+mod permissions;
+mod privileges;

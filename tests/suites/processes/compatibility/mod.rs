@@ -1,0 +1,5 @@
+//! Tests with the data, programs and configuration of earlier versions.
+
+mod python_config;
+pub(crate) mod upgrade;
+mod versions;

@@ -1,0 +1,11 @@
+//! Tests of the `raft-ctl` commands that have no folder of their own.
+
+mod benchmark;
+pub(crate) mod collections;
+mod inspection;
+mod key_history;
+mod log_commits;
+mod log_filters;
+mod log_reading;
+mod report;
+mod ui;

@@ -1,0 +1,95 @@
+"""Runs the commands of docs/guide/tutorials/tutorial.md from "Three hosts" on. It needs root.
+
+    python3 tests/suites/processes/manual/tutorial.py target/debug
+
+Each host is a network namespace and a directory, which stand-ins for ssh and scp enter.
+Every command must succeed, and one that ends in `# prints TEXT` must print that.
+"""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+PAGE = Path(__file__).resolve().parents[4] / "docs/guide/tutorials/tutorial.md"
+DEADLINE_SECONDS = 600
+
+BEFORE = r"""
+homes=$PWD
+hosts=(10.0.0.{1,2,3})
+mount -t tmpfs tmpfs /run
+ip link set lo up
+ip link add switch up type bridge
+ip address add 10.0.0.100/24 dev switch
+for host in "${hosts[@]}"; do
+  mkdir $host
+  ip netns add $host
+  ip link add port${host##*.} up master switch type veth peer name eth0 netns $host
+  ip -n $host address add $host/24 dev eth0
+  ip -n $host link set eth0 up
+  ip -n $host link set lo up
+done
+
+ssh() {
+  # Like ssh, this returns only when no process holds the command's output open.
+  env -C "$homes/$1" ip netns exec "$1" sh -c "${*:2}" 2>&1 | cat || return
+  # A killed node is gone before a reader has typed the next command.
+  while [[ $2 == kill* && -e /proc/$(<"$homes/$1/node.pid") ]]; do sleep 0.1; done
+}
+scp() { local to=${!#}; cp "${@:1:$#-1}" "$homes/${to/://}"; }
+expect() { [ "$1" = "$2" ] || { echo "error: it printed '$1' instead of '$2'"; exit 1; }; }
+
+mkdir -p clone/target
+cd clone
+ln -s "$1" target/release
+cp "$2" raft.ini
+set -v
+"""
+
+AFTER = """
+for host in "${hosts[@]}"; do
+  while [ -n "$(ip netns pids $host)" ]; do sleep 0.1; done
+done
+expect "$(ss -Hltn)" ""
+"""
+
+
+def expect_output(line: re.Match[str]) -> str:
+    return f'printed=$({line[1]}); expect "$printed" {shlex.quote(line[2])}'
+
+
+def commands() -> str:
+    _, text = PAGE.read_text().split("\n## Three hosts\n")
+    script = ""
+    for language, block in re.findall(r"```(\w*)\n(.*?)```", text, re.DOTALL):
+        assert language in ("ini", "sh"), f"this block wouldn't be tested:\n{block}"
+        script += block if language == "sh" else f"echo {shlex.quote(block)} >hosts.ini\n"
+    script, checks = re.subn(r"(?m)^(.*?) +# prints (.*)$", expect_output, script)
+    assert checks, "the page names no output"
+    return script
+
+
+def main() -> None:
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    # In these namespaces the commands reach no other host, and leave no process behind.
+    command = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
+    command += ["bash", "-euo", "pipefail", "-c", BEFORE + commands() + AFTER, "tutorial"]
+    command += [os.path.abspath(sys.argv[1]), str(PAGE.parents[3] / "raft.ini")]
+    # No answer comes too late only because the machine is busy.
+    patience = ["RAFT_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
+    variables = {"PATH": os.environ["PATH"], **dict.fromkeys(patience, "60s")}
+    with tempfile.TemporaryDirectory() as homes:
+        try:
+            subprocess.run(command, cwd=homes, env=variables, timeout=DEADLINE_SECONDS, check=True)
+        except subprocess.SubprocessError:
+            for log in sorted(Path(homes).glob("*/*.log")):
+                print(f"== {log.relative_to(homes)}\n{log.read_text()}")
+            sys.exit("error: the last command failed or timed out")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,9 @@
+//! Tests of the data directory, and of the disks under it.
+
+pub(crate) mod corruption;
+mod disk_full;
+mod disks;
+mod file_systems;
+mod lost_directory;
+pub(crate) mod snapshots;
+mod syncs;
