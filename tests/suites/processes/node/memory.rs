@@ -1,0 +1,67 @@
+//! Tests of nodes whose data reaches `MaxMemory`. Redis commands go through the gate, the Redis
+//! proxy.
+
+use raft_test_cluster::harness::{Cluster, ClusterSpec, WriteOutcome, assert_contains, wait_until};
+use redis::Commands;
+use rustix::process::Signal;
+
+use crate::gate::Gate;
+
+#[test]
+fn memory_limit_rejects_writes_but_allows_deletes_restart_and_reload() {
+    let mut cluster = Cluster::new(&ClusterSpec::STABLE_LEADER);
+    cluster.replace_in_config("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
+    cluster.start_all();
+    let value = "v".repeat(200_000);
+    let key = |number: usize| format!("key-{number}");
+    let mut client = cluster.client();
+    client.put_until_acked("greeting", "hello");
+    let key_count =
+        (0..1000).find(|number| client.put(&key(*number), &value) == WriteOutcome::Rejected);
+    let key_count = key_count.expect("the memory limit should be reached");
+    assert!((90..150).contains(&key_count), "{key_count}");
+    let error = cluster.try_ctl(&format!("put key {} --json", &value[..5000])).expect_code(4);
+    assert_contains(&error, &["\"code\":\"memory_full\""]);
+    let health = cluster.try_ctl("health --json").expect_code(1);
+    assert_contains(&health, &["\"code\":\"memory_full\",\"node\":"]);
+
+    cluster.stop_all(Signal::KILL);
+    cluster.start_all();
+    cluster.wait_for_convergence();
+    let mut client = cluster.client();
+    assert_eq!(
+        client.get(&key(key_count - 1)),
+        Some(value.clone()),
+        "an acknowledged write was lost"
+    );
+    // A restarted node caches fewer recent entries, so some memory is free again.
+    let mut extra_writes = 0;
+    wait_until("the data to reach the memory limit again", || {
+        extra_writes += 1;
+        let is_rejected =
+            client.put(&format!("more-{extra_writes}"), &value) == WriteOutcome::Rejected;
+        is_rejected && cluster.try_ctl("health --json").stdout.contains("\"code\":\"memory_")
+    });
+    let gate = Gate::start(&cluster);
+    let mut redis = gate.connect();
+    let error =
+        redis.set::<_, _, ()>("key", &value).expect_err("the write should exceed the memory limit");
+    assert_eq!(error.code(), Some("OOM"), "{error}");
+    // The gate sends both commands together. The deletion frees hardly any memory.
+    let result = redis::pipe().del("greeting").set("key", &value).exec(&mut redis);
+    assert!(result.is_err());
+    assert_eq!(client.get("greeting"), None);
+    for number in 0..10 {
+        let deleted: u64 = redis.del(key(number)).expect("a delete should need no memory");
+        assert_eq!(deleted, 1);
+    }
+    client.put_until_acked("key", &value);
+
+    cluster.replace_in_config("MaxMemory = 64MiB", "MaxMemory = 1GiB");
+    cluster.ids().for_each(|id| cluster.node(id).signal(Signal::HUP));
+    wait_until("the leader to learn of the higher limit", || {
+        let acked_writes = (0..20)
+            .filter(|number| client.put(&key(*number), &value) == WriteOutcome::Acknowledged);
+        acked_writes.count() == 20
+    });
+}
