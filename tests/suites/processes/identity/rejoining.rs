@@ -116,8 +116,10 @@ fn health_advises_recover_when_two_of_three_nodes_are_wiped() {
         cluster.wait_for_convergence();
         [2, 3].into_iter().for_each(|id| kill_and_wipe(&mut cluster, id));
         cluster.start_all();
-        let health = wait_for_health(&cluster, &["`raft-ctl recover`"]);
-        assert!(!health.contains("members replace"), "{health}");
+        // Until the leader has met both nodes, it knows of only one loss.
+        wait_until("the advice for two losses", || {
+            !wait_for_health(&cluster, &["`raft-ctl recover`"]).contains("members replace")
+        });
         recover_from(&mut cluster, &[1]);
         assert_eq!(count_keys(&cluster, "kept"), KEY_COUNT);
     }
