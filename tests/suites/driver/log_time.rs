@@ -7,7 +7,7 @@ use raft_commands::etcd::lease_session_name;
 use raft_model::{LogTime, Time};
 use raft_server::driver::DriverInput;
 use raft_state::kv::{Command, ExpiryPolicy, Operation, SessionHeader, SessionId};
-use raft_wire::{Consistency, RequestBody};
+use raft_wire::RequestBody;
 
 use super::cluster::{Cluster, ClusterSpec, id};
 use super::permissions::{command, write};
@@ -48,14 +48,6 @@ const fn session_id(name: &[u8]) -> SessionId<'_> {
 
 fn open_session(name: &[u8], timeout: Option<Duration>) -> RequestBody {
     command(Command::OpenSession { id: session_id(name), timeout })
-}
-
-/// Writes the key `lock`, which belongs to the session `holder`.
-fn put_lock() -> RequestBody {
-    command(Command::Change {
-        session: Some(SessionHeader { id: session_id(b"holder"), number: 1, lowest: 1 }),
-        operation: Operation::PutFor { key: b"lock", value: b"x", lifetime: ExpiryPolicy::Session },
-    })
 }
 
 /// Starts a cluster, makes one write, and leaves the cluster idle. Returns the cluster, its leader,
@@ -113,10 +105,14 @@ fn clean_stop_of_one_node_after_another_keeps_log_time() {
 
 #[test]
 fn crash_of_all_nodes_costs_a_bounded_log_time() {
+    let lock = Command::Change {
+        session: Some(SessionHeader { id: session_id(b"holder"), number: 1, lowest: 1 }),
+        operation: Operation::PutFor { key: b"lock", value: b"x", lifetime: ExpiryPolicy::Session },
+    };
     for (node_count, request) in [
         (1, put_with_ttl()),
         (3, put_with_ttl()),
-        (3, put_lock()),
+        (3, command(lock)),
         (1, open_session(b"worker", Some(TTL))),
         (1, open_session(&lease_session_name(7), Some(TTL))),
     ] {
@@ -201,33 +197,4 @@ fn new_leader_does_not_jump_to_later_log_time_of_earlier_term() {
     assert_eq!(cluster.write(first_leader, "later", "written"), "done");
     let final_time = cluster.node(first_leader).driver.state().log_time();
     assert!(Duration::from_nanos(final_time.0 - granted_at.0) <= cluster.now.since(sent_at));
-}
-
-#[test]
-fn kept_alive_session_survives_pauses_longer_than_its_ttl() {
-    let keep_alive = || open_session(b"holder", Some(Duration::from_secs(1)));
-    let (mut cluster, first_leader, _) = idle_cluster(ClusterSpec::default(), keep_alive(), 0);
-    assert_eq!(cluster.request(first_leader, put_lock()), "done");
-    let renew_and_read_after = |cluster: &mut Cluster, milliseconds| {
-        cluster.run_ms(milliseconds);
-        let leader = cluster.wait_for_leader();
-        assert_eq!(cluster.request(leader, keep_alive()), "done");
-        cluster.read(leader, "lock", Consistency::Linearizable)
-    };
-    cluster.paused_nodes.insert(first_leader);
-    for _ in 0..4 {
-        assert_eq!(renew_and_read_after(&mut cluster, 500), "x");
-    }
-    cluster.paused_nodes.clear();
-    assert_eq!(renew_and_read_after(&mut cluster, 500), "x");
-
-    cluster.paused_nodes.extend([1, 2, 3]);
-    cluster.run_ms(2000);
-    cluster.paused_nodes.clear();
-    assert_eq!(renew_and_read_after(&mut cluster, 500), "x");
-
-    cluster.run_ms(1001);
-    let leader = cluster.wait_for_leader();
-    assert_eq!(cluster.read(leader, "lock", Consistency::Linearizable), "absent");
-    cluster.converge();
 }

@@ -6,8 +6,8 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -286,20 +286,70 @@ fn increments_apply_exactly_once_when_responses_are_lost() {
 }
 
 #[test]
+fn clients_that_open_one_session_name_at_once_lose_no_write() {
+    let cluster = Cluster::start_and_elect(&ClusterSpec::STABLE_LEADER);
+    let mut clients = [(); 4].map(|()| cluster.retrying_client());
+    let barrier = Barrier::new(clients.len());
+    for round in 0..40 {
+        let race = |client: &mut Client, key: String| {
+            barrier.wait();
+            client.open_session(b"web-1").expect("failed to open the session");
+            let result = client.put(key.as_bytes(), b"");
+            assert!(result.as_ref().err().is_none_or(|error| error.is_session_ended()));
+            result.is_ok().then_some(key)
+        };
+        let acked_keys: Vec<String> = thread::scope(|scope| {
+            let threads: Vec<_> = (clients.iter_mut().enumerate())
+                .map(|(id, client)| scope.spawn(move || race(client, format!("{round}/{id}"))))
+                .collect();
+            threads.into_iter().filter_map(|thread| thread.join().expect("it panicked")).collect()
+        });
+        assert!(!acked_keys.is_empty(), "the last open must win");
+        for key in acked_keys {
+            let value = clients[0].get_one(key.as_bytes()).expect("the read failed").answer;
+            assert!(value.is_some(), "the acknowledged key {key} is lost");
+        }
+    }
+}
+
+#[test]
 fn kept_alive_session_survives_pause_of_leader_and_of_all_nodes() {
     let mut cluster = Cluster::start_and_elect(&ClusterSpec::default());
-    let mut client = cluster.retrying_client();
-    let ttl = Duration::from_secs(3600);
-    client.open_session_for(b"alive", Some(ttl)).expect("failed to open the session");
-    client.put_with_expiry(b"mine", b"", ExpiryPolicy::Session).expect("the write should succeed");
+    let ttl = Duration::from_secs(4);
+    // The client must give up on a paused node before the session expires.
+    let timeout = Duration::from_secs(3);
+    let mut client = Client::new(Options { timeout, ..cluster.retrying_options() });
+    wait_for("a session with a key", || {
+        client.open_session_for(b"alive", Some(ttl)).ok()?;
+        client.put_with_expiry(b"mine", b"", ExpiryPolicy::Session).ok()
+    });
     let leader = cluster.wait_for_leader();
     cluster.node(leader).signal(Signal::STOP);
-    client.keep_session_alive().expect("the next leader should renew the session");
-    for signal in [Signal::STOP, Signal::CONT] {
-        cluster.ids().for_each(|id| cluster.node(id).signal(signal));
+    let paused_at = Instant::now();
+    let mut keep_alive = || {
+        wait_for("a keep-alive to succeed", || match client.keep_session_alive() {
+            Ok(()) => Some(()),
+            Err(error) => {
+                assert!(!error.is_session_ended(), "{error}");
+                None
+            }
+        });
+    };
+    while paused_at.elapsed() < ttl * 3 / 2 {
+        keep_alive();
     }
-    client.keep_session_alive().expect("the resumed nodes should renew the session");
+    cluster.node(leader).signal(Signal::CONT);
+    keep_alive();
+
+    (1..=3).for_each(|id| cluster.node(id).signal(Signal::STOP));
+    // The wait is the point of the test: the pause must exceed the session's TTL.
+    let paused_at = Instant::now();
+    wait_until("the pause to be over", || paused_at.elapsed() > ttl);
+    (1..=3).for_each(|id| cluster.node(id).signal(Signal::CONT));
+    keep_alive();
     assert!(cluster.client().get("mine").is_some());
+    drop(client);
+    wait_until("the session to expire", || cluster.client().get("mine").is_none());
     cluster.wait_for_convergence();
 }
 
