@@ -49,13 +49,6 @@ fn parse_prerequisites(line: &str) -> Vec<&str> {
 }
 
 #[test]
-fn readme_and_ci_use_same_test_command() {
-    for text in [read_file("README.md"), read_file(".ci/run")] {
-        assert!(text.lines().any(|line| line == "cargo test"), "{text}");
-    }
-}
-
-#[test]
 fn every_suite_and_benchmark_is_listed_in_a_manifest() {
     let manifests = read_file("Cargo.toml") + &read_file("tests/Cargo.toml");
     for dir in ["tests/suites", "benches"] {

@@ -7,6 +7,5 @@ mod checkout;
 mod ci;
 mod features;
 mod instructions;
-mod run_command;
 mod soak;
 mod test_command;

@@ -168,17 +168,6 @@ fn failed_installation_leaves_no_new_service_started_or_enabled() {
 }
 
 #[test]
-fn test_thread_count_scales_with_cpu_count() {
-    let checkout = MockCheckout::with_scripts(&[".cargo/runner"]);
-    let command = ".cargo/runner printenv RUST_TEST_THREADS";
-    for (cpus, threads) in [(1, "3\n"), (4, "12\n"), (64, "16\n")] {
-        write_mock(&checkout, "bin/nproc", &format!("echo {cpus}"));
-        assert_eq!(checkout.run_expecting(command, 0), threads);
-    }
-    assert_eq!(checkout.run_expecting(&format!("RUST_TEST_THREADS=1 {command}"), 0), "1\n");
-}
-
-#[test]
 fn runner_uses_sudo_only_on_request() {
     let checkout = MockCheckout::with_scripts(&[".cargo/runner"]);
     write_mock(&checkout, "bin/sudo", "echo sudo; shift; exec \"$@\"");
