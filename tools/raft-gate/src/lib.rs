@@ -21,8 +21,12 @@ pub use cli::run;
 
 /// The parts of the gate that the simulator runs.
 pub mod simulation {
+    pub use mio::Token;
+
     pub use crate::etcd::watch;
-    pub use crate::redis::simulated::{DialRequest, GateOutput, RedisGate};
+    pub use crate::redis::gate::ClockReading;
+    pub use crate::redis::io::{AcceptedConnection, DialResult, Io, SocketEvent};
+    pub use crate::server::EventLoop;
 }
 
 /// Returns a proptest configuration that generates the same cases in every run.

@@ -1,6 +1,9 @@
-//! The main event loop of the gate, the proxy for Redis and etcd clients. It drives the sockets of
-//! Redis clients, the connections to the cluster, signals and timers. The Redis logic is in `Gate`,
-//! which does no I/O of its own; etcd clients are served on other threads.
+//! The event loop for Redis clients. It drives their sockets, the connections to the cluster and the
+//! timers. The Redis logic is in `Gate`, which does no I/O of its own; etcd clients are served on
+//! other threads.
+//!
+//! The loop calls the operating system only through [`Io`], so the simulator runs it too. Its
+//! caller, such as [`process`], waits for events, reports them, and then runs an iteration.
 //!
 //! An *upstream* connection carries batches of commands to the cluster. A *link* registers blocked
 //! and subscribed clients with the leader. A client's *slot* is its index in the client table.
@@ -9,41 +12,35 @@ mod accept;
 mod drain;
 mod listener;
 mod poller;
+mod process;
 mod shutdown;
+mod simulation;
+mod system;
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use mio::event::Event;
-use mio::{Events, Interest, Token, Waker};
+use mio::Token;
 use raft_client::rules::HandshakeOptions;
 use raft_client::{ClientAuth, Options};
 use raft_model::{StartNumber, Time};
-use raft_ops::daemon::ServiceManager;
 use raft_wire::ReplyBody;
-use rustix::time::{ClockId, clock_gettime};
-use signal_hook_mio::v1_0::Signals;
 
 pub(crate) use self::listener::{LISTEN_BACKLOG, Listener};
-use self::poller::Poller;
+pub(crate) use self::process::Server;
 use self::shutdown::SHUTDOWN_CHECK_INTERVAL;
-use crate::cluster::{ANNOUNCE_INTERVAL, AnnouncerHandle, ClusterInfo, spawn_announcer};
-use crate::etcd::EtcdServer;
-use crate::exit::ExitReason;
-use crate::redis::gate::{Client, ClockReading, Gate, GateSettings};
+use crate::cluster::ClusterInfo;
+use crate::redis::gate::{Client, ClockReading, Gate};
+use crate::redis::io::{DialResult, Io, SocketEvent};
 use crate::redis::resp::{ReadStatus, RequestReader};
 use crate::redis::socket::RedisSocket;
 use crate::redis::upstream::{
-    CompletedWork, Dialer, FIRST_LINK_TOKEN, IoContext, LinkManager, UPSTREAM_COUNT, Upstream,
-    UpstreamPool,
+    CompletedWork, DispatcherFactory, FIRST_LINK_TOKEN, IoContext, LinkManager, UPSTREAM_COUNT,
+    Upstream, UpstreamPool,
 };
-use crate::restart::RestartHandle;
 
-const SIGNAL_TOKEN: Token = Token(0);
-const WAKER_TOKEN: Token = Token(1);
-const LISTENER_TOKEN: Token = Token(2);
 /// The upstream connections have consecutive tokens starting here, followed by the tokens of the
 /// clients. The tokens of links start far above both, at `FIRST_LINK_TOKEN`.
 const FIRST_UPSTREAM_TOKEN: usize = 8;
@@ -74,11 +71,8 @@ const MEMORY_LIMIT_REASON: &str =
     "clients use too much memory in total, and this one uses the most";
 
 /// The state of the event loop.
-pub(crate) struct Server {
-    poller: Poller,
-    signals: Signals,
-    service_manager: ServiceManager,
-    listeners: Vec<Listener>,
+pub struct EventLoop<I: Io> {
+    io: I,
     /// When all clients are checked next.
     next_check_at: Time,
     /// Whether there may be connections to accept.
@@ -87,16 +81,11 @@ pub(crate) struct Server {
     /// When an accept error and a TLS handshake error were last logged.
     accept_error_logged_at: Option<Time>,
     handshake_error_logged_at: Option<Time>,
-    options: Options,
     cluster: Arc<ClusterInfo>,
-    /// Receives the *roster*, the list of live gates. `None` without a Sentinel port, and while a
-    /// gate other than the master stops.
-    announcer: Option<AnnouncerHandle>,
-    dialer: Dialer,
-    upstreams: UpstreamPool,
-    links: LinkManager,
+    upstreams: UpstreamPool<I>,
+    links: LinkManager<I>,
     /// The client sockets, indexed by slot.
-    sockets: Vec<Option<RedisSocket>>,
+    sockets: Vec<Option<RedisSocket<I>>>,
     /// The slots of the clients that have something to read or write.
     ready_slots: VecDeque<usize>,
     /// The slots of the clients that were served in this iteration.
@@ -104,146 +93,94 @@ pub(crate) struct Server {
     gate: Gate,
     /// The buffer for reading from sockets, shared by all clients.
     scratch: Vec<u8>,
-    /// The server for etcd clients, if it is enabled.
-    etcd: Option<EtcdServer>,
-    /// `None` once a shutdown signal was received.
-    restart: Option<RestartHandle>,
-    /// When the shutdown signal was received.
-    signalled_at: Option<Time>,
     /// When the gate stopped accepting connections, to leave them to the restarted process.
     restarting_since: Option<Time>,
     /// When the gate started closing its connections for a shutdown or a restart.
     stopping_since: Option<Time>,
-    /// Since when a stopping gate has owed no client the reply to a write.
-    writes_answered_since: Option<Time>,
     /// The connections that were half-closed during shutdown. [`drain`] closes them.
-    draining_sockets: Vec<socket2::Socket>,
+    draining_sockets: Vec<I::ClientStream>,
 }
 
-impl Server {
-    pub(crate) fn new(
-        listeners: Vec<Listener>,
-        etcd: Option<EtcdServer>,
-        (mut signals, restart): (Signals, RestartHandle),
+impl<I: Io> EventLoop<I> {
+    fn new(
+        io: I,
+        gate: Gate,
         (options, auth): (&Options, &ClientAuth),
-        settings: GateSettings,
+        mut factory: DispatcherFactory,
         max_clients: usize,
         cluster: Arc<ClusterInfo>,
-    ) -> io::Result<Server> {
-        let poller = Poller::new()?;
-        let registry = poller.main.registry();
-        for listener in &listeners {
-            listener.register(registry, LISTENER_TOKEN)?;
-        }
-        registry.register(&mut signals, SIGNAL_TOKEN, Interest::READABLE)?;
-        let dialer = Dialer::new(Waker::new(registry, WAKER_TOKEN)?);
+    ) -> Self {
         let handshake =
-            HandshakeOptions::new(options.cluster.as_deref(), StartNumber(rand::random()));
-        let announcement = settings.sentinel.announcement.clone();
-        let announcer = announcement
-            .map(|local_gate| spawn_announcer(local_gate, options, auth))
-            .transpose()?;
-        let now = now();
-        Ok(Server {
-            poller,
-            signals,
-            service_manager: ServiceManager::from_env(),
-            listeners,
-            next_check_at: now.time,
+            HandshakeOptions::new(options.cluster.as_deref(), StartNumber(factory.random_u64()));
+        let own_handshake = handshake.clone().with_auth(auth);
+        EventLoop {
+            next_check_at: io.now(),
+            io,
             has_pending_accepts: false,
             max_clients,
             accept_error_logged_at: None,
             handshake_error_logged_at: None,
-            options: options.clone(),
-            gate: Gate::new(settings, now).with_health(Arc::clone(&cluster.health)),
             cluster,
-            announcer,
-            dialer,
-            upstreams: UpstreamPool::new(options, &handshake, auth, Token(FIRST_UPSTREAM_TOKEN)),
-            links: LinkManager::new(options, &handshake),
+            upstreams: UpstreamPool::new(&mut factory, &own_handshake, Token(FIRST_UPSTREAM_TOKEN)),
+            links: LinkManager::new(factory, handshake),
             sockets: Vec::new(),
             ready_slots: VecDeque::new(),
             served_slots: Vec::new(),
+            gate,
             scratch: vec![0; MAX_READ_BYTES],
-            etcd,
-            restart: Some(restart),
-            signalled_at: None,
             restarting_since: None,
             stopping_since: None,
-            writes_answered_since: None,
             draining_sockets: Vec::new(),
-        })
-    }
-
-    /// Serves clients until a signal requests a shutdown or a restart, and then finishes the
-    /// requests that they have already sent.
-    pub(crate) fn run(mut self) -> Result<Option<RestartHandle>, ExitReason> {
-        // One buffer per poll instance: client sockets are polled separately.
-        let mut events = [Events::with_capacity(1024), Events::with_capacity(1024)];
-        self.service_manager.notify_ready();
-        while !self.has_stopped() {
-            self.service_manager.feed_watchdog();
-            // The loop must wake up in time to feed the systemd watchdog.
-            let timeout = self
-                .service_manager
-                .max_wait()
-                .into_iter()
-                .fold(self.poll_timeout(), Duration::min);
-            let wait_result =
-                self.poller.wait(&mut events, timeout, self.upstreams.has_single_busy_batch());
-            wait_result.map_err(|error| ExitReason::System { action: "wait for events", error })?;
-            let now = now();
-            for event in events.iter().flatten() {
-                self.handle_event(event, now)?;
-            }
-            self.advance_restart(now);
-            self.poll_roster(now);
-            self.accept_connections();
-            self.links.read(&mut self.gate, now.time);
-            self.handle_timeouts(now);
-            self.read_clients(now);
-            self.dispatch_work(now);
-            self.write_clients(now);
-            let registry = self.poller.main.registry();
-            let io =
-                IoContext { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
-            self.links.write(&mut self.gate, &io);
         }
-        self.finish()
     }
 
-    /// How long to wait for events.
-    fn poll_timeout(&self) -> Duration {
+    /// Runs an iteration, after its events have been reported.
+    pub fn run_iteration(&mut self, now: ClockReading) {
+        self.accept_connections();
+        self.links.read(&mut self.gate, now.time);
+        self.handle_timeouts(now);
+        self.read_clients(now);
+        self.dispatch_work(now);
+        self.write_clients(now);
+        let io = IoContext { system: &self.io, cluster: &self.cluster, now: now.time };
+        self.links.write(&mut self.gate, &io);
+    }
+
+    /// When the next iteration is due if no event occurs. This may be in the past.
+    pub fn next_deadline(&self) -> Time {
         if self.has_pending_accepts || !self.ready_slots.is_empty() || !self.gate.woken.is_empty() {
-            return Duration::ZERO;
+            return Time::ZERO;
         }
         let upstream_deadlines = self.upstreams.iter().filter_map(Upstream::deadline);
-        let now = now().time;
-        let roster_deadline = self.announcer.as_ref().map(|_| now + ANNOUNCE_INTERVAL);
-        let other_deadlines =
-            [self.gate.next_deadline(), self.links.deadline(&self.gate), roster_deadline]
-                .into_iter()
-                .flatten();
-        upstream_deadlines.chain(other_deadlines).fold(self.next_check_at, Time::min).since(now)
+        let other_deadlines = [self.gate.next_deadline(), self.links.deadline(&self.gate)];
+        upstream_deadlines
+            .chain(other_deadlines.into_iter().flatten())
+            .fold(self.next_check_at, Time::min)
     }
 
-    fn handle_event(&mut self, event: &Event, now: ClockReading) -> Result<(), ExitReason> {
-        match event.token() {
-            SIGNAL_TOKEN => self.handle_signals(now)?,
-            LISTENER_TOKEN => self.has_pending_accepts = true,
-            WAKER_TOKEN => {
-                while let Some(dial_result) = self.dialer.poll_result() {
-                    // A link is identified by its token, and an upstream connection by its index.
-                    let index = dial_result.upstream;
-                    if index >= FIRST_LINK_TOKEN {
-                        self.links.on_dial_result(dial_result, self.poller.main.registry());
-                    } else {
-                        self.with_upstream(index, now, |upstream, io| {
-                            upstream.on_dial_result(dial_result, io)
-                        });
-                    }
-                }
-            }
+    /// Reports that there may be connections to accept.
+    pub const fn on_listener_ready(&mut self) {
+        self.has_pending_accepts = true;
+    }
+
+    /// Reports the result of [`Io::dial`].
+    pub fn on_dial_result(
+        &mut self,
+        dial_result: DialResult<I::ConnectedSocket>,
+        now: ClockReading,
+    ) {
+        // A link is identified by its token, and an upstream connection by its index.
+        let index = dial_result.upstream;
+        if index >= FIRST_LINK_TOKEN {
+            self.links.on_dial_result(dial_result, &self.io);
+        } else {
+            self.with_upstream(index, now, |upstream, io| upstream.on_dial_result(dial_result, io));
+        }
+    }
+
+    /// Reports an event on the socket of a link, an upstream connection or a client.
+    pub fn on_socket_event(&mut self, event: SocketEvent, now: ClockReading) {
+        match event.token {
             Token(token) if token >= FIRST_LINK_TOKEN => self.links.on_ready(token),
             Token(token) if token < FIRST_CLIENT_TOKEN => {
                 self.with_upstream(token - FIRST_UPSTREAM_TOKEN, now, Upstream::on_ready)
@@ -251,9 +188,9 @@ impl Server {
             Token(token) => {
                 let slot = token - FIRST_CLIENT_TOKEN;
                 if let Some(Some(socket)) = self.sockets.get_mut(slot) {
-                    socket.is_read_closed |= event.is_read_closed();
-                    socket.is_readable |= event.is_readable() || socket.is_read_closed;
-                    if event.is_error() {
+                    socket.is_read_closed |= event.is_read_closed;
+                    socket.is_readable |= event.is_readable || socket.is_read_closed;
+                    if event.is_error {
                         self.gate.on_hangup(slot);
                     } else if socket.is_read_closed {
                         self.gate.on_input_closed(slot, now.time);
@@ -262,7 +199,6 @@ impl Server {
                 }
             }
         }
-        Ok(())
     }
 
     /// Calls `action` on an upstream connection. If that completes the connection's work, passes
@@ -271,11 +207,9 @@ impl Server {
         &mut self,
         index: usize,
         now: ClockReading,
-        action: impl FnOnce(&mut Upstream, &IoContext<'_>) -> Option<CompletedWork>,
+        action: impl FnOnce(&mut Upstream<I>, &IoContext<'_, I>) -> Option<CompletedWork>,
     ) {
-        let registry = self.poller.main.registry();
-        let io =
-            IoContext { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
+        let io = IoContext { system: &self.io, cluster: &self.cluster, now: now.time };
         let upstream = self.upstreams.get_mut(index);
         upstream.withdraw_abandoned_attempts(&mut self.gate, now.time);
         let completed = action(upstream, &io);
@@ -322,15 +256,6 @@ impl Server {
         }
     }
 
-    fn poll_roster(&mut self, now: ClockReading) {
-        let Some(announcer) = &mut self.announcer else { return };
-        announcer.request_refresh(self.gate.requested_refresh());
-        while let Some(update) = announcer.poll_update() {
-            self.has_pending_accepts |= self.gate.is_awaiting_roster();
-            self.gate.on_roster_update(&update, now.time);
-        }
-    }
-
     /// Reads once from each client that has sent something, and starts its requests.
     fn read_clients(&mut self, now: ClockReading) {
         self.schedule_woken_clients();
@@ -338,8 +263,8 @@ impl Server {
         // See `has_stopped`: during shutdown, the gate keeps reading requests for one more
         // timeout.
         let has_stopped_reading = self.stopping_since.is_some_and(has_timed_out);
-        let started_at = Instant::now();
-        while started_at.elapsed() < CLIENT_TIME_BUDGET
+        let elapsed = I::start_stopwatch();
+        while elapsed() < CLIENT_TIME_BUDGET
             && let Some(slot) = self.ready_slots.pop_front()
         {
             let Some(Some(socket)) = self.sockets.get_mut(slot) else { continue };
@@ -429,7 +354,6 @@ impl Server {
             self.has_pending_accepts = true;
             self.check_clients(now.time);
             self.gate.fail_over_sentinel_clients();
-            self.resign_once_writes_are_answered(now.time);
             self.upstreams.close_idle(now.time);
         }
         for index in 0..UPSTREAM_COUNT {
@@ -529,7 +453,7 @@ impl Server {
     fn close_client(&mut self, slot: usize, error: Option<&io::Error>) {
         if let Some(socket) = self.sockets[slot].take() {
             let handshake_error = error.and_then(|error| socket.handshake_error(error));
-            let now = now().time;
+            let now = self.io.now();
             let is_throttled = self
                 .handshake_error_logged_at
                 .is_some_and(|logged_at| now.since(logged_at) < ERROR_LOG_INTERVAL);
@@ -547,13 +471,4 @@ impl Server {
         }
         self.gate.disconnect(slot);
     }
-}
-
-/// Reads the clocks. As on the nodes, the clock for deadlines keeps running while the host is
-/// suspended.
-fn now() -> ClockReading {
-    let since_boot = clock_gettime(ClockId::Boottime);
-    let time = Time::ZERO + Duration::new(since_boot.tv_sec as u64, since_boot.tv_nsec as u32);
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    ClockReading { time, unix_millis: since_epoch.as_millis() as i64 }
 }

@@ -4,14 +4,14 @@
 //!   scripts.
 //! - `gate` ties these together.
 //! - `socket` is a client connection, and `upstream` has the connections to the cluster.
-//! - `simulated` runs all of this in the simulator.
+//! - `io` is the interface to the operating system, which the simulator implements too.
 //!
 //! The commands themselves are implemented in `raft_commands::redis`.
 
 mod command;
 pub(crate) mod gate;
+pub(crate) mod io;
 pub(crate) mod resp;
 mod scripts;
-pub(crate) mod simulated;
 pub(crate) mod socket;
 pub(crate) mod upstream;

@@ -6,6 +6,7 @@ use std::net::Shutdown;
 use raft_client::tls::{FIRST_BYTE, TlsError, TlsSession};
 use raft_model::Time;
 
+use crate::redis::io::Io;
 use crate::redis::resp::ByteQueue;
 
 /// The maximum number of bytes written to one client per event loop iteration.
@@ -14,8 +15,8 @@ const MAX_WRITE_BYTES: usize = 1 << 20;
 /// The reply to a client that connects without TLS when TLS is required.
 const TLS_REQUIRED_REPLY: &[u8] = b"-ERR this gate serves only clients that use TLS\r\n";
 
-pub(crate) struct RedisSocket {
-    stream: socket2::Socket,
+pub(crate) struct RedisSocket<I: Io> {
+    stream: I::ClientStream,
     tls: Option<Box<TlsSession>>,
     /// Whether the TLS session has started reading from the socket.
     has_started_tls: bool,
@@ -32,8 +33,8 @@ pub(crate) struct RedisSocket {
     pub(crate) blocked_since: Option<Time>,
 }
 
-impl RedisSocket {
-    pub(crate) fn new(stream: socket2::Socket, tls: Option<TlsSession>, now: Time) -> RedisSocket {
+impl<I: Io> RedisSocket<I> {
+    pub(crate) fn new(stream: I::ClientStream, tls: Option<TlsSession>, now: Time) -> Self {
         RedisSocket {
             stream,
             tls: tls.map(Box::new),
@@ -82,7 +83,7 @@ impl RedisSocket {
             }
         }
         // Subsequent reads return the data that has already arrived, and then EOF.
-        let _ = self.stream.shutdown(Shutdown::Read);
+        let _ = I::shutdown(&self.stream, Shutdown::Read);
         (self.is_readable, self.is_read_closed, self.blocked_since) = (true, true, None);
         output.consume(output.len());
         Ok(0)
@@ -145,17 +146,17 @@ impl RedisSocket {
     }
 
     /// Shuts down the write half. The caller must then drain whatever the client still sends.
-    pub(crate) fn shutdown_write(mut self) -> socket2::Socket {
+    pub(crate) fn shutdown_write(mut self) -> I::ClientStream {
         // If this fails, the connection is already closed.
         if let Some(session) = &mut self.tls {
             let _ = session.close(&mut self.stream);
         }
-        let _ = self.stream.shutdown(Shutdown::Write);
+        let _ = I::shutdown(&self.stream, Shutdown::Write);
         self.stream
     }
 }
 
-impl Read for RedisSocket {
+impl<I: Io> Read for RedisSocket<I> {
     /// Reads until `buf` is full or no more data is available, so a short read means that the
     /// socket is drained.
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {

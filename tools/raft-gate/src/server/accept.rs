@@ -4,27 +4,27 @@ use std::io::{self, Write};
 
 use mio::Token;
 
-use super::listener::AcceptedConnection;
-use super::{ERROR_LOG_INTERVAL, FIRST_CLIENT_TOKEN, Server, now};
+use super::{ERROR_LOG_INTERVAL, EventLoop, FIRST_CLIENT_TOKEN};
+use crate::redis::io::{AcceptedConnection, Io};
 use crate::redis::socket::RedisSocket;
 
 const MAX_ACCEPTS_PER_ITERATION: usize = 64;
 
-impl Server {
+impl<I: Io> EventLoop<I> {
     pub(super) fn accept_connections(&mut self) {
         if std::mem::take(&mut self.has_pending_accepts) && self.restarting_since.is_none() {
-            (0..self.listeners.len()).for_each(|index| self.accept_from(index));
+            (0..self.io.listener_count()).for_each(|index| self.accept_from(index));
         }
     }
 
     fn accept_from(&mut self, listener_index: usize) {
-        let is_sentinel = self.listeners[listener_index].is_sentinel;
+        let is_sentinel = self.io.is_sentinel_listener(listener_index);
         // Sentinel clients wait in the kernel's queue until the leader has sent its list of gates.
         if is_sentinel && self.gate.is_awaiting_roster() {
             return;
         }
         for _ in 0..MAX_ACCEPTS_PER_ITERATION {
-            match self.listeners[listener_index].accept() {
+            match self.io.accept(listener_index) {
                 Ok(accepted) => self.admit_client(accepted, is_sentinel),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -36,7 +36,7 @@ impl Server {
     }
 
     fn log_accept_error(&mut self, error: &io::Error) {
-        let now = now().time;
+        let now = self.io.now();
         if self
             .accept_error_logged_at
             .is_none_or(|logged_at| now.since(logged_at) >= ERROR_LOG_INTERVAL)
@@ -46,7 +46,11 @@ impl Server {
         }
     }
 
-    fn admit_client(&mut self, mut accepted: AcceptedConnection, is_sentinel: bool) {
+    fn admit_client(
+        &mut self,
+        mut accepted: AcceptedConnection<I::ClientStream>,
+        is_sentinel: bool,
+    ) {
         if self.gate.clients.len() >= self.max_clients {
             self.gate.counters.rejected_connections += 1;
             // After an error, Predis wouldn't try the next sentinel.
@@ -63,7 +67,7 @@ impl Server {
         };
         let Some(client) = client else { return };
         let token = Token(FIRST_CLIENT_TOKEN + client.slot);
-        if let Err(error) = accepted.register(self.poller.clients.registry(), token) {
+        if let Err(error) = self.io.register_client(&accepted.stream, token) {
             self.gate.disconnect(client.slot);
             return self.log_accept_error(&error);
         }
@@ -72,6 +76,6 @@ impl Server {
         }
         self.gate.clients[client.slot].local_address = accepted.local_address;
         self.sockets[client.slot] =
-            Some(RedisSocket::new(accepted.stream, accepted.tls, now().time));
+            Some(RedisSocket::new(accepted.stream, accepted.tls, self.io.now()));
     }
 }

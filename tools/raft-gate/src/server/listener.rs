@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
-use raft_client::tls::{ServerCertificate, TlsSession};
+use raft_client::tls::ServerCertificate;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
 use crate::keepalive::TCP_KEEPALIVE_TIME;
+use crate::redis::io::AcceptedConnection;
 
 /// How many connections the kernel queues until they are accepted. All clients may connect at once
 /// after a restart.
@@ -30,15 +31,6 @@ pub(crate) struct Listener {
     path: Option<PathBuf>,
     /// Whether this is the port on which the gate acts as a Redis Sentinel.
     pub(super) is_sentinel: bool,
-}
-
-/// A connection that was just accepted.
-pub(super) struct AcceptedConnection {
-    pub(super) stream: Socket,
-    pub(super) tls: Option<TlsSession>,
-    /// The peer and local addresses, formatted for `CLIENT LIST`.
-    pub(super) address: String,
-    pub(super) local_address: String,
 }
 
 impl Listener {
@@ -88,7 +80,7 @@ impl Listener {
         register(&self.socket, registry, token, Interest::READABLE)
     }
 
-    pub(super) fn accept(&self) -> io::Result<AcceptedConnection> {
+    pub(super) fn accept(&self) -> io::Result<AcceptedConnection<Socket>> {
         let (stream, peer) = self.socket.accept()?;
         // Even rejecting a client must not block.
         stream.set_nonblocking(true)?;
@@ -125,13 +117,7 @@ impl Drop for Listener {
     }
 }
 
-impl AcceptedConnection {
-    pub(super) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
-        register(&self.stream, registry, token, Interest::READABLE | Interest::WRITABLE)
-    }
-}
-
-fn register(
+pub(super) fn register(
     socket: &Socket,
     registry: &Registry,
     token: Token,

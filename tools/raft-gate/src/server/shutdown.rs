@@ -11,11 +11,13 @@ use raft_model::Time;
 use raft_ops::daemon::SIGNAL_DEBOUNCE;
 use raft_wire::GateAnnouncement;
 
-use super::{Listener, Server, drain, now};
+use super::system::now;
+use super::{EventLoop, Listener, Server, drain};
 use crate::cluster;
 use crate::etcd::EtcdServer;
 use crate::exit::ExitReason;
 use crate::redis::gate::ClockReading;
+use crate::redis::io::Io;
 use crate::redis::upstream::Upstream;
 use crate::restart::RestartHandle;
 
@@ -33,6 +35,24 @@ const SLOW_COMMAND_TIME: Duration = Duration::from_secs(60);
 
 /// How long clients get to read their last replies before the Sentinel master changes.
 const RESIGN_DELAY: Duration = Duration::from_millis(200);
+
+impl<I: Io> EventLoop<I> {
+    /// Lets each connection close once no more input arrives and all replies are sent.
+    fn start_draining(&mut self, is_restart: bool, now: Time) {
+        for (_, client) in &mut self.gate.clients {
+            client.must_reconnect |= is_restart;
+        }
+        self.gate.unblock_all();
+        self.stopping_since = Some(now);
+        self.next_check_at = now;
+        for slot in 0..self.sockets.len() {
+            if let Some(socket) = &mut self.sockets[slot] {
+                socket.is_readable = true;
+                self.schedule_client(slot);
+            }
+        }
+    }
+}
 
 impl Server {
     /// The first signal starts a graceful shutdown. A later one makes the process exit immediately.
@@ -53,17 +73,17 @@ impl Server {
     fn start_shutdown(&mut self, now: ClockReading) {
         self.signalled_at = Some(now.time);
         self.restart = None;
-        log::info!(clients = self.gate.clients.len(); "stopping");
+        log::info!(clients = self.event_loop.gate.clients.len(); "stopping");
         self.service_manager.notify_stopping();
         self.announce_departure(GateAnnouncement::STOPPING_MASTER);
         // The kernel has already accepted some connections, and their clients may have sent
         // requests.
-        self.has_pending_accepts = true;
-        while self.has_pending_accepts {
-            self.accept_connections();
+        self.event_loop.has_pending_accepts = true;
+        while self.event_loop.has_pending_accepts {
+            self.event_loop.accept_connections();
         }
-        self.listeners.clear();
-        if self.stopping_since.is_none() {
+        self.event_loop.io.listeners.clear();
+        if self.event_loop.stopping_since.is_none() {
             self.start_draining(now);
         }
     }
@@ -71,18 +91,18 @@ impl Server {
     /// Once a restart is due, leaves new connections to the restarted gate, and starts draining
     /// after a grace period.
     pub(super) fn advance_restart(&mut self, now: ClockReading) {
-        if self.stopping_since.is_some()
+        if self.event_loop.stopping_since.is_some()
             || !self.restart.as_ref().is_some_and(RestartHandle::is_requested)
         {
             return;
         }
-        match self.restarting_since {
+        match self.event_loop.restarting_since {
             None => {
-                log::info!(clients = self.gate.clients.len(); "restarting");
+                log::info!(clients = self.event_loop.gate.clients.len(); "restarting");
                 self.service_manager.notify_reloading();
                 self.etcd.iter().for_each(EtcdServer::stop_accepting);
-                self.restarting_since = Some(now.time);
-                self.next_check_at = now.time + RESTART_GRACE_PERIOD;
+                self.event_loop.restarting_since = Some(now.time);
+                self.event_loop.next_check_at = now.time + RESTART_GRACE_PERIOD;
             }
             Some(since) if now.time.since(since) >= RESTART_GRACE_PERIOD => {
                 self.announce_departure(GateAnnouncement::RESTARTING_MASTER);
@@ -95,9 +115,9 @@ impl Server {
     /// Keeps a Sentinel master in office until it has replied, and through a restart. When the master
     /// changes, clients close even their busy connections to the old one, and repeat the commands.
     fn announce_departure(&mut self, rank: u8) {
-        match (&mut self.announcer, self.gate.id_if_master()) {
+        match (&mut self.announcer, self.event_loop.gate.id_if_master()) {
             (Some(announcer), Some(_)) => {
-                announcer.announce_departure(rank, self.gate.next_refresh())
+                announcer.announce_departure(rank, self.event_loop.gate.next_refresh())
             }
             _ => self.announcer = None,
         }
@@ -108,28 +128,16 @@ impl Server {
         if self.signalled_at.is_none() {
             return;
         }
-        if self.gate.clients.iter().any(|(_, client)| client.may_await_write()) {
+        if self.event_loop.gate.clients.iter().any(|(_, client)| client.may_await_write()) {
             self.writes_answered_since = None;
         } else if now.since(*self.writes_answered_since.get_or_insert(now)) >= RESIGN_DELAY {
             self.announcer = None;
         }
     }
 
-    /// Lets each connection close once no more input arrives and all replies are sent.
     fn start_draining(&mut self, now: ClockReading) {
-        for (_, client) in &mut self.gate.clients {
-            client.must_reconnect |= self.restart.is_some();
-        }
-        self.gate.unblock_all();
+        self.event_loop.start_draining(self.restart.is_some(), now.time);
         self.etcd.iter().for_each(EtcdServer::start_shutdown);
-        self.stopping_since = Some(now.time);
-        self.next_check_at = now.time;
-        for slot in 0..self.sockets.len() {
-            if let Some(socket) = &mut self.sockets[slot] {
-                socket.is_readable = true;
-                self.schedule_client(slot);
-            }
-        }
     }
 
     /// Whether the gate is stopping, and all requests have completed or its time is up.
@@ -137,34 +145,35 @@ impl Server {
     /// The gate reads client input for one timeout, and a command that was read usually completes
     /// within a second one. After that, it only waits for the leader, not for slow clients.
     pub(super) fn has_stopped(&self) -> bool {
-        let Some(since) = self.stopping_since else { return false };
-        let (deadline, now) = (since + self.gate.timeout() * 2, now().time);
-        let is_idle = self.upstreams.iter().all(Upstream::is_idle);
+        let Some(since) = self.event_loop.stopping_since else { return false };
+        let (deadline, now) = (since + self.event_loop.gate.timeout() * 2, now().time);
+        let is_idle = self.event_loop.upstreams.iter().all(Upstream::is_idle);
         if now >= deadline {
-            return is_idle && self.ready_slots.is_empty() || now >= deadline + SLOW_COMMAND_TIME;
+            return is_idle && self.event_loop.ready_slots.is_empty()
+                || now >= deadline + SLOW_COMMAND_TIME;
         }
         is_idle
-            && self.gate.clients.is_empty()
+            && self.event_loop.gate.clients.is_empty()
             && self.etcd.as_ref().is_none_or(EtcdServer::has_stopped)
     }
 
     /// Cleans up after the event loop. Returns the restart, if that is why the loop stopped.
     pub(super) fn finish(mut self) -> Result<Option<RestartHandle>, ExitReason> {
-        drain::discard_input(std::mem::take(&mut self.draining_sockets));
+        drain::discard_input(std::mem::take(&mut self.event_loop.draining_sockets));
         match &mut self.restart {
-            Some(restart) => restart.sentinel_master_id = self.gate.id_if_master(),
+            Some(restart) => restart.sentinel_master_id = self.event_loop.gate.id_if_master(),
             // The clients have their replies, so the next master can take over.
             None => self.announcer = None,
         }
         self.close_sessions()?;
         // Keep the socket files for the restarted gate. After a shutdown, no listeners remain.
-        self.listeners.iter_mut().for_each(Listener::keep_socket_file);
+        self.event_loop.io.listeners.iter_mut().for_each(Listener::keep_socket_file);
         Ok(self.restart)
     }
 
     /// Closes the sessions in the cluster.
     fn close_sessions(&mut self) -> Result<(), ExitReason> {
-        let sessions = self.upstreams.iter().filter_map(Upstream::session_to_close);
+        let sessions = self.event_loop.upstreams.iter().filter_map(Upstream::session_to_close);
         let sessions = sessions.chain(self.etcd.iter().flat_map(EtcdServer::sessions)).collect();
         let done_rx = cluster::close_sessions(self.options.clone(), sessions);
         while done_rx.recv_timeout(SHUTDOWN_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {

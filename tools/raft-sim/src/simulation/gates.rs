@@ -18,6 +18,7 @@
 mod cache;
 mod client;
 mod full_store;
+mod process;
 mod resp;
 mod workload;
 
@@ -26,12 +27,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_client::{LeaderInfo, Options};
-use raft_gate::simulation::{DialRequest, GateOutput, RedisGate};
 use raft_model::{Term, Time};
 use raft_state::kv::State;
 
 use self::cache::CachingClient;
 use self::client::{ClientContext, RedisClient};
+use self::process::{DialRequest, GateOutput, GateProcess};
 use super::auth_clients::client_auth;
 use super::client_connection::{Timer, dial, endpoints};
 use super::event_queue::SimEvent;
@@ -56,6 +57,10 @@ const GATE_TIMEOUT_RANGE_MS: (u64, u64) = (200, 4_000);
 /// are handled in the same iteration.
 const ITERATION_DELAY_NANOS: (u64, u64) = (10_000, 500_000);
 
+/// A gate needs one iteration each to accept a client, to read its last bytes, and to see the end of
+/// its input.
+const CLEANUP_ITERATIONS: usize = 3;
+
 /// The gates of a simulation, and the replies that their clients received.
 pub(super) struct Gates {
     instances: Vec<SimGate>,
@@ -67,7 +72,7 @@ struct SimGate {
     /// The gate's identity in the simulated network, which wakes it on socket events.
     socket_owner: SocketOwner,
     /// The real code of `raft-gate`.
-    process: RedisGate<SimStream>,
+    process: GateProcess,
     /// Reports the leader to the gate when its current node is unresponsive.
     leader_probe: Arc<SimLeaderProbe>,
     /// The sockets to the nodes, keyed by the gate's index for each upstream connection. When the
@@ -132,8 +137,11 @@ impl SimGate {
             ..Options::new(endpoints(scenario))
         };
         let leader_probe = Arc::new(SimLeaderProbe::default());
-        let mut process =
-            RedisGate::new(&options, &client_auth(scenario), leader_probe.clone(), rng.next_u64());
+        let mut process = GateProcess::new(
+            (&options, &client_auth(scenario)),
+            leader_probe.clone(),
+            rng.next_u64(),
+        );
         SimGate {
             socket_owner: SocketOwner::Gate(gate_index),
             caching_client: (gate_index == 0).then(|| CachingClient::new(scenario, &mut process)),
@@ -152,7 +160,7 @@ impl SimGate {
     }
 
     fn is_busy(&self) -> bool {
-        self.process.has_batch_in_flight()
+        self.process.event_loop.has_batch_in_flight()
             || self.caching_client.as_ref().is_some_and(CachingClient::is_awaiting_reply)
     }
 
@@ -171,13 +179,12 @@ impl SimGate {
 
     /// Forwards a readiness event for this network connection to the gate.
     fn on_readiness(&mut self, connection_id: usize) {
-        let entry =
-            self.sockets.iter_mut().find(|(_, socket)| socket.connection_id == connection_id);
+        let entry = self.sockets.values_mut().find(|socket| socket.connection_id == connection_id);
         // If the socket isn't found, a newer one has replaced it.
-        let Some((upstream, socket)) = entry else { return };
+        let Some(socket) = entry else { return };
         let Some((request, stream)) = socket.dialing.take() else {
             // The socket is connected, so the gate reads and writes it by itself.
-            return self.process.on_ready(*upstream);
+            return self.process.on_ready(connection_id);
         };
         match stream.has_connected() {
             Ok(false) => socket.dialing = Some((request, stream)),
@@ -253,13 +260,12 @@ impl SimGate {
     }
 
     /// Returns the earliest deadline of the gate and its clients.
-    fn deadline(&self) -> Option<u64> {
+    fn deadline(&self) -> u64 {
         let client_deadlines = self.clients.iter().filter_map(RedisClient::deadline);
         let caching_deadline = self.caching_client.as_ref().and_then(|client| client.send_at);
         client_deadlines
             .chain(caching_deadline)
-            .chain(self.process.next_deadline().map(Time::as_nanos))
-            .min()
+            .fold(self.process.next_deadline().as_nanos(), u64::min)
     }
 
     /// Disconnects all clients, and checks that the gate retains no state for them.
@@ -270,10 +276,12 @@ impl SimGate {
         if let Some(client) = self.caching_client.take() {
             self.process.on_hangup(client.connection_id);
         }
-        // One more iteration lets the gate clean up. Its outputs are dropped, since no client
+        // Further iterations let the gate clean up. Their outputs are dropped, since no client
         // remains.
-        self.process.run_iteration(Time::from_nanos(context.now));
-        match self.process.find_client_resource() {
+        for _ in 0..CLEANUP_ITERATIONS {
+            self.process.run_iteration(Time::from_nanos(context.now));
+        }
+        match self.process.event_loop.find_client_resource() {
             Some(leaked) => Err(format!("leaked {leaked} after all clients disconnected")),
             None => Ok(()),
         }
@@ -315,8 +323,7 @@ impl Simulation {
     /// Schedules the gate's next iteration, unless an earlier one is already scheduled.
     fn schedule_gate(&mut self, gate_index: usize) {
         let gate = &mut self.gates.instances[gate_index];
-        let Some(deadline) = gate.deadline() else { return };
-        let at = deadline.max(self.now)
+        let at = gate.deadline().max(self.now)
             + gate.rng.log_uniform(ITERATION_DELAY_NANOS.0, ITERATION_DELAY_NANOS.1);
         if let Some(timer_generation) = gate.timer.set_if_earlier(at) {
             self.queue.push(at, SimEvent::GateTimer { index: gate_index, timer_generation });

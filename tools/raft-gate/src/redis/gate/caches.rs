@@ -126,7 +126,7 @@ impl Gate {
         }
     }
 
-    pub(in crate::redis) fn has_held_responses(&self) -> bool {
+    pub(crate) fn has_held_responses(&self) -> bool {
         self.users.iter().any(|user| !user.caches.held_responses.is_empty())
     }
 

@@ -114,10 +114,11 @@ pub(crate) struct GateSettings {
 
 /// The monotonic and wall-clock time of one event loop iteration.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClockReading {
-    pub(crate) time: Time,
+pub struct ClockReading {
+    /// The monotonic time.
+    pub time: Time,
     /// The wall-clock time, in milliseconds since the Unix epoch.
-    pub(crate) unix_millis: i64,
+    pub unix_millis: i64,
 }
 
 /// A request to send to the cluster.
@@ -265,14 +266,14 @@ impl Gate {
     }
 
     /// Makes a simulation deterministic: seeds the RNG, and stops the nodes from timing commands.
-    pub(super) fn with_seed(self, seed: u64) -> Gate {
+    pub(crate) fn with_seed(self, seed: u64) -> Gate {
         let parameters = self.parameters.without_slow_log();
         Gate { rng: StdRng::seed_from_u64(seed), next_client_serial: 1, parameters, ..self }
     }
 
     /// Describes any one resource that the gate holds for clients. Once the last client has
     /// disconnected, such a resource is a leak.
-    pub(super) fn find_client_resource(&self) -> Option<&'static str> {
+    pub(crate) fn find_client_resource(&self) -> Option<&'static str> {
         let resources = [
             (!self.clients.is_empty(), "a connection"),
             (

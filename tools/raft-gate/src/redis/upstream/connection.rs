@@ -32,10 +32,10 @@ use raft_ops::daemon;
 use raft_state::kv::{MAX_COMMAND_BYTES, Response, UserQuery};
 use raft_wire::{Consistency, LARGE_REDIS_BATCH_LEVEL, RejectionCode, ReplyBody};
 
-use super::dialer::Dialer;
-use super::transport::{DialResult, DispatcherFactory, IoContext, Transport};
+use super::transport::{DispatcherFactory, IoContext};
 use crate::cluster::is_unsupported;
 use crate::redis::gate::{Batch, BatchKind, Gate, WorkItem};
+use crate::redis::io::{DialResult, Io};
 
 /// A session that was idle for this long is replaced by a new one, because the cluster may have evicted it.
 /// The cluster does that after an hour, unless it was bootstrapped with another timeout.
@@ -60,8 +60,7 @@ pub(super) enum TrafficClass {
 pub(crate) type CompletedWork = (WorkItem, Result<ReplyBody, ClientError>);
 
 /// A connection to the cluster, and the work that it carries.
-#[derive(Debug)]
-pub(crate) struct Upstream<T: Transport = Dialer> {
+pub(crate) struct Upstream<T: Io> {
     pub(super) traffic: TrafficClass,
     /// The connection's index in the pool, by which a dial result is routed back to it.
     pool_index: usize,
@@ -156,7 +155,7 @@ impl UpstreamSession {
     }
 }
 
-impl<T: Transport> Upstream<T> {
+impl<T: Io> Upstream<T> {
     /// Creates an idle connection. It opens a socket only when it gets work.
     pub(super) fn new(
         traffic: TrafficClass,
@@ -305,8 +304,7 @@ impl<T: Transport> Upstream<T> {
         if dial_result.attempt != self.dial_attempt {
             return None;
         }
-        let socket =
-            dial_result.result.and_then(|socket| T::register(io.registry, socket, self.token));
+        let socket = dial_result.result.and_then(|socket| io.system.register(socket, self.token));
         self.dispatcher.on_dialed(socket);
         self.advance(io)
     }
@@ -333,7 +331,7 @@ impl<T: Transport> Upstream<T> {
         if let Some(dial) = self.dispatcher.send(io.now) {
             self.dial_attempt += 1;
             let timeout = dial.deadline.since(io.now);
-            io.dialer.dial(self.pool_index, self.dial_attempt, dial.address, timeout);
+            io.system.dial(self.pool_index, self.dial_attempt, dial.address, timeout);
         }
         match self.dispatcher.take_completed()? {
             (RequestPurpose::FindLeader, Ok(_)) => {

@@ -17,16 +17,16 @@ use std::time::Duration;
 
 use mio::Token;
 use raft_client::rules::{ClientRequest, Connection, HandshakeOptions};
-use raft_client::{Dispatcher, Options, ReplyReader};
+use raft_client::{Dispatcher, ReplyReader};
 use raft_commands::redis::link::LinkNotification;
 use raft_model::Time;
 use raft_ops::daemon;
 use raft_wire::{ReplyBody, RequestBody};
 use slab::Slab;
 
-use super::dialer::Dialer;
-use super::transport::{DialResult, DispatcherFactory, IoContext, Transport};
+use super::transport::{DispatcherFactory, IoContext};
 use crate::redis::gate::{Gate, UserId};
+use crate::redis::io::{DialResult, Io};
 
 /// A link's mio token is this value plus its index in `LinkManager::links`, far above the client
 /// tokens. The dialer identifies the link by the same number.
@@ -57,8 +57,7 @@ const UPDATE_REQUEST_ID: u64 = u64::MAX;
 const PROBE_DELAY_DIVISOR: u32 = 4;
 
 /// The links of all users.
-#[derive(Debug)]
-pub(crate) struct LinkManager<T: Transport = Dialer> {
+pub(crate) struct LinkManager<T: Io> {
     links: Slab<Link<T>>,
     factory: DispatcherFactory,
     /// The handshake, to which each link adds the credentials of its user.
@@ -68,8 +67,7 @@ pub(crate) struct LinkManager<T: Transport = Dialer> {
     dial_attempts: u64,
 }
 
-#[derive(Debug)]
-struct Link<T: Transport> {
+struct Link<T: Io> {
     user: UserId,
     /// Finds the leader, and opens the link there. It then hands its connection over to [`LinkState::Open`].
     dispatcher: Dispatcher<T::Socket, ()>,
@@ -85,8 +83,7 @@ struct Link<T: Transport> {
     is_ready: bool,
 }
 
-#[derive(Debug)]
-enum LinkState<T: Transport> {
+enum LinkState<T: Io> {
     /// The link is new, or was lost. A search starts at `next_search_at` if clients need the link.
     Closed,
     /// The dispatcher carries the request that opens the link.
@@ -95,8 +92,7 @@ enum LinkState<T: Transport> {
 }
 
 /// A link that a leader has accepted.
-#[derive(Debug)]
-struct OpenLink<T: Transport> {
+struct OpenLink<T: Io> {
     connection: Connection<T::Socket>,
     /// When the leader last sent anything.
     last_received_at: Time,
@@ -121,19 +117,9 @@ enum LinkReadOutcome {
     Lost,
 }
 
-impl LinkManager {
-    pub(crate) fn new(options: &Options, handshake: &HandshakeOptions) -> LinkManager {
-        LinkManager::with_factory(DispatcherFactory::new(options), handshake)
-    }
-}
-
-impl<T: Transport> LinkManager<T> {
-    /// Like [`LinkManager::new`], for any transport.
-    pub(crate) fn with_factory(
-        factory: DispatcherFactory,
-        handshake: &HandshakeOptions,
-    ) -> LinkManager<T> {
-        LinkManager { links: Slab::new(), factory, handshake: handshake.clone(), dial_attempts: 0 }
+impl<T: Io> LinkManager<T> {
+    pub(crate) fn new(factory: DispatcherFactory, handshake: HandshakeOptions) -> LinkManager<T> {
+        LinkManager { links: Slab::new(), factory, handshake, dial_attempts: 0 }
     }
 
     /// Records that the socket with this token has become readable or writable.
@@ -147,12 +133,12 @@ impl<T: Transport> LinkManager<T> {
     pub(crate) fn on_dial_result(
         &mut self,
         dial_result: DialResult<T::ConnectedSocket>,
-        registry: &T::Registry,
+        system: &T,
     ) {
         let token = Token(dial_result.upstream);
         let link = self.links.get_mut(token.0 - FIRST_LINK_TOKEN);
         if let Some(link) = link.filter(|link| link.dial_attempt == dial_result.attempt) {
-            let socket = dial_result.result.and_then(|socket| T::register(registry, socket, token));
+            let socket = dial_result.result.and_then(|socket| system.register(socket, token));
             link.dispatcher.on_dialed(socket);
         }
     }
@@ -203,7 +189,7 @@ impl<T: Transport> LinkManager<T> {
                 self.dial_attempts += 1;
                 link.dial_attempt = self.dial_attempts;
                 let timeout = dial.deadline.since(io.now);
-                io.dialer.dial(FIRST_LINK_TOKEN + index, link.dial_attempt, dial.address, timeout);
+                io.system.dial(FIRST_LINK_TOKEN + index, link.dial_attempt, dial.address, timeout);
             }
             link.finish_search(gate, io.now);
             link.write(gate, io.now);
@@ -229,7 +215,7 @@ impl<T: Transport> LinkManager<T> {
     }
 }
 
-impl<T: Transport> Link<T> {
+impl<T: Io> Link<T> {
     /// Reads an open link, and closes it if its leader is lost. If the link isn't open, advances
     /// the search.
     fn read(&mut self, gate: &mut Gate, now: Time) {
@@ -307,7 +293,7 @@ impl<T: Transport> Link<T> {
     }
 }
 
-impl<T: Transport> OpenLink<T> {
+impl<T: Io> OpenLink<T> {
     /// `response` is the leader's response to the open request: the number of milliseconds for
     /// which it may be silent.
     fn new(connection: Connection<T::Socket>, response: &[u8], now: Time) -> OpenLink<T> {

@@ -8,16 +8,14 @@
 //! Nodes grant permissions by connection, so each connection belongs to one user.
 //!
 //! `pool` assigns work to the connections, and `connection` carries it. `link` has the separate connections
-//! for blocked and subscribed clients. All get their sockets from a `transport`: the real one is `dialer`.
+//! for blocked and subscribed clients. `transport` has what both need from the event loop.
 
 mod connection;
-mod dialer;
 mod link;
 mod pool;
 mod transport;
 
 pub(crate) use connection::{CompletedWork, Upstream};
-pub(crate) use dialer::Dialer;
 pub(crate) use link::{FIRST_LINK_TOKEN, LinkManager};
 pub(crate) use pool::{UPSTREAM_COUNT, UpstreamPool};
-pub(crate) use transport::{DialResult, DispatcherFactory, IoContext, Transport};
+pub(crate) use transport::{DispatcherFactory, IoContext};

@@ -20,13 +20,13 @@ use std::time::Duration;
 
 use mio::Token;
 use raft_client::rules::HandshakeOptions;
-use raft_client::{ClientAuth, Endpoint, Options};
+use raft_client::{ClientAuth, Endpoint};
 use raft_model::Time;
 
 use super::connection::{TrafficClass, Upstream};
-use super::dialer::Dialer;
-use super::transport::{DispatcherFactory, Transport};
+use super::transport::DispatcherFactory;
 use crate::redis::gate::{BatchKind, Gate, UserId, WorkItem};
+use crate::redis::io::Io;
 
 const DEDICATED_WRITER_COUNT: usize = 16;
 const DEDICATED_READER_COUNT: usize = 2;
@@ -49,8 +49,7 @@ pub(crate) const UPSTREAM_COUNT: usize =
 const DEDICATED_UPSTREAMS: usize = DEDICATED_WRITER_COUNT + DEDICATED_READER_COUNT;
 
 /// All upstream connections.
-#[derive(Debug)]
-pub(crate) struct UpstreamPool<T: Transport = Dialer> {
+pub(crate) struct UpstreamPool<T: Io> {
     upstreams: Vec<Upstream<T>>,
     /// The logged-in user whose work was started last. The round robin continues after that user.
     last_served: UserId,
@@ -85,28 +84,11 @@ impl UserLoad {
     }
 }
 
-impl UpstreamPool {
-    /// `auth` holds the gate's own credentials. The mio tokens of the sockets count up from
+impl<T: Io> UpstreamPool<T> {
+    /// `handshake` includes the gate's own credentials. The tokens of the sockets count up from
     /// `first_token`.
     pub(crate) fn new(
-        options: &Options,
-        handshake: &HandshakeOptions,
-        auth: &ClientAuth,
-        first_token: Token,
-    ) -> UpstreamPool {
-        UpstreamPool::with_factory(
-            DispatcherFactory::new(options),
-            &handshake.clone().with_auth(auth),
-            first_token,
-        )
-    }
-}
-
-impl<T: Transport> UpstreamPool<T> {
-    /// Like [`UpstreamPool::new`], for any transport. `handshake` includes the gate's own
-    /// credentials.
-    pub(crate) fn with_factory(
-        mut factory: DispatcherFactory,
+        factory: &mut DispatcherFactory,
         handshake: &HandshakeOptions,
         first_token: Token,
     ) -> UpstreamPool<T> {
@@ -120,7 +102,7 @@ impl<T: Transport> UpstreamPool<T> {
             groups.into_iter().flat_map(|(traffic, count)| std::iter::repeat_n(traffic, count));
         let upstreams = classes.enumerate().map(|(index, traffic)| {
             let token = Token(first_token.0 + index);
-            Upstream::new(traffic, index, token, handshake.clone(), &mut factory)
+            Upstream::new(traffic, index, token, handshake.clone(), factory)
         });
         UpstreamPool { upstreams: upstreams.collect(), last_served: UserId::GATE, leader: None }
     }

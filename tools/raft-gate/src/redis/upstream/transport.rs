@@ -5,61 +5,21 @@
 //! An *upstream* connection carries batches of commands. A *link* registers blocked and subscribed
 //! clients with the leader.
 
-use std::fmt::Debug;
-use std::io::{self, Read, Write};
-use std::net::IpAddr;
+use std::io::{Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::Token;
 use raft_client::rules::HandshakeOptions;
 use raft_client::{Dispatcher, LeaderProbe, Options};
 use raft_model::Time;
-use raft_ops::config::Address;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::dialer::Dialer;
 use crate::cluster::ClusterInfo;
 
-/// Opens the sockets to the nodes.
-pub(crate) trait Transport: Debug {
-    /// A socket that has just been connected.
-    type ConnectedSocket;
-    /// The same socket, once it is registered with the event loop. It never blocks.
-    type Socket: Read + Write + Debug;
-    /// The event loop's socket registry.
-    type Registry;
-
-    /// Starts opening a socket, and gives up after `timeout`. The event loop later receives a
-    /// [`DialResult`] with the same `upstream` and `attempt`.
-    fn dial(&self, upstream: usize, attempt: u64, address: Address, timeout: Duration);
-
-    /// Registers a new socket with the event loop. Also returns its peer address.
-    fn register(
-        registry: &Self::Registry,
-        socket: Self::ConnectedSocket,
-        token: Token,
-    ) -> io::Result<(Self::Socket, IpAddr)>;
-
-    /// Returns a function that reports the time elapsed since this call.
-    fn start_stopwatch() -> impl Fn() -> Duration;
-}
-
-/// The result of [`Transport::dial`].
-#[derive(Debug)]
-pub(crate) struct DialResult<S> {
-    /// Identifies the connection or link that requested the socket.
-    pub(crate) upstream: usize,
-    /// The number of the dial attempt. Results of all but the latest attempt are dropped.
-    pub(crate) attempt: u64,
-    pub(crate) result: io::Result<S>,
-}
-
 /// What an upstream connection needs from the event loop in one iteration.
-pub(crate) struct IoContext<'a, T: Transport = Dialer> {
-    pub(crate) registry: &'a T::Registry,
-    pub(crate) dialer: &'a T,
+pub(crate) struct IoContext<'a, T> {
+    pub(crate) system: &'a T,
     /// Provides the feature level that all nodes support.
     pub(crate) cluster: &'a ClusterInfo,
     pub(crate) now: Time,
@@ -76,7 +36,7 @@ pub(crate) struct DispatcherFactory {
 }
 
 impl DispatcherFactory {
-    pub(super) fn new(options: &Options) -> DispatcherFactory {
+    pub(crate) fn new(options: &Options) -> DispatcherFactory {
         // The handshake carries the cluster name. If the options had it too, each new socket would
         // log a warning when the nodes report a different name.
         let options = Options { cluster: None, ..options.clone() };
@@ -102,7 +62,7 @@ impl DispatcherFactory {
         self.options.timeout
     }
 
-    pub(super) fn random_u64(&mut self) -> u64 {
+    pub(crate) fn random_u64(&mut self) -> u64 {
         self.rng.random()
     }
 

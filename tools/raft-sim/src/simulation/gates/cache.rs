@@ -8,9 +8,8 @@
 
 use std::collections::VecDeque;
 
-use raft_gate::simulation::RedisGate;
-
 use super::client::ClientContext;
+use super::process::GateProcess;
 use super::resp::{self, RespValue};
 use super::workload;
 use crate::check::gates::{
@@ -21,7 +20,6 @@ use crate::simulation::invariants::CheckError;
 use crate::simulation::random::Random;
 use crate::simulation::recorder;
 use crate::simulation::scenario::Scenario;
-use crate::simulation::sim_io::SimStream;
 
 /// The counters in the cache, with their keys.
 const CACHED_COUNTERS: [(CounterKind, &str); 2] =
@@ -37,7 +35,7 @@ const MAX_PIPELINE_DEPTH: u64 = 3;
 const INCREMENT_PERMILLE: u64 = 350;
 
 pub(super) struct CachingClient {
-    /// The id that the gate assigned to the client's connection.
+    /// The id of the client's connection.
     pub(super) connection_id: u64,
     is_tracking: bool,
     /// The cached value of each counter in [`CACHED_COUNTERS`].
@@ -63,7 +61,7 @@ enum PendingCommand {
 }
 
 impl CachingClient {
-    pub(super) fn new(scenario: &Scenario, gate: &mut RedisGate<SimStream>) -> CachingClient {
+    pub(super) fn new(scenario: &Scenario, gate: &mut GateProcess) -> CachingClient {
         CachingClient {
             connection_id: gate.connect(),
             is_tracking: false,
@@ -83,11 +81,7 @@ impl CachingClient {
     }
 
     /// Sends a pipeline if `send_at` has been reached.
-    pub(super) fn tick(
-        &mut self,
-        gate: &mut RedisGate<SimStream>,
-        context: &mut ClientContext<'_>,
-    ) {
+    pub(super) fn tick(&mut self, gate: &mut GateProcess, context: &mut ClientContext<'_>) {
         if self.send_at.take_if(|at| *at <= context.now).is_none() || context.is_draining {
             return;
         }

@@ -16,8 +16,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
 
-use raft_gate::simulation::RedisGate;
-
+use super::process::GateProcess;
 use super::resp::{self, RespError, RespValue};
 use super::workload;
 use crate::check::gates::{
@@ -28,7 +27,6 @@ use crate::simulation::invariants::CheckError;
 use crate::simulation::random::Random;
 use crate::simulation::recorder;
 use crate::simulation::scenario::Scenario;
-use crate::simulation::sim_io::SimStream;
 
 /// The maximum number of operations in a pipeline.
 const MAX_PIPELINE_DEPTH: u64 = 6;
@@ -174,11 +172,7 @@ impl RedisClient {
     }
 
     /// Disconnects or sends, if the corresponding deadline has been reached.
-    pub(super) fn tick(
-        &mut self,
-        gate: &mut RedisGate<SimStream>,
-        context: &mut ClientContext<'_>,
-    ) {
+    pub(super) fn tick(&mut self, gate: &mut GateProcess, context: &mut ClientContext<'_>) {
         if context.is_draining {
             // Stay connected until the run ends. Otherwise a reply that never arrives would go
             // unnoticed.
@@ -239,7 +233,7 @@ impl RedisClient {
     fn send_pipeline(
         &mut self,
         operations: &[GateOperation],
-        gate: &mut RedisGate<SimStream>,
+        gate: &mut GateProcess,
         context: &mut ClientContext<'_>,
     ) {
         let rng = &mut self.rng;
@@ -286,11 +280,7 @@ impl RedisClient {
 
     /// Closes the connection, and records in the history whether each pending operation may have
     /// taken effect.
-    pub(super) fn disconnect(
-        &mut self,
-        gate: &mut RedisGate<SimStream>,
-        context: &mut ClientContext<'_>,
-    ) {
+    pub(super) fn disconnect(&mut self, gate: &mut GateProcess, context: &mut ClientContext<'_>) {
         let Some(GateConnection { id, pipeline, .. }) = self.take_connection(context.now) else {
             return;
         };
@@ -302,7 +292,7 @@ impl RedisClient {
             // in flight right now, the command can't have popped a job.
             let is_blocking =
                 matches!(in_flight.invocation.operation, GateOperation::BlockingPop { .. });
-            let is_canceled = is_blocking && !gate.has_batch_in_flight();
+            let is_canceled = is_blocking && !gate.event_loop.has_batch_in_flight();
             if is_canceled {
                 self.canceled_pops.insert(id);
             }

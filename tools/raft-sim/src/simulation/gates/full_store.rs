@@ -84,7 +84,7 @@ impl Simulation {
             [(format!("SET {lock_key} me NX EX 600"), "+OK"), (format!("DEL {lock_key}"), ":1")];
         let pipelines = [&rejected_writes[..], &lock_commands, &rejected_writes];
         let dials_before = self.gates.instances[gate_index].dial_count;
-        let batches_before = self.gates.instances[gate_index].process.sent_batch_count();
+        let batches_before = self.gates.instances[gate_index].process.event_loop.sent_batch_count();
         let replies = self.run_pipelines(gate_index, &pipelines)?;
         if replies.lines().any(is_transient_error) {
             return Ok(false);
@@ -95,7 +95,7 @@ impl Simulation {
             }
         }
         let gate = &self.gates.instances[gate_index];
-        let batch_count = gate.process.sent_batch_count() - batches_before;
+        let batch_count = gate.process.event_loop.sent_batch_count() - batches_before;
         Ok(gate.dial_count == dials_before && batch_count <= MAX_BATCHES_PER_CHEAP_ROUND)
     }
 
