@@ -30,12 +30,18 @@ const LAYERS: &[(&str, &str)] = &[
         "tools/raft-gate/src/",
         "exit restart keepalive metrics credentials audit cluster etcd redis server cli fuzzing lib main",
     ),
+    (
+        GATE_DIR,
+        "environment users types clients registry outbox caches blocking calls local logins sentinel",
+    ),
 ];
 
-/// The files directly in this directory have access to the whole driver, and together form its top
-/// layer.
+/// The files directly in these directories have access to the whole driver or gate, and together
+/// form its top layer.
+const COMPONENT_DIRS: [&str; 2] = [DRIVER_DIR, GATE_DIR];
 const DRIVER_DIR: &str = "src/server/driver/";
-const MAX_TOP_LEVEL_DRIVER_FILES: usize = 12;
+const GATE_DIR: &str = "tools/raft-gate/src/redis/gate/";
+const MAX_TOP_LEVEL_FILES: usize = 12;
 
 /// The maximum length of a file, excluding its tests, and of a function.
 const MAX_FILE_LINES: usize = 600;
@@ -162,7 +168,7 @@ fn upward_imports(source: &SourceFile) -> Vec<String> {
     let mut violations = Vec::new();
     for (dir, layers) in LAYERS {
         let Some(relative_path) = file.strip_prefix(dir) else { continue };
-        if *dir == DRIVER_DIR && !relative_path.contains('/') {
+        if COMPONENT_DIRS.contains(dir) && !relative_path.contains('/') {
             continue;
         }
         let layer = relative_path.split(['/', '.']).next().unwrap_or_default();
@@ -261,10 +267,13 @@ fn shell_parts_do_not_import_rest_of_shell() {
 }
 
 #[test]
-fn top_level_driver_files_are_limited() {
-    let mut files: Vec<String> = load_sources().into_iter().map(|source| source.path).collect();
-    files.retain(|file| file.strip_prefix(DRIVER_DIR).is_some_and(|name| !name.contains('/')));
-    assert!((1..=MAX_TOP_LEVEL_DRIVER_FILES).contains(&files.len()), "{files:?}");
+fn top_level_driver_and_gate_files_are_limited() {
+    let sources = load_sources();
+    for dir in COMPONENT_DIRS {
+        let names = sources.iter().filter_map(|source| source.path.strip_prefix(dir));
+        let files: Vec<&str> = names.filter(|name| !name.contains('/')).collect();
+        assert!((1..=MAX_TOP_LEVEL_FILES).contains(&files.len()), "{files:?}");
+    }
 }
 
 #[test]
@@ -282,6 +291,7 @@ fn upward_import_is_detected_in_any_syntax() {
         ),
         ("src/server/driver/log/entry_cache.rs", "impl crate::driver::Driver {}", 1),
         ("tools/raft-gate/src/audit.rs", "use super::{exit, redis};", 1),
+        ("tools/raft-gate/src/redis/gate/outbox/mod.rs", "use super::{Gate, caches, clients};", 2),
         ("src/server/driver/iteration.rs", "use super::{super::memory, shell};", 0),
         ("src/server/driver/iteration.rs", "pub(in crate::shell) struct Log;", 0),
         ("src/server/lib.rs", "pub use self::shell::Server;", 0),

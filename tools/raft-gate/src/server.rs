@@ -148,7 +148,8 @@ impl<I: Io> EventLoop<I> {
 
     /// When the next iteration is due if no event occurs. This may be in the past.
     pub fn next_deadline(&self) -> Time {
-        if self.has_pending_accepts || !self.ready_slots.is_empty() || !self.gate.woken.is_empty() {
+        if self.has_pending_accepts || !self.ready_slots.is_empty() || self.gate.clients.has_woken()
+        {
             return Time::ZERO;
         }
         let upstream_deadlines = self.upstreams.iter().filter_map(Upstream::deadline);
@@ -225,7 +226,7 @@ impl<I: Io> EventLoop<I> {
         };
         // The response counts twice, because the replies are copied from it.
         let upstream_bytes = 2 * response_bytes + self.upstreams.partial_response_bytes();
-        while let Some(victim) = self.gate.client_to_evict(upstream_bytes) {
+        while let Some(victim) = self.gate.clients.client_to_evict(upstream_bytes) {
             self.evict_client(victim, MEMORY_LIMIT_REASON);
         }
         let Some((work, result)) = completed else { return };
@@ -240,7 +241,7 @@ impl<I: Io> EventLoop<I> {
     }
 
     fn schedule_woken_clients(&mut self) {
-        while let Some(client) = self.gate.woken.pop() {
+        while let Some(client) = self.gate.clients.pop_woken() {
             self.schedule_client(client.slot);
             // The client's new replies use memory now, but it may be served much later.
             self.enforce_memory_limits(client.slot);
@@ -294,14 +295,14 @@ impl<I: Io> EventLoop<I> {
 
     /// Reads once from a client, unless too many of its requests are buffered already.
     fn read_client(&mut self, slot: usize, now: ClockReading) -> io::Result<()> {
-        let wants_input = self.gate.wants_input(slot);
+        let wants_input = self.gate.clients.wants_input(slot);
         let Some(socket) =
             self.sockets[slot].as_mut().filter(|socket| socket.is_readable && wants_input)
         else {
             return Ok(());
         };
         let was_in_handshake = socket.is_in_handshake();
-        let read_result = self.gate.receive(slot, socket, &mut self.scratch, now);
+        let read_result = self.gate.clients.receive(slot, socket, &mut self.scratch, now.time);
         if was_in_handshake {
             self.gate.clients[slot].server_name = socket.server_name().map(str::to_owned);
         }
@@ -326,8 +327,8 @@ impl<I: Io> EventLoop<I> {
     /// Updates a client's memory usage. If all clients together exceed the limit, disconnects the
     /// one that uses the most.
     fn enforce_memory_limits(&mut self, slot: usize) {
-        while self.gate.clients.contains(slot)
-            && let Some(victim) = self.gate.update_memory_usage(slot)
+        while self.gate.clients.get(slot).is_some()
+            && let Some(victim) = self.gate.clients.update_memory_usage(slot)
         {
             self.evict_client(victim, MEMORY_LIMIT_REASON);
         }
@@ -374,9 +375,9 @@ impl<I: Io> EventLoop<I> {
             } else if socket.is_in_handshake() && is_stuck(socket.connected_at) {
                 self.evict_client(slot, "it doesn't finish the TLS handshake");
             } else if self.is_deadlocked(slot, now) {
-                self.gate.start_discarding(slot);
+                self.gate.clients.start_discarding(slot);
                 self.schedule_client(slot);
-            } else if self.gate.has_ready_requests(slot)
+            } else if self.gate.clients.has_ready_requests(slot)
                 || socket.is_readable
                 || self.stopping_since.is_some()
             {
@@ -393,7 +394,10 @@ impl<I: Io> EventLoop<I> {
         self.sockets[slot].as_ref().is_some_and(|socket| {
             let is_blocked =
                 socket.blocked_since.is_some_and(|since| now.since(since) >= DEADLOCK_TIMEOUT);
-            is_blocked && socket.is_readable && !socket.is_read_closed && self.gate.is_stalled(slot)
+            is_blocked
+                && socket.is_readable
+                && !socket.is_read_closed
+                && self.gate.clients.is_stalled(slot)
         })
     }
 
@@ -414,9 +418,8 @@ impl<I: Io> EventLoop<I> {
             // ends.
             let is_output_held =
                 self.stopping_since.is_some() && self.gate.may_be_in_pipeline(slot, now.time);
-            let client = &mut self.gate.clients[slot];
-            let write_result =
-                if is_output_held { Ok(0) } else { socket.write(&mut client.output, now.time) };
+            let output = &mut self.gate.clients[slot].output;
+            let write_result = if is_output_held { Ok(0) } else { socket.write(output, now.time) };
             let written_bytes = match write_result {
                 Ok(written_bytes) => written_bytes,
                 Err(error) => {
@@ -424,7 +427,8 @@ impl<I: Io> EventLoop<I> {
                     continue;
                 }
             };
-            self.gate.counters.output_bytes += written_bytes as u64;
+            self.gate.clients.counters_mut().output_bytes += written_bytes as u64;
+            let client = &mut self.gate.clients[slot];
             let has_output =
                 is_output_held || !client.output.is_empty() || socket.blocked_since.is_some();
             client.socket_bytes = socket.memory_bytes();
@@ -440,8 +444,8 @@ impl<I: Io> EventLoop<I> {
                 continue;
             }
             let can_write = has_output && !is_output_held && socket.blocked_since.is_none();
-            let can_read = socket.is_readable && self.gate.wants_input(slot);
-            if can_write || can_read || self.gate.has_ready_requests(slot) {
+            let can_read = socket.is_readable && self.gate.clients.wants_input(slot);
+            if can_write || can_read || self.gate.clients.has_ready_requests(slot) {
                 self.schedule_client(slot);
             }
             self.enforce_memory_limits(slot);

@@ -52,7 +52,7 @@ impl<I: Io> EventLoop<I> {
         is_sentinel: bool,
     ) {
         if self.gate.clients.len() >= self.max_clients {
-            self.gate.counters.rejected_connections += 1;
+            self.gate.clients.counters_mut().rejected_connections += 1;
             // After an error, Predis wouldn't try the next sentinel.
             if accepted.tls.is_none() && !is_sentinel {
                 // If this write fails, the client still sees the connection close.

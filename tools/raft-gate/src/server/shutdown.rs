@@ -39,7 +39,7 @@ const RESIGN_DELAY: Duration = Duration::from_millis(200);
 impl<I: Io> EventLoop<I> {
     /// Lets each connection close once no more input arrives and all replies are sent.
     fn start_draining(&mut self, is_restart: bool, now: Time) {
-        for (_, client) in &mut self.gate.clients {
+        for (_, client) in self.gate.clients.iter_mut() {
             client.must_reconnect |= is_restart;
         }
         self.gate.unblock_all();

@@ -42,7 +42,7 @@ impl<I: Io> EventLoop<I> {
 
     /// The number of write batches that the gate has sent.
     pub const fn sent_batch_count(&self) -> u64 {
-        self.gate.counters.write_batches
+        self.gate.clients.counters().write_batches
     }
 
     /// Whether a batch is on its way to the cluster or back.

@@ -9,8 +9,7 @@
 //! A request passes through `start_request` (statistics), `try_start_request` (local replies and
 //! errors), `process_command` (checks and `MULTI`) and `dispatch` (routing).
 //!
-//! A client's *slot* is its index in `Gate::clients`. A command's `spec` is its row in the command
-//! table.
+//! A command's `spec` is its row in the command table.
 
 use std::mem::take;
 
@@ -18,50 +17,87 @@ use bytes::Bytes;
 use raft_commands::redis::table::CommandSpec;
 use raft_commands::redis::{ArgError, Args, MAX_QUOTED_BYTES, Reply, truncate_for_error};
 
-use super::batch::{Batch, BatchCommand, BatchKind, ReplySource};
-use super::calls::is_call;
-use super::clients::Client;
-use super::permissions::needs_admin_check;
-use super::{ClockReading, Gate, NOT_LOGGED_IN};
+use super::Gate;
+use super::calls::{handle_discard, handle_exec, handle_multi, handle_watch, is_call};
+use super::clients::{Client, InputBacklog};
+use super::environment::ClockReading;
+use super::local::logs_all_commands;
+use super::local_commands::needs_admin_check;
+use super::types::{
+    Batch, BatchCommand, BatchKind, Disposition, HandlerResult, NOT_LOGGED_IN, ReplySource,
+};
 use crate::redis::command::{DirectCommand, find};
 use crate::redis::resp::{MAX_ARGS, MAX_REQUEST_BYTES, Request};
+
+/// The maximum number of requests that one client starts per iteration.
+const MAX_REQUESTS_PER_ITERATION: usize = 1024;
+
+/// A client yields once it has produced this many reply bytes in one iteration.
+const MAX_OUTPUT_BYTES_PER_ITERATION: usize = 1 << 20;
 
 /// `Err` hands back a request that must wait until the earlier commands have completed.
 type StartResult = Result<(), Request>;
 
-/// The result of a command handler. The error is sent to the client.
-pub(super) type HandlerResult = Result<Disposition, ArgError>;
-
-/// What a command handler has done with a request.
-pub(super) enum Disposition {
-    /// The reply is available immediately.
-    Reply(Reply),
-    /// The request is on its way to the cluster, or its reply has already been sent.
-    Started,
-    /// The request must wait until the earlier commands have completed.
-    Deferred,
-}
-
-impl From<Reply> for Disposition {
-    fn from(reply: Reply) -> Disposition {
-        Disposition::Reply(reply)
-    }
-}
-
 impl Gate {
+    /// Starts a client's buffered requests, up to the per-iteration limits. Afterwards, the
+    /// client's [`InputBacklog`] records why processing stopped.
+    pub(crate) fn serve(&mut self, slot: usize, now: ClockReading) {
+        self.env.set_clock(now);
+        // The client may have read or received replies since it was last served. So first resume
+        // whatever was waiting for that: its throttled calls, and the invalidations and messages
+        // that were held back.
+        self.outboxes.resume_throttled(slot, &mut self.clients, &self.env);
+        if self.clients[slot].can_receive_invalidations() {
+            self.clients.send_client_invalidations(slot);
+        }
+        let client = &mut self.clients[slot];
+        client.release_messages();
+        if client.is_idle() {
+            // All of the client's requests have completed, so they no longer use memory.
+            client.in_flight_bytes = 0;
+        }
+        let iteration_output_limit = client.output.len() + MAX_OUTPUT_BYTES_PER_ITERATION;
+        let output_limit = iteration_output_limit.min(self.clients.max_output_bytes());
+        let backlog = self.start_requests(slot, output_limit);
+        self.clients[slot].backlog = backlog;
+    }
+
+    /// Starts requests until none remain, one must wait, or the unsent replies reach `output_limit`
+    /// bytes.
+    fn start_requests(&mut self, slot: usize, output_limit: usize) -> InputBacklog {
+        for _ in 0..MAX_REQUESTS_PER_ITERATION {
+            if self.clients[slot].output.len() >= output_limit {
+                return InputBacklog::Yielded;
+            }
+            if !self.can_start_request(slot) {
+                return InputBacklog::Waiting;
+            }
+            let Some(request) = self.clients.next_request(slot) else { return InputBacklog::Empty };
+            if let Err(request) = self.start_request(slot, request) {
+                self.clients[slot].deferred_request = Some(request);
+                return InputBacklog::Waiting;
+            }
+        }
+        InputBacklog::Yielded
+    }
+
+    /// Whether the client can start another request: it is idle, or its earlier requests are in an
+    /// unsent batch that can still grow.
+    fn can_start_request(&mut self, slot: usize) -> bool {
+        self.clients[slot].is_idle()
+            || self.outboxes.unsent_batch(slot, &self.clients).is_some_and(|batch| batch.can_grow())
+    }
+
     /// Starts a request, or returns it if the client's earlier commands must complete first.
-    pub(super) fn start_request(
-        &mut self,
-        slot: usize,
-        request: Request,
-        now: ClockReading,
-    ) -> StartResult {
+    fn start_request(&mut self, slot: usize, request: Request) -> StartResult {
         let args = if let Request::Command(args) = &request { &args[..] } else { &[] };
         let spec = args.first().and_then(|name| find(name));
-        let spec = spec.filter(|spec| self.is_command_available(slot, spec.name, args));
-        let pending = spec.map(|spec| self.statistics.start_request(spec, args, now.time));
+        let spec =
+            spec.filter(|spec| self.clients.is_command_available(slot, spec.name, args, &self.env));
+        let pending = spec
+            .map(|spec| self.clients.statistics_mut().start_request(spec, args, self.env.now()));
         self.clients[slot].pending_requests.push_back(pending.unwrap_or_default());
-        let result = self.try_start_request(slot, spec, request, now);
+        let result = self.try_start_request(slot, spec, request);
         let client = &mut self.clients[slot];
         if result.is_err() {
             client.pending_requests.pop_back();
@@ -78,13 +114,12 @@ impl Gate {
         slot: usize,
         spec: Option<&CommandSpec>,
         mut request: Request,
-        now: ClockReading,
     ) -> StartResult {
         let request_bytes = request.memory_bytes();
         let outcome = match &mut request {
-            Request::Command(args) => self.process_command(slot, spec, args, now),
+            Request::Command(args) => self.process_command(slot, spec, args),
             Request::TooLarge => {
-                self.poison_transaction(slot);
+                self.clients.poison_transaction(slot);
                 // This variant also stands for each discarded request of a pipeline that is too long.
                 let is_discarded = self.clients[slot].discarding.is_some();
                 let error =
@@ -98,12 +133,12 @@ impl Gate {
         let reply = match outcome {
             Ok(Disposition::Reply(reply)) => reply,
             Ok(Disposition::Started) => {
-                self.record_in_flight(slot, request_bytes);
+                self.clients.record_in_flight(slot, request_bytes);
                 return Ok(());
             }
             Ok(Disposition::Deferred) => return Err(request),
             Err(arg_error) => {
-                self.poison_transaction(slot);
+                self.clients.poison_transaction(slot);
                 arg_error.into()
             }
         };
@@ -121,10 +156,10 @@ impl Gate {
             log::debug!(client = client.address.as_str(), reason:% = error; "protocol_error");
             client.is_closing = true;
         }
-        self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
         client.write_reply(&reply);
-        self.count_reply(slot, &reply);
-        self.audit_if_denied(slot, &reply);
+        self.clients.counters_mut().errors += u64::from(matches!(reply, Reply::Error(_)));
+        self.clients.count_reply(slot, &reply, &self.env);
+        self.clients.audit_if_denied(slot, &reply);
         Ok(())
     }
 
@@ -133,28 +168,13 @@ impl Gate {
     /// the connection.
     fn queue_local_reply(&mut self, slot: usize, request: Request, reply: Reply) -> StartResult {
         let id = self.clients[slot].id;
-        match self.unsent_batch(slot) {
+        match self.outboxes.unsent_batch(slot, &self.clients) {
             Some(batch) if !matches!(request, Request::Malformed(_)) => {
                 batch.add(id, BatchCommand::LocalReply(reply));
-                self.record_in_flight(slot, request.memory_bytes());
+                self.clients.record_in_flight(slot, request.memory_bytes());
                 Ok(())
             }
             _ => Err(request),
-        }
-    }
-
-    /// Accounts for the memory of a request that is now in flight.
-    fn record_in_flight(&mut self, slot: usize, request_bytes: usize) {
-        let client = &mut self.clients[slot];
-        client.uses_cluster = true;
-        client.in_flight_bytes += request_bytes;
-    }
-
-    /// If the client is inside `MULTI`, makes its `EXEC` fail, because one of the commands was
-    /// rejected.
-    pub(super) fn poison_transaction(&mut self, slot: usize) {
-        if let Some(transaction) = &mut self.clients[slot].transaction {
-            transaction.is_poisoned = true;
         }
     }
 
@@ -165,10 +185,9 @@ impl Gate {
         slot: usize,
         spec: Option<&CommandSpec>,
         args: &mut Vec<Bytes>,
-        now: ClockReading,
     ) -> HandlerResult {
         let Some(spec) = spec else {
-            self.poison_transaction(slot);
+            self.clients.poison_transaction(slot);
             return Ok(unknown_command_error(args).into());
         };
         if !spec.accepts_arg_count(args.len()) {
@@ -186,14 +205,14 @@ impl Gate {
         // This precedes the queueing below: the command is queued or run once the nodes have
         // responded.
         if needs_admin_check(spec.name, args) {
-            return Ok(self.start_admin_check(slot, args, now));
+            return Ok(self.start_admin_check(slot, args));
         }
         // `RAFT.ONCE session number EXEC` ends a transaction, too.
         let is_exec = spec.name == "exec"
             || (spec.name == "raft.once" && args[3].eq_ignore_ascii_case(b"exec"));
         // After `MULTI`, commands are only queued.
         if client.transaction.is_some() && !is_exec && !bypasses_multi_queue(spec.name) {
-            return self.queue_command(slot, spec, args);
+            return self.calls.queue_command(slot, spec, args, &mut self.clients, &self.env);
         }
         // An earlier command of the pipeline has failed, so no later one may be sent to the
         // cluster. A poisoned transaction sends nothing, and gets its own error.
@@ -211,9 +230,9 @@ impl Gate {
         let clears_watches = is_exec || matches!(spec.name, "discard" | "unwatch" | "reset");
         if clears_watches && client.pipeline.has_failed_watch {
             client.pipeline.has_failed_watch = false;
-            self.poison_transaction(slot);
+            self.clients.poison_transaction(slot);
         }
-        let outcome = self.dispatch(slot, spec, args, now);
+        let outcome = self.dispatch(slot, spec, args);
         if matches!(outcome, Ok(Disposition::Started)) {
             let may_write = spec.is_write() || is_exec;
             self.clients[slot].pipeline.record_sent(may_write);
@@ -227,7 +246,6 @@ impl Gate {
         slot: usize,
         spec: &CommandSpec,
         argv: &mut Vec<Bytes>,
-        now: ClockReading,
     ) -> HandlerResult {
         let client = &self.clients[slot];
         let is_idle = client.is_idle();
@@ -235,34 +253,42 @@ impl Gate {
         // `SET`, `INCR`, `DEL` and `EXPIRE` become steps of a store transaction, unless the rest of
         // the pipeline goes to the executor anyway.
         if let Some(command) = DirectCommand::parse(spec.name, args)?
-            && client.direct_disabled_until <= now.time
-            && self.choose_batch_kind(slot, BatchKind::Direct) == BatchKind::Direct
+            && client.direct_disabled_until <= self.env.now()
+            && self.outboxes.choose_batch_kind(slot, BatchKind::Direct, &self.clients)
+                == BatchKind::Direct
         {
-            return self.start_direct(slot, &command, argv, now);
+            return self.start_direct(slot, &command, argv);
         }
         match spec.name {
-            "multi" => self.handle_multi(slot),
-            "exec" => self.handle_exec(slot, now),
-            "discard" => self.handle_discard(slot),
-            "watch" => self.handle_watch(slot, &argv[1..], now),
+            "multi" => handle_multi(slot, &mut self.clients),
+            "exec" => handle_exec(slot, &mut self.clients, &mut self.outboxes, &self.env),
+            "discard" => handle_discard(slot, &mut self.clients),
+            "watch" => {
+                handle_watch(slot, &argv[1..], &mut self.clients, &mut self.outboxes, &self.env)
+            }
             // These commands needn't wait for the client's earlier ones. `start_request` keeps
             // their replies in order.
             "ping" | "echo" | "select" => {
-                self.execute_immediately(slot, spec.name, args, now).map(Disposition::Reply)
+                self.execute_immediately(slot, spec.name, args).map(Disposition::Reply)
             }
             // The same goes for `CLIENT CACHING`, which rueidis sends before each read in its
             // pipelines.
             "client" if argv[1].eq_ignore_ascii_case(b"caching") => {
-                self.execute_immediately(slot, spec.name, args, now).map(Disposition::Reply)
+                self.execute_immediately(slot, spec.name, args).map(Disposition::Reply)
             }
             // `RAFT.ONCE` needs its own batch, so it is handled with the local commands below.
-            _ if needs_cluster(spec, argv) && spec.name != "raft.once" => {
-                self.start_call(slot, spec, argv, now)
-            }
+            _ if needs_cluster(spec, argv) && spec.name != "raft.once" => self.calls.start_call(
+                slot,
+                spec,
+                argv,
+                &mut self.clients,
+                &mut self.outboxes,
+                &self.env,
+            ),
             // The other local commands may change the connection state, so the earlier commands
             // must have completed.
             _ if !is_idle => Ok(Disposition::Deferred),
-            name => self.run_local_command(slot, name, args, now),
+            name => self.run_local_command(slot, name, args),
         }
     }
 
@@ -273,24 +299,25 @@ impl Gate {
         slot: usize,
         command: &DirectCommand,
         args: &mut Vec<Bytes>,
-        now: ClockReading,
     ) -> HandlerResult {
-        command.check_value_size(self.settings.max_value_bytes)?;
+        command.check_value_size(self.env.settings().max_value_bytes)?;
         let Client { id, database, .. } = self.clients[slot];
-        let logged_args = self.logs_all_commands().then(|| args.clone());
+        let logged_args = logs_all_commands(&self.env).then(|| args.clone());
         let size = command.size();
         let fits = |batch: &Batch| batch.has_capacity(size.steps, size.bytes);
-        let Some(batch) = self.join_batch(slot, BatchKind::Direct, fits, now) else {
+        let Some(batch) =
+            self.outboxes.join_batch(slot, BatchKind::Direct, fits, &mut self.clients, &self.env)
+        else {
             return Ok(Disposition::Deferred);
         };
-        let source = match command.append_to(now.unix_millis, &mut batch.transaction) {
+        let source = match command.append_to(self.env.unix_millis(), &mut batch.transaction) {
             Ok(steps) => ReplySource::Steps { steps, database, args: take(args) },
             // The value is too large for any log entry.
             Err(error) => ReplySource::Local(Reply::error(error)),
         };
         batch.add_steps(id, source, size);
         if let Some(args) = logged_args {
-            self.log_untimed_command(slot, &args[0], &args[1..]);
+            self.slow_log.log_untimed_command(slot, &args[0], &args[1..], &self.clients, &self.env);
         }
         Ok(Disposition::Started)
     }

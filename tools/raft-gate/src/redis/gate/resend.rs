@@ -10,17 +10,17 @@
 //! stop partway, for example when the replies are large. The remaining calls are then resent.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use raft_client::{ClientError, RejectionReason};
-use raft_commands::redis::{ErrorCode, Reply};
+use raft_commands::redis::ErrorCode;
 use raft_model::Time;
 use raft_wire::{RejectionCause, RejectionCode};
 
-use super::batch::{Batch, BatchCommand, BatchKind};
-use super::clients::{Client, ClientId, ClientState};
+use super::Gate;
+use super::blocking::end_wait;
+use super::clients::ClientState;
+use super::types::{Batch, BatchCommand, BatchKind, ClientId};
 use super::users::UserId;
-use super::{ClockReading, Gate};
 
 /// The message for a command whose timeout was used up by earlier commands in its batch.
 const TIMED_OUT_IN_BATCH: &str = "timed out behind slow scripts or commands; nothing was done";
@@ -30,10 +30,6 @@ const TIMED_OUT_IN_BATCH: &str = "timed out behind slow scripts or commands; not
 /// have no effect.
 const MIN_REMAINING_DIVISOR: u32 = 8;
 
-/// How long a rejection keeps a client out of direct batches. A successful command doesn't lift the
-/// exclusion, because a cache reads between its writes.
-const DIRECT_EXCLUSION_TIME: Duration = Duration::from_secs(10);
-
 /// The properties that resent commands inherit from their original batch.
 #[derive(Clone, Copy)]
 pub(super) struct ResendContext {
@@ -42,34 +38,12 @@ pub(super) struct ResendContext {
     pub(super) deadline: Time,
 }
 
-/// Whether a single command may have caused the rejection of its batch, so that the other commands
-/// could succeed.
-pub(super) fn may_be_command_specific(error: &ClientError) -> bool {
-    let ClientError::Refused(rejection) = error else { return false };
-    let is_too_large =
-        matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::TooLarge, .. });
-    let is_denied = error.is_permission_denied() && !error.is_unknown_user();
-    // A node that has no capacity for more data still accepts the deletions in the batch.
-    let is_out_of_space = error.cause().is_some_and(RejectionCause::is_out_of_space);
-    is_too_large || is_denied || is_out_of_space
-}
-
-impl Client {
-    /// Keeps the client out of direct batches if `reply` is a rejection that would fail a whole
-    /// direct batch.
-    pub(super) fn record_rejection(&mut self, reply: &Reply, now: Time) {
-        if reply.is_key_denied() || reply.error_code() == Some(ErrorCode::OutOfMemory) {
-            self.direct_disabled_until = now + DIRECT_EXCLUSION_TIME;
-        }
-    }
-}
-
 impl Gate {
     /// Resends the commands of a rejected direct batch, for the leader to execute.
-    pub(super) fn resend_as_calls(&mut self, batch: Batch, now: ClockReading) {
+    pub(super) fn resend_as_calls(&mut self, batch: Batch) {
         let context =
             ResendContext { user: batch.user, kind: BatchKind::Executed, deadline: batch.deadline };
-        self.resend_remaining(context, batch.into_commands().collect(), &BTreeSet::new(), now);
+        self.resend_remaining(context, batch.into_commands().collect(), &BTreeSet::new());
     }
 
     /// Resends the calls that the leader hasn't executed. The calls of `served_clients` come last,
@@ -83,34 +57,38 @@ impl Gate {
         context: ResendContext,
         mut remaining: Vec<(ClientId, BatchCommand)>,
         served_clients: &BTreeSet<ClientId>,
-        now: ClockReading,
     ) {
         let ResendContext { user, kind, .. } = context;
         // The sort is stable, so the calls of each client stay in order.
         remaining.sort_by_key(|(id, _)| served_clients.contains(id));
-        let mut batch = Batch::new(self.allocate_batch_id(), user, kind, now.time + self.timeout());
+        let mut batch = Batch::new(
+            self.outboxes.allocate_batch_id(),
+            user,
+            kind,
+            self.env.now() + self.env.timeout(),
+        );
         // No other command may join, since it would have to wait for all of these calls.
         batch.is_closed = true;
-        let max_output_bytes = self.max_output_bytes();
-        let timeout = self.timeout();
-        let min_useful_deadline = now.time + timeout / MIN_REMAINING_DIVISOR;
+        let max_output_bytes = self.clients.max_output_bytes();
+        let timeout = self.env.timeout();
+        let min_useful_deadline = self.env.now() + timeout / MIN_REMAINING_DIVISOR;
         // The clients that still have a pending call, which their later replies must follow.
         let mut pending_clients = BTreeSet::new();
         // The clients whose call was rejected for lack of time. None of their later calls may run.
         let mut timed_out_clients = BTreeSet::new();
         for (id, command) in remaining {
-            let Some(client) = self.client_mut(id) else { continue };
+            let Some(client) = self.clients.client_mut(id) else { continue };
             // The command is an attempt of a blocking command, such as `BLPOP`, whose client has
             // been unblocked in the meantime. So it isn't resent.
             if let Some(reply) = client.take_final_reply() {
-                self.end_wait(id, &reply);
+                end_wait(id, &reply, &mut self.clients, &mut self.registries, &self.env);
                 continue;
             }
             let deadline = context.deadline.max(client.last_reply_at + timeout);
             match (command, &mut client.state) {
                 // The client has no earlier pending call, so its local reply can be sent now.
                 (BatchCommand::LocalReply(reply), _) if !pending_clients.contains(&id) => {
-                    self.finish_command(id, &reply);
+                    self.clients.finish_command(id, &reply, &self.env);
                     continue;
                 }
                 // Too little time remains, so the call is rejected.
@@ -118,7 +96,7 @@ impl Gate {
                     if deadline < min_useful_deadline || timed_out_clients.contains(&id) =>
                 {
                     timed_out_clients.insert(id);
-                    self.finish_call(id, job, ErrorCode::Loading.reply(TIMED_OUT_IN_BATCH), now);
+                    self.finish_call(id, job, ErrorCode::Loading.reply(TIMED_OUT_IN_BATCH));
                     continue;
                 }
                 // The client must read its replies first. `resume_throttled` sends these commands
@@ -136,25 +114,19 @@ impl Gate {
             pending_clients.insert(id);
         }
         if batch.command_count() > 0 {
-            self.users[user].outbox.queue_mut(kind).push_back(batch);
+            self.outboxes.push(batch);
         }
     }
+}
 
-    /// Sends the commands that `resend_remaining` has held back, once the client has read enough of
-    /// its replies. `slot` is the client's index in `Gate::clients`.
-    pub(super) fn resume_throttled(&mut self, slot: usize, now: ClockReading) {
-        let has_output_capacity = self.clients[slot].output.len() < self.max_output_bytes();
-        let client = &mut self.clients[slot];
-        if has_output_capacity && let ClientState::Throttled { kind, commands } = &mut client.state
-        {
-            let id = client.id;
-            let kind = *kind;
-            let commands = std::mem::take(commands);
-            let batch = self.new_batch(slot, kind, now);
-            batch.is_closed = true;
-            for command in commands {
-                batch.add(id, command);
-            }
-        }
-    }
+/// Whether a single command may have caused the rejection of its batch, so that the other commands
+/// could succeed.
+pub(super) fn may_be_command_specific(error: &ClientError) -> bool {
+    let ClientError::Refused(rejection) = error else { return false };
+    let is_too_large =
+        matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::TooLarge, .. });
+    let is_denied = error.is_permission_denied() && !error.is_unknown_user();
+    // A node that has no capacity for more data still accepts the deletions in the batch.
+    let is_out_of_space = error.cause().is_some_and(RejectionCause::is_out_of_space);
+    is_too_large || is_denied || is_out_of_space
 }

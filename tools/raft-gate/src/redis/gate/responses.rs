@@ -3,11 +3,11 @@
 //! The event loop calls [`Gate::handle_response`]. A *direct* batch is a store transaction, and
 //! gets one response per step. Any other batch consists of *calls*, Redis commands that the leader
 //! executes, and gets one outcome per call. If the batch fails, its commands get an error. Replies
-//! are sent through [`Gate::finish_command`]. The reply to a call first passes through
+//! are sent through `Clients::finish_command`. The reply to a call first passes through
 //! `finish_call`, which may retry or continue the command instead.
 //!
 //! *Invalidations* are the messages of `CLIENT TRACKING` that evict keys from client-side caches;
-//! see `caches.rs`.
+//! see `caches`.
 
 use std::collections::BTreeSet;
 
@@ -15,36 +15,21 @@ use bytes::Bytes;
 use raft_client::{ClientError, RejectionReason};
 use raft_commands::redis::link::WaitTicket;
 use raft_commands::redis::report::CallReport;
-use raft_commands::redis::{Call, CallOutcome, ErrorCode, Reply};
+use raft_commands::redis::{Call, CallOutcome, Reply};
 use raft_model::Index;
 use raft_state::kv::Response;
 use raft_wire::{RejectionCause, RejectionCode, ReplyBody};
 
-use super::batch::{Batch, BatchCommand, BatchKind, ReplySource};
-use super::clients::{ClientId, ClientState};
-use super::once::{legacy_cached_reply, reused_seq_error};
+use super::Gate;
+use super::blocking::{block, disable_retries};
+use super::caches::{effective_read_index, sole_noloop_writer};
+use super::calls::{legacy_cached_reply, reused_seq_error};
+use super::environment::ClockReading;
 use super::resend::{ResendContext, may_be_command_specific};
-use super::{ClockReading, Gate, WorkItem, error_reply, not_ready_reply};
-
-/// Whether the gate logs the lines that scripts write with `redis.log`.
-pub(super) fn is_script_log_enabled() -> bool {
-    log::log_enabled!(log::Level::Debug)
-}
-
-/// Logs a line of script output, which has the form `level text`.
-fn log_script_line(line: &[u8]) {
-    let line = String::from_utf8_lossy(line);
-    let (level, text) = line.split_once(' ').unwrap_or_default();
-    log::debug!(level, text = text.trim_end(); "script_log");
-}
-
-/// Whether a rejection was caused by a full disk. Nodes use the same code when they merely have no
-/// capacity for more data.
-fn is_disk_full(error: &ClientError) -> bool {
-    let ClientError::Refused(rejection) = error else { return false };
-    matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::DiskFull, .. })
-        && !error.cause().is_some_and(RejectionCause::is_out_of_space)
-}
+use super::types::{
+    Batch, BatchCommand, BatchKind, ClientId, Denial, ReplySource, WorkItem, error_reply,
+};
+use super::users::UserId;
 
 impl Gate {
     /// Handles the cluster's response to a work item, and replies to its clients.
@@ -54,7 +39,7 @@ impl Gate {
         result: Result<ReplyBody, ClientError>,
         now: ClockReading,
     ) {
-        self.now = now;
+        self.env.set_clock(now);
         match (work, result) {
             // A write batch was applied. This leads to `reply_to_writes`, but with client tracking
             // only after the gate has received the write's change notifications.
@@ -66,7 +51,7 @@ impl Gate {
                 WorkItem::Batch(batch),
                 Ok(ReplyBody::Answer { answer: response, read_index, .. }),
             ) => {
-                self.reply_to_calls(batch, &response, read_index, now);
+                self.reply_to_calls(batch, &response, read_index);
             }
             (WorkItem::Logins(logins), Ok(ReplyBody::Answer { answer: response, .. })) => {
                 self.handle_login_response(logins, &response);
@@ -76,7 +61,7 @@ impl Gate {
             {
                 // One command may have failed the whole transaction. As calls, the commands succeed
                 // or fail individually.
-                self.resend_as_calls(batch, now);
+                self.resend_as_calls(batch);
             }
             (work, Err(error)) => {
                 let reply = error_reply(&error, work.user());
@@ -85,111 +70,103 @@ impl Gate {
                 if let WorkItem::Batch(batch) = &work
                     && is_disk_full(&error)
                 {
-                    self.disable_retries(batch, &reply);
+                    disable_retries(batch, &reply, &mut self.clients);
                 }
-                self.fail_work(work, &reply, now);
+                if let WorkItem::Batch(batch) = &work
+                    && matches!(error.cause(), Some(RejectionCause::ForeignSession))
+                {
+                    for item in &batch.items {
+                        if !matches!(item.source, ReplySource::Local(_)) {
+                            self.clients.audit_denial(item.client, Denial::ForeignSession);
+                        }
+                    }
+                }
+                self.fail_work(work, &reply);
             }
-            (work, Ok(_)) => self.fail_work(work, &Reply::UNREADABLE, now),
+            (work, Ok(_)) => self.fail_work(work, &Reply::UNREADABLE),
         }
-        self.send_invalidations();
+        self.clients.send_invalidations();
     }
 
     /// Replies to the commands of a batch that was applied at log index `index`.
-    pub(super) fn reply_to_writes(&mut self, batch: Batch, response: &Bytes, index: Index) {
+    fn reply_to_writes(&mut self, batch: Batch, response: &Bytes, index: Index) {
         // A client with `NOLOOP` wants no invalidations for its own writes.
-        if let Some(id) = self.sole_noloop_writer(&batch) {
-            self.drop_own_invalidations(id, index);
+        if let Some(id) = sole_noloop_writer(&batch, &self.clients) {
+            self.clients.drop_own_invalidations(id, index);
         }
         for item in &batch.items {
-            if let Some(client) = self.client_mut(item.client) {
+            if let Some(client) = self.clients.client_mut(item.client) {
                 client.has_unknown_outcome = false;
             }
         }
         let user = batch.user;
         match batch.kind {
-            BatchKind::Direct => self.reply_to_direct_batch(batch, response, self.now),
-            _ => self.reply_to_calls(batch, response, index, self.now),
+            BatchKind::Direct => self.reply_to_direct_batch(batch, response),
+            _ => self.reply_to_calls(batch, response, index),
         }
-        self.send_invalidations_early(user, index);
+        self.clients.send_invalidations_early(user, index);
     }
 
-    fn fail_work(&mut self, work: WorkItem, error: &Reply, now: ClockReading) {
+    fn fail_work(&mut self, work: WorkItem, error: &Reply) {
         match work {
             WorkItem::Batch(batch) => {
                 for item in &batch.items {
-                    self.audit_if_unknown_user(item.client, error);
+                    self.clients.audit_if_unknown_user(item.client, error);
                 }
-                self.fail_batch(batch, error, now);
+                self.fail_batch(batch, error);
             }
-            WorkItem::Logins(logins) => self.fail_logins(&logins, error),
+            WorkItem::Logins(logins) => {
+                self.logins.fail_logins(&logins, error, &mut self.clients, &self.env)
+            }
         }
     }
 
     /// Replies to the commands of a failed batch with `error`. Commands that the gate has handled
     /// locally keep their replies.
-    pub(super) fn fail_batch(&mut self, batch: Batch, error: &Reply, now: ClockReading) {
+    pub(super) fn fail_batch(&mut self, batch: Batch, error: &Reply) {
         if batch.kind != BatchKind::Direct {
             for (id, command) in batch.into_commands() {
                 match command {
-                    BatchCommand::LocalReply(reply) => self.finish_command(id, &reply),
-                    BatchCommand::Job(job) => self.finish_call(id, job, error.clone(), now),
+                    BatchCommand::LocalReply(reply) => {
+                        self.clients.finish_command(id, &reply, &self.env)
+                    }
+                    BatchCommand::Job(job) => self.finish_call(id, job, error.clone()),
                 }
             }
             return;
         }
         for item in &batch.items {
             match &item.source {
-                ReplySource::Local(reply) => self.finish_command(item.client, reply),
-                _ => self.finish_command(item.client, error),
+                ReplySource::Local(reply) => {
+                    self.clients.finish_command(item.client, reply, &self.env)
+                }
+                _ => self.clients.finish_command(item.client, error, &self.env),
             }
-        }
-    }
-
-    /// Replies to a client, unless it has disconnected, and lets its next commands start.
-    pub(super) fn finish_command(&mut self, id: ClientId, reply: &Reply) {
-        self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
-        let now = self.now.time;
-        let Some(client) = self.client_mut(id) else { return };
-        // The cluster isn't responding, so each later command of the pipeline would also wait for
-        // its timeout. The client would give up and resend everything, so reject the rest of the
-        // pipeline immediately.
-        if reply.error_code() == Some(ErrorCode::Unknown) {
-            client.reject_rest_of_pipeline(not_ready_reply());
-            client.has_unknown_outcome = true;
-        }
-        client.state = ClientState::Idle;
-        client.last_reply_at = now;
-        client.record_rejection(reply, now);
-        self.count_reply(id.slot, reply);
-        self.deliver_reply(id.slot, reply);
-        self.wake(id);
-    }
-
-    /// Schedules a connection in the event loop, because it can make progress or uses more memory.
-    pub(super) fn wake(&mut self, id: ClientId) {
-        if self.woken.last() != Some(&id) {
-            self.woken.push(id);
         }
     }
 
     /// Replies to the commands of an applied direct batch. `response` holds one response per
     /// transaction step, and each command consumes the responses to the steps that it added.
-    fn reply_to_direct_batch(&mut self, batch: Batch, response: &Bytes, now: ClockReading) {
+    fn reply_to_direct_batch(&mut self, batch: Batch, response: &Bytes) {
         let Ok(Response::Transacted { answers: responses, .. }) = Response::decode(response) else {
-            return self.handle_mismatched_response(batch, response, now);
+            return self.handle_mismatched_response(batch, response);
         };
         let mut remaining = &responses[..];
         for item in &batch.items {
             let (step_responses, rest) = remaining.split_at(item.step_count().min(remaining.len()));
             remaining = rest;
             match &item.source {
-                ReplySource::Local(reply) => self.finish_command(item.client, reply),
-                ReplySource::Steps { steps, .. } => {
-                    self.finish_command(item.client, &(steps.build_reply)(step_responses))
+                ReplySource::Local(reply) => {
+                    self.clients.finish_command(item.client, reply, &self.env)
                 }
+                ReplySource::Steps { steps, .. } => self.clients.finish_command(
+                    item.client,
+                    &(steps.build_reply)(step_responses),
+                    &self.env,
+                ),
                 ReplySource::Sequenced(expected) => match expected.build_reply(&responses) {
-                    Some(reply) => self.finish_command(item.client, &reply),
-                    None => return self.handle_mismatched_response(batch, response, now),
+                    Some(reply) => self.clients.finish_command(item.client, &reply, &self.env),
+                    None => return self.handle_mismatched_response(batch, response),
                 },
                 ReplySource::Call(..) => unreachable!("a direct batch has no calls"),
             }
@@ -198,7 +175,7 @@ impl Gate {
 
     /// Replies to the calls that the leader has executed at log index `index`. If the leader
     /// stopped before the end of the batch, the remaining calls are resent.
-    fn reply_to_calls(&mut self, batch: Batch, response: &Bytes, index: Index, now: ClockReading) {
+    fn reply_to_calls(&mut self, batch: Batch, response: &Bytes, index: Index) {
         let sent_count = batch.calls.calls.len();
         // The leader executes at least one call.
         let (mut outcomes, report) = match CallOutcome::decode_for_forwarding(response) {
@@ -206,13 +183,13 @@ impl Gate {
                 trailer.script_log.iter().for_each(|line| log_script_line(line));
                 (outcomes.into_iter(), trailer.report)
             }
-            _ => return self.handle_mismatched_response(batch, response, now),
+            _ => return self.handle_mismatched_response(batch, response),
         };
         if let Some(report) = &report {
-            self.statistics.add_report(report);
+            self.clients.statistics_mut().add_report(report);
         }
         let report = report.unwrap_or_default();
-        let read_index = self.effective_read_index(&batch, index);
+        let read_index = effective_read_index(&batch, index, &self.clients);
         let executed_count = outcomes.len();
         let is_complete = executed_count == sent_count;
         let context =
@@ -223,7 +200,7 @@ impl Gate {
         while let Some((id, command)) = commands.next() {
             let job = match command {
                 BatchCommand::LocalReply(reply) => {
-                    self.finish_command(id, &reply);
+                    self.clients.finish_command(id, &reply, &self.env);
                     continue;
                 }
                 BatchCommand::Job(job) => job,
@@ -239,23 +216,40 @@ impl Gate {
                     );
                     // For `BCAST` caches, invalidate keys again if their changes have overtaken
                     // this reply.
-                    self.repeat_broadcasts(context.user, &job.call, read_index);
-                    self.finish_call(id, job, reply, now);
+                    self.caches.repeat_broadcasts(
+                        context.user,
+                        &job.call,
+                        read_index,
+                        &mut self.clients,
+                        &self.registries,
+                        &self.env,
+                    );
+                    self.finish_call(id, job, reply);
                 }
                 // A blocking command found no data.
                 Some(CallOutcome::Wait(wait)) if job.blocking_since().is_some() => {
                     // Blocked clients are served in ticket order: by log index, and then by the
                     // 1-based position of the call in the entry.
                     let position = call_index as u32 + 1;
-                    self.block(id, job, wait, WaitTicket(index, position));
+                    block(
+                        id,
+                        job,
+                        wait,
+                        WaitTicket(index, position),
+                        &mut self.clients,
+                        &mut self.registries,
+                        &self.env,
+                    );
                 }
                 // A command wrapped in `RAFT.ONCE` (exactly-once execution) never blocks.
-                Some(CallOutcome::Wait(_)) => self.finish_command(id, &Reply::NullArray),
+                Some(CallOutcome::Wait(_)) => {
+                    self.clients.finish_command(id, &Reply::NullArray, &self.env)
+                }
                 // The leader has stopped before this call.
                 None => {
                     let remaining =
                         [(id, BatchCommand::Job(job))].into_iter().chain(commands).collect();
-                    return self.resend_remaining(context, remaining, &served_clients, now);
+                    return self.resend_remaining(context, remaining, &served_clients);
                 }
             }
             if !is_complete {
@@ -274,23 +268,29 @@ impl Gate {
         read_index: Index,
     ) {
         if let Some(duration) = report.and_then(|report| report.slow_duration) {
-            self.log_slow_call(id, call, duration);
+            self.slow_log.log_slow_call(id, call, duration, &self.clients, &self.env);
         }
         if call.is_tracked {
-            self.track_reads(id, report.and_then(|report| report.read_keys.as_deref()), read_index);
+            self.caches.track_reads(
+                id,
+                report.and_then(|report| report.read_keys.as_deref()),
+                read_index,
+                &mut self.clients,
+                &self.env,
+            );
         }
     }
 
     /// Handles a response that doesn't match the batch. This happens if a client reuses a
     /// `RAFT.ONCE` sequence number: the cluster then executes nothing, and returns the cached
     /// response to the earlier command.
-    fn handle_mismatched_response(&mut self, batch: Batch, response: &Bytes, now: ClockReading) {
+    fn handle_mismatched_response(&mut self, batch: Batch, response: &Bytes) {
         // The sequence number may belong to this very command, if an older gate sent it in another
         // form.
         if let Ok(Response::Transacted { answers: responses, .. }) = Response::decode(response)
             && let Some(reply) = legacy_cached_reply(&batch, &responses)
         {
-            return self.finish_command(batch.items[0].client, &reply);
+            return self.clients.finish_command(batch.items[0].client, &reply, &self.env);
         }
         // A well-formed response to calls or to a store command belongs to a different command.
         let has_outcomes =
@@ -302,6 +302,41 @@ impl Gate {
             Some((_, seq)) if is_for_other_command => reused_seq_error(seq),
             _ => Reply::UNREADABLE,
         };
-        self.fail_batch(batch, &error, now);
+        self.fail_batch(batch, &error);
     }
+
+    /// Replies to a batch that was applied at log index `index`, or holds its response if the
+    /// link's notifications (`received_through`) haven't reached that index (rule 2 in `caches`).
+    fn reply_or_hold(&mut self, batch: Batch, response: Bytes, index: Index) {
+        let registry = self.registries.get(batch.user);
+        if registry
+            .is_some_and(|registry| registry.tracks_keys() && registry.received_through() < index)
+        {
+            self.caches.hold_response(batch, response, index, self.env.now());
+        } else {
+            self.reply_to_writes(batch, &response, index);
+        }
+    }
+
+    /// Replies to the held batches up to and including log index `through`.
+    pub(super) fn release_responses(&mut self, user: UserId, through: Index) {
+        while let Some(held) = self.caches.pop_held_response(user, through) {
+            self.reply_to_writes(held.batch, &held.response, held.index);
+        }
+    }
+}
+
+/// Logs a line of script output, which has the form `level text`.
+fn log_script_line(line: &[u8]) {
+    let line = String::from_utf8_lossy(line);
+    let (level, text) = line.split_once(' ').unwrap_or_default();
+    log::debug!(level, text = text.trim_end(); "script_log");
+}
+
+/// Whether a rejection was caused by a full disk. Nodes use the same code when they merely have no
+/// capacity for more data.
+fn is_disk_full(error: &ClientError) -> bool {
+    let ClientError::Refused(rejection) = error else { return false };
+    matches!(rejection.reason, RejectionReason::Node { code: RejectionCode::DiskFull, .. })
+        && !error.cause().is_some_and(RejectionCause::is_out_of_space)
 }

@@ -150,7 +150,7 @@ impl<T: Io> UpstreamPool<T> {
             return gate_work;
         }
         // The logged-in users take turns, so that a busy one can't starve the others.
-        for user in gate.users.ids_with_unsent_batches(self.last_served) {
+        for user in gate.users_with_unsent_batches(self.last_served) {
             let user_work = self.next_work_for_user(user, gate);
             if user_work.is_some() {
                 self.last_served = user;
@@ -163,7 +163,7 @@ impl<T: Io> UpstreamPool<T> {
     /// Like [`UpstreamPool::next_work`], for one user. Also gives the connection that user's credentials.
     fn next_work_for_user(&mut self, user: UserId, gate: &mut Gate) -> Option<(usize, WorkItem)> {
         for traffic in [TrafficClass::Writes, TrafficClass::Reads] {
-            let load = self.user_load(traffic, user, &gate.users[user].auth);
+            let load = self.user_load(traffic, user, gate.user_auth(user));
             let Some(index) = load.idle_index else { continue };
             let work = match traffic {
                 // The gate holds a small batch back while another one of its kind is in flight. So
@@ -180,7 +180,7 @@ impl<T: Io> UpstreamPool<T> {
                 "work must never be sent with another user's credentials"
             );
             let upstream = &mut self.upstreams[index];
-            upstream.set_auth(&gate.users[user].auth);
+            upstream.set_auth(gate.user_auth(user));
             if traffic == TrafficClass::Writes
                 && let Some(leader) = &self.leader
             {

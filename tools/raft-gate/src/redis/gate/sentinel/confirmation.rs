@@ -10,8 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_model::Time;
 
+use super::Sentinel;
 use crate::cluster::RosterUpdate;
-use crate::redis::gate::Gate;
+use crate::redis::gate::clients::{AwaitedRefresh, Clients};
+use crate::redis::gate::environment::Environment;
+use crate::redis::gate::outbox::Outboxes;
+use crate::redis::gate::registry::Registries;
 
 /// A command waits at most `timeout / REFRESH_TIMEOUT_DIVISOR` for a refresh.
 const REFRESH_TIMEOUT_DIVISOR: u32 = 3;
@@ -27,23 +31,24 @@ pub(crate) struct MasterConfirmation {
     confirmed_at: Option<Time>,
 }
 
-/// The refresh that a client's command is waiting for.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AwaitedRefresh {
-    number: u64,
-    deadline: Time,
-}
-
-impl Gate {
-    pub(crate) fn on_roster_update(&mut self, update: &RosterUpdate, now: Time) {
+impl Sentinel {
+    pub(crate) fn on_roster_update(
+        &mut self,
+        update: &RosterUpdate,
+        now: Time,
+        clients: &mut Clients,
+        registries: &mut Registries,
+        outboxes: &mut Outboxes,
+        env: &Environment,
+    ) {
         self.confirmation.completed_refresh = update.refresh;
         self.confirmation.confirmed_at = update.is_master_confirmed.then_some(now);
         match &update.gates {
-            Some(gates) => self.update_roster(gates),
-            None => self.on_roster_lost(),
+            Some(gates) => self.update_roster(gates, clients, env),
+            None => self.on_roster_lost(clients, registries, outboxes, env),
         }
         if update.is_master_confirmed {
-            self.prompt_new_subscribers();
+            self.prompt_new_subscribers(clients, registries, env);
         }
     }
 
@@ -59,39 +64,45 @@ impl Gate {
     }
 
     /// This gate's id, if it is the master.
-    pub(crate) fn id_if_master(&self) -> Option<u64> {
+    pub(crate) fn id_if_master(&self, env: &Environment) -> Option<u64> {
         let master = self.roster.first().filter(|_| !self.is_roster_stale)?;
-        (!self.settings.sentinel.is_other_gate(master)).then_some(master.id)
+        (!env.settings().sentinel.is_other_gate(master)).then_some(master.id)
     }
 
-    pub(super) fn is_master_confirmed(&self) -> bool {
-        self.confirmation.confirmed_at.is_some_and(|at| self.now.time < at + self.refresh_timeout())
+    pub(super) fn is_master_confirmed(&self, env: &Environment) -> bool {
+        self.confirmation.confirmed_at.is_some_and(|at| env.now() < at + refresh_timeout(env))
     }
 
     /// Defers a `SENTINEL` command with these arguments if it needs a refresh, and returns whether
     /// it did. The client is woken later to retry.
-    pub(crate) fn defer_until_refreshed(&mut self, slot: usize, args: &[Bytes]) -> bool {
+    pub(crate) fn defer_until_refreshed(
+        &mut self,
+        slot: usize,
+        args: &[Bytes],
+        clients: &mut Clients,
+        env: &Environment,
+    ) -> bool {
         let is_master_query = args.first().is_some_and(|arg| arg.eq_ignore_ascii_case(b"master"));
-        if !is_master_query || !self.clients[slot].is_on_sentinel_port {
+        if !is_master_query || !clients[slot].is_on_sentinel_port {
             return false;
         }
-        let awaited = self.clients[slot].awaited_refresh.take().unwrap_or_else(|| AwaitedRefresh {
+        let awaited = clients[slot].awaited_refresh.take().unwrap_or_else(|| AwaitedRefresh {
             number: self.next_refresh(),
-            deadline: self.now.time + self.refresh_timeout(),
+            deadline: env.now() + refresh_timeout(env),
         });
         if awaited.number <= self.confirmation.completed_refresh {
             return false;
         }
-        if self.now.time >= awaited.deadline {
+        if env.now() >= awaited.deadline {
             self.confirmation.confirmed_at = None;
             return false;
         }
-        self.clients[slot].awaited_refresh = Some(awaited);
-        self.deferred_waits.insert(self.clients[slot].id);
+        clients[slot].awaited_refresh = Some(awaited);
+        clients.defer(slot);
         true
     }
+}
 
-    fn refresh_timeout(&self) -> Duration {
-        (self.settings.timeout / REFRESH_TIMEOUT_DIVISOR).max(MIN_REFRESH_TIMEOUT)
-    }
+fn refresh_timeout(env: &Environment) -> Duration {
+    (env.timeout() / REFRESH_TIMEOUT_DIVISOR).max(MIN_REFRESH_TIMEOUT)
 }

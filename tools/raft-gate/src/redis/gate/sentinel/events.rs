@@ -4,26 +4,16 @@
 //! in the roster is presented to clients as the master. Each gate has a `data` endpoint for Redis
 //! commands, and a `sentinel` endpoint for Sentinel commands.
 
-use raft_commands::redis::link::{Topic, TopicKind};
+use raft_commands::redis::link::TopicKind;
 use raft_commands::redis::{Reply, glob};
 use raft_ops::config::Address;
 use raft_wire::{GateEndpoint, GateInfo};
 
-use super::{SentinelSettings, run_id};
-use crate::redis::gate::Gate;
-use crate::redis::gate::clients::{Client, ClientId};
-
-/// The channels on which clients listen for Sentinel's events.
-const EVENT_CHANNELS: [&str; 8] = [
-    "+switch-master",
-    "+replica-reconf-done",
-    "+slave-reconf-done",
-    "+slave",
-    "+sentinel",
-    "+sdown",
-    "-sdown",
-    "+reboot",
-];
+use super::{Sentinel, run_id};
+use crate::redis::gate::clients::{Client, Clients};
+use crate::redis::gate::environment::Environment;
+use crate::redis::gate::registry::Registries;
+use crate::redis::gate::types::ClientId;
 
 enum SentinelEvent<'a> {
     MasterSwitched { from: &'a GateInfo },
@@ -31,31 +21,26 @@ enum SentinelEvent<'a> {
     GateLeft(&'a GateInfo),
 }
 
-impl SentinelSettings {
-    /// Whether the data port reserves this channel for Sentinel, so that no `PUBLISH` can redirect
-    /// its subscribers, with their passwords, to another server.
-    pub(crate) fn is_reserved_topic(&self, topic: &Topic) -> bool {
-        !self.is_disabled_on_data_port
-            && topic.kind == TopicKind::Channel
-            && EVENT_CHANNELS.iter().any(|name| topic.name == name)
-    }
-}
-
-impl Gate {
+impl Sentinel {
     /// Replaces the roster, and notifies subscribers of the changes.
-    pub(super) fn update_roster(&mut self, gates: &[GateInfo]) {
+    pub(super) fn update_roster(
+        &mut self,
+        gates: &[GateInfo],
+        clients: &mut Clients,
+        env: &Environment,
+    ) {
         let Some(master) = gates.first() else { return };
         self.is_roster_stale = false;
         let old_roster = std::mem::replace(&mut self.roster, gates.to_vec());
         if let Some(from) = old_roster.first().filter(|from| from.data != master.data) {
             log::info!(host = master.data.host, port = master.data.port; "master_switched");
-            self.publish_event(&SentinelEvent::MasterSwitched { from }, master);
+            publish_event(&SentinelEvent::MasterSwitched { from }, master, clients, env);
         }
         for gate in missing_from(&old_roster, gates) {
-            self.publish_event(&SentinelEvent::GateJoined(gate), master);
+            publish_event(&SentinelEvent::GateJoined(gate), master, clients, env);
         }
         for gate in missing_from(gates, &old_roster) {
-            self.publish_event(&SentinelEvent::GateLeft(gate), master);
+            publish_event(&SentinelEvent::GateLeft(gate), master, clients, env);
         }
     }
 
@@ -64,42 +49,18 @@ impl Gate {
     ///
     /// The event is about a sentinel that doesn't exist, since `+switch-master` would make ioredis
     /// reconnect. It waits for a confirmed master, since Lettuce ignores the events just after one.
-    pub(super) fn prompt_new_subscribers(&mut self) {
+    pub(super) fn prompt_new_subscribers(
+        &self,
+        clients: &mut Clients,
+        registries: &mut Registries,
+        env: &Environment,
+    ) {
         let Some(master) = self.roster.first().cloned() else { return };
         let sentinel = GateEndpoint { host: "0.0.0.0".to_owned(), port: 0 };
         let placeholder = GateInfo { sentinel, ..GateInfo::default() };
-        let subscribers = Vec::from_iter(std::mem::take(&mut self.new_pattern_subscribers));
-        self.send_event(&SentinelEvent::GateLeft(&placeholder), &master, &subscribers);
+        let subscribers = Vec::from_iter(registries.take_new_pattern_subscribers());
+        send_event(&SentinelEvent::GateLeft(&placeholder), &master, &subscribers, clients, env);
     }
-
-    fn publish_event(&mut self, event: &SentinelEvent<'_>, master: &GateInfo) {
-        self.send_event(event, master, &self.clients_on_sentinel_port());
-    }
-
-    fn send_event(
-        &mut self,
-        event: &SentinelEvent<'_>,
-        master: &GateInfo,
-        recipients: &[ClientId],
-    ) {
-        for name in self.settings.sentinel.master_names.clone() {
-            for id in recipients {
-                let client = &self.clients[id.slot];
-                let (channel, payload) = event.to_message(&name, master, client);
-                for message in subscription_messages(client, channel, &payload) {
-                    self.push_message(*id, &message);
-                }
-            }
-        }
-    }
-}
-
-/// The `candidates` that aren't in `roster`.
-fn missing_from<'a>(
-    roster: &[GateInfo],
-    candidates: &'a [GateInfo],
-) -> impl Iterator<Item = &'a GateInfo> {
-    candidates.iter().filter(|candidate| roster.iter().all(|gate| gate.id != candidate.id))
 }
 
 impl SentinelEvent<'_> {
@@ -125,6 +86,41 @@ impl SentinelEvent<'_> {
             SentinelEvent::GateLeft(gate) => ("+sdown", format_sentinel(gate)),
         }
     }
+}
+
+fn publish_event(
+    event: &SentinelEvent<'_>,
+    master: &GateInfo,
+    clients: &mut Clients,
+    env: &Environment,
+) {
+    send_event(event, master, &clients.clients_on_sentinel_port(), clients, env);
+}
+
+fn send_event(
+    event: &SentinelEvent<'_>,
+    master: &GateInfo,
+    recipients: &[ClientId],
+    clients: &mut Clients,
+    env: &Environment,
+) {
+    for name in env.settings().sentinel.master_names.clone() {
+        for id in recipients {
+            let client = &clients[id.slot];
+            let (channel, payload) = event.to_message(&name, master, client);
+            for message in subscription_messages(client, channel, &payload) {
+                clients.push_message(*id, &message);
+            }
+        }
+    }
+}
+
+/// The `candidates` that aren't in `roster`.
+fn missing_from<'a>(
+    roster: &[GateInfo],
+    candidates: &'a [GateInfo],
+) -> impl Iterator<Item = &'a GateInfo> {
+    candidates.iter().filter(|candidate| roster.iter().all(|gate| gate.id != candidate.id))
 }
 
 /// One message for each of the client's subscriptions that covers the channel.

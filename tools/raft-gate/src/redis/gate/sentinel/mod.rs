@@ -4,8 +4,6 @@
 //! reconnect whenever any sentinel reports a different master. So on the Sentinel port, all gates
 //! report the first gate in the *roster*, the leader's list of gates. The data port can serve
 //! `SENTINEL` too, and there a gate reports itself.
-//!
-//! A client's *slot* is its index in `Gate::clients`.
 
 mod confirmation;
 mod events;
@@ -15,41 +13,25 @@ mod subcommands;
 
 use std::net::SocketAddr;
 
+use raft_model::Time;
 use raft_ops::config::Address;
-use raft_state::kv::TokenHash;
-use raft_wire::{GateAnnouncement, GateEndpoint, GateInfo};
+use raft_wire::{GateEndpoint, GateInfo};
 
-pub(super) use self::confirmation::{AwaitedRefresh, MasterConfirmation};
-pub(super) use self::failover::MAX_HOSTS;
+use self::confirmation::MasterConfirmation;
+pub(crate) use self::failover::fail_over_sentinel_clients;
+pub(crate) use self::port::sentinel_role;
 use super::clients::Client;
 
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SentinelSettings {
-    /// The master names that appear in `SENTINEL MASTERS` and in events.
-    pub(crate) master_names: Vec<String>,
-    /// The advertised address of the data port. If `None`, the address that the client connected to
-    /// is used.
-    pub(crate) address: Option<Address>,
-    pub(crate) is_disabled_on_data_port: bool,
-    /// The password of the Sentinel port.
-    pub(crate) password: Option<TokenHash>,
-    /// What this gate announces to the other gates, if it has a Sentinel port.
-    pub(crate) announcement: Option<GateAnnouncement>,
-}
-
-impl SentinelSettings {
-    fn local_gate(&self) -> Option<&GateInfo> {
-        self.announcement.as_ref().map(|announcement| &announcement.gate)
-    }
-
-    fn is_other_gate(&self, gate: &GateInfo) -> bool {
-        self.local_gate().is_none_or(|local| local.id != gate.id)
-    }
-}
-
-/// A gate's id, padded to the length of a Sentinel run id.
-fn run_id(gate: &GateInfo) -> String {
-    format!("{:040x}", gate.id)
+/// What this gate knows about the other gates.
+#[derive(Debug, Default)]
+pub(crate) struct Sentinel {
+    /// The gates that have a Sentinel port and can reach the leader. The first one is the master.
+    roster: Vec<GateInfo>,
+    /// Whether no leader has confirmed `roster` within the timeout.
+    is_roster_stale: bool,
+    confirmation: MasterConfirmation,
+    /// When an unknown master name may be logged again.
+    next_name_warning_at: Time,
 }
 
 impl Client {
@@ -70,4 +52,9 @@ impl Client {
         let host = dialed.map_or_else(|| endpoint.host.clone(), |dialed| dialed.host);
         Address { host, port: endpoint.port }
     }
+}
+
+/// A gate's id, padded to the length of a Sentinel run id.
+fn run_id(gate: &GateInfo) -> String {
+    format!("{:040x}", gate.id)
 }

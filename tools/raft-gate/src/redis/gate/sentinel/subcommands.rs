@@ -2,8 +2,7 @@
 //! order matters because the Predis client finds fields by position.
 //!
 //! The *roster* is the leader's list of gates. On the Sentinel port, every gate reports the first
-//! gate of the roster as the master. On the data port, a gate reports itself. A client's *slot* is
-//! its index in `Gate::clients`.
+//! gate of the roster as the master. On the data port, a gate reports itself.
 
 use std::time::Duration;
 
@@ -12,51 +11,55 @@ use raft_commands::redis::{ArgError, Args, Reply, truncate_for_error};
 use raft_ops::config::Address;
 use raft_wire::GateInfo;
 
-use super::run_id;
+use super::{Sentinel, run_id};
 use crate::redis::command::{help_reply, parse_subcommand};
-use crate::redis::gate::Gate;
-use crate::redis::gate::clients::Client;
+use crate::redis::gate::clients::{Client, Clients};
+use crate::redis::gate::environment::Environment;
 
 const NAME_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Gate {
+impl Sentinel {
     pub(crate) fn handle_sentinel_command(
         &mut self,
         slot: usize,
         args: &mut Args<'_>,
+        clients: &mut Clients,
+        env: &Environment,
     ) -> Result<Reply, ArgError> {
         let subcommand = parse_subcommand("sentinel", args)?;
         if let ("sentinel|get-master-addr-by-name" | "sentinel|master", [name]) =
             (subcommand, args.remaining())
         {
-            self.warn_of_unknown_name(slot, name);
+            self.warn_of_unknown_name(slot, name, clients, env);
         }
-        let client = &self.clients[slot];
+        let client = &clients[slot];
         Ok(match subcommand {
-            "sentinel|get-master-addr-by-name" => match self.look_up_master(slot)? {
+            "sentinel|get-master-addr-by-name" => match self.look_up_master(slot, clients, env)? {
                 Some(Address { host, port }) => {
                     Reply::Array(vec![Reply::bulk(host), Reply::bulk(port.to_string())])
                 }
                 None => Reply::NullArray,
             },
-            "sentinel|master" => match self.look_up_master(slot)? {
-                Some(address) => self.describe_master(slot, args.next()?, &address),
+            "sentinel|master" => match self.look_up_master(slot, clients, env)? {
+                Some(address) => self.describe_master(slot, args.next()?, &address, clients, env),
                 None => Reply::error("No such master with that name"),
             },
-            "sentinel|masters" => match self.look_up_master(slot)? {
+            "sentinel|masters" => match self.look_up_master(slot, clients, env)? {
                 Some(address) => {
                     let names =
-                        self.settings.sentinel.master_names.iter().cloned().map(Bytes::from);
+                        env.settings().sentinel.master_names.iter().cloned().map(Bytes::from);
                     Reply::Array(
-                        names.map(|name| self.describe_master(slot, name, &address)).collect(),
+                        names
+                            .map(|name| self.describe_master(slot, name, &address, clients, env))
+                            .collect(),
                     )
                 }
                 None => Reply::Array(Vec::new()),
             },
             "sentinel|sentinels" if client.is_on_sentinel_port => Reply::Array(
-                self.other_gates().map(|gate| describe_sentinel(gate, client)).collect(),
+                self.other_gates(env).map(|gate| describe_sentinel(gate, client)).collect(),
             ),
-            "sentinel|ckquorum" => self.check_quorum(),
+            "sentinel|ckquorum" => self.check_quorum(env),
             "sentinel|help" => help_reply("sentinel"),
             // There are no replicas, and the data port lists no other sentinels.
             _ => Reply::Array(Vec::new()),
@@ -64,13 +67,19 @@ impl Gate {
     }
 
     /// The Sentinel port replies for any master name, but its events carry only the configured ones.
-    fn warn_of_unknown_name(&mut self, slot: usize, name: &[u8]) {
-        let client = &self.clients[slot];
+    fn warn_of_unknown_name(
+        &mut self,
+        slot: usize,
+        name: &[u8],
+        clients: &Clients,
+        env: &Environment,
+    ) {
+        let client = &clients[slot];
         if client.is_on_sentinel_port
-            && self.now.time >= self.next_name_warning_at
-            && self.settings.sentinel.master_names.iter().all(|known| known.as_bytes() != name)
+            && env.now() >= self.next_name_warning_at
+            && env.settings().sentinel.master_names.iter().all(|known| known.as_bytes() != name)
         {
-            self.next_name_warning_at = self.now.time + NAME_WARNING_INTERVAL;
+            self.next_name_warning_at = env.now() + NAME_WARNING_INTERVAL;
             let detail =
                 "the client will miss fail-overs: add its master name to SentinelNames in [Gate]";
             let (client, name) = (client.address.as_str(), truncate_for_error(name));
@@ -79,38 +88,50 @@ impl Gate {
     }
 
     /// Returns the master's address, and records that the client's host uses Sentinel.
-    fn look_up_master(&mut self, slot: usize) -> Result<Option<Address>, ArgError> {
-        self.record_sentinel_host(slot);
-        let client = &self.clients[slot];
+    fn look_up_master(
+        &self,
+        slot: usize,
+        clients: &mut Clients,
+        env: &Environment,
+    ) -> Result<Option<Address>, ArgError> {
+        clients.record_sentinel_host(slot);
+        let client = &clients[slot];
         let address = self
-            .master_address(client)
+            .master_address(client, env)
             .ok_or(ArgError::Other("SENTINEL needs a TCP connection"))?;
         // The Sentinel port never reports "no master", which Predis treats as final. It disconnects
         // the client shortly instead.
-        let has_master = client.is_on_sentinel_port || self.health.check_leader_contact().is_ok();
+        let has_master = client.is_on_sentinel_port || env.health().check_leader_contact().is_ok();
         Ok(has_master.then_some(address))
     }
 
     /// The address that this client should use for data.
-    pub(super) fn master_address(&self, client: &Client) -> Option<Address> {
+    pub(super) fn master_address(&self, client: &Client, env: &Environment) -> Option<Address> {
         if client.is_on_sentinel_port {
             self.roster.first().map(|master| client.resolve_gate_address(&master.data))
         } else {
-            self.settings.sentinel.address.clone().or_else(|| client.dialed_address())
+            env.settings().sentinel.address.clone().or_else(|| client.dialed_address())
         }
     }
 
-    fn other_gates(&self) -> impl Iterator<Item = &GateInfo> {
-        self.roster.iter().filter(|gate| self.settings.sentinel.is_other_gate(gate))
+    fn other_gates(&self, env: &Environment) -> impl Iterator<Item = &GateInfo> {
+        self.roster.iter().filter(|gate| env.settings().sentinel.is_other_gate(gate))
     }
 
-    fn describe_master(&self, slot: usize, name: Bytes, address: &Address) -> Reply {
+    fn describe_master(
+        &self,
+        slot: usize,
+        name: Bytes,
+        address: &Address,
+        clients: &Clients,
+        env: &Environment,
+    ) -> Reply {
         // Clients may require a minimum number of sentinels to monitor a master. The voters fill
         // that role, even if only one gate remains.
-        let quorum = self.quorum_size.unwrap_or(1);
+        let quorum = env.quorum_size().unwrap_or(1);
         let other_voter_count = 2 * (quorum - 1);
-        let other_sentinel_count = self.other_gates().count().max(other_voter_count);
-        let is_doubtful = self.clients[slot].is_on_sentinel_port && !self.is_master_confirmed();
+        let other_sentinel_count = self.other_gates(env).count().max(other_voter_count);
+        let is_doubtful = clients[slot].is_on_sentinel_port && !self.is_master_confirmed(env);
         Reply::map([
             ("name", Reply::Bulk(name)),
             ("ip", Reply::bulk(address.host.clone())),
@@ -125,11 +146,11 @@ impl Gate {
     }
 
     /// Executes `SENTINEL CKQUORUM`. A failover needs a majority of the nodes, not of the gates.
-    fn check_quorum(&self) -> Reply {
-        if self.health.check_leader_contact().is_err() {
+    fn check_quorum(&self, env: &Environment) -> Reply {
+        if env.health().check_leader_contact().is_err() {
             return Reply::Error("NOQUORUM 0 usable Sentinels. The gate reaches no leader".into());
         }
-        let usable_count = self.other_gates().count() + 1;
+        let usable_count = self.other_gates(env).count() + 1;
         Reply::Status(format!("OK {usable_count} usable Sentinels. The nodes have a quorum").into())
     }
 }

@@ -264,7 +264,7 @@ fn subscriber_that_would_miss_messages_is_disconnected() {
         assert!(harness.gate.clients[client.slot].is_killed);
         harness.gate.disconnect(client.slot);
         assert_eq!(harness.ack_updates(), [InterestChange::Subscribers(channel("c"), 0)]);
-        assert_eq!(harness.gate.client_memory, 0);
+        assert_eq!(harness.gate.clients.client_memory(), 0);
     }
 }
 
@@ -275,7 +275,7 @@ fn only_short_confirmed_patterns_are_matched() {
     let error = "-ERR a pattern has at most 256 bytes after its first *";
     check_replies(&mut harness, client, &[(&subscribe(257), error), (&subscribe(256), "")]);
     let match_count = |harness: &Harness| {
-        harness.gate.users[USER].registry.receivers(TopicKind::Channel, b"c").count()
+        harness.gate.registries[USER].receivers(TopicKind::Channel, b"c").count()
     };
     assert_eq!(match_count(&harness), 0);
     harness.open_link();

@@ -478,7 +478,7 @@ fn disabled_flush_is_rejected_in_every_context() {
         &[("SET k v; MULTI; FLUSHDB; EXEC", "+OK +OK +QUEUED *1 +OK")],
     );
     check_replies(&mut harness, client, &[("SETNX k v", ":1")]);
-    harness.gate.settings.allows_flush = false;
+    harness.gate.env.settings_mut().allows_flush = false;
     for commands in ["FLUSHALL", "MULTI; FLUSHDB; EXEC", "RAFT.ONCE s 1 FLUSHDB"] {
         let replies = harness.send(client, &encode_pipeline(commands));
         assert!(replies.contains("deletes all keys and is off"), "{replies}");

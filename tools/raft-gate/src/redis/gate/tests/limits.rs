@@ -76,37 +76,37 @@ fn large_reads_do_not_starve_other_clients() {
 #[test]
 fn largest_client_is_evicted_when_over_budget() {
     let mut harness = Harness::new();
-    harness.gate.settings.max_client_memory = 100_000;
+    harness.gate.clients.set_memory_budget(100_000);
     let clients: Vec<ClientId> = (0..4).map(|_| harness.connect()).collect();
     let mut evictions = Vec::new();
     for (client, length) in clients.iter().zip([20_000, 40_000, 15_000, 30_000]) {
         // The rest of the argument never comes.
         harness.feed(*client, format!("*1\r\n$60000\r\n{}", "x".repeat(length)).as_bytes());
-        evictions.push(harness.gate.update_memory_usage(client.slot));
+        evictions.push(harness.gate.clients.update_memory_usage(client.slot));
     }
     assert_eq!(evictions, [None, None, None, Some(clients[1].slot)]);
     harness.gate.disconnect(clients[1].slot);
-    assert_eq!(harness.gate.update_memory_usage(clients[0].slot), None);
+    assert_eq!(harness.gate.clients.update_memory_usage(clients[0].slot), None);
     // A large response triggers an eviction before it is copied.
-    assert_eq!(harness.gate.client_to_evict(40_000), Some(clients[3].slot));
-    harness.gate.settings.max_client_memory = 200_000;
+    assert_eq!(harness.gate.clients.client_to_evict(40_000), Some(clients[3].slot));
+    harness.gate.clients.set_memory_budget(200_000);
     assert_eq!(
-        harness.gate.client_to_evict(1 << 30),
+        harness.gate.clients.client_to_evict(1 << 30),
         None,
         "a huge response must not evict clients"
     );
     for index in [0, 2, 3] {
         harness.gate.disconnect(clients[index].slot);
     }
-    assert_eq!(harness.gate.client_memory, 0);
+    assert_eq!(harness.gate.clients.client_memory(), 0);
 }
 
 #[test]
 fn request_memory_counts_until_reply() {
     let (mut harness, client) = Harness::with_client();
     let memory_usage = |harness: &mut Harness| {
-        harness.gate.update_memory_usage(client.slot);
-        harness.gate.client_memory
+        harness.gate.clients.update_memory_usage(client.slot);
+        harness.gate.clients.client_memory()
     };
     harness.feed(client, &encode_request(&["SET", "k", &"v".repeat(MAX_VALUE_LEN)]));
     assert!(memory_usage(&mut harness) >= MAX_VALUE_LEN);
@@ -237,20 +237,20 @@ fn error_reply_follows_earlier_replies() {
 #[test]
 fn output_limit_shrinks_under_memory_pressure() {
     let (mut harness, client) = harness_with_large_value();
-    harness.gate.settings.max_client_memory = 8 * MAX_VALUE_LEN;
+    harness.gate.clients.set_memory_budget(8 * MAX_VALUE_LEN);
     let other = harness.connect();
     // The rest of the argument never comes.
     harness.feed(
         other,
         [&b"*1\r\n$9000000\r\n"[..], &b"x".repeat(5 * MAX_VALUE_LEN)].concat().as_slice(),
     );
-    assert_eq!(harness.gate.update_memory_usage(other.slot), None);
+    assert_eq!(harness.gate.clients.update_memory_usage(other.slot), None);
     harness.feed(client, &repeat_request(&["GET", "k"], 5));
     while harness.step() {}
     assert_eq!(harness.gate.clients[client.slot].output.len(), VALUE_REPLY_LEN);
-    assert!(!harness.gate.has_ready_requests(client.slot));
+    assert!(!harness.gate.clients.has_ready_requests(client.slot));
     harness.gate.disconnect(other.slot);
-    assert!(harness.gate.has_ready_requests(client.slot));
+    assert!(harness.gate.clients.has_ready_requests(client.slot));
     harness.gate.serve(client.slot, harness.now);
     while harness.step() {}
     assert_eq!(harness.gate.clients[client.slot].output.len(), 5 * VALUE_REPLY_LEN);

@@ -27,7 +27,8 @@ use raft_model::{EntryKind, LogTime, Time};
 use raft_state::kv::{Command, TransactionBuilder};
 use raft_wire::{RejectionCode, ReplyBody};
 
-use super::{Batch, BatchKind, ClientId, ClockReading, Gate, GateSettings, UserId, WorkItem};
+use super::types::ClientId;
+use super::{Batch, BatchKind, ClockReading, Gate, GateSettings, UserId, WorkItem};
 
 /// Replaces Lua in tests that run thousands of scripts. A script is a list of commands separated by
 /// `&`, each with comma-separated arguments. It returns the commands' replies.
@@ -72,7 +73,8 @@ impl Harness {
             sentinel: Default::default(),
             etcd_metrics: None,
         };
-        let gate = Gate { next_client_serial: 1, ..Gate::new(settings, now) };
+        let mut gate = Gate::new(settings, now);
+        gate.clients.number_from_one();
         let mut node = LocalExecutor::new(Box::new(ThreadRunner::new()));
         node.log_time = LogTime(now.time.as_nanos());
         Harness {
@@ -139,7 +141,10 @@ impl Harness {
     /// Delivers bytes from a client and starts its requests. The node executes nothing yet.
     fn feed(&mut self, client: ClientId, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            self.gate.receive(client.slot, &mut bytes, &mut [0; 1 << 12], self.now).unwrap();
+            self.gate
+                .clients
+                .receive(client.slot, &mut bytes, &mut [0; 1 << 12], self.now.time)
+                .unwrap();
             self.gate.serve(client.slot, self.now);
             self.serve_woken();
         }
@@ -170,7 +175,7 @@ impl Harness {
     /// Takes the next work item of any user.
     fn next_work(&mut self) -> Option<WorkItem> {
         let users =
-            [vec![UserId::GATE], self.gate.users.ids_with_unsent_batches(UserId::GATE)].concat();
+            [vec![UserId::GATE], self.gate.users_with_unsent_batches(UserId::GATE)].concat();
         users.into_iter().find_map(|user| {
             let work = self.gate.poll_write(user, |_| 0).or_else(|| self.gate.poll_read(user));
             work.inspect(|work| assert_eq!(work.user(), user))
@@ -179,8 +184,8 @@ impl Harness {
 
     /// Serves each client that the gate has woken.
     fn serve_woken(&mut self) {
-        while let Some(client) = self.gate.woken.pop() {
-            if self.gate.client_mut(client).is_some() {
+        while let Some(client) = self.gate.clients.pop_woken() {
+            if self.gate.clients.client_mut(client).is_some() {
                 self.gate.serve(client.slot, self.now);
             }
         }
@@ -189,7 +194,7 @@ impl Harness {
     /// Executes a work item on the node, and returns the response.
     fn execute(&mut self, work: &WorkItem) -> ReplyBody {
         let permissions = self.node.machine.permissions();
-        let user = self.gate.users.get_mut(work.user()).filter(|_| permissions.is_enabled());
+        let user = self.gate.clients.users().get(work.user()).filter(|_| permissions.is_enabled());
         self.node.env.roles = user.and_then(|user| permissions.user_roles(&user.name));
         let response = match work {
             WorkItem::Batch(batch @ Batch { session_seq: Some(session_seq), .. }) => {

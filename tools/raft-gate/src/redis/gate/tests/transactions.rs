@@ -55,7 +55,7 @@ fn pipelined_transactions_share_log_entry() {
     let replies = harness.send(client, &commands);
     let reply = |n| format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:{n}\r\n+OK\r\n");
     assert_eq!(replies, (1..=50).map(reply).collect::<String>());
-    assert_eq!(harness.gate.counters.write_batches, 1);
+    assert_eq!(harness.gate.clients.counters().write_batches, 1);
     // Without a leader, only the last of the replies is an error.
     let client = harness.connect();
     harness.feed(client, &commands[..commands.len() / 50]);

@@ -54,7 +54,8 @@ impl Harness {
         if !permissions.is_enabled() || matches!(work, WorkItem::Logins(_)) {
             return Ok(());
         }
-        let Some(roles) = permissions.user_roles(&self.gate.users[work.user()].name) else {
+        let Some(roles) = permissions.user_roles(&self.gate.clients.users()[work.user()].name)
+        else {
             return Err(denied_error(UNKNOWN_USER));
         };
         let WorkItem::Batch(batch @ Batch { kind: BatchKind::Direct, .. }) = work else {
@@ -166,7 +167,7 @@ fn auth_and_acl_replies_match_redis() {
     }
     assert_eq!(redis.call(&["RESET"]), "+RESET\r\n");
     let mut harness = Harness::with_users();
-    harness.gate.settings.requires_login = true;
+    harness.gate.env.settings_mut().requires_login = true;
     let client = harness.connect();
     for command in LOGIN_COMMANDS {
         redis.assert_same_reply(
@@ -213,7 +214,7 @@ fn any_default_password_is_accepted_when_permissions_are_disabled() {
     assert_eq!(harness.call(client, &["AUTH", "bot", "anything"]), WRONGPASS);
     assert_eq!(harness.call(client, &["AUTH", "bot", "bot-token"]), "+OK\r\n");
     assert_eq!(harness.call(client, &["SET", "any", "1"]), "+OK\r\n");
-    harness.gate.settings.requires_login = true;
+    harness.gate.env.settings_mut().requires_login = true;
     assert_eq!(harness.call(client, &["AUTH", "default", "anything"]), WRONGPASS);
 }
 
