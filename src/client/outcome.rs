@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raft_model::{DecodeError, Index, LogId, LogTime};
 use raft_state::kv::{CommandRejection, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Response};
+use raft_wire::released_text::reports_suspected_crash;
 use raft_wire::{HelloRejection, RejectionCause, RejectionCode, ReplyBody};
 
 use super::Endpoint;
@@ -14,12 +15,6 @@ use super::Endpoint;
 /// The decode error for a response that belongs to a different kind of request.
 pub(super) const UNEXPECTED_RESPONSE: DecodeError =
     DecodeError::Invalid { field: "answer", offset: 0, found: 0 };
-
-/// The message prefix that [`ClientError::may_have_crashed_node`] looks for. Only the message can
-/// carry this flag, because a new variant or field in these released types would break applications
-/// that match on them.
-pub(super) const SUSPECTED_CRASH_PREFIX: &str =
-    "the request may have crashed a node, and isn't sent to another: ";
 
 /// The response to a write that was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -154,16 +149,17 @@ impl ClientError {
     }
 
     /// Whether a node disappeared during a long-running execution of the request. Such a request
-    /// shouldn't be retried blindly.
+    /// shouldn't be retried blindly. Only the message can carry this flag, because a new variant or
+    /// field in these released types would break applications that match on them.
     #[doc(hidden)]
     #[must_use]
     pub fn may_have_crashed_node(&self) -> bool {
         match self {
             ClientError::Refused(rejected) => {
-                matches!(&rejected.reason, RejectionReason::Node { text, .. } if text.starts_with(SUSPECTED_CRASH_PREFIX))
+                matches!(&rejected.reason, RejectionReason::Node { text, .. } if reports_suspected_crash(text))
             }
             ClientError::Unknown(unknown) => {
-                matches!(&unknown.doubt, UnknownOutcomeReason::Node(text) if text.starts_with(SUSPECTED_CRASH_PREFIX))
+                matches!(&unknown.doubt, UnknownOutcomeReason::Node(text) if reports_suspected_crash(text))
             }
         }
     }

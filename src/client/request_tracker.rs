@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use raft_model::{Index, Term, Time};
 use raft_state::kv::{CommandRejection, Response};
+use raft_wire::released_text::SUSPECTED_CRASH_PREFIX;
 use raft_wire::{HelloRejection, LeaderHint, RejectionCause, RejectionCode, ReplyBody};
 
 use super::call::CallAction;
 use super::connection::{ConnectError, ConnectionLostError};
 use super::leader_finder::{FinderStep, LeaderFinder};
-use super::outcome::{SUSPECTED_CRASH_PREFIX, UNEXPECTED_RESPONSE};
+use super::outcome::UNEXPECTED_RESPONSE;
 use super::request::ClientRequest;
 use super::session_reopen::SessionDependency;
 use super::{

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::events::RoleChangeReason;
 use raft_model::{ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Message, NodeId, Term};
 
 use super::core::{Raft, Role};
@@ -18,8 +19,6 @@ use super::interface::RoleKind;
 use super::progress::Progress;
 use super::read_index::ReadOrigin;
 use super::step::MAX_TERM_JUMP;
-
-pub(super) const REASON_ABSTAINING: &str = "the node's directory may be an old copy";
 
 /// The latest RequestVote or PreVote from each node. They are handled when this node stops
 /// abstaining, since a rejection would cost the candidate a full election timeout.
@@ -76,7 +75,7 @@ impl Raft {
     /// Becomes a follower in `term` if `current term < term <= current term + MAX_TERM_JUMP`.
     fn maybe_adopt_term(&mut self, term: Term) {
         if (1..=MAX_TERM_JUMP).contains(&term.0.saturating_sub(self.durability.current_term().0)) {
-            self.become_follower(term, None, "heard of a higher term");
+            self.become_follower(term, None, RoleChangeReason::HigherTerm);
             self.needs_flush = true;
         }
     }
@@ -123,7 +122,11 @@ impl Raft {
     pub(super) fn start_abstaining(&mut self) {
         self.abstention.get_or_insert_default();
         if self.role.kind() != RoleKind::Follower {
-            self.become_follower(self.durability.current_term(), None, REASON_ABSTAINING);
+            self.become_follower(
+                self.durability.current_term(),
+                None,
+                RoleChangeReason::Abstaining,
+            );
         }
     }
 

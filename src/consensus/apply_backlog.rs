@@ -12,13 +12,12 @@
 //! 3. It may still be elected, for example because it has the most up-to-date log. It then *hands
 //!    off*: it transfers leadership as soon as a voter that doesn't decline has the entire log.
 
+use raft_model::events::RoleChangeReason;
 use raft_model::{LogId, Member, MessageBody, Term, Time};
 
 use super::core::{Raft, Role};
 use super::progress::Progress;
 use super::timers::Timer;
-
-pub(super) const REASON_APPLY_BACKLOG: &str = "the node has too much of its log left to apply";
 
 /// Whether a peer is ready to take over leadership, as far as the leader knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,7 +80,7 @@ impl Raft {
         let Role::Follower(follower_state) = &self.role else { return };
         let lost_leader = follower_state.leader;
         let early_pre_vote = follower_state.early_pre_vote;
-        self.become_follower(self.durability.current_term(), None, REASON_APPLY_BACKLOG);
+        self.become_follower(self.durability.current_term(), None, RoleChangeReason::ApplyBacklog);
         if let Role::Follower(follower_state) = &mut self.role {
             follower_state.deferred_failover_from = lost_leader;
         }
@@ -162,7 +161,7 @@ impl Raft {
         if let Role::Leader(leader_state) = &mut self.role {
             leader_state.last_handoff_target = Some(target);
         }
-        self.start_automatic_transfer(target, REASON_APPLY_BACKLOG);
+        self.start_automatic_transfer(target, RoleChangeReason::ApplyBacklog);
     }
 
     /// The voters that could serve in place of this leader. Empty once the leader has applied the

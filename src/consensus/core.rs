@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::events::RoleChangeReason;
 use raft_model::{
     Boot, Configuration, EntryHeader, EntryKind, Index, IndexRange, InitialState, LogId, LogTime,
     Member, Term, Time,
@@ -91,7 +92,7 @@ pub struct Raft {
     pub(super) last_followed_leader: Option<Member>,
     /// Why the leader's process appears to have exited, if there was such evidence since its last
     /// message.
-    pub(super) leader_down_reason: Option<&'static str>,
+    pub(super) leader_down_reason: Option<RoleChangeReason>,
     /// The last report that the log thread was waiting for the disk.
     pub(super) disk_wait: Option<DiskWaitReport>,
     /// The boot count and connection state of each member, and of other connected nodes.
@@ -220,7 +221,7 @@ impl Raft {
             Input::ChangeMembership { token, expected_index, members } => {
                 self.change_membership(token, expected_index, members);
             }
-            Input::Campaign => self.maybe_campaign("asked to campaign"),
+            Input::Campaign => self.maybe_campaign(RoleChangeReason::CampaignRequested),
             Input::Abstain(true) => self.start_abstaining(),
             Input::Abstain(false) => self.stop_abstaining(),
             Input::Persisted(seq) => self.on_persisted(seq),
@@ -431,7 +432,7 @@ impl Raft {
         &mut self,
         term: Term,
         leader: Option<Member>,
-        reason: &'static str,
+        reason: RoleChangeReason,
     ) {
         let old_leader = self.leader();
         let (old_role, old_term) = (self.role.kind(), self.durability.current_term());
@@ -468,7 +469,7 @@ impl Raft {
         old_role: RoleKind,
         old_term: Term,
         old_leader: Option<Member>,
-        reason: &'static str,
+        reason: RoleChangeReason,
         votes: Option<VoterCount>,
     ) {
         let (role, term) = (self.role.kind(), self.durability.current_term());

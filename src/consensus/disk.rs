@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use raft_model::events::RoleChangeReason;
 use raft_model::{Index, Time};
 
 use super::core::{Raft, Role};
@@ -38,7 +39,7 @@ impl Raft {
     pub(super) fn on_disk_waiting(&mut self, wait_time: Duration) {
         self.disk_wait = Some(DiskWaitReport { wait_time, reported_at: self.now });
         if self.is_disk_stalled() && self.is_quorum_ahead() {
-            self.yield_leadership("the local disk is stalled");
+            self.yield_leadership(RoleChangeReason::DiskStalled);
         }
     }
 

@@ -8,10 +8,10 @@
 //! - It has an *apply backlog*: so much to apply that it couldn't serve clients as a leader.
 //! - It *abstains*: it may have lost durable state, and counts towards no quorum.
 
+use raft_model::events::{RoleChangeReason, VoteRejectionReason};
 use raft_model::{ENTRY_HEADER_BYTES, EntryKind, LogId, Member, MessageBody, Term, WriteSeq};
 
-use super::abstention::REASON_ABSTAINING;
-use super::apply_backlog::{LeadershipReadiness, REASON_APPLY_BACKLOG};
+use super::apply_backlog::LeadershipReadiness;
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::failover::FailoverRound;
@@ -20,8 +20,6 @@ use super::interface::RoleKind;
 use super::quorum::{VoteResult, VoterCount};
 use super::replication::LeaderState;
 use super::timers::Timer;
-
-pub(super) const REASON_LEADER_SILENT: &str = "no message from a leader";
 
 /// The state of a candidate or pre-candidate: the votes that it has received.
 #[derive(Clone, Debug, Default)]
@@ -85,13 +83,13 @@ impl Raft {
         // A candidate can't request votes until its own vote is durable, so campaigning would only
         // inflate the term.
         if self.is_disk_stalled() || !self.durability.is_term_durable() {
-            self.clear_leader("the local disk is stalled");
+            self.clear_leader(RoleChangeReason::DiskStalled);
         } else if self.has_apply_backlog && self.leader().is_some() {
             self.defer_campaign();
         } else if let Some(lost_leader) = lost_leader.filter(|_| self.is_promotable()) {
             self.start_failover(lost_leader);
         } else {
-            self.maybe_campaign(REASON_LEADER_SILENT);
+            self.maybe_campaign(RoleChangeReason::LeaderSilent);
         }
     }
 
@@ -101,24 +99,24 @@ impl Raft {
         };
         let is_connected = self.is_connected(leader);
         let since_last_contact = self.now.since(last_contact);
-        let reason = self.leader_down_reason.unwrap_or(REASON_LEADER_SILENT);
+        let reason = self.leader_down_reason.unwrap_or(RoleChangeReason::LeaderSilent);
         self.emit_event(Event::LeaderSilent { leader, since_last_contact, is_connected, reason });
     }
 
     /// Becomes a follower without a known leader, in the same term.
-    fn clear_leader(&mut self, reason: &'static str) {
+    fn clear_leader(&mut self, reason: RoleChangeReason) {
         if self.leader().is_some() || self.role.kind() != RoleKind::Follower {
             self.become_follower(self.durability.current_term(), None, reason);
         }
     }
 
     /// Starts an election, or its pre-vote phase, if this node is eligible and isn't the leader.
-    pub(super) fn maybe_campaign(&mut self, reason: &'static str) {
+    pub(super) fn maybe_campaign(&mut self, reason: RoleChangeReason) {
         if self.role.kind() == RoleKind::Leader || self.has_granted_lease() {
             return;
         }
         if !self.is_promotable() {
-            self.clear_leader(REASON_LEADER_SILENT);
+            self.clear_leader(RoleChangeReason::LeaderSilent);
         } else if self.config.pre_vote {
             self.become_pre_candidate(reason);
         } else {
@@ -126,7 +124,7 @@ impl Raft {
         }
     }
 
-    fn become_pre_candidate(&mut self, reason: &'static str) {
+    fn become_pre_candidate(&mut self, reason: RoleChangeReason) {
         self.reset_election_timer();
         self.change_role(Role::PreCandidate(CandidateState::default()), reason);
         self.broadcast_request_vote();
@@ -134,7 +132,7 @@ impl Raft {
 
     /// Increments the term, votes for this node and sends RequestVote to all peers. The requests go
     /// out once this node's own vote is durable.
-    pub(super) fn become_candidate(&mut self, is_transfer: bool, reason: &'static str) {
+    pub(super) fn become_candidate(&mut self, is_transfer: bool, reason: RoleChangeReason) {
         self.reset_election_timer();
         let (old_role, old_term) = (self.role.kind(), self.durability.current_term());
         let old_leader = self.leader();
@@ -173,7 +171,7 @@ impl Raft {
         }
     }
 
-    pub(super) fn change_role(&mut self, role: Role, reason: &'static str) {
+    pub(super) fn change_role(&mut self, role: Role, reason: RoleChangeReason) {
         let (old_role, old_leader) = (self.role.kind(), self.leader());
         let votes = match (&self.role, &role) {
             (Role::Candidate(candidate_state), Role::Leader(_)) => {
@@ -217,11 +215,13 @@ impl Raft {
             // floor*, and its own log doesn't yet; see abstention.rs.
             (VoteResult::Won, _) if !self.is_up_to_date(self.log.last_log_id()) => {}
             (VoteResult::Won, _) if self.should_wait_for_better_candidate(candidate_state) => {}
-            (VoteResult::Lost, _) => {
-                self.become_follower(self.durability.current_term(), None, "lost the vote")
-            }
+            (VoteResult::Lost, _) => self.become_follower(
+                self.durability.current_term(),
+                None,
+                RoleChangeReason::LostVote,
+            ),
             (VoteResult::Won, RoleKind::PreCandidate) => {
-                self.become_candidate(false, "won the pre-vote")
+                self.become_candidate(false, RoleChangeReason::WonPreVote)
             }
             (VoteResult::Won, _) => self.become_leader(),
         }
@@ -237,7 +237,7 @@ impl Raft {
         self.clock.on_leader_active(self.durability.current_term(), self.now);
         let next_index = self.log.last_index().next();
         let leader_state = LeaderState::new(&self.peers(), next_index, self.now);
-        self.change_role(Role::Leader(Box::new(leader_state)), "won the vote");
+        self.change_role(Role::Leader(Box::new(leader_state)), RoleChangeReason::WonVote);
         // Entries from earlier terms are only committed together with an entry from the leader's
         // own term (paper, section 5.4.2).
         self.append_as_leader(None, EntryKind::NOOP, ENTRY_HEADER_BYTES as u64, None);
@@ -298,17 +298,17 @@ impl Raft {
         is_pre_vote: bool,
     ) {
         let reason = if is_pre_vote && term <= self.durability.current_term() {
-            "this node is in that term already"
+            VoteRejectionReason::StaleTerm
         } else if !self.is_up_to_date(last_log_id) {
-            "the candidate's log is older"
+            VoteRejectionReason::OlderLog
         } else if self.leader() == Some(self.config.local_member) {
-            "this node leads"
+            VoteRejectionReason::Leading
         } else if is_pre_vote && self.outranks(candidate, last_log_id) {
-            "this node stands too, and has the lower number"
+            VoteRejectionReason::Outranked
         } else if is_pre_vote || self.leader().is_some() {
-            "this node hears a leader"
+            VoteRejectionReason::ActiveLeader
         } else {
-            "this node has voted for another one"
+            VoteRejectionReason::VotedForOther
         };
         self.emit_event(Event::VoteRejected { candidate, term, is_pre_vote, reason });
     }
@@ -349,7 +349,7 @@ impl Raft {
                 candidate: from,
                 term: self.durability.current_term(),
             });
-            self.clear_leader("voted for another node");
+            self.clear_leader(RoleChangeReason::VotedForOther);
             self.reset_election_timer();
         }
         // Defer the response: after a crash, a vote that isn't durable could be granted a second
@@ -383,15 +383,15 @@ impl Raft {
         if !is_from_leader || !self.is_voter() {
             self.report_dropped(from, "this node can't take over");
         } else if self.is_disk_stalled() {
-            self.report_dropped(from, "the local disk is stalled");
+            self.report_dropped(from, RoleChangeReason::DiskStalled.as_str());
         } else if self.is_abstaining() {
-            self.report_dropped(from, REASON_ABSTAINING);
+            self.report_dropped(from, RoleChangeReason::Abstaining.as_str());
             self.maybe_decline_leadership(from);
         } else if self.has_apply_backlog {
-            self.report_dropped(from, REASON_APPLY_BACKLOG);
+            self.report_dropped(from, RoleChangeReason::ApplyBacklog.as_str());
             self.maybe_decline_leadership(from);
         } else {
-            self.become_candidate(true, "the leader transfers leadership");
+            self.become_candidate(true, RoleChangeReason::TimeoutNow);
         }
     }
 

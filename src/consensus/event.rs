@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raft_model::events::{RoleChangeReason, TransferStatus, VoteRejectionReason};
 use raft_model::{Configuration, Index, LogId, Member, SnapshotId, Term};
 
 use super::interface::RoleKind;
@@ -11,7 +12,7 @@ use super::quorum::VoterCount;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The node's role or its term has changed. `votes` are those that have elected a new leader.
-    RoleChanged { role: RoleKind, term: Term, reason: &'static str, votes: Option<VoterCount> },
+    RoleChanged { role: RoleKind, term: Term, reason: RoleChangeReason, votes: Option<VoterCount> },
     /// The known leader has changed. `None`: no leader is known.
     LeaderChanged { leader: Option<Member>, term: Term },
     /// This node voted for another node.
@@ -23,7 +24,7 @@ pub enum Event {
         term: Term,
         /// Whether the request was a PreVote.
         is_pre_vote: bool,
-        reason: &'static str,
+        reason: VoteRejectionReason,
     },
     /// An election timeout elapsed without a message from the leader, or the leader's process
     /// appears to have exited.
@@ -34,7 +35,7 @@ pub enum Event {
         /// Whether the leader is still connected.
         is_connected: bool,
         /// Why this node stopped waiting for the leader.
-        reason: &'static str,
+        reason: RoleChangeReason,
     },
     /// The leader has received nothing from a peer for an election timeout.
     PeerSilent {
@@ -70,13 +71,7 @@ pub enum Event {
         configuration: Configuration,
     },
     /// A leadership transfer has started, completed or failed.
-    LeadershipTransfer {
-        to: Member,
-        /// A short description of the transfer's status.
-        status: &'static str,
-        /// A short reason for the transfer.
-        reason: &'static str,
-    },
+    LeadershipTransfer { to: Member, status: TransferStatus, reason: RoleChangeReason },
     /// A peer needs compacted entries, and there is no intact snapshot to send instead.
     SnapshotUnavailable {
         /// The member that can't be brought up to date.

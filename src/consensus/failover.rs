@@ -18,10 +18,11 @@
 
 use std::cmp::Reverse;
 
+use raft_model::events::RoleChangeReason;
 use raft_model::{LogId, Member, NodeId, Time};
 
 use super::core::{Raft, Role};
-use super::election::{CandidateState, REASON_LEADER_SILENT};
+use super::election::CandidateState;
 use super::timers::Timer;
 
 /// The grace period is the election timeout divided by this.
@@ -53,14 +54,14 @@ impl Raft {
     /// is the leader and is no longer connected.
     pub(super) fn on_port_closed(&mut self, node: NodeId) {
         if self.leader().is_some_and(|leader| leader.id == node && !self.is_connected(leader)) {
-            self.suspect_leader("the leader's port is closed");
+            self.suspect_leader(RoleChangeReason::LeaderPortClosed);
         }
     }
 
     /// Acts as if the election timeout had expired, because the leader's process appears to have
     /// exited. `reason` is only logged. The evidence isn't conclusive, since a firewall can look
     /// the same, so PreVote and any lease that this node has granted still protect the leader.
-    pub(super) fn suspect_leader(&mut self, reason: &'static str) {
+    pub(super) fn suspect_leader(&mut self, reason: RoleChangeReason) {
         if self.config.pre_vote && matches!(self.role, Role::Follower(_)) {
             self.leader_down_reason = Some(reason);
             self.on_election_timeout();
@@ -89,7 +90,7 @@ impl Raft {
             CandidateState::for_failover(FailoverRound { lost_leader, grace_until });
         self.change_role(
             Role::PreCandidate(candidate_state),
-            self.leader_down_reason.unwrap_or(REASON_LEADER_SILENT),
+            self.leader_down_reason.unwrap_or(RoleChangeReason::LeaderSilent),
         );
         self.broadcast_request_vote();
     }
@@ -119,7 +120,7 @@ impl Raft {
             self.become_follower(
                 self.durability.current_term(),
                 None,
-                "another node is the better candidate",
+                RoleChangeReason::BetterCandidate,
             );
         } else {
             self.request_failover_pre_votes(lost_leader);

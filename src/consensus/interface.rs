@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_model::events::RoleChangeReason;
 use raft_model::{
     Batch, Boot, Configuration, EntryHeader, EntryKind, HardState, Index, IndexRange, LogId,
     LogTime, Member, MemberInfo, Message, NodeId, SnapshotId, Term, Time, WriteSeq,
@@ -129,8 +130,8 @@ pub enum Input {
         /// without a backlog of entries to apply. Only members that will remain voters are
         /// eligible.
         to: Option<NodeId>,
-        /// A short reason, only used in events.
-        reason: &'static str,
+        /// Only used in events.
+        reason: RoleChangeReason,
     },
     /// The requester of the transfer `token` waits only until `deadline`. The transfer fails shortly
     /// before then, unless the target has already been told to campaign.

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use raft_model::events::{RoleChangeReason, TransferStatus};
 use raft_model::{Index, Member, MemberRole, MessageBody, NodeId, Time};
 
 use super::core::{Raft, Role};
@@ -43,7 +44,7 @@ pub(super) struct LeadershipTransfer {
     /// has the exceptions, such as a disk that has recovered.
     must_step_down: bool,
     /// A short reason for the transfer.
-    reason: &'static str,
+    reason: RoleChangeReason,
     /// `None` during the handover.
     catch_up: Option<TransferRound>,
     /// How often the timer may still be restarted. The last restart is reserved for the handover.
@@ -75,7 +76,7 @@ impl TransferRound {
 
 impl LeadershipTransfer {
     /// An automatic transfer, which leaves this node the leader if it fails.
-    const fn new(target: Member, reason: &'static str) -> LeadershipTransfer {
+    const fn new(target: Member, reason: RoleChangeReason) -> LeadershipTransfer {
         LeadershipTransfer {
             token: None,
             target,
@@ -118,7 +119,7 @@ impl Raft {
         &mut self,
         token: RequestToken,
         to: Option<NodeId>,
-        reason: &'static str,
+        reason: RoleChangeReason,
     ) {
         if to.is_none() {
             self.stop_waiting_for_named_target();
@@ -184,7 +185,7 @@ impl Raft {
     }
 
     /// Gives up leadership voluntarily, for example because the disk is stalled.
-    pub(super) fn yield_leadership(&mut self, reason: &'static str) {
+    pub(super) fn yield_leadership(&mut self, reason: RoleChangeReason) {
         self.stop_waiting_for_named_target();
         let Role::Leader(leader_state) = &mut self.role else { return };
         if let Some(transfer) = &mut leader_state.transfer {
@@ -202,7 +203,7 @@ impl Raft {
 
     /// Starts a transfer without a request. No other transfer may be in progress. If it fails, this
     /// node remains the leader.
-    pub(super) fn start_automatic_transfer(&mut self, target: Member, reason: &'static str) {
+    pub(super) fn start_automatic_transfer(&mut self, target: Member, reason: RoleChangeReason) {
         self.start_transfer(LeadershipTransfer::new(target, reason));
     }
 
@@ -294,7 +295,7 @@ impl Raft {
         };
         let Some(transfer) = self.transfer_mut() else { return };
         if transfer.catch_up.replace(round).is_none() {
-            self.report_transfer_status("waits for the node to catch up");
+            self.report_transfer_status(TransferStatus::CatchingUp);
         }
     }
 
@@ -304,7 +305,7 @@ impl Raft {
         transfer.timeout_now_sent_at = None;
         self.restart_transfer_timer();
         // `raft-ctl explain` takes this event for the start of the pause.
-        self.report_transfer_status("begins");
+        self.report_transfer_status(TransferStatus::Started);
     }
 
     fn restart_transfer_timer(&mut self) {
@@ -355,7 +356,7 @@ impl Raft {
         let Some(transfer) = self.transfer_mut() else { return };
         transfer.target = target;
         transfer.timeout_now_sent_at = None;
-        self.report_transfer_status("goes to another node");
+        self.report_transfer_status(TransferStatus::Retargeted);
         if self.transfer_and_target().is_some_and(|(_, target)| !self.is_preferred_target(target)) {
             self.start_catch_up_round();
         }
@@ -372,7 +373,7 @@ impl Raft {
         }
     }
 
-    fn report_transfer_status(&mut self, status: &'static str) {
+    fn report_transfer_status(&mut self, status: TransferStatus) {
         let Some(transfer) = self.transfer_mut() else { return };
         let (to, reason) = (transfer.target, transfer.reason);
         self.emit_event(Event::LeadershipTransfer { to, status, reason });
@@ -399,7 +400,7 @@ impl Raft {
                 self.become_follower(
                     self.durability.current_term(),
                     None,
-                    "this node is no longer a voter",
+                    RoleChangeReason::Removed,
                 );
             }
             None => {
@@ -452,9 +453,9 @@ impl Raft {
         // If no peer could store the entire log, the peers' disks are no better. Stepping down
         // might then leave no candidate at all.
         let reason = if self.is_disk_stalled() && has_stored_log {
-            "the local disk is stalled and no other node took over"
+            RoleChangeReason::DiskStalledWithoutSuccessor
         } else if !self.is_voter() {
-            "this node is no longer a voter and no other node took over"
+            RoleChangeReason::RemovedWithoutSuccessor
         } else {
             return;
         };
@@ -468,7 +469,7 @@ impl Raft {
         outcome: Result<(), RaftError>,
     ) {
         self.timers.stop(Timer::TransferDeadline);
-        let status = if outcome.is_ok() { "done" } else { "failed" };
+        let status = if outcome.is_ok() { TransferStatus::Done } else { TransferStatus::Failed };
         self.emit_event(Event::LeadershipTransfer {
             to: transfer.target,
             status,

@@ -12,6 +12,7 @@
 //! Each step is a log entry that encodes all remaining steps, so a new leader can continue the
 //! change from its log alone.
 
+use raft_model::events::RoleChangeReason;
 use raft_model::{
     Configuration, ENTRY_HEADER_BYTES, EntryKind, Index, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member,
     MemberInfo, MemberRole, NodeId,
@@ -256,7 +257,7 @@ impl Raft {
             }
             joint_members(current.members())
         } else if !self.is_voter() {
-            return self.yield_leadership("this node is no longer a voter");
+            return self.yield_leadership(RoleChangeReason::Removed);
         } else {
             return;
         };

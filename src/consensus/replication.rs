@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raft_model::events::RoleChangeReason;
 use raft_model::{
     AppendEntriesReply, Index, LogId, Member, Message, MessageBody, NodeId, PeerMatch, Round, Time,
 };
@@ -356,7 +357,7 @@ impl Raft {
             let term = self.durability.current_term();
             self.report_lost_quorum(self.now.since(self.quorum_contact_time(leader_state)));
             self.detect_silences();
-            self.become_follower(term, None, "no quorum was heard for an election timeout");
+            self.become_follower(term, None, RoleChangeReason::QuorumLost);
         } else {
             self.timers.set(Timer::CheckQuorum, deadline);
         }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use raft_model::events::RoleChangeReason;
 use raft_model::{
     AppendEntries, Boot, Index, InstallSnapshot, LogId, MAX_CHUNK_BYTES, Member, Message,
     MessageBody, Round, Term,
@@ -54,7 +55,7 @@ impl Raft {
             _ => {}
         }
         if term > self.durability.current_term() {
-            self.become_follower(term, None, "heard of a higher term");
+            self.become_follower(term, None, RoleChangeReason::HigherTerm);
         }
         match message.body {
             // The response may come from a node with a lower term.
@@ -154,7 +155,7 @@ impl Raft {
             self.send_request_vote(peer);
         }
         if self.leader() == Some(peer) && was_restarted {
-            self.suspect_leader("the leader was restarted");
+            self.suspect_leader(RoleChangeReason::LeaderRestarted);
         }
         if self.leader() == Some(peer) {
             self.retry_read_index();

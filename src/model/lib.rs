@@ -4,6 +4,7 @@
 //! - Identifiers: [`NodeId`], [`Member`], [`Term`], [`Index`] and [`LogId`].
 //! - Log entries: [`EntryRef`] and [`Batch`]. An entry has one encoding, in memory, on disk and on the wire.
 //! - Raft's RPCs and persistent state: [`Message`], [`HardState`] and [`Configuration`].
+//! - What operators see: the log [`events`], their reasons, and health problems.
 //! - Time: [`Time`] is measured by one process, and [`LogTime`] is replicated in the log.
 //!
 //! # Guarantees
@@ -30,6 +31,7 @@ pub mod compat;
 mod configuration;
 mod entry;
 pub mod etcd_trailer;
+pub mod events;
 mod hash;
 mod ids;
 mod index_range;

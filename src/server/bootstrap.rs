@@ -22,6 +22,7 @@ use raft_model::{
 };
 use raft_ops::config::Address;
 use raft_state::machine::settings::Settings;
+use raft_wire::released_text::NOT_REACHED_YET;
 use raft_wire::{HelloRejection, MissingNode};
 
 /// With `--form`, how long the set of connected nodes must be stable before a quorum bootstraps the
@@ -255,9 +256,7 @@ impl Bootstrapper {
         };
         let rejection = |id| self.rejections.get(&id).map(|(_, reason)| reason);
         let reason = |id| {
-            rejection(id)
-                .or(self.absence_reasons.get(&id))
-                .map_or("not reached yet", String::as_str)
+            rejection(id).or(self.absence_reasons.get(&id)).map_or(NOT_REACHED_YET, String::as_str)
         };
         let mut nodes: Vec<MissingNode> =
             self.absent_peers().map(|member| missing_node(member, reason(member.id))).collect();

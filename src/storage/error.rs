@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use raft_model::{Incarnation, Index, LogId, NodeId};
 
-use super::IoCause;
+use super::{IoCause, NoFreeInodesError};
 
 /// An error from the storage layer.
 ///
@@ -200,6 +200,13 @@ impl StorageError {
     pub(super) fn disk(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| StorageError::Disk { action, path, source }
+    }
+
+    /// The cause of a [`StorageError::NoSpace`], if the file system lacks inodes rather than blocks.
+    #[must_use]
+    pub fn inode_shortage(&self) -> Option<NoFreeInodesError> {
+        let StorageError::NoSpace { source, .. } = self else { return None };
+        source.get_ref()?.downcast_ref().copied()
     }
 
     /// Like `disk`, but reports a full disk or an exceeded quota as `NoSpace` for `bytes`.

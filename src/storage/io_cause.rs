@@ -4,8 +4,11 @@ use std::io::{self, ErrorKind};
 
 use rustix::io::Errno;
 
-/// The message of an `ENOSPC` that isn't caused by a lack of free blocks.
-pub const NO_FREE_INODES: &str = "the file system has no free inodes";
+/// The payload of an `ENOSPC` that isn't caused by a lack of free blocks.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the file system has no free inodes")]
+#[non_exhaustive]
+pub struct NoFreeInodesError;
 
 /// The errors with which Linux reports a failed device (`blk_errors` in its block layer), or a file
 /// system that is corrupt or has shut down.

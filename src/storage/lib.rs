@@ -141,7 +141,7 @@ pub use inspect::{
     DirectoryMetadata, Inspector, Integrity, SegmentSummary, StoredEntry, VerifyIssue, VerifyReport,
 };
 pub use inspect_snapshots::StoredSnapshot;
-pub use io_cause::{IoCause, NO_FREE_INODES};
+pub use io_cause::{IoCause, NoFreeInodesError};
 pub use layout::EVENT_FILES;
 pub use layout::MACHINE_DIRECTORY;
 pub use lineage::LineageWriter;

@@ -13,7 +13,7 @@ use rustix::io::{pread, retry_on_intr};
 use super::disk::ignore_not_found;
 use super::mapping::FileMapping;
 use super::sync::{sync_all, sync_data};
-use super::{AccessMode, Disk, DiskFile, IoCause, NO_FREE_INODES, preallocate};
+use super::{AccessMode, Disk, DiskFile, IoCause, NoFreeInodesError, preallocate};
 
 /// The host's file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -219,7 +219,7 @@ fn explain_creation_error(path: &Path, error: io::Error) -> io::Error {
         && stats.f_files > 0
         && stats.f_favail == 0
     {
-        return io::Error::new(error.kind(), NO_FREE_INODES);
+        return io::Error::new(error.kind(), NoFreeInodesError);
     }
     error
 }

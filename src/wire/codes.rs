@@ -140,28 +140,6 @@ pub enum RejectionCause {
 }
 
 impl RejectionCause {
-    /// Derives the cause from a rejection's code and text. Returns `None` if there is no cause more
-    /// specific than the code.
-    #[must_use]
-    pub fn from_rejection(code: RejectionCode, text: &str) -> Option<RejectionCause> {
-        let prefixes: &[(&str, RejectionCause)] = match code {
-            // The order matters: the first two prefixes also start with `PERMISSION_DENIED`.
-            RejectionCode::Unsupported => &[
-                (UNKNOWN_USER, RejectionCause::UnknownUser),
-                (FOREIGN_SESSION, RejectionCause::ForeignSession),
-                (PERMISSION_DENIED, RejectionCause::MissingPermission),
-                (WRONG_STATE_MACHINE, RejectionCause::OtherMachine),
-            ],
-            RejectionCode::DiskFull => &[
-                (MEMORY_FULL, RejectionCause::MemoryFull),
-                (VOLUME_FULL, RejectionCause::VolumeFull),
-            ],
-            _ => &[],
-        };
-        let matching = prefixes.iter().find(|(prefix, _)| text.starts_with(prefix));
-        matching.map(|(_, cause)| *cause)
-    }
-
     /// Whether memory or disk space is exhausted. Deletions still work, and free up space.
     #[doc(hidden)]
     #[must_use]

@@ -57,6 +57,7 @@ mod observed_address;
 mod peer_state;
 mod polled_stream;
 mod reader;
+pub mod released_text;
 mod reply;
 mod request;
 mod snapshot;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
+use raft_model::events::HealthCode;
 use raft_model::{
     Boot, ByteReader, ClusterId, Configuration, DecodeError, Epoch, Index, LogTime, MAX_MEMBERS,
     Member, NodeId, PutBytes, Term,
@@ -202,6 +203,25 @@ pub struct HealthReason {
     pub node: Option<NodeId>,
     /// A human-readable description.
     pub message: String,
+}
+
+// The code is a string, because a node of a later release may report codes that this one lacks.
+#[doc(hidden)]
+impl HealthReason {
+    #[must_use]
+    pub fn new(code: HealthCode, node: Option<NodeId>, message: String) -> HealthReason {
+        HealthReason { code: code.to_string(), node, message }
+    }
+
+    #[must_use]
+    pub fn has_code(&self, code: HealthCode) -> bool {
+        self.code == code.as_str()
+    }
+
+    #[must_use]
+    pub fn has_any_code(&self, codes: &[HealthCode]) -> bool {
+        codes.iter().any(|code| self.has_code(*code))
+    }
 }
 
 /// Appends the fields of `status` to `out`, truncating lists that exceed their limits.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raft_model::events::RoleChangeReason;
 use raft_model::{EntryKind, Index, MessageBody, Round, Term};
 
 use super::{TestNode, member, voter};
@@ -73,7 +74,11 @@ impl TestNode {
 
     fn transfer(&mut self, token: u64, to: Option<u16>) {
         let (token, to) = (RequestToken(token), to.map(|id| member(id).id));
-        self.handle(Input::TransferLeadership { token, to, reason: "test" });
+        self.handle(Input::TransferLeadership {
+            token,
+            to,
+            reason: RoleChangeReason::ClientRequest,
+        });
     }
 
     fn is_rejected(&self, token: u64, reason: RaftError) -> bool {

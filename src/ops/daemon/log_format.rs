@@ -12,8 +12,8 @@ use env_logger::fmt::style::{Effects, Style};
 use log::Record;
 use log::kv::{self, Error, Key, Value, VisitSource, VisitValue};
 use raft_model::NodeId;
+use raft_wire::released_text::strip_os_error_codes;
 
-use super::readable::strip_os_error_codes;
 use super::sentences::describe_event;
 
 /// A field with this prefix exists only for the event's sentence, and is left out of JSON.

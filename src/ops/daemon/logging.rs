@@ -13,11 +13,11 @@ use std::thread;
 use env_logger::{Builder, Target, WriteStyle};
 use log::{Level, LevelFilter};
 use raft_model::log_target;
+use raft_wire::released_text::strip_os_error_codes;
 
 use super::filter::LogFilter;
 use super::line_queue::LineQueue;
 use super::log_format::{self, EventSource, LogFormat};
-use super::readable::strip_os_error_codes;
 use super::recorder::EventRecorder;
 use super::{RECORDER_TARGET, TERMINAL_TARGET, TEXT_ONLY_TARGET, exit, journald, levels, terminal};
 

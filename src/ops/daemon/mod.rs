@@ -39,7 +39,7 @@ pub use logging::{LogHandle, LogOptions};
 pub use man_pages::{render_man_page, write_man_and_completions};
 pub use memory::{parse_proc_size, resident_bytes};
 pub use panic_context::{explain_apply_panic, with_apply_context};
-pub use readable::{format_nodes, strip_os_error_codes};
+pub use readable::format_nodes;
 pub use recorder::EventRecorder;
 pub use secrets::disable_core_dumps;
 pub use supervised::supervisor_history_id;

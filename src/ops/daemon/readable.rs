@@ -16,18 +16,3 @@ pub fn format_nodes(ids: impl IntoIterator<Item = impl Display>) -> String {
 pub(super) fn format_seconds(seconds: f64) -> String {
     if seconds.abs() < 1.0 { format!("{:.0} ms", seconds * 1e3) } else { format!("{seconds:.1} s") }
 }
-
-/// Removes each ` (os error 111)`, which follows the description of an I/O error.
-#[must_use]
-pub fn strip_os_error_codes(text: &str) -> String {
-    const PREFIX: &str = " (os error ";
-    let mut parts = text.split(PREFIX);
-    let mut stripped = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        match part.split_once(')') {
-            Some((code, rest)) if code.parse::<u32>().is_ok() => stripped += rest,
-            _ => stripped.extend([PREFIX, part]),
-        }
-    }
-    stripped
-}

@@ -3,20 +3,14 @@
 
 use std::time::Duration;
 
+use raft_model::events::HealthCode;
 use raft_model::{Member, MemberInfo, MemberRole};
 use raft_wire::{PeerReport, StatusReply, StatusRole};
-
-/// The health code with which the leader reports a member that isn't in sync.
-pub const OUT_OF_SYNC: &str = "out_of_sync";
-/// The health code with which a node reports a member that it has no connection to.
-pub const LINK_DOWN: &str = "link_down";
-/// The health code with which a node reports a member whose handshakes it rejects.
-pub const REJECTED: &str = "rejected";
 
 pub const LARGE_MESSAGES_ADVICE: &str =
     "Check that the hosts, and the switches and tunnels between them, agree on the MTU";
 
-/// A leader of release 0.10 or earlier reports no [`OUT_OF_SYNC`]. Its status still shows a member
+/// A leader of release 0.10 or earlier reports no `out_of_sync`. Its status still shows a member
 /// that has been silent, or has lacked an entry, for this long.
 const EVIDENT_DELAY: Duration = Duration::from_secs(5);
 
@@ -26,7 +20,7 @@ pub fn sync_problem(leader: &StatusReply, member: Member) -> Option<&str> {
     let peer = leader.peers.iter().find(|peer| peer.member == member)?;
     let mut reasons = leader.reasons.iter();
     reasons
-        .find(|reason| reason.code == OUT_OF_SYNC && reason.node == Some(member.id))
+        .find(|reason| reason.has_code(HealthCode::OutOfSync) && reason.node == Some(member.id))
         .map(|reason| reason.message.as_str())
         .or_else(|| evident_problem(leader, peer))
 }

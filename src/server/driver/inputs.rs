@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft_consensus::Input;
 use raft_model::{AuditRecord, Boot, Member, Message, NodeId, Time};
 use raft_state::machine::checkpoint::CheckpointReport;
-use raft_storage::{FileReport, LogReport};
+use raft_storage::{FileReport, LogReport, StorageError};
 use raft_wire::Request;
 
 use super::Driver;
@@ -80,8 +80,8 @@ pub enum DriverInput {
     /// The log thread has finished its work.
     LogDone { report: LogReport, elapsed: Duration },
     /// The log thread couldn't write its entries because the disk is full. The term and vote are
-    /// durable. `error` is the operating system's error, including the file name.
-    LogFull { error: String },
+    /// durable.
+    LogFull { error: StorageError },
     /// The file thread has finished its work.
     FileDone(FileReport),
     /// The lineage thread has finished its work.
@@ -162,7 +162,7 @@ impl Driver {
             }
             DriverInput::ClientDisconnected(client) => self.on_client_disconnected(client),
             DriverInput::LogDone { report, elapsed } => self.on_log_done(report, elapsed),
-            DriverInput::LogFull { error } => self.on_log_disk_full(error),
+            DriverInput::LogFull { error } => self.on_log_disk_full(&error),
             DriverInput::FileDone(report) => self.on_file_done(report),
             DriverInput::LineageDone => log.lineage().finish_work(),
             DriverInput::JobDone(report) => self.on_job_done(report),

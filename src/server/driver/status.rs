@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use raft_consensus::{RoleKind, VoterCount, is_quorum};
+use raft_model::events::HealthCode;
 use raft_model::{Index, Member, NodeId};
 use raft_ops::metrics::Histogram;
 use raft_wire::{HealthReason, PeerReport, StatusReply, StatusRole};
@@ -17,15 +18,15 @@ use crate::bootstrap::describe_missing_votes;
 
 /// The health codes that make a node unready for new clients. `disk_still` means that a disk write
 /// is stalled, and `votes_missing` comes from `missing_votes_reason`.
-const UNREADY_CODES: &[&str] = &[
-    "votes_missing",
-    "no_leader",
-    "disk_full",
-    "disk_still",
-    "commit_stalled",
-    "writes_blocked",
-    "clients_full",
-    "replaying",
+const UNREADY_CODES: &[HealthCode] = &[
+    HealthCode::VotesMissing,
+    HealthCode::NoLeader,
+    HealthCode::DiskFull,
+    HealthCode::DiskStill,
+    HealthCode::CommitStalled,
+    HealthCode::WritesBlocked,
+    HealthCode::ClientsFull,
+    HealthCode::Replaying,
 ];
 
 /// The work that is waiting for the disk, a quorum or clients.
@@ -159,7 +160,7 @@ impl Driver {
         } = self;
         let (_, leader) = consensus.raft().term_and_leader();
         let mut problems = vec![
-            leader.is_none().then(|| ("no_leader", "the node knows no leader".to_owned())),
+            leader.is_none().then(|| (HealthCode::NoLeader, "the node knows no leader".to_owned())),
             log.disk_problem(consensus),
             capacity.volume_problem(snapshots),
             log.commit_problem(consensus, members.role_since()),
@@ -176,12 +177,11 @@ impl Driver {
             sync_problem(consensus),
         ]);
         let node = Some(consensus.local_member().id);
-        let to_reason =
-            |(code, message): HealthProblem| HealthReason { code: code.to_owned(), node, message };
+        let to_reason = |(code, message): HealthProblem| HealthReason::new(code, node, message);
         let mut reasons: Vec<_> = problems.into_iter().flatten().map(to_reason).collect();
         if let Some(message) = self.missing_votes_reason() {
             // Not attributed to this node, because every running node reports the same problem.
-            reasons.push(HealthReason { code: "votes_missing".to_owned(), node: None, message });
+            reasons.push(HealthReason::new(HealthCode::VotesMissing, None, message));
         }
         reasons.extend(members.identity_health_reasons(consensus));
         reasons.extend(log.archive_health_reasons(consensus));
@@ -217,9 +217,7 @@ impl Driver {
             return Some("the node is shutting down".to_owned());
         }
         let mut reasons = self.health_reasons();
-        if let Some(index) =
-            reasons.iter().position(|reason| UNREADY_CODES.contains(&reason.code.as_str()))
-        {
+        if let Some(index) = reasons.iter().position(|reason| reason.has_any_code(UNREADY_CODES)) {
             return Some(reasons.swap_remove(index).message);
         }
         if is_still_joining(&self.consensus) {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raft_model::Time;
-use raft_storage::{FileReport, LogReport};
+use raft_storage::{FileReport, LogReport, StorageError};
 
 use super::Driver;
 use super::consensus::JobReport;
@@ -23,7 +23,7 @@ impl Driver {
         );
     }
 
-    pub(super) fn on_log_disk_full(&mut self, error: String) {
+    pub(super) fn on_log_disk_full(&mut self, error: &StorageError) {
         self.log.on_disk_full(&mut self.consensus, error);
         self.snapshots.reject_on_disk_full(&self.consensus, &mut self.clients);
     }

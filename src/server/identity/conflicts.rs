@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raft_model::events::HealthCode;
 use raft_model::{NodeId, Time};
 use raft_wire::HealthReason;
 
@@ -47,7 +48,7 @@ impl IdConflicts {
                 "a second process claims to be node {node}, {location}, with {directory}. The \
                  member still answers, and stays: stop the second one"
             );
-            ("second_claimant", message, CONFLICT_TTL)
+            (HealthCode::SecondClaimant, message, CONFLICT_TTL)
         };
         let (code, message, ttl) = match kind {
             IdConflictKind::CopiedDirectory => duplicate_process("a copy of its directory"),
@@ -58,10 +59,10 @@ impl IdConflicts {
                      nothing: check on all hosts that the volumes are mounted and that the host \
                      names resolve correctly"
                 );
-                ("other_cluster", message, OTHER_CLUSTER_TTL)
+                (HealthCode::OtherCluster, message, OTHER_CLUSTER_TTL)
             }
         };
-        let reason = HealthReason { code: code.to_owned(), node: Some(node), message };
+        let reason = HealthReason::new(code, Some(node), message);
         self.by_node.retain(|_, (_, expires_at)| now < *expires_at);
         let previous = self.by_node.insert(node, (reason.clone(), now + ttl));
         previous.is_none().then_some(reason)

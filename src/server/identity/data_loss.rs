@@ -2,10 +2,7 @@
 
 use raft_model::{Boot, Index, NodeId, Term};
 use raft_wire::KnownProgress;
-
-/// The text that follows the node id in every data loss message. `raft-ctl explain` searches for
-/// it.
-pub const LOST_STATE_MARKER: &str = "has lost durable state";
+use raft_wire::released_text::LOST_STATE_MARKER;
 
 /// Describes the state lost by a member that is in `term` and whose log ends at `last_index`.
 /// `known` is what leaders have seen the member acknowledge. Always returns `None` for an intact

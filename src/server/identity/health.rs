@@ -3,6 +3,7 @@
 
 use raft_consensus::Raft;
 use raft_model::DoubtReason;
+use raft_model::events::HealthCode;
 use raft_wire::HealthReason;
 
 use super::protection::RollbackProtection;
@@ -15,18 +16,16 @@ impl RollbackProtection {
             [self.doubt_reason(raft), self.election_floor_reason(raft), self.fork_reason(raft)];
         let node = Some(self.local_member.id);
         let reasons = reasons.into_iter().flatten();
-        reasons
-            .map(|(code, message)| HealthReason { code: code.to_owned(), node, message })
-            .collect()
+        reasons.map(|(code, message)| HealthReason::new(code, node, message)).collect()
     }
 
-    fn doubt_reason(&self, raft: &Raft) -> Option<(&str, String)> {
+    fn doubt_reason(&self, raft: &Raft) -> Option<(HealthCode, String)> {
         let (code, cause) = match self.provenance.doubt? {
             DoubtReason::Regressed => {
-                ("data_lost", "its directory is an older copy or has lost writes")
+                (HealthCode::DataLost, "its directory is an older copy or has lost writes")
             }
             DoubtReason::Suspended => {
-                ("suspended", "its directory may lack what it has acknowledged")
+                (HealthCode::Suspended, "its directory may lack what it has acknowledged")
             }
         };
         if !self.is_awaiting_reports() {
@@ -41,13 +40,13 @@ impl RollbackProtection {
 
     /// Reports that no leader is known and the log is below the election floor, the entry that a
     /// candidate needs for this node's vote.
-    fn election_floor_reason(&self, raft: &Raft) -> Option<(&str, String)> {
+    fn election_floor_reason(&self, raft: &Raft) -> Option<(HealthCode, String)> {
         let floor = self.provenance.election_floor;
         (floor > raft.last_log_id() && raft.term_and_leader().1.is_none()).then(|| {
             let advice = self.missing_voters_advice(raft);
             let cause = format!("another member has reported entry {floor}");
             (
-                "entries_missing",
+                HealthCode::EntriesMissing,
                 format!("{cause}, so only a node with that entry can be elected. {advice}"),
             )
         })
@@ -65,7 +64,7 @@ impl RollbackProtection {
         )
     }
 
-    fn fork_reason(&self, raft: &Raft) -> Option<(&str, String)> {
+    fn fork_reason(&self, raft: &Raft) -> Option<(HealthCode, String)> {
         let (peer, fork) = self.forks.iter().max_by_key(|(_, fork)| fork.is_serving)?;
         let advice = match (self.is_serving(raft), fork.is_serving) {
             (_, None) => {
@@ -85,7 +84,7 @@ impl RollbackProtection {
             }
         };
         Some((
-            "forked",
+            HealthCode::Forked,
             format!(
                 "its log differs from that of node {}, from entry {} on. {advice}",
                 peer.id, fork.fork_index

@@ -24,6 +24,5 @@ mod protection;
 pub(crate) mod rejections;
 
 pub use advice::{lost_member_advice, unfinished_change_advice};
-pub use data_loss::LOST_STATE_MARKER;
 pub use foreign_nodes::shares_members;
 pub use protection::{PeerEvidence, PeerVerdict, ProtectionUpdate, RollbackProtection};

@@ -427,6 +427,7 @@ impl EventLogger {
             Event::RoleChanged { role, term, reason, votes } => {
                 self.role = role_name(*role);
                 self.term = *term;
+                let reason = reason.as_str();
                 match votes.as_ref().map(VoterCount::to_string) {
                     Some(votes) => {
                         event!(self, RAFT, Info, reason = reason, text_votes = votes; "role")

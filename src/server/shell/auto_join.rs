@@ -5,6 +5,7 @@
 
 use raft_model::Member;
 use raft_ops::config::Address;
+use raft_wire::released_text::JOIN_PENDING_MARKER;
 use raft_wire::{HelloRejection, JoinRequest, PeerInfo};
 
 use super::Server;
@@ -96,7 +97,9 @@ impl<I: Io> Server<I> {
             JoiningNode { member, address: &peer_info.address, is_voter: join_request.is_voter };
         rejection.message = match self.add_applicant(id, &applicant, join_request) {
             Ok(()) => join_in_progress_message(member),
-            Err(reason) => format!("node {} is empty, and waits to be added: {reason}", member.id),
+            Err(reason) => {
+                format!("node {} is empty, and {JOIN_PENDING_MARKER}: {reason}", member.id)
+            }
         };
     }
 

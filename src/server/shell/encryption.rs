@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use log::Level;
 use raft_client::tls::{Credentials, TlsError};
+use raft_model::events::CloseReason;
 use raft_ops::config::TlsMode;
 use raft_wire::encode_goodbye;
 
@@ -99,7 +100,7 @@ impl<I: Io> Server<I> {
             }
         }
         for id in handshaking_ids {
-            self.close_with_level(Level::Debug, id, "the certificates were loaded again");
+            self.close_with_level(Level::Debug, id, CloseReason::CertificatesReloaded.as_str());
         }
         for id in rejected_ids {
             let text = "this node now accepts only TLS connections with a certificate or a token";

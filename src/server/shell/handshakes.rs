@@ -13,11 +13,13 @@
 use std::net::SocketAddr;
 
 use log::Level;
+use raft_model::events::CloseReason;
 use raft_model::{
     AuditActor, AuditKind, AuditRecord, ClusterId, Epoch, HistoryId, LogId, MAX_MEMBERS, Member,
     MemberInfo,
 };
 use raft_state::machine::custom::describe_machine;
+use raft_wire::released_text::{format_inbound_rejection, format_outbound_rejection};
 use raft_wire::{
     ConnectionKind, Hello, HelloRejection, HelloReply, HelloResult, HelloTags, IdentityTags,
     PeerInfo,
@@ -39,9 +41,6 @@ use crate::io_trait::Io;
 /// The maximum number of peer connections: two for each possible member, and as many again for
 /// nodes that are joining or leaving.
 pub(super) const MAX_PEER_CONNECTIONS: usize = 4 * MAX_MEMBERS as usize;
-
-/// The close reason for a superseded connection. `raft-ctl explain` matches this text.
-const REPLACED_REASON: &str = "a newer connection to the same node replaces it";
 
 impl<I: Io> Server<I> {
     /// Sends the hello once an outbound connection is established, or closes the connection if
@@ -306,9 +305,7 @@ impl<I: Io> Server<I> {
     ) {
         let node = hello.party.member.map(|member| member.id);
         let remote = self.connections.get(id).map(|connection| connection.remote_addr);
-        let code_name = rejection.code.name().unwrap_or("refused");
-        // The recorder and `raft-ctl explain` match the start of this text.
-        let reason = format!("refused, {code_name}: {}", rejection.message);
+        let reason = format_inbound_rejection(rejection.code, &rejection.message);
         let level = rejection_log_level(rejection.code);
         self.logger.log_connection_rejected(level, self.now, remote, node, &reason);
         if let Some(remote) = remote.filter(|_| rejection.code == HelloRejection::AUTHENTICATION) {
@@ -353,7 +350,7 @@ impl<I: Io> Server<I> {
                 // Between members, adding the new link has already replaced the previous
                 // connection.
                 if let Some((_, previous)) = previous {
-                    self.close_with_level(Level::Debug, previous, REPLACED_REASON);
+                    self.close_with_level(Level::Debug, previous, CloseReason::Replaced.as_str());
                 }
             }
             Err(mut rejection) => {
@@ -361,9 +358,7 @@ impl<I: Io> Server<I> {
                 self.on_empty_node_rejected(id, &reply.party, &mut rejection);
                 let shares_history = self.shares_history(id, &reply.party);
                 let HandshakeError { code, message, .. } = rejection;
-                let code_name = code.name().unwrap_or("refused");
-                // `raft-ctl explain` matches the start of this text.
-                let reason = format!("this node refuses the other one, {code_name}: {message}");
+                let reason = format_outbound_rejection(code, &message);
                 self.close_with_level(rejection_log_level(code), id, &reason);
                 if self.phase.is_serving() {
                     self.record_link_failure(target.node_id(), failure_kind(code), &message);
@@ -510,7 +505,7 @@ impl<I: Io> Server<I> {
             max_memory,
         };
         for replaced in self.links.add(member, link.clone()) {
-            self.close_with_level(Level::Debug, replaced, REPLACED_REASON);
+            self.close_with_level(Level::Debug, replaced, CloseReason::Replaced.as_str());
         }
         self.notify_driver(peer_connected_input(member, link));
         self.notify_driver(DriverInput::SnapshotWindow { peer: member, bytes: window });

@@ -12,8 +12,10 @@ use std::io;
 
 use log::Level;
 use raft_client::tls::TlsError;
+use raft_model::events::CloseReason;
 use raft_model::{Index, Member, Message, MessageBody, StartNumber};
 use raft_state::machine::checkpoint::CheckpointReport;
+use raft_wire::released_text::GOODBYE_PREFIX;
 use raft_wire::{
     AdminRequest, DecodedFrame, FillStopReason, ForeignProtocol, MessageSummary, Request,
     RequestBody, WireError, encode_goodbye,
@@ -187,7 +189,7 @@ impl<I: Io> Server<I> {
     fn on_eof(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get(id) else { return };
         match connection.reader.check_eof() {
-            Ok(()) => self.close(id, "the other side has closed the connection"),
+            Ok(()) => self.close(id, CloseReason::ClosedByPeer.as_str()),
             Err(error) => self.close_on_protocol_error(id, &error),
         }
     }
@@ -451,9 +453,8 @@ pub(super) enum ConnectionClosedError {
     /// The remote side has violated the protocol.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// The remote side has announced that it is closing the connection. `raft-ctl explain` matches
-    /// this text.
-    #[error("the other side says: {0}")]
+    /// The remote side has announced that it is closing the connection.
+    #[error("{GOODBYE_PREFIX}{0}")]
     Goodbye(String),
 }
 

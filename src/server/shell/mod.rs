@@ -34,6 +34,7 @@ mod teardown;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use raft_model::events::CloseReason;
 use raft_model::{NodeId, StartNumber, Time};
 use raft_ops::config::{Config, StorageClass};
 
@@ -329,7 +330,7 @@ impl<I: Io> Server<I> {
         while let Some(timer) = self.deadlines.pop_expired(self.now) {
             match timer {
                 TimerKind::Handshake(id) => {
-                    self.close(id, "the other side didn't send its hello or answer within 2 s");
+                    self.close(id, CloseReason::HandshakeTimeout.as_str());
                 }
                 TimerKind::Closing(id) => {
                     self.close(id, "the other side didn't read the last frames")

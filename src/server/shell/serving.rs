@@ -176,7 +176,7 @@ impl<I: Io> Server<I> {
             Ok(report) if report.outcome == LogOutcome::Rebootstrapped => self.finish_rebootstrap(),
             Ok(report) => self.notify_driver(DriverInput::LogDone { report, elapsed }),
             Err(error) if error.class() == ErrorClass::NoSpace && self.phase.is_serving() => {
-                self.notify_driver(DriverInput::LogFull { error: error.to_string() });
+                self.notify_driver(DriverInput::LogFull { error });
             }
             Err(error) => return Err(storage_error_to_exit(error)),
         }

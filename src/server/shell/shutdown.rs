@@ -3,6 +3,7 @@
 use std::mem;
 use std::time::Duration;
 
+use raft_model::events::GoodbyeReason;
 use raft_wire::encode_goodbye;
 
 use super::Server;
@@ -36,14 +37,14 @@ impl<I: Io> Server<I> {
     /// Notifies all connected peers and clients that this node is stopping, so that they don't have
     /// to detect it.
     pub fn send_goodbyes(&mut self, exit: &ExitReason) {
-        let text = match exit {
-            ExitReason::Clean => "the node has stopped",
-            _ => "the node is stopping",
+        let reason = match exit {
+            ExitReason::Clean => GoodbyeReason::Stopped,
+            _ => GoodbyeReason::Failing,
         };
         let is_established =
             |stage| matches!(stage, ConnectionStage::Peer { .. } | ConnectionStage::Client(_));
         for id in self.connections.ids_in_stage(is_established) {
-            self.send(id, |out| encode_goodbye(text, out));
+            self.send(id, |out| encode_goodbye(reason.as_str(), out));
         }
         for (_, connection) in self.connections.iter_mut() {
             // Send what the socket accepts without blocking, and don't wait for the rest.

@@ -401,7 +401,10 @@ impl Cluster {
             if no_log_space
                 && matches!(&work, LogWork::Write { batches, .. } if !batches.is_empty())
             {
-                driver.handle(now, DriverInput::LogFull { error: "no room".to_owned() });
+                let source = std::io::ErrorKind::StorageFull.into();
+                let error =
+                    raft_storage::StorageError::NoSpace { path: "log".into(), bytes: 1, source };
+                driver.handle(now, DriverInput::LogFull { error });
                 continue;
             }
             let report = writer.perform(work).expect("unexpected disk error");

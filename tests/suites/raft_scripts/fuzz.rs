@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_consensus::{Config, Input, RequestToken, RoleKind};
+use raft_model::events::RoleChangeReason;
 use raft_model::{
     Boot, Configuration, Incarnation, Index, LogId, Member, MemberInfo, MemberRole, Message,
     SplitMix64, Term,
@@ -433,7 +434,7 @@ impl FuzzCluster {
             0 if self.rng.one_in(self.faults.campaign_one_in) => Input::Campaign,
             1 => {
                 let to = self.rng.one_in(2).then_some(peer.id);
-                Input::TransferLeadership { token, to, reason: "asked for" }
+                Input::TransferLeadership { token, to, reason: RoleChangeReason::ClientRequest }
             }
             2 if self.rng.one_in(2) => Input::PortClosed(peer.id),
             2 => Input::Disconnected(peer),

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use raft_consensus::{Config, Event, Input, Output, RequestToken, RoleKind};
+use raft_model::events::RoleChangeReason;
 use raft_model::{
     AppendEntries, AppendEntriesReply, Boot, Configuration, EntryHeader, EntryKind, Incarnation,
     Index, InstallSnapshot, InstallSnapshotReply, LogId, LogTime, MAX_CHUNK_BYTES, Member,
@@ -214,7 +215,11 @@ fn random_step(rng: &mut TestRng, host: &mut ScriptHost, token: RequestToken) {
                 0 => Input::Connected { peer, boot },
                 1 if rng.one_in(2) => Input::PortClosed(peer.id),
                 1 => Input::Disconnected(peer),
-                2 => Input::TransferLeadership { token, to: None, reason: "asked for" },
+                2 => Input::TransferLeadership {
+                    token,
+                    to: None,
+                    reason: RoleChangeReason::ClientRequest,
+                },
                 3 if rng.one_in(2) => {
                     let expected_index = host.raft().status().configuration.0;
                     let members = MessageGenerator { rng, host }.configuration().members().to_vec();

@@ -3,6 +3,8 @@
 //! Each class of such events may only use part of the recorder's space, so that a flood only evicts
 //! events of the same class. The recorder calls [`trim_to_quota`] when its file is full.
 
+use raft_wire::released_text::is_inbound_rejection;
+
 use crate::daemon::audit::REJECTION_EVENTS;
 
 /// A class of events with its own quota.
@@ -43,8 +45,8 @@ impl QuotaClass {
         }
         // A rejected connection is only recorded if its hello (handshake message) names a node. TLS
         // failures aren't recorded.
-        let is_rejected_connection =
-            event == "connection_dropped" && fields.contains(r#","reason":"refused, "#);
+        let reason = fields.split_once(r#","reason":""#).map_or("", |(_, reason)| reason);
+        let is_rejected_connection = event == "connection_dropped" && is_inbound_rejection(reason);
         if !is_rejected_connection && !REJECTION_EVENTS.contains(&event) {
             return None;
         }

@@ -12,6 +12,7 @@ mod rules;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft_model::events::HealthCode;
 use raft_model::{Batch, EntryHeader, EntryKind, Index, PermissionEntries};
 use raft_state::machine::users::{PermissionChange, Permissions, SESSION_OWNERS_FEATURE_LEVEL};
 use raft_wire::{Consistency, IntendedAction, RequestBody};
@@ -297,11 +298,13 @@ impl AccessControl {
         let warning = "all its clients may do everything, because it was started with \
                        --ignore-permissions: restart it without";
         [
-            self.is_bypassed.then(|| ("permissions_ignored", warning.to_owned())),
-            self.certificate_expiry_warning.clone().map(|message| ("certificate_ends", message)),
+            self.is_bypassed.then(|| (HealthCode::PermissionsIgnored, warning.to_owned())),
+            self.certificate_expiry_warning
+                .clone()
+                .map(|message| (HealthCode::CertificateEnds, message)),
             self.certificate_reload_error
                 .clone()
-                .map(|message| ("certificates_not_loaded", message)),
+                .map(|message| (HealthCode::CertificatesNotLoaded, message)),
         ]
     }
 }

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::time::Duration;
 
+use raft_model::events::HealthCode;
 use raft_model::{Member, NodeId, Time};
 
 use super::CapacityTracker;
@@ -492,10 +493,13 @@ impl CapacityTracker {
         let over_limit_usage = consensus.limits().over_limit_usage;
         let message = describe_usage(estimate, over_limit_usage, limit);
         match estimate {
-            _ if estimate >= limit || over_limit_usage.is_some() => Some(("memory_full", message)),
-            _ if estimate >= limit - limit / 10 => {
-                Some(("memory_low", format!("{message}: the leader will soon reject new data")))
+            _ if estimate >= limit || over_limit_usage.is_some() => {
+                Some((HealthCode::MemoryFull, message))
             }
+            _ if estimate >= limit - limit / 10 => Some((
+                HealthCode::MemoryLow,
+                format!("{message}: the leader will soon reject new data"),
+            )),
             _ => None,
         }
     }

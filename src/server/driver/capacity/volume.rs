@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use raft_consensus::LogLimits;
 use raft_model::Time;
+use raft_model::events::{HealthCode, RoleChangeReason};
 use raft_storage::DiskSpace;
 use raft_wire::StorageKind;
 
@@ -152,7 +153,7 @@ impl CapacityTracker {
         self.volume.next_transfer_at = consensus.now() + backoff;
         self.volume.transfer_backoff =
             (backoff * TRANSFER_BACKOFF_FACTOR).min(MAX_TRANSFER_BACKOFF);
-        consensus.transfer_leadership("the node's volume has no room for more data");
+        consensus.transfer_leadership(RoleChangeReason::VolumeFull);
     }
 
     /// Whether new entries wait for the snapshot that is being written.
@@ -274,7 +275,8 @@ impl CapacityTracker {
     pub(crate) fn volume_problem(&self, snapshots: &SnapshotManager) -> Option<HealthProblem> {
         let max_bytes = self.volume.max_data_bytes()?;
         let data_bytes = snapshots.schedule().next_snapshot_bytes();
-        let code = if data_bytes >= max_bytes { "volume_full" } else { "disk_low" };
+        let code =
+            if data_bytes >= max_bytes { HealthCode::VolumeFull } else { HealthCode::DiskLow };
         (data_bytes >= warning_threshold(max_bytes))
             .then(|| (code, describe_usage(data_bytes, max_bytes)))
     }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use raft_model::events::HealthCode;
 use raft_model::{LogTime, Time};
 use raft_state::machine::checkpoint::FEATURE_LEVEL;
 use raft_state::machine::users::Permissions;
@@ -263,7 +264,7 @@ impl Clients {
             let message = "the client connection limit is reached (MaxConnections, or the file \
                            descriptor limit of the process): further clients can neither read nor \
                            write here";
-            return Some(("clients_full", message.to_owned()));
+            return Some((HealthCode::ClientsFull, message.to_owned()));
         }
         let count = u64::from(self.count());
         let limit = self
@@ -273,7 +274,7 @@ impl Clients {
             "{count} of the {limit} clients that the file descriptor limit allows are \
              connected: raise the limit (LimitNOFILE, `ulimit -Hn`)"
         );
-        Some(("few_descriptors", message))
+        Some((HealthCode::FewDescriptors, message))
     }
 
     /// Counts new requests from the client as pending.

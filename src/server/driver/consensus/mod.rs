@@ -21,6 +21,7 @@ use std::mem;
 use std::time::Duration;
 
 use raft_consensus::{Input, LogLimits, Output, Raft};
+use raft_model::events::{HealthCode, RoleChangeReason};
 use raft_model::{Boot, BootstrapEntry, ClusterId, Epoch, Member, Term, Time};
 use raft_wire::{LeaderHint, StorageKind};
 
@@ -82,7 +83,7 @@ pub struct NodeLimits {
 }
 
 /// The code and message of a health problem of this node.
-pub(crate) type HealthProblem = (&'static str, String);
+pub(crate) type HealthProblem = (HealthCode, String);
 
 #[derive(Debug)]
 pub(crate) struct RaftHandle {
@@ -238,7 +239,7 @@ impl RaftHandle {
 
     /// Transfers leadership to any suitable node, if this node is the leader. `reason` appears in
     /// the event log.
-    pub(crate) fn transfer_leadership(&mut self, reason: &'static str) {
+    pub(crate) fn transfer_leadership(&mut self, reason: RoleChangeReason) {
         let token = TokenKind::Transfer(INTERNAL_REQUEST_ID).to_token();
         self.handle(Input::TransferLeadership { token, to: None, reason });
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raft_consensus::RaftError;
 use raft_model::Time;
+use raft_model::events::RoleChangeReason;
 
 use super::RaftHandle;
 use super::output::{DriverOutput, FatalError};
@@ -73,7 +74,7 @@ impl RaftHandle {
             && (is_drained || transfer_at <= self.outbox.now)
         {
             self.shutdown = ShutdownState::Transferring { deadline };
-            self.transfer_leadership("the node shuts down");
+            self.transfer_leadership(RoleChangeReason::ShuttingDown);
         }
         if let ShutdownState::Transferring { deadline } = self.shutdown
             && (deadline <= self.outbox.now || self.peers.connected().next().is_none())
@@ -112,7 +113,7 @@ impl RaftHandle {
         // One election timeout for the transfer, and one for the election of the next leader.
         let deadline = self.outbox.now + self.election_timeout() * 2;
         self.shutdown = ShutdownState::Failing { error, deadline };
-        self.transfer_leadership("the node can't go on");
+        self.transfer_leadership(RoleChangeReason::FatalError);
     }
 
     /// Halts a failing node once another node has become leader, or the deadline has passed.

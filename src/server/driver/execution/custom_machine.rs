@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raft_model::events::RoleChangeReason;
 use raft_model::{Batch, IndexRange};
 use raft_state::machine::Error;
 use raft_state::machine::snapshot::SnapshotImage;
@@ -229,7 +230,7 @@ impl JobScheduler {
             return;
         }
         if consensus.is_active_leader() {
-            consensus.transfer_leadership("the node's state machine is stalled");
+            consensus.transfer_leadership(RoleChangeReason::MachineStalled);
         }
     }
 }

@@ -34,6 +34,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use raft_model::events::HealthCode;
 use raft_model::{Index, LogId, LogTime, Time};
 
 use self::custom_machine::MachineJob;
@@ -177,12 +178,12 @@ impl JobScheduler {
         if blocked_for >= COMMIT_STALL_TIMEOUT {
             let message =
                 format!("a script or command has blocked all writes for {blocked_for:.1?}");
-            return Some(("writes_blocked", message));
+            return Some((HealthCode::WritesBlocked, message));
         }
         consensus.raft().leadership_term()?;
         let (method, busy_for) = self.machine_stall(consensus, COMMIT_STALL_TIMEOUT)?;
         let message = format!("the state machine has been busy with `{method}` for {busy_for:.1?}");
-        Some(("writes_blocked", message))
+        Some((HealthCode::WritesBlocked, message))
     }
 
     /// Measures the running job's duration from `now`.

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use raft_model::events::HealthCode;
 use raft_model::{Index, Time};
 use raft_ops::config::MaxArchiveAge;
 use raft_wire::{ArchiveState, ArchiverStatus, HealthReason};
@@ -106,17 +107,21 @@ impl ArchiveMonitor {
             return Vec::new();
         }
         let mut reasons = Vec::new();
-        let mut add_reason = |code: &str, problem: &str, advice: &str| {
+        let mut add_reason = |code, problem: &str, advice: &str| {
             let message = format!("the continuous backup {problem}: {advice}");
-            reasons.push(HealthReason { code: code.to_owned(), node: None, message });
+            reasons.push(HealthReason::new(code, None, message));
         };
         let alarm = self.alarm.map(|report| report.status).unwrap_or_default();
         if alarm.is_broken {
-            add_reason("archive_broken", "can't restore the current state", CHECK_ARCHIVER_HINT);
+            add_reason(
+                HealthCode::ArchiveBroken,
+                "can't restore the current state",
+                CHECK_ARCHIVER_HINT,
+            );
         }
         if alarm.is_base_overdue {
             add_reason(
-                "archive_base_overdue",
+                HealthCode::ArchiveBaseOverdue,
                 "is failing to store a full backup",
                 CHECK_ARCHIVER_HINT,
             );
@@ -128,7 +133,7 @@ impl ArchiveMonitor {
             let advice = format!(
                 "{CHECK_ARCHIVER_HINT}. If it was stopped permanently, set MaxArchiveAge = off"
             );
-            add_reason("archive_old", &problem, &advice);
+            add_reason(HealthCode::ArchiveOld, &problem, &advice);
         }
         reasons
     }

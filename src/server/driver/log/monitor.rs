@@ -8,8 +8,9 @@ use std::mem;
 use std::time::Duration;
 
 use raft_consensus::Input;
+use raft_model::events::{HealthCode, RoleChangeReason};
 use raft_model::{Index, Time};
-use raft_storage::{NO_FREE_INODES, StorageError};
+use raft_storage::{NoFreeInodesError, StorageError};
 use raft_wire::StorageKind;
 
 use super::Log;
@@ -40,8 +41,8 @@ pub(super) struct DiskMonitor {
     has_reported_slow_log: bool,
     /// Whether the disk has been reported as full.
     has_reported_full: bool,
-    /// Whether the last write that found no space lacked an inode.
-    is_out_of_inodes: bool,
+    /// Set if the last write that found no space lacked an inode.
+    inode_shortage: Option<NoFreeInodesError>,
     /// Whether the file thread's current task has been reported as slow.
     has_reported_slow_files: bool,
     /// Whether the node couldn't read entries or a snapshot for a client or another node.
@@ -85,10 +86,10 @@ impl DiskMonitor {
         }
     }
 
-    pub(super) fn on_disk_full(&mut self, outbox: &mut Outbox, message: String) {
-        self.is_out_of_inodes = message.contains(NO_FREE_INODES);
+    pub(super) fn on_disk_full(&mut self, outbox: &mut Outbox, error: &StorageError) {
+        self.inode_shortage = error.inode_shortage();
         if !mem::replace(&mut self.has_reported_full, true) {
-            outbox.emit_event(NodeEvent::DiskFull(message));
+            outbox.emit_event(NodeEvent::DiskFull(error.to_string()));
         }
     }
 
@@ -106,7 +107,7 @@ impl DiskMonitor {
         let is_first = !mem::replace(&mut self.has_read_error, true);
         consensus.emit_event(NodeEvent::ReadFailed(error.to_string()));
         if is_first && consensus.is_active_leader() {
-            consensus.transfer_leadership("the node can't read all of its data");
+            consensus.transfer_leadership(RoleChangeReason::ReadFailed);
         }
     }
 }
@@ -190,14 +191,17 @@ impl Log {
 
     pub(crate) fn disk_problem(&self, consensus: &RaftHandle) -> Option<HealthProblem> {
         if self.writes.is_disk_full() {
-            let cause =
-                if self.monitor.is_out_of_inodes { NO_FREE_INODES } else { "the disk is full" };
-            return Some(("disk_full", format!("{cause}, so the log can't grow")));
+            let shortage = self.monitor.inode_shortage;
+            let cause = shortage.map_or("the disk is full".to_owned(), |error| error.to_string());
+            return Some((HealthCode::DiskFull, format!("{cause}, so the log can't grow")));
         }
         let threshold = consensus.election_timeout().max(SLOW_DISK_THRESHOLD);
         let elapsed =
             self.writes.busy_for(consensus.now()).filter(|elapsed| *elapsed >= threshold)?;
-        Some(("disk_still", format!("the disk has been busy with one write for {elapsed:.1?}")))
+        Some((
+            HealthCode::DiskStill,
+            format!("the disk has been busy with one write for {elapsed:.1?}"),
+        ))
     }
 
     /// Returns a health problem if this leader hasn't committed any of its durable entries for too
@@ -214,19 +218,19 @@ impl Log {
         let is_stalled =
             has_uncommitted && elapsed >= COMMIT_STALL_TIMEOUT.max(consensus.election_timeout());
         is_stalled.then(|| {
-            ("commit_stalled", format!("no majority has stored a write for {elapsed:.1?}"))
+            (HealthCode::CommitStalled, format!("no majority has stored a write for {elapsed:.1?}"))
         })
     }
 
     pub(crate) fn read_error_problem(&self) -> Option<HealthProblem> {
         let message = "the node couldn't read data that another node asked for: restart it while \
                     the others run, and it repairs itself";
-        self.monitor.has_read_error.then(|| ("bad_read", message.to_owned()))
+        self.monitor.has_read_error.then(|| (HealthCode::BadRead, message.to_owned()))
     }
 }
 
 pub(crate) fn sync_problem(consensus: &RaftHandle) -> Option<HealthProblem> {
     let message = "writes aren't synced: some may be lost on power loss";
     (consensus.metadata().storage == StorageKind::Unsynced)
-        .then(|| ("sync_none", message.to_owned()))
+        .then(|| (HealthCode::SyncNone, message.to_owned()))
 }

@@ -68,12 +68,12 @@ impl Log {
     }
 
     /// Handles a write whose entries didn't fit on the disk. Its term and vote are durable.
-    pub(crate) fn on_disk_full(&mut self, consensus: &mut RaftHandle, message: String) {
+    pub(crate) fn on_disk_full(&mut self, consensus: &mut RaftHandle, error: &StorageError) {
         if let Some(seq) = self.writes.on_disk_full(consensus.now()) {
             consensus.handle(Input::HardStatePersisted(seq));
         }
         self.monitor.on_log_work_finished();
-        self.monitor.on_disk_full(consensus.outbox(), message);
+        self.monitor.on_disk_full(consensus.outbox(), error);
     }
 
     pub(crate) fn on_file_report(

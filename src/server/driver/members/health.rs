@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_consensus::{PeerStatus, SyncProblem};
+use raft_model::events::HealthCode;
 use raft_model::{MemberInfo, NodeId};
-use raft_ops::metrics::quorum::{LARGE_MESSAGES_ADVICE, LINK_DOWN, OUT_OF_SYNC, REJECTED};
+use raft_ops::metrics::quorum::LARGE_MESSAGES_ADVICE;
 use raft_wire::HealthReason;
 
 use super::MembershipManager;
@@ -65,13 +66,13 @@ impl MembershipManager {
         }
         let (code, message) = match self.link_failures.get(&info.id)? {
             (LinkFailureKind::Down, reason) => {
-                (LINK_DOWN, format!("node {local_id} has no connection to it: {reason}"))
+                (HealthCode::LinkDown, format!("node {local_id} has no connection to it: {reason}"))
             }
             (LinkFailureKind::Rejected, reason) => {
-                (REJECTED, format!("node {local_id} rejects its connections: {reason}"))
+                (HealthCode::Rejected, format!("node {local_id} rejects its connections: {reason}"))
             }
         };
-        Some(HealthReason { code: code.to_owned(), node: Some(info.id), message })
+        Some(HealthReason::new(code, Some(info.id), message))
     }
 }
 
@@ -93,5 +94,5 @@ fn sync_reason(peer: &PeerStatus) -> Option<HealthReason> {
             peer.match_index + peer.lag_entries
         ),
     };
-    Some(HealthReason { code: OUT_OF_SYNC.to_owned(), node: Some(peer.member.id), message })
+    Some(HealthReason::new(HealthCode::OutOfSync, Some(peer.member.id), message))
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::events::HealthCode;
 use raft_model::{Member, MemberInfo, MemberRole, NodeId, Time};
 use raft_storage::Quarantine;
 use raft_wire::HealthReason;
@@ -107,8 +108,8 @@ impl MembershipManager {
         let mut reasons: Vec<HealthReason> =
             self.identity.id_conflicts.health_reasons(consensus.now()).collect();
         reasons.extend_from_slice(&self.identity.rollback_reasons);
-        let mut add_reason = |code: &str, node, message| {
-            reasons.push(HealthReason { code: code.to_owned(), node: Some(node), message });
+        let mut add_reason = |code, node, message| {
+            reasons.push(HealthReason::new(code, Some(node), message));
         };
         for (node, loss) in self.unreplaced_members(consensus) {
             let cause = match loss {
@@ -117,14 +118,18 @@ impl MembershipManager {
                     "its directory is an older copy or has lost writes, so it has no vote"
                 }
             };
-            add_reason("data_lost", node, format!("{cause}. {}", self.advice_for(consensus, node)));
+            add_reason(
+                HealthCode::DataLost,
+                node,
+                format!("{cause}. {}", self.advice_for(consensus, node)),
+            );
         }
         let (node, quarantines) = (consensus.local_member().id, &self.identity.quarantines);
         if let Some(forked) = quarantines.iter().find(|q| matches!(q, Quarantine::Entries(_))) {
-            add_reason("entries_set_aside", node, describe_quarantine(forked));
+            add_reason(HealthCode::EntriesSetAside, node, describe_quarantine(forked));
         }
         if let Some(copy) = quarantines.iter().find(|q| matches!(q, Quarantine::Unverified(_))) {
-            add_reason("log_unverified", node, describe_quarantine(copy));
+            add_reason(HealthCode::LogUnverified, node, describe_quarantine(copy));
         }
         reasons
     }

@@ -7,6 +7,7 @@
 use std::mem;
 
 use raft_consensus::{Input, RaftError, RoleKind};
+use raft_model::events::RoleChangeReason;
 use raft_model::{Member, NodeId, Term, Time};
 use raft_wire::ReplyBody;
 
@@ -108,7 +109,11 @@ impl MembershipManager {
         let deadline = waiter.deadline;
         let token =
             TokenKind::Transfer(self.leadership.pending_transfers.insert(waiter)).to_token();
-        consensus.handle(Input::TransferLeadership { token, to, reason: "a client asked for it" });
+        consensus.handle(Input::TransferLeadership {
+            token,
+            to,
+            reason: RoleChangeReason::ClientRequest,
+        });
         consensus.handle(Input::TransferDeadline { token, deadline });
     }
 

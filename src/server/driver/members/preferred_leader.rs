@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_consensus::{Input, Status};
+use raft_model::events::RoleChangeReason;
 use raft_model::{Member, NodeId, Time};
 
 use super::MembershipManager;
@@ -146,7 +147,7 @@ impl MembershipManager {
         if !is_busy && let Some(target) = self.preferred_leader(consensus) {
             self.preference.last_target = Some(target);
             let token = TokenKind::Transfer(PREFERRED_TRANSFER_ID).to_token();
-            let reason = "the other node has a higher priority";
+            let reason = RoleChangeReason::HigherPriority;
             consensus.handle(Input::TransferLeadership { token, to: Some(target), reason });
         }
     }

@@ -10,6 +10,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use raft_model::events::HealthCode;
 use raft_model::{AppendEntries, Index, Message, MessageBody, Time};
 
 use super::Replica;
@@ -243,7 +244,7 @@ impl Replica {
         } else {
             format!("the node {}", self.replay_progress()?)
         };
-        Some(("replaying", message))
+        Some((HealthCode::Replaying, message))
     }
 }
 

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raft_model::events::HealthCode;
 use raft_model::{Configuration, EntryKind, Index, Member, SnapshotId, Time};
 use raft_state::machine::checkpoint::{Checkpoint, CheckpointReport};
 use raft_state::machine::divergence::{CheckpointVerdict, DivergenceDetector};
@@ -321,7 +322,10 @@ impl Replica {
 
     pub(crate) fn dispute_problem(&self) -> Option<HealthProblem> {
         let index = self.checkpoints.dispute_start()?;
-        Some(("state_disputed", format!("the nodes have different states at entry {index}")))
+        Some((
+            HealthCode::StateDisputed,
+            format!("the nodes have different states at entry {index}"),
+        ))
     }
 }
 

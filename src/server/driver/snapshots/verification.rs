@@ -3,6 +3,7 @@
 //! it from this node.
 
 use raft_model::SnapshotId;
+use raft_model::events::HealthCode;
 use raft_state::machine::custom::UnrestorableError;
 
 use super::SnapshotManager;
@@ -38,7 +39,7 @@ impl SnapshotManager {
              snapshot_unrestorable describes",
             self.unrestorable_at?
         );
-        Some(("snapshot_unrestorable", message))
+        Some((HealthCode::SnapshotUnrestorable, message))
     }
 }
 

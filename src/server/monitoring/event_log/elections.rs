@@ -46,11 +46,11 @@ impl EventLogger {
                     return;
                 };
                 event!(self, RAFT, Info, candidate = candidate, asked_term = requested_term,
-                    pre_vote = is_pre_vote, reason = reason, repeated = suppressed; "vote_refused");
+                    pre_vote = is_pre_vote, reason = reason.as_str(), repeated = suppressed; "vote_refused");
             }
             Event::LeaderSilent { leader, since_last_contact, is_connected, reason } => {
                 event!(self, RAFT, Info, leader = leader.id.number(),
-                    seconds = since_last_contact.as_secs_f64(), connected = is_connected, reason = reason,
+                    seconds = since_last_contact.as_secs_f64(), connected = is_connected, reason = reason.as_str(),
                     election_timeout_seconds = self.election_timeout.as_secs_f64(); "leader_silent");
             }
             Event::PeerSilent { peer, since_last_contact, is_connected } => {
@@ -76,7 +76,7 @@ impl EventLogger {
             }
             Event::LeadershipTransfer { to, status, reason } => {
                 let to = to.id.number();
-                event!(self, RAFT, Info, to = to, what = status, reason = reason; "transfer");
+                event!(self, RAFT, Info, to = to, what = status.as_str(), reason = reason.as_str(); "transfer");
             }
             _ => {}
         }

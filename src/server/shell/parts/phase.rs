@@ -1,12 +1,13 @@
 //! The lifecycle phases of a node: waiting for a cluster, serving as a member, or replacing its
 //! bootstrap entry (the first log entry) with a competing one.
 
+use raft_model::events::HealthCode;
 use raft_model::{
     BootstrapEntry, ClusterId, Epoch, HardState, HistoryId, Index, LogId, Member, NodeId, Term,
     Time,
 };
-use raft_ops::daemon::strip_os_error_codes;
 use raft_state::machine::users::TokenHash;
+use raft_wire::released_text::strip_os_error_codes;
 use raft_wire::{HealthReason, MissingNode, PeerInfo};
 
 use crate::bootstrap::{BootstrapCandidate, Bootstrapper};
@@ -189,7 +190,7 @@ impl NodePhase {
     pub(crate) fn data_loss_reason(&self, id: NodeId) -> Option<HealthReason> {
         let NodePhase::Bootstrapping(state) = self else { return None };
         state.bootstrapper.has_lost_data().then(|| HealthReason {
-            code: "data_lost".to_owned(),
+            code: HealthCode::DataLost.to_string(),
             node: Some(id),
             message: "it has lost its data or is new, so it has no vote".to_owned(),
         })

@@ -8,9 +8,11 @@ use raft_client::{
     Attempt, AttemptResult, ClientError, Options, RejectedError, RejectionReason,
     UnknownOutcomeError, UnknownOutcomeReason, survey_with,
 };
+use raft_model::events::HealthCode;
 use raft_model::{Configuration, Member, MemberRole, NodeId};
-use raft_ops::daemon::{format_nodes, strip_os_error_codes};
+use raft_ops::daemon::format_nodes;
 use raft_state::kv::CommandRejection;
+use raft_wire::released_text::{reports_unreachable, strip_os_error_codes};
 use raft_wire::{HelloRejection, RejectionCause, RejectionCode, StatusReply, StatusRole};
 
 use crate::codes::ErrorCode;
@@ -135,7 +137,7 @@ pub fn no_leader_error(context: &Context) -> CliError {
         .map(|(target, _)| target.node.map_or_else(|| target.to_string(), |id| id.to_string()))
         .collect();
     let mut reasons = statuses.iter().flat_map(|status| &status.reasons);
-    let votes_missing = reasons.find(|reason| reason.code == "votes_missing");
+    let votes_missing = reasons.find(|reason| reason.has_code(HealthCode::VotesMissing));
     let hint = match (votes_missing, voters.has_quorum(), &unreachable_names[..]) {
         (Some(reason), ..) => reason.message.clone(),
         (None, false, [name]) => format!("start raft on node {name}, then `raft-ctl status`"),
@@ -259,11 +261,8 @@ fn has_responded(id: NodeId, statuses: &[&StatusReply]) -> bool {
 /// Returns the awaited nodes that nobody could connect to. The other awaited nodes are running: they
 /// have rejected a peer, or are to bootstrap the cluster.
 fn stopped_nodes(statuses: &[&StatusReply]) -> BTreeSet<NodeId> {
-    // Nodes report the reason only as text.
-    const UNREACHED_MARKERS: [&str; 3] = ["(os error ", "not reached yet", "didn't send its hello"];
     let awaited = statuses.iter().flat_map(|status| &status.waits_for);
-    let unreached =
-        awaited.filter(|node| UNREACHED_MARKERS.iter().any(|text| node.why.contains(text)));
+    let unreached = awaited.filter(|node| reports_unreachable(&node.why));
     unreached.map(|node| node.id).filter(|id| !has_responded(*id, statuses)).collect()
 }
 

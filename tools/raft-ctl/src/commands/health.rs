@@ -19,6 +19,7 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{
     self, DIM, ERROR_STYLE, JSON_VERSION, Output, SUCCESS_STYLE, Seconds, WARNING_STYLE, styled,
 };
+use raft_model::events::HealthCode;
 use raft_storage::FileSystemType;
 use raft_wire::{HealthReason, StatusReply, StatusRole};
 use serde::Serialize;
@@ -47,8 +48,8 @@ pub(super) struct HealthIssue {
 }
 
 impl HealthIssue {
-    fn new(code: &str, node: Option<u16>, message: String) -> HealthIssue {
-        HealthIssue { code: code.to_owned(), node, message }
+    fn new(code: HealthCode, node: Option<u16>, message: String) -> HealthIssue {
+        HealthIssue { code: code.to_string(), node, message }
     }
 }
 
@@ -163,7 +164,7 @@ pub(super) fn all_issues(cluster: &ClusterStatus, context: &Context) -> Vec<Heal
     let mut issues = cluster_issues(cluster);
     let validity = context.auth.validity();
     if let Some(message) = validity.and_then(|validity| validity.warning(SystemTime::now())) {
-        issues.push(HealthIssue::new("client_certificate_ends", None, message));
+        issues.push(HealthIssue::new(HealthCode::ClientCertificateEnds, None, message));
     }
     issues
 }
@@ -183,8 +184,8 @@ pub(super) fn cluster_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
             if cluster.may_be_member(node.id()) {
                 let reason = node.down_reason().unwrap_or_default();
                 let code = match node.exclusion {
-                    None => "node_down",
-                    Some(ExclusionReason::LostData(_)) => "data_lost",
+                    None => HealthCode::NodeDown,
+                    Some(ExclusionReason::LostData(_)) => HealthCode::DataLost,
                     // `check_quorum_and_members` reports this.
                     Some(ExclusionReason::OtherCluster) => continue,
                 };
@@ -193,17 +194,20 @@ pub(super) fn cluster_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
             continue;
         };
         if !status.disk_ok {
-            add_issue("disk_bad", format!("{name}: its disk is full or doesn't respond"));
+            add_issue(HealthCode::DiskBad, format!("{name}: its disk is full or doesn't respond"));
         }
         if let Some(sync_p99) = status.sync_p99.filter(|sync_p99| *sync_p99 > SLOW_SYNC_THRESHOLD) {
             let sync_p99 = output::format_duration(sync_p99);
-            add_issue("slow_sync", format!("{name}: its p99 sync latency is {sync_p99}"));
+            add_issue(HealthCode::SlowSync, format!("{name}: its p99 sync latency is {sync_p99}"));
         }
         let (lag_entries, lag_time) = cluster.lag(status);
         if lag_entries > MAX_LAG_ENTRIES && lag_time > MAX_LAG_TIME {
             let lag_entries = output::format_count(lag_entries);
             let lag_time = output::format_duration(lag_time);
-            add_issue("lagging", format!("{name} is {lag_entries} entries and {lag_time} behind"));
+            add_issue(
+                HealthCode::Lagging,
+                format!("{name} is {lag_entries} entries and {lag_time} behind"),
+            );
         }
     }
     add_node_reported_issues(cluster, &mut issues);
@@ -213,14 +217,14 @@ pub(super) fn cluster_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
 fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
     let mut add_issue = |code, message| issues.push(HealthIssue::new(code, None, message));
     if let Some(message) = cluster.describe_cluster_conflict() {
-        add_issue("other_cluster", message);
+        add_issue(HealthCode::OtherCluster, message);
     }
     if cluster.live_statuses().next().is_some()
         && cluster.live_statuses().all(|status| status.role == StatusRole::Forming)
     {
         let statuses: Vec<_> = cluster.live_statuses().collect();
         let (summary, details) = describe_bootstrap_wait(&statuses);
-        return add_issue("not_formed", [vec![summary], details].concat().join("; "));
+        return add_issue(HealthCode::NotFormed, [vec![summary], details].concat().join("; "));
     }
     let (voters, voters_up) = cluster.voters();
     match cluster.leader().map(|leader| leader.node.id) {
@@ -230,11 +234,11 @@ fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
             let unreachable_message = cluster.unreachable_leader().map(|leader| leader.message());
             let no_leader_message =
                 || format!("there is no leader; {up_count} of {voter_count} voters answer");
-            add_issue("no_leader", unreachable_message.unwrap_or_else(no_leader_message));
+            add_issue(HealthCode::NoLeader, unreachable_message.unwrap_or_else(no_leader_message));
         }
         Some(id) if !cluster.has_quorum() => {
             add_issue(
-                "no_quorum",
+                HealthCode::NoQuorum,
                 format!("node {id} leads, but no majority of the voters follows it"),
             );
         }
@@ -246,7 +250,7 @@ fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
         let id = member.id;
         let address = &member.address;
         let advice = "start it while there is a leader, from which it gets its vote";
-        add_issue("never_seen", format!("node {id} {address} has never joined: {advice}"));
+        add_issue(HealthCode::NeverSeen, format!("node {id} {address} has never joined: {advice}"));
     }
     let has_joined =
         |id| members.iter().any(|member| member.id == id && member.incarnation.is_some());
@@ -254,7 +258,7 @@ fn check_quorum_and_members(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
     // A node that responds with a voter's id, but isn't counted as that voter, is its replacement.
     for id in voters.difference(&voters_up).copied().filter(|id| has_joined(*id) && is_up(*id)) {
         let message = format!("node {id} replaces a lost member, and votes once it has caught up");
-        issues.push(HealthIssue::new("data_lost", Some(id.number()), message));
+        issues.push(HealthIssue::new(HealthCode::DataLost, Some(id.number()), message));
     }
 }
 
@@ -266,7 +270,11 @@ fn check_backups(directory: &Path) -> Option<HealthIssue> {
         Ok(None) => "there is no backup".to_owned(),
         Err(error) => format!("the backups can't be listed: {error}"),
     };
-    Some(HealthIssue::new("backup_old", None, format!("{}: {message}", directory.display())))
+    Some(HealthIssue::new(
+        HealthCode::BackupOld,
+        None,
+        format!("{}: {message}", directory.display()),
+    ))
 }
 
 fn newest_backup_age(directory: &Path) -> io::Result<Option<Duration>> {
@@ -295,7 +303,7 @@ fn check_state_hashes(cluster: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
             let ids: Vec<String> = node_hashes.iter().map(|(id, _)| id.to_string()).collect();
             let message =
                 format!("nodes {} have different states at entry {index}", ids.join(", "));
-            issues.push(HealthIssue::new("state_differs", None, message));
+            issues.push(HealthIssue::new(HealthCode::StateDiffers, None, message));
         }
     }
 }
@@ -303,11 +311,11 @@ fn check_state_hashes(cluster: &ClusterStatus, issues: &mut Vec<HealthIssue>) {
 fn relevant_reasons(status: &StatusReply, has_leader: bool) -> impl Iterator<Item = &HealthReason> {
     // A restarted node can't replay its log until a leader tells it what is committed.
     let is_replay_blocked = status.leader.is_none() && status.applied >= status.commit;
-    status.reasons.iter().filter(move |reason| match reason.code.as_str() {
-        "replaying" => !is_replay_blocked,
+    status.reasons.iter().filter(move |reason| match HealthCode::parse(&reason.code) {
+        Some(HealthCode::Replaying) => !is_replay_blocked,
         // Its advice, to consider `recover`, is wrong for a node that is merely cut off.
-        "entries_missing" => !has_leader,
-        code => !peers::PEER_CODES.contains(&code),
+        Some(HealthCode::EntriesMissing) => !has_leader,
+        _ => !reason.has_any_code(&peers::PEER_CODES),
     })
 }
 
@@ -322,11 +330,8 @@ fn add_node_reported_issues(cluster: &ClusterStatus, issues: &mut Vec<HealthIssu
         };
         if !issues.iter().any(is_duplicate) {
             let prefix = node.map_or(String::new(), |node| format!("node {node}: "));
-            issues.push(HealthIssue::new(
-                &reason.code,
-                node,
-                format!("{prefix}{}", reason.message),
-            ));
+            let message = format!("{prefix}{}", reason.message);
+            issues.push(HealthIssue { code: reason.code.clone(), node, message });
         }
     }
 }

@@ -18,6 +18,7 @@ use raft_ctl_core::dry_run;
 use raft_ctl_core::error::CliError;
 use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{self, Blob, JSON_VERSION, Output, Table, WARNING_STYLE, styled};
+use raft_model::events::HealthCode;
 use raft_state::kv::{
     AccessRight, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES_PER_USER,
     PermissionChange, PermissionRejection, Permissions, Privilege, Role, TokenHash, User,
@@ -35,9 +36,6 @@ const PERMISSIONS_OFF_MESSAGE: &str =
 
 /// How long `user token` waits for all nodes to apply a new token.
 const TOKEN_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The health reason of a node that runs with `--ignore-permissions`.
-const PERMISSIONS_IGNORED_CODE: &str = "permissions_ignored";
 
 const TOKEN_BYTES: usize = 32;
 
@@ -334,7 +332,7 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
 fn nodes_ignoring_permissions(context: &Context) -> Vec<u16> {
     let cluster = ClusterStatus::query(context);
     let ignores_permissions = |status: &&StatusReply| {
-        status.reasons.iter().any(|reason| reason.code == PERMISSIONS_IGNORED_CODE)
+        status.reasons.iter().any(|reason| reason.has_code(HealthCode::PermissionsIgnored))
     };
     cluster
         .live_statuses()

@@ -14,6 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use raft_client::{Client, ClientError, RejectionReason};
+use raft_model::events::HealthCode;
 use raft_wire::{HealthReason, StatusReply};
 
 use crate::metrics::Metric;
@@ -76,9 +77,9 @@ impl HealthError {
     /// Full memory doesn't count: clients must still reach the gate to delete keys and drain
     /// queues.
     pub(super) fn from_leader_status(leader: &StatusReply) -> Option<HealthError> {
-        let to_error = |reason: &HealthReason| match reason.code.as_str() {
-            "disk_full" => Some(HealthError::DiskFull),
-            "disk_still" | "commit_stalled" | "writes_blocked" => {
+        let to_error = |reason: &HealthReason| match HealthCode::parse(&reason.code)? {
+            HealthCode::DiskFull => Some(HealthError::DiskFull),
+            HealthCode::DiskStill | HealthCode::CommitStalled | HealthCode::WritesBlocked => {
                 Some(HealthError::LeaderStalled(reason.message.clone()))
             }
             _ => None,

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use raft_client::ClientRequest;
 use raft_commands::etcd::error::{Code, EtcdError, NO_LEADER};
+use raft_model::events::HealthCode;
 use raft_model::{MemberInfo, NodeId};
 use raft_state::kv::UserQuery;
 use raft_wire::{Consistency, ReplyBody, StatusReply};
@@ -35,7 +36,8 @@ use super::upstream::Upstream;
 use crate::cluster::HealthError;
 
 /// The health reason codes that mean that the cluster rejects further data.
-const NO_SPACE_REASONS: [&str; 3] = ["disk_full", "memory_full", "volume_full"];
+const NO_SPACE_REASONS: [HealthCode; 3] =
+    [HealthCode::DiskFull, HealthCode::MemoryFull, HealthCode::VolumeFull];
 
 /// The gates that are presented as etcd members, identified by their URLs.
 pub(super) struct MemberDirectory {
@@ -298,7 +300,7 @@ impl CallContext {
 }
 
 fn is_out_of_space(status: &StatusReply) -> bool {
-    status.reasons.iter().any(|reason| NO_SPACE_REASONS.contains(&reason.code.as_str()))
+    status.reasons.iter().any(|reason| reason.has_any_code(&NO_SPACE_REASONS))
 }
 
 fn unavailable(reason: impl ToString) -> EtcdError {

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use raft_consensus::{Input, RequestToken};
+use raft_model::events::RoleChangeReason;
 use raft_model::{Member, MemberRole, Message, MessageBody, NodeId};
 
 use crate::script::{ScriptHost, member_info};
@@ -170,7 +171,11 @@ impl ModelEvent {
             }
             ModelEvent::TransferLeadership(to) => {
                 let to = NodeId::new(to.into());
-                host.handle(Input::TransferLeadership { token, to, reason: "asked for" });
+                host.handle(Input::TransferLeadership {
+                    token,
+                    to,
+                    reason: RoleChangeReason::ClientRequest,
+                });
             }
             ModelEvent::ChangeMembership(voter_mask) => {
                 let expected_index = host.raft().configuration().0;

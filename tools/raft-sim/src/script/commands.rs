@@ -11,6 +11,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use raft_consensus::{Input, RequestToken};
+use raft_model::events::RoleChangeReason;
 use raft_model::{
     Boot, Configuration, EntryHeader, EntryKind, HardState, Incarnation, Index, LogId, LogTime,
     Member, MemberInfo, MemberRole, Message, NodeId, Term,
@@ -377,7 +378,7 @@ impl ScriptRunner {
         let token = self.allocate_token();
         self.handle_input(
             args.node_id(),
-            Input::TransferLeadership { token, to, reason: "asked for" },
+            Input::TransferLeadership { token, to, reason: RoleChangeReason::ClientRequest },
         );
     }
 

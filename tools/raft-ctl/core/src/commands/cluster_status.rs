@@ -9,6 +9,7 @@ use raft_client::tls::Certificate;
 use raft_client::{
     AttemptResult, Client, ClientError, Endpoint, NodeInfo, Options, query_each_node,
 };
+use raft_model::events::HealthCode;
 use raft_model::{Index, LogTime, MemberInfo, NodeId};
 use raft_ops::metrics::quorum;
 use raft_wire::{PeerReport, StatusReply, StatusRole};
@@ -179,7 +180,7 @@ impl ClusterStatus {
         let mut reasons = self.live_statuses().flat_map(|status| &status.reasons);
         self.live_statuses().any(|status| status.role_for < SETTLING_TIME)
             && reasons.any(|reason| {
-                [quorum::OUT_OF_SYNC, quorum::LINK_DOWN].contains(&reason.code.as_str())
+                reason.has_any_code(&[HealthCode::OutOfSync, HealthCode::LinkDown])
                     && reason.node.is_some_and(is_up)
             })
     }

@@ -3,16 +3,13 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use raft_model::events::HealthCode;
 use raft_model::{Configuration, NodeId};
 use raft_server::identity::lost_member_advice;
 use raft_wire::{StatusReply, StorageKind};
 
 use super::cluster_status::{ClusterStatus, QueriedNode};
 use crate::output::{self, pluralize};
-
-/// The health reason code with which a node reports that it runs on an outdated copy of its data
-/// directory.
-const DATA_LOST_CODE: &str = "data_lost";
 
 /// Why a reachable node has no vote, and therefore counts as down.
 pub enum ExclusionReason {
@@ -66,7 +63,9 @@ impl ClusterStatus {
         // Nodes that have exited are known only to the members that rejected them.
         let reasons = self.live_statuses().flat_map(|status| &status.reasons);
         lost_ids.extend(
-            reasons.filter(|reason| reason.code == DATA_LOST_CODE).filter_map(|reason| reason.node),
+            reasons
+                .filter(|reason| reason.has_code(HealthCode::DataLost))
+                .filter_map(|reason| reason.node),
         );
         let exclusion = |node: &QueriedNode| {
             let status = node.status()?;
@@ -113,8 +112,9 @@ impl ClusterStatus {
 /// directory.
 fn self_reported_data_loss(status: &StatusReply) -> Option<&str> {
     let mut reasons = status.reasons.iter().filter(|_| status.cluster.is_some());
-    let data_loss =
-        reasons.find(|reason| reason.code == DATA_LOST_CODE && reason.node == Some(status.node.id));
+    let data_loss = reasons.find(|reason| {
+        reason.has_code(HealthCode::DataLost) && reason.node == Some(status.node.id)
+    });
     data_loss.map(|reason| reason.message.as_str())
 }
 

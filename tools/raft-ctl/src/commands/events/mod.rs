@@ -27,6 +27,7 @@ use raft_ctl_core::exit::Exit;
 use raft_ctl_core::output::{self, Output};
 use raft_ctl_core::parallel::parallel_map;
 use raft_ctl_core::signals;
+use raft_model::events::HealthCode;
 
 pub(crate) use self::event::Event;
 #[cfg(test)]
@@ -72,7 +73,8 @@ impl SaturatedLeader {
     fn find(cluster: &ClusterStatus) -> Option<SaturatedLeader> {
         let mut statuses = cluster.nodes.iter().filter_map(QueriedNode::status);
         let status = statuses.find(|status| {
-            let is_saturated = status.reasons.iter().any(|reason| reason.code == "clients_full");
+            let is_saturated =
+                status.reasons.iter().any(|reason| reason.has_code(HealthCode::ClientsFull));
             is_saturated && status.leader == Some(status.node.id)
         })?;
         Some(SaturatedLeader { node: status.node.id.number(), observed_at: SystemTime::now() })

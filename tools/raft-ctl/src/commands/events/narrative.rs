@@ -4,13 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_model::NodeId;
+use raft_model::events::RoleChangeReason;
 use serde::Serialize;
 
 use super::Event;
-
-/// The `reason` that a pre-candidate records when it withdraws.
-const REASON_BETTER_CANDIDATE: &str = "another node is the better candidate";
-const REASON_HIGHER_TERM: &str = "heard of a higher term";
 
 /// A node's role, simplified for display.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -132,6 +129,8 @@ fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<Na
 
 fn row_for_role_change(event: &Event, previous_role: DisplayRole) -> Option<NarrativeRow<'_>> {
     let term = event.term.unwrap_or_default();
+    let reason =
+        event.detail("reason").and_then(|reason| RoleChangeReason::parse(reason.as_str()?));
     let (role, action) = match event.role.as_deref() {
         Some("pre_candidate") => {
             let next_term = term + 1;
@@ -145,13 +144,11 @@ fn row_for_role_change(event: &Event, previous_role: DisplayRole) -> Option<Narr
         Some("leader") => {
             (DisplayRole::Leader, format!("has the votes of a majority and leads term {term}"))
         }
-        _ if event.detail("reason").is_some_and(|reason| reason == REASON_BETTER_CANDIDATE) => {
+        _ if reason == Some(RoleChangeReason::BetterCandidate) => {
             (DisplayRole::Follower, "gives way to a better candidate".to_owned())
         }
         _ if matches!(previous_role, DisplayRole::Leader | DisplayRole::Candidate) => {
-            let has_adopted_term =
-                event.detail("reason").is_some_and(|reason| reason == REASON_HIGHER_TERM);
-            let action = if has_adopted_term {
+            let action = if reason == Some(RoleChangeReason::HigherTerm) {
                 format!("hears of term {term} and gives way")
             } else {
                 format!("becomes a follower in term {term}")

@@ -1,5 +1,8 @@
 //! Infers how a leader went away from the events of its peers, since its own events may be missing.
 
+use raft_model::events::{CloseReason, GoodbyeReason};
+use raft_wire::released_text::DisconnectCause;
+
 use super::cause::{Cause, CauseCode};
 use super::formatting::format_leader;
 use super::leader_change::LeaderChange;
@@ -34,11 +37,11 @@ pub(super) enum DepartureKind {
 impl DepartureKind {
     /// Classifies the reason of a `connection_dropped` event.
     fn from_reason(reason: &str) -> DepartureKind {
-        match reason {
-            "the other side says: the node has stopped" => DepartureKind::Stopped,
-            "the other side says: the node is stopping" => DepartureKind::Failed,
-            "the other side has closed the connection" => DepartureKind::Closed,
-            _ if reason.starts_with("Connection reset") => DepartureKind::Reset,
+        match DisconnectCause::parse(reason) {
+            Some(DisconnectCause::Goodbye(GoodbyeReason::Stopped)) => DepartureKind::Stopped,
+            Some(DisconnectCause::Goodbye(GoodbyeReason::Failing)) => DepartureKind::Failed,
+            Some(DisconnectCause::Closed(CloseReason::ClosedByPeer)) => DepartureKind::Closed,
+            Some(DisconnectCause::Reset) => DepartureKind::Reset,
             _ => DepartureKind::Silent,
         }
     }

@@ -9,7 +9,8 @@
 //!
 //! Times are Unix milliseconds. `ONGOING` is later than any event, and so stands for the present.
 
-use raft_server::identity::LOST_STATE_MARKER;
+use raft_wire::HelloRejection;
+use raft_wire::released_text::{is_rejection_with, reports_lost_state, reports_pending_join};
 
 use super::cause::{Cause, CauseCode};
 use super::condition::NodeCondition;
@@ -18,17 +19,9 @@ use super::leader_change::LeaderChange;
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline, is_majority};
 
-/// The prefixes of a member's reason for rejecting a wiped node, on an inbound and on an outbound
-/// connection.
-const WIPED_REJECTION_PREFIXES: [&str; 2] =
-    ["refused, wiped:", "this node refuses the other one, wiped:"];
-
 /// The events in which a node reports an identity problem, along with advice.
 const IDENTITY_EVENTS: [&str; 4] =
     ["entries_set_aside", "regressed", "second_claimant", "other_cluster"];
-
-/// Appears in the rejection of a wiped node that has requested to join with `AutoJoin`.
-const JOIN_PENDING_MARKER: &str = "waits to be added";
 
 /// A connection attempt in which a member accepted a node, or rejected it as wiped or as an older
 /// copy.
@@ -36,10 +29,6 @@ const JOIN_PENDING_MARKER: &str = "waits to be added";
 struct HandshakeOutcome<'a> {
     at: i64,
     rejection: Option<&'a str>,
-}
-
-fn reports_older_copy(node: u16, rejection: &str) -> bool {
-    rejection.contains(&format!("node {node} {LOST_STATE_MARKER}"))
 }
 
 impl<'a> Timeline<'a> {
@@ -63,10 +52,10 @@ impl<'a> Timeline<'a> {
         let is_own_report = event.node_id() == node && event.has_name("regressed");
         let reason =
             if is_own_report { event.str_detail("detail") } else { event.drop_reason(node)? };
-        let is_wiped = WIPED_REJECTION_PREFIXES.iter().any(|prefix| reason.starts_with(prefix));
+        let is_wiped = is_rejection_with(HelloRejection::WIPED, reason);
         // If the member itself was running, the rejection concerns a second process with its id.
         let lacks_data =
-            (is_wiped || reports_older_copy(node, reason)) && !self.ran_with_data(node, at);
+            (is_wiped || reports_lost_state(node, reason)) && !self.ran_with_data(node, at);
         lacks_data.then_some(HandshakeOutcome { at, rejection: Some(reason) })
     }
 
@@ -155,13 +144,13 @@ impl<'a> Timeline<'a> {
 
     fn advice_for_node(&self, node: u16) -> Option<String> {
         let rejection = self.rejection_at(node, ONGOING)?;
-        if reports_older_copy(node, rejection) {
+        if reports_lost_state(node, rejection) {
             return Some(format!(
                 "Node {node} has an older copy of its directory, and no vote. `raft-ctl health` \
                  says what it needs."
             ));
         }
-        let remedy = if rejection.contains(JOIN_PENDING_MARKER) {
+        let remedy = if reports_pending_join(rejection) {
             "It has requested to rejoin; `waiting_to_join` in its log says what it waits for"
                 .to_owned()
         } else {

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::events::RoleChangeReason;
+
 use super::time_span::ONGOING;
 use super::timeline::{TimedEvent, Timeline};
 
@@ -30,17 +32,17 @@ pub(super) struct LeaderChange<'a> {
 
 /// When and why a node campaigned.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Candidacy<'a> {
+pub(super) struct Candidacy {
     pub(super) node: u16,
     /// When the node became a candidate, or a pre-candidate if it got no further.
     pub(super) at: i64,
-    reason: &'a str,
+    reason: Option<RoleChangeReason>,
 }
 
-impl Candidacy<'_> {
+impl Candidacy {
     /// Whether the campaign was triggered by a leadership transfer.
     pub(super) fn is_by_transfer(&self) -> bool {
-        self.reason == "the leader transfers leadership"
+        self.reason == Some(RoleChangeReason::TimeoutNow)
     }
 }
 
@@ -203,7 +205,7 @@ impl<'a> LeaderChange<'a> {
     }
 
     /// The candidacy of the new leader. Without a new leader, the first candidacy of any node.
-    pub(super) fn candidacy(&self) -> Option<Candidacy<'a>> {
+    pub(super) fn candidacy(&self) -> Option<Candidacy> {
         match self.new {
             Some(new) => self.node_candidacy(new.leader),
             None => {
@@ -214,7 +216,7 @@ impl<'a> LeaderChange<'a> {
         }
     }
 
-    fn node_candidacy(&self, node: u16) -> Option<Candidacy<'a>> {
+    fn node_candidacy(&self, node: u16) -> Option<Candidacy> {
         let events = self.events_since_following(node);
         let role_changes: Vec<&TimedEvent<'a>> =
             events.iter().filter(|event| event.has_name("role")).collect();
@@ -230,13 +232,13 @@ impl<'a> LeaderChange<'a> {
             })?,
         };
         let campaign_event = role_changes[index];
-        let mut reason = campaign_event.str_detail("reason");
+        let mut reason = campaign_event.role_change_reason();
         // After a pre-vote, the underlying reason is the one recorded for the pre-vote.
-        if reason == "won the pre-vote"
+        if reason == Some(RoleChangeReason::WonPreVote)
             && let Some(previous) = role_changes[..index].last()
             && previous.role() == "pre_candidate"
         {
-            reason = previous.str_detail("reason");
+            reason = previous.role_change_reason();
         }
         Some(Candidacy { node, at: campaign_event.at, reason })
     }

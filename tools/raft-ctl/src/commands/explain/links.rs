@@ -2,13 +2,16 @@
 //! network path between two nodes. The `Timeline` holds the events of all nodes, with Unix times in
 //! milliseconds.
 
+use raft_model::events::CloseReason;
+use raft_wire::released_text::DisconnectCause;
+
 use super::formatting::format_time_of_day;
 use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline};
 
 /// Reasons for which a node closes a healthy connection.
-const BENIGN_DROP_REASONS: [&str; 2] =
-    ["a newer connection to the same node replaces it", "the certificates were loaded again"];
+const BENIGN_DROP_REASONS: [CloseReason; 2] =
+    [CloseReason::Replaced, CloseReason::CertificatesReloaded];
 
 /// How long connections must fail to count as a [`LinkFailure`]. After a transient error, nodes
 /// reconnect sooner.
@@ -47,12 +50,18 @@ impl<'a> TimedEvent<'a> {
             return None;
         }
         let reason = self.str_detail("reason");
-        if BENIGN_DROP_REASONS.contains(&reason) { None } else { Some(reason) }
+        let is_benign =
+            CloseReason::parse(reason).is_some_and(|reason| BENIGN_DROP_REASONS.contains(&reason));
+        (!is_benign).then_some(reason)
+    }
+
+    fn drop_cause(&self, peer: u16) -> Option<DisconnectCause> {
+        DisconnectCause::parse(self.drop_reason(peer)?)
     }
 
     /// Whether the event reports that nothing listens on the port of `peer`.
     pub(super) fn reports_closed_port(&self, peer: u16) -> bool {
-        self.drop_reason(peer).is_some_and(|reason| reason.starts_with("Connection refused"))
+        self.drop_cause(peer) == Some(DisconnectCause::PortClosed)
     }
 }
 
@@ -157,9 +166,7 @@ impl<'a> Timeline<'a> {
             // If the peer exited first, that is the cause, even if it came back with a bad
             // certificate.
             .take_while(|event| !event.reports_closed_port(peer))
-            .find(|event| {
-                event.drop_reason(peer).is_some_and(|reason| reason.contains("certificate"))
-            })
+            .find(|event| event.drop_cause(peer) == Some(DisconnectCause::Certificate))
     }
 }
 

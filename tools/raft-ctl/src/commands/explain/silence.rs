@@ -7,6 +7,8 @@
 //! In a `LeaderChange`, `old` and `new` are the leaderships before and after the change, if any,
 //! and `timeline` holds the events of all nodes. Times are Unix times in milliseconds.
 
+use raft_model::events::RoleChangeReason;
+
 use super::leader_change::LeaderChange;
 use super::time_span::TimeSpan;
 use super::timeline::TimedEvent;
@@ -49,9 +51,9 @@ impl LeaderChange<'_> {
         })?;
         let span = TimeSpan::ending_at(report.at, report.millis_detail("seconds")?.max(0));
         let is_connected = report.bool_detail("connected").unwrap_or_default();
-        let exit_evidence = match report.str_detail("reason") {
-            "the leader's port is closed" => Some(ExitEvidence::PortClosed),
-            "the leader was restarted" => Some(ExitEvidence::Restarted),
+        let exit_evidence = match report.role_change_reason() {
+            Some(RoleChangeReason::LeaderPortClosed) => Some(ExitEvidence::PortClosed),
+            Some(RoleChangeReason::LeaderRestarted) => Some(ExitEvidence::Restarted),
             _ => None,
         };
         // If the leader really exited, it doesn't matter how long other nodes kept following it.

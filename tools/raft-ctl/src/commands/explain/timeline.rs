@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use raft_model::events::RoleChangeReason;
 use serde_json::Value;
 
 use super::clock_skew;
@@ -66,6 +67,11 @@ impl<'a> TimedEvent<'a> {
     /// Returns a string detail, or an empty string if it is absent.
     pub(super) fn str_detail(&self, key: &str) -> &'a str {
         self.raw.detail(key).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// The reason of a `role`, `leader_silent` or `transfer` event, if this release knows it.
+    pub(super) fn role_change_reason(&self) -> Option<RoleChangeReason> {
+        RoleChangeReason::parse(self.str_detail("reason"))
     }
 
     pub(super) fn u64_detail(&self, key: &str) -> Option<u64> {

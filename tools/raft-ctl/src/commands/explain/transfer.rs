@@ -1,7 +1,8 @@
 //! Diagnoses voluntary leader changes, in which the leader transferred leadership or stepped down.
 //!
-//! The evidence is the events that the nodes recorded, so the strings matched here are exactly
-//! theirs. `old` is the leadership that ended, and times are in milliseconds.
+//! `old` is the leadership that ended, and times are in milliseconds.
+
+use raft_model::events::{RoleChangeReason, TransferStatus};
 
 use super::cause::{Cause, CauseCode};
 use super::departure::DepartureKind;
@@ -10,45 +11,10 @@ use super::fd_limit;
 use super::formatting::format_leader;
 use super::leader_change::{LeaderChange, Leadership};
 use super::time_span::TimeSpan;
-
-// Two reasons that a leader gives both for a transfer and for stepping down.
-const REASON_NO_LONGER_VOTER: &str = "this node is no longer a voter";
-const REASON_DISK_STALLED: &str = "the local disk is stalled";
+use super::timeline::TimedEvent;
 
 /// The node id to display if no event identifies the successor.
 const UNKNOWN_NODE: u16 = 0;
-
-/// Why a leader resigned.
-#[derive(Clone, Copy)]
-enum ResignationReason<'a> {
-    ClientRequest,
-    HigherPriority,
-    ShuttingDown,
-    Removed,
-    DiskStalled,
-    VolumeFull,
-    /// The leader hit an error, such as corrupt data.
-    Failure,
-    Other(&'a str),
-}
-
-impl ResignationReason<'_> {
-    /// Classifies the reason of a `transfer` event.
-    fn parse(text: &str) -> ResignationReason<'_> {
-        match text {
-            "a client asked for it" => ResignationReason::ClientRequest,
-            "the other node has a higher priority" => ResignationReason::HigherPriority,
-            "the node shuts down" => ResignationReason::ShuttingDown,
-            REASON_NO_LONGER_VOTER => ResignationReason::Removed,
-            REASON_DISK_STALLED => ResignationReason::DiskStalled,
-            "the node's volume has no room for more data" => ResignationReason::VolumeFull,
-            "the node can't go on" | "the node can't read all of its data" => {
-                ResignationReason::Failure
-            }
-            other => ResignationReason::Other(other),
-        }
-    }
-}
 
 /// A leadership transfer or a step-down.
 struct Resignation<'a> {
@@ -57,7 +23,8 @@ struct Resignation<'a> {
     successor: Option<u16>,
     /// When the leader stopped accepting writes.
     started_at: i64,
-    reason: ResignationReason<'a>,
+    /// The text of a reason that this release doesn't know is kept for display.
+    reason: Result<RoleChangeReason, &'a str>,
 }
 
 impl LeaderChange<'_> {
@@ -67,6 +34,7 @@ impl LeaderChange<'_> {
         let leader_events = self.events_since_old_term(leader).iter();
         let transfer_events =
             leader_events.filter(|event| event.has_name("transfer") && event.term() >= old.term);
+        let status = |event: &TimedEvent<'_>| TransferStatus::parse(event.str_detail("what"));
         // The successor's side: a campaign that the old leader requested.
         let takeover = self.candidacy().filter(|candidacy| candidacy.is_by_transfer());
 
@@ -80,7 +48,9 @@ impl LeaderChange<'_> {
         };
         let successor = match takeover {
             Some(takeover) => Some(takeover.node),
-            None if last_event.str_detail("what") == "done" => last_event.node_detail("to"),
+            None if status(last_event) == Some(TransferStatus::Done) => {
+                last_event.node_detail("to")
+            }
             // The transfer has failed, so the leader was lost for another reason.
             None => return None,
         };
@@ -88,23 +58,29 @@ impl LeaderChange<'_> {
         let start_event = transfer_events
             .rev()
             .enumerate()
-            .take_while(|(position, event)| *position == 0 || event.str_detail("what") != "failed")
+            .take_while(|(position, event)| {
+                *position == 0 || status(event) != Some(TransferStatus::Failed)
+            })
             .map(|(_, event)| event)
-            .find(|event| event.str_detail("what") == "begins");
+            .find(|event| status(event) == Some(TransferStatus::Started));
         let started_at = start_event.unwrap_or(last_event).at;
-        let reason = ResignationReason::parse(last_event.str_detail("reason"));
+        let reason = last_event.role_change_reason().ok_or(last_event.str_detail("reason"));
         Some(self.resignation_cause(&Resignation { leader, successor, started_at, reason }))
     }
 
     /// The reason for a transfer at this time, if the leader's own events are missing.
-    fn infer_transfer_reason(&self, leader: u16, at: i64) -> ResignationReason<'static> {
+    fn infer_transfer_reason(
+        &self,
+        leader: u16,
+        at: i64,
+    ) -> Result<RoleChangeReason, &'static str> {
         let shutdown_window = TimeSpan { start: at, end: at + MAX_SHUTDOWN_MILLIS };
         if self.is_removed(leader) {
-            ResignationReason::Removed
+            Ok(RoleChangeReason::Removed)
         } else if self.infer_departure(leader, shutdown_window) == DepartureKind::Stopped {
-            ResignationReason::ShuttingDown
+            Ok(RoleChangeReason::ShuttingDown)
         } else {
-            ResignationReason::Other("its events are missing, so the reason is unknown")
+            Err("its events are missing, so the reason is unknown")
         }
     }
 
@@ -114,9 +90,13 @@ impl LeaderChange<'_> {
         let step_down = leader_events
             .iter()
             .find(|event| event.is_role_change_to("follower") && event.term() == old.term)?;
-        let reason = match step_down.str_detail("reason") {
-            text if text.starts_with(REASON_DISK_STALLED) => ResignationReason::DiskStalled,
-            text if text.starts_with(REASON_NO_LONGER_VOTER) => ResignationReason::Removed,
+        let reason = match step_down.role_change_reason()? {
+            RoleChangeReason::DiskStalled | RoleChangeReason::DiskStalledWithoutSuccessor => {
+                Ok(RoleChangeReason::DiskStalled)
+            }
+            RoleChangeReason::Removed | RoleChangeReason::RemovedWithoutSuccessor => {
+                Ok(RoleChangeReason::Removed)
+            }
             _ => return None,
         };
         let resignation =
@@ -130,40 +110,39 @@ impl LeaderChange<'_> {
         let successor = successor.unwrap_or(UNKNOWN_NODE);
         let transfer_text = format!("node {leader} transferred leadership to node {successor}");
         let (code, message) = match reason {
-            ResignationReason::ClientRequest => (
+            Ok(RoleChangeReason::ClientRequest) => (
                 CauseCode::Transfer,
                 format!(
                     "a client asked node {leader} to transfer leadership, as `raft-ctl \
                      transfer-leader` does"
                 ),
             ),
-            ResignationReason::HigherPriority => (
+            Ok(RoleChangeReason::HigherPriority) => (
                 CauseCode::Preferred,
                 format!("{transfer_text}, which has a higher Priority in raft.ini"),
             ),
-            ResignationReason::ShuttingDown => {
+            Ok(RoleChangeReason::ShuttingDown) => {
                 (CauseCode::Stopped, format!("{leader_name} was told to stop"))
             }
-            ResignationReason::Removed => {
+            Ok(RoleChangeReason::Removed) => {
                 (CauseCode::Removed, format!("{leader_name} was removed from the cluster's voters"))
             }
-            ResignationReason::DiskStalled => {
+            Ok(RoleChangeReason::DiskStalled) => {
                 match self.timeline.disk_fault(leader, TimeSpan::instant(started_at)) {
                     Some(fault) => return fault.to_leader_cause(leader, started_at),
                     None => (CauseCode::SlowDisk, format!("the disk of {leader_name} was stuck")),
                 }
             }
-            ResignationReason::VolumeFull => {
+            Ok(RoleChangeReason::VolumeFull) => {
                 let fault = self.timeline.full_volume_fault(leader, started_at);
                 return fault.to_leader_cause(leader, started_at);
             }
-            ResignationReason::Failure => {
+            Ok(RoleChangeReason::FatalError | RoleChangeReason::ReadFailed) => {
                 let failure = self.describe_failure(leader, started_at);
                 (CauseCode::Failed, format!("{leader_name} {failure}"))
             }
-            ResignationReason::Other(text) => {
-                (CauseCode::Transfer, format!("{transfer_text}: {text}"))
-            }
+            Ok(other) => (CauseCode::Transfer, format!("{transfer_text}: {other}")),
+            Err(text) => (CauseCode::Transfer, format!("{transfer_text}: {text}")),
         };
         Cause::for_node(code, leader, message).with_writes_stopped_at(started_at)
     }

@@ -1,6 +1,7 @@
 //! Reconstructs how the nodes voted during a leader change, from the *timeline* of their recorded
 //! events. Times are in milliseconds.
 
+use raft_model::events::VoteRejectionReason;
 use serde::Serialize;
 
 use super::clock_skew::MAX_VOTE_DELAY_MILLIS;
@@ -8,12 +9,6 @@ use super::formatting::{format_nodes, to_sentence};
 use super::leader_change::LeaderChange;
 use super::silence::REACTION_TIME_MILLIS;
 use super::timeline::TimedEvent;
-
-// The reasons in `vote_refused` events, exactly as nodes record them.
-const REASON_ALREADY_IN_TERM: &str = "this node is in that term already";
-const REASON_ALSO_CAMPAIGNING: &str = "this node stands too, and has the lower number";
-const REASON_ACTIVE_LEADER: &str = "this node hears a leader";
-const REASON_VOTED_FOR_OTHER: &str = "this node has voted for another one";
 
 /// A node's response to a vote request.
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
@@ -63,11 +58,11 @@ impl LeaderChange<'_> {
 
     /// Whether a rejection is only due to timing, and reveals nothing about either node.
     fn is_timing_race(&self, rejection: &TimedEvent<'_>) -> bool {
-        match rejection.str_detail("reason") {
+        match VoteRejectionReason::parse(rejection.str_detail("reason")) {
             // Both nodes became candidates at the same time.
-            REASON_ALREADY_IN_TERM | REASON_ALSO_CAMPAIGNING => true,
+            Some(VoteRejectionReason::StaleTerm | VoteRejectionReason::Outranked) => true,
             // The candidate gave up on the leader just before the rejecting node did.
-            REASON_ACTIVE_LEADER => {
+            Some(VoteRejectionReason::ActiveLeader) => {
                 let race_window = rejection.at..rejection.at + REACTION_TIME_MILLIS;
                 self.stopped_following_at(rejection.node_id())
                     .is_some_and(|at| race_window.contains(&at))
@@ -94,7 +89,7 @@ impl LeaderChange<'_> {
             let reason = reason.as_deref().unwrap_or_default();
             // A vote for another node needs no sentence, since the first sentence already lists the
             // votes.
-            if reason != REASON_VOTED_FOR_OTHER {
+            if VoteRejectionReason::parse(reason) != Some(VoteRejectionReason::VotedForOther) {
                 sentences.push(format!(
                     "Node {node} rejected the vote request of node {candidate}: {reason}."
                 ));

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use raft_ctl_core::commands::cluster_status::ClusterStatus;
 use raft_model::NodeId;
-use raft_ops::metrics::quorum::{self, LINK_DOWN, OUT_OF_SYNC, REJECTED};
+use raft_model::events::HealthCode;
+use raft_ops::metrics::quorum;
 use raft_wire::StatusReply;
 
 use super::HealthIssue;
 
-pub(super) const PEER_CODES: [&str; 3] = [REJECTED, LINK_DOWN, OUT_OF_SYNC];
+pub(super) const PEER_CODES: [HealthCode; 3] =
+    [HealthCode::Rejected, HealthCode::LinkDown, HealthCode::OutOfSync];
 
 /// If a follower has heard the leader this much more recently than the leader has heard the
 /// follower, messages get through in one direction only.
@@ -24,16 +26,16 @@ pub(super) fn peer_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
         issues.push(HealthIssue::new(code, Some(node.number()), format!("node {node}: {message}")));
     };
     let mut rejected_nodes = BTreeSet::new();
-    for (_, node, message) in reports(cluster, REJECTED) {
+    for (_, node, message) in reports(cluster, HealthCode::Rejected) {
         if rejected_nodes.insert(node) {
-            add_issue(REJECTED, node, message);
+            add_issue(HealthCode::Rejected, node, message);
         }
     }
     let mut links = BTreeSet::new();
-    for (reporter, node, message) in reports(cluster, LINK_DOWN) {
+    for (reporter, node, message) in reports(cluster, HealthCode::LinkDown) {
         let is_explained = rejected_nodes.contains(&reporter) || rejected_nodes.contains(&node);
         if !is_explained && links.insert((reporter.min(node), reporter.max(node))) {
-            add_issue(LINK_DOWN, node, message);
+            add_issue(HealthCode::LinkDown, node, message);
         }
     }
     let Some(leader) = cluster.leader() else { return issues };
@@ -52,18 +54,18 @@ pub(super) fn peer_issues(cluster: &ClusterStatus) -> Vec<HealthIssue> {
         } else {
             ""
         };
-        add_issue(OUT_OF_SYNC, peer.member.id, &format!("{problem}{direction}"));
+        add_issue(HealthCode::OutOfSync, peer.member.id, &format!("{problem}{direction}"));
     }
     issues
 }
 
 /// The reporting member, the reported member and the message of each report with this code.
-fn reports<'a>(cluster: &'a ClusterStatus, code: &str) -> Vec<(NodeId, NodeId, &'a str)> {
+fn reports(cluster: &ClusterStatus, code: HealthCode) -> Vec<(NodeId, NodeId, &str)> {
     let mut reports = Vec::new();
     for status in
         cluster.live_statuses().filter(|status| cluster.may_be_member(Some(status.node.id)))
     {
-        for reason in status.reasons.iter().filter(|reason| reason.code == code) {
+        for reason in status.reasons.iter().filter(|reason| reason.has_code(code)) {
             if let Some(node) = reason.node
                 && cluster.may_be_member(reason.node)
                 && !is_down(cluster, node)

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use raft_ctl_core::error::CliError;
 use raft_ops::daemon::exit::BUG;
+use raft_wire::released_text::{is_segment_error, panic_location};
 use serde_json::Value;
 
 use super::secrets;
@@ -93,15 +94,11 @@ fn is_safe_field(event: &str, field: &str) -> bool {
 
 fn redact_exit_reason(code: u64, reason: &str) -> String {
     // An error about a segment comes from the log, which treats its entries as opaque.
-    let is_segment_error = reason.split_once(": ").is_some_and(|(file, _)| file.ends_with(".seg"));
-    if SAFE_EXIT_CODES.contains(&code) || code == EXIT_CORRUPT && is_segment_error {
+    if SAFE_EXIT_CODES.contains(&code) || code == EXIT_CORRUPT && is_segment_error(reason) {
         return reason.to_owned();
     }
-    // The first line of a panic is its source location, and the remaining lines are its message.
-    let location = reason.lines().next().unwrap_or_default();
-    let is_panic =
-        code == u64::from(BUG) && location.starts_with("thread '") && location.ends_with(':');
-    if is_panic { format!("{location} {REDACTED}") } else { REDACTED.to_owned() }
+    let location = panic_location(reason).filter(|_| code == u64::from(BUG));
+    location.map_or(REDACTED.to_owned(), |location| format!("{location} {REDACTED}"))
 }
 
 /// Redacts a configuration line. A TLS setting that names no existing file may hold the file's

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_client::{AsyncClient, ClientRequest, Endpoint, Options};
 use raft_commands::etcd::error::{Code, EtcdError};
+use raft_model::events::HealthCode;
 use raft_model::{MemberInfo, NodeId};
 use raft_state::kv::UserQuery;
 use raft_wire::{Consistency, HealthReason, ReplyBody, StatusReply};
@@ -116,7 +117,10 @@ async fn check_node(client: &AsyncClient, leader: &StatusReply) -> Result<(), St
 
 /// Returns the health reason that reports a full or stalled disk, if any.
 fn disk_problem(status: &StatusReply) -> Option<&HealthReason> {
-    status.reasons.iter().find(|reason| matches!(&*reason.code, "disk_full" | "disk_still"))
+    status
+        .reasons
+        .iter()
+        .find(|reason| reason.has_any_code(&[HealthCode::DiskFull, HealthCode::DiskStill]))
 }
 
 /// Returns the node on the same host as a configured gate. Several nodes on one host are paired, in

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_client::Endpoint;
+use raft_model::events::HealthCode;
 use raft_model::{Index, SnapshotId};
 use raft_wire::RetainedSnapshot;
 
@@ -95,7 +96,7 @@ impl SnapshotInventory {
     /// there is a dispute, snapshots that end at the same entry hold the same state.
     pub(super) fn is_same_state(&self, left: SnapshotId, right: SnapshotId) -> bool {
         let mut reasons = self.cluster.live_statuses().flat_map(|status| &status.reasons);
-        let is_disputed = reasons.any(|reason| reason.code == "state_disputed");
+        let is_disputed = reasons.any(|reason| reason.has_code(HealthCode::StateDisputed));
         left == right || (left.last == right.last && self.has_custom_machine() && !is_disputed)
     }
 
