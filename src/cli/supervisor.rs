@@ -24,10 +24,10 @@ use discovery::LocalNodes;
 pub(crate) use events::EventChannel;
 use events::SupervisorEvent;
 use gate::GateState;
-use log::{Level, error, info, log, warn};
+use log::Level;
 pub(crate) use plan::LaunchPlan;
 use raft_model::NodeId;
-use raft_model::log_target;
+use raft_model::events::{SupervisorLogEvent, log_event};
 use raft_ops::config::NodeConfig;
 use raft_ops::daemon::{self, LogHandle, SIGNAL_DEBOUNCE, ServiceManager};
 use readiness::{Readiness, ReadinessProbe};
@@ -122,7 +122,8 @@ impl Supervisor<'_> {
         match thread::Builder::new().name("host names".to_owned()).spawn(resolve) {
             Ok(_) => self.is_resolving_nodes = true,
             Err(error) => {
-                error!(target: log_target::CLI, reason = "no thread can be started", error:%; "not_started");
+                log_event!(SupervisorLogEvent::NotStarted; reason = "no thread can be started",
+                    error:%);
                 self.record_exit_code(exit::UNAVAILABLE);
             }
         }
@@ -143,11 +144,13 @@ impl Supervisor<'_> {
             match command.and_then(|command| ChildProcess::spawn(command, output, &self.event_tx)) {
                 Ok(child) => {
                     let process = child.pid.as_raw_pid();
-                    info!(target: log_target::CLI, node:% = node.id, label = node.label, process; "started");
+                    log_event!(SupervisorLogEvent::Started; node:% = node.id, label = node.label,
+                        process);
                     self.nodes.push((node.clone(), child));
                 }
                 Err(error) => {
-                    error!(target: log_target::CLI, node:% = node.id, label = node.label, error:%; "not_started");
+                    log_event!(SupervisorLogEvent::NotStarted; node:% = node.id,
+                        label = node.label, error:%);
                     self.record_exit_code(exit::UNAVAILABLE);
                     self.start_shutdown();
                     return;
@@ -261,7 +264,7 @@ impl Supervisor<'_> {
         let is_terminal_closed = self.has_terminal && !daemon::stderr_is_terminal();
         match self.signalled_at {
             _ if signal == SIGHUP && !is_terminal_closed => {
-                info!(target: log_target::CLI, "reload");
+                log_event!(SupervisorLogEvent::Reload);
                 self.children_mut().for_each(ChildProcess::reload);
             }
             None => {
@@ -310,7 +313,7 @@ impl Supervisor<'_> {
 
     /// Sends SIGKILL to all nodes. Nodes with file storage lose no acknowledged writes.
     fn kill_nodes(&self, reason: &str) {
-        warn!(target: log_target::CLI, nodes = self.nodes.len(), reason; "killed");
+        log_event!(SupervisorLogEvent::Killed; nodes = self.nodes.len(), reason);
         self.nodes.iter().for_each(|(_, child)| child.send_signal(Signal::KILL));
     }
 
@@ -330,7 +333,8 @@ impl Supervisor<'_> {
     fn handle_node_exit(&mut self, node: &NodeConfig, status: ExitStatus) {
         let (code, description) = self.classify_exit(status);
         let remaining_nodes = self.nodes.len();
-        log!(target: log_target::CLI, self.exit_log_level(code), node:% = node.id, label = node.label, how = description, left = remaining_nodes; "ended");
+        log_event!(SupervisorLogEvent::Ended, level: self.exit_log_level(code); node:% = node.id,
+            label = node.label, how = description, left = remaining_nodes);
         if self.is_stopping() || remaining_nodes == 0 {
             self.record_exit_code(code);
             self.start_shutdown();

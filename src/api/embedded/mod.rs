@@ -18,6 +18,7 @@ use env_logger::Logger;
 use log::{Level, Log, Metadata, Record};
 use mio::net::UnixStream;
 use raft_client::{Client, ClientAuth, ClientAuthFiles};
+use raft_model::events::{LogEvent, log_event};
 use raft_model::log_target;
 use raft_model::{Index, NodeId, Term};
 use raft_ops::config::NO_FILE;
@@ -304,7 +305,8 @@ fn run_event_loop(
     });
     let exit = raft_server::run_with_signals(start_options, signals);
     let level = if matches!(exit, ExitReason::Clean) { Level::Info } else { Level::Error };
-    log::log!(target: log_target::EMBEDDED, level, code = exit.code(), reason:% = exit; "stopped");
+    log_event!(LogEvent::Stopped, target: log_target::EMBEDDED, level: level; code = exit.code(),
+        reason:% = exit);
     recorder.finish();
     // The process may start the node again, so wait until the event files are closed. On a stuck
     // disk they never are.

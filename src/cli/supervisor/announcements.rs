@@ -1,7 +1,6 @@
 //! Announces when the cluster started by `--all` or `--single` is ready to serve requests.
 
-use log::{info, warn};
-use raft_model::log_target;
+use raft_model::events::{SupervisorLogEvent, log_event};
 use raft_ops::daemon::LogFormat;
 
 use super::Supervisor;
@@ -39,7 +38,7 @@ impl Supervisor<'_> {
         let Some(readiness) = self.pending_announcement.take() else { return };
         match (readiness, self.log.format()) {
             (Readiness::Ready { node_count, leader }, LogFormat::Json) => {
-                info!(target: log_target::CLI, nodes = node_count, leader; "cluster_serves")
+                log_event!(SupervisorLogEvent::ClusterServes; nodes = node_count, leader)
             }
             (Readiness::Ready { node_count, leader }, LogFormat::Text) => {
                 let subject = if node_count == 1 { "node is" } else { "nodes are" };
@@ -48,7 +47,7 @@ impl Supervisor<'_> {
                     .print(&format!("{node_count} {subject} up, {leader} leads; {suggestion}\n"));
             }
             (Readiness::NoLeader(reason), LogFormat::Json) => {
-                warn!(target: log_target::CLI, reason; "cluster_waits")
+                log_event!(SupervisorLogEvent::ClusterWaits; reason)
             }
             (Readiness::NoLeader(reason), LogFormat::Text) => {
                 self.log.print(&format!("no leader yet: {reason}\n"))

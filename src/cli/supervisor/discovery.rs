@@ -1,7 +1,7 @@
 //! Finds the nodes that `--all` starts.
 
-use log::{Level, error, info, warn};
-use raft_model::log_target;
+use log::Level;
+use raft_model::events::{SupervisorLogEvent, log_event};
 use raft_ops::config::{Config, NodeConfig, StorageClass};
 use raft_ops::daemon::LineQueue;
 
@@ -23,11 +23,13 @@ pub(super) fn find_local_nodes(config: &Config) -> LocalNodes {
             Ok(true) => nodes.push(node.clone()),
             Ok(false) => {
                 let reason = "its host is another machine";
-                info!(target: log_target::CLI, node:% = id, label, host, reason; "not_started");
+                log_event!(SupervisorLogEvent::NotStarted, level: Level::Info; node:% = id, label,
+                    host, reason);
             }
             Err(error) => {
                 let reason = "its host can't be looked up";
-                warn!(target: log_target::CLI, node:% = id, label, host, reason, error:%; "not_started");
+                log_event!(SupervisorLogEvent::NotStarted, level: Level::Warn; node:% = id, label,
+                    host, reason, error:%);
             }
         }
     }
@@ -41,14 +43,14 @@ impl LocalNodes {
     pub(super) fn check_can_start(&self, config: &Config, output: &LineQueue) -> Result<(), u8> {
         if self.nodes.is_empty() {
             let reason = "no configured node is on this host";
-            error!(target: log_target::CLI, reason, hint = "start a node with -n"; "not_started");
+            log_event!(SupervisorLogEvent::NotStarted; reason, hint = "start a node with -n");
             return Err(exit::CONFIGURATION);
         }
         let all_ports_in_use = self.port_conflicts.len() == self.nodes.len();
         // An existing cluster can run without some of its nodes, but a new one needs all of them.
         if all_ports_in_use || !self.port_conflicts.is_empty() && self.is_new_cluster(config) {
             for (NodeConfig { id, label, .. }, reason) in &self.port_conflicts {
-                error!(target: log_target::CLI, node:% = id, label, reason; "not_started");
+                log_event!(SupervisorLogEvent::NotStarted; node:% = id, label, reason);
             }
             let hint = if all_ports_in_use {
                 "nothing was started or changed: the nodes run already, or another program uses \

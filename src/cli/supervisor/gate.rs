@@ -5,8 +5,7 @@ use std::process::ExitStatus;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use log::{error, info, log, warn};
-use raft_model::log_target;
+use raft_model::events::{SupervisorLogEvent, log_event};
 use rustix::process::Signal;
 
 use super::child::{ChildPhase, ChildProcess};
@@ -51,7 +50,8 @@ impl Supervisor<'_> {
         if let Err(error) =
             thread::Builder::new().name("cluster identity".to_owned()).spawn(read_identity)
         {
-            error!(target: log_target::CLI, reason = "no thread can be started", error:%; "not_started");
+            log_event!(SupervisorLogEvent::NotStarted; reason = "no thread can be started",
+                error:%);
             self.handle_gate_failure(exit::UNAVAILABLE);
         }
     }
@@ -72,11 +72,12 @@ impl Supervisor<'_> {
             &self.event_tx,
         ) {
             Ok(child) => {
-                info!(target: log_target::CLI, process = child.pid.as_raw_pid(); "gate_started");
+                log_event!(SupervisorLogEvent::GateStarted; process = child.pid.as_raw_pid());
                 self.gate.child = Some(child);
             }
             Err(error) => {
-                error!(target: log_target::CLI, program:% = program.display(), error:%; "gate_not_started");
+                log_event!(SupervisorLogEvent::GateNotStarted; program:% = program.display(),
+                    error:%);
                 self.handle_gate_failure(exit::UNAVAILABLE);
             }
         }
@@ -110,7 +111,7 @@ impl Supervisor<'_> {
 
     pub(super) fn kill_gate(&self, reason: &str) {
         if let Some(child) = &self.gate.child {
-            warn!(target: log_target::CLI, reason; "gate_killed");
+            log_event!(SupervisorLogEvent::GateKilled; reason);
             child.send_signal(Signal::KILL);
         }
     }
@@ -118,7 +119,8 @@ impl Supervisor<'_> {
     pub(super) fn handle_gate_exit(&mut self, status: ExitStatus) {
         self.gate.child = None;
         let (code, description) = self.classify_exit(status);
-        log!(target: log_target::CLI, self.exit_log_level(code), how = description; "gate_ended");
+        log_event!(SupervisorLogEvent::GateEnded, level: self.exit_log_level(code);
+            how = description);
         if self.is_stopping() {
             self.record_exit_code(code);
             self.stop_gate_or_nodes();
@@ -136,7 +138,7 @@ impl Supervisor<'_> {
         }
         let hint =
             "the gate takes its options from [Gate], for example --set Gate.Redis=127.0.0.1:6390";
-        error!(target: log_target::CLI, reason = "the gate has failed", hint; "not_started");
+        log_event!(SupervisorLogEvent::NotStarted; reason = "the gate has failed", hint);
         self.record_exit_code(code);
         self.start_shutdown();
     }

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_model::ByteReader;
-use raft_model::log_target;
+use raft_model::events::{LogEvent, log_event};
 use raft_model::proc_memory::anonymous_bytes;
 
 use super::child::{CHILD_ARG, PROCESS_NAME, SUPPORTS_CHILD_MODE, serve};
@@ -200,7 +200,7 @@ impl<const IS_PROCESS: bool> LuaRunner<IS_PROCESS> {
             Some(status) if error.kind() != ErrorKind::TimedOut => status.to_string(),
             _ => error.to_string(),
         };
-        log::warn!(target: log_target::LUA, cause; "interpreter_ended");
+        log_event!(LogEvent::InterpreterEnded; cause);
         match error.downcast::<LimitError>() {
             Ok(limit) => limit.into(),
             Err(_) => Reply::error(format_args!(
@@ -440,7 +440,7 @@ impl Drop for InterpreterHandle {
 fn record_log_line(line: Bytes, log_lines: &mut Vec<Bytes>) {
     let decoded = String::from_utf8_lossy(&line);
     let (level, text) = decoded.split_once(' ').unwrap_or_default();
-    log::debug!(target: log_target::LUA, level, text = text.trim_end(); "script_log");
+    log_event!(LogEvent::ScriptLog; level, text = text.trim_end());
     if log_lines.len() < MAX_LOG_LINES {
         log_lines.push(line);
     }

@@ -2,6 +2,20 @@
 //!
 //! Each is defined once, here. Monitoring and recorded events depend on the names and texts, so
 //! they can't change after a release.
+//!
+//! # The tables of events
+//!
+//! ```text
+//! /// The meaning in docs/guide/reference/events.md. Links are relative to that page.
+//! Variant "name" Level TARGET [field, other_field: safe] recorded
+//!     => "a sentence with a {field}" if other_field == "value"
+//!     => "the sentence otherwise";
+//! ```
+//!
+//! The target, `safe`, `recorded`, the sentences and their conditions are optional.
+//! [`EventDefinition`] explains them. [`log_event!`] logs an event.
+
+use log::Level;
 
 /// Declares an enum whose variants each stand for one text.
 macro_rules! text_enum {
@@ -45,10 +59,140 @@ macro_rules! text_enum {
     };
 }
 
-mod health;
-mod reasons;
+/// Declares an enum of events with their definitions, grouped by the reference page's headings.
+macro_rules! events {
+    ($(#[$attribute:meta])* $name:ident, default target $default_target:expr; $($heading:literal {$(
+        $(#[doc = $doc:literal])+
+        $variant:ident $text:literal $level:ident $($target:ident)?
+        [$($field:ident $(: $safe:ident)?),*] $($recorded:ident)?
+        $(=> $sentence:literal $(if $key:ident == $value:expr)?)*;
+    )*})*) => {
+        text_enum! { $(#[$attribute])* $name { $($($(#[doc = $doc])+ $variant = $text,)*)* } }
 
+        impl $name {
+            /// The event's row in its table.
+            #[must_use]
+            pub const fn definition(self) -> &'static super::EventDefinition {
+                match self {$($($name::$variant => const { &super::EventDefinition {
+                    heading: $heading,
+                    level: log::Level::$level,
+                    target: optional!($($target)?; $default_target),
+                    fields: &[$((stringify!($field), optional!($($safe)?; false))),*],
+                    is_recorded: optional!($($recorded)?; false),
+                    sentences: &[$(
+                        (optional!($(Some((stringify!($key), $value)))?; None), $sentence)
+                    ),*],
+                } },)*)*}
+            }
+        }
+    };
+}
+
+/// The value of an optional part of a row, or the default after the semicolon.
+macro_rules! optional {
+    (; $default:expr) => {
+        $default
+    };
+    (safe; $default:expr) => {
+        true
+    };
+    (recorded; $default:expr) => {
+        true
+    };
+    ($value:expr; $default:expr) => {
+        $value
+    };
+}
+
+/// Logs an event, with the level and target of its definition unless they are given:
+/// `log_event!(LogEvent::Stopped, level: Level::Error; code, reason:% = error)`.
+///
+/// The fields have the syntax of [`log::log!`]. A field that the definition lacks is a compile error.
+#[macro_export]
+#[doc(hidden)]
+macro_rules! log_event {
+    ($event:expr $(, target: $target:expr)? $(, level: $level:expr)?
+        $(; $($key:ident $(: $capture:tt)? $(= $value:expr)?),+)?) => {{
+        $($(const _: () = assert!(
+            $event.definition().accepts_field(stringify!($key)),
+            concat!("the event's definition lacks the field ", stringify!($key))
+        );)+)?
+        let (.., target) = ($event.definition().target, $($target,)?);
+        let (.., level) = ($event.definition().level, $($level,)?);
+        ::log::log!(target: target, level, $($($key $(: $capture)? $(= $value)?),+;)? "{}", $event)
+    }};
+}
+
+mod gate;
+mod health;
+mod node;
+mod reasons;
+mod supervisor;
+
+#[doc(inline)]
+pub use crate::log_event;
+pub use gate::GateLogEvent;
 pub use health::HealthCode;
+pub use node::LogEvent;
 pub use reasons::{
     CloseReason, GoodbyeReason, RoleChangeReason, TransferStatus, VoteRejectionReason,
 };
+pub use supervisor::SupervisorLogEvent;
+
+/// A field's name, and the value that it must have.
+pub type FieldCondition = (&'static str, &'static str);
+
+/// How an event is logged, recorded and documented.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct EventDefinition {
+    /// The heading below which the reference page lists the event.
+    pub heading: &'static str,
+    /// The usual level.
+    pub level: Level,
+    /// The usual [target](crate::log_target).
+    pub target: &'static str,
+    /// Each field's name, and whether it is `safe`: its text quotes neither client input nor file
+    /// contents. `raft-ctl report` redacts any other text.
+    pub fields: &'static [(&'static str, bool)],
+    /// Whether a node records the event even at level debug, because it helps to explain elections.
+    pub is_recorded: bool,
+    /// The templates for a node's text log. The first applies whose condition holds and whose
+    /// `{FIELD}`s all exist. If none does, the sentence is the field `detail`.
+    pub sentences: &'static [(Option<FieldCondition>, &'static str)],
+}
+
+impl EventDefinition {
+    /// Whether this is a field of the event, or one that any event may have.
+    #[must_use]
+    pub const fn accepts_field(&self, name: &str) -> bool {
+        const COMMON_FIELDS: &[(&str, bool)] =
+            &[("term", true), ("role", true), ("node", true), ("label", true)];
+        contains_field(COMMON_FIELDS, name) || contains_field(self.fields, name)
+    }
+}
+
+const fn contains_field(fields: &[(&str, bool)], name: &str) -> bool {
+    match fields {
+        // Unlike `==`, this comparison works at compile time.
+        [(field, _), rest @ ..] => field.eq_ignore_ascii_case(name) || contains_field(rest, name),
+        [] => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sentences_use_only_the_fields_of_their_event() {
+        for event in LogEvent::ALL {
+            for (condition, template) in event.definition().sentences {
+                let placeholders = template.split(['{', '}']).skip(1).step_by(2);
+                for field in placeholders.chain(condition.map(|(field, _)| field)) {
+                    assert!(event.definition().accepts_field(field), "{event} lacks {field}");
+                }
+            }
+        }
+    }
+}

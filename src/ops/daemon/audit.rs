@@ -12,8 +12,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use log::Record;
 use log::kv::Value;
-use log::{Level, Record};
+use raft_model::events::LogEvent;
 use raft_model::{AuditActor, AuditKind, AuditRecord, Time};
 
 /// Repeated rejections within this period are summarized when it ends.
@@ -26,9 +27,6 @@ const MAX_GROUPS: usize = 64;
 
 /// Replaces the reason once a group limit is reached.
 const OVERFLOW_REASON: &str = "further refusals, too many to list";
-
-/// The event names for rejections, indexed by [`AuditKind`].
-pub(super) const REJECTION_EVENTS: [&str; 2] = ["request_denied", "login_failed"];
 
 /// Identifies a group of similar rejections.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -132,19 +130,22 @@ fn strip_port(address: &str) -> &str {
 
 /// Logs a rejection. The fields in `context` precede its reason and count.
 pub fn log_rejection(target: &str, context: &[(&str, Value<'_>)], record: &AuditRecord) {
-    let event = REJECTION_EVENTS[record.kind as usize];
+    let event = match record.kind {
+        AuditKind::Request => LogEvent::RequestDenied,
+        AuditKind::Login => LogEvent::LoginFailed,
+    };
     let fields = [("reason", record.reason.as_str().into()), ("count", record.count.into())];
-    log_audit_event(target, Level::Warn, event, &record.actor, &[context, &fields].concat());
+    log_audit_event(target, event, &record.actor, &[context, &fields].concat());
 }
 
 /// Logs an event that a client has caused.
 pub fn log_audit_event(
     target: &str,
-    level: Level,
-    event: &str,
+    event: LogEvent,
     AuditActor { user, address, via }: &AuditActor,
     fields: &[(&str, Value<'_>)],
 ) {
+    let level = event.definition().level;
     if level > log::max_level() {
         return;
     }
@@ -153,6 +154,7 @@ pub fn log_audit_event(
         pairs.push(("via", via.as_str().into()));
     }
     pairs.extend_from_slice(fields);
+    debug_assert!(pairs.iter().all(|(field, _)| event.definition().accepts_field(field)));
     // The `log` macros only accept a fixed list of fields.
     let mut record = Record::builder();
     record.target(target).level(level).key_values(&pairs);

@@ -12,6 +12,7 @@ use env_logger::fmt::style::{Effects, Style};
 use log::Record;
 use log::kv::{self, Error, Key, Value, VisitSource, VisitValue};
 use raft_model::NodeId;
+use raft_model::events::LogEvent;
 use raft_wire::released_text::strip_os_error_codes;
 
 use super::sentences::describe_event;
@@ -92,10 +93,16 @@ pub(super) fn write_brief(out: &mut impl Write, record: &Record<'_>) -> io::Resu
 /// Whether the event only repeats what the startup banner or the adjacent events show. `founding`
 /// in an event name means the cluster's bootstrap entry.
 pub(super) fn is_routine(record: &Record<'_>) -> bool {
-    let event = record.args().to_string();
-    let is_leader = || EventFields::from_record(record).get("role") == Some("leader");
-    ["listening", "founding_accepted", "founding_stored"].contains(&event.as_str())
-        || (event == "leader" && is_leader())
+    match node_event(record) {
+        Some(LogEvent::Listening | LogEvent::FoundingAccepted | LogEvent::FoundingStored) => true,
+        Some(LogEvent::Leader) => EventFields::from_record(record).get("role") == Some("leader"),
+        _ => false,
+    }
+}
+
+/// The event in a node's log record. `None` for a free-form message.
+pub(super) fn node_event(record: &Record<'_>) -> Option<LogEvent> {
+    LogEvent::parse(&record.args().to_string())
 }
 
 /// Writes a machine-readable line: one JSON object.

@@ -12,7 +12,7 @@ use std::thread;
 
 use env_logger::{Builder, Target, WriteStyle};
 use log::{Level, LevelFilter};
-use raft_model::log_target;
+use raft_model::events::{LogEvent, log_event};
 use raft_wire::released_text::strip_os_error_codes;
 
 use super::filter::LogFilter;
@@ -125,18 +125,17 @@ impl LogHandle {
         // Codes from 128 upwards stand for signals.
         let was_requested = code == exit::CLEAN || code >= exit::from_signal(0);
         match self.format {
-            _ if was_requested => {
-                log::info!(target: log_target::DAEMON, code, reason:% = cause; "stopped")
-            }
+            _ if was_requested => log_event!(LogEvent::Stopped; code, reason:% = cause),
             LogFormat::Json => {
-                log::error!(target: log_target::DAEMON, code, reason:% = cause; "stopped")
+                log_event!(LogEvent::Stopped, level: Level::Error; code, reason:% = cause)
             }
             LogFormat::Text => {
                 // The operator gets a plain line, so the structured event only goes to the
                 // recorder.
                 let line = strip_os_error_codes(&format!("error: {cause}\n"));
                 self.queue.print_with_level(Level::Error, &line);
-                log::error!(target: RECORDER_TARGET, code, reason:% = cause; "stopped");
+                log_event!(LogEvent::Stopped, target: RECORDER_TARGET, level: Level::Error; code,
+                    reason:% = cause);
             }
         }
         self.recorder.finish();
@@ -169,7 +168,8 @@ impl LogHandle {
                 super::panic_context::current_explanation().map(|advice| format!("\n{advice}")),
             );
             queue.print_with_level(Level::Error, &format!("{reason}\n"));
-            log::error!(target: RECORDER_TARGET, code = exit::BUG, reason; "stopped");
+            log_event!(LogEvent::Stopped, target: RECORDER_TARGET, level: Level::Error;
+                code = exit::BUG, reason);
             let backtrace = Backtrace::capture();
             if backtrace.status() == BacktraceStatus::Captured {
                 queue.print_with_level(Level::Error, &format!("{backtrace}\n"));

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-use raft_model::log_target;
+use raft_model::events::{LogEvent, log_event};
 use raft_model::{Incarnation, Index, InitialState, LogId};
 use raft_state::machine::custom::MachineError;
 use raft_state::machine::snapshot::BookmarkManifest;
@@ -65,7 +65,7 @@ pub(super) fn evaluate_bookmark<D: Disk>(
         }
         Err(error) if error.is::<MachineError>() => Err(machine_error_to_exit(error)),
         Err(_) => {
-            log::warn!(target: log_target::NODE, detail = INCONSISTENT_MACHINE_REASON; "machine_inconsistent");
+            log_event!(LogEvent::MachineInconsistent; detail = INCONSISTENT_MACHINE_REASON);
             Ok(ResumeDecision::Rebuild { reason: INCONSISTENT_MACHINE_REASON })
         }
     }

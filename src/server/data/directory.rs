@@ -12,7 +12,7 @@ use std::path::{self, Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use raft_consensus::InitialState;
-use raft_model::log_target;
+use raft_model::events::{LogEvent, log_event};
 use raft_model::{
     Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
     Provenance, SnapshotId,
@@ -291,10 +291,10 @@ fn finish_pending_quarantine<D: Disk>(
     let detail = describe_quarantine(&quarantine);
     match quarantine {
         Quarantine::Directory(_) => {
-            log::warn!(target: log_target::NODE, detail; "directory_set_aside")
+            log_event!(LogEvent::DirectorySetAside; detail)
         }
         Quarantine::Entries(_) | Quarantine::Unverified(_) => {
-            log::error!(target: log_target::NODE, detail; "entries_set_aside")
+            log_event!(LogEvent::EntriesSetAside; detail)
         }
     }
     Ok(())

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_client::{Client, ClientAuth, ClientError, Endpoint, Options, RejectionReason};
+use raft_model::events::LogEvent;
 use raft_ops::config::{Config, NodeConfig};
 use raft_storage::{
     Diagnosis, LogRepair, OpenOptions, RealDisk, RepairNeed, RepairOutcome, RepairReport,
@@ -61,7 +62,7 @@ impl StartupRepair<'_> {
                     Diagnosis::Damaged(repair) => repair,
                     // Only the snapshot was missing, and an earlier attempt has fetched it.
                     Diagnosis::Whole if !logged_reason.is_empty() => {
-                        logger.info("log_repaired", SNAPSHOT_FETCHED_MESSAGE);
+                        logger.log(LogEvent::LogRepaired, SNAPSHOT_FETCHED_MESSAGE);
                         return Ok(SNAPSHOT_FETCHED_MESSAGE.to_owned());
                     }
                     Diagnosis::Whole | Diagnosis::BeyondRepair => {
@@ -71,7 +72,7 @@ impl StartupRepair<'_> {
             };
             if logged_reason.is_empty() {
                 logger.set_repairing(repair.term());
-                logger.error("log_damaged", &repair.corruption().to_string());
+                logger.log(LogEvent::LogDamaged, &repair.corruption().to_string());
             }
             let peers = self.peer_addresses(&repair);
             if peers.is_empty() && repair.next_need() != RepairNeed::Nothing {
@@ -88,7 +89,7 @@ impl StartupRepair<'_> {
             {
                 RepairOutcome::Done(summary) => {
                     let message = describe_repair(&summary);
-                    logger.info("log_repaired", &message);
+                    logger.log(LogEvent::LogRepaired, &message);
                     return Ok(message);
                 }
                 // No peer can help yet. With `None`, the next attempt diagnoses the directory
@@ -107,7 +108,7 @@ impl StartupRepair<'_> {
                 return Err(repair_failed_exit(open_error, &reason));
             }
             if reason != logged_reason {
-                logger.info("repair_waits", &reason);
+                logger.log(LogEvent::RepairWaits, &reason);
                 logged_reason = reason;
             }
             if (self.is_stop_requested)() {

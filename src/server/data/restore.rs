@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_model::log_target;
+use raft_model::events::{LogEvent, log_event};
 use raft_model::{BootstrapEntry, ClusterId, SnapshotId};
 use raft_state::machine::settings::Settings;
 use raft_storage::{
@@ -118,7 +118,7 @@ pub(super) fn initial_snapshot(
     } else {
         let detail = "a node older than version 0.9 takes part in the restore, so revisions and \
                       fencing tokens of the lost cluster will be reused";
-        log::warn!(target: log_target::NODE, detail; "indexes_reused");
+        log_event!(LogEvent::IndexesReused; detail);
     }
     let last_applied = machine.0.common().applied();
     let time = machine.0.common().log_time();

@@ -7,6 +7,7 @@
 
 use std::{mem, slice};
 
+use raft_model::events::LogEvent;
 use raft_model::{Batch, EntryKind, EntryRef, LogId, SnapshotId};
 use raft_state::machine::apply::ApplyResult;
 use raft_state::machine::checkpoint::CheckpointReport;
@@ -116,7 +117,10 @@ impl Driver {
             ApplyResult::Point { report, snapshot } => {
                 self.on_checkpoint_applied(id, report, snapshot)
             }
-            ApplyResult::Settings => self.consensus.emit_event(NodeEvent::SettingsChanged),
+            ApplyResult::Settings => {
+                let detail = "a log entry changed the cluster settings".to_owned();
+                self.consensus.emit_event(NodeEvent::Plain(LogEvent::SettingsChanged, detail))
+            }
             ApplyResult::FeatureLevel(level) => {
                 self.consensus.emit_event(NodeEvent::FeatureLevelRaised(level))
             }

@@ -1,5 +1,5 @@
 //! Writes the node's log events, each tagged with the current role and term.
-//! docs/guide/reference/events.md lists the events.
+//! [`LogEvent`] defines the events.
 //!
 //! Repeated events are [rate-limited](rate_limit), and their `repeated` field counts the suppressed
 //! occurrences. Each pair of event name and key is limited separately, so the key `""` limits an
@@ -10,13 +10,11 @@
 //!   [`RECORDER_TARGET`], and then goes only to the recorder, whose event files `raft-ctl explain`
 //!   reads.
 
-/// Like [`log::log!`], but adds the logger's term and role as the first fields.
+/// Like [`log_event!`], but adds the logger's term and role as the first fields.
 macro_rules! event {
-    ($logger:ident, $target:expr, $level:expr, $($key:ident = $value:expr),+; $name:literal) => {
-        log::log!(
-            target: $target, $level, term = $logger.term.0, role = $logger.role, $($key = $value),+;
-            $name
-        )
+    ($logger:ident, $event:ident $(, $option:ident: $value:expr)*; $($fields:tt)+) => {
+        raft_model::log_event!(LogEvent::$event $(, $option: $value)*;
+            term = $logger.term.0, role = $logger.role, $($fields)+)
     };
 }
 
@@ -28,10 +26,10 @@ mod snapshots;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use log::Level::{self, Debug, Error, Info, Warn};
-use log::{info, log};
+use log::{Level, log};
 use raft_consensus::{Event, RoleKind, VoterCount};
-use raft_model::log_target::{NODE, RAFT, STORAGE, WIRE};
+use raft_model::events::{LogEvent, log_event};
+use raft_model::log_target::WIRE;
 use raft_model::{Configuration, Member, NodeId, Term, Time};
 use raft_ops::config::Config;
 use raft_ops::daemon::{RECORDER_TARGET, format_nodes};
@@ -107,30 +105,23 @@ impl EventLogger {
         (self.role, self.term)
     }
 
-    pub(crate) fn info(&self, event: &str, detail: &str) {
-        self.write(NODE, Info, event, detail);
-    }
-
-    pub(crate) fn warn(&self, event: &str, detail: &str) {
-        self.write(NODE, Warn, event, detail);
-    }
-
-    pub(crate) fn error(&self, event: &str, detail: &str) {
-        self.write(NODE, Error, event, detail);
-    }
-
-    fn write(&self, target: &str, level: Level, event: &str, detail: &str) {
-        log!(target: target, level, term = self.term.0, role = self.role, detail; "{event}");
+    /// Logs an event whose only field is `detail`.
+    pub(crate) fn log(&self, event: LogEvent, detail: &str) {
+        let definition = event.definition();
+        debug_assert!(definition.accepts_field("detail"), "{event} has no detail");
+        log!(target: definition.target, definition.level, term = self.term.0, role = self.role,
+            detail; "{event}");
     }
 
     pub(crate) fn log_listening(&self, address: SocketAddr) {
-        event!(self, NODE, Info, address = address.to_string(); "listening");
+        event!(self, Listening; address = address.to_string());
     }
 
     /// Logs an event reported by the driver.
     pub(crate) fn log_node_event(&mut self, now: Time, node_event: &NodeEvent) {
         match node_event {
             NodeEvent::Raft(event) => self.log_raft_event(now, event),
+            NodeEvent::Plain(event, detail) => self.log(*event, detail),
             NodeEvent::SlowSync(elapsed) => self.log_slow_sync(now, *elapsed),
             NodeEvent::SlowCommit(elapsed) => self.log_slow_commit(now, *elapsed),
             NodeEvent::SlowStateMachine { machine, busy_for, method } => {
@@ -140,55 +131,46 @@ impl EventLogger {
                 self.log_slow_execution(now, *busy_for, script.as_ref())
             }
             NodeEvent::SlowDisk(age) => self.log_slow_disk(now, *age),
-            NodeEvent::DiskFull(text) => self.write(STORAGE, Error, "disk_full", text),
             NodeEvent::ReadFailed(text) => {
-                if self.limiter.allow(now, "bad_read", text).is_some() {
-                    self.write(STORAGE, Error, "bad_read", text);
+                if self.limiter.allow(now, LogEvent::BadRead, text).is_some() {
+                    self.log(LogEvent::BadRead, text);
                 }
             }
-            NodeEvent::DiskSpaceAvailable => {
-                self.write(STORAGE, Info, "disk_has_room", "writes continue")
-            }
-            NodeEvent::VolumeFull(text) => self.error("volume_full", text),
+            NodeEvent::VolumeFull(text) => self.log(LogEvent::VolumeFull, text),
             NodeEvent::VolumeSpaceAvailable => {
-                self.info("volume_has_room", "the node accepts new data again")
+                self.log(LogEvent::VolumeHasRoom, "the node accepts new data again")
             }
-            NodeEvent::MemoryFull(text) => self.error("memory_full", text),
+            NodeEvent::MemoryFull(text) => self.log(LogEvent::MemoryFull, text),
             NodeEvent::MemoryAvailable => {
-                self.info("memory_has_room", "the node accepts new data again")
+                self.log(LogEvent::MemoryHasRoom, "the node accepts new data again")
             }
             NodeEvent::NoSpaceForSpare(text) => {
-                let Some(suppressed) = self.limiter.allow(now, "no_spare", "") else { return };
-                event!(self, STORAGE, Warn, reason = text, repeated = suppressed; "no_spare");
+                let Some(suppressed) = self.limiter.allow(now, LogEvent::NoSpare, "") else {
+                    return;
+                };
+                event!(self, NoSpare; reason = text, repeated = suppressed);
             }
             NodeEvent::ClientRejected(record) => self.log_rejection(record),
             NodeEvent::AdminChange(index, change) => self.log_admin_change(*index, change),
             NodeEvent::AutoJoinStarted { node, address, is_replacement } => {
-                event!(self, NODE, Warn, peer = node.number(), address = address, replaces = is_replacement;
-                    "auto_join_begun")
+                event!(self, AutoJoinBegun; peer = node.number(), address,
+                    replaces = is_replacement)
             }
             NodeEvent::Downloaded(actor, download) => self.log_download(now, actor, *download),
-            NodeEvent::SettingsChanged => {
-                self.info("settings_changed", "a log entry changed the cluster settings")
-            }
-            NodeEvent::FeatureLevelRaised(level) => {
-                event!(self, NODE, Info, level = level; "feature_level")
-            }
-            NodeEvent::Replaying { applied, entries } => {
-                event!(self, NODE, Info, applied = applied, entries = entries; "replaying")
-            }
+            NodeEvent::FeatureLevelRaised(level) => event!(self, FeatureLevel; level),
+            NodeEvent::Replaying { applied, entries } => event!(self, Replaying; applied, entries),
             NodeEvent::ReplayFinished { entries } => {
                 // The node's clock starts once its data has been read.
                 let elapsed = now.since(Time::ZERO).as_secs_f64();
-                event!(self, NODE, Info, entries = entries, seconds = elapsed; "caught_up")
+                event!(self, CaughtUp; entries, seconds = elapsed)
             }
             NodeEvent::StateDisputed(report) => {
-                let Some(suppressed) = self.limiter.allow(now, "state_disputed", "") else {
+                let Some(suppressed) = self.limiter.allow(now, LogEvent::StateDisputed, "") else {
                     return;
                 };
                 let hash = format!("{:032x}", report.hash);
-                event!(self, NODE, Error, index = report.index.0, own_hash = hash, repeated = suppressed;
-                    "state_disputed");
+                event!(self, StateDisputed; index = report.index.0, own_hash = hash,
+                    repeated = suppressed);
             }
             NodeEvent::SnapshotSaved { .. }
             | NodeEvent::NoSpaceForSnapshot { .. }
@@ -202,7 +184,7 @@ impl EventLogger {
 
     fn log_slow_sync(&mut self, now: Time, elapsed: Duration) {
         self.slowest_sync = self.slowest_sync.max(elapsed);
-        let route = self.stall_limiter.route(now, "slow_sync", &duration_bucket(elapsed), STORAGE);
+        let route = self.stall_limiter.route(now, LogEvent::SlowSync, &duration_bucket(elapsed));
         let Some((target, suppressed)) = route else { return };
         // A log line also covers the suppressed events, whereas the recorder gets each event
         // individually.
@@ -210,22 +192,22 @@ impl EventLogger {
             RECORDER_TARGET => elapsed,
             _ => std::mem::take(&mut self.slowest_sync),
         };
-        event!(self, target, Warn, took_seconds = longest.as_secs_f64(),
-            last_seconds = elapsed.as_secs_f64(), repeated = suppressed; "slow_sync");
+        event!(self, SlowSync, target: target; took_seconds = longest.as_secs_f64(),
+            last_seconds = elapsed.as_secs_f64(), repeated = suppressed);
     }
 
     fn log_slow_commit(&mut self, now: Time, elapsed: Duration) {
-        let route = self.stall_limiter.route(now, "slow_commit", &duration_bucket(elapsed), RAFT);
+        let route = self.stall_limiter.route(now, LogEvent::SlowCommit, &duration_bucket(elapsed));
         let Some((target, suppressed)) = route else { return };
         let elapsed = elapsed.as_secs_f64();
-        event!(self, target, Debug, seconds = elapsed, repeated = suppressed; "slow_commit");
+        event!(self, SlowCommit, target: target; seconds = elapsed, repeated = suppressed);
     }
 
     fn log_slow_disk(&mut self, now: Time, age: Duration) {
-        let route = self.stall_limiter.route(now, "disk_waits", self.role, STORAGE);
+        let route = self.stall_limiter.route(now, LogEvent::DiskWaits, self.role);
         let Some((target, suppressed)) = route else { return };
         let age = age.as_secs_f64();
-        event!(self, target, Warn, since_seconds = age, repeated = suppressed; "disk_waits");
+        event!(self, DiskWaits, target: target; since_seconds = age, repeated = suppressed);
     }
 
     fn log_slow_execution(
@@ -235,12 +217,12 @@ impl EventLogger {
         script: Option<&(String, Duration)>,
     ) {
         let route =
-            self.stall_limiter.route(now, "slow_execution", &duration_bucket(busy_for), NODE);
+            self.stall_limiter.route(now, LogEvent::SlowExecution, &duration_bucket(busy_for));
         let Some((target, suppressed)) = route else { return };
         let digest = script.map(|(digest, _)| digest.as_str());
         let elapsed = script.map(|(_, elapsed)| elapsed.as_secs_f64());
-        event!(self, target, Warn, seconds = busy_for.as_secs_f64(), script = digest,
-            script_seconds = elapsed, repeated = suppressed; "slow_execution");
+        event!(self, SlowExecution, target: target; seconds = busy_for.as_secs_f64(),
+            script = digest, script_seconds = elapsed, repeated = suppressed);
     }
 
     fn log_slow_state_machine(
@@ -251,10 +233,10 @@ impl EventLogger {
         method: &str,
     ) {
         let key = format!("{method} {}", duration_bucket(busy_for));
-        let route = self.stall_limiter.route(now, "slow_machine", &key, NODE);
+        let route = self.stall_limiter.route(now, LogEvent::SlowMachine, &key);
         let Some((target, suppressed)) = route else { return };
-        event!(self, target, Warn, seconds = busy_for.as_secs_f64(), machine = machine, method = method,
-            repeated = suppressed; "slow_machine");
+        event!(self, SlowMachine, target: target; seconds = busy_for.as_secs_f64(), machine,
+            method, repeated = suppressed);
     }
 
     /// Logs that a connection was closed or couldn't be established.
@@ -268,7 +250,7 @@ impl EventLogger {
     ) {
         let route = match self.limiter.allow(
             now,
-            "connection_dropped",
+            LogEvent::ConnectionDropped,
             &disconnect_key(remote, node, reason),
         ) {
             Some(suppressed) => (WIRE, suppressed),
@@ -290,7 +272,9 @@ impl EventLogger {
         reason: &str,
     ) {
         let key = disconnect_key(remote, node, reason);
-        if let Some(suppressed) = self.untrusted_limiter.allow(now, "connection_dropped", &key) {
+        if let Some(suppressed) =
+            self.untrusted_limiter.allow(now, LogEvent::ConnectionDropped, &key)
+        {
             self.write_connection_dropped((WIRE, suppressed), level, remote, node, reason);
         }
     }
@@ -306,8 +290,8 @@ impl EventLogger {
         let address = remote.map_or_else(|| format_remote(None, node), |remote| remote.to_string());
         // 0 means that the remote side is not a node.
         let node = node.map_or(0, NodeId::number);
-        event!(self, target, level, peer = node, address = address, reason = reason, repeated = suppressed;
-            "connection_dropped");
+        event!(self, ConnectionDropped, target: target, level: level; peer = node, address, reason,
+            repeated = suppressed);
     }
 
     /// Logs that the event loop was paused, and how its thread spent that time, if known.
@@ -317,44 +301,43 @@ impl EventLogger {
         elapsed: Duration,
         thread_time: Option<ThreadTime>,
     ) {
-        let route = self.stall_limiter.route(now, "was_away", &duration_bucket(elapsed), NODE);
+        let route = self.stall_limiter.route(now, LogEvent::WasAway, &duration_bucket(elapsed));
         let Some((target, suppressed)) = route else { return };
         let run_seconds = thread_time.map(|thread_time| thread_time.cpu_time.as_secs_f64());
         let wait_seconds = thread_time.map(|thread_time| thread_time.run_queue_time.as_secs_f64());
-        event!(self, target, Warn, seconds = elapsed.as_secs_f64(), ran_seconds = run_seconds,
-            waited_seconds = wait_seconds, repeated = suppressed; "was_away");
+        event!(self, WasAway, target: target; seconds = elapsed.as_secs_f64(),
+            ran_seconds = run_seconds, waited_seconds = wait_seconds, repeated = suppressed);
     }
 
     /// Logs that the wall clock was stepped by `step_seconds`. `raft-ctl explain` adjusts
     /// timestamps by each step, so a correction soon after a wrong step is logged too.
     pub(crate) fn log_clock_step(&mut self, now: Time, step_seconds: f64) {
-        let route = self.limiter.route(now, "clock_set", &format!("{step_seconds:.0}"), NODE);
+        let route = self.limiter.route(now, LogEvent::ClockSet, &format!("{step_seconds:.0}"));
         let Some((target, suppressed)) = route else { return };
-        event!(self, target, Warn, by_seconds = step_seconds, repeated = suppressed; "clock_set");
+        event!(self, ClockSet, target: target; by_seconds = step_seconds, repeated = suppressed);
     }
 
     /// Logs that a client was rejected because the node has reached its connection limit.
     pub(crate) fn log_clients_full(&mut self, now: Time) {
-        if let Some(suppressed) = self.limiter.allow(now, "clients_full", self.role) {
-            event!(self, WIRE, Warn, repeated = suppressed; "clients_full");
+        if let Some(suppressed) = self.limiter.allow(now, LogEvent::ClientsFull, self.role) {
+            event!(self, ClientsFull; repeated = suppressed);
         }
     }
 
     /// Logs that the OS has no file descriptor or memory left for another connection.
     pub(crate) fn log_accept_failed(&mut self, now: Time, reason: &str) {
-        if let Some(suppressed) = self.limiter.allow(now, "accept_failed", self.role) {
-            event!(self, WIRE, Warn, reason = reason, repeated = suppressed; "accept_failed");
+        if let Some(suppressed) = self.limiter.allow(now, LogEvent::AcceptFailed, self.role) {
+            event!(self, AcceptFailed; reason, repeated = suppressed);
         }
     }
 
     pub(crate) fn log_client_disconnected(&self, remote: SocketAddr, reason: &str) {
-        event!(self, WIRE, Debug, address = remote.to_string(), reason = reason; "client_gone");
+        event!(self, ClientGone; address = remote.to_string(), reason);
     }
 
     pub(crate) fn log_peer_connected(&self, member: Member, remote: SocketAddr, is_outbound: bool) {
         let direction = if is_outbound { "called" } else { "accepted" };
-        event!(self, WIRE, Debug, peer = member.id.number(), address = remote.to_string(),
-            direction = direction; "connected");
+        event!(self, Connected; peer = member.id.number(), address = remote.to_string(), direction);
     }
 
     /// Logs the nodes that a node without a cluster is waiting for: after an initial delay, when
@@ -389,14 +372,14 @@ impl EventLogger {
         // Even a changed message is rate-limited: if two nodes reject each other, the reason
         // alternates with each connection attempt. The reason may quote any inbound hello, so it
         // counts as untrusted.
-        if self.untrusted_limiter.allow(now, "waiting", &detail).is_some() || is_due {
+        if self.untrusted_limiter.allow(now, LogEvent::WaitingToForm, &detail).is_some() || is_due {
             self.waiting_logged_at = Some(now);
             let absent_ids = self.missing_nodes.iter().take(absent_count).map(|node| node.id);
             if is_joining {
-                self.info("waiting_to_join", &detail);
+                self.log(LogEvent::WaitingToJoin, &detail);
             } else {
                 let absent = (absent_count > 0).then(|| format_nodes(absent_ids));
-                event!(self, NODE, Info, detail = detail.as_str(), text_nodes = absent; "waiting_to_form");
+                event!(self, WaitingToForm; detail = detail.as_str(), text_nodes = absent);
             }
         }
     }
@@ -410,9 +393,9 @@ impl EventLogger {
         };
         let since = *self.votes_missing_since.get_or_insert(now);
         if since + MISSING_VOTES_LOG_DELAY <= now
-            && self.limiter.allow(now, "votes_missing", "").is_some()
+            && self.limiter.allow(now, LogEvent::VotesMissing, "").is_some()
         {
-            self.warn("votes_missing", reason);
+            self.log(LogEvent::VotesMissing, reason);
         }
     }
 
@@ -429,10 +412,8 @@ impl EventLogger {
                 self.term = *term;
                 let reason = reason.as_str();
                 match votes.as_ref().map(VoterCount::to_string) {
-                    Some(votes) => {
-                        event!(self, RAFT, Info, reason = reason, text_votes = votes; "role")
-                    }
-                    None => event!(self, RAFT, Info, reason = reason; "role"),
+                    Some(votes) => event!(self, Role; reason, text_votes = votes),
+                    None => event!(self, Role; reason),
                 }
             }
             Event::LeaderChanged { leader, term } => {
@@ -440,8 +421,8 @@ impl EventLogger {
                 // The cause of this leader change may also cause the next one.
                 self.stall_limiter.reset_recorded_counts();
                 match leader.map(|leader| leader.id.number()) {
-                    None => info!(target: RAFT, term = term.0, role = self.role; "leader_lost"),
-                    Some(leader) => event!(self, RAFT, Info, leader = leader; "leader"),
+                    None => log_event!(LogEvent::LeaderLost; term = term.0, role = self.role),
+                    Some(leader) => event!(self, Leader; leader),
                 }
             }
             Event::VoteGranted { .. }
@@ -453,23 +434,24 @@ impl EventLogger {
             | Event::LeaderReady { .. }
             | Event::LeadershipTransfer { .. } => self.log_election_event(now, event),
             Event::LogTruncated { last_kept, last_dropped } => {
-                event!(self, RAFT, Warn, keep = last_kept.0, dropped = last_dropped.0; "log_end_replaced");
+                event!(self, LogEndReplaced; keep = last_kept.0, dropped = last_dropped.0);
             }
             Event::ConfigurationChanged { index, configuration } => {
                 let members = format_members(configuration);
-                event!(self, RAFT, Info, index = index.0, members = members; "configuration");
+                event!(self, Configuration; index = index.0, members);
             }
             Event::SnapshotUnavailable { peer, base } => {
-                event!(self, RAFT, Warn, peer = peer.id.number(), log_begins_behind = base.index.0;
-                    "member_too_far_behind");
+                event!(self, MemberTooFarBehind; peer = peer.id.number(),
+                    log_begins_behind = base.index.0);
             }
             Event::MessageDropped { from, reason } => {
                 let key = format!("{} {reason}", from.id);
-                let Some(suppressed) = self.limiter.allow(now, "message_dropped", &key) else {
+                let Some(suppressed) = self.limiter.allow(now, LogEvent::MessageDropped, &key)
+                else {
                     return;
                 };
-                event!(self, RAFT, Debug, peer = from.id.number(), reason = reason, repeated = suppressed;
-                    "message_dropped");
+                event!(self, MessageDropped; peer = from.id.number(), reason,
+                    repeated = suppressed);
             }
             Event::SendingSnapshot { .. }
             | Event::ReceivingSnapshot { .. }
@@ -568,7 +550,7 @@ mod tests {
             let now = Time::ZERO + Duration::from_millis(5 * attempt);
             logger.log_missing_nodes(now, vec![missing_node], 1, false);
         }
-        assert_eq!(logger.limiter.allow(Time::ZERO, "no_spare", ""), Some(0));
+        assert_eq!(logger.limiter.allow(Time::ZERO, LogEvent::NoSpare, ""), Some(0));
     }
 
     #[test]
@@ -578,7 +560,7 @@ mod tests {
         logger.log_clock_step(Time::ZERO, -3600.0);
         let later = Time::ZERO + REPEAT_INTERVAL;
         let suppressed =
-            ["3600", "-3600"].map(|step| logger.limiter.allow(later, "clock_set", step));
+            ["3600", "-3600"].map(|step| logger.limiter.allow(later, LogEvent::ClockSet, step));
         assert_eq!(suppressed, [Some(0); 2]);
     }
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use log::Level;
+use raft_model::events::{LogEvent, log_event};
 use raft_model::{Boot, ClusterId, Incarnation};
 use raft_ops::config::{Config, StorageClass, SyncPolicy, TlsMode};
 use raft_ops::daemon::{LogFormat, LogHandle, RECORDER_TARGET};
@@ -128,24 +129,14 @@ impl StartupBanner {
         let StartupBanner { cluster, configuration, .. } = self;
         let directory = self.directory.as_ref().map(|path| path.display().to_string());
         let level = if self.warnings.is_empty() { Level::Info } else { Level::Warn };
-        log::log!(
-            target: target, level,
-            version = env!("CARGO_PKG_VERSION"),
-            configuration,
-            cluster,
-            cluster_id = self.cluster_id.map(|id| id.to_string()),
-            data = directory,
-            disk = self.disk_requirement.as_deref(),
-            listening:% = self.listen_address,
-            tls = self.tls.name(),
-            boot = self.boot.0,
-            incarnation:% = self.incarnation,
+        log_event!(LogEvent::NodeStarted, target: target, level: level;
+            version = env!("CARGO_PKG_VERSION"), configuration, cluster,
+            cluster_id = self.cluster_id.map(|id| id.to_string()), data = directory,
+            disk = self.disk_requirement.as_deref(), listening:% = self.listen_address,
+            tls = self.tls.name(), boot = self.boot.0, incarnation:% = self.incarnation,
             recovery_seconds = self.recovery_time.as_secs_f64(),
-            recovery = self.recovery_notes.join("\n"),
-            replay_entries = self.replay_entries,
-            warnings = self.warnings.join("\n");
-            "node_started"
-        );
+            recovery = self.recovery_notes.join("\n"), replay_entries = self.replay_entries,
+            warnings = self.warnings.join("\n"));
     }
 }
 

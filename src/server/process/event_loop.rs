@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
+use raft_model::events::LogEvent;
 use raft_model::{Index, LogTime, NodeId, Term, Time};
 use raft_ops::config::{self, Address, Diagnostics, Overrides, TlsMode};
 use raft_ops::daemon::{EventRecorder, ServiceManager, get_or_set_log_levels};
@@ -341,7 +342,7 @@ impl EventLoop {
         let (mut loaded, credentials, watcher) = match loaded {
             Ok(loaded) => loaded,
             Err(errors) => {
-                self.server.logger.error("not_reloaded", &errors);
+                self.server.logger.log(LogEvent::NotReloaded, &errors);
                 return;
             }
         };
@@ -380,13 +381,14 @@ impl EventLoop {
             match load_result {
                 None => {}
                 Some(Ok(credentials)) => {
-                    self.server
-                        .logger
-                        .info("certificates_loaded", "new connections use the new certificates");
+                    self.server.logger.log(
+                        LogEvent::CertificatesLoaded,
+                        "new connections use the new certificates",
+                    );
                     self.server.set_tls(certificate_watcher.settings.mode, credentials);
                 }
                 Some(Err(error)) => {
-                    self.server.logger.error("certificates_not_loaded", &error);
+                    self.server.logger.log(LogEvent::CertificatesNotLoaded, &error);
                 }
             }
             self.server.set_certificate_load_error(certificate_watcher.load_error.clone());

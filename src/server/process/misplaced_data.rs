@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use raft_model::NodeId;
+use raft_model::events::LogEvent;
 use raft_ops::config::{Config, NodeConfig, StorageClass};
 use raft_storage::{Inspector, RealDisk, StorageError};
 
@@ -50,7 +51,7 @@ impl MisplacedDataSearch {
     /// would notice.
     pub(super) fn warn_if_found(&self) {
         if let Some(candidate) = self.find(|candidate| !self.belongs_to_colocated_node(candidate)) {
-            EventLogger::new().error("data_elsewhere", &self.describe(&candidate));
+            EventLogger::new().log(LogEvent::DataElsewhere, &self.describe(&candidate));
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mio::net::TcpListener;
-use raft_model::log_target;
+use raft_model::events::{LogEvent, log_event};
 use raft_model::{NodeId, Time};
 use raft_ops::config::{self, Address, Config, LoadedConfig, NodeConfig, Overrides, StorageClass};
 use raft_ops::daemon::{self, EventRecorder, ServiceManager};
@@ -391,7 +391,7 @@ fn bind(configured_address: &Address, signals: &mut Signals) -> Result<Vec<Socke
     let host = configured_address.host.as_str();
     let log_lookup_error = |error: &io::Error| {
         let seconds = RESOLVE_TIMEOUT.as_secs();
-        log::warn!(target: log_target::NODE, host, reason:% = error, tries_for_seconds = seconds; "host_not_found");
+        log_event!(LogEvent::HostNotFound; host, reason:% = error, tries_for_seconds = seconds);
     };
     let addresses = sockets::resolve_with_retry(
         configured_address,
@@ -410,7 +410,7 @@ fn bind(configured_address: &Address, signals: &mut Signals) -> Result<Vec<Socke
             ExitReason::Listen { address: address_text, error }
         })?;
     for BindError { address, error } in bind_errors {
-        log::warn!(target: log_target::NODE, address:%, reason:% = error; "not_listening");
+        log_event!(LogEvent::NotListening; address:%, reason:% = error);
     }
     Ok(bound_sockets)
 }
@@ -439,7 +439,7 @@ fn listen_for_http(
         Err(ExitReason::Listen { error, .. } | ExitReason::UnresolvedHost { error, .. }) => {
             let detail = "the node is running without its HTTP server. Free the port, or correct \
                           Http in raft.ini; then restart the node";
-            log::warn!(target: log_target::NODE, address:% = configured_address, reason:% = error, detail; "http_off");
+            log_event!(LogEvent::HttpOff; address:% = configured_address, reason:% = error, detail);
             Ok(Vec::new())
         }
         Err(other) => Err(other),

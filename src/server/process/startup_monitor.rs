@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use mio::net::TcpListener;
 use mio::{Events, Poll, Token, Waker};
 use raft_model::Time;
-use raft_model::log_target;
+use raft_model::events::{LogEvent, log_event};
 
 use crate::monitoring::http::{HttpServer, MAX_HTTP_CONNECTIONS, respond_during_startup};
 
@@ -100,7 +100,7 @@ impl StartupMonitor<'_> {
                 // A repair logs its own progress, and may wait for other nodes indefinitely.
                 if !activity.is_repairing() {
                     let seconds = started_at.elapsed().as_secs();
-                    log::info!(target: log_target::NODE, bytes = bytes_read_so_far(), seconds; "reading_data");
+                    log_event!(LogEvent::ReadingData; bytes = bytes_read_so_far(), seconds);
                 }
             }
             let until_report = next_report.since(now);

@@ -10,6 +10,7 @@ use std::mem;
 
 use log::Level;
 use raft_consensus::InitialState;
+use raft_model::events::LogEvent;
 use raft_model::{Boot, BootstrapEntry, Epoch, Index, LogId, Member, Provenance, Term, TermRun};
 use raft_storage::LogWork;
 use raft_wire::{BootstrapReply, DecodedFrame, encode_bootstrap};
@@ -38,9 +39,9 @@ impl<I: Io> Server<I> {
             return Ok(());
         };
         let text = format!("cluster {}", offer.bootstrap().cluster);
-        self.logger.info("founding", &text);
+        self.logger.log(LogEvent::Founding, &text);
         if let Some(warning) = absent_voters_warning(&offer.bootstrap().configuration) {
-            self.logger.warn("founders_absent", &warning);
+            self.logger.log(LogEvent::FoundersAbsent, &warning);
         }
         self.store_bootstrap(&offer, offer.bootstrap().epoch, true)?;
         for id in
@@ -124,7 +125,7 @@ impl<I: Io> Server<I> {
             }
             DecodedFrame::FoundingReply(BootstrapReply::Stored { .. }) => {
                 if !self.handle_probe_reply(id) {
-                    self.logger.info("founding_stored", &format!("by node {}", from.id));
+                    self.logger.log(LogEvent::FoundingStored, &format!("by node {}", from.id));
                 }
                 Ok(())
             }
@@ -161,7 +162,7 @@ impl<I: Io> Server<I> {
                     state.bootstrapper.on_unavailable(member.id, text.clone(), self.now);
                     return Ok(BootstrapReply::Refused { text });
                 }
-                self.logger.info("founding_accepted", &format!("cluster {cluster}"));
+                self.logger.log(LogEvent::FoundingAccepted, &format!("cluster {cluster}"));
                 // The peer may have had no cluster yet when it sent its hello.
                 let epoch = epoch.max(offer.bootstrap().epoch);
                 self.store_bootstrap(&offer, epoch, false)?;
@@ -243,7 +244,7 @@ impl<I: Io> Server<I> {
         let ServingState { driver, .. } = *serving;
         let hard_state = driver.raft().hard_state();
         let text = format!("cluster {}", competing.offer.bootstrap().cluster);
-        self.logger.info("founding_given_up_for", &text);
+        self.logger.log(LogEvent::FoundingGivenUpFor, &text);
         self.io.submit_log_work(LogWork::Rebootstrap { bootstrap: competing.offer.clone() });
         self.phase =
             NodePhase::Rebootstrapping(Box::new(RebootstrapState { hard_state, competing }));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use raft_client::tls::Credentials;
+use raft_model::events::LogEvent;
 use raft_model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
 use raft_wire::{
     AdminRequest, ObservedAddress, Reply, ReplyBody, Request, RequestBody, StatusReply, StatusRole,
@@ -76,7 +77,7 @@ impl<I: Io> Server<I> {
                 lines.extend(self.format_client_stats(client).into_bytes());
             }
             (AdminRequest::LogLevels { set: Some(_) }, Ok(levels)) => {
-                self.logger.info("log_levels", &String::from_utf8_lossy(levels));
+                self.logger.log(LogEvent::LogLevels, &String::from_utf8_lossy(levels));
             }
             _ => {}
         }

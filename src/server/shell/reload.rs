@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use raft_model::Member;
+use raft_model::events::LogEvent;
 use raft_ops::config::{Config, MaxArchiveAge};
 use raft_storage::FileSystemType;
 
@@ -42,7 +43,7 @@ impl<I: Io> Server<I> {
         let Some(node) = new_config.node_by_id(self.local_id).cloned() else {
             let text =
                 format!("raft.ini has no node {} any more; nothing was changed", self.local_id);
-            self.logger.error("not_reloaded", &text);
+            self.logger.log(LogEvent::NotReloaded, &text);
             return false;
         };
         let needs_restart = self.settings.reload(new_config, &node);
@@ -67,7 +68,7 @@ impl<I: Io> Server<I> {
         if needs_restart || other_needs_restart {
             detail += "; other changes need a restart";
         }
-        self.logger.info("reloaded", &detail);
+        self.logger.log(LogEvent::Reloaded, &detail);
         true
     }
 
@@ -156,14 +157,14 @@ impl<I: Io> Server<I> {
         self.deadlines.set(TimerKind::PermissionsWarning, self.now + PERMISSIONS_WARNING_INTERVAL);
         let detail = "all clients of this node have full access, because it was started with \
              --ignore-permissions: restart it without that flag";
-        self.logger.warn("permissions_ignored", detail);
+        self.logger.log(LogEvent::PermissionsIgnored, detail);
     }
 
     /// Records whether the open file limit is too low for `MaxConnections` clients. If so,
     /// `warning` states how many can connect.
     pub(crate) fn set_fd_limit_warning(&mut self, warning: Option<&str>) {
         if let Some(warning) = warning {
-            self.logger.warn("few_descriptors", warning);
+            self.logger.log(LogEvent::FewDescriptors, warning);
         }
         self.settings.set_fd_limited(warning.is_some());
         self.report_fd_limit();

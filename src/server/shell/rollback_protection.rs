@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use log::Level;
 use raft_consensus::{Input, Raft, is_quorum};
+use raft_model::events::LogEvent;
 use raft_model::{DoubtReason, LogId, Member, NodeId};
 use raft_ops::config::SyncPolicy;
 use raft_storage::{LineageReport, LineageWork, MetadataUpdate, Quarantine, QuarantineReason};
@@ -269,7 +270,7 @@ impl<I: Io> Server<I> {
             serving.pending_log_copy = None;
             serving.protection.on_log_copied(committed);
             let detail = format!("{UNVERIFIED_LOG}, so it has kept a copy in set-aside/");
-            self.logger.warn("log_unverified", &detail);
+            self.logger.log(LogEvent::LogUnverified, &detail);
         }
     }
 
@@ -277,8 +278,8 @@ impl<I: Io> Server<I> {
         let detail =
             format!("{reason}. This node has no vote until the other voters have responded");
         match doubt {
-            DoubtReason::Regressed => self.logger.error("regressed", &detail),
-            DoubtReason::Suspended => self.logger.warn("suspended", &detail),
+            DoubtReason::Regressed => self.logger.log(LogEvent::Regressed, &detail),
+            DoubtReason::Suspended => self.logger.log(LogEvent::Suspended, &detail),
         }
     }
 
@@ -302,7 +303,8 @@ impl<I: Io> Server<I> {
             self.deadlines.set(TimerKind::CommitWrite, self.now + COMMIT_WRITE_DELAY);
         }
         if update.has_recovered {
-            self.logger.info("vote_restored", "this node has caught up with the other voters");
+            self.logger
+                .log(LogEvent::VoteRestored, "this node has caught up with the other voters");
         }
         let Some(state) = update.state_to_report else { return };
         for id in self.connections.ids_in_stage(|stage| {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_consensus::{InitialState, Raft};
+use raft_model::events::LogEvent;
 use raft_model::{BootstrapEntry, Index, Provenance, Term};
 use raft_storage::{ErrorClass, LogOutcome, LogReport, StorageError};
 use raft_wire::RetainedSnapshot;
@@ -82,7 +83,7 @@ impl<I: Io> Server<I> {
         let history = bootstrap.history_id();
         self.logger.set_follower(initial_state.hard_state.term, self.settings.config());
         let text = format!("cluster {cluster}, entries up to {}", initial_state.last);
-        self.logger.info("serving", &text);
+        self.logger.log(LogEvent::Serving, &text);
         let seed = self.io.random() as u64;
         let raft = Raft::new(
             self.settings.raft_config(self.handshaker.local_node().member),

@@ -3,7 +3,7 @@
 use std::mem;
 use std::time::Duration;
 
-use raft_model::events::GoodbyeReason;
+use raft_model::events::{GoodbyeReason, LogEvent};
 use raft_wire::encode_goodbye;
 
 use super::Server;
@@ -28,7 +28,7 @@ impl<I: Io> Server<I> {
         self.persist_provenance();
         let deadline = self.now + self.settings.config().cluster.shutdown_timeout;
         let NodePhase::Serving(serving) = &mut self.phase else { return Err(ExitReason::Clean) };
-        self.logger.info("stopping", "the process got a signal to stop");
+        self.logger.log(LogEvent::Stopping, "the process got a signal to stop");
         self.deadlines.set(TimerKind::Shutdown, deadline);
         serving.driver.handle(self.now, DriverInput::Stop { deadline });
         Ok(())

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use env_logger::{Builder, Logger, Target, WriteStyle};
 use log::{Level, LevelFilter, Record};
-use raft_model::log_target;
+use raft_model::events::{LogEvent, log_event};
 
 use self::files::EventFiles;
 use self::quota::QuotaClass;
@@ -44,10 +44,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long an exiting process waits for its last events to be written.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Debug-level events that are also recorded, because they help to explain elections.
-const RECORDED_DEBUG_EVENTS: [&str; 4] =
-    ["connected", "connection_dropped", "message_dropped", "slow_commit"];
-
 /// Whether an event should be recorded. Connections from non-nodes (`peer=0`) are skipped: a load
 /// balancer's health checks alone would evict everything else within hours.
 fn should_record(record: &Record<'_>) -> bool {
@@ -56,7 +52,7 @@ fn should_record(record: &Record<'_>) -> bool {
         return false;
     }
     let is_recorded_debug_event =
-        || RECORDED_DEBUG_EVENTS.contains(&record.args().to_string().as_str());
+        || log_format::node_event(record).is_some_and(|event| event.definition().is_recorded);
     ![TERMINAL_TARGET, TEXT_ONLY_TARGET].contains(&record.target())
         && (record.level() <= Level::Info || is_recorded_debug_event())
 }
@@ -361,7 +357,7 @@ impl RecorderState {
 
 fn log_write_error(error: &io::Error) {
     let detail = "a crash loses the events that aren't in the files; the node's data is safe";
-    log::warn!(target: log_target::DAEMON, reason:% = error, detail; "events_not_stored");
+    log_event!(LogEvent::EventsNotStored; reason:% = error, detail);
 }
 
 #[cfg(test)]

@@ -3,9 +3,8 @@
 //! Each class of such events may only use part of the recorder's space, so that a flood only evicts
 //! events of the same class. The recorder calls [`trim_to_quota`] when its file is full.
 
+use raft_model::events::LogEvent;
 use raft_wire::released_text::is_inbound_rejection;
-
-use crate::daemon::audit::REJECTION_EVENTS;
 
 /// A class of events with its own quota.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,18 +36,15 @@ impl QuotaClass {
         let line = String::from_utf8_lossy(line);
         let (_, rest) = line.split_once(r#","event":""#)?;
         let (event, fields) = rest.split_once('"')?;
-        if event.starts_with("all_keys_") {
-            return Some(QuotaClass::BulkReads);
-        }
-        if matches!(event, "snapshot_read" | "log_read") {
-            return Some(QuotaClass::Downloads);
-        }
-        // A rejected connection is only recorded if its hello (handshake message) names a node. TLS
-        // failures aren't recorded.
         let reason = fields.split_once(r#","reason":""#).map_or("", |(_, reason)| reason);
-        let is_rejected_connection = event == "connection_dropped" && is_inbound_rejection(reason);
-        if !is_rejected_connection && !REJECTION_EVENTS.contains(&event) {
-            return None;
+        match LogEvent::parse(event)? {
+            LogEvent::AllKeysRead | LogEvent::AllKeysWatched => return Some(QuotaClass::BulkReads),
+            LogEvent::SnapshotRead | LogEvent::LogRead => return Some(QuotaClass::Downloads),
+            LogEvent::RequestDenied | LogEvent::LoginFailed => {}
+            // A rejected connection is only recorded if its hello (handshake message) names a node.
+            // TLS failures aren't recorded.
+            LogEvent::ConnectionDropped if is_inbound_rejection(reason) => {}
+            _ => return None,
         }
         let is_reported = fields.contains(r#","via":""#);
         Some(if is_reported {

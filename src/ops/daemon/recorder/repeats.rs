@@ -7,9 +7,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use log::{Record, kv};
+use raft_model::events::LogEvent;
 
-const REPEATING_EVENTS: [&str; 4] =
-    ["connection_dropped", "message_dropped", "role", "vote_refused"];
+use crate::daemon::log_format::node_event;
 
 /// A series ends after this time without a repeat. It also ends when the peer reconnects or, for
 /// election events, when there is a leader again.
@@ -18,40 +18,39 @@ const SERIES_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of tracked series.
 const MAX_SERIES: usize = 256;
 
-/// The active series, each with the time of its last event. The key is the peer's node id, and a
-/// string of the event name, the reason, and the local term and role.
+/// The active series, each with the time of its last event. The key is the peer's node id, the
+/// event, and a string of the reason and the local term and role.
 #[derive(Default)]
-pub(super) struct RepeatFilter(Mutex<HashMap<(u64, String), Instant>>);
+pub(super) struct RepeatFilter(Mutex<HashMap<(u64, LogEvent, String), Instant>>);
 
 impl RepeatFilter {
     /// Tracks the event, and returns whether it repeats an active series.
     pub(super) fn is_repeat(&self, now: Instant, record: &Record<'_>) -> bool {
-        let name = record.args().to_string();
-        let is_connect_event = name == "connected";
-        let is_leader_event = name == "leader";
-        if !is_connect_event && !is_leader_event && !REPEATING_EVENTS.contains(&name.as_str()) {
+        use LogEvent::{Connected, ConnectionDropped, Leader, MessageDropped, Role, VoteRefused};
+        let Some(
+            event @ (ConnectionDropped | MessageDropped | Role | VoteRefused | Connected | Leader),
+        ) = node_event(record)
+        else {
             return false;
-        }
+        };
         let field = |key: &str| record.key_values().get(key.into());
         let peer = field("peer").or_else(|| field("candidate")).and_then(|peer| peer.to_u64());
         // Events without a peer use 0, which isn't a valid node id.
         let peer = peer.unwrap_or_default();
         let RepeatFilter(series) = self;
         let mut series = series.lock().unwrap_or_else(PoisonError::into_inner);
-        if is_connect_event {
-            series.retain(|(series_peer, _), _| *series_peer != peer);
+        if event == Connected {
+            series.retain(|(series_peer, ..), _| *series_peer != peer);
             return false;
         }
         // A new leader ends all series of election events.
-        if is_leader_event {
-            series.retain(|(_, event), _| {
-                !event.starts_with("role ") && !event.starts_with("vote_refused ")
-            });
+        if event == Leader {
+            series.retain(|(_, event, _), _| !matches!(event, Role | VoteRefused));
             return false;
         }
         let key_fields = ["reason", "term", "role"]
             .map(|key| field(key).unwrap_or_else(kv::Value::null).to_string());
-        let key = (peer, format!("{name} {}", key_fields.join(" ")));
+        let key = (peer, event, key_fields.join(" "));
         let is_active =
             |last_seen: &Instant| now.saturating_duration_since(*last_seen) < SERIES_TIMEOUT;
         if series.len() >= MAX_SERIES {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raft_consensus::Event;
+use raft_model::events::LogEvent;
 use raft_model::{AuditActor, AuditRecord, Index, LogId, NodeId, SnapshotId};
 use raft_state::machine::checkpoint::CheckpointReport;
 
@@ -11,6 +12,8 @@ use raft_state::machine::checkpoint::CheckpointReport;
 pub enum NodeEvent {
     /// An event from the Raft core.
     Raft(Event),
+    /// An event with its `detail`. It has no other field, and no rate limit.
+    Plain(LogEvent, String),
     /// A log write was slow.
     SlowSync(Duration),
     /// A client's write was slow to commit.
@@ -23,10 +26,6 @@ pub enum NodeEvent {
     SlowStateMachine { machine: &'static str, busy_for: Duration, method: &'static str },
     /// The disk has been busy with one operation for this long.
     SlowDisk(Duration),
-    /// The disk has no space for the log.
-    DiskFull(String),
-    /// The disk has space again.
-    DiskSpaceAvailable,
     /// The disk isn't full yet, but its volume has no space for the snapshots that more data would
     /// need.
     VolumeFull(String),
@@ -50,8 +49,6 @@ pub enum NodeEvent {
     AutoJoinStarted { node: NodeId, address: String, is_replacement: bool },
     /// A client is downloading something that may reveal all data.
     Downloaded(AuditActor, DownloadKind),
-    /// The replicated settings have changed.
-    SettingsChanged,
     /// The cluster's feature level was raised.
     FeatureLevelRaised(u32),
     /// The progress of a slow log replay after startup: `applied` out of `entries`.

@@ -8,7 +8,7 @@ use std::mem;
 use std::time::Duration;
 
 use raft_consensus::Input;
-use raft_model::events::{HealthCode, RoleChangeReason};
+use raft_model::events::{HealthCode, LogEvent, RoleChangeReason};
 use raft_model::{Index, Time};
 use raft_storage::{NoFreeInodesError, StorageError};
 use raft_wire::StorageKind;
@@ -79,7 +79,8 @@ impl DiskMonitor {
             consensus.emit_event(NodeEvent::SlowSync(elapsed));
         }
         if mem::take(&mut self.has_reported_full) {
-            consensus.emit_event(NodeEvent::DiskSpaceAvailable);
+            consensus
+                .emit_event(NodeEvent::Plain(LogEvent::DiskHasRoom, "writes continue".to_owned()));
         }
         if consensus.raft().durable_index() > consensus.raft().commit_index() {
             self.uncommitted_since.get_or_insert(consensus.now());
@@ -89,7 +90,7 @@ impl DiskMonitor {
     pub(super) fn on_disk_full(&mut self, outbox: &mut Outbox, error: &StorageError) {
         self.inode_shortage = error.inode_shortage();
         if !mem::replace(&mut self.has_reported_full, true) {
-            outbox.emit_event(NodeEvent::DiskFull(error.to_string()));
+            outbox.emit_event(NodeEvent::Plain(LogEvent::DiskFull, error.to_string()));
         }
     }
 

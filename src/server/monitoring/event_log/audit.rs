@@ -1,11 +1,12 @@
 //! Audit log events: which client was rejected, changed users or members, or read all data.
 
-use log::Level::Info;
 use log::kv::Value;
+use raft_model::events::LogEvent;
+use raft_model::log_target::NODE;
 use raft_model::{AuditActor, AuditRecord, Index, Time};
 use raft_ops::daemon::{log_audit_event, log_rejection};
 
-use super::{EventLogger, NODE};
+use super::EventLogger;
 use crate::driver::{AuditedChange, ChangeSubject, DownloadKind};
 
 impl EventLogger {
@@ -15,8 +16,8 @@ impl EventLogger {
 
     pub(super) fn log_admin_change(&self, index: Index, change: &AuditedChange) {
         let event = match change.subject {
-            ChangeSubject::Members => "members_changed",
-            ChangeSubject::Permissions => "permissions_changed",
+            ChangeSubject::Members => LogEvent::MembersChanged,
+            ChangeSubject::Permissions => LogEvent::PermissionsChanged,
         };
         let fields = [("change", change.description.as_str().into()), ("index", index.0.into())];
         self.write_audit_event(event, &change.actor, &fields);
@@ -25,17 +26,17 @@ impl EventLogger {
     pub(super) fn log_download(&mut self, now: Time, actor: &AuditActor, download: DownloadKind) {
         match download {
             DownloadKind::Snapshot(index) => {
-                self.write_audit_event("snapshot_read", actor, &[("index", index.0.into())]);
+                self.write_audit_event(LogEvent::SnapshotRead, actor, &[("index", index.0.into())]);
             }
-            DownloadKind::Log => self.write_audit_event("log_read", actor, &[]),
-            DownloadKind::Keys => self.log_key_read(now, "all_keys_read", actor),
-            DownloadKind::Changes => self.log_key_read(now, "all_keys_watched", actor),
+            DownloadKind::Log => self.write_audit_event(LogEvent::LogRead, actor, &[]),
+            DownloadKind::Keys => self.log_key_read(now, LogEvent::AllKeysRead, actor),
+            DownloadKind::Changes => self.log_key_read(now, LogEvent::AllKeysWatched, actor),
         }
     }
 
     /// Logs a read or watch of all keys. A client may do this many times per second, so the event
     /// is rate-limited.
-    fn log_key_read(&mut self, now: Time, event: &'static str, actor: &AuditActor) {
+    fn log_key_read(&mut self, now: Time, event: LogEvent, actor: &AuditActor) {
         // The port differs with each connection.
         let host = actor.address.rsplit_once(':').map_or("", |(host, _)| host);
         let limiter_key = format!("{} {host}", actor.user);
@@ -44,8 +45,8 @@ impl EventLogger {
         }
     }
 
-    fn write_audit_event(&self, event: &str, actor: &AuditActor, fields: &[(&str, Value<'_>)]) {
-        log_audit_event(NODE, Info, event, actor, &[&self.common_fields(), fields].concat());
+    fn write_audit_event(&self, event: LogEvent, actor: &AuditActor, fields: &[(&str, Value<'_>)]) {
+        log_audit_event(NODE, event, actor, &[&self.common_fields(), fields].concat());
     }
 
     /// Returns the fields that every event has.

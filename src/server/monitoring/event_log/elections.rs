@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use log::Level::{Info, Warn};
-use log::info;
 use raft_consensus::{Event, VoterCount};
+use raft_model::events::{LogEvent, log_event};
 use raft_model::{Member, Time};
 use raft_ops::daemon::TEXT_ONLY_TARGET;
 
-use super::{EventLogger, RAFT, REPEAT_INTERVAL};
+use super::{EventLogger, REPEAT_INTERVAL};
 
 /// How long the number of reachable voters must be stable before it is logged. A starting node
 /// connects to its peers sooner.
@@ -22,8 +21,8 @@ impl EventLogger {
         let unchanged = previous.filter(|(previous, _)| *previous == reachable);
         let mut due_at = unchanged.map_or(now + MINORITY_LOG_DELAY, |(_, due_at)| due_at);
         if due_at <= now {
-            event!(self, TEXT_ONLY_TARGET, Warn, reachable = reachable.to_string(),
-                needed = reachable.format_majority(); "no_quorum");
+            event!(self, NoQuorum, target: TEXT_ONLY_TARGET; reachable = reachable.to_string(),
+                needed = reachable.format_majority());
             due_at = now + REPEAT_INTERVAL;
         }
         self.minority = Some((reachable, due_at));
@@ -36,47 +35,51 @@ impl EventLogger {
             // logged term.
             Event::VoteGranted { candidate, term } => {
                 let candidate = candidate.id.number();
-                info!(target: RAFT, term = term.0, role = self.role, candidate; "voted");
+                log_event!(LogEvent::Voted; term = term.0, role = self.role, candidate);
             }
             Event::VoteRejected { candidate, term, is_pre_vote, reason } => {
                 let candidate = candidate.id.number();
                 let requested_term = term.0;
                 let key = format!("{candidate} {requested_term} {is_pre_vote} {reason}");
-                let Some(suppressed) = self.limiter.allow(now, "vote_refused", &key) else {
+                let Some(suppressed) = self.limiter.allow(now, LogEvent::VoteRefused, &key) else {
                     return;
                 };
-                event!(self, RAFT, Info, candidate = candidate, asked_term = requested_term,
-                    pre_vote = is_pre_vote, reason = reason.as_str(), repeated = suppressed; "vote_refused");
+                event!(self, VoteRefused; candidate, asked_term = requested_term,
+                    pre_vote = is_pre_vote, reason = reason.as_str(), repeated = suppressed);
             }
             Event::LeaderSilent { leader, since_last_contact, is_connected, reason } => {
-                event!(self, RAFT, Info, leader = leader.id.number(),
-                    seconds = since_last_contact.as_secs_f64(), connected = is_connected, reason = reason.as_str(),
-                    election_timeout_seconds = self.election_timeout.as_secs_f64(); "leader_silent");
+                event!(self, LeaderSilent; leader = leader.id.number(),
+                    seconds = since_last_contact.as_secs_f64(), connected = is_connected,
+                    reason = reason.as_str(),
+                    election_timeout_seconds = self.election_timeout.as_secs_f64());
             }
             Event::PeerSilent { peer, since_last_contact, is_connected } => {
                 let peer = peer.id.number();
-                let route = self.stall_limiter.route(now, "peer_silent", &peer.to_string(), RAFT);
+                let route = self.stall_limiter.route(now, LogEvent::PeerSilent, &peer.to_string());
                 let Some((target, suppressed)) = route else { return };
-                event!(self, target, Info, peer = peer, seconds = since_last_contact.as_secs_f64(),
-                    connected = is_connected, repeated = suppressed; "peer_silent");
+                event!(self, PeerSilent, target: target; peer,
+                    seconds = since_last_contact.as_secs_f64(), connected = is_connected,
+                    repeated = suppressed);
             }
             Event::LargeMessagesLost { peer } => {
                 let peer = peer.id.number();
-                let allowed = self.limiter.allow(now, "large_messages_lost", &peer.to_string());
+                let allowed =
+                    self.limiter.allow(now, LogEvent::LargeMessagesLost, &peer.to_string());
                 let Some(suppressed) = allowed else { return };
-                event!(self, RAFT, Warn, peer = peer, repeated = suppressed; "large_messages_lost");
+                event!(self, LargeMessagesLost; peer, repeated = suppressed);
             }
             Event::QuorumLost { since_last_contact, silent_voters } => {
-                event!(self, RAFT, Warn, seconds = since_last_contact.as_secs_f64(), silent = format_node_ids(silent_voters);
-                    "quorum_lost");
+                event!(self, QuorumLost; seconds = since_last_contact.as_secs_f64(),
+                    silent = format_node_ids(silent_voters));
             }
             Event::LeaderReady { term } => {
                 let heartbeat_seconds = self.heartbeat_interval.as_secs_f64();
-                info!(target: RAFT, term = term.0, role = self.role, heartbeat_seconds; "leader_ready");
+                log_event!(LogEvent::LeaderReady; term = term.0, role = self.role,
+                    heartbeat_seconds);
             }
             Event::LeadershipTransfer { to, status, reason } => {
                 let to = to.id.number();
-                event!(self, RAFT, Info, to = to, what = status.as_str(), reason = reason.as_str(); "transfer");
+                event!(self, Transfer; to, what = status.as_str(), reason = reason.as_str());
             }
             _ => {}
         }

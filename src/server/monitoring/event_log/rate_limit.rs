@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_model::Time;
+use raft_model::events::LogEvent;
 use raft_ops::daemon::RECORDER_TARGET;
 
 /// A repeated event is logged at most once per interval.
@@ -23,7 +24,7 @@ const MAX_RECORDED_REPEATS: u32 = 64;
 /// Tracks when each event was last logged, and how often it has been suppressed since.
 #[derive(Debug, Default)]
 pub(super) struct EventRateLimiter {
-    series: BTreeMap<(&'static str, String), EventSeries>,
+    series: BTreeMap<(LogEvent, String), EventSeries>,
 }
 
 /// Events with the same name and key.
@@ -41,7 +42,7 @@ struct EventSeries {
 impl EventRateLimiter {
     /// Decides whether an event may be logged now. If so, returns how many events of its series
     /// were suppressed before it. `key` distinguishes series with the same event name.
-    pub(super) fn allow(&mut self, now: Time, event: &'static str, key: &str) -> Option<u64> {
+    pub(super) fn allow(&mut self, now: Time, event: LogEvent, key: &str) -> Option<u64> {
         let key = (event, key.to_owned());
         if let Some(series) = self.series.get_mut(&key) {
             return series.allow(now);
@@ -65,17 +66,16 @@ impl EventRateLimiter {
     }
 
     /// Like [`EventRateLimiter::allow`], for an event whose repetitions `raft-ctl explain` also
-    /// needs. Additionally returns the target to use: `log_target`, or [`RECORDER_TARGET`] if the
-    /// event is only recorded.
+    /// needs. Additionally returns the target to use: the event's own, or [`RECORDER_TARGET`] if
+    /// the event is only recorded.
     pub(super) fn route(
         &mut self,
         now: Time,
-        event: &'static str,
+        event: LogEvent,
         key: &str,
-        log_target: &'static str,
     ) -> Option<(&'static str, u64)> {
         if let Some(suppressed) = self.allow(now, event, key) {
-            return Some((log_target, suppressed));
+            return Some((event.definition().target, suppressed));
         }
         let series = self.series.get_mut(&(event, key.to_owned()))?;
         series.recorded_count = series.recorded_count.saturating_add(1);
@@ -122,18 +122,18 @@ mod tests {
     #[test]
     fn repeated_event_is_counted_and_logged_again_after_interval() {
         let mut limiter = EventRateLimiter::default();
-        assert_eq!(limiter.allow(at(0), "dropped", "a"), Some(0));
-        assert_eq!(limiter.allow(at(1), "dropped", "a"), None);
-        assert_eq!(limiter.allow(at(2), "dropped", "b"), Some(0));
-        assert_eq!(limiter.allow(at(9), "dropped", "a"), None);
-        assert_eq!(limiter.allow(at(11), "dropped", "a"), Some(2));
+        assert_eq!(limiter.allow(at(0), LogEvent::ConnectionDropped, "a"), Some(0));
+        assert_eq!(limiter.allow(at(1), LogEvent::ConnectionDropped, "a"), None);
+        assert_eq!(limiter.allow(at(2), LogEvent::ConnectionDropped, "b"), Some(0));
+        assert_eq!(limiter.allow(at(9), LogEvent::ConnectionDropped, "a"), None);
+        assert_eq!(limiter.allow(at(11), LogEvent::ConnectionDropped, "a"), Some(2));
     }
 
     #[test]
     fn number_of_series_is_bounded() {
         let mut limiter = EventRateLimiter::default();
         let written = (0..1000).filter(|number| {
-            limiter.route(Time::ZERO, "clock_set", &number.to_string(), "log").is_some()
+            limiter.route(Time::ZERO, LogEvent::ClockSet, &number.to_string()).is_some()
         });
         assert_eq!(written.count(), MAX_SERIES);
     }
@@ -143,11 +143,14 @@ mod tests {
         let mut limiter = EventRateLimiter::default();
         let count_recorded = |limiter: &mut EventRateLimiter, seconds: std::ops::Range<u64>| {
             let targets =
-                seconds.filter_map(|second| limiter.route(at(second), "was_away", "", "log"));
+                seconds.filter_map(|second| limiter.route(at(second), LogEvent::WasAway, ""));
             targets.filter(|(target, _)| *target == RECORDER_TARGET).count()
         };
         assert_eq!(count_recorded(&mut limiter, 0..1000), MAX_RECORDED_REPEATS as usize);
-        assert_eq!(limiter.route(at(1000), "was_away", "", "log"), Some(("log", 9)));
+        assert_eq!(
+            limiter.route(at(1000), LogEvent::WasAway, ""),
+            Some((raft_model::log_target::NODE, 9))
+        );
         limiter.reset_recorded_counts();
         assert_eq!(count_recorded(&mut limiter, 1001..2000), MAX_RECORDED_REPEATS as usize);
         assert_eq!(

@@ -1,10 +1,10 @@
 //! The log events about snapshots. The parent module describes `event!` and rate limiting.
 
-use log::Level::{Error, Info, Warn};
 use raft_consensus::Event;
 use raft_model::Time;
+use raft_model::events::LogEvent;
 
-use super::{EventLogger, STORAGE};
+use super::EventLogger;
 use crate::driver::NodeEvent;
 
 impl EventLogger {
@@ -12,40 +12,40 @@ impl EventLogger {
     pub(super) fn log_driver_snapshot_event(&mut self, now: Time, event: &NodeEvent) {
         match event {
             NodeEvent::SnapshotSaved { id, elapsed } => {
-                event!(self, STORAGE, Info, index = id.last.index.0, bytes = id.bytes,
-                    took_seconds = elapsed.as_secs_f64(); "snapshot");
+                event!(self, Snapshot; index = id.last.index.0, bytes = id.bytes,
+                    took_seconds = elapsed.as_secs_f64());
             }
             NodeEvent::NoSpaceForSnapshot { index, error } => {
-                let Some(suppressed) = self.limiter.allow(now, "no_room_for_snapshot", "") else {
+                let Some(suppressed) = self.limiter.allow(now, LogEvent::NoRoomForSnapshot, "")
+                else {
                     return;
                 };
-                event!(self, STORAGE, Warn, index = index.0, reason = error, repeated = suppressed;
-                    "no_room_for_snapshot");
+                event!(self, NoRoomForSnapshot; index = index.0, reason = error,
+                    repeated = suppressed);
             }
             NodeEvent::SnapshotUnrestorable { index, error } => {
-                let Some(suppressed) = self.limiter.allow(now, "snapshot_unrestorable", "") else {
+                let Some(suppressed) = self.limiter.allow(now, LogEvent::SnapshotUnrestorable, "")
+                else {
                     return;
                 };
-                event!(self, STORAGE, Error, index = index.0, reason = error, repeated = suppressed;
-                    "snapshot_unrestorable");
+                event!(self, SnapshotUnrestorable; index = index.0, reason = error,
+                    repeated = suppressed);
             }
             NodeEvent::NoSpaceForChunk(error) => {
-                let Some(suppressed) = self.limiter.allow(now, "no_room_to_receive", "") else {
+                let Some(suppressed) = self.limiter.allow(now, LogEvent::NoRoomToReceive, "")
+                else {
                     return;
                 };
-                event!(self, STORAGE, Warn, reason = error, repeated = suppressed; "no_room_to_receive");
+                event!(self, NoRoomToReceive; reason = error, repeated = suppressed);
             }
             NodeEvent::SnapshotCorrupt { id, error } => {
-                event!(self, STORAGE, Error, index = id.last.index.0, reason = error;
-                    "received_snapshot_is_bad");
+                event!(self, ReceivedSnapshotIsBad; index = id.last.index.0, reason = error);
             }
             NodeEvent::LoadingInPlace(id) => {
-                event!(self, STORAGE, Info, index = id.last.index.0, bytes = id.bytes;
-                    "snapshot_loading");
+                event!(self, SnapshotLoading; index = id.last.index.0, bytes = id.bytes);
             }
             NodeEvent::Compacted { segments, base, log_bytes } => {
-                event!(self, STORAGE, Info, segments = segments, first = base.index.next().0,
-                    log_bytes = log_bytes; "log_compacted");
+                event!(self, LogCompacted; segments, first = base.index.next().0, log_bytes);
             }
             _ => {}
         }
@@ -55,20 +55,19 @@ impl EventLogger {
     pub(super) fn log_raft_snapshot_event(&self, event: &Event) {
         match event {
             Event::SendingSnapshot { to, snapshot, stored_bytes, status } => {
-                event!(self, STORAGE, Info, to = to.id.number(), index = snapshot.last.index.0,
-                    bytes = snapshot.bytes, has = stored_bytes, what = status; "snapshot_sending");
+                event!(self, SnapshotSending; to = to.id.number(), index = snapshot.last.index.0,
+                    bytes = snapshot.bytes, has = stored_bytes, what = status);
             }
             Event::ReceivingSnapshot { snapshot, stored_bytes, status } => {
-                event!(self, STORAGE, Info, index = snapshot.last.index.0, bytes = snapshot.bytes,
-                    has = stored_bytes, what = status; "snapshot_receiving");
+                event!(self, SnapshotReceiving; index = snapshot.last.index.0,
+                    bytes = snapshot.bytes, has = stored_bytes, what = status);
             }
             Event::SnapshotInstalled { snapshot, applied_before } => {
-                event!(self, STORAGE, Info, index = snapshot.last.index.0, bytes = snapshot.bytes,
-                    applied_before = applied_before.0; "snapshot_installed");
+                event!(self, SnapshotInstalled; index = snapshot.last.index.0,
+                    bytes = snapshot.bytes, applied_before = applied_before.0);
             }
             Event::SnapshotLost(snapshot) => {
-                event!(self, STORAGE, Error, index = snapshot.last.index.0, bytes = snapshot.bytes;
-                    "snapshot_lost");
+                event!(self, SnapshotLost; index = snapshot.last.index.0, bytes = snapshot.bytes);
             }
             _ => {}
         }

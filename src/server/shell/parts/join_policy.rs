@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use raft_model::events::LogEvent;
 use raft_model::{Bootstrap, MAX_MEMBERS, Member, NodeId};
 use raft_ops::config::{Address, Config, NodeConfig, Role, StorageClass};
 use raft_state::machine::custom::put_machine_name;
@@ -180,7 +181,7 @@ impl JoinPolicy {
              had data, check that its volume is mounted",
             bootstrap.cluster
         );
-        logger.warn("auto_joined", &detail);
+        logger.log(LogEvent::AutoJoined, &detail);
         self.auto_join_record = Some(AutoJoinRecord { kind, time });
     }
 }

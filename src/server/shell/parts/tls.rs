@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::time::SystemTime;
 
 use raft_client::tls::{Credentials, ExpectedPeer, TlsSession};
+use raft_model::events::LogEvent;
 use raft_ops::config::TlsMode;
 
 use super::connection_table::ConnectionTable;
@@ -124,7 +125,7 @@ impl TlsState {
         let is_mode_usable = credentials.is_some() || mode == TlsMode::Allow;
         let mode = if is_mode_usable { mode } else { TlsMode::Off };
         if mode != self.mode {
-            logger.info("tls_mode", mode.name());
+            logger.log(LogEvent::TlsMode, mode.name());
         }
         self.mode = mode;
         self.credentials = credentials;
@@ -223,7 +224,7 @@ impl TlsState {
         let warnings: BTreeSet<String> =
             all_warnings.into_iter().take(MAX_CLIENT_WARNINGS).collect();
         for new_warning in warnings.difference(&self.client_warnings) {
-            logger.warn("client_certificate_ends", new_warning);
+            logger.log(LogEvent::ClientCertificateEnds, new_warning);
         }
         self.client_warnings = warnings;
     }
@@ -250,7 +251,7 @@ impl TlsState {
             return false;
         }
         if let Some(text) = &warning {
-            logger.warn("certificate_ends", text);
+            logger.log(LogEvent::CertificateEnds, text);
         }
         self.expiry_warning = warning;
         true

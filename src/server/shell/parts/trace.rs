@@ -8,14 +8,12 @@ use std::io::{Read, Write};
 
 use log::kv::Value;
 use log::{Level, Record, log_enabled};
+use raft_model::events::LogEvent;
 use raft_model::log_target::{HEARTBEAT, WIRE};
 use raft_wire::{CaptureReader, DescribeFn, Frame, MessageSummary, SummaryValue, WireError};
 
 use crate::connections::connection::Connection;
 use crate::monitoring::event_log::EventLogger;
-
-const SENT_EVENT: &str = "sent";
-const RECEIVED_EVENT: &str = "received";
 
 #[inline]
 pub(crate) fn is_enabled() -> bool {
@@ -35,7 +33,7 @@ pub(crate) fn next_frame<S: Read + Write>(
     {
         log_message(
             logger,
-            RECEIVED_EVENT,
+            LogEvent::Received,
             connection,
             &MessageSummary::from_frame(frame, describe)?,
         );
@@ -50,7 +48,7 @@ pub(crate) fn trace_handshake<S: Read + Write>(
     summary: impl FnOnce() -> MessageSummary,
 ) {
     if is_enabled() {
-        log_message(logger, RECEIVED_EVENT, connection, &summary());
+        log_message(logger, LogEvent::Received, connection, &summary());
     }
 }
 
@@ -68,7 +66,7 @@ pub(crate) fn trace_sent<S: Read + Write>(
         && let Ok(mut capture) = CaptureReader::open(messages.chain(entries), describe)
     {
         while let Ok(Some((_, summary))) = capture.next_message() {
-            log_message(logger, SENT_EVENT, connection, &summary);
+            log_message(logger, LogEvent::Sent, connection, &summary);
         }
     }
 }
@@ -76,7 +74,7 @@ pub(crate) fn trace_sent<S: Read + Write>(
 #[cold]
 fn log_message<S: Read + Write>(
     logger: &EventLogger,
-    event: &str,
+    event: LogEvent,
     connection: &Connection<S>,
     summary: &MessageSummary,
 ) {

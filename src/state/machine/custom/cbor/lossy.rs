@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use raft_model::events::{LogEvent, log_event};
 use raft_model::log_target;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -74,7 +75,7 @@ impl ValueKind {
         if is_recording() {
             RECORDING.with_borrow_mut(|recording| _ = recording.finding.get_or_insert(detail));
         } else if !HAS_WARNED[self as usize].swap(true, Ordering::Relaxed) {
-            log::warn!(target: target, detail = detail.as_str(); "machine_lossy_value");
+            log_event!(LogEvent::MachineLossyValue, target: target; detail = detail.as_str());
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use raft_ctl_core::output::Svg;
 use raft_model::NodeId;
+use raft_model::events::LogEvent;
 
 use super::Event;
 use super::narrative::{DisplayRole, NarrativeRow, build_rows};
@@ -120,7 +121,8 @@ fn draw_lane(svg: &mut Svg, x: f64, rows: &[NarrativeRow<'_>], node: NodeId) {
         draw_segment(DisplayRole::Down, lost_row, first_node_row);
     }
     for (&start, &end) in node_rows.iter().zip(&node_rows[1..]) {
-        let ends_with_restart = rows.get(end).is_some_and(|row| row.event.name == "node_started");
+        let ends_with_restart =
+            rows.get(end).is_some_and(|row| row.event.kind() == Some(LogEvent::NodeStarted));
         let lost_row = (start..end).find(reports_node_lost);
         // A killed node doesn't record its exit. It counts as down from when a peer lost the
         // connection to it, but only if its next event is a start, or if it has no further events.

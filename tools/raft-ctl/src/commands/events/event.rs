@@ -7,6 +7,7 @@ use anstyle::Style;
 use log::{Level, Record, kv};
 use raft_ctl_core::output::{BOLD, ERROR_STYLE, SUCCESS_STYLE, WARNING_STYLE, styled};
 use raft_model::NodeId;
+use raft_model::events::LogEvent;
 use raft_ops::daemon::{DETAIL_PREFIX, EventSource, write_text_event};
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -129,6 +130,11 @@ impl Event {
         lines
             .split(|byte| *byte == b'\n')
             .filter_map(|line| Event::parse(str::from_utf8(line).ok()?))
+    }
+
+    /// `None` for an event that only another release knows.
+    pub(crate) fn kind(&self) -> Option<LogEvent> {
+        LogEvent::parse(&self.name)
     }
 
     pub(crate) fn detail(&self, name: &str) -> Option<&Value> {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_model::NodeId;
-use raft_model::events::RoleChangeReason;
+use raft_model::events::{LogEvent, RoleChangeReason};
 use serde::Serialize;
 
 use super::Event;
@@ -94,20 +94,20 @@ pub(super) fn build_rows(events: &[Event]) -> Vec<NarrativeRow<'_>> {
 fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<NarrativeRow<'_>> {
     let current_role = previous_role.unwrap_or(DisplayRole::Follower);
     let term = event.term.unwrap_or_default();
-    Some(match event.name.as_str() {
-        "node_started" => {
+    Some(match event.kind()? {
+        LogEvent::NodeStarted => {
             let action = if previous_role.is_some() { "starts again" } else { "starts" };
             NarrativeRow::new(event, DisplayRole::Follower, action.to_owned())
         }
-        "stopped" => NarrativeRow::new(event, DisplayRole::Down, "stops".to_owned()),
+        LogEvent::Stopped => NarrativeRow::new(event, DisplayRole::Down, "stops".to_owned()),
         // A killed node records nothing, so this is the only sign that it is gone.
-        "connection_dropped" => {
+        LogEvent::ConnectionDropped => {
             let peer = event.node_detail("peer")?;
             let action = format!("loses its connection to node {peer}");
             NarrativeRow { lost_peer: Some(peer), ..NarrativeRow::new(event, current_role, action) }
         }
-        "role" => row_for_role_change(event, current_role)?,
-        "voted" => {
+        LogEvent::Role => row_for_role_change(event, current_role)?,
+        LogEvent::Voted => {
             let candidate = event.node_detail("candidate")?;
             let action = format!("votes for node {candidate} in term {term}");
             NarrativeRow {
@@ -115,7 +115,7 @@ fn row_for_event(event: &Event, previous_role: Option<DisplayRole>) -> Option<Na
                 ..NarrativeRow::new(event, current_role, action)
             }
         }
-        "leader" => {
+        LogEvent::Leader => {
             let leader = event.node_detail("leader").filter(|leader| *leader != event.node)?;
             NarrativeRow::new(
                 event,

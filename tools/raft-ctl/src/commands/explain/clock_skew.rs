@@ -15,6 +15,8 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::events::LogEvent;
+
 use super::timeline::{EventsByNode, TimedEvent};
 
 /// How long after the end of an election a vote may still be cast. Only a stalled node votes later.
@@ -61,7 +63,7 @@ fn compensate_clock_steps(events: &mut [TimedEvent<'_>]) {
     let mut later_steps_millis = 0;
     for event in events.iter_mut().rev() {
         event.at += later_steps_millis;
-        if event.has_name("clock_set") {
+        if event.is(LogEvent::ClockSet) {
             later_steps_millis += event.millis_detail("by_seconds").unwrap_or_default();
         }
     }
@@ -141,14 +143,14 @@ fn find_wins(events: &EventsByNode<'_>) -> BTreeMap<u64, ElectionWin> {
 
 /// Compares a node's clock with the winner's. `None` if its events show nothing of the election.
 fn offset_bounds(events: &[TimedEvent<'_>], term: u64, win: &ElectionWin) -> Option<OffsetBounds> {
-    let find_event = |name: &str, winner_field: &str| {
+    let find_event = |kind, winner_field: &str| {
         events.iter().position(|event| {
             let names_winner = event.node_detail(winner_field) == Some(win.winner);
-            event.has_name(name) && event.term() == term && names_winner
+            event.is(kind) && event.term() == term && names_winner
         })
     };
-    let vote_index = find_event("voted", "candidate");
-    let leader_event_index = find_event("leader", "leader");
+    let vote_index = find_event(LogEvent::Voted, "candidate");
+    let leader_event_index = find_event(LogEvent::Leader, "leader");
 
     // If the clock were further ahead, the node would have voted before the vote request, or
     // learned of the leader before the election.
@@ -169,7 +171,7 @@ fn offset_bounds(events: &[TimedEvent<'_>], term: u64, win: &ElectionWin) -> Opt
 /// processes all messages late.
 fn is_delayed(events: &[TimedEvent<'_>], index: usize) -> bool {
     let preceding = &events[index.saturating_sub(VOTE_LOOKBACK_EVENTS)..index];
-    preceding.iter().any(|event| event.has_name("was_away") || event.has_name("node_started"))
+    preceding.iter().any(|event| event.is(LogEvent::WasAway) || event.is(LogEvent::NodeStarted))
 }
 
 /// Like `clamp`, but it doesn't panic if `min` is above `max`.

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use raft_ctl_core::output::Seconds;
+use raft_model::events::LogEvent;
 
 use super::cause::{Cause, CauseCode};
 use super::condition::{NodeCondition, describe_conditions};
@@ -176,7 +177,8 @@ fn stalls_during_tenure(
 
 /// The periods in which, according to the leader, a write waited to be committed.
 fn slow_commits(timeline: &Timeline<'_>, leader: u16, tenure: TimeSpan) -> Vec<TimeSpan> {
-    let reports = timeline.node_events(leader).iter().filter(|event| event.has_name("slow_commit"));
+    let reports =
+        timeline.node_events(leader).iter().filter(|event| event.is(LogEvent::SlowCommit));
     let waits = reports.filter_map(|report| report.reported_span("seconds")?.intersection(tenure));
     waits.filter(|wait| wait.duration_millis() >= MIN_STALL_MILLIS).collect()
 }
@@ -247,7 +249,8 @@ fn follower_faults(
 /// connection since.
 fn silent_since(timeline: &Timeline<'_>, follower: u16, leader: u16) -> Option<i64> {
     let last_report = timeline.node_events(leader).iter().rfind(|event| {
-        event.has_peer(follower) && (event.has_name("peer_silent") || event.has_name("connected"))
+        event.has_peer(follower)
+            && (event.is(LogEvent::PeerSilent) || event.is(LogEvent::Connected))
     })?;
     // A `connected` event has no `seconds` field, so the result is `None` after a new connection.
     let silence = last_report.reported_span("seconds")?;

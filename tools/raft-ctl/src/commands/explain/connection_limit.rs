@@ -2,6 +2,7 @@
 //! limit.
 
 use raft_ctl_core::output::Seconds;
+use raft_model::events::LogEvent;
 
 use super::cause::{Cause, CauseCode};
 use super::formatting::{format_leader, format_time_of_day, format_timestamp};
@@ -43,11 +44,11 @@ fn node_pauses(timeline: &Timeline<'_>, node: u16) -> Vec<WritePause> {
 }
 
 fn is_rejection(event: &TimedEvent<'_>) -> bool {
-    event.has_name("clients_full") || event.has_name("accept_failed")
+    event.is(LogEvent::ClientsFull) || event.is(LogEvent::AcceptFailed)
 }
 
 fn is_repeat(earlier: &TimedEvent<'_>, later: &TimedEvent<'_>) -> bool {
-    later.has_name(earlier.name())
+    later.kind() == earlier.kind()
         && later.term() == earlier.term()
         && later.at - earlier.at <= MAX_GAP_MILLIS
 }
@@ -56,7 +57,7 @@ fn past_pause(first: &TimedEvent<'_>, last: &TimedEvent<'_>) -> WritePause {
     let leader = first.node_id();
     let span = TimeSpan { start: first.at, end: last.at };
     let time = format_timestamp(span.start);
-    let message = if first.has_name("accept_failed") {
+    let message = if first.is(LogEvent::AcceptFailed) {
         format!(
             "{} couldn't accept connections: {}",
             format_leader(leader),

@@ -1,6 +1,6 @@
 //! Infers how a leader went away from the events of its peers, since its own events may be missing.
 
-use raft_model::events::{CloseReason, GoodbyeReason};
+use raft_model::events::{CloseReason, GoodbyeReason, LogEvent};
 use raft_wire::released_text::DisconnectCause;
 
 use super::cause::{Cause, CauseCode};
@@ -120,7 +120,7 @@ impl LeaderChange<'_> {
         let last_configuration_seen_by = |observer| {
             self.events_since_old_term(observer)
                 .iter()
-                .rfind(|event| event.has_name("configuration"))
+                .rfind(|event| event.is(LogEvent::Configuration))
         };
         let configurations = self.timeline.nodes().filter_map(last_configuration_seen_by);
         let Some(latest) = configurations.max_by_key(|event| event.u64_detail("index")) else {

@@ -3,6 +3,8 @@
 //! `old` and `new` are the leaderships before and after the change (see `leader_change.rs`). Times
 //! are Unix times in milliseconds.
 
+use raft_model::events::LogEvent;
+
 use super::cause::{Cause, CauseCode};
 use super::condition::{NodeCondition, describe_conditions};
 use super::departure::DepartureKind;
@@ -80,9 +82,9 @@ impl<'a> LeaderChange<'a> {
         let events = self.timeline.node_events(node).iter();
         // A start doesn't count if the node has followed the old leader again after it.
         let last_relevant = events.filter(|event| window.contains(&event.at)).rfind(|event| {
-            event.has_name("node_started") || event.reports_leader_in_term(old.term)
+            event.is(LogEvent::NodeStarted) || event.reports_leader_in_term(old.term)
         });
-        let was_restarted = last_relevant.is_some_and(|event| event.has_name("node_started"));
+        let was_restarted = last_relevant.is_some_and(|event| event.is(LogEvent::NodeStarted));
         let is_still_down = self.new.is_none() && self.timeline.is_down(node);
         was_restarted || is_still_down
     }
@@ -94,11 +96,13 @@ impl<'a> LeaderChange<'a> {
         let last_led_at = self.last_led_at()?;
         let events = self.events_until_new_leader(node);
         let search_from = events.iter().rposition(|event| {
-            let starts_before_loss = event.has_name("node_started") && event.at < last_led_at;
+            let starts_before_loss = event.is(LogEvent::NodeStarted) && event.at < last_led_at;
             starts_before_loss || event.reports_leader_in_term(old.term)
         });
         let later_events = &events[search_from.unwrap_or(0)..];
-        later_events.iter().find(|event| event.has_name("stopping") || event.has_name("stopped"))
+        later_events
+            .iter()
+            .find(|event| event.is(LogEvent::Stopping) || event.is(LogEvent::Stopped))
     }
 
     /// The node's `stop_event`, if it has a non-zero exit code.
@@ -139,7 +143,7 @@ impl<'a> LeaderChange<'a> {
         };
         let losses = self.timeline.nodes().filter_map(|node| {
             let events = self.events_since_following(node);
-            events.iter().find(|event| event.has_name("leader_lost"))
+            events.iter().find(|event| event.is(LogEvent::LeaderLost))
         });
         let Some(last_loss) = losses.max_by_key(|loss| loss.at) else { return unknown_cause() };
         // A leader that has recorded an event since then hasn't exited.

@@ -13,6 +13,7 @@
 //! Several of them may be equal, as when the events show only one.
 
 use raft_ctl_core::output::{Seconds, pluralize};
+use raft_model::events::LogEvent;
 use serde::Serialize;
 
 use super::cause::{Cause, CauseCode};
@@ -119,11 +120,12 @@ impl LeaderChange<'_> {
         // `ready_at` comes from the `leader_ready` event. Its absence is proof only if the leader's
         // events are complete from its election to its replacement. A killed leader may not have
         // persisted its last events.
-        let has_recorded_election = self.events_while_leading().any(|event| event.has_name("role"));
+        let has_recorded_election =
+            self.events_while_leading().any(|event| event.is(LogEvent::Role));
         let has_recorded_replacement = self
             .events_since_following(old.leader)
             .iter()
-            .any(|event| event.has_name("leader_lost"));
+            .any(|event| event.is(LogEvent::LeaderLost));
         old.ready_at.is_none() && has_recorded_election && has_recorded_replacement
     }
 
@@ -203,7 +205,7 @@ impl LeaderChange<'_> {
     /// A clock step causes no election, but is mentioned because it makes the logs confusing.
     fn describe_clock_step(&self, node: u16, lost_at: i64) -> Option<String> {
         let step_event =
-            self.events_since_old_term(node).iter().rfind(|event| event.has_name("clock_set"))?;
+            self.events_since_old_term(node).iter().rfind(|event| event.is(LogEvent::ClockSet))?;
         if step_event.at < lost_at - CLOCK_STEP_WINDOW_MILLIS {
             return None;
         }

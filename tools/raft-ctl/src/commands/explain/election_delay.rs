@@ -4,6 +4,8 @@
 //! no leader since. It ends with the election. Its `timeline` holds the events of all nodes, and
 //! times are in milliseconds.
 
+use raft_model::events::LogEvent;
+
 use super::formatting::{format_millis, format_nodes, to_sentence};
 use super::leader_change::LeaderChange;
 use super::silence::REACTION_TIME_MILLIS;
@@ -66,7 +68,7 @@ impl LeaderChange<'_> {
         // Ignore the responses just before the end, which elected the new leader.
         let before_election = campaign_span.start..campaign_span.end - REACTION_TIME_MILLIS;
         let got_response = self.timeline.all_events().any(|event| {
-            let is_response = event.has_name("vote_refused") || event.has_name("voted");
+            let is_response = event.is(LogEvent::VoteRefused) || event.is(LogEvent::Voted);
             is_response && before_election.contains(&event.at)
         });
         // Estimate the election timeout from how long the old leader had been silent when a peer

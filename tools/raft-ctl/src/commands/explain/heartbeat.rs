@@ -2,6 +2,8 @@
 //! That can happen because each host has its own raft.ini, and nodes don't know each other's
 //! settings.
 
+use raft_model::events::LogEvent;
+
 use super::formatting::{format_leader, format_millis, to_sentence};
 use super::timeline::{TimedEvent, Timeline};
 
@@ -9,14 +11,12 @@ impl Timeline<'_> {
     /// Returns a description if `follower` timed out on the leader of `term`, and their settings
     /// made that inevitable.
     pub(super) fn describe_heartbeat_mismatch(&self, follower: u16, term: u64) -> Option<String> {
-        let last_in_term = |node: u16, name: &str| {
-            self.node_events(node)
-                .iter()
-                .rfind(|event| event.has_name(name) && event.term() == term)
+        let last_in_term = |node: u16, kind| {
+            self.node_events(node).iter().rfind(|event| event.is(kind) && event.term() == term)
         };
-        let silence = last_in_term(follower, "leader_silent")?;
+        let silence = last_in_term(follower, LogEvent::LeaderSilent)?;
         let leader = silence.node_detail("leader")?;
-        let leader_ready = last_in_term(leader, "leader_ready")?;
+        let leader_ready = last_in_term(leader, LogEvent::LeaderReady)?;
         // Nodes of earlier versions record neither of these details.
         let heartbeat_interval = leader_ready.millis_detail("heartbeat_seconds")?;
         let election_timeout = silence.millis_detail("election_timeout_seconds")?;

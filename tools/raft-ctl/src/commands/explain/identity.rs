@@ -9,6 +9,7 @@
 //!
 //! Times are Unix milliseconds. `ONGOING` is later than any event, and so stands for the present.
 
+use raft_model::events::LogEvent;
 use raft_wire::HelloRejection;
 use raft_wire::released_text::{is_rejection_with, reports_lost_state, reports_pending_join};
 
@@ -20,8 +21,12 @@ use super::time_span::{ONGOING, TimeSpan};
 use super::timeline::{TimedEvent, Timeline, is_majority};
 
 /// The events in which a node reports an identity problem, along with advice.
-const IDENTITY_EVENTS: [&str; 4] =
-    ["entries_set_aside", "regressed", "second_claimant", "other_cluster"];
+const IDENTITY_EVENTS: [LogEvent; 4] = [
+    LogEvent::EntriesSetAside,
+    LogEvent::Regressed,
+    LogEvent::SecondClaimant,
+    LogEvent::OtherCluster,
+];
 
 /// A connection attempt in which a member accepted a node, or rejected it as wiped or as an older
 /// copy.
@@ -49,7 +54,7 @@ impl<'a> Timeline<'a> {
             return Some(HandshakeOutcome { at, rejection: None });
         }
         // Only releases up to 0.10 are accused by their peers. Later ones report their own loss.
-        let is_own_report = event.node_id() == node && event.has_name("regressed");
+        let is_own_report = event.node_id() == node && event.is(LogEvent::Regressed);
         let reason =
             if is_own_report { event.str_detail("detail") } else { event.drop_reason(node)? };
         let is_wiped = is_rejection_with(HelloRejection::WIPED, reason);
@@ -62,13 +67,13 @@ impl<'a> Timeline<'a> {
     /// Whether the node's own events show that it ran as a member at this time.
     fn ran_with_data(&self, node: u16, at: i64) -> bool {
         let earlier_events = self.node_events(node).iter().rev().skip_while(|event| event.at > at);
-        let process_events = earlier_events.take_while(|event| !event.has_name("node_started"));
+        let process_events = earlier_events.take_while(|event| !event.is(LogEvent::NodeStarted));
         // The process had a term, had no unresolved rollback (`regressed` without a later
         // `vote_restored`), and hadn't exited.
         process_events.clone().any(|event| event.term() > 0)
             && !process_events
-                .take_while(|event| !event.has_name("vote_restored"))
-                .any(|event| event.has_name("regressed"))
+                .take_while(|event| !event.is(LogEvent::VoteRestored))
+                .any(|event| event.is(LogEvent::Regressed))
             && self.process_exit(node, TimeSpan::instant(at)).is_none()
     }
 
@@ -128,11 +133,9 @@ impl<'a> Timeline<'a> {
     /// Describes the latest identity event of each kind. The problem may be resolved by now, so
     /// only the first sentence is quoted.
     pub(super) fn describe_identity_events(&self) -> impl Iterator<Item = String> {
-        IDENTITY_EVENTS.into_iter().filter_map(|name| {
-            let event = self
-                .all_events()
-                .filter(|event| event.has_name(name))
-                .max_by_key(|event| event.at)?;
+        IDENTITY_EVENTS.into_iter().filter_map(|kind| {
+            let event =
+                self.all_events().filter(|event| event.is(kind)).max_by_key(|event| event.at)?;
             let summary = event.str_detail("detail").split(". ").next()?;
             Some(format!(
                 "At {}, node {} found that {summary}.",

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_model::events::RoleChangeReason;
+use raft_model::events::{LogEvent, RoleChangeReason};
 
 use super::time_span::ONGOING;
 use super::timeline::{TimedEvent, Timeline};
@@ -56,10 +56,10 @@ pub(super) fn find_leaderships(timeline: &Timeline<'_>) -> Vec<Leadership> {
     // A leader's own events override what was inferred from other nodes.
     for event in timeline.all_events().filter(|event| event.role() == "leader") {
         let Some(leadership) = by_term.get_mut(&event.term()) else { continue };
-        if event.has_name("role") {
+        if event.is(LogEvent::Role) {
             leadership.leader = event.node_id();
             leadership.elected_at = event.at;
-        } else if event.has_name("leader_ready") {
+        } else if event.is(LogEvent::LeaderReady) {
             leadership.ready_at = Some(event.at);
         }
     }
@@ -71,9 +71,9 @@ fn infer_leadership(event: &TimedEvent<'_>) -> Option<Leadership> {
     if event.term() == 0 {
         return None;
     }
-    let (leader, led_at) = match event.name() {
-        "leader" => (event.node_detail("leader")?, event.at),
-        "leader_silent" => {
+    let (leader, led_at) = match event.kind() {
+        Some(LogEvent::Leader) => (event.node_detail("leader")?, event.at),
+        Some(LogEvent::LeaderSilent) => {
             let last_contact_at = event.at - event.millis_detail("seconds").unwrap_or_default();
             (event.node_detail("leader")?, last_contact_at)
         }
@@ -96,7 +96,7 @@ pub(super) fn find_leader_changes<'a>(timeline: &'a Timeline<'a>) -> Vec<LeaderC
     }
     // Unless the events reach back to the bootstrap, they don't show how the first leader was
     // elected.
-    let has_bootstrap = timeline.all_events().any(|event| event.has_name("founding"));
+    let has_bootstrap = timeline.all_events().any(|event| event.is(LogEvent::Founding));
     if !changes.is_empty() && !has_bootstrap {
         changes.remove(0);
     }
@@ -127,23 +127,24 @@ fn has_stepped_down(events: &[TimedEvent<'_>]) -> bool {
         return false;
     };
     events[last_as_leader..].iter().any(|event| {
-        let takes_other_role = event.has_name("role") && event.role() != "leader";
-        takes_other_role || event.has_name("stopped")
+        let takes_other_role = event.is(LogEvent::Role) && event.role() != "leader";
+        takes_other_role || event.is(LogEvent::Stopped)
     })
 }
 
 /// Whether a node hasn't been the leader since its last start. A wiped node has no earlier events.
 fn has_restarted(events: &[TimedEvent<'_>]) -> bool {
     let last_relevant =
-        events.iter().rfind(|event| event.has_name("node_started") || event.role() == "leader");
-    last_relevant.is_some_and(|event| event.has_name("node_started"))
+        events.iter().rfind(|event| event.is(LogEvent::NodeStarted) || event.role() == "leader");
+    last_relevant.is_some_and(|event| event.is(LogEvent::NodeStarted))
 }
 
 /// Whether a node's latest events show that it follows the leader of `term` or of a later term.
 fn follows_leader_since_term(events: &[TimedEvent<'_>], term: u64) -> bool {
-    let last_relevant =
-        events.iter().rfind(|event| matches!(event.name(), "leader" | "leader_lost" | "stopped"));
-    last_relevant.is_some_and(|event| event.has_name("leader") && event.term() >= term)
+    let last_relevant = events.iter().rfind(|event| {
+        matches!(event.kind(), Some(LogEvent::Leader | LogEvent::LeaderLost | LogEvent::Stopped))
+    });
+    last_relevant.is_some_and(|event| event.is(LogEvent::Leader) && event.term() >= term)
 }
 
 impl<'a> LeaderChange<'a> {
@@ -219,7 +220,7 @@ impl<'a> LeaderChange<'a> {
     fn node_candidacy(&self, node: u16) -> Option<Candidacy> {
         let events = self.events_since_following(node);
         let role_changes: Vec<&TimedEvent<'a>> =
-            events.iter().filter(|event| event.has_name("role")).collect();
+            events.iter().filter(|event| event.is(LogEvent::Role)).collect();
         let index = match self.new {
             Some(new) => role_changes
                 .iter()

@@ -2,7 +2,7 @@
 //! network path between two nodes. The `Timeline` holds the events of all nodes, with Unix times in
 //! milliseconds.
 
-use raft_model::events::CloseReason;
+use raft_model::events::{CloseReason, LogEvent};
 use raft_wire::released_text::DisconnectCause;
 
 use super::formatting::format_time_of_day;
@@ -40,13 +40,13 @@ pub(super) struct LinkFailure<'a> {
 impl<'a> TimedEvent<'a> {
     /// Whether the event reports an established connection to `peer`.
     pub(super) fn is_connection_to(&self, peer: u16) -> bool {
-        self.has_name("connected") && self.has_peer(peer)
+        self.is(LogEvent::Connected) && self.has_peer(peer)
     }
 
     /// The reason if the event reports a dropped or failed connection to `peer`, unless the reason
     /// is benign.
     pub(super) fn drop_reason(&self, peer: u16) -> Option<&'a str> {
-        if !self.has_name("connection_dropped") || !self.has_peer(peer) {
+        if !self.is(LogEvent::ConnectionDropped) || !self.has_peer(peer) {
             return None;
         }
         let reason = self.str_detail("reason");
@@ -72,7 +72,7 @@ impl<'a> Timeline<'a> {
         let mut current: Option<Disconnection<'a>> = None;
         let mut previous_event_at = 0;
         for event in self.node_events(node) {
-            if event.has_name("node_started") {
+            if event.is(LogEvent::NodeStarted) {
                 // The node knows nothing about its own downtime.
                 disconnections
                     .extend(current.take().map(|ongoing| ongoing.with_end(previous_event_at)));

@@ -9,6 +9,8 @@
 //! its event loop was stalled. Then they look for rejected certificates. The network is blamed
 //! last, since no event can prove that it was at fault.
 
+use raft_model::events::LogEvent;
+
 use super::cause::{Cause, CauseCode};
 use super::condition::{NodeCondition, describe_conditions};
 use super::departure::DepartureKind;
@@ -39,7 +41,7 @@ impl LeaderChange<'_> {
         let leader_events = self.events_since_old_term(old.leader);
         let event = leader_events
             .iter()
-            .rfind(|event| event.has_name("quorum_lost") && event.term() == old.term)?;
+            .rfind(|event| event.is(LogEvent::QuorumLost) && event.term() == old.term)?;
         let silence = TimeSpan::ending_at(event.at, event.millis_detail("seconds")?.max(0));
         let node_ids = event.str_detail("silent").split(", ");
         let silent_nodes = node_ids.filter_map(|id| id.parse().ok()).collect();
@@ -284,9 +286,9 @@ impl LeaderChange<'_> {
         let receive_deadline =
             new.elected_at + silence.duration_millis().max(MIN_RECEIVE_WINDOW_MILLIS);
         let new_reached_old = events_in_new_term(old_leader)
-            .any(|event| event.has_name("leader") && event.at <= receive_deadline);
+            .any(|event| event.is(LogEvent::Leader) && event.at <= receive_deadline);
         let old_never_reached_new = events_in_new_term(new.leader)
-            .filter(|event| event.has_name("peer_silent") && event.has_peer(old_leader))
+            .filter(|event| event.is(LogEvent::PeerSilent) && event.has_peer(old_leader))
             .filter_map(|event| event.reported_span("seconds"))
             // A silence that begins well after the election has another cause.
             .any(|peer_silence| peer_silence.start <= new.elected_at + REACTION_TIME_MILLIS);

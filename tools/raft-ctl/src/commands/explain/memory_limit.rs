@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use raft_ctl_core::output::Seconds;
+use raft_model::events::LogEvent;
 
 use super::cause::{Cause, CauseCode};
 use super::formatting::{format_millis, format_nodes, format_timestamp};
@@ -45,8 +46,8 @@ fn per_node_shortages(timeline: &Timeline<'_>) -> Vec<MemoryShortage> {
     for node in timeline.nodes() {
         let events = timeline.node_events(node);
         for (index, event) in events.iter().enumerate() {
-            if event.has_name("memory_full") {
-                let end = shortage_end(&events[index + 1..], "memory_has_room");
+            if event.is(LogEvent::MemoryFull) {
+                let end = shortage_end(&events[index + 1..], LogEvent::MemoryHasRoom);
                 let span = TimeSpan { start: event.at, end };
                 shortages.push(MemoryShortage {
                     span,

@@ -4,6 +4,8 @@
 //! The `Timeline` holds the events of all nodes. An event's *details* are its key-value fields.
 //! Times are Unix times in milliseconds.
 
+use raft_model::events::LogEvent;
+
 use super::cause::{Cause, CauseCode};
 use super::condition::NodeCondition;
 use super::fd_limit;
@@ -88,7 +90,7 @@ impl<'a> Timeline<'a> {
         let period = period.with_tolerance();
         // Each `node_started` begins the events of a new process.
         let mut processes =
-            self.node_events(node).chunk_by(|_, next| !next.has_name("node_started")).peekable();
+            self.node_events(node).chunk_by(|_, next| !next.is(LogEvent::NodeStarted)).peekable();
         while let Some(process_events) = processes.next() {
             let restarted_at = processes.peek().map(|next_process| next_process[0].at);
             let has_exited = restarted_at.is_some() || self.is_down(node);
@@ -107,9 +109,9 @@ impl<'a> Timeline<'a> {
     pub(super) fn full_volume_fault(&self, node: u16, at: i64) -> NodeFault<'a> {
         let events = self.node_events(node);
         let (earlier, later) = events.split_at(events.partition_point(|event| event.at <= at));
-        let report = earlier.iter().rfind(|event| event.has_name("volume_full"));
+        let report = earlier.iter().rfind(|event| event.is(LogEvent::VolumeFull));
         let start = report.map_or(at, |report| report.at);
-        NodeFault::FullDisk(TimeSpan { start, end: shortage_end(later, "volume_has_room") })
+        NodeFault::FullDisk(TimeSpan { start, end: shortage_end(later, LogEvent::VolumeHasRoom) })
     }
 
     /// The node's disk fault during `period`, if any.
@@ -131,7 +133,7 @@ impl<'a> Timeline<'a> {
 /// The exit event of a process, or else its last sign of life.
 fn final_event<'e, 'a>(process_events: &'e [TimedEvent<'a>]) -> Option<&'e TimedEvent<'a>> {
     // After a panic, other threads may still record events after `stopped`.
-    let stop_event = process_events.iter().rfind(|event| event.has_name("stopped"));
+    let stop_event = process_events.iter().rfind(|event| event.is(LogEvent::Stopped));
     // The next process may log events before its `node_started`, and those must be skipped. They
     // have no role yet, or one of these startup roles.
     let is_startup_event =
@@ -141,7 +143,7 @@ fn final_event<'e, 'a>(process_events: &'e [TimedEvent<'a>]) -> Option<&'e Timed
 
 /// Classifies the exit of a process by its last event.
 fn classify_exit<'a>(last_event: &TimedEvent<'a>, restarted_at: Option<i64>) -> NodeFault<'a> {
-    if !last_event.has_name("stopped") {
+    if !last_event.is(LogEvent::Stopped) {
         return NodeFault::Killed { restarted_at };
     }
     let at = last_event.at;
@@ -157,32 +159,33 @@ fn classify_exit<'a>(last_event: &TimedEvent<'a>, restarted_at: Option<i64>) -> 
 /// The period in which a node's disk was full, if the first of `events` is `disk_full`.
 pub(super) fn disk_full_span(events: &[TimedEvent<'_>]) -> Option<TimeSpan> {
     let (first, later_events) = events.split_first()?;
-    first
-        .has_name("disk_full")
-        .then(|| TimeSpan { start: first.at, end: shortage_end(later_events, "disk_has_room") })
+    first.is(LogEvent::DiskFull).then(|| TimeSpan {
+        start: first.at,
+        end: shortage_end(later_events, LogEvent::DiskHasRoom),
+    })
 }
 
 /// When a disk or memory shortage ends: at the next `recovery_event`, or at a restart. A node that
 /// is still short after a restart reports a new shortage.
-pub(super) fn shortage_end(later_events: &[TimedEvent<'_>], recovery_event: &str) -> i64 {
+pub(super) fn shortage_end(later_events: &[TimedEvent<'_>], recovery_event: LogEvent) -> i64 {
     let end = later_events
         .iter()
-        .find(|event| event.has_name(recovery_event) || event.has_name("node_started"));
+        .find(|event| event.is(recovery_event) || event.is(LogEvent::NodeStarted));
     end.map_or(ONGOING, |event| event.at)
 }
 
 impl TimedEvent<'_> {
     /// The slow sync that the event reports.
     pub(super) fn slow_sync(&self) -> Option<SlowSync> {
-        match self.name() {
-            "slow_sync" => {
+        match self.kind()? {
+            LogEvent::SlowSync => {
                 // If the event aggregates several syncs, `took_seconds` may be the duration of an
                 // earlier one.
                 let last_sync = self.reported_span("last_seconds");
                 let span = last_sync.or_else(|| self.reported_span("took_seconds"))?;
                 Some(SlowSync { span, is_finished: true })
             }
-            "disk_waits" => {
+            LogEvent::DiskWaits => {
                 Some(SlowSync { span: self.reported_span("since_seconds")?, is_finished: false })
             }
             _ => None,
@@ -191,7 +194,7 @@ impl TimedEvent<'_> {
 
     /// The stall that the event reports, if it is a `was_away` event.
     pub(super) fn event_loop_stall(&self) -> Option<EventLoopStall> {
-        if !self.has_name("was_away") {
+        if !self.is(LogEvent::WasAway) {
             return None;
         }
         let span = self.reported_span("seconds")?;

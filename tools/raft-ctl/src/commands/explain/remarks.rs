@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raft_model::events::LogEvent;
 use raft_ops::metrics::quorum::LARGE_MESSAGES_ADVICE;
 
 use super::formatting::{format_millis, format_time_of_day};
@@ -33,7 +34,7 @@ pub(super) fn collect_warnings(timeline: &Timeline<'_>, since: i64) -> Vec<Strin
 fn large_message_warnings(timeline: &Timeline<'_>, since: i64) -> impl Iterator<Item = String> {
     let since = since.saturating_sub(LOSS_REPORT_MARGIN_MILLIS);
     let mut last_reports = BTreeMap::new();
-    for event in timeline.all_events().filter(|event| event.has_name("large_messages_lost")) {
+    for event in timeline.all_events().filter(|event| event.is(LogEvent::LargeMessagesLost)) {
         if let Some(peer) = event.node_detail("peer").filter(|_| event.at >= since) {
             last_reports.insert((event.node_id(), peer), event.at);
         }
@@ -52,7 +53,7 @@ fn large_message_warnings(timeline: &Timeline<'_>, since: i64) -> impl Iterator<
 fn stuck_disk_warning(timeline: &Timeline<'_>, node: u16, since: i64) -> Option<String> {
     let mut events = timeline.node_events(node).iter();
     let last_report =
-        events.rfind(|event| event.slow_sync().is_some() || event.has_name("node_started"))?;
+        events.rfind(|event| event.slow_sync().is_some() || event.is(LogEvent::NodeStarted))?;
     let sync = last_report.slow_sync()?;
     if sync.is_finished || sync.span.end < since {
         return None;

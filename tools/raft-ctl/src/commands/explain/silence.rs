@@ -7,7 +7,7 @@
 //! In a `LeaderChange`, `old` and `new` are the leaderships before and after the change, if any,
 //! and `timeline` holds the events of all nodes. Times are Unix times in milliseconds.
 
-use raft_model::events::RoleChangeReason;
+use raft_model::events::{LogEvent, RoleChangeReason};
 
 use super::leader_change::LeaderChange;
 use super::time_span::TimeSpan;
@@ -45,7 +45,7 @@ impl LeaderChange<'_> {
     pub(super) fn silence_seen_by(&self, follower: u16) -> Option<LeaderSilence> {
         let old = self.old?;
         let report = self.events_since_following(follower).iter().rfind(|event| {
-            event.has_name("leader_silent")
+            event.is(LogEvent::LeaderSilent)
                 && event.term() == old.term
                 && event.node_detail("leader") == Some(old.leader)
         })?;
@@ -93,8 +93,10 @@ impl LeaderChange<'_> {
         if self.old?.leader == node {
             return None;
         }
-        let loss =
-            self.events_since_following(node).iter().find(|event| event.has_name("leader_lost"))?;
+        let loss = self
+            .events_since_following(node)
+            .iter()
+            .find(|event| event.is(LogEvent::LeaderLost))?;
         Some(loss.at)
     }
 

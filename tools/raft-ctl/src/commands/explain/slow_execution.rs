@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_ctl_core::output::Seconds;
+use raft_model::events::LogEvent;
 use raft_state::machine::custom::SNAPSHOT_CHUNKS_METHOD;
 
 use super::cause::{Cause, CauseCode};
@@ -58,12 +59,12 @@ impl<'a> SlowExecutionSeries<'a> {
     fn from_event(event: &TimedEvent<'a>) -> Option<SlowExecutionSeries<'a>> {
         let mut methods = BTreeSet::new();
         // Neither a follower's state machine nor a snapshot iterator delays writes.
-        if event.has_name("slow_machine")
+        if event.is(LogEvent::SlowMachine)
             && event.role() == "leader"
             && event.str_detail("method") != SNAPSHOT_CHUNKS_METHOD
         {
             methods.insert(event.str_detail("method"));
-        } else if !event.has_name("slow_execution") {
+        } else if !event.is(LogEvent::SlowExecution) {
             return None;
         }
         let busy_millis = event.millis_detail("seconds")?;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use raft_model::events::RoleChangeReason;
+use raft_model::events::{LogEvent, RoleChangeReason};
 use serde_json::Value;
 
 use super::clock_skew;
@@ -26,12 +26,12 @@ pub(super) struct TimedEvent<'a> {
 }
 
 impl<'a> TimedEvent<'a> {
-    pub(super) fn name(&self) -> &'a str {
-        &self.raw.name
+    pub(super) fn kind(&self) -> Option<LogEvent> {
+        self.raw.kind()
     }
 
-    pub(super) fn has_name(&self, name: &str) -> bool {
-        self.name() == name
+    pub(super) fn is(&self, kind: LogEvent) -> bool {
+        self.raw.name == kind.as_str()
     }
 
     /// The id of the node that recorded the event.
@@ -51,12 +51,12 @@ impl<'a> TimedEvent<'a> {
 
     /// Whether the event reports that the node has just changed to `role`.
     pub(super) fn is_role_change_to(&self, role: &str) -> bool {
-        self.has_name("role") && self.role() == role
+        self.is(LogEvent::Role) && self.role() == role
     }
 
     /// Whether the event reports that the node has just learned the leader of `term`.
     pub(super) fn reports_leader_in_term(&self, term: u64) -> bool {
-        self.has_name("leader") && self.term() == term
+        self.is(LogEvent::Leader) && self.term() == term
     }
 
     /// Whether the event concerns the node's connection to `peer`.
@@ -130,7 +130,7 @@ impl<'a> Timeline<'a> {
         let clock_offsets = clock_skew::correct_times(&mut events);
         let all_events = events.values().flatten();
         let configurations =
-            all_events.filter(|event| event.has_name("configuration")).copied().collect();
+            all_events.filter(|event| event.is(LogEvent::Configuration)).copied().collect();
         Timeline { events, configurations, cluster_events, clock_offsets }
     }
 
@@ -181,7 +181,7 @@ impl<'a> Timeline<'a> {
         if self.is_running(node) {
             return false;
         }
-        if self.node_events(node).last().is_some_and(|last| last.has_name("stopped")) {
+        if self.node_events(node).last().is_some_and(|last| last.is(LogEvent::Stopped)) {
             return true;
         }
         // Without its last events, a shutdown would look like a crash.

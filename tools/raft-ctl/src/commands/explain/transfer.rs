@@ -2,7 +2,7 @@
 //!
 //! `old` is the leadership that ended, and times are in milliseconds.
 
-use raft_model::events::{RoleChangeReason, TransferStatus};
+use raft_model::events::{LogEvent, RoleChangeReason, TransferStatus};
 
 use super::cause::{Cause, CauseCode};
 use super::departure::DepartureKind;
@@ -33,7 +33,7 @@ impl LeaderChange<'_> {
         let leader = old.leader;
         let leader_events = self.events_since_old_term(leader).iter();
         let transfer_events =
-            leader_events.filter(|event| event.has_name("transfer") && event.term() >= old.term);
+            leader_events.filter(|event| event.is(LogEvent::Transfer) && event.term() >= old.term);
         let status = |event: &TimedEvent<'_>| TransferStatus::parse(event.str_detail("what"));
         // The successor's side: a campaign that the old leader requested.
         let takeover = self.candidacy().filter(|candidacy| candidacy.is_by_transfer());
@@ -151,11 +151,11 @@ impl LeaderChange<'_> {
     /// The text follows the node's name.
     fn describe_failure(&self, node: u16, resigned_at: i64) -> String {
         let report = self.timeline.node_events(node).iter().find(|event| {
-            let reports_error = event.has_name("stopped") || event.has_name("bad_read");
+            let reports_error = event.is(LogEvent::Stopped) || event.is(LogEvent::BadRead);
             reports_error && event.at >= resigned_at - MAX_SHUTDOWN_MILLIS
         });
         match report {
-            Some(bad_read) if bad_read.has_name("bad_read") => {
+            Some(bad_read) if bad_read.is(LogEvent::BadRead) => {
                 format!(
                     "can't read all of its data: {}",
                     fd_limit::rewrite_advice(bad_read.str_detail("detail"))

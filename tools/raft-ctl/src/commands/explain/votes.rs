@@ -1,7 +1,7 @@
 //! Reconstructs how the nodes voted during a leader change, from the *timeline* of their recorded
 //! events. Times are in milliseconds.
 
-use raft_model::events::VoteRejectionReason;
+use raft_model::events::{LogEvent, VoteRejectionReason};
 use serde::Serialize;
 
 use super::clock_skew::MAX_VOTE_DELAY_MILLIS;
@@ -46,11 +46,11 @@ impl LeaderChange<'_> {
     fn is_vote_for_winner(&self, event: &TimedEvent<'_>, candidate: u16) -> bool {
         // A node that was paused may vote long after the election.
         let is_in_time = event.at <= self.ended_at() + MAX_VOTE_DELAY_MILLIS;
-        event.has_name("voted") && self.is_winner(candidate, event.term()) && is_in_time
+        event.is(LogEvent::Voted) && self.is_winner(candidate, event.term()) && is_in_time
     }
 
     fn is_notable_rejection(&self, event: &TimedEvent<'_>, lost_at: i64) -> bool {
-        event.has_name("vote_refused")
+        event.is(LogEvent::VoteRefused)
             && event.at >= lost_at
             && event.u64_detail("asked_term").is_some_and(|term| self.covers_term(term))
             && !self.is_timing_race(event)

@@ -2,6 +2,7 @@
 //! defines their common type, and finds the pauses caused by a fault of the leader itself.
 
 use raft_ctl_core::output::Seconds;
+use raft_model::events::LogEvent;
 use serde::Serialize;
 
 use super::cause::Cause;
@@ -75,21 +76,21 @@ pub(super) fn find_leader_pauses(
 /// its period.
 fn write_blocking_fault<'a>(events: &[TimedEvent<'a>]) -> Option<(TimeSpan, NodeFault<'a>)> {
     let (report, later_events) = events.split_first()?;
-    match report.name() {
-        "was_away" => {
+    match report.kind()? {
+        LogEvent::WasAway => {
             let stall = report.event_loop_stall()?;
             Some((stall.span, NodeFault::Stalled(stall)))
         }
-        "disk_full" => {
+        LogEvent::DiskFull => {
             let span = disk_full_span(events)?;
             Some((span, NodeFault::FullDisk(span)))
         }
         // The leader reports a slow sync that is still running. Writes did wait for this sync: if a
         // majority had stored them without the leader, the leader would have resigned. The next
         // `slow_sync` event has the sync's final duration.
-        "disk_waits" => {
+        LogEvent::DiskWaits => {
             let sync =
-                later_events.iter().find(|event| event.has_name("slow_sync"))?.slow_sync()?;
+                later_events.iter().find(|event| event.is(LogEvent::SlowSync))?.slow_sync()?;
             let is_same_sync = (sync.span.start..=sync.span.end).contains(&report.at);
             is_same_sync.then_some((sync.span, NodeFault::SlowDisk(sync)))
         }

@@ -1,11 +1,12 @@
 //! Redacts the strings of a bug report that may quote a key, a value or a secret.
 //!
-//! A string field of an event is kept only if it is on an allowlist. Events from other versions, or
-//! from a program that embeds a node, therefore can't leak anything either.
+//! A string field of an event is kept only if its definition marks it as `safe`. Events from
+//! other versions, or from a program that embeds a node, therefore can't leak anything either.
 
 use std::path::Path;
 
 use raft_ctl_core::error::CliError;
+use raft_model::events::LogEvent;
 use raft_ops::daemon::exit::BUG;
 use raft_wire::released_text::{is_segment_error, panic_location};
 use serde_json::Value;
@@ -15,47 +16,6 @@ use crate::commands::events::Event;
 
 /// The placeholder for a redacted string.
 pub(super) const REDACTED: &str = "(withheld)";
-
-/// The allowlist. Each pair has field names, and the events in which those fields quote neither
-/// client input nor file contents. Both lists are space-separated.
-///
-/// Deliberately omitted: `user` and `reason` of rejections (a client may send its token as its
-/// name), `change` of permissions (roles name keys), `script` (the digest can confirm a guess of
-/// the script's source), and `detail` of `not_reloaded` (it quotes lines of the file).
-const SAFE_FIELDS: &[(&str, &str)] = &[
-    (
-        "detail",
-        "bad_read certificate_ends certificates_loaded certificates_not_loaded data_elsewhere \
-         disk_full disk_has_room few_descriptors founders_absent founding founding_accepted \
-         founding_given_up_for founding_stored indexes_reused log_damaged log_levels log_repaired \
-         memory_full memory_has_room permissions_ignored reloaded repair_waits serving \
-         settings_changed stopping tls_mode volume_full volume_has_room votes_missing \
-         waiting_to_form waiting_to_join auto_joined events_not_stored http_off machine_inconsistent \
-         regressed suspended vote_restored \
-         second_claimant other_cluster directory_set_aside entries_set_aside log_unverified",
-    ),
-    (
-        "reason",
-        "connection_dropped events_not_stored host_not_found http_off leader_silent \
-         message_dropped no_room_for_snapshot no_room_to_receive no_spare not_listening role \
-         transfer vote_refused accept_failed",
-    ),
-    ("address", "auto_join_begun connected connection_dropped http_off listening not_listening"),
-    ("cause", "interpreter_ended"),
-    ("change", "members_changed"),
-    ("direction", "connected"),
-    ("host", "host_not_found"),
-    ("members", "configuration"),
-    ("machine method", "slow_machine"),
-    ("own_hash", "state_disputed"),
-    ("silent", "quorum_lost"),
-    ("what", "snapshot_receiving snapshot_sending transfer"),
-    (
-        "cluster cluster_id configuration data disk incarnation listening recovery tls version \
-         warnings",
-        "node_started",
-    ),
-];
 
 /// The node exit codes whose reason is safe to print (docs/guide/how-to/troubleshooting.md lists the codes).
 /// Other reasons may quote the data on which a state machine failed.
@@ -69,12 +29,13 @@ const EXIT_CORRUPT: u64 = 65;
 
 /// Redacts the fields of an event that aren't known to be safe. Numbers and booleans are kept.
 pub(super) fn redact_event(event: &mut Event) {
-    let is_stop = event.name == "stopped";
+    let is_stop = event.kind() == Some(LogEvent::Stopped);
+    let fields = event.kind().map_or(&[][..], |kind| kind.definition().fields);
     let exit_code = event.detail("code").and_then(Value::as_u64).filter(|_| is_stop);
     for (field, value) in &mut event.details {
         match (&*value, exit_code) {
             (Value::Null | Value::Bool(_) | Value::Number(_), _) => {}
-            (Value::String(text), None) if is_safe_field(&event.name, field) => {
+            (Value::String(text), None) if fields.contains(&(field.as_str(), true)) => {
                 *value = secrets::redact_text(text).into();
             }
             (Value::String(reason), Some(code)) if field == "reason" => {
@@ -85,11 +46,6 @@ pub(super) fn redact_event(event: &mut Event) {
     }
     // The raw line still contains the unredacted strings.
     event.json_line.clear();
-}
-
-fn is_safe_field(event: &str, field: &str) -> bool {
-    let contains = |list: &str, name| list.split(' ').any(|listed| listed == name);
-    SAFE_FIELDS.iter().any(|(fields, events)| contains(fields, field) && contains(events, event))
 }
 
 fn redact_exit_reason(code: u64, reason: &str) -> String {
